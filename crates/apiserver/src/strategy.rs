@@ -11,7 +11,7 @@ use piecework_api::{admission::priority, kinds::Kind};
 pub(crate) struct KindStrategy {
     /// The admission plugins. Within each phase they run in this order.
     pub(crate) admission: &'static [Plugin],
-    /// The part of an object that Pod Security admission checks.
+    /// The part of an object that Pod Security admission and the rules for members check.
     pub(crate) pod_security: Option<PodSecurity>,
     pub(crate) quota: QuotaPolicy,
     pub(crate) node_restriction: Option<NodeRestriction>,
@@ -112,7 +112,10 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
     (
         "",
         "PersistentVolumeClaim",
-        KindStrategy { admission: &[Plugin::LimitRanger, Plugin::VolumeClaim], ..DEFAULT },
+        KindStrategy {
+            admission: &[Plugin::AccountClaim, Plugin::LimitRanger, Plugin::VolumeClaim],
+            ..DEFAULT
+        },
     ),
     (
         "",
@@ -121,7 +124,9 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
             admission: &[
                 Plugin::Priority,
                 Plugin::RuntimeClass,
+                Plugin::AccountPod,
                 Plugin::LimitRangeDefaults,
+                Plugin::AccountRequests,
                 Plugin::DefaultTolerations,
                 Plugin::ServiceAccount,
                 Plugin::TopologyLabels,
@@ -143,7 +148,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "",
         "Service",
         KindStrategy {
-            admission: &[Plugin::ClusterIp, Plugin::NodePort],
+            admission: &[Plugin::AccountService, Plugin::ClusterIp, Plugin::NodePort],
             proxy_target: Some(ProxyTarget::ServiceEndpoint),
             ..DEFAULT
         },
@@ -194,6 +199,11 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         KindStrategy { admission: &[Plugin::NetworkPolicy], ..DEFAULT },
     ),
     ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
+    (
+        "policy",
+        "PodDisruptionBudget",
+        KindStrategy { admission: &[Plugin::AccountBudget], ..DEFAULT },
+    ),
     (
         "rbac.authorization.k8s.io",
         "ClusterRole",
@@ -276,6 +286,16 @@ fn protect_system_priority_classes(name: &str) -> Option<&'static str> {
 /// An admission plugin. The `admission` module assigns each to one or more phases.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plugin {
+    /// Rejects a member's PodDisruptionBudget.
+    AccountBudget,
+    /// Keeps a member's claim from binding the volumes of others.
+    AccountClaim,
+    /// Confines a Pod to the account of its namespace.
+    AccountPod,
+    /// Gives a member's Pod the requests that no LimitRange has supplied.
+    AccountRequests,
+    /// Rejects a member's node ports.
+    AccountService,
     /// Records the requester and restricts subjects, approval and signing.
     CertificateRequest,
     /// Allocates a cluster IP.

@@ -10,7 +10,7 @@ use k8s_openapi::{
     apimachinery::pkg::{api::resource::Quantity as ApiQuantity, apis::meta::v1::ObjectMeta},
 };
 
-use crate::{affinity, label_selector, quantity::Quantity};
+use crate::{affinity, label_selector, quantity::Quantity, team::ACCOUNT_ANNOTATION};
 
 /// Legacy storage class annotation, which takes precedence over `storageClassName`.
 pub const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
@@ -151,13 +151,17 @@ pub fn find_mismatch(
 }
 
 /// Finds the smallest unclaimed volume that satisfies the claim and is accessible from `node`, if
-/// given. Ties are broken by name.
+/// given. Ties are broken by name. A member's claim matches none: it gets only a volume that is
+/// provisioned or reserved for it.
 pub fn find_best_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
     node: Option<&Node>,
     is_available: impl Fn(&PersistentVolume) -> bool,
 ) -> Option<&'a Arc<PersistentVolume>> {
+    if claim.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(ACCOUNT_ANNOTATION)) {
+        return None;
+    }
     let selector = claim.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let fits = |volume: &PersistentVolume| {
         let unclaimed = volume.spec.as_ref().is_some_and(|spec| spec.claim_ref.is_none());

@@ -5,6 +5,7 @@
 //! transaction as the object. The only change after validation is allocation for an updated
 //! Service. The pure rules are in `piecework_api::admission`.
 
+mod accounts;
 pub(crate) mod certificates;
 mod cluster_ips;
 mod job_webhooks;
@@ -28,7 +29,7 @@ pub(crate) mod topology_labels;
 
 use std::sync::{Arc, OnceLock};
 
-use piecework_api::{defaults, kinds::Kind, node_port};
+use piecework_api::{defaults, kinds::Kind, node_port, status::Status};
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
@@ -37,12 +38,12 @@ pub use tolerations::NodeLossTolerations;
 use self::quota::QuotaLocks;
 use crate::{
     authn::Authenticator,
-    authz::{self, Authorizer, nodes},
+    authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
     cluster_info::ClusterInfo,
-    error::ApiResult,
+    error::{ApiError, ApiResult},
     identity::Identity,
     random::Identifiers,
-    storage::Storage,
+    storage::{Storage, lookup},
     strategy::{KindStrategy, Plugin},
 };
 
@@ -102,6 +103,56 @@ impl AdmissionReview<'_> {
     fn plugins(&self) -> &'static [Plugin] {
         KindStrategy::for_kind(self.kind).admission
     }
+
+    fn forbid(&self, reason: &str) -> ApiError {
+        Status::forbidden(self.kind, self.display_name, reason).into()
+    }
+
+    /// Returns whether the write creates `object` or changes the part at this JSON pointer.
+    fn changes(&self, object: &Value, pointer: &str) -> bool {
+        self.old.is_none_or(|old| old.pointer(pointer) != object.pointer(pointer))
+    }
+
+    async fn find_namespace(&self) -> ApiResult<Option<Value>> {
+        let Some((kind, name)) = namespace_lifecycle::kind().zip(self.namespace) else {
+            return Ok(None);
+        };
+        let found = lookup::find(&self.admission.storage, kind, None, name).await?;
+        Ok(found.map(|namespace| namespace.object.clone()))
+    }
+
+    /// Returns whether `user` has the verb `use` on a class, in the request's namespace.
+    async fn may_use(
+        &self,
+        user: &Identity,
+        group: &str,
+        resource: &str,
+        name: &str,
+    ) -> ApiResult<bool> {
+        let action = Attributes::Resource(ResourceAttributes {
+            verb: "use".into(),
+            group: group.into(),
+            resource: resource.into(),
+            namespace: self.namespace.unwrap_or_default().into(),
+            name: name.into(),
+            ..ResourceAttributes::default()
+        });
+        Ok(authz::check_access(&self.admission.authorizer, user, &action).await?.is_some())
+    }
+
+    /// Returns whether the requester could create the object in `kube-system`, as administrators
+    /// and controllers can.
+    async fn is_from_administrator(&self) -> ApiResult<bool> {
+        let action = Attributes::Resource(ResourceAttributes {
+            verb: "create".into(),
+            group: self.kind.group.into(),
+            resource: self.kind.plural.into(),
+            namespace: "kube-system".into(),
+            ..ResourceAttributes::default()
+        });
+        let authorizer = &self.admission.authorizer;
+        Ok(authz::check_access(authorizer, self.requester, &action).await?.is_some())
+    }
 }
 
 /// Store key written by every allocation of a cluster IP, node port or Pod CIDR. If two servers
@@ -158,6 +209,9 @@ pub(crate) async fn mutate_early(
 ) -> ApiResult<()> {
     for plugin in review.plugins() {
         match plugin {
+            Plugin::AccountClaim => drop(accounts::annotate(review, object).await?),
+            Plugin::AccountPod => accounts::confine_pod(review, object).await?,
+            Plugin::AccountRequests => accounts::default_requests(object),
             Plugin::Priority => priorities::mutate(review, object).await?,
             Plugin::RuntimeClass => runtime_classes::mutate(review, object).await?,
             Plugin::LimitRangeDefaults => limit_ranges::apply_defaults(review, object).await?,
@@ -236,6 +290,10 @@ pub(crate) async fn mutate(
 pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<Vec<String>> {
     for plugin in review.plugins() {
         match plugin {
+            Plugin::AccountBudget => accounts::check_budget(review, object).await?,
+            Plugin::AccountClaim => accounts::check_claim(review, object).await?,
+            Plugin::AccountPod => accounts::check_pod(review, object).await?,
+            Plugin::AccountService => accounts::check_service(review, object).await?,
             Plugin::LimitRanger if review.old.is_none() => {
                 limit_ranges::check(review, object).await?
             }
@@ -260,5 +318,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
         object,
     )
     .await?;
+    accounts::check_template(review, object).await?;
+    priorities::check_system_class(review, object).await?;
     pod_security::check(review, object).await
 }

@@ -6,7 +6,6 @@
 
 use piecework_api::{
     admission::pod_security::{self, Mode},
-    kinds,
     messages::rejection::POD_SECURITY_VIOLATION,
     meta,
     status::Status,
@@ -139,14 +138,10 @@ fn list_images(pod: &Value) -> Vec<&Value> {
 
 /// Returns the request's namespace if it has any Pod Security label.
 async fn find_labeled_namespace(review: &AdmissionReview<'_>) -> ApiResult<Option<Value>> {
-    let Some(kind) = kinds::by_kind("v1", "Namespace") else { return Ok(None) };
-    let Some(name) = review.namespace else { return Ok(None) };
-    let Some(decoded) = lookup::find(&review.admission.storage, kind, None, name).await? else {
-        return Ok(None);
-    };
-    let labels = decoded.object["metadata"]["labels"].as_object();
+    let Some(namespace) = review.find_namespace().await? else { return Ok(None) };
+    let labels = namespace["metadata"]["labels"].as_object();
     let has_policy = labels.is_some_and(|labels| {
         labels.keys().any(|key| key.starts_with("pod-security.kubernetes.io/"))
     });
-    Ok(has_policy.then(|| decoded.object.clone()))
+    Ok(has_policy.then_some(namespace))
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod accounts;
 mod admission;
 mod authorization;
 mod authorization_matrix;

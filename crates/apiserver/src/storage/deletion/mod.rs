@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use piecework_api::{
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     kinds::{Kind, Propagation},
-    meta, strategy,
+    meta, strategy, team,
 };
 use piecework_json::{Value, json};
 
@@ -114,7 +114,8 @@ fn initial_grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     if unscheduled || is_terminated {
         return 0;
     }
-    requested.unwrap_or_else(|| {
+    let limit = team::read_annotation(pod).map_or(MAX_GRACE_SECONDS, |_| team::MAX_GRACE_SECONDS);
+    requested.map(|seconds| seconds.min(limit)).unwrap_or_else(|| {
         clamp_grace_period(
             pod["spec"]["terminationGracePeriodSeconds"]
                 .as_i64()

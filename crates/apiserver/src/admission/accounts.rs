@@ -1,0 +1,223 @@
+//! Restricts the objects in a namespace that belongs to a Unix account (spec/team.md).
+//!
+//! The rules for Pods and claims ignore the requester, because controllers write on a member's
+//! behalf. An update is checked only if it changes what the rules read, so that status writes and
+//! deletions always proceed.
+
+use piecework_api::{
+    admission::runtime_class,
+    kinds, meta,
+    team::{self, ACCOUNT_ANNOTATION, AccountId, MEMBERS_GROUP},
+};
+use piecework_json::Value;
+
+use super::{AdmissionReview, priorities};
+use crate::{
+    error::ApiResult,
+    identity::Identity,
+    storage::lookup,
+    strategy::{KindStrategy, PodSecurity},
+};
+
+/// Returns the account of the request's namespace. A malformed one denies the write.
+async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
+    let namespace = review.find_namespace().await?;
+    let text = namespace.as_ref().and_then(team::read_annotation);
+    text.map(str::parse::<AccountId>).transpose().map_err(|error| {
+        review.forbid(&format!("the namespace's annotation {ACCOUNT_ANNOTATION}: {error}"))
+    })
+}
+
+fn reject_any(
+    review: &AdmissionReview<'_>,
+    account: &AccountId,
+    violations: &[String],
+) -> ApiResult<()> {
+    if violations.is_empty() {
+        return Ok(());
+    }
+    let violations = violations.join("; ");
+    Err(review.forbid(&format!("not allowed for the account {}: {violations}", account.name)))
+}
+
+/// Copies the namespace's account to a new object, and returns it.
+pub(super) async fn annotate(
+    review: &AdmissionReview<'_>,
+    object: &mut Value,
+) -> ApiResult<Option<AccountId>> {
+    let account = find_account(review).await?;
+    if let Some(account) = &account {
+        object["metadata"]["annotations"][ACCOUNT_ANNOTATION] = Value::from(account.to_string());
+    } else if team::read_annotation(object).is_some() {
+        return Err(review.forbid(&format!(
+            "this namespace belongs to no account; remove the annotation {ACCOUNT_ANNOTATION}"
+        )));
+    }
+    Ok(account)
+}
+
+fn check_annotation(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+    if review.old.is_some_and(|old| team::read_annotation(old) != team::read_annotation(object)) {
+        return Err(review.forbid(&format!("the annotation {ACCOUNT_ANNOTATION} is immutable")));
+    }
+    Ok(())
+}
+
+pub(super) async fn confine_pod(review: &AdmissionReview<'_>, pod: &mut Value) -> ApiResult<()> {
+    let Some(account) = annotate(review, pod).await? else { return Ok(()) };
+    team::confine(&mut pod["spec"], &account);
+    team::raise_requests(&mut pod["spec"]);
+    // Validation would blame `hostUsers`, which the author did not write.
+    reject_any(review, &account, &team::check_confinement(pod, &account))
+}
+
+pub(super) fn default_requests(pod: &mut Value) {
+    if team::read_annotation(pod).is_some() {
+        team::default_requests(&mut pod["spec"]);
+    }
+}
+
+pub(super) async fn check_pod(review: &AdmissionReview<'_>, pod: &Value) -> ApiResult<()> {
+    check_annotation(review, pod)?;
+    let Some(Ok(account)) = team::read_annotation(pod).map(str::parse::<AccountId>) else {
+        return Ok(());
+    };
+    let mut violations = find_forged_owners(review, pod).await?;
+    if review.changes(pod, "/spec") || review.changes(pod, "/metadata/annotations") {
+        violations.extend(check_fields(review, pod, &account));
+        // The scheduler has set `nodeName`.
+        let existing = review.old.map(|old| check_fields(review, old, &account));
+        let existing = existing.unwrap_or_default();
+        violations.retain(|violation| !existing.contains(violation));
+    }
+    if review.old.is_none() {
+        violations.extend(find_missing_grants(review, pod, &account).await?);
+    }
+    reject_any(review, &account, &violations)
+}
+
+/// Rejects a workload whose Pods would be rejected.
+pub(super) async fn check_template(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+    if let Some(PodSecurity::Template(pointer)) = KindStrategy::for_kind(review.kind).pod_security
+        && review.changes(object, pointer)
+        && let Some(mut pod) = object.pointer(pointer).cloned()
+        && let Some(account) = find_account(review).await?
+    {
+        team::confine(&mut pod["spec"], &account);
+        let mut violations = check_fields(review, &pod, &account);
+        violations.extend(find_missing_grants(review, &pod, &account).await?);
+        return reject_any(review, &account, &violations);
+    }
+    Ok(())
+}
+
+fn check_fields(review: &AdmissionReview<'_>, pod: &Value, account: &AccountId) -> Vec<String> {
+    let namespace = review.namespace.unwrap_or_default();
+    [team::check_confinement(pod, account), team::check_queueing(pod, namespace)].concat()
+}
+
+async fn find_missing_grants(
+    review: &AdmissionReview<'_>,
+    pod: &Value,
+    account: &AccountId,
+) -> ApiResult<Vec<String>> {
+    let member = Identity::new(account.name.clone(), &[MEMBERS_GROUP]).into_authenticated();
+    let priority = priorities::find_raised_class(review, pod).await?;
+    let mut violations = Vec::new();
+    for (field, group, resource, class) in [
+        ("priorityClassName", "scheduling.k8s.io", "priorityclasses", priority),
+        ("runtimeClassName", "node.k8s.io", "runtimeclasses", runtime_class::class_name(pod)),
+    ] {
+        if let Some(class) = class
+            && !review.may_use(&member, group, resource, class).await?
+        {
+            violations.push(format!(
+                "{field} {class} has not been granted (ask an administrator for the verb \"use\" \
+                 on {resource}/{class})"
+            ));
+        }
+    }
+    Ok(violations)
+}
+
+/// The scheduler groups Pods by their owner's UID, so a forged one would join another's gang.
+async fn find_forged_owners(review: &AdmissionReview<'_>, pod: &Value) -> ApiResult<Vec<String>> {
+    let existing = review.old.and_then(|old| old["metadata"]["ownerReferences"].as_array());
+    let mut violations = Vec::new();
+    for reference in pod["metadata"]["ownerReferences"].as_array().into_iter().flatten() {
+        let identify = |owner: &Value| [owner["kind"].clone(), owner["uid"].clone()];
+        if existing.is_some_and(|all| all.iter().any(|old| identify(old) == identify(reference))) {
+            continue;
+        }
+        let [api_version, kind, name, uid] = ["apiVersion", "kind", "name", "uid"]
+            .map(|field| reference[field].as_str().unwrap_or_default());
+        let owner = match kinds::by_kind(api_version, kind) {
+            Some(kind) if kind.is_namespaced() => {
+                lookup::find(&review.admission.storage, kind, review.namespace, name).await?
+            }
+            _ => None,
+        };
+        if owner.is_none_or(|owner| meta::uid(&owner.object) != uid) {
+            violations.push(format!(
+                "ownerReferences names a {kind} {name} with UID {uid}, which this namespace lacks"
+            ));
+            break;
+        }
+    }
+    Ok(violations)
+}
+
+/// Lets a claim name only a volume that is reserved for it.
+pub(super) async fn check_claim(review: &AdmissionReview<'_>, claim: &Value) -> ApiResult<()> {
+    check_annotation(review, claim)?;
+    let name = claim["spec"]["volumeName"].as_str().unwrap_or_default();
+    if !name.is_empty()
+        && review.changes(claim, "/spec/volumeName")
+        && let Some(account) = find_account(review).await?
+        && let Some(kind) = kinds::by_kind("v1", "PersistentVolume")
+    {
+        let volume = lookup::find(&review.admission.storage, kind, None, name).await?;
+        let is_reserved = volume.is_some_and(|volume| {
+            let holder = &volume.object["spec"]["claimRef"];
+            holder["namespace"].as_str() == review.namespace && holder["name"] == meta::name(claim)
+        });
+        if !is_reserved {
+            let violation = format!(
+                "volumeName {name} is not reserved for this claim (ask an administrator to set the \
+                 volume's claimRef)"
+            );
+            return reject_any(review, &account, &[violation]);
+        }
+    }
+    Ok(())
+}
+
+/// A node port would capture the connections to another account's listener on that port.
+pub(super) async fn check_service(review: &AdmissionReview<'_>, service: &Value) -> ApiResult<()> {
+    let Some(kind @ ("NodePort" | "LoadBalancer")) = service["spec"]["type"].as_str() else {
+        return Ok(());
+    };
+    let violation =
+        format!("type {kind} takes a port of every node (use ClusterIP and kubectl port-forward)");
+    require_administrator(review, service, violation).await
+}
+
+pub(super) async fn check_budget(review: &AdmissionReview<'_>, budget: &Value) -> ApiResult<()> {
+    let violation = "a PodDisruptionBudget would block drains and shift preemption to other \
+         members (ask an administrator to create it)";
+    require_administrator(review, budget, violation.into()).await
+}
+
+async fn require_administrator(
+    review: &AdmissionReview<'_>,
+    object: &Value,
+    violation: String,
+) -> ApiResult<()> {
+    if review.changes(object, "/spec")
+        && let Some(account) = find_account(review).await?
+        && !review.is_from_administrator().await?
+    {
+        return reject_any(review, &account, &[violation]);
+    }
+    Ok(())
+}
