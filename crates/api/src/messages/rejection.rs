@@ -1,6 +1,6 @@
 //! Classifies the API server's reasons for rejecting a write. Events quote only their text.
 
-use crate::status::FieldErrorKind;
+use crate::{admission::pod_security::Level, status::FieldErrorKind};
 
 /// Precedes the policy that a rejected Pod violates.
 pub const POD_SECURITY_VIOLATION: &str = "violates PodSecurity";
@@ -39,4 +39,9 @@ impl RejectionReason {
 /// quote a whole Pod template, whose text would mislead [`RejectionReason::parse`].
 pub fn requires_recreation(cause: &str) -> bool {
     cause.contains(IMMUTABLE) || cause.contains(TIED_TO_PARALLELISM)
+}
+
+/// Returns the Pod Security level that a rejection or a warning names.
+pub fn parse_violated_level(message: &str) -> Option<Level> {
+    Level::parse(message.split_once(" PodSecurity \"")?.1.split_once(':')?.0)
 }

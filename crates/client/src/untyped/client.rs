@@ -37,6 +37,11 @@ impl ApiClient {
         Self { client, reporter: Arc::new(reporter), reported_warnings: Arc::default() }
     }
 
+    /// Returns a client that collects its own [`Self::warnings`] and reports nothing.
+    pub fn silence(&self) -> Self {
+        Self::new(self.client.clone(), super::Silent)
+    }
+
     /// Returns the destination of notes and warnings.
     pub fn reporter(&self) -> &dyn Reporter {
         &*self.reporter

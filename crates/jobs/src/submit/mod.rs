@@ -3,6 +3,7 @@
 pub mod created;
 pub mod dependencies;
 pub mod inputs;
+mod namespace_policy;
 pub mod preflight;
 pub mod request;
 pub mod stop;

@@ -1,5 +1,5 @@
-//! Rejects Jobs that the chosen server would run incorrectly or never, and adapts `--here` and
-//! `--host` to its nodes.
+//! Rejects Jobs that the chosen server would run incorrectly or never, and adapts commands to its
+//! nodes and their namespace.
 
 use std::{ffi::OsStr, path::Path};
 
@@ -11,8 +11,9 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, watcher::list};
 
+use super::namespace_policy::NamespacePolicy;
 use crate::{
-    access::{find_limit, main_container, pod_spec},
+    access::{find_limit, main_container, pod_spec, pod_spec_mut},
     batch::decode,
     build::{command, portability::check_portable},
     caller::{Caller, UnixUser},
@@ -32,9 +33,17 @@ pub async fn check(
     is_ephemeral_server: bool,
 ) -> Result<Option<String>, Failure> {
     let version = client.get("/version").await?;
-    if !version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")) {
+    let is_piecework =
+        version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework"));
+    if !is_piecework {
         check_portable(job)?;
     }
+    let policy = if fields::is_command_job(job) && !is_ephemeral_server {
+        NamespacePolicy::fetch(client, job, is_piecework).await?
+    } else {
+        NamespacePolicy::UNRESTRICTED
+    };
+    policy.apply(job)?;
     let flag = [(fields::uses_host(job), "--host"), (fields::uses_here(job), "--here")]
         .into_iter()
         .find_map(|(is_used, flag)| is_used.then_some(flag));
@@ -59,13 +68,24 @@ pub async fn check(
         check_mounts(job)?;
         caller.map_or(Ok(()), |caller| check_gpu_selection(job, caller))?;
     }
-    if fields::uses_host(job) && read_label(&node, HOST_PROCESSES_LABEL) != "true" {
+    if policy.has_account {
+        run_as_member(job);
+    } else if fields::uses_host(job) && read_label(&node, HOST_PROCESSES_LABEL) != "true" {
         return Err(Failure::usage(
             "--host is not allowed on this server; use --image, or start the server with \
              --allow-host-processes",
         ));
     }
     Ok(describe_unenforced_limits(job, &node))
+}
+
+/// Leaves the IDs to the node, which maps a container's root to the account and knows its groups.
+fn run_as_member(job: &mut Job) {
+    if !fields::uses_host(job) {
+        command::set_user(job, &UnixUser::default());
+    } else if let Some(context) = &mut pod_spec_mut(job).security_context {
+        (context.supplemental_groups, context.supplemental_groups_policy) = (None, None);
+    }
 }
 
 fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {

@@ -67,7 +67,7 @@ impl Level {
         }
     }
 
-    fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         [Level::Privileged, Level::Baseline, Level::Restricted]
             .into_iter()
             .find(|level| level.name() == text)
