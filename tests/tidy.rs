@@ -11,6 +11,7 @@ use std::{
 /// The workspace crates that each crate may depend on.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("json", &[]),
+    ("accounts", &[]),
     ("cdi", &[]),
     ("codec", &["json"]),
     ("fairness", &[]),
