@@ -29,6 +29,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "apiserver",
         &[
+            "accounts",
             "api",
             "codec",
             "fairness",

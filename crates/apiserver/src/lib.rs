@@ -86,7 +86,11 @@ pub use codec::body::parse_yaml;
 pub use error::StartError;
 pub use history::{HistoryMode, replication::ReplicationOptions};
 pub use identity::Identity;
-pub use server::{ApiServer, options::Options};
+pub use server::{
+    ApiServer,
+    options::Options,
+    sign_in::{MemberCredentials, SignInError},
+};
 pub use storage::capacity::{MemoryLimit, STORE_LIMIT_BYTES};
 pub use transport::{audit::AuditLog, in_process::InProcess};
 

@@ -131,6 +131,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
                 Plugin::ServiceAccount,
                 Plugin::TopologyLabels,
                 Plugin::ParentJob,
+                Plugin::Membership,
                 Plugin::LimitRanger,
                 Plugin::MountableSecrets,
             ],
@@ -328,6 +329,8 @@ pub(crate) enum Plugin {
     TokenSecret,
     /// Labels a Pod with the Job whose Pod owns it.
     ParentJob,
+    /// Rejects the new Pods of an account that has left the team.
+    Membership,
     /// Copies the zone and region labels of the node.
     TopologyLabels,
     /// Sets the default StorageClass and the protection finalizer, and checks expansion.

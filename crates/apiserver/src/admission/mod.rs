@@ -10,6 +10,7 @@ pub(crate) mod certificates;
 mod cluster_ips;
 mod job_webhooks;
 mod limit_ranges;
+mod membership;
 mod mountable_secrets;
 pub(crate) mod namespace_lifecycle;
 mod network_policies;
@@ -298,6 +299,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
                 limit_ranges::check(review, object).await?
             }
             Plugin::JobWebhook(path) => job_webhooks::check(review, object, path)?,
+            Plugin::Membership if review.old.is_none() => membership::check(review).await?,
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::check(review, object).await?,
             Plugin::SingleDefaultPriority => {

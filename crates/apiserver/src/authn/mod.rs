@@ -5,7 +5,9 @@
 //! supply an already verified identity.
 
 mod bootstrap_tokens;
+pub(crate) mod member_tokens;
 pub(crate) mod static_tokens;
+pub(crate) mod team;
 pub(crate) mod tokens;
 
 use std::sync::{Arc, OnceLock};
@@ -18,7 +20,7 @@ use http::{
 use piecework_api::{bootstrap_token::Token, status::Status};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use self::static_tokens::StaticTokens;
+use self::{static_tokens::StaticTokens, team::Team};
 use crate::{
     error::ApiResult, identity::Identity, pki::TokenKey, random::Identifiers, storage::Storage,
 };
@@ -29,6 +31,7 @@ pub(crate) struct Authenticator {
     identifiers: Arc<Identifiers>,
     pub(crate) token_key: TokenKey,
     pub(crate) static_tokens: OnceLock<StaticTokens>,
+    pub(crate) team: OnceLock<Arc<Team>>,
 }
 
 impl Authenticator {
@@ -37,7 +40,13 @@ impl Authenticator {
         identifiers: Arc<Identifiers>,
         token_key: TokenKey,
     ) -> Self {
-        Authenticator { storage, identifiers, token_key, static_tokens: OnceLock::new() }
+        Authenticator {
+            storage,
+            identifiers,
+            token_key,
+            static_tokens: OnceLock::new(),
+            team: OnceLock::new(),
+        }
     }
 }
 
@@ -75,6 +84,9 @@ pub(crate) async fn authenticate(
     let Some(token) = parse_bearer_token(headers) else { return Ok(Identity::anonymous().into()) };
     match authenticate_token(authenticator, token, &[tokens::ISSUER.to_owned()]).await? {
         Ok((identity, _)) => Ok(identity.into()),
+        Err(reason) if token.starts_with(member_tokens::PREFIX) => {
+            Err(Status { message: reason, ..Status::unauthorized() }.into())
+        }
         Err(reason) => {
             tracing::debug!(reason, "rejected bearer token");
             Err(Status::unauthorized().into())
@@ -89,6 +101,21 @@ pub(crate) async fn authenticate_token(
     token: &str,
     audiences: &[String],
 ) -> ApiResult<Result<(Identity, Vec<String>), String>> {
+    let verdict = verify_token(authenticator, token, audiences).await?;
+    if let (Ok((identity, _)), Some(team)) = (&verdict, authenticator.team.get())
+        && let Some(account) = team::find_account(&authenticator.storage, identity).await?
+        && let Err(reason) = team.check_member(&account).await?
+    {
+        return Ok(Err(reason));
+    }
+    Ok(verdict)
+}
+
+async fn verify_token(
+    authenticator: &Authenticator,
+    token: &str,
+    audiences: &[String],
+) -> ApiResult<Result<(Identity, Vec<String>), String>> {
     let server_audiences: Vec<String> =
         audiences.iter().filter(|audience| *audience == tokens::ISSUER).cloned().collect();
     let identity = match (
@@ -97,7 +124,13 @@ pub(crate) async fn authenticate_token(
     ) {
         (Some(identity), _) => Ok(identity.clone()),
         (None, Some(token)) => bootstrap_tokens::authenticate(authenticator, &token).await?,
-        (None, None) => return tokens::authenticate(authenticator, token, audiences).await,
+        (None, None) => match token.strip_prefix(member_tokens::PREFIX) {
+            Some(token) => match member_tokens::authenticate(authenticator, token).await? {
+                Err(reason) => return Ok(Err(reason)),
+                identity => identity,
+            },
+            None => return tokens::authenticate(authenticator, token, audiences).await,
+        },
     };
     Ok(match identity {
         Ok(identity) if !server_audiences.is_empty() => Ok((identity, server_audiences)),

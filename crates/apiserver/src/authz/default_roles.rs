@@ -3,7 +3,9 @@
 //!
 //! Unauthenticated users get only `system:public-info-viewer` and the `cluster-info` ConfigMap.
 
-use piecework_api::{bootstrap_token, certificates::NODES, history, metrics};
+use piecework_api::{
+    bootstrap_token, certificates::NODES, history, metrics, team::MEMBERS_GROUP, usage,
+};
 use piecework_json::{Value, json};
 
 use super::{Rule, control_plane_roles, default_metadata::build_metadata, rbac::GROUP, rule::READ};
@@ -14,6 +16,10 @@ const ALL_VERBS: &[&str] =
     &["create", "delete", "deletecollection", "get", "list", "patch", "update", "watch"];
 const AGGREGATE: &str = "rbac.authorization.k8s.io/aggregate-to-";
 const CERTIFICATES: &str = "certificates.k8s.io";
+/// What every team member may read, cluster-wide.
+const MEMBER_ROLE: &str = "piecework:member";
+/// What a team member may do in their own namespace.
+pub(crate) const OWNER_ROLE: &str = "piecework:owner";
 
 /// Returns the default ClusterRoles. Aggregated roles have no rules yet.
 pub(crate) fn build_cluster_roles() -> Vec<Value> {
@@ -80,6 +86,8 @@ pub(crate) fn build_cluster_roles() -> Vec<Value> {
         build_aggregate_to_role("admin", build_admin_rules()),
         build_aggregate_to_role("edit", build_edit_rules()),
         build_aggregate_to_role("view", build_view_rules()),
+        build_role(MEMBER_ROLE, build_member_rules()),
+        build_role(OWNER_ROLE, build_owner_rules()),
     ];
     roles.extend(control_plane_roles::build_cluster_roles());
     roles
@@ -94,6 +102,7 @@ pub(crate) fn build_cluster_role_bindings() -> Vec<Value> {
         build_binding("system:public-info-viewer", &[AUTHENTICATED, UNAUTHENTICATED]),
         build_binding("system:monitoring", &["system:monitoring"]),
         build_binding("system:service-account-issuer-discovery", &["system:serviceaccounts"]),
+        build_binding(MEMBER_ROLE, &[MEMBERS_GROUP]),
         build_named_binding(
             "piecework:kubelet-bootstrap",
             "system:node-bootstrapper",
@@ -235,6 +244,24 @@ fn build_node_rules() -> Vec<Rule> {
             &["leases"],
         ),
     ]
+}
+
+fn build_member_rules() -> Vec<Rule> {
+    vec![
+        Rule::new(READ, &[""], &["namespaces", "nodes"]),
+        Rule::new(READ, &["node.k8s.io"], &["runtimeclasses"]),
+        Rule::new(READ, &["scheduling.k8s.io"], &["priorityclasses"]),
+        Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
+        Rule::new(READ, &[metrics::GROUP], &["nodes"]),
+        Rule::new(&["get", "list"], &[history::GROUP], &[usage::RESOURCE]),
+    ]
+}
+
+/// The default rules of `admin`, and `kubectl debug`. The role is not aggregated, so that
+/// installing a chart cannot widen it.
+fn build_owner_rules() -> Vec<Rule> {
+    let debug = Rule::new(&["get", "patch", "update"], &[""], &["pods/ephemeralcontainers"]);
+    [build_view_rules(), build_edit_rules(), build_admin_rules(), vec![debug]].concat()
 }
 
 fn build_admin_rules() -> Vec<Rule> {

@@ -17,15 +17,16 @@ pub(crate) mod nodes;
 pub(crate) mod rbac;
 mod rule;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 pub(crate) use attributes::{Attributes, ResourceAttributes};
 pub(crate) use escalation::check as check_escalation;
-use piecework_api::kinds;
+use piecework_api::{kinds, team::AccountId};
 pub(crate) use rule::Rule;
 
 use self::{follower::Follower, node_index::NodeIndex, rbac::Rbac};
 use crate::{
+    authn::team::{Team, find_owner},
     error::ApiResult,
     identity::{Identity, is_superuser, node_name},
     storage::{Storage, keys},
@@ -36,6 +37,7 @@ pub(crate) struct Authorizer {
     storage: Arc<Storage>,
     rbac: Follower<Rbac>,
     nodes: Follower<NodeIndex>,
+    pub(crate) team: OnceLock<Arc<Team>>,
 }
 
 impl Authorizer {
@@ -43,7 +45,12 @@ impl Authorizer {
         let pods = kinds::by_kind("v1", "Pod")
             .map(|kind| keys::build_prefix(kind, None))
             .unwrap_or_default();
-        Authorizer { storage, rbac: Follower::new(rbac::PREFIX), nodes: Follower::new(&pods) }
+        Authorizer {
+            storage,
+            rbac: Follower::new(rbac::PREFIX),
+            nodes: Follower::new(&pods),
+            team: OnceLock::new(),
+        }
     }
 
     /// Applies queued changes. Called periodically, because an idle server makes no decisions and
@@ -68,7 +75,32 @@ pub(crate) async fn check_access(
     {
         return Ok(Some("allowed by the node authorizer".to_owned()));
     }
-    Ok(authorizer.rbac.view(&authorizer.storage).await?.check_access(identity, attributes))
+    let reason =
+        authorizer.rbac.view(&authorizer.storage).await?.check_access(identity, attributes);
+    if let (Some(_), Some(team), Attributes::Resource(attributes)) =
+        (&reason, authorizer.team.get(), attributes)
+        && let Some(grantor) = find_grantor(authorizer, identity, attributes).await?
+        && team.check_member(&grantor).await?.is_err()
+    {
+        return Ok(None);
+    }
+    Ok(reason)
+}
+
+/// Returns the owner of the namespace, if an allowed action depends on the RoleBindings there.
+pub(crate) async fn find_grantor(
+    authorizer: &Authorizer,
+    identity: &Identity,
+    attributes: &ResourceAttributes,
+) -> ApiResult<Option<AccountId>> {
+    if is_superuser(identity) || node_name(identity).is_some() {
+        return Ok(None);
+    }
+    let owner = find_owner(&authorizer.storage, &attributes.namespace).await?;
+    let cluster_wide =
+        Attributes::Resource(ResourceAttributes { namespace: String::new(), ..attributes.clone() });
+    let rbac = authorizer.rbac.view(&authorizer.storage).await?;
+    Ok(owner.filter(|_| rbac.check_access(identity, &cluster_wide).is_none()))
 }
 
 /// Returns all rules that apply to `identity` in `namespace`. An empty namespace selects only

@@ -4,7 +4,8 @@ use axum::body::Body;
 use futures::{StreamExt, future::ready, stream};
 use tokio::sync::watch;
 
-/// Becomes true when the request's listener shuts down, so that watches end cleanly.
+/// Becomes true when the request's listener shuts down or its access is revoked, so that watches
+/// end cleanly.
 #[derive(Debug, Clone)]
 pub(crate) struct ShutdownSignal(pub(crate) watch::Receiver<bool>);
 

@@ -1,6 +1,7 @@
 //! [`ApiServer`], which constructs the layers and connects them.
 
 pub(crate) mod options;
+pub(crate) mod sign_in;
 
 use std::{
     io,
@@ -14,7 +15,7 @@ use tokio::{net::TcpListener, sync::watch};
 use self::options::Options;
 use crate::{
     admission::{Admission, NodeLossTolerations},
-    authn::{Authenticator, static_tokens::StaticTokens},
+    authn::{Authenticator, static_tokens::StaticTokens, team::Team},
     authz::Authorizer,
     clock::{self, Clock},
     cluster_info::ClusterInfo,
@@ -189,6 +190,14 @@ impl ApiServer {
     /// Enables authentication with static tokens. Only the first call has an effect.
     pub fn accept_tokens(&self, tokens: StaticTokens) {
         let _ = self.pipeline.authenticator.static_tokens.set(tokens);
+    }
+
+    /// Lets the accounts of a Unix group [sign in](ApiServer::sign_in), and ends the access of
+    /// those that leave it. Only the first call has an effect.
+    pub fn accept_team(&self, group: String) {
+        let team = Arc::new(Team::new(group));
+        let _ = self.pipeline.authorizer.team.set(team.clone());
+        let _ = self.pipeline.authenticator.team.set(team);
     }
 
     /// Records subsequent requests in an audit log. Only the first call has an effect.

@@ -9,3 +9,4 @@ mod deadline;
 pub(crate) mod in_process;
 pub(crate) mod listener;
 pub(crate) mod pipeline;
+mod revocation;

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::{
     audit::{self, AuditLog, AuditRecord},
-    body_drain, deadline,
+    body_drain, deadline, revocation,
 };
 use crate::{
     authn::{self, Authenticator},
@@ -239,6 +239,7 @@ async fn dispatch(
     request.reason = Some(
         filter::authorize(&pipeline.authorizer, request, target, *verb, method, uri.path()).await?,
     );
+    revocation::stop_on_departure(pipeline, request, route).await?;
 
     let mut throttle = pipeline.flow_control.throttle(request, seat);
     throttle.classify(&*pipeline.handlers.storage.store, target, *verb);

@@ -1,18 +1,19 @@
-//! Signs and verifies ServiceAccount tokens as JWTs (RFC 7519).
+//! Signs and verifies tokens as JWTs (RFC 7519).
 //!
 //! Only ES256 signatures by the server's own key are accepted. The caller checks lifetime and
-//! audience with [`Claims::validate`], which uses the server's injected clock.
+//! audience, using the server's injected clock.
 
 use jsonwebtoken::{Algorithm, Header, Validation};
+use serde::{Serialize, de::DeserializeOwned};
 
-use super::{INVALID, ISSUER, claims::Claims};
+use super::{INVALID, ISSUER};
 use crate::pki::TokenKey;
 
 /// Maximum token size in bytes.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
 /// Signs `claims` and returns the token.
-pub(super) fn encode(key: &TokenKey, claims: &Claims) -> Result<String, String> {
+pub(crate) fn encode(key: &TokenKey, claims: &impl Serialize) -> Result<String, String> {
     // Kubernetes omits `typ`.
     let header =
         Header { typ: None, kid: Some(key.id().to_owned()), ..Header::new(Algorithm::ES256) };
@@ -21,11 +22,11 @@ pub(super) fn encode(key: &TokenKey, claims: &Claims) -> Result<String, String> 
 }
 
 /// Verifies the issuer and signature of `token`. Error messages match those of Kubernetes.
-pub(super) fn decode(key: &TokenKey, token: &str) -> Result<Claims, &'static str> {
+pub(crate) fn decode<C: DeserializeOwned>(key: &TokenKey, token: &str) -> Result<C, &'static str> {
     if token.len() > MAX_TOKEN_BYTES {
         return Err(INVALID);
     }
-    if read_key_id(key, token).ok_or(INVALID)? != key.id() {
+    if read_key_id::<C>(key, token).ok_or(INVALID)? != key.id() {
         return Err("invalid signature, no keys found");
     }
     jsonwebtoken::decode(token, &key.decoding_key(), &build_validation())
@@ -34,10 +35,10 @@ pub(super) fn decode(key: &TokenKey, token: &str) -> Result<Claims, &'static str
 }
 
 /// Returns the unverified key ID, or `None` if `token` is malformed or names another issuer.
-fn read_key_id(key: &TokenKey, token: &str) -> Option<String> {
+fn read_key_id<C: DeserializeOwned>(key: &TokenKey, token: &str) -> Option<String> {
     let mut validation = build_validation();
     validation.insecure_disable_signature_validation();
-    jsonwebtoken::decode::<Claims>(token, &key.decoding_key(), &validation).ok()?.header.kid
+    jsonwebtoken::decode::<C>(token, &key.decoding_key(), &validation).ok()?.header.kid
 }
 
 fn build_validation() -> Validation {
@@ -60,7 +61,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        authn::tokens::claims::{ObjectRef, PrivateClaims},
+        authn::tokens::claims::{Claims, ObjectRef, PrivateClaims},
         pki::Pki,
     };
 
@@ -86,10 +87,11 @@ mod tests {
             sub: "s".into(),
         };
         let token = encode(&key, &claims).unwrap();
-        assert_eq!(decode(&key, &token).as_ref(), Ok(&claims));
+        assert_eq!(decode::<Claims>(&key, &token).as_ref(), Ok(&claims));
         // The token still verifies after the key is reloaded from disk.
         assert_eq!(
-            decode(&Pki::open(dir.path()).unwrap().load_token_key().unwrap(), &token).as_ref(),
+            decode::<Claims>(&Pki::open(dir.path()).unwrap().load_token_key().unwrap(), &token)
+                .as_ref(),
             Ok(&claims)
         );
         let parts: Vec<&str> = token.split('.').collect();
@@ -121,7 +123,7 @@ mod tests {
             String::new(),
         ];
         for text in forged {
-            assert!(decode(&key, &text).is_err(), "{text}");
+            assert!(decode::<Claims>(&key, &text).is_err(), "{text}");
         }
     }
 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod claims;
 pub(crate) mod issue;
-mod jwt;
+pub(super) mod jwt;
 mod verify;
 
 pub(crate) use issue::issue_for_secret;

@@ -30,7 +30,7 @@ pub(crate) async fn authenticate(
     token: &str,
     audiences: &[String],
 ) -> ApiResult<Result<(Identity, Vec<String>), String>> {
-    let claims = match jwt::decode(&authenticator.token_key, token) {
+    let claims: Claims = match jwt::decode(&authenticator.token_key, token) {
         Ok(claims) => claims,
         Err(reason) => return Ok(Err(reason.to_owned())),
     };
