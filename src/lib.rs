@@ -35,3 +35,4 @@ mod doctor;
 pub mod host;
 mod node;
 pub mod process;
+mod team;

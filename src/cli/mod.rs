@@ -86,7 +86,11 @@ pub enum Command {
     /// Copy, back up or restore a server's data.
     #[command(after_help = help::examples::STORE)]
     Store(StoreToolOptions),
-    /// Issue a client certificate and print a kubeconfig for it.
+    /// Issue credentials for kubectl or another host.
+    ///
+    /// A member of this host's team server gets a token for 30 days, as a context in
+    /// ~/.kube/config. The owner of a server gets a client certificate on standard output. If
+    /// standard output is a file, either is written there, and the file is made private.
     #[command(after_help = help::examples::KUBECONFIG)]
     Kubeconfig(KubeconfigOptions),
     /// Print a completion script for a shell.
@@ -152,6 +156,9 @@ pub struct ServerOptions {
     /// Port that other servers use for logs and exec on this node; use 0 to pick a free port.
     #[arg(long, value_name = "PORT", default_value_t = 0)]
     pub agent_port: u16,
+    /// Let every account in this Unix group submit Jobs, which run as that account; needs root.
+    #[arg(long, value_name = "GROUP")]
+    pub team: Option<String>,
     /// Add a hostname or IP address to the server certificate; may be repeated.
     #[arg(long, value_name = "NAME", value_parser = parse_certificate_name)]
     pub tls_san: Vec<String>,
@@ -342,9 +349,12 @@ pub struct KubeconfigOptions {
     /// The server's data directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Server URL to put in the kubeconfig [default: the URL in DIR/kubeconfig].
+    /// Server URL to put in the kubeconfig [default: the address that it listens on].
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
+    /// Print a member's kubeconfig instead of adding it to ~/.kube/config.
+    #[arg(long)]
+    pub print: bool,
 }
 
 #[derive(Debug, Clone, Args)]

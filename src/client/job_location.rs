@@ -47,7 +47,11 @@ pub async fn locate(flags: &ServerFlags, query: &JobQuery) -> anyhow::Result<Sel
         jobs => locator.are_local(jobs).await,
     };
     if is_local.map_err(|error| RunError::rejected(format!("{error:#}")))? {
-        return Ok(Selection::Directory { path: locator.history.data_dir, stopped_url: None });
+        return Ok(Selection::Directory {
+            path: locator.history.data_dir,
+            stopped_url: None,
+            team_error: None,
+        });
     }
     locator.selected
 }

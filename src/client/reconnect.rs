@@ -1,34 +1,60 @@
-//! A client that follows a local server across restarts.
+//! A client that follows a local server across restarts and the expiry of its credentials.
 
 use std::{path::PathBuf, sync::Arc};
 
+use anyhow::Context;
+use http::{Request, StatusCode};
+use kube::client::Body;
 use piecework_telemetry::format_error_chain;
 use tokio::sync::Mutex;
 use tower::BoxError;
 
 use super::{interactive::connect, kubeconfig::load_config};
+use crate::team::client::sign_in;
 
-/// Wraps `client` so that it reloads the kubeconfig in `data_dir` after a connection error, since
-/// the server may have moved to another port. The failed request is not repeated.
-///
-/// Other kubeconfigs are never reloaded: their current context may now name another cluster.
-pub fn follow_server(client: kube::Client, data_dir: PathBuf) -> kube::Client {
-    let namespace = client.default_namespace().to_owned();
-    let current = Arc::new(Mutex::new(client));
-    let service = tower::service_fn(move |request| {
-        let (current, kubeconfig) = (current.clone(), data_dir.join("kubeconfig"));
-        async move {
-            let client = current.lock().await.clone();
-            let error = match client.send(request).await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-            if let Ok(client) = load_config(&kubeconfig).await.and_then(connect) {
-                *current.lock().await = client;
+/// Where a local server's current address and credentials are. A user's own kubeconfig is never
+/// reloaded, because its current context may now name another cluster.
+#[derive(Clone)]
+pub enum LocalServer {
+    DataDir(PathBuf),
+    Team,
+}
+
+impl LocalServer {
+    /// Wraps `client` so that it is replaced after a connection error or a 401. Only the latter
+    /// request is repeated, because it had no effect.
+    pub fn follow(self, client: kube::Client) -> kube::Client {
+        let namespace = client.default_namespace().to_owned();
+        let current = Arc::new(Mutex::new(client));
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let (current, server) = (current.clone(), self.clone());
+            async move {
+                let (head, body) = request.into_parts();
+                let copy = body.try_clone().map(|body| Request::from_parts(head.clone(), body));
+                let client = current.lock().await.clone();
+                let mut result = client.send(Request::from_parts(head, body)).await;
+                let status = result.as_ref().ok().map(|response| response.status());
+                if status.is_none_or(|status| status == StatusCode::UNAUTHORIZED)
+                    && let Ok(client) = server.connect().await
+                {
+                    *current.lock().await = client.clone();
+                    if let (Some(_), Some(copy)) = (status, copy) {
+                        result = client.send(copy).await;
+                    }
+                }
+                result.map_err(|error| {
+                    let cause = std::error::Error::source(&error).unwrap_or(&error);
+                    BoxError::from(format_error_chain(cause))
+                })
             }
-            let cause = std::error::Error::source(&error).unwrap_or(&error);
-            Err(BoxError::from(format_error_chain(cause)))
+        });
+        kube::Client::new(service, namespace)
+    }
+
+    async fn connect(&self) -> anyhow::Result<kube::Client> {
+        match self {
+            Self::DataDir(path) => connect(load_config(&path.join("kubeconfig")).await?),
+            Self::Team => sign_in().await?.context("no team server")?.connect().await,
         }
-    });
-    kube::Client::new(service, namespace)
+    }
 }

@@ -1,7 +1,7 @@
 //! Chooses the server for a client command.
 //!
 //! The order is `--kubeconfig` or `--data-dir`, `$KUBECONFIG`, the running server of the default
-//! data directory, `~/.kube/config`. It is the same for every command.
+//! data directory, the team server, `~/.kube/config`. It is the same for every command.
 
 use std::{
     path::{Path, PathBuf},
@@ -9,6 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow};
+use piecework_apiserver::SignInError;
 use piecework_cli::ServerFlags;
 
 use super::{
@@ -16,8 +17,12 @@ use super::{
     kubeconfig::{infer_config, load_config},
     local_jobs::LocalHistory,
     offline, print_note,
+    reconnect::LocalServer,
 };
-use crate::data_dir;
+use crate::{
+    data_dir,
+    team::{Login, client::sign_in},
+};
 
 /// A local server that neither answers nor refuses within this time is assumed to be busy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,6 +48,8 @@ pub enum Selection {
         path: PathBuf,
         /// The URL of its stopped server, if it had one.
         stopped_url: Option<String>,
+        /// Why the host's team server is not used, if there is one.
+        team_error: Option<SignInError>,
     },
 }
 
@@ -78,7 +85,8 @@ impl Selection {
                 }
                 Ok(connection)
             }
-            Self::Directory { path, stopped_url } => Err(build_start_error(&path, stopped_url)),
+            Self::Directory { stopped_url: None, team_error: Some(error), .. } => Err(error.into()),
+            Self::Directory { path, stopped_url, .. } => Err(build_start_error(&path, stopped_url)),
         }
     }
 
@@ -91,6 +99,10 @@ impl Selection {
         let Some(path) = self.find_offline_directory() else {
             return self.connect_to_server().context("no Job history was found");
         };
+        if let Self::Directory { team_error: Some(error @ SignInError::Unavailable(_)), .. } = &self
+        {
+            print_note(&format!("Warning: {error}, so only the local history is used"));
+        }
         Ok(Connection {
             client: offline::serve_history(&path).await?,
             url: None,
@@ -176,32 +188,69 @@ async fn select_directory(path: PathBuf) -> anyhow::Result<Selection> {
     if path.join("kubeconfig").exists() {
         return probe_directory(path).await;
     }
-    // Without this, a lack of permission would look like an empty directory.
+    check_readable(&path)?;
+    Ok(Selection::Directory { path, stopped_url: None, team_error: None })
+}
+
+/// Without this, a lack of permission would look like an empty directory.
+fn check_readable(path: &Path) -> anyhow::Result<()> {
     path.read_dir().with_context(|| format!("cannot read data directory {}", path.display()))?;
-    Ok(Selection::Directory { path, stopped_url: None })
+    Ok(())
 }
 
 async fn select_default() -> anyhow::Result<Selection> {
     // A broken configuration file must not redirect the command to another cluster.
     let configured = data_dir::find_configured_path()?;
     let standard = || data_dir::standard_path().ok().filter(|path| path.exists());
-    let Some(path) = configured.or_else(standard) else { return select_inferred().await };
-    if !path.join("kubeconfig").exists() {
-        return match select_inferred().await {
-            Err(_) => select_directory(path).await,
-            server => server,
-        };
-    }
-    let local = probe_directory(path).await?;
-    if let Selection::Directory { path, stopped_url } = &local
-        && let Ok(Selection::Server(other)) = select_inferred().await
+    let path = configured.or_else(standard);
+    let stopped_url = match &path {
+        Some(path) if path.join("kubeconfig").exists() => {
+            match probe_directory(path.clone()).await? {
+                Selection::Directory { stopped_url, .. } => stopped_url,
+                running => return Ok(running),
+            }
+        }
+        _ => None,
+    };
+    let (other, team_error) = match sign_in().await {
+        Ok(Some(login)) => (Ok(select_team(login).await?), None),
+        result => (select_inferred().await, result.err()),
+    };
+    match (other, path) {
         // ~/.kube/config may be a copy of the stopped server's file.
-        && let Some(url) = other.url.as_ref().filter(|_| other.url != *stopped_url)
-    {
-        let caveat = format!("the server of {} is stopped, so {url} is used", path.display());
-        return Ok(Selection::Server(Connection { caveat: Some(caveat), ..other }));
+        (Ok(Selection::Server(other)), path) if other.url != stopped_url => {
+            let skipped = match (path, stopped_url, team_error) {
+                (Some(path), Some(_), _) => {
+                    Some(format!("the server of {} is stopped", path.display()))
+                }
+                (.., Some(error @ SignInError::Unavailable(_))) => Some(error.to_string()),
+                _ => None,
+            };
+            let url = other.url.as_deref().unwrap_or_default();
+            let caveat = skipped.map(|reason| format!("{reason}, so {url} is used"));
+            Ok(Selection::Server(Connection { caveat, ..other }))
+        }
+        (_, Some(path)) => {
+            check_readable(&path)?;
+            Ok(Selection::Directory { path, stopped_url, team_error })
+        }
+        (other, None) => team_error.map_or(other, |error| Err(error.into())),
     }
-    Ok(local)
+}
+
+async fn select_team(login: Login) -> anyhow::Result<Selection> {
+    Ok(Selection::Server(Connection {
+        client: LocalServer::Team.follow(login.connect().await?),
+        url: Some(login.url),
+        data_dir: None,
+        not_found_hint: None,
+        caveat: None,
+    }))
+}
+
+/// Returns whether the server of a data directory is running.
+pub async fn is_running(data_dir: &Path) -> bool {
+    matches!(probe_directory(data_dir.into()).await, Ok(Selection::Server(_)))
 }
 
 fn read_variable() -> Option<PathBuf> {
@@ -251,7 +300,7 @@ async fn probe_directory(path: PathBuf) -> anyhow::Result<Selection> {
     Ok(match tokio::time::timeout(PROBE_TIMEOUT, connection.client.send(request)).await {
         Ok(Err(error)) => {
             tracing::debug!(%error, "the local server is not reachable");
-            Selection::Directory { path, stopped_url: connection.url }
+            Selection::Directory { path, stopped_url: connection.url, team_error: None }
         }
         _ => Selection::Server(Connection { data_dir: Some(path), ..connection }),
     })

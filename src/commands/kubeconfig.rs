@@ -1,32 +1,50 @@
-//! `piecework kubeconfig`: prints a kubeconfig with a new client certificate.
+//! `piecework kubeconfig`: issues a team member's token or a client certificate.
 //!
 //! The server's existing CA signs the certificate; this command never creates a CA.
 
-use std::{io::Write, path::Path};
+use std::{
+    io::Write,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Context, bail};
 use kube::config::Kubeconfig;
 use piecework_apiserver::pki::Pki;
+use piecework_fs::private;
+use rustix::fs::{FileType, Mode, fchmod, fstat};
 
 use crate::{
     cli::KubeconfigOptions,
-    client::kubeconfig::{ADMINISTRATOR, to_external_url},
+    client::{
+        kubeconfig::{ADMINISTRATOR, to_external_url},
+        print_note, selection,
+    },
     data_dir,
+    host::default_node_name,
+    team::{Login, client::sign_in},
 };
 
-/// Issues a client certificate and prints its kubeconfig.
+/// Issues credentials and writes their kubeconfig.
 ///
 /// # Errors
 ///
-/// Fails if the data directory has no usable CA, the server URL is unknown, or stdout cannot be
-/// written.
-pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
-    let directory = match options.data_dir.or_else(data_dir::ephemeral::find_enclosing_server) {
-        Some(directory) => directory,
-        None => data_dir::default_path()?,
-    };
+/// Fails if the caller has neither a team server nor a usable CA, if the server URL is unknown, or
+/// if the kubeconfig cannot be written.
+pub async fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
+    let chosen = options.data_dir.clone().or_else(data_dir::ephemeral::find_enclosing_server);
+    let wants_certificate = chosen.is_some() || options.user.is_some();
+    let directory = chosen.map_or_else(data_dir::default_path, Ok)?;
     let pki = directory.join("pki");
-    if !pki.join("pki/ca.crt").exists() {
+    let has_ca = pki.join("pki/ca.crt").exists();
+    if !wants_certificate && !selection::is_running(&directory).await {
+        match sign_in().await {
+            Ok(Some(login)) => return write_login(login, options),
+            Err(error) if !has_ca => return Err(error.into()),
+            _ => {}
+        }
+    }
+    if !has_ca {
         bail!(
             "no CA found in {}; pass an initialized server data directory with --data-dir",
             directory.display()
@@ -45,7 +63,79 @@ pub fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
             &options.groups.iter().map(String::as_str).collect::<Vec<_>>(),
         ),
     };
-    std::io::stdout().write_all(text?.as_bytes()).context("failed to write to standard output")
+    print_privately(&text?)
+}
+
+fn write_login(mut login: Login, options: KubeconfigOptions) -> anyhow::Result<()> {
+    let url = options.server.unwrap_or_else(|| to_external_url(&login.url));
+    let authority = url.strip_prefix("https://").unwrap_or(&url);
+    login.url = format!("https://{authority}");
+    if options.print || is_stdout_a_file() {
+        print_privately(&format_yaml(&login.to_kubeconfig())?)?;
+        if let Ok(address) = authority.parse::<SocketAddr>()
+            && address.ip().is_loopback()
+        {
+            print_note(&format!(
+                "To reach this loopback address from another host, run there: ssh -N -L \
+                 {address}:{address} {}",
+                default_node_name()
+            ));
+        }
+    } else {
+        let home = std::env::var_os("HOME").context("HOME is not set; use --print")?;
+        let path = PathBuf::from(home).join(".kube/config");
+        add_context(&path, login.to_kubeconfig())
+            .with_context(|| format!("failed to update {}", path.display()))?;
+        print_note("For another host, use `piecework kubeconfig --print`.");
+        writeln!(std::io::stdout(), "{}", path.display())?;
+    }
+    let expiry = login.credentials.expires_at.strftime("%F %R UTC");
+    print_note(&format!("The credentials expire at {expiry}."));
+    if let Some(warning) = &login.credentials.warning {
+        print_note(&format!("Warning: {warning}"));
+    }
+    Ok(())
+}
+
+/// Merges `addition` into the file at `path`, and keeps the file's current context.
+fn add_context(path: &Path, mut addition: Kubeconfig) -> anyhow::Result<()> {
+    // The file may be a symbolic link, which must stay one.
+    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    if let Some(directory) = path.parent().filter(|directory| !directory.exists()) {
+        private::make_directory(directory)?;
+    }
+    let name = addition.current_context.take().unwrap_or_default();
+    let mut merged = match private::read(&path)? {
+        Some(text) => addition.merge(Kubeconfig::from_yaml(&text)?)?,
+        None => addition,
+    };
+    merged.current_context.take_if(|current| current.is_empty());
+    let is_current = *merged.current_context.get_or_insert_with(|| name.clone()) == name;
+    private::write(&path, &format_yaml(&merged)?)?;
+    print_note(&format!("Wrote the context {name} to {}.", path.display()));
+    if !is_current {
+        print_note(&format!("To select it, run: kubectl config use-context {name}"));
+    }
+    Ok(())
+}
+
+fn format_yaml(kubeconfig: &Kubeconfig) -> anyhow::Result<String> {
+    Ok(serde_saphyr::to_string(&serde_json::to_value(kubeconfig)?)?)
+}
+
+fn is_stdout_a_file() -> bool {
+    fstat(std::io::stdout())
+        .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
+}
+
+fn print_privately(text: &str) -> anyhow::Result<()> {
+    if is_stdout_a_file()
+        && let Err(error) = fchmod(std::io::stdout(), Mode::RUSR | Mode::WUSR)
+    {
+        // Under `sudo -u`, the file belongs to another user.
+        print_note(&format!("Warning: cannot make the output private: {error}; run chmod 600"));
+    }
+    std::io::stdout().write_all(text.as_bytes()).context("failed to write to standard output")
 }
 
 /// Reads the server URL from a kubeconfig file.

@@ -78,6 +78,8 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         _ => false,
     };
     ensure!(!uses_cni || data_dir::is_root(), "--cni-conf-dir needs root");
+    let has_team = matches!(command, Command::Server(options) if options.team.is_some());
+    ensure!(!has_team || data_dir::is_root(), "--team needs root, to run Jobs as their accounts");
     match command {
         Command::Run(options) => {
             options.temporary.directory =
@@ -184,7 +186,7 @@ async fn dispatch(
         Command::Agent(options) => agent::execute(*options).await?,
         Command::Token(options) => token::execute(options).await?,
         Command::Controllers(options) => controllers::execute(options).await?,
-        Command::Kubeconfig(options) => kubeconfig::execute(options)?,
+        Command::Kubeconfig(options) => kubeconfig::execute(options).await?,
         Command::Completion(options) => completion::execute(&options)?,
         Command::Generate(options) => generate::execute(&options)?,
         Command::Store(options) => store::execute(options.command).await?,

@@ -47,6 +47,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         }),
         node_name: name,
         audit_log: options.audit_log,
+        team: options.team,
         token_file: options.token_auth_file,
         registries: options.node.registries.to_config(),
         housekeeping: options.node.to_housekeeping()?,

@@ -23,7 +23,7 @@ use piecework_telemetry::format_error_chain;
 
 use crate::{
     cli::ui::UiOptions,
-    client::{job_location::locate, print_note, reconnect, selection::Connection},
+    client::{job_location::locate, print_note, reconnect::LocalServer, selection::Connection},
     process::{browser::BrowserLauncher, signals},
 };
 
@@ -45,7 +45,7 @@ pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> an
         (None, None) => "/".to_owned(),
     };
     let (client, mode, server) = match (url, data_dir) {
-        (Some(url), Some(path)) => (reconnect::follow_server(client, path), Mode::Server, url),
+        (Some(url), Some(path)) => (LocalServer::DataDir(path).follow(client), Mode::Server, url),
         (Some(url), None) => (client, Mode::Server, url),
         (None, path) => {
             let path = path.unwrap_or_default().display().to_string();

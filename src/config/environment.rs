@@ -23,6 +23,8 @@ const RESERVED: &[&str] = &[
     "ITEM_LD_DEBUG",
     "ITEM_LD_PRELOAD",
     "RUNNER_PLAN",
+    // Read by both a team server and its clients.
+    "TEAM_SOCKET",
     // Expanded by the systemd units.
     "AGENT_FLAGS",
     "FLAGS",

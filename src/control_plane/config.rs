@@ -66,6 +66,8 @@ pub struct ControlPlaneConfig {
     pub device_lock_dir: Option<PathBuf>,
     /// The audit log file.
     pub audit_log: Option<PathBuf>,
+    /// The Unix group whose accounts may sign in.
+    pub team: Option<String>,
     /// The static token file.
     pub token_file: Option<PathBuf>,
 }
@@ -111,6 +113,7 @@ impl ControlPlaneConfig {
             cdi_spec_dirs: Vec::new(),
             device_lock_dir: None,
             audit_log: None,
+            team: None,
             token_file: None,
         }
     }

@@ -52,6 +52,7 @@ use crate::{
         ownership::{self, DataDirOwner},
         runtime::{EmbeddedOptions, NodeRuntime, check_privileges},
     },
+    team::listener::TeamListener,
 };
 
 /// The API server's names inside the cluster; clients in Pods check its certificate against one of
@@ -101,6 +102,10 @@ impl ControlPlane {
             check_privileges(config.host_processes, config.lifetime)?;
             lock = Some(ownership::lock(&config.state_dir).await?);
         }
+        let team_listener = match &config.team {
+            Some(group) => Some(TeamListener::bind(group).await?),
+            None => None,
+        };
         let is_store_shared = matches!(config.store, StoreConfig::Etcd(_));
         let store = config
             .store
@@ -178,11 +183,19 @@ impl ControlPlane {
         let (stop_agent, agent_stopped) = watch::channel(false);
         let api = {
             let apiserver = apiserver.clone();
+            let (url, ca_pem) = (format!("https://{address}"), pki.ca_pem.clone());
             tokio::spawn(async move {
+                let sign_ins = async {
+                    match team_listener {
+                        Some(listener) => listener.serve(&apiserver, url, ca_pem).await,
+                        None => std::future::pending().await,
+                    }
+                };
                 tokio::select! {
                     biased;
                     served = apiserver.serve(listener, tls, api_stopped) => served,
                     never = kubeconfig_file.run_renewal(&time) => match never {},
+                    never = sign_ins => match never {},
                 }
             })
         };
@@ -484,6 +497,9 @@ async fn start_apiserver(
     }
     if let Some(path) = &config.audit_log {
         apiserver.set_audit_log(AuditLog::open(path)?);
+    }
+    if let Some(group) = &config.team {
+        apiserver.accept_team(group.clone());
     }
     if let Some(path) = &config.token_file {
         apiserver.accept_tokens(StaticTokens::read(path)?);

@@ -18,6 +18,7 @@ use super::{
     packages::PackageManager,
     probes::{self, ProbeResults},
 };
+use crate::team::client::sign_in;
 
 pub const MAX_USER_NAMESPACES: &str = "user.max_user_namespaces";
 /// Exists in the kernels of Debian and Arch Linux.
@@ -62,6 +63,8 @@ pub struct HostFacts {
     /// Bytes and inodes, if the filesystem limits them.
     pub disk: Observations,
     pub probes: ProbeResults,
+    /// If the host has a team server, the user's namespace there or the problem with it.
+    pub team: Option<Result<String, String>>,
 }
 
 impl HostFacts {
@@ -72,6 +75,10 @@ impl HostFacts {
     /// Fails if the probe process does. Problems of the host are facts, not errors.
     pub async fn gather(data_dir: PathBuf) -> anyhow::Result<Self> {
         let probes = probes::run(&data_dir).await?;
+        let team = sign_in().await.transpose().map(|login| {
+            let credentials = login.map_err(|error| error.to_string())?.credentials;
+            credentials.warning.map_or(Ok(credentials.namespace), Err)
+        });
         let uid = geteuid();
         let user = User::from_uid(uid).ok().flatten().map_or(uid.to_string(), |user| user.name);
         let existing = probes::find_existing_ancestor(&data_dir).canonicalize().unwrap_or_default();
@@ -110,6 +117,7 @@ impl HostFacts {
             filesystem,
             mount_point,
             probes,
+            team,
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of `server --team`, with real Unix accounts.
 
+mod identity;
+
 use std::{
     fs,
     os::unix::fs::PermissionsExt,

@@ -37,8 +37,9 @@ Examples:
 
 pub const KUBECONFIG: &str = "\
 Examples:
-  (umask 077 && piecework kubeconfig --user alice --group physics > alice.kubeconfig)
-  (umask 077 && piecework kubeconfig --server https://10.0.0.1:6443 > admin.kubeconfig)";
+  piecework kubeconfig
+  piecework kubeconfig --user alice --group physics > alice.kubeconfig
+  piecework kubeconfig --server https://10.0.0.1:6443 > laptop.kubeconfig";
 
 pub const IMAGE: &str = "\
 Examples:

@@ -30,7 +30,7 @@ const SERVER_AND_AGENT: &[Heading] = &[
             "scheduling-order",
         ],
     ),
-    ("Security", &["tls-san", "audit-log", "token-auth-file"]),
+    ("Security", &["team", "tls-san", "audit-log", "token-auth-file"]),
     ("Joining", &["server", "token-file", "ca-file", "ca-cert-hash"]),
     ("Node options", &["node-name", "node-labels", "register-with-taints"]),
     (

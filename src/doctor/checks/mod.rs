@@ -40,8 +40,18 @@ pub fn evaluate(facts: &HostFacts) -> Report {
     let container = check_container(facts, has_failure);
     let ok = !has_failure && container.status != Status::Failure;
     findings.push(("container", container));
+    findings.extend(facts.team.as_ref().map(|team| ("team", check_team(team))));
     let checks = findings.into_iter().map(|(name, finding)| CheckResult { name, finding });
     Report { ok, checks: checks.collect() }
+}
+
+fn check_team(team: &Result<String, String>) -> Finding {
+    match team {
+        Ok(namespace) => Finding::ok(format!(
+            "you can submit to the namespace {namespace}; the other checks concern local runs"
+        )),
+        Err(problem) => Finding::warning(problem, Vec::new()),
+    }
 }
 
 fn check_container(facts: &HostFacts, has_failure: bool) -> Finding {

@@ -1,0 +1,96 @@
+//! The client's end of the team socket.
+
+use std::{
+    io::{self, ErrorKind},
+    path::Path,
+    time::Duration,
+};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use kube::config::Kubeconfig;
+use piecework_apiserver::SignInError;
+use serde_json::json;
+use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
+
+use super::{Login, Reply, find_socket_path};
+use crate::{client::interactive::connect, data_dir, host::default_node_name};
+
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(20);
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Returns the caller's credentials, or `None` if the host has no team server or the caller is
+/// root, who administers it through its data directory.
+///
+/// # Errors
+///
+/// Fails if the server refuses the caller, does not answer or does not run as root.
+pub async fn sign_in() -> Result<Option<Login>, SignInError> {
+    let path = find_socket_path();
+    if data_dir::is_root() || matches!(path.try_exists(), Ok(false)) {
+        return Ok(None);
+    }
+    let attempts = async {
+        loop {
+            match read_reply(&path).await {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                result => return result,
+            }
+            tokio::time::sleep(BUSY_RETRY_DELAY).await;
+        }
+    };
+    let reason = match timeout(SIGN_IN_TIMEOUT, attempts).await {
+        Ok(Ok(reply)) => return reply.map(Some),
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => "it is stopped".into(),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "it does not answer".into(),
+    };
+    Err(SignInError::Unavailable(format!("{reason} ({})", path.display())))
+}
+
+/// Fails with `WouldBlock` if the server is busy.
+async fn read_reply(path: &Path) -> io::Result<Reply> {
+    let mut stream = UnixStream::connect(path).await?;
+    // An impostor would receive the caller's commands and variables.
+    let uid = stream.peer_cred()?.uid();
+    if uid != 0 {
+        return Err(io::Error::other(format!("its socket is served by UID {uid}, not by root")));
+    }
+    let mut reply = Vec::new();
+    if stream.read_to_end(&mut reply).await? == 0 {
+        return Err(ErrorKind::WouldBlock.into());
+    }
+    Ok(serde_json::from_slice(&reply)?)
+}
+
+impl Login {
+    /// Builds a kubeconfig whose cluster, user and context are all named `piecework-USER@HOST`.
+    pub fn to_kubeconfig(&self) -> Kubeconfig {
+        let name = format!("piecework-{}@{}", self.credentials.user, default_node_name());
+        let ca = BASE64_STANDARD.encode(&self.ca_pem);
+        let cluster = json!({"server": self.url, "certificate-authority-data": ca});
+        let context =
+            json!({"cluster": name, "user": name, "namespace": self.credentials.namespace});
+        let kubeconfig = json!({
+            "apiVersion": "v1",
+            "kind": "Config",
+            "clusters": [{"name": name, "cluster": cluster}],
+            "users": [{"name": name, "user": {"token": self.credentials.token}}],
+            "contexts": [{"name": name, "context": context}],
+            "current-context": name,
+        });
+        serde_json::from_value(kubeconfig).expect("the fields are those of a kubeconfig")
+    }
+
+    /// Builds a client with these credentials.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the URL or the CA certificate is invalid.
+    pub async fn connect(&self) -> anyhow::Result<kube::Client> {
+        let mut config =
+            kube::Config::from_custom_kubeconfig(self.to_kubeconfig(), &Default::default()).await?;
+        // The server is on this host, whatever `$HTTPS_PROXY` says.
+        config.proxy_url = None;
+        connect(config)
+    }
+}

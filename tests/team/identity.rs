@@ -1,0 +1,119 @@
+//! Signing in, credentials, and the end of access.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::{Child, Command, Stdio},
+};
+
+use piecework_fixture::{binary_path, eventually, text};
+use piecework_harness::host_test;
+
+use super::{Login, Team, launch_server, run_checked};
+
+/// The exit code of `timeout`.
+const TIMED_OUT: i32 = 124;
+
+/// Starts `script` and waits for its first line of output.
+fn start_stream(login: &Login, script: &str) -> Child {
+    let mut child = login.command(script).stdout(Stdio::piped()).spawn().unwrap();
+    let read = BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut String::new());
+    assert_ne!(read.unwrap(), 0, "{script} printed nothing");
+    child
+}
+
+#[track_caller]
+fn assert_refused(login: &Login, script: &str, reason: &str) {
+    let error = login.fails(script);
+    assert!(error.contains(reason), "{script}: {error}");
+}
+
+#[host_test(Root)]
+fn members_get_a_namespace_and_private_credentials() {
+    let team = Team::start(&["--no-agent"]);
+    let Team { alice, bob, eve, .. } = &team;
+    assert_eq!(alice.ok("piecework kubeconfig > laptop; stat -c %a laptop"), "600\n");
+    let merged = bob.ok("kubectl config set-context work >&2; kubectl config use-context work >&2
+        stat -c %a $(piecework kubeconfig)
+        kubectl config current-context; kubectl config get-contexts -o name | wc -l");
+    assert_eq!(merged, "600\nwork\n2\n");
+    assert_refused(bob, "piecework get secrets -n alice", "forbidden");
+    assert_refused(eve, "piecework get jobs", "only the Unix group lab");
+    assert_eq!(eve.ok("piecework run --host -- echo local"), "local\n");
+    assert_refused(eve, "piecework get jobs", "only the Unix group lab");
+
+    let allowed = alice.ok("export KUBECONFIG=laptop
+        kubectl create rolebinding spark --clusterrole edit --serviceaccount alice:default >&2
+        for target in roles 'pods --subresource=status' 'pods --subresource=binding' endpoints \
+            'jobs --subresource=status' endpointslices resourcequotas limitranges namespaces; do
+          if kubectl auth can-i -q patch $target; then echo $target; fi
+        done");
+    assert_eq!(allowed, "roles\n");
+    let namesake = team.admin().fails(&["get", "secrets", "-n", "alice", "--as", "alice"]);
+    assert!(namesake.contains("forbidden"), "{namesake}");
+
+    alice.ok("piecework delete rolebinding piecework:owner --wait=false; piecework get jobs");
+    assert_refused(alice, "piecework get jobs --kubeconfig laptop", "was revoked");
+}
+
+#[host_test(Root)]
+fn leaving_the_group_ends_access() {
+    let team = Team::start(&[]);
+    let Team { alice, bob, .. } = &team;
+    alice.ok("piecework kubeconfig; kubectl create token default > token
+        kubectl create rolebinding bob --clusterrole view --user bob
+        kubectl run shell --image busybox --image-pull-policy Never -- \
+            sh -c 'trap exit TERM; sleep 600 & wait'
+        kubectl wait --for condition=Ready --timeout 100s pod/shell
+        kubectl --token $(cat token) get --raw /api");
+    let streams = [
+        start_stream(alice, "kubectl exec shell -- sh -c 'echo open; sleep 600'"),
+        start_stream(alice, "kubectl get namespaces --watch"),
+        start_stream(bob, "piecework kubeconfig >/dev/null; kubectl get pods -n alice --watch"),
+    ];
+
+    run_checked(Command::new("gpasswd").args(["--delete", "alice", "lab"]));
+    for mut stream in streams {
+        assert_ne!(stream.wait().unwrap().code(), Some(TIMED_OUT));
+    }
+    assert_refused(alice, "piecework get pods", "not in the group lab");
+    assert_refused(alice, "kubectl --token $(cat token) get --raw /api", "logged in");
+    assert_refused(bob, "piecework get pods -n alice", "forbidden");
+    let error = team.admin().fails(&["run", "late", "--image", "busybox", "-n", "alice"]);
+    assert!(error.contains("not in the group lab"), "{error}");
+
+    // A primary group counts too.
+    run_checked(Command::new("usermod").args(["--gid", "lab", "alice"]));
+    eventually(|| {
+        let output = alice.output("kubectl exec shell -- true");
+        output.status.success().then_some(()).ok_or_else(|| text(&output))
+    });
+}
+
+#[host_test(Root)]
+fn a_run_follows_the_server_to_another_port() {
+    let mut team = Team::start(&[]);
+    let script = "piecework run --attach --host -- \
+                  sh -c 'echo started; until [ -e done ]; do sleep 0.1; done'";
+    let mut run = start_stream(&team.alice, script);
+    team.server.kill();
+    let error = team.bob.fails("piecework get jobs");
+    team.server = launch_server(team.path(), "127.0.0.1:0", &[]);
+    team.alice.ok("touch done");
+    assert!(run.wait().unwrap().success());
+    assert!(error.contains("it is stopped"), "{error}");
+}
+
+#[host_test(Root)]
+fn a_team_server_needs_root_a_group_and_a_free_socket() {
+    let team = Team::start(&["--no-agent"]);
+    assert_refused(&team.alice, "piecework server --team lab", "--team needs root");
+    for (group, reason) in [("lba", "no Unix group lba"), ("lab", "another server is using it")] {
+        let output = Command::new("timeout")
+            .args(["60", binary_path(), "server", "--no-agent", "--team", group, "--data-dir"])
+            .arg(team.path().join("second"))
+            .env("PIECEWORK_TEAM_SOCKET", team.path().join("run/team.sock"))
+            .output()
+            .unwrap();
+        assert!(text(&output).contains(reason), "{}", text(&output));
+    }
+}
