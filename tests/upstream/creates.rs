@@ -139,7 +139,18 @@ pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -
     // Field ownership is not compared, because upstream also records zero values that the client
     // never sent.
     body["metadata"].as_object_mut().unwrap().remove("managedFields");
+    remove_submitter(&mut body["metadata"]);
     ApiResponse { code: head.status.as_u16(), body, warnings }
+}
+
+/// Removes the one annotation that piecework adds to ordinary objects (docs/spec/usage.md).
+pub fn remove_submitter(metadata: &mut Value) {
+    if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut)
+        && annotations.remove("piecework.dev/submitter").is_some()
+        && annotations.is_empty()
+    {
+        metadata.as_object_mut().unwrap().remove("annotations");
+    }
 }
 
 /// Returns one line per difference between the two responses to a variant.

@@ -197,7 +197,9 @@ async fn finish_pod(pods: &Api<Pod>, pod: &Pod, code: i64) {
 fn without_name(pod: &Pod) -> Value {
     let mut pod = pod.clone();
     (pod.metadata.name, pod.metadata.managed_fields) = (None, None);
-    json!(pod)
+    let mut pod = json!(pod);
+    super::creates::remove_submitter(&mut pod["metadata"]);
+    pod
 }
 
 fn strip_pod_names(condition: &mut Value) {

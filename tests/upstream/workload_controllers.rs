@@ -229,6 +229,7 @@ fn format_object(object: &Value) -> String {
 /// Returns the metadata and spec without the name and the template hash, which is opaque.
 fn normalize_pod(pod: &Value) -> Value {
     let mut metadata = pod["metadata"].clone();
+    super::creates::remove_submitter(&mut metadata);
     (metadata["name"], metadata["managedFields"]) = (Value::Null, Value::Null);
     let mut text = json!({"metadata": metadata, "spec": pod["spec"]}).to_string();
     for label in ["pod-template-hash", "controller-revision-hash"] {

@@ -37,6 +37,8 @@ pub(crate) struct KindStrategy {
     pub(crate) create_action: Option<CreateAction>,
     /// The effect of writes and removals on the history archive.
     pub(crate) history: Option<HistoryRole>,
+    /// Objects are or create Pods, so the server records who submitted them.
+    pub(crate) has_submitter: bool,
     /// Requests are served from the history archive instead of the store.
     pub(crate) served_from_archive: bool,
     /// Objects are measured by the node agents on request instead of stored.
@@ -67,12 +69,16 @@ const DEFAULT: KindStrategy = KindStrategy {
     proxy_target: None,
     create_action: None,
     history: None,
+    has_submitter: false,
     served_from_archive: false,
     served_from_agents: false,
 };
 
-const WORKLOAD: KindStrategy =
-    KindStrategy { pod_security: Some(PodSecurity::Template("/spec/template")), ..DEFAULT };
+const WORKLOAD: KindStrategy = KindStrategy {
+    pod_security: Some(PodSecurity::Template("/spec/template")),
+    has_submitter: true,
+    ..DEFAULT
+};
 
 const EVENT: KindStrategy = KindStrategy {
     quota: QuotaPolicy::Exempt,
@@ -139,6 +145,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
             node_restriction: Some(NodeRestriction::Pod),
             proxy_target: Some(ProxyTarget::Pod),
             history: Some(HistoryRole::Pod),
+            has_submitter: true,
             ..DEFAULT
         },
     ),
@@ -164,6 +171,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         KindStrategy {
             admission: &[Plugin::JobWebhook("/spec/jobTemplate")],
             pod_security: Some(PodSecurity::Template("/spec/jobTemplate/spec/template")),
+            has_submitter: true,
             ..DEFAULT
         },
     ),

@@ -6,6 +6,7 @@ use std::fs;
 
 use jiff::Timestamp;
 use piecework_api::{
+    extensions::SUBMITTER_ANNOTATION,
     history::{JobOutcome, JobRecord, JobTotals},
     items::RERUN_OF_ANNOTATION,
 };
@@ -172,6 +173,7 @@ fn summarize_manifest(compressed: &[u8]) -> Option<JobRecord> {
         outcome: end.map_or(JobOutcome::Active, |(outcome, _)| outcome),
         finished_at: end.map(|(_, time)| time),
         rerun_of: job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
+        submitter: job["metadata"]["annotations"][SUBMITTER_ANNOTATION].as_str().map(str::to_owned),
         totals: JobTotals {
             items: job["spec"]["completions"].as_u64(),
             succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),

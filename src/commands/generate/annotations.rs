@@ -255,6 +255,7 @@ const INTERNAL: Section = Section {
     title: "Internal annotations",
     introduction: "piecework keeps its own state in these. Do not edit them.",
     rows: &[
+        (extensions::SUBMITTER_ANNOTATION, "Workload or Pod: the user to whom it is charged."),
         (extensions::ORIGINAL_TTL_ANNOTATION, "Job: the TTLs that `piecework run` has extended."),
         (cron::annotations::SCHEDULE_CHANGED_AT, "CronJob: when the schedule was last edited."),
         (

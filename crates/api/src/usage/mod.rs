@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
+use piecework_json::Value;
 use serde::{Deserialize, Serialize};
+
+use crate::extensions::SUBMITTER_ANNOTATION;
 
 /// The resource name of [`UsageReport`], in the group [`crate::history::GROUP`].
 pub const RESOURCE: &str = "usage";
@@ -44,4 +47,9 @@ pub struct UsageRow {
 /// Returns whether a resource counts GPUs, as `nvidia.com/gpu` does.
 pub fn is_gpu(resource: &str) -> bool {
     resource.ends_with("/gpu")
+}
+
+/// Returns the submitter of a workload or Pod.
+pub fn find_submitter(object: &Value) -> Option<&str> {
+    object["metadata"]["annotations"][SUBMITTER_ANNOTATION].as_str()
 }

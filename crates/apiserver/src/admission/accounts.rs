@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Returns the account of the request's namespace. A malformed one denies the write.
-async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
+pub(super) async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
     let namespace = review.find_namespace().await?;
     let text = namespace.as_ref().and_then(team::read_annotation);
     text.map(str::parse::<AccountId>).transpose().map_err(|error| {

@@ -23,6 +23,7 @@ mod priorities;
 pub(crate) mod quota;
 mod runtime_classes;
 pub(crate) mod service_account;
+pub(crate) mod submitter;
 pub(crate) mod token_secret;
 pub(crate) mod token_volume;
 mod tolerations;
@@ -279,6 +280,7 @@ pub(crate) async fn mutate(
             _ => {}
         }
     }
+    submitter::mutate(review, object).await?;
     defaults::apply(review.kind, object);
     Ok(namespace_defaults)
 }

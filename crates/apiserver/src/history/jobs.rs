@@ -8,6 +8,7 @@ use piecework_api::{
     history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
     meta,
+    usage::find_submitter,
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
 use piecework_json::Value;
@@ -254,6 +255,7 @@ fn build_record(job: &Value) -> JobRecord {
         cron_job: meta::controller(job)
             .filter(|owner| owner["kind"] == "CronJob")
             .and_then(|owner| owner["name"].as_str().map(str::to_owned)),
+        submitter: find_submitter(job).map(str::to_owned),
         failure_reason: find_condition(job, "Failed", "True")
             .and_then(|condition| condition["reason"].as_str().map(str::to_owned)),
         failed_items: job["spec"]["backoffLimitPerIndex"].as_u64().map(|_| {

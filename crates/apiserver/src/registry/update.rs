@@ -99,6 +99,7 @@ pub(crate) async fn write(
         let old = &decoded.object;
         nodes::check_pod_ownership(write.caller, write.kind, old)?;
         let mut desired = mutate(old)?;
+        admission::submitter::preserve(write.kind, &mut desired.object, old);
         let duplicate_owners = meta::dedup_owner_references(&mut desired.object);
         let sent_managed_fields = desired
             .object

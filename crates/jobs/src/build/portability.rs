@@ -3,7 +3,9 @@
 use k8s_openapi::api::{batch::v1::Job, core::v1::Container};
 use piecework_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
-    extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION},
+    extensions::{
+        AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION, SUBMITTER_ANNOTATION,
+    },
     items::{PARAMETERS_ANNOTATION, RERUN_OF_ANNOTATION},
 };
 use piecework_client::untyped::Failure;
@@ -15,8 +17,13 @@ use crate::{
 };
 
 /// Ignoring these does not change what runs.
-const ADVISORY: [&str; 4] =
-    [BASE_ANNOTATION, CAP_ANNOTATION, PROGRAM_ANNOTATION, RERUN_OF_ANNOTATION];
+const ADVISORY: [&str; 5] = [
+    BASE_ANNOTATION,
+    CAP_ANNOTATION,
+    PROGRAM_ANNOTATION,
+    RERUN_OF_ANNOTATION,
+    SUBMITTER_ANNOTATION,
+];
 
 /// Lists the options or annotations of `job` that Kubernetes would ignore.
 pub fn list_extensions(job: &Job) -> Vec<&str> {

@@ -18,11 +18,12 @@ use crate::{
 
 const NAME_INFIX: &str = "-rerun-";
 /// Annotations that describe how the earlier Job was created or stopped.
-const STALE_ANNOTATIONS: [&str; 4] = [
+const STALE_ANNOTATIONS: [&str; 5] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
     extensions::CANCEL_ANNOTATION,
+    extensions::SUBMITTER_ANNOTATION,
 ];
 
 /// The part of a Job to run again.

@@ -8,6 +8,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
+use piecework_api::extensions::SUBMITTER_ANNOTATION;
 
 use super::Rollout;
 use crate::{ownership, workload};
@@ -24,8 +25,14 @@ pub const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Annotations of a Deployment that its ReplicaSets do not inherit.
-const NOT_INHERITED: [&str; 5] =
-    [REVISION, REVISION_HISTORY, DESIRED_REPLICAS, MAX_REPLICAS, LAST_APPLIED];
+const NOT_INHERITED: [&str; 6] = [
+    REVISION,
+    REVISION_HISTORY,
+    DESIRED_REPLICAS,
+    MAX_REPLICAS,
+    LAST_APPLIED,
+    SUBMITTER_ANNOTATION,
+];
 /// Numbers kept in [`REVISION_HISTORY`].
 const MAX_EARLIER_REVISIONS: usize = 100;
 /// Maximum length of a ReplicaSet's name, which is a DNS subdomain.

@@ -12,7 +12,7 @@ use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use crate::{
-    admission::topology_labels,
+    admission::{submitter, topology_labels},
     codec::{body, response::ApiResponse},
     error::ApiResult,
     handlers::{Exchange, HandlerState, write_options},
@@ -102,6 +102,7 @@ async fn assign(
             return Err(Status::conflict(kind, name, &reason).into());
         }
         set_node(&mut pod, node, binding, &state.storage.format_now());
+        submitter::preserve(kind, &mut pod, &stored.object);
         let adds_metadata =
             ["labels", "annotations"].iter().any(|field| binding["metadata"][*field].is_object());
         let errors = if adds_metadata {

@@ -1,0 +1,79 @@
+//! Records to whom a workload or Pod is charged (spec/usage.md 1).
+//!
+//! A value that the client sends is replaced, not rejected, so exported manifests can be applied.
+
+use piecework_api::{
+    extensions::SUBMITTER_ANNOTATION,
+    kinds::{self, Kind},
+    meta,
+    usage::find_submitter,
+};
+use piecework_json::Value;
+
+use super::{AdmissionReview, accounts::find_account};
+use crate::{
+    error::ApiResult,
+    identity::{Identity, is_superuser},
+    storage::lookup,
+    strategy::KindStrategy,
+};
+
+/// Sets the submitter of a new object.
+pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
+    if !KindStrategy::for_kind(review.kind).has_submitter {
+        return Ok(());
+    }
+    let submitter = match find_account(review).await? {
+        Some(account) => account.name,
+        None => inherit(review, object).await?.unwrap_or_else(|| review.requester.user.clone()),
+    };
+    object["metadata"]["annotations"][SUBMITTER_ANNOTATION] = Value::from(submitter);
+    Ok(())
+}
+
+/// Undoes any change of the submitter in an update.
+pub(crate) fn preserve(kind: &Kind, new: &mut Value, old: &Value) {
+    if find_submitter(new) == find_submitter(old) || !KindStrategy::for_kind(kind).has_submitter {
+        return;
+    }
+    let annotations = &mut new["metadata"]["annotations"];
+    if let Some(submitter) = find_submitter(old) {
+        annotations[SUBMITTER_ANNOTATION] = Value::from(submitter.to_owned());
+    } else if let Some(annotations) = annotations.as_object_mut() {
+        annotations.remove(SUBMITTER_ANNOTATION);
+    }
+}
+
+/// Returns the submitter of the object on whose behalf the requester acts.
+async fn inherit(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<Option<String>> {
+    let requester = review.requester;
+    let [api_version, kind, name, uid] = match meta::controller(object) {
+        // Anyone else could name another user's object as the owner.
+        Some(owner) if is_control_plane(requester) => ["apiVersion", "kind", "name", "uid"]
+            .map(|field| owner[field].as_str().unwrap_or_default()),
+        _ => [
+            "v1",
+            "Pod",
+            get_extra(requester, "authentication.kubernetes.io/pod-name"),
+            get_extra(requester, "authentication.kubernetes.io/pod-uid"),
+        ],
+    };
+    let kind = kinds::by_kind(api_version, kind);
+    let Some(kind) = kind.filter(|kind| KindStrategy::for_kind(kind).has_submitter) else {
+        return Ok(None);
+    };
+    let parent = lookup::find(&review.admission.storage, kind, review.namespace, name).await?;
+    let parent = parent.filter(|parent| meta::uid(&parent.object) == uid);
+    // An unknown submitter stays unknown, instead of becoming the controller.
+    Ok(parent.map(|parent| find_submitter(&parent.object).unwrap_or_default().to_owned()))
+}
+
+fn is_control_plane(requester: &Identity) -> bool {
+    is_superuser(requester)
+        || requester.user == "system:kube-controller-manager"
+        || requester.in_group("system:serviceaccounts:kube-system")
+}
+
+fn get_extra<'a>(requester: &'a Identity, key: &str) -> &'a str {
+    requester.extra.get(key).and_then(|values| values.first()).map_or("", String::as_str)
+}
