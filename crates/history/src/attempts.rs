@@ -11,6 +11,7 @@ use crate::{
     outputs::{self, Content},
     query::build_page,
     records::JobRow,
+    usage,
 };
 
 /// The approximate size of an attempt's row and index entries, without its free text.
@@ -102,6 +103,7 @@ pub(crate) fn upsert(
 ) -> Result<bool> {
     let id = attempt.id();
     let Some(old) = db.skip_undecodable(job.id, find(db, job.id, &id))? else { return Ok(false) };
+    let was_reported = old.as_ref().is_some_and(|old| old.source == AttemptSource::Agent);
     match old {
         Some(old) if rank(&old.attempt, old.source) >= rank(&attempt, source) => return Ok(false),
         Some(old) => {
@@ -110,6 +112,9 @@ pub(crate) fn upsert(
         }
         None if was_dropped(db, job, &id)? => return Ok(false),
         None => {}
+    }
+    if source == AttemptSource::Agent && !was_reported {
+        usage::add_attempt(db, &job.snapshot, &attempt)?;
     }
     if attempt.output == OutputState::Dropped {
         job.snapshot.record.dropped.outputs += 1;

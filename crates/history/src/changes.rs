@@ -16,6 +16,7 @@ use crate::{
     inputs,
     query::MAX_PAGE_BYTES,
     records,
+    usage::{self, HourlyTotal},
 };
 
 /// A position in the change sequence of one archive. The default is the start of any archive.
@@ -36,6 +37,8 @@ pub struct ChangeBatch {
     purges: Vec<String>,
     /// By row ID in the source archive.
     jobs: BTreeMap<i64, JobChanges>,
+    #[serde(default)]
+    usage: Vec<HourlyTotal>,
 }
 
 /// A record and its new rows. The record is always included, because its own position can be later
@@ -74,6 +77,10 @@ impl Archive {
         if !batch.purges.is_empty() {
             self.purge(&batch.purges)?;
         }
+        if !batch.usage.is_empty() {
+            self.database
+                .write(|db| batch.usage.iter().try_for_each(|row| usage::merge(db, row)))?;
+        }
         let mut missing = Vec::new();
         for changes in batch.jobs.values() {
             match self.database.write(|db| apply_job(db, changes)) {
@@ -108,6 +115,7 @@ fn read_batch(db: &Connection, cursor: &Cursor) -> Result<ChangeBatch> {
     let after = if cursor.archive == end.archive && cursor.seq <= end.seq { cursor.seq } else { 0 };
     let changes: Vec<(i64, Option<i64>)> = db.query_all(
         "SELECT seq, NULL FROM purges WHERE seq > ?1
+         UNION ALL SELECT seq, NULL FROM usage WHERE seq > ?1
          UNION ALL SELECT seq, id FROM jobs WHERE seq > ?1
          UNION ALL SELECT seq, job FROM attempts WHERE seq > ?1
          UNION ALL SELECT seq, job FROM inputs WHERE seq > ?1 ORDER BY 1 LIMIT ?2",
@@ -124,7 +132,9 @@ fn read_batch(db: &Connection, cursor: &Cursor) -> Result<ChangeBatch> {
         match job {
             Some(job) => bytes += add_change(db, &mut batch.jobs, job, seq)?,
             None => {
-                batch.purges.push(db.query_value("SELECT uid FROM purges WHERE seq = ?", [seq])?)
+                let sql = "SELECT uid FROM purges WHERE seq = ?";
+                batch.purges.extend(db.query_first(sql, [seq], |row| row.get::<_, String>(0))?);
+                batch.usage.extend(usage::find_change(db, seq)?);
             }
         }
     }

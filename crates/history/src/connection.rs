@@ -21,7 +21,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     Error, Result,
     directory::{self, Generation},
-    salvage,
+    salvage, usage,
 };
 
 const SCHEMA_VERSION: i64 = 1;
@@ -91,7 +91,7 @@ impl Connection {
         }
         sqlite.execute_batch(SETTINGS)?;
         // The archive must stay readable on a full disk.
-        if let Err(error) = sqlite.execute_batch(INDEXES) {
+        if let Err(error) = sqlite.execute_batch(&[INDEXES, usage::TABLES].concat()) {
             tracing::warn!(%error, "failed to index the history archive; reads may be slow");
         }
         if !initialized {
@@ -199,10 +199,11 @@ impl Connection {
 
 fn create_schema(sqlite: &rusqlite::Connection, id_expression: &str) -> rusqlite::Result<()> {
     sqlite.execute_batch(&format!(
-        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {} {INDEXES}
+        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {} {INDEXES} {}
          INSERT INTO archive VALUES ({id_expression}, 0, NULL);
          PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;",
-        include_str!("schema.sql")
+        include_str!("schema.sql"),
+        usage::TABLES
     ))
 }
 

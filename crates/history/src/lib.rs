@@ -28,6 +28,7 @@ mod statistics;
 #[cfg(test)]
 mod tests;
 mod undecodable;
+mod usage;
 
 pub use archive::Archive;
 pub use backup::{RestoreOutcome, backup, backup_standalone, is_standalone_backup, restore};
@@ -39,3 +40,4 @@ pub use query::{
     RecordQuery, Scope,
 };
 pub use retention::{Retention, RetentionOverrides};
+pub use usage::PodCharge;

@@ -22,7 +22,7 @@ use crate::{
 
 /// The copied tables, each with its first column, by which it is sorted. Without `cursors`, peers
 /// send everything again.
-const TABLES: [(&str, &str); 8] = [
+const TABLES: [(&str, &str); 10] = [
     ("jobs", "id"),
     ("manifests", "job"),
     ("inputs", "seq"),
@@ -31,6 +31,8 @@ const TABLES: [(&str, &str); 8] = [
     ("dropped_attempts", "job"),
     ("dropped_jobs", "id"),
     ("purges", "seq"),
+    ("usage", "seq"),
+    ("charged_pods", "seq"),
 ];
 /// How many keys of a table to try in vain if the highest key is unknown.
 const MAX_BLIND_SEEKS: i64 = 1 << 20;
@@ -47,7 +49,8 @@ const RESTORE_CONSISTENCY: &str = "
 const CONTINUE_SEQUENCE: &str = "
     UPDATE archive SET seq = (SELECT max(seq) FROM (SELECT seq FROM archive
         UNION ALL SELECT seq FROM jobs UNION ALL SELECT seq FROM attempts
-        UNION ALL SELECT seq FROM inputs UNION ALL SELECT seq FROM purges));";
+        UNION ALL SELECT seq FROM inputs UNION ALL SELECT seq FROM purges
+        UNION ALL SELECT seq FROM usage UNION ALL SELECT seq FROM charged_pods));";
 
 /// Starts the next generation, unless another handle already has. Requires the directory's lock.
 pub(crate) fn replace(damaged: &Generation, cause: &str) -> Result<Generation> {

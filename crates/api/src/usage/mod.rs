@@ -1,8 +1,13 @@
 //! Who has held and used how much capacity (docs/spec/usage.md).
 
+mod charge;
+mod periods;
+
 use std::collections::BTreeMap;
 
+pub use charge::{charge_attempt, charge_pod, holds_capacity};
 use jiff::Timestamp;
+pub use periods::{HOUR_SECONDS, ReportBuilder};
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
 
@@ -21,13 +26,14 @@ pub type ResourceSeconds = BTreeMap<String, f64>;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsageReport {
-    /// Sorted by start, namespace and user.
+    /// Sorted by period, namespace and user.
     pub items: Vec<UsageRow>,
 }
 
 /// The usage of one user in one namespace during one period.
 ///
-/// Recent periods are shorter than old ones. None crosses midnight in UTC.
+/// In a report, a period is an hour or, if it is older, a day in UTC. `start` and `end` are the
+/// first and last use within it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UsageRow {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The size of a database without records, in bytes, which does not count towards the limit.
-const EMPTY_DATABASE_BYTES: u64 = 128 * 1024;
+const EMPTY_DATABASE_BYTES: u64 = 144 * 1024;
 /// The approximate size of a record's columns and index entries, in bytes.
 const RECORD_BYTES: i64 = 400;
 

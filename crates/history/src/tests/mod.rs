@@ -8,6 +8,7 @@ mod reading;
 mod recording;
 mod removal;
 mod replication;
+mod usage;
 
 use std::{
     fs,

@@ -3,7 +3,7 @@
 use super::*;
 
 /// Copies all changes and returns whether there were any.
-fn pull(source: &Archive, target: &Archive) -> bool {
+pub(super) fn pull(source: &Archive, target: &Archive) -> bool {
     let cursor = target.load_cursor("peer").unwrap();
     let json = serde_json::to_vec(&source.read_changes(&cursor).unwrap()).unwrap();
     let batch: ChangeBatch = serde_json::from_slice(&json).unwrap();

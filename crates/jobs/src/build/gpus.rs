@@ -6,7 +6,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Container, Node},
 };
-use piecework_api::{names, quantity::Quantity};
+use piecework_api::{names, quantity::Quantity, usage::is_gpu};
 use piecework_client::untyped::Failure;
 
 use crate::access::{iter_limits, pod_spec, pod_spec_mut, set_resource};
@@ -84,10 +84,6 @@ impl DeviceSupply {
         };
         Err(Failure::usage(format!("--gpus {count}: {owner} has {problem}")))
     }
-}
-
-fn is_gpu(kind: &str) -> bool {
-    kind.ends_with("/gpu")
 }
 
 /// Returns the kind of GPU that a Job already requests.

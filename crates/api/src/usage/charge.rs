@@ -1,0 +1,87 @@
+//! What a Pod has requested, and what an attempt has used (spec/usage.md 2).
+
+use jiff::{SignedDuration, Timestamp};
+use piecework_json::Value;
+
+use super::{ResourceSeconds, UsageRow, find_submitter};
+use crate::{
+    admission::pod_resources::compute_effective,
+    history::{Attempt, JobRecord},
+    meta,
+    pod::is_terminal_json,
+};
+
+/// The longest charge. It bounds the effect of a clock that was not set.
+const MAX_DURATION: SignedDuration = SignedDuration::from_hours(1000 * 24);
+
+/// Returns whether a Pod's requests count against a node.
+pub fn holds_capacity(pod: &Value) -> bool {
+    pod["spec"]["nodeName"].as_str().is_some_and(|node| !node.is_empty()) && !is_terminal_json(pod)
+}
+
+/// Returns what a bound Pod has held until it finished, or else until `now`. `None` if nothing.
+pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
+    let scheduled = iter_array(&pod["status"]["conditions"])
+        .find(|condition| condition["type"] == "PodScheduled" && condition["status"] == "True")
+        .and_then(|condition| parse_time(&condition["lastTransitionTime"]));
+    let start = parse_time(&pod["metadata"]["creationTimestamp"]).max(scheduled)?;
+    // The start is rounded down, so a precise end would add half a second to the average Pod.
+    let now = Timestamp::from_second(now.as_second()).ok()?;
+    let end = find_finish(pod).map_or(now, |finish| finish.min(now));
+    let start = start.max(end.checked_sub(MAX_DURATION).ok()?);
+    if end <= start {
+        return None;
+    }
+    let seconds = end.duration_since(start).as_secs_f64();
+    let requested: ResourceSeconds = compute_effective(&pod["spec"], "requests")
+        .into_iter()
+        .map(|(name, amount)| (name, amount.milli() as f64 / 1000.0 * seconds))
+        .filter(|(_, amount)| *amount > 0.0)
+        .collect();
+    (!requested.is_empty()).then(|| UsageRow {
+        start,
+        end,
+        namespace: meta::namespace(pod).to_owned(),
+        user: find_submitter(pod).unwrap_or_default().to_owned(),
+        requested,
+        used: ResourceSeconds::new(),
+    })
+}
+
+/// Returns what an attempt of `job` has used, or `None` if nothing was measured.
+pub fn charge_attempt(job: &JobRecord, attempt: &Attempt) -> Option<UsageRow> {
+    let end = attempt.finished_at;
+    let latest_start = end.checked_sub(SignedDuration::from_micros(1)).ok()?;
+    let start = attempt.started_at?.clamp(end.checked_sub(MAX_DURATION).ok()?, latest_start);
+    let seconds = end.duration_since(start).as_secs_f64();
+    let cpu = attempt.cpu_microseconds.map(|time| ("cpu".to_owned(), time as f64 / 1e6));
+    let memory = attempt.peak_memory_bytes.map(|peak| ("memory".to_owned(), peak as f64 * seconds));
+    let used: ResourceSeconds = cpu.into_iter().chain(memory).collect();
+    (!used.is_empty()).then(|| UsageRow {
+        start,
+        end,
+        namespace: job.metadata.namespace.clone(),
+        user: job.submitter.clone().unwrap_or_default(),
+        requested: ResourceSeconds::new(),
+        used,
+    })
+}
+
+/// Returns when the last container of a terminal Pod exited, if all of them have. After an outage,
+/// that can be long before the server hears of it.
+fn find_finish(pod: &Value) -> Option<Timestamp> {
+    let exits: Option<Vec<Timestamp>> = ["initContainerStatuses", "containerStatuses"]
+        .into_iter()
+        .flat_map(|list| iter_array(&pod["status"][list]))
+        .map(|status| parse_time(&status["state"]["terminated"]["finishedAt"]))
+        .collect();
+    exits?.into_iter().max().filter(|_| is_terminal_json(pod))
+}
+
+fn iter_array(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}
+
+fn parse_time(time: &Value) -> Option<Timestamp> {
+    time.as_str()?.parse().ok()
+}
