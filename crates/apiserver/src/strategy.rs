@@ -208,6 +208,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         KindStrategy { admission: &[Plugin::NetworkPolicy], ..DEFAULT },
     ),
     ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
+    ("piecework.dev", "Usage", KindStrategy { served_from_archive: true, ..DEFAULT }),
     (
         "policy",
         "PodDisruptionBudget",
@@ -427,7 +428,7 @@ mod tests {
         for (group, name, strategy) in STRATEGIES {
             let mut served = kinds::served_kinds()
                 .chain(kinds::create_only_kinds())
-                .chain([&kinds::JOB_RECORD])
+                .chain([&kinds::JOB_RECORD, &kinds::USAGE])
                 .chain(&kinds::METRICS_KINDS);
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(

@@ -1,7 +1,7 @@
-//! The kind that is served from the history archive instead of the store (spec/history.md).
+//! The kinds that are served from the history archive instead of the store (spec/history.md).
 
-use super::{DEFAULT_KIND, Kind, Subresource};
-use crate::history;
+use super::{DEFAULT_KIND, Kind, Scope, Subresource};
+use crate::{history, usage};
 
 /// Describes `jobrecords` for routing, authorization and discovery. It is in none of the kind
 /// lists, because garbage collection, quotas and OpenAPI do not apply to it.
@@ -24,5 +24,18 @@ pub static JOB_RECORD: Kind = Kind {
         Subresource { name: "statistics", verbs: &["get"], response_kind: None },
     ],
     field_labels: &[("outcome", "/outcome"), ("rerunOf", "/rerunOf")],
+    ..DEFAULT_KIND
+};
+
+/// Describes `usage` for routing and authorization. Discovery omits it, because generic clients
+/// would expect its rows to be objects.
+pub static USAGE: Kind = Kind {
+    group: history::GROUP,
+    version: history::VERSION,
+    kind: "Usage",
+    plural: usage::RESOURCE,
+    singular: usage::RESOURCE,
+    scope: Scope::Cluster,
+    verbs: &["list"],
     ..DEFAULT_KIND
 };

@@ -16,7 +16,7 @@ mod workloads;
 
 use create_only::CREATE_ONLY;
 use empty::EMPTY_KINDS;
-pub use job_record::JOB_RECORD;
+pub use job_record::{JOB_RECORD, USAGE};
 pub use metrics::METRICS_KINDS;
 use stored::KINDS;
 pub use unsupported::{diagnose_unsupported, explain_unsupported};

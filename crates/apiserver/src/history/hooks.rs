@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl History {
-    fn find_role(&self, kind: &Kind) -> Option<HistoryRole> {
+    pub(super) fn find_role(&self, kind: &Kind) -> Option<HistoryRole> {
         KindStrategy::for_kind(kind).history.filter(|_| self.mode != HistoryMode::Offline)
     }
 

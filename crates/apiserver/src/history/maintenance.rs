@@ -11,17 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     History, HistoryMode,
     executor::{ArchiveExecutor, Pool},
-    find_kind,
     unreported::PodEvent,
 };
-use crate::{
-    error::ApiResult,
-    request::query::Query,
-    storage::{
-        list_options::{self, ListMode},
-        scan,
-    },
-};
+use crate::error::ApiResult;
 
 /// How long writes are collected before they are synced to disk.
 pub const SYNC_DELAY: Duration = Duration::from_secs(1);
@@ -51,8 +43,10 @@ impl History {
         let close = async {
             if self.mode == HistoryMode::Temporary {
                 let _ = self.record_pending_pods().await;
+                let _ = self.charge_remaining_pods().await;
                 let _ = self.catch_up().await;
             }
+            self.flush_charges().await;
             self.executor.drain().await;
             if self.retry_backlog().await.is_err() {
                 let recordings = self.backlog.count();
@@ -76,13 +70,8 @@ impl History {
 
     /// Records why Pods have not started, before they disappear with a temporary store.
     async fn record_pending_pods(&self) -> ApiResult<()> {
-        let (kind, mut pods) = (find_kind("v1", "Pod")?, Vec::new());
-        let query = Query::parse(Some("fieldSelector=status.phase=Pending"));
-        let options = list_options::parse(&query, kind, ListMode::List)?;
-        scan::visit(&self.storage, kind, None, &options, &mut |item| {
-            item.into_object().map(|pod| pods.push(pod))
-        })
-        .await?;
+        let mut pods = Vec::new();
+        self.visit_pods("status.phase=Pending", |pod| pods.push(pod)).await?;
         for pod in pods {
             self.record_pod(&pod, PodEvent::DeletionStarted).await?;
         }
@@ -117,6 +106,7 @@ async fn run_maintenance(history: Weak<History>, executor: Arc<ArchiveExecutor>)
             sleep(SYNC_DELAY).await;
         }
         let Some(history) = history.upgrade() else { return };
+        history.flush_charges().await;
         let _ = executor.run(Pool::Maintenance, Archive::sync).await;
         if Instant::now() >= retention_due {
             let started = Instant::now();

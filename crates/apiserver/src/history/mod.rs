@@ -15,6 +15,7 @@ pub(crate) mod pods;
 pub(crate) mod replication;
 mod stopped;
 mod unreported;
+mod usage;
 
 use std::{
     collections::BTreeSet,
@@ -73,6 +74,9 @@ pub(crate) struct History {
     caught_up: Mutex<CatchUpState>,
     /// The UIDs of removed namespaces whose records have not been erased yet.
     removed_namespaces: Mutex<BTreeSet<String>>,
+    /// Held by the task that moves pending charges to the archive.
+    charge_consumer: Mutex<()>,
+    started_at: jiff::Timestamp,
 }
 
 impl History {
@@ -84,6 +88,7 @@ impl History {
     ) -> Self {
         History {
             executor: Arc::new(ArchiveExecutor::new(archive, storage.clock.clone())),
+            started_at: storage.now(),
             storage,
             mode,
             run_id,
@@ -91,6 +96,7 @@ impl History {
             replication: OnceLock::new(),
             caught_up: Mutex::default(),
             removed_namespaces: Mutex::default(),
+            charge_consumer: Mutex::default(),
         }
     }
 

@@ -26,7 +26,11 @@ use super::{
 };
 use crate::{
     error::ApiResult,
-    storage::lookup,
+    request::query::Query,
+    storage::{
+        list_options::{self, ListMode},
+        lookup, scan,
+    },
     strategy::{HistoryRole, KindStrategy},
 };
 
@@ -91,6 +95,22 @@ impl History {
         let pod =
             lookup::find(&self.storage, find_kind("v1", "Pod")?, Some(namespace), name).await?;
         Ok(pod.map(|pod| pod.object.clone()).filter(|pod| meta::uid(pod) == uid))
+    }
+
+    /// Calls `visitor` with each Pod that matches a field selector.
+    pub(super) async fn visit_pods(
+        &self,
+        selector: &str,
+        mut visitor: impl FnMut(Value) + Send,
+    ) -> ApiResult<()> {
+        let kind = find_kind("v1", "Pod")?;
+        let query = Query::parse(Some(&format!("fieldSelector={selector}")));
+        let options = list_options::parse(&query, kind, ListMode::List)?;
+        scan::visit(&self.storage, kind, None, &options, &mut |item| {
+            item.into_object().map(&mut visitor)
+        })
+        .await?;
+        Ok(())
     }
 
     pub(super) async fn find_job_of(&self, pod: &Value) -> ApiResult<Option<Value>> {

@@ -60,7 +60,8 @@ pub(crate) async fn remove(
         if options.dry_run {
             return Ok(DeleteResult::new(after, removed.then(|| registry.storage.now()), warnings));
         }
-        if let Some(history) = registry.history.get().filter(|_| removed) {
+        let history = registry.history.get().filter(|_| removed);
+        if let Some(history) = history {
             history.prepare_removal(kind, &current).await;
         }
         let expect = Expect::Revision(current.mod_revision);
@@ -77,11 +78,10 @@ pub(crate) async fn remove(
             new: None,
         };
         let charge = quota::charge(&registry.admission, change).await?;
+        let mut ops = vec![op];
+        ops.extend(history.and_then(|history| history.prepare_charge(kind, &object, None)));
         match charge
-            .commit(
-                &*registry.storage.store,
-                Transaction { ops: vec![op], relaxed: keys::is_relaxed(kind) },
-            )
+            .commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) })
             .await
         {
             Ok(committed) => {

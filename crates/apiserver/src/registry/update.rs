@@ -180,6 +180,7 @@ pub(crate) async fn write(
         }
         let ops = std::iter::once(op)
             .chain(allocation.iter().map(|allocation| allocation.op.clone()))
+            .chain(history.and_then(|history| history.prepare_charge(write.kind, old, after)))
             .collect();
         let pending = match &value {
             Some(value) => {

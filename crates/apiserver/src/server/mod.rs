@@ -229,6 +229,7 @@ impl ApiServer {
     /// Lets the other servers copy the latest history. Call it before serving stops.
     pub async fn hand_over_history(&self) {
         if let Some(history) = self.registry.history.get() {
+            history.flush_charges().await;
             history.flush_to_peers().await;
         }
     }

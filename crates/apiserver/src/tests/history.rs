@@ -473,3 +473,58 @@ async fn only_a_purge_of_everything_erases_the_damaged_copy() {
     server.delete(all, None).await.expect(200);
     assert!(!damaged.exists());
 }
+
+#[tokio::test]
+async fn the_submitter_follows_controllers_and_cannot_be_forged() {
+    use piecework_api::{extensions::SUBMITTER_ANNOTATION, usage::find_submitter};
+
+    let (server, _) = server_with_archive().await;
+    server.bind_own_role("edit").await;
+    let editor = server.api.in_process_router(Identity::new("edit", &[]));
+    let forge = |path: &str, mut object: Value| {
+        object["metadata"]["annotations"] = json!({SUBMITTER_ANNOTATION: "victim"});
+        request("POST", path, &[("content-type", "application/json")], object.to_string())
+    };
+    let own = call(&editor, forge(JOBS, job("own"))).await.expect(201);
+    let other = server.post(JOBS, &job("other")).await.expect(201);
+    let patch = json!({"metadata": {"annotations": {SUBMITTER_ANNOTATION: "victim"}}});
+    for object in [
+        server.post(PODS, &build_pod("inherits", &own, None)).await.expect(201),
+        call(&editor, forge(PODS, build_pod("pretends", &other, None))).await.expect(201),
+        server.merge(&format!("{JOBS}/own"), &patch).await.expect(200),
+        server.merge(&format!("{PODS}/inherits/status"), &patch).await.expect(200),
+    ] {
+        assert_eq!(find_submitter(&object), Some("edit"), "{object}");
+    }
+    assert_eq!(server.get(&format!("{RECORDS}/own")).await.expect(200)["submitter"], "edit");
+}
+
+#[tokio::test]
+async fn usage_counts_each_bound_pod_once_despite_a_failing_archive() {
+    use piecework_api::usage::{PATH, UsageReport};
+
+    let (server, _) = server_with_archive().await;
+    for name in ["finished", "deleted", "running", "pending"] {
+        let mut pod = pod(name);
+        pod["spec"]["nodeName"] = json!((name != "pending").then_some("node"));
+        pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "500m"}});
+        server.post(PODS, &pod).await.expect(201);
+    }
+    *server.now.lock() = "2026-01-01T02:00:00Z".parse().unwrap();
+    server.break_archive();
+    let finish = json!({"status": {"phase": "Succeeded"}});
+    server.merge(&format!("{PODS}/finished/status"), &finish).await.expect(200);
+    server.remove_now(PODS, "deleted").await;
+    server.get(PATH).await.expect(503);
+    server.restore_archive();
+    *server.now.lock() = "2026-01-05T04:00:00Z".parse().unwrap();
+    server.remove_now(PODS, "finished").await;
+    for (query, pod_hours) in [("", 104.0), ("?since=2026-01-01T01:30:00Z", 99.5), ("", 104.0)] {
+        let reply = server.get(&format!("{PATH}{query}")).await;
+        let report: UsageReport = serde_json::from_str(&reply.text).unwrap();
+        let seconds: f64 = report.items.iter().map(|row| row.requested["cpu"]).sum();
+        assert_eq!(seconds, pod_hours * 1800.0, "{}", reply.text);
+    }
+    assert_eq!(server.store.usage("/usage-charges/").in_directory, 0);
+    server.delete(PATH, None).await.expect(405);
+}

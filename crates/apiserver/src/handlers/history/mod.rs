@@ -1,4 +1,4 @@
-//! Serves `jobrecords` from the history archive (spec/history.md 3).
+//! Serves `jobrecords` and `usage` from the history archive (spec/history.md 3).
 
 mod attempts;
 mod output;
@@ -6,6 +6,7 @@ mod purge;
 mod records;
 pub(super) mod replication;
 mod report;
+mod usage;
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use http::Response;
 use jiff::Timestamp;
 use piecework_api::{
     history::JobRecord,
-    kinds::JOB_RECORD,
+    kinds::{JOB_RECORD, USAGE},
     status::{Cause, Status},
 };
 use piecework_history::{PageRequest, Scope};
@@ -69,6 +70,12 @@ async fn dispatch(
     verb: Verb,
     body: Body,
 ) -> ApiResult<Response<Body>> {
+    if std::ptr::eq(path.kind, &USAGE) {
+        return match verb {
+            Verb::List => usage::report(request).await,
+            _ => Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+        };
+    }
     match (verb, path.name.as_deref(), path.subresource.as_deref()) {
         (Verb::List, ..) => records::list(request).await,
         (Verb::Get, Some(reference), subresource) => get(request, reference, subresource).await,

@@ -30,6 +30,7 @@ pub(crate) async fn serve(exchange: &Exchange<'_>, endpoint: &str) -> ApiResult<
     }
     match endpoint {
         "changes" => {
+            history.flush_charges().await;
             let seq = exchange.request.query.parse_integer("after")?.unwrap_or_default();
             let cursor = Cursor { archive: parameter("archive"), seq };
             let read = move |archive: &Archive| {
