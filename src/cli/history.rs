@@ -4,13 +4,11 @@ use std::{path::Path, time::Duration};
 
 use clap::Args;
 use piecework_apiserver::HistoryMode;
-use piecework_cli::options::parse_duration;
+use piecework_cli::since::parse_age;
 use piecework_history::RetentionOverrides;
 
 use super::store::parse_limit;
 use crate::control_plane::history::HistoryConfig;
-
-const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct HistoryFlags {
@@ -46,17 +44,6 @@ impl HistoryFlags {
             ..HistoryConfig::new(data_dir, mode)
         })
     }
-}
-
-/// Parses a positive duration in Go syntax, which may start with a number of days.
-fn parse_age(text: &str) -> Result<Duration, String> {
-    let parse = || {
-        let (days, rest) = text.split_once('d').unwrap_or(("0", text));
-        let days = Duration::from_secs(u64::from(days.parse::<u16>().ok()?) * SECONDS_PER_DAY);
-        let rest = if rest.is_empty() { Duration::ZERO } else { parse_duration(rest).ok()? };
-        Some(days + rest).filter(|age| !age.is_zero())
-    };
-    parse().ok_or_else(|| "expected a positive duration, such as 12h, 30d or 1d12h".into())
 }
 
 #[cfg(test)]

@@ -164,3 +164,29 @@ fn temporary_servers_use_the_spec_directory() {
         assert!(output.contains("stdout: ran"), "{output}");
     }
 }
+
+#[host_test(Root)]
+fn usage_of_a_local_run_outlives_its_history() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    import_busybox(&data);
+    let execute = |subcommand: &str, arguments: &str| {
+        let mut command = Command::new(binary_path());
+        command.args([subcommand, "--data-dir"]).arg(&data).args(arguments.split(' '));
+        command.current_dir(repository()).env_remove("KUBECONFIG");
+        let output = command.env("HOME", directory.path()).stdin(Stdio::null()).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let specs = "--cdi-spec-dir tests/sharing/specs";
+    execute("run", &format!("{specs} --image busybox --gpus {NVIDIA}=2 -- sleep 1"));
+    assert!(execute("history", "--since 1d").contains("kubernetes-admin"));
+    assert_eq!(execute("history", "--since 2999-01-01"), "");
+    execute("history", "--purge");
+
+    let report: Value = serde_json::from_str(&execute("usage", "-o json")).unwrap();
+    let seconds = |name: &str| report["items"][0][name].as_f64().unwrap() * 3600.0;
+    assert!((1.99..120.0).contains(&seconds("gpu_hours_requested")), "{report}");
+    assert!(seconds("cpu_hours_used") < 1.0, "{report}");
+    assert!(execute("usage", "-o csv").contains("\nkubernetes-admin,default,"));
+}

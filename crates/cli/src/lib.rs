@@ -37,6 +37,7 @@ pub mod limits;
 pub mod options;
 pub mod output;
 mod server_flags;
+pub mod since;
 mod target;
 pub mod terminal;
 #[cfg(test)]

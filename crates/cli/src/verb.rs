@@ -16,6 +16,7 @@ use crate::{
         suspend::{self, SuspendOptions},
         top::{self, TopOptions},
         trigger::{self, TriggerOptions},
+        usage::{self, UsageOptions},
         wait, wait_outcome,
         why::{self, WhyOptions},
     },
@@ -48,6 +49,8 @@ pub enum Verb {
     Queue(WithServer<QueueOptions>),
     /// Show the CPU and memory that Jobs, Pods or nodes are using.
     Top(WithServer<TopOptions>),
+    /// Show CPU, memory and GPU hours by user and namespace.
+    Usage(WithServer<UsageOptions>),
     /// Stop a Job's Pods or a CronJob's schedule until it is resumed.
     Suspend(WithServer<SuspendOptions>),
     /// Continue a suspended Job or CronJob.
@@ -73,6 +76,7 @@ impl Verb {
             Self::Why(verb) => &verb.server,
             Self::Queue(verb) => &verb.server,
             Self::Top(verb) => &verb.server,
+            Self::Usage(verb) => &verb.server,
             Self::Suspend(verb) | Self::Resume(verb) => &verb.server,
             Self::Cancel(verb) => &verb.server,
             Self::Trigger(verb) => &verb.server,
@@ -113,6 +117,7 @@ impl Verb {
             Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
             Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),
             Self::Top(verb) => verb.options.build_job_query(),
+            Self::Usage(_) => JobQuery { access: Read, jobs: Vec::new() },
             Self::Apply(_) | Self::Queue(_) | Self::Trigger(_) => {
                 JobQuery { access: Object, jobs: Vec::new() }
             }
@@ -123,7 +128,10 @@ impl Verb {
     pub fn works_offline(&self) -> bool {
         match self {
             Self::Wait(verb) => verb.options.condition.is_none(),
-            _ => matches!(self, Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Why(_)),
+            _ => matches!(
+                self,
+                Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Why(_) | Self::Usage(_)
+            ),
         }
     }
 
@@ -165,6 +173,7 @@ impl Verb {
             Self::Why(verb) => why::why(context, verb.options, &verb.server).await?,
             Self::Queue(verb) => queue::queue(context, verb.options).await?,
             Self::Top(verb) => top::top(context, verb.options).await?,
+            Self::Usage(verb) => usage::usage(context, verb.options).await?,
             Self::Suspend(verb) => suspend::set_suspended(context, verb.options, true).await?,
             Self::Resume(verb) => suspend::set_suspended(context, verb.options, false).await?,
             Self::Cancel(verb) => cancel::cancel(context, verb.options).await?,

@@ -20,7 +20,7 @@ pub const EXAMPLES_HEADING: &str = "Examples:\n";
 /// The subcommands by task. clap itself can only print them as one list.
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Run Jobs", &["run", "submit", "rerun", "trigger", "with"]),
-    ("Inspect Jobs", &["ui", "wait", "why", "results", "logs", "history", "queue", "top"]),
+    ("Inspect Jobs", &["ui", "wait", "why", "results", "logs", "history", "queue", "top", "usage"]),
     ("Control Jobs", &["suspend", "resume", "cancel"]),
     ("Manage objects and images", &["get", "describe", "apply", "delete", "image"]),
     ("Operate a server", &["server", "agent", "controllers", "token", "kubeconfig", "store"]),

@@ -19,6 +19,7 @@ use crate::{
     Context,
     options::Scope,
     output::{self, align::align},
+    since::Since,
     terminal::Terminal,
 };
 
@@ -43,6 +44,9 @@ pub struct HistoryOptions {
     /// Filter Jobs by label, e.g. `team=physics`.
     #[arg(short = 'l', long, value_name = "LABELS", conflicts_with = "job")]
     pub selector: Option<String>,
+    /// Show only Jobs that were active since then, e.g. `7d` or `2026-01-31`.
+    #[arg(long, value_name = "TIME", conflicts_with_all = ["job", "purge"])]
+    pub since: Option<Since>,
     /// Show at most this many Jobs or attempts.
     #[arg(long, value_name = "N")]
     pub limit: Option<std::num::NonZeroUsize>,
@@ -111,11 +115,17 @@ async fn list_jobs(
 ) -> Result<(), Failure> {
     let labels = options.selector.as_deref().unwrap_or_default();
     let fields = if options.failed { "outcome=Failed" } else { "" };
-    let records = history.list(namespace, labels, fields).take(options.max_rows());
+    let now = context.clock.now();
+    let since = options.since.map(|since| since.resolve(now).as_second());
+    let is_recent = |record: &JobRecord| {
+        let end = record.finished_at.or(record.deleted_at);
+        std::future::ready(end.is_none_or(|end| Some(end.as_second()) >= since))
+    };
+    let records =
+        history.list(namespace, labels, fields).try_filter(is_recent).take(options.max_rows());
     if options.output.is_some() {
         return print_json(&context.terminal, &json!({}), "items", records).await;
     }
-    let now = context.clock.now();
     let rows = records.map_ok(|record| tables::format_job(&record, namespace.is_none(), now));
     let if_empty = format!("No Jobs found in the history of {}.", describe_scope(namespace));
     print_table(&context.terminal, rows, &if_empty).await

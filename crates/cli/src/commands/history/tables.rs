@@ -31,6 +31,7 @@ pub fn format_job(record: &JobRecord, show_namespace: bool, now: Timestamp) -> R
         ("CPU", format_total(totals.cpu_microseconds, format_cpu)),
         ("MEMORY", format_total(totals.peak_memory_bytes, format_bytes)),
         ("AGE", format_interval(metadata.creation_timestamp, now)),
+        ("USER", format_cell(record.submitter.as_ref())),
         ("UID", metadata.uid.clone()),
     ];
     if show_namespace {
@@ -86,6 +87,7 @@ pub fn format_summary(record: &JobRecord, reruns: &[JobRecord]) -> String {
         ("Name", Some(metadata.name.clone())),
         ("Namespace", Some(metadata.namespace.clone())),
         ("UID", Some(metadata.uid.clone())),
+        ("Submitter", record.submitter.as_deref().map(neutralize)),
         ("Status", Some(format!("{:?}", record.outcome))),
         ("Created", Some(format_time(metadata.creation_timestamp))),
         ("Finished", record.finished_at.map(format_time)),

@@ -1,7 +1,7 @@
 //! The `results` command: one result for each item, as bytes, files or a table.
 
 mod directory;
-mod table;
+pub(super) mod table;
 
 use std::path::PathBuf;
 

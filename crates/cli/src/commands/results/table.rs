@@ -29,7 +29,7 @@ const COLUMNS: [&str; 10] = [
     "output",
 ];
 
-/// The formats of `results -o`.
+/// The formats of `results -o` and `usage -o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum TableFormat {
     Csv,
@@ -176,7 +176,7 @@ fn name_columns(parameters: &[String]) -> Vec<String> {
 }
 
 /// Returns a CSV record without its newline.
-fn format_record(cells: &[String]) -> Result<String, Failure> {
+pub(crate) fn format_record(cells: &[String]) -> Result<String, Failure> {
     let mut bytes = Vec::new();
     csv::Writer::from_writer(&mut bytes)
         .write_record(cells)

@@ -1,0 +1,139 @@
+//! The `usage` command: CPU, memory and GPU hours by user and namespace (spec/usage.md 4).
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use piecework_api::usage::{HOUR_SECONDS, UsageRow, is_gpu};
+use piecework_client::untyped::Failure;
+use piecework_explain::text::neutralize;
+use piecework_jobs::{history::HistoryClient, usage::fetch};
+use piecework_manifests::json::format_pretty;
+use serde_json::{Value, json};
+
+use super::results::table::{TableFormat, format_record};
+use crate::{Context, output::align::align, since::Since};
+
+const GIBIBYTE: f64 = 1024.0 * 1024.0 * 1024.0;
+/// The header in the table and the name in CSV and JSON of each result of [`compute_hours`].
+const COLUMNS: [(&str, &str); 5] = [
+    ("CPU-REQUESTED(h)", "cpu_hours_requested"),
+    ("CPU-USED(h)", "cpu_hours_used"),
+    ("MEMORY-REQUESTED(GiB*h)", "memory_gib_hours_requested"),
+    ("MEMORY-USED(GiB*h)", "memory_gib_hours_used"),
+    ("GPU-REQUESTED(h)", "gpu_hours_requested"),
+];
+const LEGEND: &str = "\
+REQUESTED is what Pods have held, including those that still run.
+USED covers the finished attempts of Jobs: CPU time, and peak memory times run time.
+How busy GPUs were is not measured.";
+
+/// Options for `usage`.
+#[derive(Debug, Clone, Args)]
+#[command(after_help = "Examples:
+  piecework usage --since 7d
+  piecework usage --since 2026-01-01 -o csv")]
+pub struct UsageOptions {
+    /// The start of the period: a duration before now, a date in UTC or an RFC 3339 time.
+    #[arg(long, value_name = "TIME", default_value = "30d")]
+    pub since: Since,
+    /// Show only this namespace.
+    #[arg(short, long)]
+    pub namespace: Option<String>,
+    /// The output format.
+    #[arg(short, long, value_name = "FORMAT")]
+    pub output: Option<TableFormat>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+///
+/// Fails if the server keeps no history or a request fails.
+pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failure> {
+    if HistoryClient::discover(&context.client).await?.is_none() {
+        let message = "this server records no usage, because it keeps no Job history";
+        return Err(Failure::Rejected(message.into()));
+    }
+    let (terminal, since) = (&context.terminal, options.since.resolve(context.clock.now()));
+    let mut totals = BTreeMap::<(String, String), UsageRow>::new();
+    for row in fetch(&context.client, since).await?.items {
+        if options.namespace.as_ref().is_none_or(|namespace| *namespace == row.namespace) {
+            let key = (row.user.clone(), row.namespace.clone());
+            totals.entry(key).and_modify(|total| total.absorb(&row)).or_insert(row);
+        }
+    }
+    let rows = Vec::from_iter(totals.into_values());
+    match options.output {
+        Some(TableFormat::Json) => {
+            let items = Vec::from_iter(rows.iter().map(build_object));
+            let report = json!({"since": format!("{since:.0}"), "items": items});
+            terminal.write_line(format_pretty(&report).trim_end())?;
+        }
+        Some(TableFormat::Csv) => terminal.write_line(&format_csv(&rows)?)?,
+        None if rows.is_empty() => {
+            terminal.write_stderr_line(&format!("No usage since {since:.0}."))
+        }
+        None => {
+            terminal.write(format_table(rows).as_bytes())?;
+            terminal.write_stderr_line(&format!(
+                "\nCore hours, GiB hours and GPU hours since {since:.0}.\n{LEGEND}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the amounts of [`COLUMNS`]. `None` means that nothing was measured.
+fn compute_hours(row: &UsageRow) -> [Option<f64>; 5] {
+    let requested = |name: &str| row.requested.get(name).copied().unwrap_or_default();
+    let gpus = row.requested.iter().filter(|(name, _)| is_gpu(name));
+    let seconds = [
+        Some(requested("cpu")),
+        row.used.get("cpu").copied(),
+        Some(requested("memory") / GIBIBYTE),
+        row.used.get("memory").map(|bytes| bytes / GIBIBYTE),
+        Some(gpus.fold(0.0, |sum, (_, seconds)| sum + seconds)),
+    ];
+    seconds.map(|seconds: Option<f64>| Some(seconds? / HOUR_SECONDS as f64))
+}
+
+fn build_object(row: &UsageRow) -> Value {
+    let mut object = json!({"user": row.user, "namespace": row.namespace});
+    for ((_, name), hours) in COLUMNS.into_iter().zip(compute_hours(row)) {
+        object[name] = json!(hours);
+    }
+    object
+}
+
+fn format_csv(rows: &[UsageRow]) -> Result<String, Failure> {
+    let mut lines = vec![format!("user,namespace,{}", COLUMNS.map(|(_, name)| name).join(","))];
+    for row in rows {
+        let mut cells = vec![row.user.clone(), row.namespace.clone()];
+        for hours in compute_hours(row) {
+            cells.push(hours.map(|hours| format!("{hours:.6}")).unwrap_or_default());
+        }
+        lines.push(format_record(&cells)?);
+    }
+    Ok(lines.join("\n"))
+}
+
+fn format_table(mut rows: Vec<UsageRow>) -> String {
+    if rows.len() > 1 {
+        let mut total = UsageRow { user: "TOTAL".into(), ..UsageRow::default() };
+        rows.iter().for_each(|row| total.absorb(row));
+        rows.push(total);
+    }
+    let headers = COLUMNS.map(|(header, _)| header).join("\t");
+    let mut lines = vec![format!("USER\tNAMESPACE\t{headers}")];
+    for row in &rows {
+        let names = [&row.user, &row.namespace]
+            .map(|name| if name.is_empty() { "-".to_owned() } else { neutralize(name) });
+        let amounts = compute_hours(row).map(|hours| match hours {
+            None => "-".to_owned(),
+            Some(hours) if hours > 0.0 && hours < 0.001 => "<0.001".to_owned(),
+            Some(hours) => format!("{hours:.3}"),
+        });
+        lines.push(format!("{}\t{}", names.join("\t"), amounts.join("\t")));
+    }
+    align(&lines.join("\n"))
+}
