@@ -190,3 +190,33 @@ fn usage_of_a_local_run_outlives_its_history() {
     assert!(seconds("cpu_hours_used") < 1.0, "{report}");
     assert!(execute("usage", "-o csv").contains("\nkubernetes-admin,default,"));
 }
+
+#[host_test(Root)]
+fn missing_and_disabled_devices_are_not_offered() {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, specs) = (directory.path().join("data"), directory.path());
+    import_busybox(&data);
+    let first = specs.join("first");
+    let spec = fs::read_to_string(vendor_specs().join("nvidia.yaml")).unwrap();
+    fs::write(specs.join("gpu.yaml"), spec.replace("/dev/zero", first.to_str().unwrap())).unwrap();
+    let (_server, k) = start_server(&data, specs);
+    wait_for_allocatable(&k, NVIDIA, "1");
+    create_pod(&k, "avoids-missing", json!({NVIDIA: 1}), "true", json!({}));
+    assert_eq!(wait_for_end(&k, "avoids-missing"), "Succeeded nvidia.com/gpu=1");
+
+    std::os::unix::fs::symlink("/dev/zero", first).unwrap();
+    wait_for_allocatable(&k, NVIDIA, "2");
+    create_pod(&k, "holder", json!({NVIDIA: 1}), IDLE, json!({}));
+    k.wait("condition=Ready", "pod/holder");
+    let names = "nvidia.com/gpu=GPU-00000000-aaaa-4aaa-8aaa-000000000000, typo";
+    k.ok(&["annotate", "nodes", "--all", &format!("piecework.dev/disabled-devices={names}")]);
+    wait_for_allocatable(&k, NVIDIA, "1");
+    let event = k.watch_until(&["events"], "{.reason} {.message}", |line| {
+        line.starts_with("UnknownDevice") && line.contains("typo")
+    });
+    assert!(event.is_some());
+    k.ok(&["exec", "holder", "--", "test", "-c", "/dev/nvidia0"]);
+    k.ok(&["delete", "pod", "holder"]);
+    create_pod(&k, "avoids-disabled", json!({NVIDIA: 1}), "true", json!({}));
+    assert_eq!(wait_for_end(&k, "avoids-disabled"), "Succeeded nvidia.com/gpu=1");
+}

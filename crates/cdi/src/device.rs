@@ -1,6 +1,10 @@
 //! An allocatable device and its identity.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +36,8 @@ impl DeviceId {
 #[derive(Debug, Clone)]
 pub struct Device {
     pub id: DeviceId,
+    /// Whether new Pods can have it.
+    pub is_offered: bool,
     pub(crate) edits: ContainerEdits,
     /// Shared by the devices of one file.
     spec_edits: Arc<ContainerEdits>,
@@ -41,7 +47,18 @@ impl Device {
     pub(crate) fn new(kind: &str, entry: DeviceEntry, spec_edits: Arc<ContainerEdits>) -> Self {
         let edits = entry.container_edits;
         let nodes = edits.device_nodes.iter().map(|node| node.host_path().to_owned()).collect();
-        Self { id: DeviceId { name: format!("{kind}={}", entry.name), nodes }, edits, spec_edits }
+        Self {
+            id: DeviceId { name: format!("{kind}={}", entry.name), nodes },
+            is_offered: true,
+            edits,
+            spec_edits,
+        }
+    }
+
+    /// Returns the nodes that must exist on the host, including those common to its spec.
+    pub fn list_host_nodes(&self) -> impl Iterator<Item = &Path> {
+        let nodes = self.edits.device_nodes.iter().chain(&self.spec_edits.device_nodes);
+        nodes.filter(|node| node.refers_to_host()).map(|node| node.host_path())
     }
 }
 

@@ -45,6 +45,12 @@ pub struct DeviceNode {
 }
 
 impl DeviceNode {
+    /// Returns false for a node that is defined by its numbers alone.
+    pub(crate) fn refers_to_host(&self) -> bool {
+        self.host_path.is_some()
+            || (self.major.unwrap_or(0) == 0 && self.node_type != Some(NodeType::Fifo))
+    }
+
     /// Returns the path on the host, which defaults to the path in the container.
     pub fn host_path(&self) -> &Path {
         self.host_path.as_deref().filter(|path| !path.as_os_str().is_empty()).unwrap_or(&self.path)

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use crate::{Device, aliases, spec::Spec};
+use crate::{Device, DeviceId, aliases, spec::Spec};
 
 /// The contents of a spec file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub enum SpecError {
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
     kinds: BTreeMap<String, Vec<Device>>,
+    /// Every entry of the specs, including aliases and groups.
+    entries: Vec<DeviceId>,
 }
 
 impl Inventory {
@@ -68,8 +70,9 @@ impl Inventory {
                 }
             }
         }
+        let entries = kinds.values().flatten().map(|device| device.id.clone()).collect();
         let kinds = kinds.into_iter().map(|(kind, named)| (kind, aliases::select_distinct(named)));
-        (Self { kinds: kinds.collect() }, errors)
+        (Self { kinds: kinds.collect(), entries }, errors)
     }
 
     /// Returns the devices of a kind such as `nvidia.com/gpu`.
@@ -77,8 +80,28 @@ impl Inventory {
         self.kinds.get(kind).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns the number of devices of each kind.
+    /// Returns the devices of all kinds, whether they are offered or not.
+    pub fn iter_devices(&self) -> impl Iterator<Item = &Device> {
+        self.kinds.values().flatten()
+    }
+
+    /// Stops offering the hardware with this CDI name, under all its names. Returns false if there
+    /// is none.
+    pub fn withdraw(&mut self, name: &str) -> bool {
+        let Some(entry) = self.entries.iter().find(|id| id.name == name) else { return false };
+        let mut found = false;
+        for device in self.kinds.values_mut().flatten() {
+            let partition = device.id.name.strip_prefix(name);
+            if entry.overlaps(&device.id) || partition.is_some_and(|rest| rest.starts_with(':')) {
+                (device.is_offered, found) = (false, true);
+            }
+        }
+        found
+    }
+
+    /// Returns the number of offered devices of each kind.
     pub fn count(&self) -> BTreeMap<String, usize> {
-        self.kinds.iter().map(|(kind, devices)| (kind.clone(), devices.len())).collect()
+        let count = |devices: &[Device]| devices.iter().filter(|device| device.is_offered).count();
+        self.kinds.iter().map(|(kind, devices)| (kind.clone(), count(devices))).collect()
     }
 }

@@ -1,7 +1,7 @@
 //! Summarizes failed attempts and suggests how to run them again.
 
 use piecework_api::{
-    extensions::{DEPENDENCIES_MET_CONDITION, JobExtensions},
+    extensions::{DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions},
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
     items::Parameters,
 };
@@ -30,6 +30,11 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if matches!(explanation.state, JobState::Failed | JobState::Cancelled | JobState::Interrupted) {
         suggest_rerun(snapshot, explanation);
     }
+    for note in snapshot.failures.iter().filter_map(describe_device_remedy) {
+        if !explanation.notes.contains(&note) {
+            explanation.notes.push(note);
+        }
+    }
     match snapshot.record.as_ref().map(|record| record.dropped) {
         Some(dropped) if dropped != Default::default() => explanation.notes.push(format!(
             "History retention dropped {} and the output of {} more.",
@@ -41,6 +46,15 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         }
         _ => {}
     }
+}
+
+fn describe_device_remedy(group: &FailureGroup) -> Option<String> {
+    let node = group.node.as_ref().filter(|_| !group.devices.is_empty())?;
+    Some(format!(
+        "An administrator can take a faulty device out of service: kubectl annotate node {node} \
+         {DISABLED_DEVICES_ANNOTATION}={}",
+        group.devices.join(",")
+    ))
 }
 
 fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {

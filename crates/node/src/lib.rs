@@ -187,7 +187,7 @@ async fn run_agent(
         network,
     ));
     context.devices.restore(options.device_lock_dir.clone()).await?;
-    let device_monitor = DeviceMonitor::start(&context, options.cdi_spec_dirs.clone()).await;
+    let mut device_monitor = DeviceMonitor::start(&context, options.cdi_spec_dirs.clone()).await;
     let prerequisites = Prerequisites::new(&options, client.clone());
     let retention_budget = Arc::new(logs::RetentionBudget::new(limits::MAX_RETAINED_LOG_FILES));
     let router = server::build_router(server::ServerState {
@@ -224,6 +224,8 @@ async fn run_agent(
                 eviction_monitor.initialize().await;
             }
             prerequisites.report(&not_ready_reason).await;
+            // The server may have been unreachable when the disabled devices were first read.
+            device_monitor.reload(&context).await;
             heartbeat.register().await
         } => node,
     };

@@ -16,7 +16,7 @@ use piecework_runtime::packet_filter::find_unsupported_reason;
 use tokio::sync::SetOnce;
 
 use crate::{
-    devices::discovery::SpecSnapshot,
+    devices::discovery::{SpecSnapshot, withdraw_missing},
     host::info::HostInfo,
     limits::DEFAULT_MAX_PODS,
     node_status::node::{NodeInfo, add_devices},
@@ -32,9 +32,10 @@ use crate::{
     volumes::setup,
 };
 
-/// Returns the number of CDI devices of each kind, and a message for each skipped spec.
+/// Returns the number of CDI devices of each kind, and a message for everything skipped.
 pub fn count_devices(cdi_spec_dirs: &[PathBuf]) -> (BTreeMap<String, usize>, Vec<String>) {
-    let (inventory, errors) = SpecSnapshot::read(cdi_spec_dirs).parse();
+    let (mut inventory, mut errors) = SpecSnapshot::read(cdi_spec_dirs).parse();
+    errors.extend(withdraw_missing(&mut inventory));
     (inventory.count(), errors)
 }
 

@@ -26,7 +26,7 @@ pub fn render() -> String {
          piecework extends ordinary objects with annotations, which Kubernetes ignores.\n\
          [Job extensions](../spec/extensions.md) specifies their behaviour in full.\n"
     );
-    page.extend([JOB, CRON_JOB, NAMESPACE].map(render_section));
+    page.extend([JOB, CRON_JOB, NAMESPACE, NODE].map(render_section));
     page += &render_pod_annotations();
     page.extend([LABELS, CONDITIONS, OTHER_NAMES, INTERNAL, CRI].map(render_section));
     page
@@ -183,6 +183,15 @@ const NAMESPACE: Section = Section {
         share_weight::ANNOTATION,
         "The namespace's weight when several compete for capacity, a positive number. Default: \
          `\"1\"`.",
+    )],
+};
+
+const NODE: Section = Section {
+    title: "Node annotations",
+    introduction: "See [Use GPUs and other devices](../how-to/gpus.md).",
+    rows: &[(
+        extensions::DISABLED_DEVICES_ANNOTATION,
+        "Comma-separated CDI names of devices that are out of service.",
     )],
 };
 

@@ -67,6 +67,9 @@ pub const STOP_SIGNAL_ANNOTATION: &str = "piecework.dev/stop-signal";
 /// Pods, so the Job fails only under a controller that would ignore its annotations.
 pub const GUARD_PROGRAM: &str = "/this-job-needs-a-piecework-server";
 
+/// On a Node: the comma-separated CDI names of devices that new Pods must not get.
+pub const DISABLED_DEVICES_ANNOTATION: &str = "piecework.dev/disabled-devices";
+
 /// The annotations that agents implement. The Job controller copies them to new Pods.
 pub const AGENT_ANNOTATIONS: [&str; 4] = [
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,

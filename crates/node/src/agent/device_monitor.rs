@@ -1,25 +1,35 @@
-//! Keeps the device inventory up to date, and reports each unusable spec once.
+//! Keeps the device inventory up to date, and reports each unusable spec or device once.
 
 use std::{convert::Infallible, path::PathBuf};
 
+use k8s_openapi::api::core::v1::Node;
+use piecework_api::extensions::DISABLED_DEVICES_ANNOTATION;
 use piecework_cdi::Inventory;
-use piecework_client::recorder::EventType;
+use piecework_client::{Api, recorder::EventType};
 use tokio::time::timeout;
 
 use crate::{
     context::{Context, events},
-    devices::discovery::SpecSnapshot,
+    devices::discovery::{SpecSnapshot, withdraw_missing},
     host::disk,
     limits::{CDI_RELOAD_PERIOD, RUNTIME_RESPONSE_TIMEOUT},
 };
+
+/// The reason and message of a Node Event.
+type Warning = (&'static str, String);
 
 /// Polls the spec directories, which may not exist until a driver is loaded.
 #[derive(Default)]
 pub struct DeviceMonitor {
     directories: Vec<PathBuf>,
-    /// The specs behind the current inventory, or `None` if the last reload must be repeated.
-    applied: Option<SpecSnapshot>,
-    reported: Vec<String>,
+    /// The specs behind `inventory`, or `None` if they must be parsed again.
+    parsed: Option<SpecSnapshot>,
+    /// All devices of the specs, including missing and disabled ones.
+    inventory: Inventory,
+    spec_errors: Vec<String>,
+    /// The last known value of [`DISABLED_DEVICES_ANNOTATION`].
+    disabled: String,
+    reported: Vec<Warning>,
 }
 
 impl DeviceMonitor {
@@ -41,29 +51,68 @@ impl DeviceMonitor {
         }
     }
 
-    async fn reload(&mut self, context: &Context) {
+    /// Offers the devices that are in a spec, on the host and not disabled.
+    pub async fn reload(&mut self, context: &Context) {
+        self.read_specs(context).await;
+        let mut inventory = self.inventory.clone();
+        let mut warnings: Vec<Warning> =
+            self.spec_errors.iter().map(|error| ("CDISpecSkipped", error.clone())).collect();
+        if !inventory.count().is_empty() {
+            let check = disk::run_blocking(move || (withdraw_missing(&mut inventory), inventory));
+            let Ok((missing, present)) = check.await else { return };
+            inventory = present;
+            warnings.extend(missing.into_iter().map(|message| ("DeviceMissing", message)));
+            self.read_annotation(context).await;
+            let names = self.disabled.split(',').map(str::trim).filter(|name| !name.is_empty());
+            warnings.extend(names.map(|name| disable(&mut inventory, name)));
+        }
+        if let Err(error) = context.devices.set_inventory(inventory).await {
+            warnings.push(("CDISpecSkipped", format!("failed to record CDI kinds: {error}")));
+        }
+        for (reason, message) in warnings.iter().filter(|new| !self.reported.contains(new)) {
+            tracing::error!("{message}");
+            events::publish_node(context, EventType::Warning, reason, message.clone());
+        }
+        self.reported = warnings;
+    }
+
+    async fn read_specs(&mut self, context: &Context) {
         let directories = self.directories.clone();
         let read = disk::run_blocking(move || SpecSnapshot::read(&directories));
         let Ok(snapshot) = read.await else { return };
-        if self.applied.as_ref() == Some(&snapshot) {
+        if self.parsed.as_ref() == Some(&snapshot) {
             return;
         }
         let unsupported = if snapshot.has_files() { check_runtime(context).await } else { None };
-        let (inventory, mut errors) = match &unsupported {
+        (self.inventory, self.spec_errors) = match &unsupported {
             Some(reason) => {
                 (Inventory::default(), vec![format!("skipped all CDI specs: {reason}")])
             }
             None => snapshot.parse(),
         };
-        let result = context.devices.set_inventory(inventory).await;
-        self.applied = (unsupported.is_none() && result.is_ok()).then_some(snapshot);
-        errors.extend(result.err().map(|error| format!("failed to record CDI kinds: {error}")));
-        for error in errors.iter().filter(|error| !self.reported.contains(error)) {
-            tracing::error!("{error}");
-            events::publish_node(context, EventType::Warning, "CDISpecSkipped", error.clone());
-        }
-        self.reported = errors;
+        self.parsed = unsupported.is_none().then_some(snapshot);
     }
+
+    async fn read_annotation(&mut self, context: &Context) {
+        let nodes = Api::<Node>::all(context.client.clone());
+        let read = timeout(CDI_RELOAD_PERIOD, nodes.get(&context.facts.node_name)).await;
+        if let Ok(Ok(node)) = read {
+            let mut annotations = node.metadata.annotations.unwrap_or_default();
+            self.disabled = annotations.remove(DISABLED_DEVICES_ANNOTATION).unwrap_or_default();
+        }
+    }
+}
+
+fn disable(inventory: &mut Inventory, name: &str) -> Warning {
+    if inventory.withdraw(name) {
+        return ("DeviceDisabled", format!("device {name} is out of service"));
+    }
+    let known = Vec::from_iter(inventory.iter_devices().map(|device| device.id.name.as_str()));
+    let message = format!(
+        "{DISABLED_DEVICES_ANNOTATION} names the unknown device {name:?}; this node has {}",
+        known.join(", ")
+    );
+    ("UnknownDevice", message)
 }
 
 /// Returns why the runtime cannot give devices to containers.

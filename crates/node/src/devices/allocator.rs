@@ -93,8 +93,8 @@ impl Allocator {
             if allocation.contains_key(resource) {
                 continue;
             }
-            let free = self.list_available(uid, resource).map(|device| device.id.clone());
-            let mut chosen: Vec<_> = free.collect();
+            let free = self.list_available(uid, resource).filter(|device| device.is_offered);
+            let mut chosen: Vec<_> = free.map(|device| device.id.clone()).collect();
             if chosen.len() < requested {
                 return Err(DeviceError::Unavailable {
                     resource: resource.clone(),

@@ -61,6 +61,20 @@ impl SpecSnapshot {
     }
 }
 
+/// Stops offering the devices that lack a node on the host, and returns a message for each. Blocks.
+pub fn withdraw_missing(inventory: &mut Inventory) -> Vec<String> {
+    let mut missing = Vec::new();
+    for device in inventory.iter_devices() {
+        let path = device.list_host_nodes().find(|path| matches!(path.try_exists(), Ok(false)));
+        missing.extend(path.map(|path| (device.id.name.clone(), path.to_owned())));
+    }
+    let withdraw = |(name, path): (String, PathBuf)| {
+        inventory.withdraw(&name);
+        format!("device {name} is not offered while {} is missing", path.display())
+    };
+    missing.into_iter().map(withdraw).collect()
+}
+
 fn list_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path()));
     let mut paths = entries.collect::<io::Result<Vec<_>>>()?;

@@ -150,7 +150,7 @@ impl DeviceManager {
     pub fn list_others(&self, allocated: &Devices) -> Devices {
         let inventory = &self.allocator.lock().inventory;
         let mut others = Devices::default();
-        for device in inventory.count().keys().flat_map(|kind| inventory.devices(kind)) {
+        for device in inventory.iter_devices() {
             if !allocated.names.contains(&device.id.name) {
                 // Merging would drop nodes that have the same path in a container.
                 let Devices { names, nodes, .. } = edits::build_runtime_devices(&[device]);
