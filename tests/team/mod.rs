@@ -1,5 +1,6 @@
 //! Tests of `server --team`, with real Unix accounts.
 
+mod admission;
 mod identity;
 
 use std::{

@@ -13,7 +13,7 @@ use piecework_client::untyped::{ApiClient, Failure, watcher::list};
 
 use super::namespace_policy::NamespacePolicy;
 use crate::{
-    access::{find_limit, main_container, pod_spec, pod_spec_mut},
+    access::{find_limit, main_container, pod_spec},
     batch::decode,
     build::{command, portability::check_portable},
     caller::{Caller, UnixUser},
@@ -68,24 +68,18 @@ pub async fn check(
         check_mounts(job)?;
         caller.map_or(Ok(()), |caller| check_gpu_selection(job, caller))?;
     }
-    if policy.has_account {
-        run_as_member(job);
-    } else if fields::uses_host(job) && read_label(&node, HOST_PROCESSES_LABEL) != "true" {
+    if policy.has_account && fields::uses_here(job) {
+        // The node maps any user to the account, and most images expect root.
+        command::set_user(job, &UnixUser::default());
+    }
+    let allows_host = policy.has_account || read_label(&node, HOST_PROCESSES_LABEL) == "true";
+    if fields::uses_host(job) && !allows_host {
         return Err(Failure::usage(
             "--host is not allowed on this server; use --image, or start the server with \
              --allow-host-processes",
         ));
     }
     Ok(describe_unenforced_limits(job, &node))
-}
-
-/// Leaves the IDs to the node, which maps a container's root to the account and knows its groups.
-fn run_as_member(job: &mut Job) {
-    if !fields::uses_host(job) {
-        command::set_user(job, &UnixUser::default());
-    } else if let Some(context) = &mut pod_spec_mut(job).security_context {
-        (context.supplemental_groups, context.supplemental_groups_policy) = (None, None);
-    }
 }
 
 fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {
