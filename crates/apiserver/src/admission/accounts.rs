@@ -7,14 +7,14 @@
 use piecework_api::{
     admission::runtime_class,
     kinds, meta,
-    team::{self, ACCOUNT_ANNOTATION, AccountId, MEMBERS_GROUP},
+    team::{self, ACCOUNT_ANNOTATION, AccountId},
 };
 use piecework_json::Value;
 
 use super::{AdmissionReview, priorities};
 use crate::{
+    authn::team::build_identity,
     error::ApiResult,
-    identity::Identity,
     storage::lookup,
     strategy::{KindStrategy, PodSecurity},
 };
@@ -121,7 +121,7 @@ async fn find_missing_grants(
     pod: &Value,
     account: &AccountId,
 ) -> ApiResult<Vec<String>> {
-    let member = Identity::new(account.name.clone(), &[MEMBERS_GROUP]).into_authenticated();
+    let member = build_identity(account);
     let priority = priorities::find_raised_class(review, pod).await?;
     let mut violations = Vec::new();
     for (field, group, resource, class) in [

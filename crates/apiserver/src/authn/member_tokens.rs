@@ -4,17 +4,13 @@
 //! revokes all of their tokens.
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::{
-    kinds, meta,
-    status::Status,
-    team::{AccountId, MEMBERS_GROUP},
-};
+use piecework_api::{kinds, meta, status::Status, team::AccountId};
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Authenticator,
-    team::ACCOUNT_GROUP_PREFIX,
+    team::build_identity,
     tokens::{ISSUER, claims::ObjectRef, jwt},
 };
 use crate::{error::ApiResult, identity::Identity, storage::lookup};
@@ -82,9 +78,7 @@ pub(super) async fn authenticate(
         return reject("was revoked");
     }
     let account = AccountId { name: claims.name, uid: claims.uid };
-    let own_group = format!("{ACCOUNT_GROUP_PREFIX}{account}");
-    let identity = Identity::new(account.name, &[MEMBERS_GROUP, &own_group]);
-    Ok(Ok(Identity { uid: account.uid.to_string(), ..identity }.into_authenticated()))
+    Ok(Ok(build_identity(&account)))
 }
 
 #[cfg(test)]

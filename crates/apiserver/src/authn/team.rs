@@ -9,7 +9,7 @@ use piecework_accounts::{Account, find_group_id};
 use piecework_api::{
     kinds,
     status::Status,
-    team::{AccountId, read_annotation},
+    team::{AccountId, MEMBERS_GROUP, read_annotation},
 };
 use piecework_json::Value;
 use tokio::{
@@ -133,6 +133,13 @@ pub(crate) async fn find_owner(storage: &Storage, namespace: &str) -> ApiResult<
     let kind = kinds::by_kind("v1", "Namespace").expect("namespaces are served");
     let stored = lookup::find(storage, kind, None, namespace).await?;
     Ok(stored.and_then(|stored| read_owner(&stored.object)))
+}
+
+/// Returns the API user of a member.
+pub(crate) fn build_identity(account: &AccountId) -> Identity {
+    let own_group = format!("{ACCOUNT_GROUP_PREFIX}{account}");
+    let identity = Identity::new(&account.name, &[MEMBERS_GROUP, &own_group]);
+    Identity { uid: account.uid.to_string(), ..identity }.into_authenticated()
 }
 
 /// Returns the account of a member, or of a ServiceAccount in a member's namespace.
