@@ -7,7 +7,7 @@ use piecework_api::{
     admission::{network_policy, quota},
     backoff_curve, cron, extensions,
     items::{self, PathPart, Placeholder, batch},
-    node_labels, share_weight, volume_binding,
+    node_labels, share_weight, team, volume_binding,
 };
 
 use super::NOTICE;
@@ -179,11 +179,18 @@ const CRON_JOB: Section = Section {
 const NAMESPACE: Section = Section {
     title: "Namespace annotations",
     introduction: "See [Scheduling](../spec/scheduling.md) for how shares are computed.",
-    rows: &[(
-        share_weight::ANNOTATION,
-        "The namespace's weight when several compete for capacity, a positive number. Default: \
-         `\"1\"`.",
-    )],
+    rows: &[
+        (
+            share_weight::ANNOTATION,
+            "The namespace's weight when several compete for capacity, a positive number. Default: \
+             `\"1\"`.",
+        ),
+        (
+            team::ACCOUNT_ANNOTATION,
+            "The Unix account that the namespace's Pods run as, such as `alice:1001`. See \
+             [Team servers](../spec/team.md).",
+        ),
+    ],
 };
 
 const NODE: Section = Section {
