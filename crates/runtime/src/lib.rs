@@ -10,6 +10,7 @@
 //! - [`cri`]: an alternative implementation that delegates to a CRI runtime such as containerd.
 //! - [`forwarding`]: Service and host port forwarding rules.
 //! - [`packet_filter`]: the rules that enforce NetworkPolicies.
+//! - [`account`]: acts with the permissions of a team member.
 //! - `hooks`: runs the OCI hooks of [`Devices`].
 //! - `sys`: system calls that need `unsafe`.
 //!
@@ -36,6 +37,7 @@
 //! # }
 //! ```
 
+pub mod account;
 mod attach_frames;
 pub mod bridge_netns;
 mod clock;
@@ -69,8 +71,8 @@ pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privile
 use packet_filter::PacketFilter;
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{
-    ContainerSpec, HostProcess, Mount, Propagation, Resources, Rlimit, SandboxSpec, Seccomp,
-    Security,
+    ContainerSpec, HostProcess, Mount, MountOwner, Propagation, Resources, Rlimit, SandboxSpec,
+    Seccomp, Security,
 };
 pub use status::{
     ContainerState, ContainerStats, ContainerStatus, Exit, ExitUsage, NodeFault, SandboxStatus,
@@ -95,6 +97,11 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns why containers cannot be given [`Devices`], or `None` if they can.
     async fn cdi_unsupported_reason(&self) -> Option<String> {
         None
+    }
+    /// Returns why containers, or host processes, cannot be confined to a
+    /// [`SandboxSpec::account`], or `None` if they can.
+    fn account_unsupported_reason(&self, _host_processes: bool) -> Option<String> {
+        Some("only the built-in runtime can confine a Pod to an account".into())
     }
     /// Creates a sandbox. Idempotent per ID.
     ///

@@ -12,7 +12,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Devices, Error, error::Context as _};
+use crate::{Devices, Error, account::PodAccount, error::Context as _};
 
 /// The environment shared by a Pod's containers.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -30,6 +30,10 @@ pub struct SandboxSpec {
     pub own_network: bool,
     /// Creates a user namespace, whose IDs map to an unprivileged range on the host.
     pub own_users: bool,
+    /// Limits the Pod to what this account can do. Each container then has a user namespace of its
+    /// own, so `own_users` must be false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<PodAccount>,
     /// The handler of the Pod's RuntimeClass.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runtime_handler: Option<String>,
@@ -54,6 +58,13 @@ pub struct SandboxSpec {
     pub hosts: Vec<String>,
     /// Limits of the whole Pod (cgroup parent of its containers).
     pub resources: Resources,
+}
+
+impl SandboxSpec {
+    /// Returns whether containers run in a user namespace.
+    pub(crate) fn maps_ids(&self) -> bool {
+        self.own_users || self.account.is_some()
+    }
 }
 
 /// Limits for one cgroup; `None` leaves the kernel's default.
@@ -202,6 +213,8 @@ pub struct Mount {
     /// Only this Pod can access the source.
     #[serde(rename = "of_pod")]
     pub pod_private: bool,
+    /// Applies only with a [`SandboxSpec::account`].
+    pub owner: MountOwner,
     /// Mounts only this path within the source, creating it as a directory if missing. It cannot
     /// escape the source.
     pub sub_path: Option<String>,
@@ -216,6 +229,19 @@ pub struct Mount {
     pub no_dev: bool,
     /// Programs cannot be executed.
     pub no_exec: bool,
+}
+
+/// Whose files a mount shows to a Pod that is confined to an account.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MountOwner {
+    /// The source is opened as the account, and its files keep their host IDs.
+    #[default]
+    Account,
+    /// The source is opened as root, and its files keep their host IDs.
+    Node,
+    /// The source is opened as root, and its files have the container's IDs on disk. These include
+    /// root's, so only root may be able to reach it on the host.
+    Pod,
 }
 
 /// Mount propagation between the host and the container (`mountPropagation`).

@@ -696,7 +696,7 @@ impl Runtime for CriRuntime {
                 .context(|| format!("connect to port {port}"))?;
             return Ok(Box::new(stream));
         }
-        dial::connect_in(namespace, address, port).await
+        dial::connect_in(namespace, address, port, None).await
     }
 
     async fn ensure_pod_network(

@@ -241,6 +241,12 @@ impl Runtime for LinuxRuntime {
         concat!("piecework://", env!("CARGO_PKG_VERSION")).to_owned()
     }
 
+    fn account_unsupported_reason(&self, host_processes: bool) -> Option<String> {
+        let result = features::require_root("confinement to an account")
+            .and_then(|()| if host_processes { Ok(()) } else { features::check_user_namespaces() });
+        result.err().map(|error| error.to_string())
+    }
+
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let lock = self.shared.locks.sandbox(&spec.id);
         let _guard = lock.write().await;

@@ -5,6 +5,8 @@ use std::fmt;
 
 use rustix::mount::MountFlags;
 
+use super::id_map::IdMap;
+
 /// Paths that expose or control the host. Other container runtimes mask the same ones.
 pub const MASKED_PATHS: &[&str] = &[
     "/proc/acpi",
@@ -31,11 +33,13 @@ const DATA_ONLY: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(
 /// The devpts option that assigns terminals to the `tty` group.
 pub const TTY_GROUP_OPTION: &str = ",gid=5";
 
-/// Translates the `tty` group in mount `options` for a user namespace that starts at
-/// `first_host_id`.
-pub fn map_tty_group(options: &str, first_host_id: Option<u32>) -> String {
+/// Translates the `tty` group in mount `options` for a user namespace.
+pub(super) fn map_tty_group(options: &str, gids: Option<IdMap>) -> String {
     const TTY_GID: u32 = 5;
-    options.replace(TTY_GROUP_OPTION, &format!(",gid={}", first_host_id.unwrap_or(0) + TTY_GID))
+    let gid = gids.and_then(|gids| gids.to_host(TTY_GID)).unwrap_or(TTY_GID);
+    // Older kernels parse a signed number. Without one, a terminal has its creator's group.
+    let option = i32::try_from(gid).map(|gid| format!(",gid={gid}")).unwrap_or_default();
+    options.replace(TTY_GROUP_OPTION, &option)
 }
 
 /// Target, type, flags, options.

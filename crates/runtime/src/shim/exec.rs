@@ -35,7 +35,7 @@ use super::{
     run,
     seccomp::listener::SeccompListener,
     stdio::{InstalledStdio, terminal},
-    user_namespace::UserNamespace,
+    user_namespace::{self, UserNamespace},
 };
 use crate::{
     ContainerSpec, Error, ExecSpec,
@@ -192,9 +192,9 @@ fn build_plan(
         terminal::set_default_term(&mut spec.env);
     }
     let restricts_devices = running.restricts_devices || layout.restricts_devices();
-    let program = Program::new(&spec, &intent.sandbox.spec.hostname, restricts_devices)?;
+    let program = Program::new(&spec, &intent.sandbox.spec, restricts_devices)?;
     let user = records::read(&directory.join(records::USER)).context(|| "read user.json".into())?;
-    let users = UserNamespace::open(&intent)?;
+    let users = UserNamespace::open(&intent, Some(&container))?;
     Ok(ExecPlan { intent, users, layout, container, unified, program, user, tty: request.tty })
 }
 
@@ -205,10 +205,9 @@ fn child_main(
     control: &UnixStream,
     report: BorrowedFd<'_>,
 ) -> String {
-    let installed = enter(plan).and_then(|()| install_stdio(plan.tty, streams, control));
-    let installed = installed.and_then(|streams| {
-        plan.users.as_ref().map_or(Ok(()), |users| users.enter(&streams)).map(|()| streams)
-    });
+    let install = || install_stdio(plan.tty, streams, control);
+    let installed = enter(plan)
+        .and_then(|()| user_namespace::enter(&plan.intent, plan.users.as_ref(), install));
     installed.map_or_else(
         |error| error.to_string(),
         |streams| plan.program.execute(plan.user.clone(), streams, report, || Ok(())),

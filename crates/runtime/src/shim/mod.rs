@@ -13,6 +13,7 @@
 pub(crate) mod confinement;
 pub(crate) mod control;
 mod exec;
+mod id_map;
 mod oom;
 mod pause;
 mod process;

@@ -36,7 +36,7 @@ use super::{
     user_namespace::UserNamespace,
 };
 use crate::{
-    ContainerSpec, Error, Exit, ExitUsage, HookStage, HostProcess, NodeFault, clock,
+    ContainerSpec, Error, Exit, ExitUsage, HookStage, HostProcess, NodeFault, SandboxSpec, clock,
     error::Context as _,
     full_disk,
     hooks::ContainerHooks,
@@ -389,7 +389,7 @@ fn start_in_container(
         hooks.write_bundle(&device_nodes)?;
     }
     let restricts_devices = create_cgroup(intent, layout, &device_nodes)?;
-    let program = build_program(spec, &sandbox.hostname, restricts_devices)?;
+    let program = build_program(spec, sandbox, restricts_devices)?;
     // Apply the limits while the cgroup is empty. The shim itself stays outside.
     hierarchy::apply_limits(layout, &intent.cgroup, &spec.resources, true)?;
     let oom = OomGroup::watch(layout, &intent.cgroup);
@@ -409,7 +409,10 @@ fn start_in_container(
     let root = Rootfs {
         prepared,
         scratch: Scratch::new(intent, &private_etc, overlay_dirs)?,
-        volumes: bind_mounts::open_volumes(spec.mounts.iter().chain(&writable_layer))?,
+        volumes: bind_mounts::open_volumes(
+            spec.mounts.iter().chain(&writable_layer),
+            sandbox.account.as_ref(),
+        )?,
         image_volumes: ImageVolume::create_all(intent)?,
         etc,
         cgroups: bind_mounts::open_cgroups(intent, layout)?,
@@ -423,7 +426,7 @@ fn start_in_container(
             .collect::<Result<_, _>>()?,
         hook_root: hooks.map(ContainerHooks::root_path),
         shared: open_shared_mounts(intent)?,
-        users: UserNamespace::open(intent)?,
+        users: UserNamespace::open(intent, None)?,
     };
     let user_record =
         File::create(directory.join(records::USER)).context(|| "create user.json".into())?;
@@ -475,14 +478,14 @@ fn open_shared_mounts(intent: &StartIntent) -> Result<Vec<(&'static str, OwnedFd
 /// Builds the container's program, setting `TERM` if it has a TTY.
 fn build_program(
     spec: &ContainerSpec,
-    hostname: &str,
+    sandbox: &SandboxSpec,
     restricts_devices: bool,
 ) -> Result<Program, Error> {
     let mut spec = spec.clone();
     if spec.tty {
         terminal::set_default_term(&mut spec.env);
     }
-    Program::new(&spec, hostname, restricts_devices)
+    Program::new(&spec, sandbox, restricts_devices)
 }
 
 /// Returns stdout as the report channel of a manually started shim.

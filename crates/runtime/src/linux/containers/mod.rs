@@ -198,7 +198,7 @@ impl RuntimeState {
                 "targetContainerName needs cgroups; run piecework as root".into(),
             ));
         }
-        if sandbox.spec.own_users && spec.layers.iter().any(|layer| overlay::is_host_root(layer)) {
+        if sandbox.spec.maps_ids() && spec.layers.iter().any(|layer| overlay::is_host_root(layer)) {
             return Err(Error::Unsupported(
                 "hostUsers: false cannot be combined with the host image".into(),
             ));

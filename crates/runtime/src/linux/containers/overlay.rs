@@ -53,7 +53,7 @@ pub fn create(
     // Hooks in the host's mount namespace need the overlay to be mounted there.
     let needs_host_mount =
         spec.layers.iter().any(|layer| is_host_root(layer)) || !spec.devices.hooks.is_empty();
-    if !sandbox.own_users && (needs_host_mount || !spec.security.may_mount()) {
+    if !sandbox.maps_ids() && (needs_host_mount || !spec.security.may_mount()) {
         let directory = directories.roots().join(generate_name());
         if try_mount(&directory, &directories.base(), &spec.layers)
             .inspect_err(|_| discard(&directory))?

@@ -16,7 +16,12 @@ use nix::sched::{CloneFlags, setns};
 use tokio::{net::TcpSocket, time::timeout};
 
 use super::namespaces::PinnedNamespaces;
-use crate::{Duplex, Error, error::Context as _, linux::sandbox};
+use crate::{
+    Duplex, Error,
+    account::{self, PodAccount},
+    error::Context as _,
+    linux::sandbox,
+};
 
 /// The timeout per address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,13 +41,15 @@ pub async fn connect(directory: &Path, id: &str, port: u16) -> Result<Box<dyn Du
                 .own_network
                 .then(|| PinnedNamespaces::from_spec(&directory, &record.spec).network_path()),
             record.address,
+            record.spec.account,
         ))
     });
-    let (netns_path, address) = lookup.await?;
-    connect_in(netns_path, address, port).await
+    let (netns_path, address, account) = lookup.await?;
+    connect_in(netns_path, address, port, account).await
 }
 
-/// Like [`connect`], given the network namespace's path, or `None` for the host network.
+/// Like [`connect`], given the network namespace's path, or `None` for the host network. The socket
+/// belongs to `account`, because firewalls and local servers can trust those of root.
 ///
 /// # Errors
 ///
@@ -51,16 +58,17 @@ pub async fn connect_in(
     netns_path: Option<PathBuf>,
     pod_ip: Option<Ipv4Addr>,
     port: u16,
+    account: Option<PodAccount>,
 ) -> Result<Box<dyn Duplex>, Error> {
     let addresses = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
         .into_iter()
         .chain(pod_ip.map(IpAddr::V4));
     let mut first_error = None;
     for address in addresses {
-        let netns_path = netns_path.clone();
+        let (netns_path, account) = (netns_path.clone(), account.clone());
         // Use a dedicated thread, because a pool thread would stay in the namespace.
         let create = move || {
-            crate::namespace_scope::run_in_thread(|| create_socket(netns_path, address))
+            crate::namespace_scope::run_in_thread(|| create_socket(netns_path, address, account))
                 .context(|| "enter the Pod's network".into())?
         };
         let connected = match crate::linux::run_blocking(create).await? {
@@ -87,11 +95,13 @@ pub async fn connect_in(
 fn create_socket(
     netns_path: Option<PathBuf>,
     address: IpAddr,
+    account: Option<PodAccount>,
 ) -> Result<io::Result<TcpSocket>, Error> {
     if let Some(path) = netns_path {
         let namespace = File::open(&path).context(|| format!("open {}", path.display()))?;
         setns(namespace.as_fd(), CloneFlags::CLONE_NEWNET)
             .context(|| "join the Pod's network".into())?;
     }
-    Ok(if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() })
+    let create = if address.is_ipv4() { TcpSocket::new_v4 } else { TcpSocket::new_v6 };
+    account::run_as(account.as_ref(), create).context(|| "change to the Pod's account".into())
 }

@@ -4,7 +4,7 @@
 //! the address is released.
 
 pub(crate) mod dial;
-mod id_ranges;
+pub(crate) mod id_ranges;
 pub(crate) mod namespaces;
 pub(crate) mod shared_etc;
 pub(super) mod shared_memory;

@@ -5,7 +5,8 @@
 use std::{
     convert::Infallible,
     ffi::CString,
-    fs::File,
+    fs::{self, File},
+    io,
     os::{
         fd::{AsFd, AsRawFd, BorrowedFd},
         unix::ffi::OsStrExt,
@@ -23,16 +24,25 @@ use rustix::{
     io::{FdFlags, fcntl_setfd},
 };
 
-use super::{child::Child, command, host_devices, init, signals, user};
+use super::{
+    capabilities,
+    child::Child,
+    command, host_devices, init, signals,
+    user::{self, ResolvedUser},
+};
 use crate::{
     ContainerSpec, Error, HostProcess,
+    account::PodAccount,
     error::Context as _,
     linux::{
         cgroup::{CgroupLayout, hierarchy},
         containers::rlimits,
         state::records::StartIntent,
     },
-    shim::stdio::{InstalledStdio, terminal},
+    shim::{
+        rootfs::safe_path,
+        stdio::{InstalledStdio, terminal},
+    },
     sys,
 };
 
@@ -46,7 +56,7 @@ pub struct HostProgram<'a> {
     spec: ContainerSpec,
     host: &'a HostProcess,
     layout: &'a CgroupLayout,
-    cgroup: &'a str,
+    intent: &'a StartIntent,
     /// Stay open across the exec.
     files: Vec<(&'a str, File)>,
 }
@@ -67,7 +77,7 @@ impl<'a> HostProgram<'a> {
             spec.env.retain(|(existing, _)| existing != name);
             spec.env.push((name.into(), value));
         }
-        Self { spec, host, layout, cgroup: &intent.cgroup, files: Vec::new() }
+        Self { spec, host, layout, intent, files: Vec::new() }
     }
 
     /// Opens the files for [`HostProcess::FILES_VARIABLE`], and returns the termination message's.
@@ -80,7 +90,8 @@ impl<'a> HostProgram<'a> {
             let file = File::open(path).context(|| format!("open {}", path.display()))?;
             self.files.push((name, file));
         }
-        let counter = self.layout.oom_file(self.cgroup).and_then(|path| File::open(path).ok());
+        let counter =
+            self.layout.oom_file(&self.intent.cgroup).and_then(|path| File::open(path).ok());
         self.files.extend(counter.map(|file| (HostProcess::OOM_FILE, file)));
         let step = || "create the termination message file".into();
         let message = File::from(memfd_create("message", MemfdFlags::CLOEXEC).context(step)?);
@@ -110,7 +121,7 @@ impl<'a> HostProgram<'a> {
     }
 
     fn find_cgroup(&self, controller: &str) -> Option<&'a str> {
-        joins_controller(controller).then_some(self.cgroup)
+        joins_controller(controller).then_some(self.intent.cgroup.as_str())
     }
 
     fn execute(
@@ -121,10 +132,19 @@ impl<'a> HostProgram<'a> {
         let Self { spec, host, .. } = self;
         init::set_oom_score(spec.resources.oom_score_adj)?;
         hierarchy::move_self(self.layout, |name| self.find_cgroup(name))?;
-        rlimits::apply_inherited(&host.soft_limits, &spec.rlimits).map_err(Error::Failed)?;
-        self.switch_user(streams)?;
-        std::env::set_current_dir(&spec.working_dir)
-            .context(|| format!("enter the working directory {}", spec.working_dir))?;
+        let apply_limits = || rlimits::apply_inherited(&host.soft_limits, &spec.rlimits);
+        let entered = if let Some(account) = &self.intent.sandbox.spec.account {
+            host_devices::grant(self.intent, account)?;
+            self.close_other_files(report).context(|| "close descriptors".into())?;
+            self.switch_user(self.select_account_ids(account)?, streams)?;
+            capabilities::set(0, 0).and_then(|()| apply_limits()).map_err(Error::Failed)?;
+            safe_path::chdir(Path::new(&spec.working_dir))
+        } else {
+            apply_limits().map_err(Error::Failed)?;
+            self.switch_user(self.resolve_user()?, streams)?;
+            std::env::set_current_dir(&spec.working_dir)
+        };
+        entered.context(|| format!("enter the working directory {}", spec.working_dir))?;
         for (name, file) in &self.files {
             fcntl_setfd(file, FdFlags::empty()).context(|| format!("pass the file {name}"))?;
         }
@@ -147,11 +167,42 @@ impl<'a> HostProgram<'a> {
             .context(|| format!("exec {name:?}"))
     }
 
-    /// As in rootless containers, user 0 stands for the user of an unprivileged node.
-    fn switch_user(&self, streams: &InstalledStdio) -> Result<(), Error> {
+    /// The shim has directories open, which a program's path could reach through `/proc/self/fd`.
+    fn close_other_files(&self, report: BorrowedFd<'_>) -> io::Result<()> {
+        let mut kept = vec![0, 1, 2, report.as_raw_fd()];
+        kept.extend(self.files.iter().map(|(_, file)| file.as_raw_fd()));
+        let entries: Vec<_> = fs::read_dir("/proc/self/fd")?
+            .map(|entry| entry.map(|entry| entry.file_name()))
+            .collect::<Result<_, _>>()?;
+        let open = entries.iter().filter_map(|name| name.to_str()?.parse().ok());
+        for fd in open.filter(|fd| !kept.contains(fd)) {
+            // The listing's own descriptor is closed already.
+            let _ = unistd::close(fd);
+        }
+        Ok(())
+    }
+
+    fn resolve_user(&self) -> Result<ResolvedUser, Error> {
         let ContainerSpec { user, supplemental_groups, security, .. } = &self.spec;
-        let user =
-            user::resolve(Path::new("/"), user, supplemental_groups, !security.strict_groups)?;
+        user::resolve(Path::new("/"), user, supplemental_groups, !security.strict_groups)
+    }
+
+    /// As with newgrp(1), the Pod can choose only which of the account's groups is the primary one.
+    fn select_account_ids(&self, account: &PodAccount) -> Result<ResolvedUser, Error> {
+        let requested = self.spec.user.split_once(':').and_then(|(_, gid)| gid.parse().ok());
+        let gid = requested.unwrap_or(account.gid);
+        if gid != account.gid && !account.groups.contains(&gid) {
+            return Err(Error::Failed(format!(
+                "cannot run with group {gid}, because {} is not in it; change runAsGroup",
+                account.name
+            )));
+        }
+        let groups = account.groups.clone();
+        Ok(ResolvedUser { uid: account.uid, gid, groups, home: String::new() })
+    }
+
+    /// As in rootless containers, user 0 stands for the user of an unprivileged node.
+    fn switch_user(&self, user: ResolvedUser, streams: &InstalledStdio) -> Result<(), Error> {
         let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
         let (own_uid, own_gid) = (Uid::effective(), Gid::effective());
         if !own_uid.is_root() {

@@ -3,12 +3,24 @@
 //! The host already has the drivers, so the mounts and hooks of a CDI spec do not apply. The cgroup
 //! denies the other devices where possible, and variables tell GPU libraries which ones to use.
 
+use std::{io, path::Path};
+
+use nix::sched::{CloneFlags, unshare};
+use rustix::{
+    fs::{Access, AtFlags, CWD, Gid, Uid, accessat},
+    io::Errno,
+    mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change},
+};
+
 use crate::{
     Devices, Error,
+    account::PodAccount,
+    error::Context as _,
     linux::{
         cgroup::{CgroupLayout, hierarchy},
         state::records::StartIntent,
     },
+    mounts::mount_filesystem,
     shim::{
         confinement::{self, DeviceRule},
         rootfs::device_nodes::ResolvedNode,
@@ -36,6 +48,45 @@ pub fn restrict(intent: &StartIntent, layout: &CgroupLayout) -> Result<bool, Err
     let mut denied = find_withheld(intent).map(build_rules).unwrap_or_default();
     denied.retain(|rule| !allowed.contains(rule));
     Ok(!denied.is_empty() && hierarchy::deny_devices(layout, &intent.cgroup, &denied)?)
+}
+
+/// Lets the calling process use its allocated devices where their modes exclude `account`.
+///
+/// It gets nodes of its own, in a mount namespace that follows the host's. The device's group would
+/// do too, but the account could keep that in a set-group-ID file.
+///
+/// # Errors
+///
+/// Fails if a node cannot be created or mounted.
+pub fn grant(intent: &StartIntent, account: &PodAccount) -> Result<(), Error> {
+    for spec in &intent.spec.devices.nodes {
+        let path = spec.host_path.as_deref().unwrap_or(Path::new(&spec.path));
+        let step = || format!("give {} access to {}", account.name, path.display());
+        let check = || accessat(CWD, path, Access::READ_OK | Access::WRITE_OK, AtFlags::EACCESS);
+        if account.impersonate(check).context(step)? == Err(Errno::ACCESS) {
+            let mut node = ResolvedNode::resolve(spec)?;
+            // The owner could change the mode, and the cgroup does not enforce lesser permissions.
+            if node.build_rule().is_some_and(|rule| rule.access.contains("rw")) {
+                node.mode = 0o600;
+                cover_node(&node, path, &intent.mount_point, account).context(step)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn cover_node(
+    node: &ResolvedNode,
+    path: &Path,
+    scratch: &Path,
+    account: &PodAccount,
+) -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
+    mount_filesystem("tmpfs", scratch, MountFlags::NOSUID, "mode=700")?;
+    let own = scratch.join("node");
+    node.make_node(&own, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
+    Ok(mount_bind(&own, path)?)
 }
 
 fn build_rules(devices: &Devices) -> Vec<DeviceRule> {

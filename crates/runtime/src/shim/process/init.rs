@@ -28,6 +28,7 @@ use crate::{
     shim::{
         rootfs::Rootfs,
         stdio::{ChildStdio, InstalledStdio},
+        user_namespace,
     },
 };
 
@@ -167,9 +168,8 @@ impl InitProcess<'_> {
                 let mut file = user_record;
                 file.write_all(&serde_json::to_vec(user).context(step)?).context(step)?;
             }
-            let streams = streams.install()?;
-            if let Some(users) = &root.users {
-                users.enter(&streams)?;
+            let streams = user_namespace::enter(intent, root.users.as_ref(), || streams.install())?;
+            if root.users.is_some() {
                 // The Pod owns the copy, so `CAP_SYS_ADMIN` can add mounts. The kernel locks the
                 // existing ones.
                 unshare(CloneFlags::CLONE_NEWNS).context(|| "copy the mount namespace".into())?;

@@ -29,7 +29,7 @@ use super::{
     user::{self, ResolvedUser},
 };
 use crate::{
-    ContainerSpec, Error, Rlimit,
+    ContainerSpec, Error, Rlimit, SandboxSpec,
     linux::{containers::rlimits, rootless},
     shim::{control, rootfs::safe_path, seccomp, stdio::InstalledStdio},
     sys,
@@ -48,6 +48,8 @@ pub struct Program {
     merges_groups: bool,
     /// Keeps the groups that the user has on the host, which a user namespace cannot name.
     keeps_groups: bool,
+    /// Has got its IDs and keyring when it joined the account's user namespace.
+    has_account: bool,
     capabilities: Capabilities,
     no_new_privileges: bool,
     /// Seccomp filters in installation order. Empty if unconfined.
@@ -65,7 +67,7 @@ impl Program {
     /// seccomp profile.
     pub fn new(
         container: &ContainerSpec,
-        hostname: &str,
+        sandbox: &SandboxSpec,
         restricts_devices: bool,
     ) -> Result<Self, Error> {
         let capabilities = capabilities::resolve(&container.security, restricts_devices)?;
@@ -78,7 +80,8 @@ impl Program {
             });
         Ok(Program {
             arguments: arguments.collect::<Result<_, _>>()?,
-            environment: Environment::new(&container.env, hostname).map_err(Error::Failed)?,
+            environment: Environment::new(&container.env, &sandbox.hostname)
+                .map_err(Error::Failed)?,
             working_directory: if container.working_dir.is_empty() {
                 "/".to_owned()
             } else {
@@ -90,6 +93,7 @@ impl Program {
             keeps_groups: rootless::is_active()
                 && container.supplemental_groups.is_empty()
                 && container.find_caller_directory().is_some(),
+            has_account: sandbox.account.is_some(),
             no_new_privileges: !container.security.privileged
                 && !container.security.allow_privilege_escalation,
             filters: seccomp::build_filters(&container.security, &capabilities.names)?,
@@ -142,7 +146,15 @@ impl Program {
             (Some(user), _) => user,
             (None, visible) => visible.map_err(|error| error.to_string())?,
         };
-        rootless::check_ids(user.uid, user.gid)?;
+        if !self.has_account {
+            rootless::check_ids(user.uid, user.gid)?;
+        } else if Uid::current().as_raw() != user.uid {
+            return Err(format!(
+                "cannot map user {} to the account, because no layer's /etc/passwd defines it; \
+                 set runAsUser to {}",
+                self.user, user.uid
+            ));
+        }
         let home = format_variable("HOME", &user.home)?;
         let environment = self.environment.with_home(&home);
         streams
@@ -150,9 +162,11 @@ impl Program {
             .map_err(|error| format!("chown stdio to the container's user: {error}"))?;
         let entered = enter_directory(&self.working_directory);
         rlimits::apply(&self.rlimits)?;
-        sys::process::join_new_session_keyring().map_err(|error| {
-            format!("create a session keyring (see sysctl kernel.keys.maxkeys): {error}")
-        })?;
+        if !self.has_account {
+            sys::process::join_new_session_keyring().map_err(|error| {
+                format!("create a session keyring (see sysctl kernel.keys.maxkeys): {error}")
+            })?;
+        }
         nix::sys::stat::umask(Mode::from_bits_truncate(UMASK));
         self.switch_user(&user)?;
         // Retry as the user, because NFS `root_squash` may deny root.
@@ -189,7 +203,8 @@ impl Program {
         };
         capabilities::limit_bounding_set(self.capabilities.mask)?;
         let groups: Vec<Gid> = user.groups.iter().map(|group| Gid::from_raw(*group)).collect();
-        match if self.keeps_groups { Ok(()) } else { nix::unistd::setgroups(&groups) } {
+        let keeps_groups = self.keeps_groups || self.has_account;
+        match if keeps_groups { Ok(()) } else { nix::unistd::setgroups(&groups) } {
             // Without subordinate IDs, `setgroups` is denied and the host's groups remain.
             Err(nix::errno::Errno::EPERM) if rootless::is_active() => {}
             result => result.map_err(step("set groups"))?,

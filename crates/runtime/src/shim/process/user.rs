@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, shim::rootfs::safe_path};
+use crate::{ContainerSpec, Error, shim::rootfs::safe_path};
 
 /// Largest user database that is read, in bytes.
 const MAX_DATABASE_BYTES: u64 = 1 << 20;
@@ -44,6 +44,19 @@ pub fn resolve(
     };
     resolve_in(&read("/etc/passwd")?, &read("/etc/group")?, user, supplemental, merge_groups)
         .map_err(Error::Failed)
+}
+
+/// Resolves a container's user before its layers are mounted, from the topmost copy of each file.
+/// Returns `None` if they do not define it.
+pub fn resolve_in_layers(spec: &ContainerSpec) -> Option<ResolvedUser> {
+    let [passwd, group] = ["/etc/passwd", "/etc/group"].map(|path| {
+        let mut layers = spec.layers.iter().rev();
+        layers
+            .find_map(|layer| safe_path::read_text(layer, path, MAX_DATABASE_BYTES).ok()?)
+            .unwrap_or_default()
+    });
+    let merge_groups = !spec.security.strict_groups;
+    resolve_in(&passwd, &group, &spec.user, &spec.supplemental_groups, merge_groups).ok()
 }
 
 struct PasswdEntry<'a> {

@@ -3,13 +3,16 @@
 //! Volume attributes such as read-only are set before the mount is attached.
 
 use std::{
-    os::fd::{AsFd, OwnedFd},
+    fs::File,
+    io,
+    os::fd::{AsFd, AsRawFd, OwnedFd},
     path::{Path, PathBuf},
 };
 
 use super::sub_path;
 use crate::{
-    Error, Mount, Propagation,
+    Error, Mount, MountOwner, Propagation,
+    account::PodAccount,
     error::Context as _,
     linux::{
         cgroup::{CgroupLayout, V1_CONTROLLERS, V1_VISIBLE},
@@ -24,6 +27,8 @@ pub struct BindMount {
     pub tree: OwnedFd,
     pub target: String,
     pub is_directory: bool,
+    /// Whether it is idmapped in a user namespace.
+    pub maps_ids: bool,
 }
 
 /// Opens the volumes, shallowest target first so that nested ones are not hidden.
@@ -31,25 +36,44 @@ pub struct BindMount {
 /// # Errors
 ///
 /// Fails if a source cannot be cloned or a target is inside `/proc`.
-pub fn open_volumes<'a>(mounts: impl Iterator<Item = &'a Mount>) -> Result<Vec<BindMount>, Error> {
+pub fn open_volumes<'a>(
+    mounts: impl Iterator<Item = &'a Mount>,
+    account: Option<&PodAccount>,
+) -> Result<Vec<BindMount>, Error> {
     let mut sorted: Vec<&Mount> = mounts.collect();
     sorted.sort_by_key(|mount| Path::new(&mount.target).components().count());
-    sorted.into_iter().map(open_volume).collect()
+    sorted.into_iter().map(|mount| open_volume(mount, account)).collect()
 }
 
-fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
+/// Opens the source as the account. What is mounted is this descriptor, so a link that is swapped
+/// in afterwards has no effect.
+fn open_as_account(mount: &Mount, account: &PodAccount) -> io::Result<File> {
+    let volume = account.open_path(&mount.source)?;
+    let Some(path) = &mount.sub_path else { return Ok(volume) };
+    let opened = PathBuf::from(format!("/proc/self/fd/{}", volume.as_raw_fd()));
+    account.impersonate(|| sub_path::open(&opened, path))?.map(File::from)
+}
+
+fn open_volume(mount: &Mount, account: Option<&PodAccount>) -> Result<BindMount, Error> {
     let step = || format!("mount {} at {}", mount.source.display(), mount.target);
     check_proc_mount(&mount.target)?;
-    let (tree, metadata) = match &mount.sub_path {
-        None => (
+    let opener = account.filter(|_| mount.owner == MountOwner::Account);
+    let (tree, metadata) = match (opener, &mount.sub_path) {
+        (Some(account), _) => {
+            let step = || format!("{} as {}", step(), account.name);
+            let source = open_as_account(mount, account).context(step)?;
+            let tree = mount::open_tree(Some(source.as_fd()), Path::new(""), true).context(step)?;
+            (tree, account.impersonate(|| source.metadata()).flatten().context(step)?)
+        }
+        (None, None) => (
             mount::open_tree(None, &mount.source, true).context(step)?,
             std::fs::metadata(&mount.source).context(step)?,
         ),
-        Some(path) => {
+        (None, Some(path)) => {
             let source = sub_path::open(&mount.source, path)
                 .context(|| format!("mount subPath {path:?} at {}", mount.target))?;
             let tree = mount::open_tree(Some(source.as_fd()), Path::new(""), true).context(step)?;
-            (tree, std::fs::File::from(source).metadata().context(step)?)
+            (tree, File::from(source).metadata().context(step)?)
         }
     };
     let propagation = match mount.propagation {
@@ -61,8 +85,8 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
     };
     let mut attributes = 0;
     for (enabled, attribute) in [
-        (mount.no_suid, libc::MOUNT_ATTR_NOSUID),
-        (mount.no_dev, libc::MOUNT_ATTR_NODEV),
+        (mount.no_suid || opener.is_some(), libc::MOUNT_ATTR_NOSUID),
+        (mount.no_dev || account.is_some(), libc::MOUNT_ATTR_NODEV),
         (mount.no_exec, libc::MOUNT_ATTR_NOEXEC),
     ] {
         if enabled {
@@ -80,7 +104,8 @@ fn open_volume(mount: &Mount) -> Result<BindMount, Error> {
         mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
             .context(step)?;
     }
-    Ok(BindMount { tree, target: mount.target.clone(), is_directory: metadata.is_dir() })
+    let maps_ids = account.is_none() || mount.owner == MountOwner::Pod;
+    Ok(BindMount { tree, target: mount.target.clone(), is_directory: metadata.is_dir(), maps_ids })
 }
 
 /// Opens the `/etc` files that the Pod shares. Also returns those of which the container needs a
@@ -111,7 +136,12 @@ pub fn open_etc_files(intent: &StartIntent) -> Result<(Vec<BindMount>, Vec<&EtcF
             mount::set_attributes(MountRef::Tree(tree.as_fd()), libc::MOUNT_ATTR_RDONLY, 0, false)
                 .context(step)?;
         }
-        shared.push(BindMount { tree, target: file.target.clone(), is_directory: false });
+        shared.push(BindMount {
+            tree,
+            target: file.target.clone(),
+            is_directory: false,
+            maps_ids: true,
+        });
     }
     Ok((shared, private))
 }
@@ -154,7 +184,7 @@ pub fn open_cgroups(intent: &StartIntent, layout: &CgroupLayout) -> Result<Vec<B
     let open = |directory: PathBuf, target: String| {
         let tree = mount::open_private_tree(&directory)
             .context(|| format!("mount cgroup {}", directory.display()))?;
-        Ok(BindMount { tree, target, is_directory: true })
+        Ok(BindMount { tree, target, is_directory: true, maps_ids: false })
     };
     // Nested container engines do not start without `devices`, `freezer` and `blkio`.
     let visible = if intent.spec.security.privileged { V1_CONTROLLERS } else { V1_VISIBLE };

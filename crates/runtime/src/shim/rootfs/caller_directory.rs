@@ -5,7 +5,7 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use rustix::mount::mount_bind_recursive;
 
 use crate::{
-    ContainerSpec, Mount,
+    ContainerSpec, Mount, MountOwner,
     shim::process::user::ResolvedUser,
     sys::mount::{MountRef, set_attributes},
 };
@@ -19,7 +19,7 @@ use crate::{
 pub fn protect_parents(spec: &ContainerSpec, user: Option<&ResolvedUser>) -> io::Result<()> {
     let Some(directory) = spec.find_caller_directory() else { return Ok(()) };
     // Symbolic links belong to the image, and must not redirect a mount.
-    if fs::canonicalize(directory)? != directory {
+    if !fs::canonicalize(directory).is_ok_and(|resolved| resolved == directory) {
         return Ok(());
     }
     let targets = || spec.mounts.iter().map(|mount| Path::new(&mount.target));
@@ -45,6 +45,7 @@ pub fn expose_writable_layer(spec: &ContainerSpec, upper: &Path) -> Option<Mount
     spec.find_caller_directory().map(|_| Mount {
         source: upper.to_owned(),
         target: ContainerSpec::WRITABLE_LAYER.into(),
+        owner: MountOwner::Node,
         read_only: true,
         no_suid: true,
         no_dev: true,

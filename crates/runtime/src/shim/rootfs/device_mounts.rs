@@ -51,7 +51,7 @@ pub fn open(spec: &DeviceMount) -> Result<BindMount, Error> {
         .context(step)?;
     let mode = rustix::fs::fstat(&tree).context(step)?.st_mode;
     let is_directory = mode & libc::S_IFMT == libc::S_IFDIR;
-    Ok(BindMount { tree, target: target.clone(), is_directory })
+    Ok(BindMount { tree, target: target.clone(), is_directory, maps_ids: false })
 }
 
 fn parse_options(spec: &DeviceMount) -> io::Result<MountOptions<'_>> {

@@ -12,8 +12,11 @@ use std::{
 use rustix::fs::{AtFlags, FileType, Gid, Mode, Uid};
 
 use crate::{
-    DeviceKind, DeviceNode, Error, error::Context as _, linux::rootless,
-    shim::confinement::DeviceRule, sys::mount,
+    DeviceKind, DeviceNode, Error,
+    error::Context as _,
+    linux::{rootless, state::records::SandboxRecord},
+    shim::confinement::DeviceRule,
+    sys::mount,
 };
 
 /// The mode of a node if neither its spec nor the host provides one.
@@ -76,23 +79,26 @@ impl ResolvedNode {
 
     /// Creates the node, replacing any file at its path. Runs inside the container's root.
     ///
-    /// `user` is the container's UID and GID. `first_host_id` is the host ID of its root user.
+    /// `user` is the container's UID and GID. With an account, the node belongs to that instead.
     ///
     /// # Errors
     ///
     /// Fails if the node cannot be created.
-    pub fn create(&self, user: (u32, u32), first_host_id: u32) -> Result<(), Error> {
+    pub fn create(&self, user: (u32, u32), sandbox: &SandboxRecord) -> Result<(), Error> {
         if let Some(tree) = &self.tree {
-            return super::attach_at(tree.as_fd(), &self.spec.path, false, false);
+            return super::attach_at(tree.as_fd(), &self.spec.path, false, false, None);
         }
+        let first_host_id = sandbox.first_host_id.unwrap_or(0);
         let uid = self.spec.uid.unwrap_or(user.0).saturating_add(first_host_id);
         let gid = self.spec.gid.unwrap_or(user.1).saturating_add(first_host_id);
-        self.make_node(Uid::from_raw(uid), Gid::from_raw(gid))
+        let account = sandbox.spec.account.as_ref();
+        let (uid, gid) = account.map_or((uid, gid), |account| (account.uid, account.gid));
+        self.make_node(Path::new(&self.spec.path), Uid::from_raw(uid), Gid::from_raw(gid))
             .context(|| format!("create device {}", self.spec.path))
     }
 
-    fn make_node(&self, uid: Uid, gid: Gid) -> io::Result<()> {
-        let path = Path::new(&self.spec.path);
+    /// Creates the node at `path`, replacing any file there.
+    pub(in crate::shim) fn make_node(&self, path: &Path, uid: Uid, gid: Gid) -> io::Result<()> {
         let (parent, name) =
             path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         let parent = super::create_directory(parent)?;

@@ -12,7 +12,7 @@ pub(crate) mod device_nodes;
 pub(super) mod devices;
 pub(super) mod empty_namespace;
 pub(super) mod image_volumes;
-pub(super) mod safe_path;
+pub(crate) mod safe_path;
 pub(super) mod scratch;
 pub(crate) mod sub_path;
 
@@ -155,7 +155,8 @@ impl Rootfs {
             match self.shared.iter().chain(&kernel_mounts).find(|(shared, _)| shared == target) {
                 Some((_, tree)) => mount::attach(tree.as_fd(), Path::new(target)).context(step)?,
                 None => {
-                    let options = confinement::map_tty_group(options, intent.sandbox.first_host_id);
+                    let gids = self.users.as_ref().map(|users| users.gids);
+                    let options = confinement::map_tty_group(options, gids);
                     mount_base(target, kind, *flags, &options, security.privileged).context(step)?
                 }
             }
@@ -167,7 +168,7 @@ impl Rootfs {
         // Do this before mounting volumes, so that no node is created in one.
         let owner = user.as_ref().map_or((0, 0), |user| (user.uid, user.gid));
         for node in &self.device_nodes {
-            node.create(owner, intent.sandbox.first_host_id.unwrap_or(0))?;
+            node.create(owner, &intent.sandbox)?;
         }
         let mut image_volumes = Vec::new();
         for volume in &self.image_volumes {
@@ -175,9 +176,20 @@ impl Rootfs {
                 image_volumes.push(volume);
             }
         }
+        let confined = self.users.as_ref().filter(|users| users.has_account());
+        let mut finish_pivot = deferred_pivot.map(|pivot| || pivot.finish(run_hooks));
+        if confined.is_some() {
+            self.disable_image_devices().context(|| "disable the image's devices".into())?;
+            for mount in &self.device_mounts {
+                attach_at(mount.tree.as_fd(), &mount.target, mount.is_directory, false, None)?;
+            }
+            // Hooks write to the container as the host's root, so they must not see its host paths.
+            finish_pivot.take().map_or(Ok(()), |finish| finish())?;
+        }
+        let device_mounts = self.device_mounts.iter().filter(|_| confined.is_none());
         // (tree, target, whether it is a directory, whether it may be left out)
         let files = files.iter().map(|(tree, target)| (tree.as_fd(), target.as_str(), false, true));
-        let volumes = self.volumes.iter().chain(&self.device_mounts).map(|volume| {
+        let volumes = self.volumes.iter().chain(device_mounts).map(|volume| {
             (volume.tree.as_fd(), volume.target.as_str(), volume.is_directory, false)
         });
         let etc =
@@ -190,17 +202,15 @@ impl Rootfs {
         // the same target.
         mounts.sort_by_key(|(_, target, _, _)| Path::new(target).components().count());
         for (tree, target, is_directory, optional) in mounts {
-            attach_at(tree, target, is_directory, optional)?;
+            attach_at(tree, target, is_directory, optional, confined)?;
         }
-        if let Some(pivot) = deferred_pivot {
-            pivot.finish(run_hooks)?;
-        }
+        finish_pivot.map_or(Ok(()), |finish| finish())?;
         caller_directory::protect_parents(&intent.spec, user.as_ref())
             .context(|| "make the parents of the working directory read-only".into())?;
         if security.read_only_root {
             // Create the working directory while the root is writable. A failure is reported when
             // entering it.
-            let _ = safe_path::create_dir_all(Path::new("/"), Path::new(&intent.spec.working_dir));
+            let _ = open_or_create(Path::new(&intent.spec.working_dir), true, confined);
             mount::set_attributes(
                 MountRef::Path(Path::new("/")),
                 libc::MOUNT_ATTR_RDONLY,
@@ -214,6 +224,15 @@ impl Rootfs {
 }
 
 impl Rootfs {
+    /// The container could pass a directory to its account's shell, which no cgroup keeps from
+    /// opening a device node in it.
+    fn disable_image_devices(&self) -> io::Result<()> {
+        let volumes = self.image_volumes.iter().map(|volume| MountRef::Tree(volume.tree.as_fd()));
+        volumes
+            .chain([MountRef::Path(Path::new("/"))])
+            .try_for_each(|tree| mount::set_attributes(tree, libc::MOUNT_ATTR_NODEV, 0, false))
+    }
+
     /// Creates `/proc` and `/sys` before `pivot_root`. A user namespace may mount them only while
     /// existing instances are fully visible.
     fn create_proc_and_sys(&self, privileged: bool) -> Result<Vec<(&'static str, OwnedFd)>, Error> {
@@ -352,19 +371,20 @@ fn resolve_symlink(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Attaches a mount, creating its mount point if needed. An `optional` mount is skipped if that
-/// fails on a read-only volume.
+/// fails on a read-only volume. The target is resolved with the permissions of `users`, if given.
 fn attach_at(
     tree: BorrowedFd<'_>,
     target: &str,
     is_directory: bool,
     optional: bool,
+    users: Option<&UserNamespace>,
 ) -> Result<(), Error> {
     let step = || format!("mount {target}");
     let path = Path::new(target);
     if !path.is_absolute() {
         return Err(Error::Failed(format!("mount {target}: not an absolute path")));
     }
-    let mount_point = match open_or_create(path, is_directory) {
+    let mount_point = match open_or_create(path, is_directory, users) {
         Err(error) if optional && error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
             return Ok(());
         }
@@ -381,7 +401,14 @@ fn attach_at(
     mount::attach_to(tree, mount_point.as_fd()).context(step)
 }
 
-fn open_or_create(path: &Path, is_directory: bool) -> io::Result<OwnedFd> {
+fn open_or_create(
+    path: &Path,
+    is_directory: bool,
+    users: Option<&UserNamespace>,
+) -> io::Result<OwnedFd> {
+    if let Some(users) = users {
+        return users.open_inside(|| open_or_create(path, is_directory, None));
+    }
     let root = Path::new("/");
     match safe_path::open_path(root, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
