@@ -64,6 +64,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "node",
         &[
+            "accounts",
             "api",
             "cdi",
             "client",

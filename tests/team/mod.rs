@@ -1,6 +1,7 @@
 //! Tests of `server --team`, with real Unix accounts.
 
 mod admission;
+mod confinement;
 mod identity;
 
 use std::{

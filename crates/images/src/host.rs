@@ -54,7 +54,7 @@ pub fn is_reserved(reference: &str) -> bool {
 }
 
 /// Returns the entry for [`PROCESS_NAME`].
-pub(crate) fn build_process_image() -> Image {
+pub fn build_process_image() -> Image {
     let image = HostImage { layers: Vec::new(), mounts: Vec::new() }.to_image();
     Image { references: vec![PROCESS_NAME.to_owned()], ..image }
 }

@@ -19,7 +19,7 @@ use piecework_runner::{
     journal::{JOURNAL_FILE, OUTPUT_FILE},
     plan::{LOADER_VARIABLES, PLAN_FILE, PLAN_VARIABLE, Plan, PlannedItem, WITHHELD_PREFIX},
 };
-use piecework_runtime::{ContainerSpec, Mount};
+use piecework_runtime::{ContainerSpec, Mount, MountOwner};
 
 use crate::{
     batch::{self, output::compute_output_limit},
@@ -200,7 +200,7 @@ fn withhold_loader_variables(mut variables: Vec<(String, String)>) -> Vec<(Strin
 
 fn build_mount(source: &Path, name: &str, read_only: bool) -> Mount {
     let (source, target) = (source.to_owned(), format!("{DIRECTORY}/{name}"));
-    Mount { source, target, read_only, no_suid: true, ..Mount::default() }
+    Mount { source, target, read_only, owner: MountOwner::Node, no_suid: true, ..Mount::default() }
 }
 
 /// Creates the files for any container user. An existing journal is kept, because a start that

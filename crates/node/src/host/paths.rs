@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `memory/<uid>/<volume>`
 /// - `pods/<uid>.json`
 /// - `devices/<uid>.json` and `device-kinds.json`
+/// - `pulls/<image>/<ns>`
 /// - `spool/`
 /// - `runner/` and `volumes/<uid>/batch.d/`
 #[derive(Debug, Clone)]
@@ -73,6 +74,16 @@ impl Paths {
     /// Record file of one Pod.
     pub fn record(&self, uid: &str) -> PathBuf {
         self.records().join(format!("{}.json", sanitize(uid)))
+    }
+
+    /// Directory of the namespaces that have pulled a private image.
+    pub fn image_pulls(&self, id: &str) -> PathBuf {
+        self.data.join("pulls").join(sanitize(id))
+    }
+
+    /// The file of a Pod's namespace under [`Self::image_pulls`].
+    pub fn image_pull(&self, id: &str, pod: &Pod) -> PathBuf {
+        self.image_pulls(id).join(sanitize(pod.metadata.namespace.as_deref().unwrap_or_default()))
     }
 
     /// Directory of the device allocations.

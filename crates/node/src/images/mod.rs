@@ -1,6 +1,7 @@
 //! Access to Pod images, through either the agent's own store or an external container runtime.
 //! Only images from the agent's store have layers.
 
+pub mod access;
 pub mod stop_signal;
 
 use std::{path::Path, sync::Arc};

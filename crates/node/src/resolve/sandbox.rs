@@ -39,6 +39,7 @@ pub fn build_sandbox_spec(
         hosts: dns::format_host_aliases(spec),
         resources: resources::build_pod_resources(spec),
         own_users: spec.host_users == Some(false),
+        account: None,
         runtime_handler: None,
         host_pid: spec.host_pid == Some(true),
         host_processes: is_host_pod(spec),

@@ -204,8 +204,8 @@ pub fn plan_preparations(
         let ResolvedVolume { name, preparation, .. } = prepare(spec, volume, inputs, dirs)?;
         let preparation = match preparation {
             // Defer the potentially slow ownership change until a container mounts it.
-            VolumePreparation::Shared { path, kind, .. } => {
-                VolumePreparation::HostPath { path, kind }
+            VolumePreparation::Shared { path, kind, on_mismatch, .. } => {
+                VolumePreparation::Shared { path, kind, group: None, on_mismatch }
             }
             other => other,
         };

@@ -3,6 +3,7 @@
 //! `resolve::volumes` decides what a volume contains; these modules perform the file operations.
 
 pub mod atomic_writer;
+pub mod confinement;
 pub mod env_files;
 pub mod host_paths;
 pub mod hugetlbfs;

@@ -9,7 +9,10 @@ use std::{
     path::{Component, Path},
 };
 
-use piecework_runtime::Mount;
+use piecework_runtime::{
+    Mount, MountOwner,
+    account::{PodAccount, run_as},
+};
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
 use super::atomic_writer::{create_directory, create_placeholder};
@@ -20,7 +23,7 @@ use super::atomic_writer::{create_directory, create_placeholder};
 /// # Errors
 ///
 /// Fails if a directory or placeholder file cannot be created.
-pub fn create(mounts: &[Mount], files: &Path) -> io::Result<()> {
+pub fn create(mounts: &[Mount], files: &Path, account: Option<&PodAccount>) -> io::Result<()> {
     // Longer targets cannot be mounted, and searching their ancestors would be quadratic.
     let mountable = mounts.iter().filter(|mount| mount.target.len() < libc::PATH_MAX as usize);
     let by_target: BTreeMap<&Path, &Mount> =
@@ -35,13 +38,18 @@ pub fn create(mounts: &[Mount], files: &Path) -> io::Result<()> {
         let relative = Path::new(outer.sub_path.as_deref().unwrap_or_default()).join(relative);
         let from_api = outer.pod_private && outer.source.starts_with(files);
         if from_api && relative.components().all(|part| matches!(part, Component::Normal(_))) {
-            create_mount_point(&outer.source, &relative, inner)?;
+            create_mount_point(&outer.source, &relative, inner, account)?;
         }
     }
     Ok(())
 }
 
-fn create_mount_point(volume: &Path, relative: &Path, inner: &Mount) -> io::Result<()> {
+fn create_mount_point(
+    volume: &Path,
+    relative: &Path,
+    inner: &Mount,
+    account: Option<&PodAccount>,
+) -> io::Result<()> {
     let (mut current, end) = (volume.to_owned(), volume.join(relative));
     for part in relative {
         current.push(part);
@@ -53,7 +61,7 @@ fn create_mount_point(volume: &Path, relative: &Path, inner: &Mount) -> io::Resu
                 if current.is_dir()
                     && fs::canonicalize(&current)?.starts_with(fs::canonicalize(volume)?) => {}
             Ok(_) => break,
-            Err(_) if current == end && is_file(inner) => create_placeholder(&current)?,
+            Err(_) if current == end && is_file(inner, account) => create_placeholder(&current)?,
             Err(_) => create_directory(&current, None)?,
         }
     }
@@ -62,13 +70,20 @@ fn create_mount_point(volume: &Path, relative: &Path, inner: &Mount) -> io::Resu
 
 /// Returns `true` if the mount's source is not a directory; a missing subpath becomes one.
 /// Resolution stays beneath the volume, so that symlinks cannot probe the host.
-fn is_file(mount: &Mount) -> bool {
-    let Some(part) = &mount.sub_path else { return !mount.source.is_dir() };
+fn is_file(mount: &Mount, account: Option<&PodAccount>) -> bool {
+    let account = account.filter(|_| mount.owner == MountOwner::Account);
     let flags = OFlags::PATH | OFlags::CLOEXEC;
-    let Ok(volume) = open(&mount.source, flags, Mode::empty()) else { return false };
-    let entry = openat2(volume, part.as_str(), flags, Mode::empty(), ResolveFlags::BENEATH)
-        .map(fs::File::from);
-    entry.is_ok_and(|entry| entry.metadata().is_ok_and(|entry| !entry.is_dir()))
+    let volume = match account {
+        Some(account) => account.open_path(&mount.source).ok(),
+        None => open(&mount.source, flags, Mode::empty()).ok().map(fs::File::from),
+    };
+    let Some(volume) = volume else { return mount.sub_path.is_none() };
+    let inspect = || -> io::Result<fs::Metadata> {
+        let Some(part) = &mount.sub_path else { return volume.metadata() };
+        let entry = openat2(&volume, part.as_str(), flags, Mode::empty(), ResolveFlags::BENEATH)?;
+        fs::File::from(entry).metadata()
+    };
+    run_as(account, inspect).flatten().is_ok_and(|entry| !entry.is_dir())
 }
 
 #[cfg(test)]
@@ -115,7 +130,7 @@ mod tests {
             mount(&secret, "/app/cache/deep/tls", None),
             mount(&secret, "/app/../out", None),
         ];
-        create(&mounts, &files).unwrap();
+        create(&mounts, &files, None).unwrap();
         assert_eq!(fs::read_to_string(config.join("key")).unwrap(), "1");
         write(&config, "2");
         assert!(
@@ -148,7 +163,7 @@ mod tests {
             sub_path: Some("conf.d/key".into()),
             ..outer.clone()
         };
-        create(&[outer, inner], files.path()).unwrap();
+        create(&[outer, inner], files.path(), None).unwrap();
         atomic_writer::write(&config, &items, None).unwrap();
         assert!(config.join("conf.d/copy").is_file());
     }

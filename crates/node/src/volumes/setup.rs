@@ -11,7 +11,7 @@ use std::{
 use k8s_openapi::api::core::v1::PodSpec;
 use piecework_api::messages::kubelet::HOST_PATH_MISMATCH;
 use piecework_fs::remove_tree;
-use piecework_runtime::mounts;
+use piecework_runtime::{account::PodAccount, mounts};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount_change, unmount};
 
 use super::{atomic_writer, hugetlbfs, nfs, ownership};
@@ -61,9 +61,9 @@ pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
         }
         // Exports are mounted beforehand, outside the blocking pool.
         VolumePreparation::Kept | VolumePreparation::Nfs { .. } => Ok(()),
-        VolumePreparation::HostPath { path, kind } => prepare_host_path(path, *kind),
+        VolumePreparation::HostPath { path, kind } => prepare_host_path(path, *kind, None),
         VolumePreparation::Shared { path, kind, group, on_mismatch } => {
-            prepare_host_path(path, *kind)?;
+            prepare_host_path(path, *kind, None)?;
             match group {
                 Some(group) => ownership::apply_fs_group(path, *group, *on_mismatch)
                     .map_err(|error| format!("fsGroup of {}: {error}", path.display())),
@@ -170,32 +170,59 @@ fn set_group(path: &Path, group: Option<u32>) -> io::Result<()> {
     }
 }
 
-fn prepare_host_path(path: &Path, kind: HostPathKind) -> Result<(), String> {
-    let existing = fs::metadata(path).map(|metadata| metadata.file_type());
+/// Returns the type of a host path, as `account` sees it if there is one.
+///
+/// # Errors
+///
+/// Fails if the path is missing or inaccessible.
+pub fn read_file_type(path: &Path, account: Option<&PodAccount>) -> io::Result<fs::FileType> {
+    let Some(account) = account else { return Ok(fs::metadata(path)?.file_type()) };
+    let file = account.open_path(path)?;
+    Ok(account.impersonate(|| file.metadata())??.file_type())
+}
+
+/// Checks or creates a host path, with the permissions of `account` if there is one.
+///
+/// # Errors
+///
+/// Returns a message with the path if it cannot be accessed or created, or has another type.
+pub fn prepare_host_path(
+    path: &Path,
+    kind: HostPathKind,
+    account: Option<&PodAccount>,
+) -> Result<(), String> {
+    let describe = |error: io::Error| match account {
+        Some(account) => format!("{} cannot access {}: {error}", account.name, path.display()),
+        None => format!("hostPath {}: {error}", path.display()),
+    };
+    let existing = match read_file_type(path, account) {
+        Err(error) if account.is_some() && error.kind() != io::ErrorKind::NotFound => {
+            return Err(describe(error));
+        }
+        result => result,
+    };
     // Upstream uses this message for missing paths too.
     let require = |check: fn(&fs::FileType) -> bool, description: &str| match &existing {
         Ok(file_type) if check(file_type) => Ok(()),
         _ => Err(format!("{HOST_PATH_MISMATCH}{} is not {description}", path.display())),
     };
-    let describe = |error: io::Error| format!("hostPath {}: {error}", path.display());
     match kind {
-        HostPathKind::Unchecked if existing.is_ok() => Ok(()),
         // A bind mount needs something to bind; as container engines do, an absent path becomes a
         // directory.
-        HostPathKind::Unchecked => fs::create_dir_all(path).map_err(describe),
-        HostPathKind::DirectoryOrCreate if existing.is_err() => {
-            fs::create_dir_all(path).map_err(describe)
-        }
+        HostPathKind::Unchecked | HostPathKind::DirectoryOrCreate if existing.is_err() => account
+            .map_or_else(|| fs::create_dir_all(path), |account| account.create_dir_all(path))
+            .map_err(describe),
+        HostPathKind::Unchecked => Ok(()),
         HostPathKind::DirectoryOrCreate | HostPathKind::Directory | HostPathKind::Local => {
             require(fs::FileType::is_dir, "a directory")
         }
-        HostPathKind::FileOrCreate if existing.is_err() => fs::OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o644)
-            .open(path)
-            .map(drop)
-            .map_err(describe),
+        HostPathKind::FileOrCreate if existing.is_err() => match account {
+            Some(account) => account.create_file(path),
+            None => {
+                fs::File::options().write(true).create_new(true).mode(0o644).open(path).map(drop)
+            }
+        }
+        .map_err(describe),
         HostPathKind::FileOrCreate | HostPathKind::File => require(fs::FileType::is_file, "a file"),
         HostPathKind::Socket => require(FileTypeExt::is_socket, "a socket file"),
         HostPathKind::CharDevice => require(FileTypeExt::is_char_device, "a character device"),

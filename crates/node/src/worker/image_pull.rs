@@ -14,6 +14,7 @@ use super::pod_volumes;
 use crate::{
     context::{Context, events},
     go_duration,
+    images::access,
     pod::observed::{FAILED_MOUNT, ImageFailure, Observation},
 };
 
@@ -41,7 +42,7 @@ pub async fn ensure(
         at: context.clock.now(),
     };
     let always = container.image_pull_policy.as_deref() == Some("Always");
-    match context.images.get(&reference).await {
+    match access::find(context, pod, &reference).await {
         Ok(Some(image)) if !always || !image.pulled => {
             // The image can arrive by other means after a failed pull.
             if times.started_at.get().is_some() {
@@ -165,10 +166,15 @@ async fn pull(
     );
     let _permits = context.permits.acquire_pull(reference).await;
     // Another Pod may have pulled the image in the meantime.
-    if !always && let Some(image) = context.images.get(reference).await? {
+    if !always && let Some(image) = access::find(context, pod, reference).await? {
         return Ok(image);
     }
-    context.images.pull_with(reference, load_keyring(context, pod).await).await
+    let image = context.images.pull_with(reference, load_keyring(context, pod).await).await?;
+    access::record_pull(&context.paths, pod, &image.id).map_err(|error| Error::Pull {
+        reference: reference.to_owned(),
+        message: format!("failed to record the pull: {error}"),
+    })?;
+    Ok(image)
 }
 
 /// Loads the Pod's `imagePullSecrets`. Unusable ones are reported in an Event and skipped.

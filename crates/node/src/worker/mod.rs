@@ -4,6 +4,7 @@
 //! Each action is marked in `ObservedPod` before it starts, so it is not started twice. At most one
 //! status write is in flight.
 
+mod account;
 mod actions;
 mod api_writes;
 mod batch;
@@ -200,10 +201,13 @@ impl Worker {
         }
     }
 
-    /// Checks the node selector and affinity of a Pod that is new to this node.
+    /// Checks the account, node selector and affinity of a Pod that is new to this node.
     pub async fn check_placement(mut self) -> Self {
         if let (None, Some(pod)) = (&self.observed.rejection, self.desired.newest()) {
-            self.observed.rejection = placement::check(&self.context, &pod).await;
+            self.observed.rejection = match account::check(&self.context, &pod).await {
+                None => placement::check(&self.context, &pod).await,
+                rejection => rejection,
+            };
         }
         self
     }

@@ -14,6 +14,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use parking_lot::{Mutex, MutexGuard};
 use piecework_client::error_log::format_api_error;
+use piecework_runtime::account::PodAccount;
 use tokio::sync::OnceCell;
 
 use super::sources;
@@ -28,7 +29,7 @@ use crate::{
         sources::SourceRefs,
         volumes::{SizeBudget, VolumeDirs, VolumePreparation, plan_preparations},
     },
-    volumes::{atomic_writer, nfs, setup, tmpfs::Tmpfs},
+    volumes::{atomic_writer, confinement, nfs, setup, tmpfs::Tmpfs},
 };
 
 /// Volume state shared by a Pod's containers.
@@ -170,6 +171,7 @@ impl PodVolumes {
         tmpfs: &Tmpfs,
         files: &Path,
         preparations: &[(String, VolumePreparation)],
+        account: Option<&PodAccount>,
     ) -> Result<(), ResolveError> {
         let mut removed = self.lock();
         *removed = false;
@@ -181,6 +183,13 @@ impl PodVolumes {
             if !has_pod_dir && matches!(preparation, VolumePreparation::Files { .. }) {
                 tmpfs.create_pod_dir(files).map_err(setup_error)?;
                 has_pod_dir = true;
+            }
+            // `fsGroup` is not needed, because the user of every container is the account.
+            if let Some((path, kind)) =
+                account.and_then(|_| confinement::find_host_path(preparation))
+            {
+                setup::prepare_host_path(path, kind, account).map_err(setup_error)?;
+                continue;
             }
             if let Some(reason) = setup::check_local_volume(preparation) {
                 return Err(ResolveError::Volume {
@@ -216,8 +225,11 @@ impl PodVolumes {
         context: &Context,
         pod: &Pod,
         spec: &PodSpec,
+        account: Option<&PodAccount>,
     ) -> Result<(), ResolveError> {
-        self.required_ready.get_or_try_init(|| self.set_up_required(context, pod, spec)).await?;
+        self.required_ready
+            .get_or_try_init(|| self.set_up_required(context, pod, spec, account))
+            .await?;
         Ok(())
     }
 
@@ -226,6 +238,7 @@ impl PodVolumes {
         context: &Context,
         pod: &Pod,
         spec: &PodSpec,
+        account: Option<&PodAccount>,
     ) -> Result<(), ResolveError> {
         // One container's volumes at a time, to use no more memory than a container start does.
         for group in find_required_volumes(spec) {
@@ -243,9 +256,10 @@ impl PodVolumes {
             };
             let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
             self.ensure_reachable(context, &preparations).await?;
-            let tmpfs = context.tmpfs.clone();
-            let result = self
-                .run_blocking(move |volumes| volumes.set_up(&tmpfs, &dirs.files, &preparations));
+            let (tmpfs, account) = (context.tmpfs.clone(), account.cloned());
+            let result = self.run_blocking(move |volumes| {
+                volumes.set_up(&tmpfs, &dirs.files, &preparations, account.as_ref())
+            });
             result.await.map_err(ConfigError)??;
         }
         Ok(())
@@ -281,7 +295,7 @@ mod tests {
         // Makes the file private, starts a container and returns the file's resulting mode.
         let start_container = |pod: &PodVolumes| {
             fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
-            pod.set_up(&tmpfs, &root.path().join("files"), &preparations).unwrap();
+            pod.set_up(&tmpfs, &root.path().join("files"), &preparations, None).unwrap();
             fs::metadata(&key).unwrap().permissions().mode() & 0o777
         };
         let pod = PodVolumes::default();

@@ -7,7 +7,7 @@ use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
 use piecework_client::{Api, error_log::format_api_error};
 use piecework_runtime::{Error, SandboxStatus, resolver};
 
-use super::cancellation::Cancellation;
+use super::{account, cancellation::Cancellation};
 use crate::{
     context::{Context, events, permits::StartKind},
     host::{disk, paths::parse_log_directory_uid},
@@ -62,7 +62,10 @@ async fn apply_policies(
 
 async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
     let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
-    check_user_namespace_conflicts(spec).map_err(|error| error.to_string())?;
+    let account = account::find(context, pod).await?;
+    if account.is_none() {
+        check_user_namespace_conflicts(spec).map_err(|error| error.to_string())?;
+    }
     let own_network = spec.host_network != Some(true);
     let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
     let cluster_dns =
@@ -72,6 +75,8 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
         false => String::new(),
     };
     let mut runtime_spec = build_sandbox_spec(pod, cluster_dns.as_ref(), &host)?;
+    runtime_spec.own_users &= account.is_none();
+    runtime_spec.account = account;
     if let Some(class) = spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) {
         runtime_spec.runtime_handler = Some(fetch_runtime_handler(context, class).await?);
     }

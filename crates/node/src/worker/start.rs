@@ -1,20 +1,17 @@
 //! Starts one container attempt. Retries are scheduled by the state machine.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{io, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_client::error_log::format_api_error;
-use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus};
+use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus, account::PodAccount};
 
-use super::{cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
+use super::{account, cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
 use crate::{
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
+    images::access,
     launch,
     limits::MAX_PREVIOUS_LOGS,
     pod::{
@@ -29,7 +26,10 @@ use crate::{
         sources::{SourceRefs, collect_refs},
         volumes::{HostPathKind, VolumePreparation},
     },
-    volumes::{env_files, setup::can_run_inline},
+    volumes::{
+        confinement, env_files, mount_points,
+        setup::{self, can_run_inline},
+    },
 };
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
@@ -170,16 +170,33 @@ fn to_start_failure(error: ResolveError) -> (&'static str, String) {
     }
 }
 
-/// Returns a host path that a volume requires and this node lacks.
-async fn find_missing_source(preparations: &[(String, VolumePreparation)]) -> Option<PathBuf> {
+/// Describes a host path that a volume requires, and that this node lacks or `account` cannot use.
+async fn find_unusable_source(
+    context: &Context,
+    preparations: &[(String, VolumePreparation)],
+    account: Option<&PodAccount>,
+) -> Option<String> {
     for (_, preparation) in preparations {
-        if let VolumePreparation::HostPath { path, kind } = preparation
-            && !matches!(kind, HostPathKind::DirectoryOrCreate | HostPathKind::FileOrCreate)
-            && !tokio::fs::metadata(path)
-                .await
-                .is_ok_and(|found| found.is_dir() || *kind != HostPathKind::Directory)
-        {
-            return Some(path.clone());
+        let VolumePreparation::HostPath { path, kind } = preparation else { continue };
+        let (path, kind, account) = (path.clone(), *kind, account.cloned());
+        let node = context.facts.node_name.clone();
+        let check = move || {
+            let is_missing = match setup::read_file_type(&path, account.as_ref()) {
+                Ok(found) => kind == HostPathKind::Directory && !found.is_dir(),
+                Err(error) => account.is_none() || error.kind() == io::ErrorKind::NotFound,
+            };
+            if is_missing
+                && !matches!(kind, HostPathKind::DirectoryOrCreate | HostPathKind::FileOrCreate)
+            {
+                return Some(format!(
+                    "node {node} has no {} to mount; create it there, or mount a shared directory",
+                    path.display()
+                ));
+            }
+            setup::prepare_host_path(&path, kind, Some(&account?)).err()
+        };
+        if let Ok(Some(message)) = disk::run_blocking(check).await {
+            return Some(message);
         }
     }
     None
@@ -196,11 +213,14 @@ async fn try_start(
     let create_error = |message: String| (CREATE_ERROR, message);
     let pod_spec =
         pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec".to_owned()))?;
-    volumes.ensure_required(context, pod, pod_spec).await.map_err(to_start_failure)?;
+    // Check again, because the Pod can have gained an ephemeral container.
+    let account = account::find(context, pod).await.map_err(config_error)?;
+    volumes
+        .ensure_required(context, pod, pod_spec, account.as_ref())
+        .await
+        .map_err(to_start_failure)?;
     let reference = container.image.clone().unwrap_or_default();
-    let mut image = context
-        .images
-        .get(&reference)
+    let mut image = access::find(context, pod, &reference)
         .await
         .map_err(|error| create_error(error.to_string()))?
         .ok_or_else(|| {
@@ -250,14 +270,10 @@ async fn try_start(
     let (mut runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
     volumes.ensure_reachable(context, &plan.preparations).await.map_err(to_start_failure)?;
     if runtime_spec.is_command
-        && let Some(path) = find_missing_source(&plan.preparations).await
+        && let Some(message) =
+            find_unusable_source(context, &plan.preparations, account.as_ref()).await
     {
         // A manifest waits for the path, as on Kubernetes. A command would wait unnoticed.
-        let message = format!(
-            "node {} has no {} to mount; create it there, or mount a shared directory",
-            context.facts.node_name,
-            path.display()
-        );
         context.evict(uid, PodEviction { message, by_pressure: false });
         return Err((CANCELLED, String::new()));
     }
@@ -271,13 +287,24 @@ async fn try_start(
     }
     let (tmpfs, files) = (context.tmpfs.clone(), context.paths.tmpfs_volumes(uid));
     let inline = can_run_inline(pod_spec, &plan.preparations) && tmpfs.is_ready();
+    if account.is_some() {
+        // An account cannot shield its processes from the OOM killer.
+        let score = &mut runtime_spec.resources.oom_score_adj;
+        *score = (*score).max(Some(0));
+    }
+    let mut mounts = std::mem::take(&mut runtime_spec.mounts);
     let prepare = move |volumes: &PodVolumes| {
-        volumes.set_up(&tmpfs, &files, &plan.preparations).map_err(to_start_failure)?;
-        crate::volumes::mount_points::create(&plan.mounts, &files).map_err(|error| {
+        let account = account.as_ref();
+        volumes.set_up(&tmpfs, &files, &plan.preparations, account).map_err(to_start_failure)?;
+        if account.is_some() {
+            confinement::assign_owners(&mut mounts, &plan.preparations);
+        }
+        let created = mount_points::create(&mounts, &files, account);
+        created.map(|()| mounts).map_err(|error| {
             create_error(format!("failed to create a nested mount point: {error}"))
         })
     };
-    if inline {
+    runtime_spec.mounts = if inline {
         prepare(&volumes)
     } else {
         volumes.run_blocking(prepare).await.map_err(create_error)?

@@ -1,0 +1,197 @@
+//! A member's Pods have the permissions of the member's account, and no others.
+
+use std::{fs, os::unix::fs::MetadataExt, process::Command};
+
+use piecework_fixture::{Server, binary_path, text};
+use piecework_harness::host_test;
+use serde_json::{Value, json};
+
+use super::{Login, Team, run_checked};
+
+/// Runs `script` as root in [`Team::path`].
+fn prepare(team: &Team, script: &str) {
+    run_checked(Command::new("sh").args(["-ec", script]).current_dir(team.path()));
+}
+
+/// Creates a Pod with the host's `path` as the volume `host`, and the emptyDir `scratch`.
+fn create_pod(login: &Login, name: &str, path: Value, mut container: Value) {
+    (container["name"], container["image"]) = (json!("main"), json!("busybox"));
+    container["resources"] = json!({"requests": {"cpu": "10m", "memory": "32Mi"}});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
+        "restartPolicy": "Never",
+        "terminationGracePeriodSeconds": 0,
+        "containers": [container],
+        "volumes": [{"name": "host", "hostPath": path}, {"name": "scratch", "emptyDir": {}}],
+    }});
+    login.ok(&format!("kubectl create -f - <<'END'\n{pod}\nEND"));
+}
+
+#[track_caller]
+fn assert_fails(login: &Login, script: &str, message: &str) {
+    let output = login.output(script);
+    let printed = text(&output);
+    assert!(!output.status.success() && printed.contains(message), "{script}: {printed}");
+}
+
+#[host_test(Root)]
+fn any_container_user_is_the_member_in_host_paths() {
+    let team = Team::start(&[]);
+    prepare(&team, "install -d -m 770 -g lab lab; touch home/bob/marker");
+    team.alice.ok("piecework kubeconfig");
+    for user in [0, 1000, 70_000] {
+        let container = json!({
+            "command": ["sh", "-c", "touch init; sleep 100"],
+            "workingDir": format!("/host/home/alice/{user}"),
+            "securityContext": {"runAsUser": user},
+            "volumeMounts": [
+                {"name": "host", "mountPath": "/host"},
+                {"name": "scratch", "mountPath": "/scratch"},
+            ],
+        });
+        create_pod(&team.alice, &format!("u{user}"), json!({"path": team.path()}), container);
+        let printed = team.alice.ok(&format!(
+            "kubectl wait --for=condition=Ready pod/u{user} >&2 || kubectl describe pod >&2
+            kubectl exec u{user} -- sh -ec 'id -u; touch /host/lab/{user} /scratch/file
+                until [ -e init ]; do sleep 0.05; done
+                ls /host/home/bob || ls /host/data || touch /host/file || echo denied'"
+        ));
+        assert_eq!(printed, format!("{user}\ndenied\n"));
+        for path in [format!("home/alice/{user}/init"), format!("lab/{user}")] {
+            let file = fs::metadata(team.path().join(path)).unwrap();
+            assert_eq!((file.uid(), file.gid()), (team.alice.uid, team.alice.uid));
+        }
+    }
+    let owners = [&team.alice, &team.bob].map(|login| {
+        login.ok("piecework run --attach --image busybox --here -- \
+            sh -ec 'touch given; chown 7:7 given /bin'");
+        fs::metadata(login.home.join("given")).unwrap().uid()
+    });
+    assert!(owners[0] != owners[1] && owners.iter().all(|uid| *uid > 1 << 31), "{owners:?}");
+}
+
+#[host_test(Root)]
+fn host_paths_are_resolved_with_the_members_permissions() {
+    let team = Team::start(&[]);
+    team.bob.ok("mkdir -m 777 open; touch open/marker");
+    team.alice.ok("piecework kubeconfig; ln -s ../bob/open link");
+    let (top, open) = (team.path(), team.bob.home.join("open"));
+    let mount = json!({"name": "host", "mountPath": "/host"});
+    let whole = json!({"volumeMounts": [mount]});
+    let part = json!({"name": "host", "mountPath": "/host", "subPath": "home/bob/open"});
+    let nested = json!({"name": "scratch", "mountPath": "/host/home/bob/open/new"});
+    let cases = [
+        ("parent", json!({"path": open}), whole.clone()),
+        ("link", json!({"path": team.alice.home.join("link")}), whole.clone()),
+        ("magic", json!({"path": "/proc/self/root/etc"}), whole.clone()),
+        ("directory", json!({"path": top.join("new"), "type": "DirectoryOrCreate"}), whole.clone()),
+        ("file", json!({"path": top.join("new"), "type": "FileOrCreate"}), whole),
+        ("part", json!({"path": top}), json!({"volumeMounts": [part]})),
+        ("nested", json!({"path": top}), json!({"volumeMounts": [mount, nested]})),
+        (
+            "message",
+            json!({"path": top}),
+            json!({"volumeMounts": [mount], "terminationMessagePath": "/host/new"}),
+        ),
+        (
+            "workdir",
+            json!({"path": top}),
+            json!({
+                "volumeMounts": [mount],
+                "workingDir": "/host/new",
+                "securityContext": {"readOnlyRootFilesystem": true},
+            }),
+        ),
+    ];
+    for (name, path, mut container) in cases {
+        container["command"] = json!(["true"]);
+        create_pod(&team.alice, name, path, container);
+        team.alice.ok(&format!(
+            "for try in $(seq 100); do
+                kubectl describe pod {name} | grep -Ei 'permission denied|cannot access' && exit
+                sleep 0.1
+            done
+            kubectl describe pod {name}; false"
+        ));
+    }
+    assert!(!top.join("new").exists() && !open.join("new").exists());
+    let bob = team.bob.home.display();
+    let command = format!("piecework run --attach --image busybox --mount {bob}:/bob -- true");
+    assert_fails(&team.alice, &command, "alice cannot access");
+}
+
+#[host_test(Root)]
+fn host_process_has_the_accounts_ids_and_runs_batches() {
+    let team = Team::start(&[]);
+    let show = "grep -E '^(Uid|Gid|Groups|Cap(Inh|Prm|Eff|Amb))' /proc/self/status";
+    let run = "piecework run --attach";
+    assert_eq!(team.alice.ok(&format!("{run} --host -- {show}")), team.alice.ok(show));
+    for place in ["--host", "--image busybox"] {
+        let batch = format!("{run} {place} --array 0-1 --batch 2 --keep-order -- echo {{}}");
+        assert_eq!(team.alice.ok(&batch), "0\n1\n");
+    }
+}
+
+#[host_test(Root)]
+fn only_the_allocated_device_opens_and_hooks_miss_host_paths() {
+    let devices = tempfile::tempdir().unwrap();
+    let path = devices.path().to_str().unwrap();
+    let create = "chmod 755 .; mknod -m 660 gpu0 c 10 229; mknod -m 666 gpu1 c 10 237";
+    run_checked(Command::new("sh").args(["-ec", create]).current_dir(path));
+    let list = ["0", "1"].map(|name| {
+        let node =
+            json!({"path": format!("/dev/gpu{name}"), "hostPath": format!("{path}/gpu{name}")});
+        json!({"name": name, "containerEdits": {"deviceNodes": [node]}})
+    });
+    let script = r#"cd "$(grep -o '/[^"]*/mounted' config.json)"; mkdir -p mnt; touch mnt/hooked"#;
+    let hook =
+        json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-ec", script]});
+    let spec = json!({
+        "cdiVersion": "0.6.0",
+        "kind": "nvidia.com/gpu",
+        "devices": list,
+        "containerEdits": {"hooks": [hook]},
+    });
+    fs::write(devices.path().join("gpu.json"), spec.to_string()).unwrap();
+    let team = Team::start(&["--cdi-spec-dir", path]);
+    let container = format!("--image busybox --mount {path}:/mnt");
+    for (options, expected) in [
+        ("--host".to_owned(), 0),
+        ("--host --gpus 1".to_owned(), 1),
+        ("--host --gpus 2".to_owned(), 2),
+        (format!("{container} --gpus 1"), 1),
+    ] {
+        let printed = team.alice.ok(&format!(
+            "piecework run --attach {options} -- sh -c \
+                'for gpu in {path}/gpu? /dev/gpu? /mnt/gpu?; do (: < $gpu) && echo open; done; :'"
+        ));
+        assert_eq!(printed.matches("open").count(), expected, "{options}");
+    }
+    assert!(!devices.path().join("hooked").exists());
+}
+
+#[host_test(Root)]
+fn node_refuses_an_account_that_it_does_not_have() {
+    // With --team, admission would refuse first, because it sees the same accounts as the node.
+    let mut server = Server::start();
+    for (namespace, account, message) in
+        [("unknown", "mallory:42009", "no such account"), ("other", "nobody:42010", "UID 65534")]
+    {
+        let script = format!(
+            "echo '{}' | $0 apply -f -
+            timeout 60 $0 run --attach -n {namespace} --image busybox -- true",
+            json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {
+                "name": namespace,
+                "annotations": {"piecework.dev/account": account},
+            }})
+        );
+        let output = Command::new("sh")
+            .args(["-ec", &script])
+            .arg(binary_path())
+            .env("KUBECONFIG", server.kubeconfig())
+            .output()
+            .unwrap();
+        let printed = text(&output);
+        assert!(output.status.code() == Some(1) && printed.contains(message), "{printed}");
+    }
+    server.stop();
+}
