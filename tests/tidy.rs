@@ -32,6 +32,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "accounts",
             "api",
             "codec",
+            "explain",
             "fairness",
             "fs",
             "history",

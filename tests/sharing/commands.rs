@@ -72,6 +72,26 @@ fn queue_and_why_show_who_holds_the_gpu() {
     fs::write(&kubeconfig, credentials.stdout).unwrap();
     let line = format!("queue --kubeconfig {}", kubeconfig.display());
     check(data, &line, 0, &["Only namespace default", "may not list nodes", "1/? default/holder"]);
+
+    // The queue's own resource shows other namespaces, but quotes nothing from their objects.
+    let rule = json!({"apiGroups": ["piecework.dev"], "resources": ["queue"], "verbs": ["list"]});
+    let role = json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1",
+        "kind": "ClusterRole",
+        "metadata": {"name": "queue"},
+        "rules": [rule],
+    });
+    kubectl.apply(&role.to_string());
+    kubectl.ok(&["create", "clusterrolebinding", "queue", "--clusterrole=queue", "--user=ann"]);
+    check(data, "submit --name own --image busybox --after holder -- true", 0, &[]);
+    poll_output(&mut build_command(data, &line), |output| output.contains("dependency: holder"));
+    check(data, &line, 0, &["lab 3 0%", "lab next", "another Job", device]);
+    check(data, &format!("{line} -n typo"), 2, &["not found"]);
+    let why = format!("why pair --kubeconfig {}", kubeconfig.display());
+    check(data, &why, 0, &["held by default/holder"]);
+    let path = "/apis/piecework.dev/v1/queue?labelSelector=a%3Db";
+    let view = kubectl.ok(&["get", "--as=ann", "--raw", path]);
+    assert!(view.contains("report") && !view.contains("dependency: next"), "{view}");
     server.delete_workloads();
 }
 

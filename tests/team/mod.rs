@@ -3,6 +3,7 @@
 mod admission;
 mod confinement;
 mod identity;
+mod queue;
 
 use std::{
     fs,

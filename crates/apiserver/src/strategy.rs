@@ -43,6 +43,8 @@ pub(crate) struct KindStrategy {
     pub(crate) served_from_archive: bool,
     /// Objects are measured by the node agents on request instead of stored.
     pub(crate) served_from_agents: bool,
+    /// The response summarizes the Jobs and Pods of all namespaces.
+    pub(crate) is_queue: bool,
 }
 
 impl KindStrategy {
@@ -72,6 +74,7 @@ const DEFAULT: KindStrategy = KindStrategy {
     has_submitter: false,
     served_from_archive: false,
     served_from_agents: false,
+    is_queue: false,
 };
 
 const WORKLOAD: KindStrategy = KindStrategy {
@@ -209,6 +212,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
     ),
     ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
     ("piecework.dev", "Usage", KindStrategy { served_from_archive: true, ..DEFAULT }),
+    ("piecework.dev", "Queue", KindStrategy { is_queue: true, ..DEFAULT }),
     (
         "policy",
         "PodDisruptionBudget",
@@ -428,7 +432,7 @@ mod tests {
         for (group, name, strategy) in STRATEGIES {
             let mut served = kinds::served_kinds()
                 .chain(kinds::create_only_kinds())
-                .chain([&kinds::JOB_RECORD, &kinds::USAGE])
+                .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::USAGE])
                 .chain(&kinds::METRICS_KINDS);
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(

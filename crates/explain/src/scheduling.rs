@@ -2,10 +2,7 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_api::{
-    affinity,
-    extensions::reason::START_DEADLINE_EXCEEDED,
-    pod::{condition, node},
-    quantity::Quantity,
+    affinity, extensions::reason::START_DEADLINE_EXCEEDED, pod::condition, quantity::Quantity,
 };
 use piecework_reconcile::job::{deadlines::parse_scheduler_message, placement::build_example_pod};
 use piecework_scheduler::{
@@ -125,10 +122,9 @@ fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Expla
     if eligible.is_empty() {
         explain_constraints(spec, &excluded, explanation);
     }
-    for placed in snapshot.placed_pods.iter().flatten() {
-        let host = eligible.iter_mut().find(|info| Some(filter::name(&info.node)) == node(placed));
-        if let Some(info) = host {
-            info.reserve(&Demand::from_pod(placed));
+    if let Some(holdings) = &snapshot.holdings {
+        for info in &mut eligible {
+            info.used = holdings.sum_requests(filter::name(&info.node));
         }
     }
     let shortages: Vec<String> = (Demand::from_pod(pod).requests.iter())

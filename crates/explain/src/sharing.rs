@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
-use piecework_scheduler::{requests::Demand, shares};
+use piecework_scheduler::requests::Demand;
 
 use crate::{
     Explanation, JobSnapshot,
@@ -30,10 +30,10 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
 }
 
 fn note_devices(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
-    let usages = devices::summarize([], snapshot.placed_pods.iter().flatten());
+    let Some(holdings) = &snapshot.holdings else { return };
     for (resource, _) in devices::iter_devices(&Demand::from_pod(pod).requests) {
         let mut holders = Vec::new();
-        for usage in usages.iter().filter(|usage| usage.resource == *resource) {
+        for usage in holdings.devices.iter().filter(|usage| usage.resource == *resource) {
             holders.extend(usage.holders.iter().map(|holder| {
                 format!("{}/{} ({} on {})", holder.namespace, holder.name, holder.count, usage.node)
             }));
@@ -47,11 +47,12 @@ fn note_devices(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation
 
 /// Lists the share of the namespace `own`, followed by the largest others.
 fn describe_shares(snapshot: &JobSnapshot, own: &str) -> Option<String> {
-    let placed = snapshot.placed_pods.as_deref().filter(|pods| !pods.is_empty())?;
-    let shares = shares::compute(snapshot.nodes.as_deref()?, placed, &snapshot.namespaces);
+    let usages = &snapshot.holdings.as_ref()?.namespaces;
+    // Without nodes, no share is known.
+    usages.first()?.share?;
     let describe = |name: &str| {
-        let held = shares.get(name).and_then(|held| {
-            Some(format!("{:.0}% of {}", held.share * 100.0, held.dominant_resource.as_ref()?))
+        let held = usages.iter().find(|usage| usage.name == name).and_then(|held| {
+            Some(format!("{:.0}% of {}", held.share? * 100.0, held.dominant_resource.as_ref()?))
         });
         let weight = (snapshot.namespaces.iter())
             .find(|namespace| namespace.metadata.name.as_deref() == Some(name))
@@ -59,9 +60,9 @@ fn describe_shares(snapshot: &JobSnapshot, own: &str) -> Option<String> {
         let held = held.as_deref().unwrap_or("nothing");
         format!("{name} holds {held}{}", weight.unwrap_or_default())
     };
-    let mut others = Vec::from_iter(shares.iter().filter(|(name, _)| *name != own));
-    others.sort_by(|one, other| other.1.share.total_cmp(&one.1.share));
-    let names = [own].into_iter().chain(others.iter().map(|(name, _)| name.as_str()));
+    let mut others = Vec::from_iter(usages.iter().filter(|usage| usage.name != own));
+    others.sort_by(|one, other| other.share.unwrap_or(0.0).total_cmp(&one.share.unwrap_or(0.0)));
+    let names = [own].into_iter().chain(others.iter().map(|usage| usage.name.as_str()));
     let entries = Vec::from_iter(names.map(describe));
     Some(format!("Namespace shares: {}.", format_list(&entries, entries.len() as u64)))
 }

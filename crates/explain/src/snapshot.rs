@@ -14,7 +14,7 @@ use piecework_api::{
 };
 use piecework_reconcile::job::conditions;
 
-use crate::{scheduling, text::quote};
+use crate::{queue::QueueView, scheduling, text::quote};
 
 /// What is known about a Job. Only `job` and `now` are required.
 #[derive(Debug, Clone, Default)]
@@ -31,8 +31,8 @@ pub struct JobSnapshot {
     pub events: Vec<Event>,
     /// All nodes, if known.
     pub nodes: Option<Vec<Node>>,
-    /// All Pods that occupy a node, if known.
-    pub placed_pods: Option<Vec<Pod>>,
+    /// Who holds what on the nodes, if known. It lists no waiting Jobs.
+    pub holdings: Option<QueueView>,
     /// The namespaces whose share weights are known.
     pub namespaces: Vec<Namespace>,
     /// The quotas of the Job's namespace.
@@ -54,7 +54,7 @@ pub struct JobSnapshot {
 }
 
 impl JobSnapshot {
-    /// Returns whether `job` and `pods` call for `nodes` and `placed_pods`.
+    /// Returns whether `job` and `pods` call for `nodes` and `holdings`.
     pub fn needs_nodes(&self) -> bool {
         self.pods.iter().any(|pod| phase(pod) == "Pending" && node(pod).is_none())
             || scheduling::find_missed_start(self).is_some()

@@ -28,7 +28,11 @@ fn build_snapshot(input: &Value) -> JobSnapshot {
         reruns: serde_json::from_value(input["reruns"].clone()).unwrap_or_default(),
         events: decode_list(&input["events"]).unwrap_or_default(),
         nodes: decode_list(&input["nodes"]),
-        placed_pods: decode_list(&input["placed"]),
+        holdings: decode_list(&input["placed"]).map(|pods| {
+            let mut builder = queue::QueueBuilder::new(0);
+            pods.iter().for_each(|pod| builder.add_pod(pod));
+            builder.finish(&[], &[])
+        }),
         quotas: decode_list(&input["quotas"]).unwrap_or_default(),
         dependencies: decode_list(&input["dependencies"]).unwrap_or_default(),
         now: "2026-01-01T00:00:04Z".parse().unwrap(),

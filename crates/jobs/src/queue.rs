@@ -1,4 +1,4 @@
-//! Reads the objects behind a [`QueueView`], one page at a time.
+//! Fetches a [`QueueView`], or builds it from objects if the server does not offer one.
 
 use std::sync::Arc;
 
@@ -12,11 +12,13 @@ use piecework_client::{
     },
 };
 use piecework_codec::Codec;
-use piecework_explain::queue::{QueueBuilder, QueueView};
+use piecework_explain::queue::{
+    PLACED_PODS, QueueBuilder, QueueView, REJECTION_EVENTS, UNFINISHED_PODS,
+};
 
 use crate::batch;
 
-const UNFINISHED_PODS: &str = "status.phase!=Succeeded,status.phase!=Failed";
+const PATH: &str = "/apis/piecework.dev/v1/queue";
 
 /// Reads the queue of one namespace or of all, listing at most `max_jobs` waiting Jobs. A user who
 /// may not see all gets the client's default namespace. The view's notes say what is missing.
@@ -29,6 +31,11 @@ pub async fn read_queue(
     namespace: Option<&str>,
     max_jobs: usize,
 ) -> Result<QueueView, Failure> {
+    let limit = i64::try_from(max_jobs).unwrap_or(i64::MAX).to_string();
+    let query = [("namespace", namespace.unwrap_or_default()), ("limit", limit.as_str())];
+    if let Some(view) = fetch(client, &append_query(PATH, &query)).await? {
+        return Ok(view);
+    }
     match read_scope(client, namespace, max_jobs).await {
         Err(failure) if failure.code() == 403 && namespace.is_none() => {}
         result => return result,
@@ -45,6 +52,28 @@ pub async fn read_queue(
     Ok(view)
 }
 
+/// Returns a view of the Pods on nodes only, or `None` if the server offers this user no queue.
+///
+/// # Errors
+///
+/// Fails if the server fails or is overloaded.
+pub async fn fetch_holdings(client: &ApiClient) -> Result<Option<QueueView>, Failure> {
+    fetch(client, &format!("{PATH}?waiting=false")).await
+}
+
+async fn fetch(client: &ApiClient, path: &str) -> Result<Option<QueueView>, Failure> {
+    match client.get(path).await {
+        Ok(view) => serde_json::from_value(view)
+            .map_err(|error| Failure::Connection(format!("invalid queue response: {error}"))),
+        Err(Failure::Status(status)) if status["details"]["kind"] == "namespaces" => {
+            Err(Failure::Status(status))
+        }
+        Err(failure) if matches!(failure.code(), 429 | 500..) => Err(failure),
+        // Kubernetes responds with a 403, or with a 404 in plain text.
+        Err(_) => Ok(None),
+    }
+}
+
 async fn read_scope(
     client: &ApiClient,
     namespace: Option<&str>,
@@ -55,7 +84,7 @@ async fn read_scope(
     let path = format!("/api/v1{scope}/pods");
     visit(client, &path, UNFINISHED_PODS, |pod| builder.add_pod(&pod)).await?;
     let path = format!("/api/v1{scope}/events");
-    let events = visit(client, &path, "reason=FailedCreate", |event| builder.add_event(&event));
+    let events = visit(client, &path, REJECTION_EVENTS, |event| builder.add_event(&event));
     let events = events.await;
     visit(client, &format!("/apis/batch/v1{scope}/jobs"), "", |job| builder.add_job(&job)).await?;
 
@@ -65,7 +94,7 @@ async fn read_scope(
     let (weights, other_pods) = match namespace {
         Some(name) => {
             let object = client.get(&format!("/api/v1{scope}")).await;
-            let fields = format!("{UNFINISHED_PODS},spec.nodeName!=,metadata.namespace!={name}");
+            let fields = format!("{PLACED_PODS},metadata.namespace!={name}");
             let pods = visit(client, "/api/v1/pods", &fields, |pod| builder.add_pod(&pod)).await;
             (object.and_then(|object| batch::decode(&object)).map(&mut add_namespace), pods)
         }

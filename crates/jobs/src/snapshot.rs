@@ -1,5 +1,7 @@
 //! Reads what the explanation of a Job needs, with a bounded number of requests.
 
+use std::sync::Arc;
+
 use futures::{AsyncReadExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
@@ -13,7 +15,10 @@ use piecework_client::{
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_codec::Codec;
-use piecework_explain::{JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods};
+use piecework_explain::{
+    JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods,
+    queue::{PLACED_PODS, QueueBuilder, QueueView},
+};
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use crate::{
@@ -22,6 +27,7 @@ use crate::{
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
     },
+    queue::fetch_holdings,
 };
 
 /// Builds the snapshot of the Job with this name, or else of the record with this name or UID.
@@ -186,18 +192,30 @@ impl SnapshotReader<'_> {
         }
         if self.snapshot.needs_nodes() {
             self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
-            let fields = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
-            self.snapshot.placed_pods = self.list_all("node usage", "/api/v1/pods", fields).await;
+            self.snapshot.holdings = self.read_holdings().await;
         } else if self.snapshot.may_have_lost_nodes() {
             // Any starting Pod leads here, so users who cannot list nodes get no note.
             let notes = self.snapshot.unreadable.len();
             self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
             self.snapshot.unreadable.truncate(notes);
         }
-        if self.snapshot.placed_pods.as_ref().is_some_and(|pods| !pods.is_empty()) {
+        if self.snapshot.holdings.as_ref().is_some_and(|view| !view.namespaces.is_empty()) {
             let namespaces = self.list_all("share weights", "/api/v1/namespaces", "").await;
             self.snapshot.namespaces = namespaces.unwrap_or_default();
         }
+    }
+
+    async fn read_holdings(&mut self) -> Option<QueueView> {
+        let served = fetch_holdings(self.client).await;
+        if let Some(view) = self.note_failure("node usage", served)? {
+            return Some(view);
+        }
+        let mut builder = QueueBuilder::new(0);
+        for pod in self.list_all::<Pod>("node usage", "/api/v1/pods", PLACED_PODS).await? {
+            builder.add_pod(&pod);
+        }
+        let nodes = Vec::from_iter(self.snapshot.nodes.iter().flatten().cloned().map(Arc::new));
+        Some(builder.finish(&nodes, &[]))
     }
 
     async fn read_pod_failures(&mut self) {

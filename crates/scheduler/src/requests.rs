@@ -120,7 +120,7 @@ impl Demand {
     }
 
     /// Adds the requests and the Pod's slot to `total`.
-    pub(crate) fn add_to(&self, total: &mut Amounts) {
+    pub fn add_to(&self, total: &mut Amounts) {
         self.usage().for_each(|(name, amount)| add_resource(total, name, amount));
     }
 

@@ -253,6 +253,7 @@ fn build_member_rules() -> Vec<Rule> {
         Rule::new(READ, &["scheduling.k8s.io"], &["priorityclasses"]),
         Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
         Rule::new(READ, &[metrics::GROUP], &["nodes"]),
+        Rule::new(&["list"], &[history::GROUP], &["queue"]),
         Rule::new(&["get", "list"], &[history::GROUP], &[usage::RESOURCE]),
     ]
 }

@@ -12,6 +12,7 @@ mod list;
 pub(crate) mod non_resource;
 mod object_view;
 mod patch;
+mod queue;
 mod reviews;
 pub(crate) mod router;
 pub(crate) mod subresources;

@@ -11,7 +11,7 @@ use piecework_telemetry::encode_process_metrics;
 use super::{
     Exchange, create, delete, get, history, list,
     non_resource::{discovery, health, openapi, openid, version},
-    patch, reviews,
+    patch, queue, reviews,
     subresources::{binding, eviction, log, proxy, streams, token_request},
     update, usage, watch,
 };
@@ -181,6 +181,12 @@ async fn route_resource(
         return Box::pin(usage::serve(exchange, path, verb)).await;
     }
     let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
+    if KindStrategy::for_kind(kind).is_queue {
+        return match verb {
+            Verb::List => Box::pin(queue::serve(exchange)).await,
+            _ => not_allowed(),
+        };
+    }
     if path.subresource.is_none() && !kind.verbs.contains(&verb.name()) {
         return if kind.is_always_empty() {
             write_empty_kind(exchange, path, verb, body).await

@@ -11,14 +11,19 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_api::{
-    pod::{has_terminated, node},
+    extensions::SUBMITTER_ANNOTATION,
+    pod::{has_terminated, is_ready, node},
     share_weight,
 };
 use piecework_reconcile::{job::conditions, ownership};
-use piecework_scheduler::{filter::NodeInfo, requests::Amounts, shares};
+use piecework_scheduler::{
+    filter::NodeInfo,
+    requests::{Amounts, Demand},
+    shares,
+};
 
 use super::{NamespaceUsage, QueueView, WaitReason, WaitingJob, devices, reason::Wait};
-use crate::needs_pods;
+use crate::{needs_pods, startup::has_running_container};
 
 /// Builds a [`QueueView`]. Of the objects that it is given, it keeps only the Pods on nodes.
 #[derive(Default)]
@@ -39,6 +44,8 @@ struct JobActivity {
     waiting_pods: usize,
     /// The most specific reason among the waiting Pods.
     wait: Option<Wait>,
+    /// Why a Pod on a node is not running.
+    startup: Option<Wait>,
     /// The latest failure to create a Pod.
     rejection: Option<Wait>,
     rejected_at: Option<Timestamp>,
@@ -56,16 +63,20 @@ impl QueueBuilder {
         if has_terminated(pod) || (!is_placed && pod.metadata.deletion_timestamp.is_some()) {
             return;
         }
-        if is_placed {
+        self.placed.extend(is_placed.then(|| pod.clone()));
+        let is_running = is_ready(pod) || has_running_container(pod);
+        if is_running {
             self.usage_mut(&pod.metadata).running_pods += 1;
-            self.placed.push(pod.clone());
         } else {
             self.usage_mut(&pod.metadata).waiting_pods += 1;
         }
         let Some(owner) = ownership::controller(&pod.metadata) else { return };
         let activity = self.activities.entry(owner.uid.clone()).or_default();
-        if is_placed {
+        if is_running {
             activity.running_pods += 1;
+        } else if is_placed {
+            activity.waiting_pods += 1;
+            activity.startup.get_or_insert_with(|| Wait::from_starting_pod(pod));
         } else {
             activity.waiting_pods += 1;
             let waits = activity.wait.take().into_iter().chain([Wait::from_pod(pod)]);
@@ -90,7 +101,7 @@ impl QueueBuilder {
 
     /// Adds a Job after its Pods and Events. Finished ones are ignored.
     pub fn add_job(&mut self, job: &Job) {
-        let JobActivity { running_pods, waiting_pods, wait, rejection, .. } =
+        let JobActivity { running_pods, waiting_pods, wait, startup, rejection, .. } =
             self.activities.remove(ownership::uid(&job.metadata)).unwrap_or_default();
         if conditions::is_finished(job) {
             return;
@@ -99,6 +110,7 @@ impl QueueBuilder {
         usage.running_jobs += usize::from(running_pods > 0);
         let is_idle = running_pods == 0 && needs_pods(job);
         let wait = Wait::from_hold(job)
+            .or(startup.filter(|_| running_pods == 0))
             // A rejected Pod explains why the rest of its gang waits.
             .or(rejection.filter(|_| needs_pods(job)))
             .or(wait)
@@ -111,6 +123,8 @@ impl QueueBuilder {
         let waiting = WaitingJob {
             namespace: usage.name.clone(),
             name: job.metadata.name.clone().unwrap_or_default(),
+            owner: (job.metadata.annotations.as_ref())
+                .and_then(|all| all.get(SUBMITTER_ANNOTATION).cloned()),
             created: job.metadata.creation_timestamp.as_ref().map(|time| time.0),
             running_pods,
             waiting_pods,
@@ -149,6 +163,7 @@ impl QueueBuilder {
             waiting: select_jobs(jobs.collect(), self.max_jobs),
             omitted_jobs,
             devices: devices::summarize(nodes.iter().map(|node| &**node), &self.placed),
+            allocated_milli: sum_by_node(&self.placed),
             notes: Vec::new(),
         }
     }
@@ -157,6 +172,18 @@ impl QueueBuilder {
         (self.namespaces.entry(metadata.namespace.clone().unwrap_or_default()))
             .or_insert_with_key(|name| NamespaceUsage { name: name.clone(), ..Default::default() })
     }
+}
+
+fn sum_by_node(pods: &[Pod]) -> BTreeMap<String, BTreeMap<String, i64>> {
+    let mut totals: BTreeMap<&str, Amounts> = BTreeMap::new();
+    for pod in pods {
+        Demand::from_pod(pod).add_to(totals.entry(node(pod).unwrap_or_default()).or_default());
+    }
+    let totals = totals.into_iter().map(|(node, amounts)| {
+        let amounts = amounts.into_iter().map(|(name, amount)| (name, amount.milli()));
+        (node.to_owned(), amounts.collect())
+    });
+    totals.collect()
 }
 
 /// Returns whether the Job only waits for its Pods to stop.

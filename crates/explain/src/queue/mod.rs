@@ -32,3 +32,10 @@ mod view;
 pub use builder::QueueBuilder;
 pub use reason::WaitReason;
 pub use view::{DeviceHolder, DeviceUsage, NamespaceUsage, QueueView, WaitingJob};
+
+/// The field selector of the Pods that run or wait.
+pub const UNFINISHED_PODS: &str = "status.phase!=Succeeded,status.phase!=Failed";
+/// The field selector of the Pods that hold room on a node.
+pub const PLACED_PODS: &str = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
+/// The field selector of the Events that [`QueueBuilder::add_event`] uses.
+pub const REJECTION_EVENTS: &str = "reason=FailedCreate";

@@ -10,15 +10,15 @@ use piecework_scheduler::{
     diagnosis::Rejection,
     requests::{Amounts, Demand},
 };
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     scheduling::{find_diagnosis, format_amount},
-    startup::SchedulingHold,
+    startup::{SchedulingHold, find_pod_blocker},
 };
 
 /// What a Job waits for. If its Pods have different reasons, the first one here applies.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub enum WaitReason {
     /// Room for all Pods of its gang at once.
@@ -31,6 +31,8 @@ pub enum WaitReason {
     Placement,
     /// The scheduler or the Job controller has not reached it.
     Turn,
+    /// An image, a volume or a restart, while it already holds room on a node.
+    Startup,
     /// Another Job.
     Dependency,
     /// Room in a ResourceQuota.
@@ -45,7 +47,7 @@ pub enum WaitReason {
 #[derive(Debug, Clone)]
 pub struct Wait {
     pub reason: WaitReason,
-    /// Completes "waits for".
+    /// Completes "waits for". Other users see it unless `WaitingJob::redact` replaces it.
     pub message: String,
     /// The requests for which the scheduler found no room.
     pub shortages: Amounts,
@@ -86,6 +88,13 @@ impl Wait {
         let mut needs = needs.join(", ");
         needs.extend(diagnosis.reserved_node.map(|on| format!(" (reserved on {on})")));
         Self { reason: WaitReason::Resource, message: needs, shortages }
+    }
+
+    /// Interprets the status of a Pod that has a node but no running container.
+    pub fn from_starting_pod(pod: &Pod) -> Self {
+        let detail = find_pod_blocker(pod).map(|blocker| format!(": {}", blocker.message));
+        let message = format!("its containers to start{}", detail.unwrap_or_default());
+        Self::new(WaitReason::Startup, message)
     }
 
     /// Returns what keeps a Job from having any Pods.

@@ -109,3 +109,17 @@ fn sums_the_devices_of_unfinished_pods() {
     assert_eq!(view.devices[0].holders[0].devices, ["0", "1"]);
     assert_eq!((view.namespaces[0].share, view.namespaces[0].weight), (Some(0.5), None));
 }
+
+#[test]
+fn a_job_without_its_image_waits_and_holds_its_devices() {
+    let state = json!({"waiting": {"reason": "ErrImagePull", "message": "no busybx"}});
+    let status = json!({"containerStatuses": [{"name": "c", "state": state}]});
+    let mut builder = QueueBuilder::new(1);
+    builder.add_pod(&build_pod(Some("n"), status));
+    builder.add_job(&build_job("a", "j", json!({}), json!({"active": 1})));
+    let mut view = finish(builder);
+    assert_eq!((view.namespaces[0].running_jobs, view.devices[0].used), (0, 1));
+    assert!(view.waiting[0].message.contains("busybx"));
+    view.waiting[0].redact();
+    assert_eq!(view.waiting[0].message, "its containers to start");
+}

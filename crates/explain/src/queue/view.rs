@@ -1,14 +1,19 @@
 //! The result of [`QueueBuilder::finish`](super::QueueBuilder::finish).
+//!
+//! Members of a team see each other's entries, so only [`WaitingJob::message`] may hold more than
+//! names, amounts and states.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde::Serialize;
+use piecework_api::quantity::Quantity;
+use piecework_scheduler::requests::Amounts;
+use serde::{Deserialize, Serialize};
 
 use super::WaitReason;
 
 /// The shares, waiting Jobs and devices of a cluster. Unknown values are serialized as `null`.
-#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(rename = "Queue"))]
 pub struct QueueView {
@@ -21,12 +26,23 @@ pub struct QueueView {
     pub omitted_jobs: usize,
     /// By node, then resource.
     pub devices: Vec<DeviceUsage>,
+    /// The requests of the Pods on each node, by resource, in thousandths of its unit.
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub allocated_milli: BTreeMap<String, BTreeMap<String, i64>>,
     /// Sentences that say what the caller could not read.
     pub notes: Vec<String>,
 }
 
+impl QueueView {
+    /// Returns the requests of the Pods on a node, including their Pod slots.
+    pub fn sum_requests(&self, node: &str) -> Amounts {
+        let amounts = self.allocated_milli.get(node).into_iter().flatten();
+        amounts.map(|(name, milli)| (name.clone(), Quantity::from_milli(*milli))).collect()
+    }
+}
+
 /// What a namespace holds and waits for.
-#[derive(Debug, Clone, Default, PartialEq, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct NamespaceUsage {
@@ -38,25 +54,26 @@ pub struct NamespaceUsage {
     pub share: Option<f64>,
     /// The resource of which the namespace holds the largest fraction, if it holds any.
     pub dominant_resource: Option<String>,
-    /// Jobs with a Pod on a node.
+    /// Jobs with a running Pod.
     pub running_jobs: usize,
     /// Includes running Jobs whose other Pods wait.
     pub waiting_jobs: usize,
-    /// Unfinished Pods on a node, including those without a Job.
+    /// Running Pods, including those without a Job.
     pub running_pods: usize,
-    /// Pods without a node.
+    /// Pods without a node or without a running container.
     pub waiting_pods: usize,
     /// The number of waiting Jobs per reason.
     pub waiting_for: BTreeMap<WaitReason, usize>,
 }
 
 /// A Job that cannot run all the Pods that it wants.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct WaitingJob {
     pub namespace: String,
     pub name: String,
+    pub owner: Option<String>,
     pub created: Option<Timestamp>,
     pub running_pods: usize,
     pub waiting_pods: usize,
@@ -65,8 +82,28 @@ pub struct WaitingJob {
     pub message: String,
 }
 
+impl WaitingJob {
+    /// Replaces a message that can quote the Job's objects, for a user who may not read them.
+    pub fn redact(&mut self) {
+        let message = match self.reason {
+            // These consist of fixed words, amounts and node names.
+            WaitReason::Gang
+            | WaitReason::Reservation
+            | WaitReason::Resource
+            | WaitReason::Turn
+            | WaitReason::Suspension => return,
+            WaitReason::Placement => "a suitable node",
+            WaitReason::Startup => "its containers to start",
+            WaitReason::Dependency => "another Job",
+            WaitReason::Quota => "room in its quota",
+            WaitReason::Other => "a retry or its owner",
+        };
+        self.message = message.to_owned();
+    }
+}
+
 /// One extended resource of a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct DeviceUsage {
@@ -81,7 +118,7 @@ pub struct DeviceUsage {
 }
 
 /// A Job, or a Pod without one, that holds devices on a node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
 pub struct DeviceHolder {
