@@ -1,3 +1,5 @@
+import type { Resources } from "./api/types";
+
 const integer = new Intl.NumberFormat("en-US", { maximumFractionDigits: 0 });
 const rounded = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 3 });
 
@@ -40,6 +42,15 @@ export function formatBytes(bytes: number): string {
 export function formatCores(cores: number): string {
   const text = rounded.format(Number(cores.toFixed(3)));
   return `${text} ${text === "1" ? "core" : "cores"}`;
+}
+
+/** `["2 cores", "1 GiB", "1 nvidia.com/gpu"]`, without the amounts that are zero. */
+export function formatResources({ cpuCores, memoryBytes, devices = {} }: Resources): string[] {
+  return [
+    cpuCores > 0 ? formatCores(cpuCores) : "",
+    memoryBytes > 0 ? formatBytes(memoryBytes) : "",
+    ...Object.entries(devices).map(([resource, count]) => `${formatCount(count)} ${resource}`),
+  ].filter(Boolean);
 }
 
 /** `12/s`, `30/min`, `4/h` */

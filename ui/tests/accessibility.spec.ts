@@ -12,6 +12,7 @@ const PAGES = {
   "/jobs/default/sweep/logs?index=5&search=rows": [FAILING_LINE],
   "/cronjobs": ["Asia/Tokyo"],
   "/nodes": ["Allocated"],
+  "/usage": ["Share"],
   "/submit": ["Validate"],
 };
 

@@ -1,7 +1,7 @@
 import { expect, type Page } from "@playwright/test";
 
 import { test } from "./support/fixtures";
-import { button, explanation, heading, link, row } from "./support/locators";
+import { button, explanation, heading, link, region, row } from "./support/locators";
 import { buildCronJob } from "./support/workload";
 
 const MANIFEST = `apiVersion: batch/v1
@@ -61,6 +61,9 @@ test("suspends, resumes, scales, cancels and deletes", async ({
   await open(`/jobs/${namespace}/idle`);
 
   await button(page, "Suspend").click();
+  await expect(page.getByRole("dialog")).toContainText("from the beginning");
+  expect(await read("spec.suspend")).toBe("false");
+  await confirm(page, "Suspend Job");
   await expect(explanation(page)).toContainText("is suspended");
   expect(await read("spec.suspend")).toBe("true");
   await button(page, "Resume").click();
@@ -107,4 +110,48 @@ test("triggers, resumes and suspends a CronJob", async ({ page, open, server, na
   await expect(row(page, "yearly")).toContainText("Next run");
   await button(page, "Suspend").click();
   await expect(row(page, "yearly")).toContainText("Suspended");
+});
+
+test("submits inputs with limits, and reruns them as suggested", async ({
+  page,
+  open,
+  server,
+  namespace,
+}) => {
+  const field = (name: string) => page.getByRole("textbox", { name, exact: true });
+  await open("/submit");
+  await page.getByRole("combobox", { name: "Namespace" }).selectOption(namespace);
+  await field("Command").fill("exec sleep $PIECEWORK_INPUT");
+  await field("Inputs").fill("0\n3600\n");
+  await field("Memory").fill("48Mi");
+  await field("Timeout").fill("3s");
+  await button(page, "Submit").click();
+  await expect(region(page, "Workload")).toContainText("48 MiB");
+  await expect(explanation(page)).toContainText("1 (3600)");
+
+  await button(page, "Rerun failed").click();
+  await expect(field("Timeout")).toHaveValue("6s");
+  await field("CPUs").fill("0.1");
+  await confirm(page, "Rerun");
+  await expect(region(page, "Workload")).toContainText("0.1 cores · 48 MiB");
+  expect(await server.run(`get jobs -n ${namespace} -o yaml`)).toContain(
+    "activeDeadlineSeconds: 6",
+  );
+});
+
+test("acts on the selected Jobs that are shown", async ({ page, open, server, namespace }) => {
+  for (const name of ["red-1", "red-2", "red-3", "blue"])
+    await server.runScript(`submit -n ${namespace} --name ${name} --cpus 2000`, "true");
+  await open(`/?namespace=${namespace}`);
+  await page.getByRole("checkbox", { name: "Select all" }).check();
+  await page.getByRole("checkbox", { name: "Select red-3" }).uncheck();
+  await page.getByRole("searchbox").fill("red-");
+  await expect(link(page, "blue")).toBeHidden();
+  await button(page, "Suspend").click();
+  await confirm(page, "Suspend 2 Jobs");
+  await expect(page.getByText("Done for 2 Jobs")).toBeVisible();
+  const suspended = await server.run(
+    `get jobs -n ${namespace} -o jsonpath={.items[*].spec.suspend}`,
+  );
+  expect(suspended).toBe("false true true false");
 });

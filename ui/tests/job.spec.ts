@@ -87,3 +87,10 @@ test("reports a Job that does not exist", async ({ page, open }) => {
   await expect(heading(page, "Not found")).toBeVisible();
   await expect(page.getByRole("alert")).toContainText("missing");
 });
+
+test("shows what a running Job runs and uses", async ({ page, open }) => {
+  await open("/jobs/default/train");
+  const workload = region(page, "Workload");
+  await expect(workload).toContainText(/CPU now[\d.]+ cores of 0.2 cores.*iB of 512 MiB/);
+  await expect(workload).toContainText(/0.1 cores · 256 MiB.*busybox.*for epoch in \$\(seq/);
+});

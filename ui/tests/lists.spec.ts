@@ -8,10 +8,20 @@ test("lists Jobs with their state and progress", async ({ page, open }) => {
   await open("/");
   await expect(row(page, "sweep")).toContainText(/Failed.*4 failed/);
   await expect(row(page, "train")).toContainText(/Running.*5 \/ 12 · 2 active/);
-  await expect(row(page, "render")).toContainText("Waiting");
-  await expect(row(page, "evaluate")).toContainText("Waiting");
+  await expect(row(page, "render")).toContainText(/admin.*Waiting.*Waits for 2000 cpu/);
+  await expect(row(page, "evaluate")).toContainText("Waits for dependency: train");
   await expect(row(page, "prepare")).toContainText(/Complete.*4 \/ 4/);
   await expect(row(page, "migrate")).toContainText(/archived.*Complete/);
+});
+
+test("sorts by a column in both directions", async ({ page, open }) => {
+  const first = page.getByRole("table").getByRole("link").first();
+  await open("/?namespace=default");
+  await button(page, "Name").click();
+  await expect(first).toHaveText("evaluate");
+  await button(page, "Name").click();
+  await page.reload();
+  await expect(first).toHaveText("train");
 });
 
 test("keeps the filters in the URL", async ({ page, open }) => {

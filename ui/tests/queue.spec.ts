@@ -31,6 +31,11 @@ test("shows shares, devices and waiting Jobs", async ({ page, installation, star
   await link(page, "Nodes").click();
   await expect(page.getByRole("main")).toContainText(/nvidia.com\/gpu 4\s*Allocated\s*4\s*100%/);
   await expect(region(page, "Waiting for a node")).toContainText("2 nvidia.com/gpu requested");
+  await link(region(page, "Waiting for a node"), "segment").click();
+  await expect(region(page, "Workload")).toContainText(/nvidia.com\/gpu=\d on worker-1/);
+  await link(page, "Submit").click();
+  await page.getByRole("textbox", { name: "GPUs" }).fill("2");
+  await expect(page.getByRole("textbox", { name: "Manifest" })).toHaveValue(/nvidia.com\/gpu: "2"/);
 });
 
 test("a restricted user sees the start of their backlog", async ({

@@ -22,7 +22,7 @@ async function save(page: Page, name: string, height: number) {
 test("jobs and logs", async ({ page, open }) => {
   await open("/");
   await expect(link(page, "sweep")).toBeVisible();
-  await save(page, "jobs", 660);
+  await save(page, "jobs", 720);
 
   await link(page, "sweep").click();
   await expect(page.getByText("back-off")).toBeVisible();

@@ -29,6 +29,9 @@ test("a read-only user sees one namespace and cannot act", async ({
   await signIn(page, gateway);
   await expect(link(page, "train")).toBeVisible();
   await expect(link(page, /^backup/)).toHaveCount(0);
+  await expect(page.getByRole("combobox", { name: "Namespace" })).toHaveValue("default");
+  await expect(link(page, "migrate")).toBeVisible();
+  await expect(page.getByRole("main").getByRole("status")).toHaveCount(0);
 
   await link(page, "train").click();
   for (const action of ["Suspend", "Parallelism", "Cancel", "Delete"]) {

@@ -16,6 +16,7 @@ mod actions;
 mod assets;
 mod auth;
 mod error;
+mod form;
 mod gateway;
 mod guard;
 mod peer;

@@ -32,6 +32,17 @@ pub struct Explanation {
     pub notes: Vec<String>,
     /// Shell commands that help.
     pub commands: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rerun: Option<RerunHint>,
+}
+
+/// The options of the suggested `piecework rerun`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
+pub struct RerunHint {
+    pub cpus: Option<String>,
+    pub memory: Option<String>,
+    pub timeout: Option<String>,
 }
 
 /// The state of a Job from a user's point of view.

@@ -7,7 +7,7 @@ use piecework_api::{
 };
 
 use crate::{
-    Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, scheduling,
+    Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, RerunHint, scheduling,
     text::{count, format_bytes, format_list, neutralize, shorten, strip_styles},
 };
 
@@ -192,6 +192,9 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         arguments.extend(value.iter().flat_map(|value| [flag, value]));
     }
     explanation.suggest(snapshot.format_command(&arguments));
+    let [cpus, memory] =
+        [cpus, memory].map(|amount| amount.filter(|text| text != scheduling::UNKNOWN_AMOUNT));
+    explanation.rerun = Some(RerunHint { cpus, memory, timeout });
 }
 
 fn note_dropped_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {

@@ -43,7 +43,7 @@ pub mod text;
 mod waiting;
 
 pub use blocker::{Blocker, Cause};
-pub use explanation::{Explanation, FailedItem, FailureSummary, JobState, StateReason};
+pub use explanation::{Explanation, FailedItem, FailureSummary, JobState, RerunHint, StateReason};
 pub use failures::MAX_LOG_LINES;
 pub use outcome::determine_state;
 pub use placement::Placement;
@@ -64,6 +64,7 @@ pub fn explain(snapshot: &JobSnapshot) -> Explanation {
         next_retry: None,
         notes: Vec::new(),
         commands: Vec::new(),
+        rerun: None,
     };
     lost_nodes::explain(snapshot, &mut explanation);
     match explanation.state {

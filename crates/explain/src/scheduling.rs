@@ -18,6 +18,9 @@ use crate::{
     text::{format_bytes, format_list},
 };
 
+/// Stands for a request that the user has to choose.
+pub const UNKNOWN_AMOUNT: &str = "AMOUNT";
+
 pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
     let Some(spec) = &pod.spec else { return };
     let name = pod.metadata.name.as_deref().unwrap_or_default();
@@ -101,7 +104,7 @@ pub fn suggest_request(snapshot: &JobSnapshot, resource: &str) -> Option<String>
     let sizes = (snapshot.nodes.iter().flatten().cloned().map(NodeInfo::new))
         .filter(|info| filter::check_node_constraints(&pod, info).is_none())
         .filter_map(|info| info.allocatable.get(resource).copied());
-    let Some(largest) = sizes.max() else { return Some("AMOUNT".into()) };
+    let Some(largest) = sizes.max() else { return Some(UNKNOWN_AMOUNT.into()) };
     let milli = largest.milli() / pod.spec?.containers.len().max(1) as i64;
     (request > largest).then(|| match (resource, (milli / 1000) >> 20) {
         ("memory", mebibytes @ 1024..) => format!("{}Gi", mebibytes / 1024),

@@ -63,13 +63,13 @@ pub async fn fetch_holdings(client: &ApiClient) -> Result<Option<QueueView>, Fai
 
 async fn fetch(client: &ApiClient, path: &str) -> Result<Option<QueueView>, Failure> {
     match client.get(path).await {
-        Ok(view) => serde_json::from_value(view)
-            .map_err(|error| Failure::Connection(format!("invalid queue response: {error}"))),
+        // A newer server may have reasons that this version does not know.
+        Ok(view) => Ok(serde_json::from_value(view).ok()),
         Err(Failure::Status(status)) if status["details"]["kind"] == "namespaces" => {
             Err(Failure::Status(status))
         }
-        Err(failure) if matches!(failure.code(), 429 | 500..) => Err(failure),
-        // Kubernetes responds with a 403, or with a 404 in plain text.
+        Err(failure) if matches!(failure.code(), 401 | 429 | 500..) => Err(failure),
+        // Kubernetes sends a 403, or a 404 in plain text. An outage fails the fallback.
         Err(_) => Ok(None),
     }
 }

@@ -10,6 +10,7 @@ export const token = new Store(localStorage.getItem(TOKEN_KEY));
 
 /** Counts completed actions, so that views can refresh at once. */
 export const actionCount = new Store(0);
+export const refreshViews = () => actionCount.set(actionCount.get() + 1);
 
 export class ApiError extends Error {
   readonly reason: string;
@@ -71,7 +72,7 @@ export async function postQuery<T>(path: string, body: object): Promise<T> {
 
 export async function post<T = ActionResult>(path: string, body: object = {}): Promise<T> {
   const result = await postQuery<T>(path, body);
-  actionCount.set(actionCount.get() + 1);
+  refreshViews();
   return result;
 }
 

@@ -47,6 +47,11 @@ export type CronJobList = { cronJobs: Array<CronJobRow>, warnings: Warnings, };
 
 export type CronJobRow = { namespace: string, name: string, schedule: string, timeZone: string, suspended: boolean, concurrencyPolicy: string, nextRuns: Array<string>, recentJobs: Array<JobRow>, };
 
+/**
+ * GET /usage?since=TIME returns these, oldest first. A day is a date in UTC.
+ */
+export type DailyUsage = { day: string, namespace: string, user: string, requested: ResourceHours, used: ResourceHours, };
+
 export type DeclaredResources = { cpuCores?: number, memoryBytes?: number, };
 
 /**
@@ -124,7 +129,7 @@ notes: Array<string>,
 /**
  * Shell commands that help.
  */
-commands: Array<string>, };
+commands: Array<string>, rerun?: RerunHint, };
 
 /**
  * A work item that failed.
@@ -173,7 +178,7 @@ export type JobAction = "suspend" | "resume" | "scale" | "rerun" | "cancel" | "d
 /**
  * GET /namespaces/NAMESPACE/jobs/JOB, where JOB is a name or UID.
  */
-export type JobDetail = { job: JobRow, explanation: Explanation, indexes?: IndexSets,
+export type JobDetail = { job: JobRow, workload: Workload, explanation: Explanation, indexes?: IndexSets,
 /**
  * The actions that suit the Job's state, regardless of permissions.
  */
@@ -184,7 +189,7 @@ actions: Array<JobAction>, related: Array<RelatedJob>, events: Array<EventRow>,
 manifest: string, warnings: Warnings, };
 
 /**
- * GET /jobs, newest first.
+ * GET /jobs, newest first by default.
  */
 export type JobList = { jobs: Array<JobRow>,
 /**
@@ -195,7 +200,7 @@ counts: { [key in JobState]?: number }, hasMore: boolean, warnings: Warnings, };
 /**
  * A Job's identity, state and counters.
  */
-export type JobRow = { namespace: string, name: string, uid: string, state: JobState, archived: boolean, cronJob?: string, createdAt: string, startedAt?: string, finishedAt?: string, completions?: number, parallelism?: number, succeeded: number,
+export type JobRow = { namespace: string, name: string, uid: string, state: JobState, archived: boolean, owner?: string, waitsFor?: string, cronJob?: string, createdAt: string, startedAt?: string, finishedAt?: string, completions?: number, parallelism?: number, succeeded: number,
 /**
  * Failed indexes if the Job tracks them, otherwise failed attempts.
  */
@@ -214,6 +219,11 @@ export type JobState = "Suspended" | "Waiting" | "Running" | "Complete" | "Faile
  * GET /namespaces/NAMESPACE/jobs/JOB/statistics
  */
 export type JobStatistics = { containers: Array<ContainerView>, warnings: Array<string>, };
+
+/**
+ * GET /namespaces/NAMESPACE/jobs/NAME/usage, the sum over the measured Pods.
+ */
+export type LiveUsage = { pods: number, cpuCores: number, memoryBytes: number, };
 
 /**
  * What the dashboard is connected to.
@@ -238,7 +248,7 @@ share: number | null,
  */
 dominantResource: string | null,
 /**
- * Jobs with a Pod on a node.
+ * Jobs with a running Pod.
  */
 runningJobs: number,
 /**
@@ -246,11 +256,11 @@ runningJobs: number,
  */
 waitingJobs: number,
 /**
- * Unfinished Pods on a node, including those without a Job.
+ * Running Pods, including those without a Job.
  */
 runningPods: number,
 /**
- * Pods without a node.
+ * Pods without a node or without a running container.
  */
 waitingPods: number,
 /**
@@ -281,6 +291,11 @@ export type Phase = { phase: PhaseKind, start: string, end?: string, };
 export type PhaseKind = "back-off" | "queued" | "pulling" | "starting" | "running";
 
 /**
+ * A main container. A host process has no image, and an empty command means the image's own.
+ */
+export type Program = { image: string | null, command: string, };
+
+/**
  * The shares, waiting Jobs and devices of a cluster. Unknown values are serialized as `null`.
  */
 export type Queue = {
@@ -309,9 +324,19 @@ notes: Array<string>, };
 /**
  * The fields of the submit form, as typed. POST /manifest returns their YAML as a JSON string.
  */
-export type QuickJob = { name: string, image: string, command: string, count: string, parallelism: string, };
+export type QuickJob = { name: string, image: string, command: string, count: string, parallelism: string, inputs: string, cpus: string, memory: string, gpus: string, timeout: string, };
 
 export type RelatedJob = { relation: `after-${'success' | 'failure' | 'any'}` | 'rerun-of' | 'rerun', name: string, uid?: string, state?: JobState, };
+
+/**
+ * The options of the suggested `piecework rerun`.
+ */
+export type RerunHint = { cpus: string | null, memory: string | null, timeout: string | null, };
+
+/**
+ * Core hours, GiB hours and GPU hours.
+ */
+export type ResourceHours = { cpu: number, memory: number, gpu: number, };
 
 export type Resources = { cpuCores: number, memoryBytes: number,
 /**
@@ -326,7 +351,11 @@ export type Session = { mode: Mode, server: string, user: string, version: strin
 /**
  * Only the default one if the user cannot list namespaces.
  */
-namespaces: Array<string>, };
+namespaces: Array<string>,
+/**
+ * The user cannot read the Jobs or the history of all namespaces.
+ */
+confined: boolean, };
 
 /**
  * One reason for a Job's state.
@@ -340,7 +369,7 @@ reason: string, message: string, };
 /**
  * What a Job waits for. If its Pods have different reasons, the first one here applies.
  */
-export type WaitReason = "Gang" | "Reservation" | "Resource" | "Placement" | "Turn" | "Dependency" | "Quota" | "Suspension" | "Other";
+export type WaitReason = "Gang" | "Reservation" | "Resource" | "Placement" | "Turn" | "Startup" | "Dependency" | "Quota" | "Suspension" | "Other";
 
 export type WaitingGroup = { pods: number,
 /**
@@ -351,7 +380,7 @@ requests: Resources, message: string, namespace: string, kind: string, name: str
 /**
  * A Job that cannot run all the Pods that it wants.
  */
-export type WaitingJob = { namespace: string, name: string, created: string | null, runningPods: number, waitingPods: number, reason: WaitReason,
+export type WaitingJob = { namespace: string, name: string, owner: string | null, created: string | null, runningPods: number, waitingPods: number, reason: WaitReason,
 /**
  * Completes "waits for", such as `2 nvidia.com/gpu` or `its turn`. May contain untrusted text.
  */
@@ -361,3 +390,8 @@ message: string, };
  * Sentences that say what is missing from a view.
  */
 export type Warnings = Array<string>;
+
+/**
+ * The programs and requests of each Pod, and the devices that all of them hold.
+ */
+export type Workload = { programs: Array<Program>, requests: Resources, devices: Array<string>, };

@@ -7,6 +7,7 @@ import { Shortcuts } from "./Shortcuts";
 const SECTIONS = [
   { href: "/", name: "Jobs", needsServer: false },
   { href: "/queue", name: "Queue", needsServer: true },
+  { href: "/usage", name: "Usage", needsServer: true },
   { href: "/cronjobs", name: "CronJobs", needsServer: true },
   { href: "/nodes", name: "Nodes", needsServer: true },
   { href: "/submit", name: "Submit", needsServer: true },

@@ -8,6 +8,7 @@ import { LogsPage } from "../pages/logs";
 import { NodesPage } from "../pages/nodes";
 import { QueuePage } from "../pages/queue";
 import { SubmitPage } from "../pages/submit";
+import { UsagePage } from "../pages/usage";
 import { MessagePage } from "./MessagePage";
 
 const JOB_ROUTE = /^\/jobs\/([\w.-]+)\/([\w.-]+)(\/logs)?$/;
@@ -17,6 +18,7 @@ const SERVER_PAGES = new Map([
   ["/nodes", NodesPage],
   ["/queue", QueuePage],
   ["/submit", SubmitPage],
+  ["/usage", UsagePage],
 ]);
 
 export function Routes({ pathname }: { pathname: string }) {

@@ -7,12 +7,15 @@ mod tests;
 use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
 
 use clap::Args;
-use piecework_api::{items::batch::BatchSize, names, quantity::Quantity};
+use piecework_api::{items::batch::BatchSize, names};
 use piecework_images::reference::Reference;
 use piecework_jobs::{
     build::{
         gpus::GpuRequest,
-        spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path, parse_memory},
+        spec::{
+            CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path, parse_cpus,
+            parse_memory, parse_timeout,
+        },
     },
     history::parse_job,
 };
@@ -186,20 +189,6 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     };
     let source = path.to_str().ok_or("the path is not valid UTF-8; rename it")?.to_owned();
     Ok(Mount { source, kind, destination: parse_container_path(destination)?, is_read_only })
-}
-
-fn parse_cpus(text: &str) -> Result<String, String> {
-    match Quantity::parse(text) {
-        Ok(cpus) if cpus.milli() > 0 => Ok(text.to_owned()),
-        _ => Err("expected a number above zero, such as 2 or 0.5".into()),
-    }
-}
-
-fn parse_timeout(text: &str) -> Result<Duration, String> {
-    parse_duration(text)
-        .ok()
-        .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
-        .ok_or_else(|| "expected whole seconds with a unit, such as 30s, 5m or 1h30m".into())
 }
 
 fn parse_grace_period(text: &str) -> Result<Duration, String> {

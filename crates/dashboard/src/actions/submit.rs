@@ -3,7 +3,6 @@
 use axum::extract::{Path, State};
 use http::StatusCode;
 use piecework_explain::text::count;
-use piecework_jobs::build::spec::{ExecutionSpec, parse_memory};
 use piecework_manifests::detached::{self, Problem, SubmitError};
 use serde::Deserialize;
 
@@ -11,6 +10,7 @@ use super::{ActionResponse, perform};
 use crate::{
     ApiError, Gateway,
     error::{Cause, JsonBody},
+    form::parse_limits,
 };
 
 #[derive(Deserialize)]
@@ -38,7 +38,12 @@ pub(super) async fn submit(
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct RerunRequest {
     failed_only: bool,
-    memory: Option<String>,
+    #[serde(default)]
+    cpus: String,
+    #[serde(default)]
+    memory: String,
+    #[serde(default)]
+    timeout: String,
 }
 
 pub(super) async fn rerun(
@@ -47,11 +52,9 @@ pub(super) async fn rerun(
     body: JsonBody<RerunRequest>,
 ) -> ActionResponse {
     gateway.mode.check_new_work()?;
-    let RerunRequest { failed_only, memory } = body?.0;
-    let memory = memory.as_deref().map(parse_memory).transpose();
-    let memory = memory.map_err(|error| ApiError::bad_request(format!("memory: {error}")))?;
+    let RerunRequest { failed_only, cpus, memory, timeout } = body?.0;
+    let changes = parse_limits(&cpus, &memory, &timeout)?;
     perform(gateway, async move |client| {
-        let changes = ExecutionSpec { memory, ..Default::default() };
         Ok(detached::submit_rerun(client, &namespace, &reference, failed_only, changes).await?)
     })
     .await

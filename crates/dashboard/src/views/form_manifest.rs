@@ -1,11 +1,14 @@
-//! The manifest for the submit form: the Job that `piecework submit --array` would build.
+//! The manifest for the submit form: the Job that `piecework submit` would build.
 
-use axum::{Json, Router, routing::post};
+use axum::{Json, Router, extract::State, routing::post};
 use piecework_api::items::ItemIndexes;
+use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
+    batch,
     build::{
         command,
-        sources::Source,
+        gpus::{self, DeviceSupply, GpuRequest},
+        sources::{Grid, Source},
         spec::{CommandSpec, ExecutionSpec},
     },
     caller::Caller,
@@ -14,10 +17,14 @@ use piecework_jobs::{
 use piecework_manifests::yaml;
 use serde::Deserialize;
 
-use crate::{ApiError, Gateway, error::JsonBody};
+use crate::{
+    ApiError, Gateway,
+    error::JsonBody,
+    form::{parse_field, parse_limits},
+};
 
 /// The fields of the submit form, as typed. POST /manifest returns their YAML as a JSON string.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct QuickJob {
@@ -26,6 +33,11 @@ pub(crate) struct QuickJob {
     command: String,
     count: String,
     parallelism: String,
+    inputs: String,
+    cpus: String,
+    memory: String,
+    gpus: String,
+    timeout: String,
 }
 
 /// Returns the route of the form.
@@ -33,32 +45,71 @@ pub fn routes() -> Router<Gateway> {
     Router::new().route("/manifest", post(render_manifest))
 }
 
-async fn render_manifest(body: JsonBody<QuickJob>) -> Result<Json<String>, ApiError> {
+async fn render_manifest(
+    State(gateway): State<Gateway>,
+    body: JsonBody<QuickJob>,
+) -> Result<Json<String>, ApiError> {
     let Json(form) = body?;
+    let devices = match parse_field("gpus", &form.gpus, str::parse::<GpuRequest>)? {
+        None | Some(GpuRequest { count: 0, .. }) => None,
+        Some(GpuRequest { kind: Some(kind), count }) => Some((kind, count)),
+        Some(GpuRequest { count, .. }) => Some((choose_gpu(&gateway.api(), count).await?, count)),
+    };
+    build_manifest(&form, devices).map(Json)
+}
+
+async fn choose_gpu(client: &ApiClient, count: u16) -> Result<String, ApiError> {
+    let nodes = match client.get("/api/v1/nodes").await {
+        Err(failure) if failure.code() == 403 => return Ok(gpus::DEFAULT_KIND.into()),
+        result => result?,
+    };
+    let mut supply = DeviceSupply::default();
+    for node in nodes["items"].as_array().into_iter().flatten() {
+        supply.add_node(&batch::decode(node)?);
+    }
+    Ok(supply.choose_kind("the server", count)?)
+}
+
+/// Returns the YAML of the Job, followed by the ConfigMaps of its inputs.
+fn build_manifest(form: &QuickJob, devices: Option<(String, u16)>) -> Result<String, ApiError> {
+    let source = match form.inputs.trim() {
+        "" => Source::Array(ItemIndexes::from_count(parse_number("count", &form.count)?)),
+        _ => Source::Lines { file: "inputs".into(), is_null_separated: false },
+    };
     let options = CommandSpec {
         name: Some(form.name.trim().to_owned()).filter(|name| !name.is_empty()),
         image: Some(form.image.trim().to_owned()),
-        sources: vec![Source::Array(ItemIndexes::from_count(parse_number("count", &form.count)?))],
+        sources: vec![source],
         execution: ExecutionSpec {
             parallelism: Some(parse_number("parallelism", &form.parallelism)?),
-            ..ExecutionSpec::default()
+            ..parse_limits(&form.cpus, &form.memory, &form.timeout)?
         },
         ..CommandSpec::default()
     };
+    let grid = Grid::load(&options.sources, &|_| Ok(form.inputs.clone().into_bytes()))?;
     // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
-    let (_, mut job) = command::build(&options, None, &Caller::default(), [0; 5])?;
+    let (chunks, mut job) =
+        command::build(&options, grid.as_ref(), &Caller::default(), command::draw_name_suffix())?;
+    if let Some((kind, count)) = devices {
+        gpus::apply(&mut job, &kind, count);
+    }
     // The script is added afterwards, because its braces are not placeholders.
     let script = form.command.trim();
     if let Some(pod) = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut())
         && !script.is_empty()
     {
         pod.containers[0].command = Some(["sh", "-c", script].map(escape).into());
+        pod.containers[0].args = None;
     }
     if options.name.is_none() {
         // The same manifest can be submitted several times.
         (job.metadata.name, job.metadata.generate_name) = (None, Some("job-".into()));
     }
-    Ok(Json(yaml::render(&encode(&job)?)))
+    let mut documents = vec![yaml::render(&encode(&job)?)];
+    for chunk in &chunks {
+        documents.push(yaml::render(&encode(chunk)?));
+    }
+    Ok(documents.join("---\n"))
 }
 
 fn parse_number(field: &str, text: &str) -> Result<u32, ApiError> {
@@ -72,17 +123,17 @@ mod tests {
 
     use super::*;
 
-    async fn build_job(command: &str) -> Value {
+    fn build_job(command: &str) -> Value {
         let [name, image, command, count, parallelism] =
             ["", "busybox", command, "3", "2"].map(String::from);
-        let form = QuickJob { name, image, command, count, parallelism };
-        let Json(text) = render_manifest(Ok(Json(form))).await.unwrap();
+        let form = QuickJob { name, image, command, count, parallelism, ..QuickJob::default() };
+        let text = build_manifest(&form, None).unwrap();
         serde_saphyr::from_str(&text).unwrap()
     }
 
-    #[tokio::test]
-    async fn takes_nothing_from_the_host_and_keeps_the_default_command() {
-        let job = build_job("").await;
+    #[test]
+    fn takes_nothing_from_the_host_and_keeps_the_default_command() {
+        let job = build_job("");
         assert_eq!(job["metadata"]["generateName"], "job-");
         assert_eq!([&job["spec"]["completions"], &job["spec"]["parallelism"]], [3, 2]);
         let pod = &job["spec"]["template"]["spec"];
@@ -92,9 +143,9 @@ mod tests {
         assert!(container["workingDir"].is_null() && container["command"].is_null());
     }
 
-    #[tokio::test]
-    async fn escapes_the_command_and_keeps_its_braces() {
-        let job = build_job(r#"echo "a: b" $$ {}"#).await;
+    #[test]
+    fn escapes_the_command_and_keeps_its_braces() {
+        let job = build_job(r#"echo "a: b" $$ {}"#);
         assert_eq!(
             job["spec"]["template"]["spec"]["containers"][0]["command"],
             json!(["sh", "-c", r#"echo "a: b" $$$$ {}"#])

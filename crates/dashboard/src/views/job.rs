@@ -29,6 +29,7 @@ use super::{
     job_ref::resolve_with,
     job_row::{JobEntry, JobRow},
     warnings::Warnings,
+    workload::Workload,
 };
 use crate::{ApiError, Gateway, Mode};
 
@@ -41,6 +42,7 @@ const MAX_AWAITED_FAILURES: u64 = 2000;
 #[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 pub(crate) struct JobDetail {
     job: JobRow,
+    workload: Workload,
     explanation: Explanation,
     #[serde(skip_serializing_if = "Option::is_none")]
     indexes: Option<IndexSets>,
@@ -92,6 +94,7 @@ struct EventRow {
 pub struct Diagnosis {
     explanation: Explanation,
     activity: ItemActivity,
+    workload: Workload,
     related: Vec<RelatedJob>,
     events: Vec<EventRow>,
     warnings: Warnings,
@@ -140,6 +143,7 @@ async fn get_job(
         events: diagnosis.events.clone(),
         manifest: render_manifest(&snapshot.job),
         job: row,
+        workload: diagnosis.workload.clone(),
         warnings,
     }))
 }
@@ -215,6 +219,7 @@ impl Diagnosis {
         Self {
             explanation: explain(snapshot),
             activity: ItemActivity::new(snapshot),
+            workload: Workload::new(snapshot),
             related: list_dependencies(snapshot),
             events,
             warnings,

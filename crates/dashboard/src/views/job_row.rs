@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
-    extensions::reason::CANCELLED,
+    extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
     history::{JobOutcome, JobRecord},
     items::ItemIndexes,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
@@ -24,6 +24,10 @@ pub struct JobRow {
     pub uid: String,
     pub state: JobState,
     pub archived: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waits_for: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron_job: Option<String>,
     pub created_at: Timestamp,
@@ -72,6 +76,11 @@ impl JobRow {
             uid: ownership::uid(metadata).to_owned(),
             state: determine_state(snapshot),
             archived: snapshot.is_archived,
+            owner: metadata
+                .annotations
+                .as_ref()
+                .and_then(|all| all.get(SUBMITTER_ANNOTATION).cloned()),
+            waits_for: None,
             cron_job: cron_job.map(|owner| owner.name.clone()),
             created_at: metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default(),
             started_at: status.start_time.as_ref().map(|time| time.0),
@@ -104,6 +113,8 @@ impl JobRow {
                 (JobOutcome::Interrupted, _) => JobState::Interrupted,
             },
             archived: true,
+            owner: record.submitter.clone(),
+            waits_for: None,
             cron_job: record.cron_job.clone(),
             created_at: metadata.creation_timestamp,
             started_at: None,
@@ -120,6 +131,13 @@ impl JobRow {
         }
     }
 
+    /// Returns the duration in seconds that the list shows. The history lists no start time.
+    pub fn measure_duration(&self, now: Timestamp) -> Option<i64> {
+        let start = self.started_at.or(self.archived.then_some(self.created_at))?;
+        let in_progress = matches!(self.state, JobState::Running | JobState::Waiting);
+        Some(self.finished_at.or(in_progress.then_some(now))?.as_second() - start.as_second())
+    }
+
     /// Returns whether the Job will start no more Pods.
     pub fn has_ended(&self) -> bool {
         !matches!(self.state, JobState::Suspended | JobState::Waiting | JobState::Running)
@@ -132,7 +150,7 @@ pub struct JobEntry {
     pub row: JobRow,
     /// No Pod is ready, but the template allows containers to run in a Pod that is not.
     pub may_be_running: bool,
-    /// The name and the labels as `key=value`, in lower case.
+    /// The name, and the owner and labels as `key=value`, in lower case.
     keywords: String,
 }
 
@@ -159,6 +177,7 @@ impl JobEntry {
 
     fn new(row: JobRow, labels: &BTreeMap<String, String>) -> Self {
         let mut keywords = row.name.clone();
+        keywords.extend(row.owner.iter().flat_map(|owner| [" owner=", owner.as_str()]));
         for (key, value) in labels {
             // With the generated labels, words such as "batch" would match every Job.
             if !JOB_NAME_LABELS.iter().chain(&CONTROLLER_UID_LABELS).any(|label| label == key) {
@@ -168,7 +187,7 @@ impl JobEntry {
         Self { row, may_be_running: false, keywords: keywords.to_lowercase() }
     }
 
-    /// Returns whether every word of a lower-case search is the UID, or is in the name or a label.
+    /// Returns whether every word of a lower-case search is the UID, or is among the keywords.
     pub fn matches(&self, search: &str) -> bool {
         search.split_whitespace().all(|word| self.keywords.contains(word) || self.row.uid == word)
     }

@@ -2,8 +2,10 @@
 
 use std::{
     borrow::Cow,
+    cmp::Ordering,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use axum::{
@@ -20,6 +22,7 @@ use super::{
     cache::list_permitted,
     job_row::{JobEntry, JobRow, sort_newest_first},
     nodes::PodDemand,
+    queue,
     rates::RateTracker,
     warnings::Warnings,
 };
@@ -27,6 +30,10 @@ use crate::{ApiError, Gateway};
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 5000;
+/// With more unfinished Jobs, reading the whole queue for one page of rows costs too much.
+const MAX_EXPLAINED_JOBS: usize = 2000;
+/// How long the list waits for the queue. A slower one is used by a later request.
+const QUEUE_WAIT: Duration = Duration::from_millis(600);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -37,9 +44,45 @@ struct JobQuery {
     /// Whether to include archived Jobs, which is the default.
     archived: Option<bool>,
     limit: Option<usize>,
+    sort: SortKey,
+    /// Reverses the order of `sort`.
+    reverse: bool,
 }
 
-/// GET /jobs, newest first.
+/// Texts and states ascend. Times and amounts descend.
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum SortKey {
+    Name,
+    Owner,
+    State,
+    Progress,
+    Rate,
+    Eta,
+    Duration,
+    #[default]
+    Created,
+}
+
+impl SortKey {
+    fn compare(self, a: &JobRow, b: &JobRow, now: Timestamp) -> Ordering {
+        let progress = |row: &JobRow| {
+            row.succeeded as f64 / row.completions.unwrap_or(row.succeeded).max(1) as f64
+        };
+        match self {
+            Self::Name => a.name.cmp(&b.name),
+            Self::Owner => a.owner.cmp(&b.owner),
+            Self::State => a.state.cmp(&b.state),
+            Self::Progress => progress(b).total_cmp(&progress(a)),
+            Self::Rate => b.rate.unwrap_or(0.0).total_cmp(&a.rate.unwrap_or(0.0)),
+            Self::Eta => b.eta_seconds.cmp(&a.eta_seconds),
+            Self::Duration => b.measure_duration(now).cmp(&a.measure_duration(now)),
+            Self::Created => b.created_at.cmp(&a.created_at),
+        }
+    }
+}
+
+/// GET /jobs, newest first by default.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(test, derive(ts_rs::TS))]
@@ -71,14 +114,40 @@ async fn list_jobs(
             Err(error) => warnings.add_failure("Pods", &error),
         }
     }
+    let has_backlog = jobs.iter().filter(|job| !job.row.has_ended()).count() > MAX_EXPLAINED_JOBS;
     if query.archived != Some(false) {
         caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
     }
-    let list = build_list(jobs, &query, &caches.rates, SystemClock.now());
+    let mut list = build_list(jobs, &query, &caches.rates, SystemClock.now());
+    if !has_backlog && let Err(error) = add_wait_reasons(&gateway, namespace, &mut list.jobs).await
+    {
+        warnings.add_failure("the queue", &error);
+    }
     if list.has_more && list.jobs.len() == MAX_LIMIT {
-        warnings.add(format!("At most {MAX_LIMIT} Jobs are shown. Search to find older ones."));
+        warnings.add(format!("At most {MAX_LIMIT} Jobs are shown. Search to find others."));
     }
     Ok(Json(JobList { warnings, ..list }))
+}
+
+/// Takes the reasons from the queue, so that both pages give the same ones.
+async fn add_wait_reasons(
+    gateway: &Gateway,
+    namespace: Option<&str>,
+    rows: &mut [JobRow],
+) -> Result<(), ApiError> {
+    if rows.iter().all(|row| row.state != JobState::Waiting) {
+        return Ok(());
+    }
+    let read = queue::read_cached(gateway, namespace, MAX_EXPLAINED_JOBS);
+    let Ok(view) = tokio::time::timeout(QUEUE_WAIT, read).await else { return Ok(()) };
+    let view = view?;
+    let messages = BTreeMap::from_iter(
+        view.waiting.iter().map(|job| ((&job.namespace, &job.name), &job.message)),
+    );
+    for row in rows.iter_mut().filter(|row| row.state == JobState::Waiting) {
+        row.waits_for = messages.get(&(&row.namespace, &row.name)).map(|text| (*text).clone());
+    }
+    Ok(())
 }
 
 /// Corrects the state of Jobs whose containers run in Pods that are not ready.
@@ -107,6 +176,10 @@ fn build_list(
         *list.counts.entry(row.state).or_default() += 1;
     }
     rows.retain(|row| query.state.is_none_or(|state| state == row.state));
+    rows.sort_by(|a, b| query.sort.compare(a, b, now));
+    if query.reverse {
+        rows.reverse();
+    }
     let limit = query.limit.unwrap_or(DEFAULT_LIMIT).min(MAX_LIMIT);
     list.has_more = rows.len() > limit;
     list.jobs = rows.into_iter().take(limit).map(Cow::into_owned).collect();
@@ -165,6 +238,13 @@ mod tests {
             let jobs = list(&JobQuery { search: search.into(), ..JobQuery::default() }).jobs;
             assert_eq!(Vec::from_iter(jobs.into_iter().map(|job| job.name)).join(" "), expected);
         }
+    }
+
+    #[test]
+    fn sorts_before_the_limit() {
+        let query =
+            JobQuery { sort: SortKey::Name, reverse: true, limit: Some(1), ..JobQuery::default() };
+        assert_eq!(list(&query).jobs[0].name, "other");
     }
 
     #[test]

@@ -18,7 +18,9 @@ mod queue;
 mod rates;
 pub mod session;
 pub mod statistics;
+pub mod usage;
 mod warnings;
+pub mod workload;
 
 use axum::Router;
 
@@ -41,4 +43,6 @@ pub fn routes() -> Router<Gateway> {
         .merge(queue::routes())
         .merge(session::routes())
         .merge(statistics::routes())
+        .merge(usage::routes())
+        .merge(workload::routes())
 }

@@ -9,8 +9,9 @@ use piecework_api::{
     pod::{condition, node},
     quantity::Quantity,
 };
+use piecework_jobs::queue::fetch_holdings;
 use piecework_reconcile::ownership;
-use piecework_scheduler::requests::{Amounts, Demand, parse_amounts};
+use piecework_scheduler::requests::{Amounts, Demand, POD_SLOTS, parse_amounts};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -77,7 +78,7 @@ pub struct PodDemand {
 #[derive(Clone, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(test, derive(ts_rs::TS))]
-struct Resources {
+pub(super) struct Resources {
     #[serde(rename = "cpuCores", serialize_with = "serialize_cores")]
     millicores: i64,
     memory_bytes: i64,
@@ -100,8 +101,13 @@ async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, Ap
     }
     let nodes = skip_forbidden("nodes", caches.list_nodes(&client).await, &mut warnings)?;
     let list = |namespace| caches.list_unfinished_pods(&client, namespace);
-    let pods = list_permitted("", &gateway.default_namespace, &mut warnings, list).await;
-    let (pods, _) = skip_forbidden("Pods", pods, &mut warnings)?;
+    let mut scope_warnings = Warnings::default();
+    let pods = list_permitted("", &gateway.default_namespace, &mut scope_warnings, list).await;
+    let (pods, scope) = skip_forbidden("Pods", pods, &mut warnings)?;
+    let holdings = if scope.is_some() { fetch_holdings(&client).await? } else { None };
+    if holdings.is_none() {
+        warnings.0.extend(scope_warnings.0);
+    }
     let mut metrics = Value::Null;
     if !nodes.is_empty() {
         match client.get(METRICS_PATH).await {
@@ -117,7 +123,15 @@ async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, Ap
         warnings.add(format!("Only {MAX_WAITING_GROUPS} of {total} waiting workloads are shown."));
         waiting.truncate(MAX_WAITING_GROUPS);
     }
-    Ok(Json(NodeList { nodes: build_rows(&nodes, &pods, &metrics), waiting, warnings }))
+    let mut nodes = build_rows(&nodes, &pods, &metrics);
+    if let Some(holdings) = holdings {
+        for row in &mut nodes {
+            let requests = holdings.sum_requests(&row.name);
+            row.pods = requests.get(POD_SLOTS).map_or(0, Quantity::value).try_into().unwrap_or(0);
+            row.allocated = Resources::from_amounts(&requests);
+        }
+    }
+    Ok(Json(NodeList { nodes, waiting, warnings }))
 }
 
 fn skip_forbidden<T: Default>(
@@ -216,7 +230,7 @@ impl PodDemand {
 }
 
 impl Resources {
-    fn from_amounts(amounts: &Amounts) -> Self {
+    pub(super) fn from_amounts(amounts: &Amounts) -> Self {
         Self {
             millicores: amounts.get("cpu").map_or(0, Quantity::milli),
             memory_bytes: amounts.get("memory").map_or(0, Quantity::value),

@@ -1,17 +1,21 @@
 //! The shares, waiting Jobs and devices that `piecework queue` prints.
 
+use std::sync::Arc;
+
 use axum::{
     Json, Router,
     extract::{Query, State, rejection::QueryRejection},
     routing::get,
 };
-use piecework_client::untyped::{ApiClient, append_query};
+use piecework_api::kinds::QUEUE;
+use piecework_client::untyped::append_query;
 use piecework_explain::queue::QueueView;
 use piecework_jobs::queue::read_queue;
 use serde::Deserialize;
 
 use super::{
     cache::{build_path, list_permitted},
+    session::is_allowed,
     warnings::Warnings,
 };
 use crate::{ApiError, Gateway, Mode};
@@ -38,25 +42,37 @@ async fn get_queue(
         let notes = vec!["No server is running, so there is no queue.".into()];
         return Ok(Json(QueueView { notes, ..QueueView::default() }));
     }
-    let (client, mut warnings) = (gateway.api(), Warnings::default());
-    let check = |namespace| check_access(&client, namespace);
+    let mut warnings = Warnings::default();
+    let check = |namespace| check_access(&gateway, namespace);
     let ((), namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, check).await?;
 
-    let namespace = namespace.map(str::to_owned);
-    let read = gateway.caches.queues.start(namespace.clone().unwrap_or_default(), async move {
-        Ok(read_queue(&client, namespace.as_deref(), MAX_WAITING_JOBS).await?)
-    });
-    let mut view = QueueView::clone(&*read.wait().await?);
+    let mut view = QueueView::clone(&*read_cached(&gateway, namespace, MAX_WAITING_JOBS).await?);
     view.notes = [warnings.0, view.notes].concat();
     Ok(Json(view))
 }
 
+/// Returns a recent view. The read continues in the background if the future is dropped.
+pub(super) async fn read_cached(
+    gateway: &Gateway,
+    namespace: Option<&str>,
+    max_jobs: usize,
+) -> Result<Arc<QueueView>, ApiError> {
+    let (client, namespace) = (gateway.api(), namespace.map(str::to_owned));
+    let read = gateway.caches.queues.start(format!("{namespace:?}/{max_jobs}"), async move {
+        Ok(read_queue(&client, namespace.as_deref(), max_jobs).await?)
+    });
+    read.wait().await
+}
+
 /// Runs for every request, so that a reused view hides neither an outage nor a revoked role.
-async fn check_access(client: &ApiClient, namespace: Option<&str>) -> Result<(), ApiError> {
+async fn check_access(gateway: &Gateway, namespace: Option<&str>) -> Result<(), ApiError> {
+    if is_allowed(gateway, "", "list", (QUEUE.group, QUEUE.plural)).await? {
+        return Ok(());
+    }
     for (prefix, resource) in [("/apis/batch/v1", "jobs"), ("/api/v1", "pods")] {
         let path = build_path(prefix, namespace, resource);
-        client.get(&append_query(&path, &[("limit", "1")])).await?;
+        gateway.api().get(&append_query(&path, &[("limit", "1")])).await?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt, TryStreamExt};
+use piecework_api::history;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::history::HistoryClient;
 use serde::Serialize;
@@ -17,6 +18,8 @@ use crate::{ApiError, Gateway, Mode};
 
 /// The number of recent records whose namespaces are offered without a server.
 const MAX_SCANNED_RECORDS: usize = 500;
+const JOBS: (&str, &str) = ("batch", "jobs");
+const CRON_JOBS: (&str, &str) = ("batch", "cronjobs");
 
 /// GET /session
 #[derive(Serialize)]
@@ -30,6 +33,8 @@ pub(crate) struct Session {
     default_namespace: String,
     /// Only the default one if the user cannot list namespaces.
     namespaces: BTreeSet<String>,
+    /// The user cannot read the Jobs or the history of all namespaces.
+    confined: bool,
 }
 
 /// GET /namespaces/NAMESPACE/permissions
@@ -70,7 +75,9 @@ async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, Ap
         let items = list["items"].as_array().into_iter().flatten();
         namespaces.extend(items.filter_map(|item| Some(item["metadata"]["name"].as_str()?.into())));
     }
+    let confined = gateway.mode == Mode::Server && is_confined(&gateway).await?;
     Ok(Json(Session {
+        confined,
         mode: gateway.mode,
         server: gateway.server,
         user: review["status"]["userInfo"]["username"].as_str().unwrap_or("unknown").into(),
@@ -78,6 +85,14 @@ async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, Ap
         default_namespace: gateway.default_namespace,
         namespaces,
     }))
+}
+
+async fn is_confined(gateway: &Gateway) -> Result<bool, Failure> {
+    let (jobs, records) = tokio::try_join!(
+        is_allowed(gateway, "", "list", JOBS),
+        is_allowed(gateway, "", "list", (history::GROUP, history::RESOURCE)),
+    )?;
+    Ok(!jobs || (!records && HistoryClient::discover(&gateway.api()).await?.is_some()))
 }
 
 fn ignore_refusal(result: Result<Value, Failure>) -> Result<Value, Failure> {
@@ -100,11 +115,11 @@ async fn get_permissions(
     Path(namespace): Path<String>,
 ) -> Result<Json<Permissions>, ApiError> {
     let (create, patch, delete, get_cron_job, patch_cron_job) = tokio::try_join!(
-        is_allowed(&gateway, &namespace, "create", "jobs"),
-        is_allowed(&gateway, &namespace, "patch", "jobs"),
-        is_allowed(&gateway, &namespace, "delete", "jobs"),
-        is_allowed(&gateway, &namespace, "get", "cronjobs"),
-        is_allowed(&gateway, &namespace, "patch", "cronjobs"),
+        is_allowed(&gateway, &namespace, "create", JOBS),
+        is_allowed(&gateway, &namespace, "patch", JOBS),
+        is_allowed(&gateway, &namespace, "delete", JOBS),
+        is_allowed(&gateway, &namespace, "get", CRON_JOBS),
+        is_allowed(&gateway, &namespace, "patch", CRON_JOBS),
     )?;
     let can_start = gateway.mode.check_new_work().is_ok();
     Ok(Json(Permissions {
@@ -120,17 +135,18 @@ async fn get_permissions(
     }))
 }
 
-async fn is_allowed(
+/// Asks the server about a permission. An empty namespace means all.
+pub(super) async fn is_allowed(
     gateway: &Gateway,
     namespace: &str,
     verb: &str,
-    resource: &str,
+    (group, resource): (&str, &str),
 ) -> Result<bool, Failure> {
     if gateway.mode.check_writable().is_err() {
         return Ok(false);
     }
     let attributes =
-        json!({"namespace": namespace, "verb": verb, "group": "batch", "resource": resource});
+        json!({"namespace": namespace, "verb": verb, "group": group, "resource": resource});
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1",
         "kind": "SelfSubjectAccessReview",

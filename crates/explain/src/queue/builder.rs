@@ -64,7 +64,8 @@ impl QueueBuilder {
             return;
         }
         self.placed.extend(is_placed.then(|| pod.clone()));
-        let is_running = is_ready(pod) || has_running_container(pod);
+        let is_stopping = pod.metadata.deletion_timestamp.is_some();
+        let is_running = is_stopping || is_ready(pod) || has_running_container(pod);
         if is_running {
             self.usage_mut(&pod.metadata).running_pods += 1;
         } else {

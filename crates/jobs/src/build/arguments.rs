@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use k8s_openapi::api::core::v1::Container;
 use piecework_api::items::{PathPart, Placeholder};
+use piecework_explain::text::quote;
 
 use super::{
     script,
@@ -60,6 +62,17 @@ pub fn translate(
     }
     let arguments = if options.shell { format_script(&words) } else { format_words(&words, texts) };
     Ok((arguments?, variables))
+}
+
+/// Formats a container's command for reading, without the escapes and the launcher of `--shell`.
+pub fn describe_command(container: &Container) -> String {
+    let words = container.command.iter().chain(&container.args).flatten();
+    let words = Vec::from_iter(words.map(|word| word.replace("$$", "$")));
+    match &words[..] {
+        [_, _, launcher, _, text] if launcher == script::LAUNCHER => text.clone(),
+        [shell, flag, text] if shell == "sh" && flag == "-c" => text.clone(),
+        _ => Vec::from_iter(words.iter().map(|word| quote(word))).join(" "),
+    }
 }
 
 fn build_parser<'a>(options: &'a CommandSpec, grid: Option<&Grid>) -> TemplateParser<'a> {

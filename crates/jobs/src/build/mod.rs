@@ -15,3 +15,5 @@ pub mod spec;
 mod template;
 mod threads;
 mod validate;
+
+pub use arguments::describe_command;

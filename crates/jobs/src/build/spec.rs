@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use piecework_api::{items::batch::BatchSize, quantity::Quantity};
+use piecework_api::{duration, items::batch::BatchSize, quantity::Quantity};
 
 use super::{gpus::GpuRequest, sources::Source};
 use crate::limits::MIN_MEMORY_BYTES;
@@ -96,4 +96,28 @@ pub fn parse_memory(text: &str) -> Result<String, String> {
         Ok(bytes) if bytes.value() >= MIN_MEMORY_BYTES => Ok(text.to_owned()),
         _ => Err("expected a size of at least 1Mi with its unit, such as 512Mi or 8Gi".into()),
     }
+}
+
+/// Checks the value of `--cpus`.
+///
+/// # Errors
+///
+/// Returns a message unless it is a positive quantity.
+pub fn parse_cpus(text: &str) -> Result<String, String> {
+    match Quantity::parse(text) {
+        Ok(cpus) if cpus.milli() > 0 => Ok(text.to_owned()),
+        _ => Err("expected a number above zero, such as 2 or 0.5".into()),
+    }
+}
+
+/// Parses the value of `--timeout`.
+///
+/// # Errors
+///
+/// Returns a message unless it is a positive duration in whole seconds.
+pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+    duration::parse(text)
+        .and_then(|timeout| Duration::try_from(timeout).ok())
+        .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
+        .ok_or_else(|| "expected whole seconds with a unit, such as 30s, 5m or 1h30m".into())
 }

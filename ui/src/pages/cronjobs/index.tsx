@@ -8,21 +8,22 @@ import {
   ErrorState,
   Loading,
   NamespaceFilter,
+  useNamespace,
   Warnings,
 } from "../../components";
-import { useQuery, useTitle, withQuery } from "../../router";
+import { useTitle, withQuery } from "../../router";
 import { type CronJob, CronJobRow } from "./CronJobRow";
 import "./cronjobs.css";
 
 export function CronJobsPage() {
   useTitle("CronJobs");
-  const namespace = useQuery().get("namespace") ?? "";
+  const namespace = useNamespace();
   const { data, error } = usePoll<CronJobList>(withQuery("/cronjobs", { namespace }));
   return (
     <>
       <div class="page-header">
         <h1>CronJobs</h1>
-        <NamespaceFilter />
+        <NamespaceFilter selected={namespace} />
       </div>
       <Warnings warnings={data?.warnings} />
       <Card flush>

@@ -1,17 +1,25 @@
-// The buttons and dialogs that change a Job. They address it by UID.
+// The buttons and dialogs that change a Job.
 
 import { useState } from "preact/hooks";
-import { jobPath, post } from "../../api/client";
+import { refreshViews } from "../../api/client";
 import { usePermissions } from "../../api/session";
-import type { JobAction, JobRow } from "../../api/types";
-import { Button, ConfirmDialog, showError, showResult } from "../../components";
-import { jobUrl, navigate, withQuery } from "../../router";
+import type { JobAction, JobDetail, JobRow, RerunHint } from "../../api/types";
+import {
+  Button,
+  ConfirmDialog,
+  JobActionDialog,
+  postJobAction,
+  showError,
+  showResult,
+  TextField,
+} from "../../components";
+import { jobUrl, navigate } from "../../router";
 
 const MAX_PARALLELISM = 2 ** 31 - 1;
 
 async function perform(job: JobRow, action: JobAction, body?: object) {
-  const path = withQuery(`${jobPath(job.namespace, job.uid)}/${action}`, { name: job.name });
-  const result = await post(path, body);
+  const result = await postJobAction(job, action, body);
+  refreshViews();
   showResult(result);
   const [created] = result.created;
   if (created) navigate(jobUrl(created.namespace, created.name));
@@ -20,14 +28,12 @@ async function perform(job: JobRow, action: JobAction, body?: object) {
 
 const hasFailedItems = (job: JobRow) => job.state !== "Complete";
 
-export function Actions({ job, actions }: { job: JobRow; actions: JobAction[] }) {
+export function Actions({ detail: { job, actions, explanation } }: { detail: JobDetail }) {
   const explainDenial = usePermissions(job.namespace);
   const [dialog, setDialog] = useState<JobAction | undefined>(undefined);
   const close = () => setDialog(undefined);
   const start = (action: JobAction) =>
-    action === "suspend" || action === "resume"
-      ? perform(job, action).catch(showError)
-      : setDialog(action);
+    action === "resume" ? perform(job, action).catch(showError) : setDialog(action);
   const renderButton = (action: JobAction, label: string, variant?: "primary" | "danger") =>
     actions.includes(action) && (
       <Button
@@ -38,6 +44,7 @@ export function Actions({ job, actions }: { job: JobRow; actions: JobAction[] })
         {label}
       </Button>
     );
+  const confirmation = { jobs: [job], onConfirm: () => perform(job, dialog!), onClose: close };
 
   return (
     <>
@@ -49,32 +56,10 @@ export function Actions({ job, actions }: { job: JobRow; actions: JobAction[] })
       {renderButton("cancel", "Cancel", "danger")}
       {renderButton("delete", "Delete", "danger")}
       {dialog === "scale" && <ScaleDialog job={job} onClose={close} />}
-      {dialog === "rerun" && <RerunDialog job={job} onClose={close} />}
-      {dialog === "cancel" && (
-        <ConfirmDialog
-          title={`Cancel ${job.name}?`}
-          confirmLabel="Cancel Job"
-          danger
-          onConfirm={() => perform(job, "cancel")}
-          onClose={close}
-        >
-          <p>Running Pods stop and no more start. A cancelled Job can be rerun, but not resumed.</p>
-        </ConfirmDialog>
-      )}
-      {dialog === "delete" && (
-        <ConfirmDialog
-          title={`Delete ${job.name}?`}
-          confirmLabel="Delete Job"
-          danger
-          onConfirm={() => perform(job, "delete")}
-          onClose={close}
-        >
-          <p>
-            This removes the Job and its Pods from namespace {job.namespace}. If the server keeps a
-            history, the results and logs remain there.
-          </p>
-        </ConfirmDialog>
-      )}
+      {dialog === "rerun" && <RerunDialog job={job} hint={explanation.rerun} onClose={close} />}
+      {dialog === "suspend" && <JobActionDialog verb="Suspend" {...confirmation} />}
+      {dialog === "cancel" && <JobActionDialog verb="Cancel" {...confirmation} />}
+      {dialog === "delete" && <JobActionDialog verb="Delete" {...confirmation} />}
     </>
   );
 }
@@ -110,10 +95,20 @@ function ScaleDialog({ job, onClose }: ActionDialogProps) {
   );
 }
 
-function RerunDialog({ job, onClose }: ActionDialogProps) {
+function RerunDialog({ job, hint, onClose }: ActionDialogProps & { hint?: RerunHint }) {
   const [failedOnly, setFailedOnly] = useState(hasFailedItems(job));
-  const [memory, setMemory] = useState("");
-  const rerun = () => perform(job, "rerun", { failedOnly, memory: memory.trim() || undefined });
+  const [edits, setEdits] = useState<Partial<RerunHint>>({});
+  const read = (field: keyof RerunHint) => edits[field] ?? hint?.[field] ?? "";
+  const limits = { cpus: read("cpus"), memory: read("memory"), timeout: read("timeout") };
+  const rerun = () => perform(job, "rerun", { failedOnly, ...limits });
+  const renderField = (field: keyof RerunHint, label: string, example: string) => (
+    <TextField
+      label={label}
+      placeholder={`Unchanged, or for example ${example}`}
+      value={limits[field]}
+      onInput={(event) => setEdits({ ...edits, [field]: event.currentTarget.value })}
+    />
+  );
   return (
     <ConfirmDialog
       title={`Rerun ${job.name}`}
@@ -128,14 +123,9 @@ function RerunDialog({ job, onClose }: ActionDialogProps) {
           Only the items that did not succeed
         </label>
       )}
-      <label class="field">
-        Memory (optional)
-        <input
-          placeholder="For example 512Mi or 8Gi"
-          value={memory}
-          onInput={(event) => setMemory(event.currentTarget.value)}
-        />
-      </label>
+      {renderField("cpus", "CPUs", "2")}
+      {renderField("memory", "Memory", "8Gi")}
+      {renderField("timeout", "Timeout", "30m")}
     </ConfirmDialog>
   );
 }

@@ -1,12 +1,13 @@
 import type { ComponentChildren } from "preact";
-import type { JobAction, JobRow } from "../../api/types";
+import type { JobDetail } from "../../api/types";
 import { Badge, Progress, RelativeTime, StateBadge } from "../../components";
 import { formatCount, formatDuration, formatRate, secondsBetween } from "../../format";
 import { withQuery } from "../../router";
 import { Actions } from "./Actions";
 import { logsUrl } from "./links";
 
-export function Header({ job, actions }: { job: JobRow; actions: JobAction[] }) {
+export function Header({ detail }: { detail: JobDetail }) {
+  const { job } = detail;
   const { namespace, startedAt, finishedAt } = job;
   const elapsing = job.state === "Running" || job.state === "Waiting";
   return (
@@ -28,7 +29,7 @@ export function Header({ job, actions }: { job: JobRow; actions: JobAction[] }) 
           <a class="button" href={logsUrl(job)}>
             Logs
           </a>
-          <Actions job={job} actions={actions} />
+          <Actions detail={detail} />
         </div>
       </div>
       <div class="job-overview">
@@ -44,6 +45,7 @@ export function Header({ job, actions }: { job: JobRow; actions: JobAction[] }) 
           {job.parallelism !== undefined && (
             <Fact name="Parallelism">{formatCount(job.parallelism)}</Fact>
           )}
+          {job.owner && <Fact name="Owner">{job.owner}</Fact>}
           <Fact name="Created">
             <RelativeTime time={job.createdAt} />
           </Fact>

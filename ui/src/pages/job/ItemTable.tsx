@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
 import type { ItemList, ItemRow, JobRow } from "../../api/types";
-import { Button, Card, StateBadge, Warnings } from "../../components";
+import { Button, Card, SortHeader, StateBadge, Warnings } from "../../components";
 import { formatBytes, formatCount, formatDuration, pluralize } from "../../format";
 import { withQuery } from "../../router";
 import type { ChartSectionProps } from "./chart";
@@ -38,14 +38,14 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
 
   function renderHeader({ title, sort, parameter = 0, numeric = false }: Column) {
     const sorted = query.sort === sort && query.parameter === parameter;
-    const direction = query.descending ? "descending" : "ascending";
     const descending = sorted ? !query.descending : numeric;
     return (
-      <th class={numeric ? "numeric" : undefined} aria-sort={sorted ? direction : undefined}>
-        <button type="button" onClick={() => update({ sort, parameter, descending })}>
-          {title}
-        </button>
-      </th>
+      <SortHeader
+        title={title}
+        class={numeric ? "numeric" : undefined}
+        descending={sorted ? query.descending : undefined}
+        onClick={() => update({ sort, parameter, descending })}
+      />
     );
   }
 

@@ -13,6 +13,7 @@ import { ItemTable } from "./ItemTable";
 import { Statistics } from "./Statistics";
 import { Timeline } from "./Timeline";
 import { Why } from "./Why";
+import { Workload } from "./Workload";
 import "./job.css";
 import "./charts.css";
 
@@ -46,13 +47,15 @@ function JobView({ detail }: { detail: JobDetail }) {
   const intervalMs = job.finishedAt ? FINISHED_CHART_INTERVAL_MS : ACTIVE_CHART_INTERVAL_MS;
   return (
     <div class="stack">
-      <Header job={job} actions={detail.actions} />
+      <Header detail={detail} />
       <Warnings warnings={detail.warnings} />
       <Why job={job} explanation={detail.explanation} />
+      {!job.finishedAt && <Workload detail={detail} />}
       {indexes?.all && <ItemGrid job={job} indexes={indexes} onDrawn={() => setGridDrawn(true)} />}
       <Timeline job={job} intervalMs={intervalMs} shownWarnings={detail.warnings} />
       <Statistics job={job} intervalMs={intervalMs} shownWarnings={detail.warnings} />
       <ItemTable job={job} intervalMs={intervalMs} />
+      {job.finishedAt && <Workload detail={detail} />}
       <Dependencies detail={detail} />
       <Events detail={detail} />
       <Manifest detail={detail} />

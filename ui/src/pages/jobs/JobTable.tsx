@@ -1,34 +1,89 @@
+import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
 import type { JobRow } from "../../api/types";
-import { Progress, RelativeTime, StateBadge } from "../../components";
+import { Progress, RelativeTime, SortHeader, StateBadge } from "../../components";
 import { formatDuration, formatRate, secondsBetween } from "../../format";
-import { jobRowUrl } from "../../router";
+import { jobRowUrl, setQuery, useQuery } from "../../router";
+import { BulkActions } from "./BulkActions";
+
+/** `descends` is the direction of the gateway's order without `reverse`. */
+const COLUMNS = [
+  { title: "Name", classes: undefined, descends: false },
+  { title: "Owner", classes: "jobs-owner", descends: false },
+  { title: "State", classes: "jobs-state", descends: false },
+  { title: "Progress", classes: "jobs-progress", descends: true },
+  ...["Rate", "ETA", "Duration", "Created"].map((title) => ({
+    title,
+    classes: "numeric",
+    descends: true,
+  })),
+];
 
 export function JobTable({ jobs }: { jobs: JobRow[] }) {
+  const query = useQuery();
+  const [uids, setUids] = useState(new Set<string>());
+  const select = (rows: JobRow[]) => setUids(new Set(rows.map((job) => job.uid)));
+  // A Job that a filter hides is never acted on.
+  const selectable = jobs.filter((job) => !job.archived);
+  const selected = selectable.filter((job) => uids.has(job.uid));
+
+  function renderCheckbox(label: string, rows: JobRow[]) {
+    const checked = rows.length > 0 && rows.every((job) => uids.has(job.uid));
+    const toggle = () =>
+      select(checked ? selected.filter((job) => !rows.includes(job)) : [...selected, ...rows]);
+    return (
+      <input
+        type="checkbox"
+        aria-label={label}
+        checked={checked}
+        disabled={rows.length === 0}
+        onChange={toggle}
+      />
+    );
+  }
+
+  function renderHeader({ title, classes, descends }: (typeof COLUMNS)[number]) {
+    const sort = title.toLowerCase();
+    const sorted = sort === (query.get("sort") ?? "created");
+    const reversed = query.get("reverse") === "true";
+    return (
+      <SortHeader
+        title={title}
+        class={classes}
+        descending={sorted ? descends !== reversed : undefined}
+        onClick={() => setQuery({ sort, reverse: (sorted && !reversed) || undefined })}
+      />
+    );
+  }
+
   return (
-    <table class="jobs-table" aria-label="Jobs">
-      <thead>
-        <tr>
-          <th>Name</th>
-          <th class="jobs-state">State</th>
-          <th class="jobs-progress">Progress</th>
-          <th class="numeric">Rate</th>
-          <th class="numeric">ETA</th>
-          <th class="numeric">Duration</th>
-          <th class="numeric">Created</th>
-        </tr>
-      </thead>
-      <tbody>
-        {jobs.map((job) => (
-          <Row key={job.uid} job={job} />
-        ))}
-      </tbody>
-    </table>
+    <>
+      <table class="jobs-table" aria-label="Jobs">
+        <thead>
+          <tr>
+            <td class="jobs-select">{renderCheckbox("Select all", selectable)}</td>
+            {COLUMNS.map(renderHeader)}
+          </tr>
+        </thead>
+        <tbody>
+          {jobs.map((job) => (
+            <Row
+              key={job.uid}
+              job={job}
+              checkbox={renderCheckbox(`Select ${job.name}`, job.archived ? [] : [job])}
+            />
+          ))}
+        </tbody>
+      </table>
+      <BulkActions jobs={selected} onDone={select} />
+    </>
   );
 }
 
-function Row({ job }: { job: JobRow }) {
+function Row({ job, checkbox }: { job: JobRow; checkbox: ComponentChildren }) {
   return (
     <tr>
+      <td class="jobs-select">{checkbox}</td>
       <td class="jobs-name">
         <a class="object-name" href={jobRowUrl(job)} data-row>
           {job.name}
@@ -39,11 +94,19 @@ function Row({ job }: { job: JobRow }) {
           {job.archived && " · archived"}
         </div>
       </td>
+      <td class="jobs-owner" data-label="Owner" title={job.owner}>
+        {job.owner}
+      </td>
       <td class="jobs-state">
         <StateBadge state={job.state} />
       </td>
       <td class="jobs-progress">
         <Progress job={job} />
+        {job.waitsFor && (
+          <div class="small jobs-reason" title={job.waitsFor}>
+            Waits for {job.waitsFor}
+          </div>
+        )}
       </td>
       <td class="numeric" data-label="Rate">
         {job.rate ? formatRate(job.rate) : null}

@@ -11,6 +11,7 @@ import {
   Loading,
   NamespaceFilter,
   Notice,
+  useNamespace,
   Warnings,
 } from "../../components";
 import { pluralize } from "../../format";
@@ -26,11 +27,12 @@ export function JobsPage() {
   useTitle("Jobs");
   const historyOnly = useSession().mode === "history";
   const query = useQuery();
-  const { namespace, state, search = "" } = Object.fromEntries(query);
+  const namespace = useNamespace();
+  const { state, sort, reverse, search = "" } = Object.fromEntries(query);
   const archived = historyOnly || query.get("archived") !== "false";
   const [limit, setLimit] = useState(PAGE_SIZE);
   const { data, error } = usePoll<JobList>(
-    withQuery("/jobs", { namespace, search: search.trim(), state, archived, limit }),
+    withQuery("/jobs", { namespace, search: search.trim(), state, archived, sort, reverse, limit }),
     { keepPrevious: true },
   );
 
@@ -46,7 +48,7 @@ export function JobsPage() {
     }
     if (!data) return error ? <ErrorState error={error} /> : <Loading />;
     if (data.jobs.length > 0) return <JobTable jobs={data.jobs} />;
-    if (namespace || search || state || !archived) {
+    if (query.has("namespace") || search || state || !archived) {
       return (
         <EmptyState title="No Jobs match these filters">
           <a class="button" href="/">
@@ -80,11 +82,11 @@ export function JobsPage() {
             type="search"
             aria-label="Search Jobs"
             aria-keyshortcuts="/"
-            placeholder="Search names and labels"
+            placeholder="Search names, owners and labels"
             value={search}
             onInput={(event) => setQuery({ search: event.currentTarget.value })}
           />
-          <NamespaceFilter />
+          <NamespaceFilter selected={namespace} />
           {!historyOnly && (
             <label class="row" title="Deleted Jobs that are still in the history">
               <input
@@ -109,7 +111,7 @@ export function JobsPage() {
       </Card>
       {data?.hasMore && (
         <div class="row muted">
-          Showing the newest {pluralize(data.jobs.length, "Job")}. Search to find older ones.
+          Showing the first {pluralize(data.jobs.length, "Job")}. Search to find others.
           {data.jobs.length === limit && limit < MAX_ROWS && (
             <Button onClick={() => setLimit(limit + PAGE_SIZE)}>Show more</Button>
           )}

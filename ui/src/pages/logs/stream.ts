@@ -3,6 +3,7 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { type ApiError, request, toApiError } from "../../api/client";
 import type { Attempt } from "../../api/types";
+import { saveFile } from "../../download";
 import { withQuery } from "../../router";
 import { isActive } from "./attempts";
 import { LOG_LIMITS, LogBuffer } from "./log-buffer";
@@ -98,9 +99,5 @@ export function useLogStream(path: string, attempt: Attempt): LogStream {
 /** Saves the whole log. A plain link would lack the bearer token. */
 export async function downloadLog(path: string, attempt: Attempt, fileName: string) {
   const response = await request(withQuery(path, { attempt: attempt.id, pod: attempt.pod }));
-  const link = document.createElement("a");
-  link.href = URL.createObjectURL(await response.blob());
-  link.download = fileName;
-  link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href));
+  saveFile(fileName, await response.blob());
 }

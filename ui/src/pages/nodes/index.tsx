@@ -1,7 +1,7 @@
 import { usePoll } from "../../api/poll";
 import type { NodeList } from "../../api/types";
 import { Badge, Card, EmptyState, ErrorState, Loading, Warnings } from "../../components";
-import { formatBytes, formatCores, formatCount, pluralize } from "../../format";
+import { formatBytes, formatCores, formatCount, formatResources, pluralize } from "../../format";
 import { jobUrl, useTitle } from "../../router";
 import "./nodes.css";
 
@@ -35,7 +35,11 @@ export function NodesPage() {
       </Card>
       {data && (
         <Card title="Waiting for a node" flush>
-          {data.waiting.length === 0 && <p class="card-body muted">No Pods are waiting.</p>}
+          {data.waiting.length === 0 && (
+            <p class="card-body muted">
+              None of your Pods are waiting. The <a href="/queue">queue</a> has all waiting Jobs.
+            </p>
+          )}
           {data.waiting.map((group) => (
             <WaitingRow key={`${group.namespace}/${group.kind}/${group.name}`} group={group} />
           ))}
@@ -136,13 +140,7 @@ function Meters({ name, format, capacity, bars }: MetersProps) {
 
 function WaitingRow({ group }: { group: NodeList["waiting"][number] }) {
   const { namespace, kind, name, requests } = group;
-  const amounts = [
-    requests.cpuCores > 0 && formatCores(requests.cpuCores),
-    requests.memoryBytes > 0 && formatBytes(requests.memoryBytes),
-    ...Object.entries(requests.devices ?? {}).map(
-      ([resource, count]) => `${formatCount(count)} ${resource}`,
-    ),
-  ].filter(Boolean);
+  const amounts = formatResources(requests);
   const [reason, ...preemption] = group.message.split(/ (?=preemption:)/);
   return (
     <div class="node-row">

@@ -2,6 +2,7 @@ import type { DeviceUsage } from "../../api/types";
 import { Card } from "../../components";
 import { formatCount, pluralize } from "../../format";
 import { jobUrl } from "../../router";
+import { ObjectLink } from "./ObjectLink";
 
 export function Devices({ devices }: { devices: DeviceUsage[] }) {
   return (
@@ -55,9 +56,9 @@ function Holder({ namespace, kind, name, count, devices }: DeviceUsage["holders"
   return (
     <div class="device-holder">
       {kind === "Job" ? (
-        <a class="object-name" href={jobUrl(namespace, name)} data-row>
+        <ObjectLink namespace={namespace} href={jobUrl(namespace, name)}>
           {name}
-        </a>
+        </ObjectLink>
       ) : (
         <span class="object-name">
           {kind} {name}

@@ -2,6 +2,7 @@ import type { NamespaceUsage } from "../../api/types";
 import { Card } from "../../components";
 import { pluralize } from "../../format";
 import { withQuery } from "../../router";
+import { ObjectLink } from "./ObjectLink";
 import { computeFairShares } from "./fair-share";
 
 const percent = new Intl.NumberFormat("en-US", { style: "percent", maximumSignificantDigits: 2 });
@@ -31,9 +32,9 @@ export function Shares({ namespaces }: { namespaces: NamespaceUsage[] }) {
           {namespaces.map((usage) => (
             <tr key={usage.name}>
               <td>
-                <a class="object-name" href={withQuery("/", { namespace: usage.name })} data-row>
+                <ObjectLink namespace={usage.name} href={withQuery("/", { namespace: usage.name })}>
                   {usage.name}
-                </a>
+                </ObjectLink>
               </td>
               <td class="queue-wide">
                 <ShareBar usage={usage} fairShare={fairShares.get(usage.name)} />

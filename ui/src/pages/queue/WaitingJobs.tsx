@@ -2,6 +2,7 @@ import type { WaitingJob } from "../../api/types";
 import { Card, RelativeTime } from "../../components";
 import { formatCount } from "../../format";
 import { jobUrl } from "../../router";
+import { ObjectLink } from "./ObjectLink";
 
 export function WaitingJobs({ jobs, omitted }: { jobs: WaitingJob[]; omitted: number }) {
   const limit = omitted > 0 && (
@@ -40,10 +41,13 @@ function Row({ job }: { job: WaitingJob }) {
   return (
     <tr>
       <td>
-        <a class="object-name" href={jobUrl(job.namespace, job.name)} data-row>
+        <ObjectLink namespace={job.namespace} href={jobUrl(job.namespace, job.name)}>
           {job.name}
-        </a>
-        <div class="small muted">{job.namespace}</div>
+        </ObjectLink>
+        <div class="small muted">
+          {job.namespace}
+          {job.owner && job.owner !== job.namespace && ` · ${job.owner}`}
+        </div>
       </td>
       <td class="queue-wide" data-label="Waits for">
         {job.message}

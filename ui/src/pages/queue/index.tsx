@@ -15,7 +15,7 @@ export function QueuePage() {
     <>
       <div class="page-header">
         <h1>Queue</h1>
-        <NamespaceFilter />
+        <NamespaceFilter selected={namespace} shared />
       </div>
       <Warnings warnings={data?.notes} />
       {!data && <Card flush>{error ? <ErrorState error={error} /> : <Loading />}</Card>}

@@ -27,6 +27,11 @@ const draftStore = new Store<Draft>({
     command: "echo item $JOB_COMPLETION_INDEX",
     count: "1",
     parallelism: "1",
+    inputs: "",
+    cpus: "",
+    memory: "",
+    gpus: "",
+    timeout: "",
   },
 });
 const updateDraft = (changes: Partial<Draft>) =>

@@ -30,6 +30,9 @@ pub fn format_queue(view: &QueueView, now: Timestamp) -> String {
         lines.push("\nNODE\tDEVICE\tUSED\tHELD BY".into());
         lines.extend(view.devices.iter().map(format_devices));
     }
+    if view.namespaces.len() > 1 && !view.waiting.is_empty() {
+        lines.push("\nFair share also counts recent usage; see `piecework usage`.".into());
+    }
     align(&lines.join("\n"))
 }
 

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use http::StatusCode;
 use k8s_openapi::api::batch::v1::CronJob;
 use piecework_client::{informer::decoding::decode_full, path::escape, untyped::ApiClient};
-use piecework_explain::queue::QueueView;
+use piecework_explain::queue::{QueueView, UNFINISHED_PODS};
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
 use super::{
@@ -73,8 +73,9 @@ impl Caches {
         namespace: Option<&str>,
     ) -> Result<Vec<Arc<PodDemand>>, ApiError> {
         let path = build_path("/api/v1", namespace, "pods");
-        let fields = "status.phase!=Succeeded,status.phase!=Failed";
-        self.pods.list(client, &path, fields, |pod| Ok(PodDemand::new(&decode_full(pod)?))).await
+        self.pods
+            .list(client, &path, UNFINISHED_PODS, |pod| Ok(PodDemand::new(&decode_full(pod)?)))
+            .await
     }
 }
 

@@ -1,0 +1,105 @@
+//! What a Job runs, requests and is using now.
+
+use std::collections::BTreeSet;
+
+use axum::{
+    Json, Router,
+    extract::{Path, State},
+    routing::get,
+};
+use piecework_api::{
+    host_process,
+    metrics::Usage,
+    pod::{container_statuses, has_terminated, node},
+};
+use piecework_client::untyped::append_query;
+use piecework_explain::JobSnapshot;
+use piecework_jobs::{
+    batch,
+    build::describe_command,
+    fields::{encode, format_selector},
+};
+use piecework_reconcile::job::placement::build_example_pod;
+use piecework_scheduler::requests::Demand;
+use serde::Serialize;
+
+use super::{cache::build_path, nodes::Resources};
+use crate::{ApiError, Gateway};
+
+/// The programs and requests of each Pod, and the devices that all of them hold.
+#[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(super) struct Workload {
+    programs: Vec<Program>,
+    requests: Resources,
+    devices: BTreeSet<String>,
+}
+
+/// A main container. A host process has no image, and an empty command means the image's own.
+#[derive(Clone, Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+struct Program {
+    image: Option<String>,
+    command: String,
+}
+
+/// GET /namespaces/NAMESPACE/jobs/NAME/usage, the sum over the measured Pods.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(test, derive(ts_rs::TS))]
+pub(crate) struct LiveUsage {
+    pods: usize,
+    cpu_cores: f64,
+    memory_bytes: u64,
+}
+
+impl Workload {
+    pub(super) fn new(snapshot: &JobSnapshot) -> Self {
+        let template = build_example_pod(&snapshot.job);
+        let containers = template.spec.iter().flat_map(|spec| &spec.containers);
+        let programs = containers.map(|container| Program {
+            image: container.image.clone().filter(|image| image != host_process::IMAGE),
+            command: describe_command(container),
+        });
+        let mut devices = BTreeSet::new();
+        for pod in snapshot.pods.iter().filter(|pod| !has_terminated(pod)) {
+            let held = container_statuses(pod)
+                .flat_map(|status| status.allocated_resources_status.iter().flatten())
+                .flat_map(|allocation| allocation.resources.iter().flatten());
+            let node = node(pod).unwrap_or_default();
+            devices.extend(held.map(|device| format!("{} on {node}", device.resource_id)));
+        }
+        // Unlike the template, a Pod has the default requests of its namespace.
+        let requests = Demand::from_pod(snapshot.pods.first().unwrap_or(&template)).requests;
+        Self { programs: programs.collect(), requests: Resources::from_amounts(&requests), devices }
+    }
+}
+
+/// Returns the route of the live usage, which is separate because it waits for the nodes.
+pub fn routes() -> Router<Gateway> {
+    Router::new().route("/namespaces/{namespace}/jobs/{job}/usage", get(get_usage))
+}
+
+async fn get_usage(
+    State(gateway): State<Gateway>,
+    Path((namespace, name)): Path<(String, String)>,
+) -> Result<Json<LiveUsage>, ApiError> {
+    let client = gateway.api();
+    let job = encode(&batch::get_job(&client, &namespace, &name).await?)?;
+    let selector = format_selector(&job["spec"]["selector"]).unwrap_or_default();
+    let path = build_path("/apis/metrics.k8s.io/v1beta1", Some(&namespace), "pods");
+    let path = append_query(&path, &[("labelSelector", &selector)]);
+    // Metrics are optional, so their absence must not look like an outage.
+    let list = (client.get(&path).await)
+        .map_err(|failure| ApiError::not_found(format!("cannot read metrics.k8s.io: {failure}")))?;
+    let items = list["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let total: Usage = items
+        .iter()
+        .map(|item| Usage::from_object(&serde_json::from_value(item.clone()).unwrap_or_default()))
+        .sum();
+    Ok(Json(LiveUsage {
+        pods: items.len(),
+        cpu_cores: total.cpu_nanocores as f64 / 1e9,
+        memory_bytes: total.memory_bytes,
+    }))
+}

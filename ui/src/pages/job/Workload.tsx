@@ -1,0 +1,64 @@
+// What a Job runs and requests, and what it is using now.
+
+import { jobPath } from "../../api/client";
+import { usePoll } from "../../api/poll";
+import type { JobDetail, LiveUsage } from "../../api/types";
+import { formatBytes, formatCores, formatResources } from "../../format";
+import { Fact } from "./Header";
+
+const USAGE_INTERVAL_MS = 2000;
+const MAX_DEVICES = 8;
+
+export function Workload({ detail }: { detail: JobDetail }) {
+  const { job, workload } = detail;
+  const { programs, requests, devices } = workload;
+  return (
+    <section class="card card-body" aria-label="Workload">
+      <dl class="facts">
+        {job.state === "Running" && !job.archived && <UsageFacts detail={detail} />}
+        {devices.length > 0 && (
+          <Fact name="Devices">
+            {devices.slice(0, MAX_DEVICES).join(", ")}
+            {devices.length > MAX_DEVICES && ` and ${devices.length - MAX_DEVICES} more`}
+          </Fact>
+        )}
+        <Fact name="Requests per Pod">{formatResources(requests).join(" · ") || "None"}</Fact>
+        {programs.map(({ image, command }) => (
+          <>
+            <Fact name="Image">{image ?? "None (runs on the host)"}</Fact>
+            <div class="workload-command">
+              <dt>Command</dt>
+              <dd>{command ? <pre tabIndex={0}>{command}</pre> : "The image's default"}</dd>
+            </div>
+          </>
+        ))}
+      </dl>
+    </section>
+  );
+}
+
+function UsageFacts({ detail: { job, workload } }: { detail: JobDetail }) {
+  const path = `${jobPath(job.namespace, job.name)}/usage`;
+  const { data, error } = usePoll<LiveUsage>(path, { intervalMs: USAGE_INTERVAL_MS });
+  function render(resource: "cpuCores" | "memoryBytes", format: (amount: number) => string) {
+    if (!data?.pods)
+      return (
+        <span class="muted" title={error?.message}>
+          {error ? "Unavailable" : "Measuring…"}
+        </span>
+      );
+    const requested = data.pods * workload.requests[resource];
+    return (
+      <>
+        {format(data[resource])}
+        {requested > 0 && <span class="muted"> of {format(requested)}</span>}
+      </>
+    );
+  }
+  return (
+    <>
+      <Fact name="CPU now">{render("cpuCores", formatCores)}</Fact>
+      <Fact name="Memory now">{render("memoryBytes", formatBytes)}</Fact>
+    </>
+  );
+}
