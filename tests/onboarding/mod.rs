@@ -3,6 +3,6 @@
 mod config;
 mod demo;
 mod doctor;
-mod guide;
+pub mod guide;
 mod help;
 mod with;

@@ -2,8 +2,8 @@
 
 mod commands;
 mod links;
-mod page;
-mod transcripts;
+pub mod page;
+pub mod transcripts;
 
 use std::{fs, process::Command};
 

@@ -77,8 +77,28 @@ fn check_page(page: &str, shell: &str, workspace: &Path, launcher: &[&str]) {
     let (skipped, blocks): (Vec<_>, Vec<_>) =
         Page::read(page).blocks.into_iter().partition(|block| block.is_skipped);
     assert!(skipped.len() <= MAX_SKIPPED_BLOCKS, "{page} skips {} blocks", skipped.len());
+    let setup = format!(
+        "piecework image import image >&2 && mkdir ~/work && ln -s \"$PWD/examples\" ~/work && \
+         cd ~/work && exec {shell} -c \"$0\""
+    );
+    let mut command = Command::new("unshare");
+    command
+        .args(["--mount", "--propagation=private"])
+        .args(launcher)
+        .args(["bash", "-c", &setup])
+        .current_dir(workspace)
+        .env_clear()
+        .env("HOME", workspace.join("home"))
+        .env("PIECEWORK_CONFIG", "/dev/null")
+        .env("PATH", format!("{}:/usr/bin:/bin:/usr/sbin", workspace.display()))
+        .stdin(Stdio::null());
+    check_blocks(&blocks, &mut command);
+}
+
+/// Runs `blocks` and compares their output. `shell` takes a Bash script as its next argument.
+pub fn check_blocks(blocks: &[CodeBlock], shell: &mut Command) {
     let steps: Vec<Step> = blocks.iter().flat_map(parse_steps).collect();
-    assert!(!steps.is_empty(), "{page} has no commands");
+    assert!(!steps.is_empty(), "there are no commands");
 
     let mut script = format!(
         "exec 2>&1\n\
@@ -86,22 +106,7 @@ fn check_page(page: &str, shell: &str, workspace: &Path, launcher: &[&str]) {
          end_step() {{ status=$?; echo \"\n$status{SEPARATOR}\"; return $status; }}\n"
     );
     script.extend(steps.iter().map(|step| format!("{}\nend_step\n", step.command)));
-    let setup = format!(
-        "piecework image import image >&2 && mkdir ~/work && ln -s \"$PWD/examples\" ~/work && \
-         cd ~/work && exec {shell} -c \"$0\""
-    );
-    let output = Command::new("unshare")
-        .args(["--mount", "--propagation=private"])
-        .args(launcher)
-        .args(["bash", "-c", &setup, &script])
-        .current_dir(workspace)
-        .env_clear()
-        .env("HOME", workspace.join("home"))
-        .env("PIECEWORK_CONFIG", "/dev/null")
-        .env("PATH", format!("{}:/usr/bin:/bin:/usr/sbin", workspace.display()))
-        .stdin(Stdio::null())
-        .output()
-        .unwrap();
+    let output = shell.arg(script).output().unwrap();
     let transcript = String::from_utf8_lossy(&output.stdout);
     println!("{transcript}{}", String::from_utf8_lossy(&output.stderr));
     check_transcript(&steps, &transcript);
