@@ -130,6 +130,14 @@ pub struct ServerOptions {
     /// reserves it for large Pods; `age` starts the oldest Pod that fits, as Kubernetes does.
     #[arg(long, value_name = "ORDER", value_enum, default_value = "fair")]
     pub scheduling_order: scheduling::OrderFlag,
+    /// Time after which a namespace's past usage counts half in the fair order.
+    #[arg(long, value_name = "DURATION", default_value = "168h")]
+    #[arg(value_parser = scheduling::parse_half_life)]
+    pub share_half_life: Duration,
+    /// Let Pods whose timeout plus grace period is at most this long use reserved capacity; they
+    /// delay its holder by no more than that.
+    #[arg(long, value_name = "DURATION", default_value = "2h", value_parser = parse_duration)]
+    pub max_backfill_delay: Duration,
     #[command(flatten)]
     pub jobs: JobOptions,
     /// Name of this node [default: the hostname].
@@ -194,6 +202,8 @@ pub fn build_ignored_flag_warnings(matches: &ArgMatches) -> Vec<String> {
         "node_monitor_grace_period",
         "node_monitor_period",
         "scheduling_order",
+        "share_half_life",
+        "max_backfill_delay",
         "storage_class_alias",
     ]
     .map(|flag| (flag, "no_controllers"));

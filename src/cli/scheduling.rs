@@ -1,6 +1,9 @@
-//! The values of `--scheduling-order`.
+//! The values of `--scheduling-order` and `--share-half-life`.
+
+use std::time::Duration;
 
 use clap::ValueEnum;
+use piecework_cli::options::parse_duration;
 use piecework_controllers::SchedulingOrder;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -16,4 +19,9 @@ impl From<OrderFlag> for SchedulingOrder {
             OrderFlag::Age => SchedulingOrder::Age,
         }
     }
+}
+
+pub fn parse_half_life(text: &str) -> Result<Duration, String> {
+    let half_life = parse_duration(text).map_err(|error| error.to_string())?;
+    if half_life.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(half_life) }
 }

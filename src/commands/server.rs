@@ -42,6 +42,10 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
             node_monitor_grace_period: options.node_monitor_grace_period,
             node_monitor_period: options.node_monitor_period,
             scheduling_order: options.scheduling_order.into(),
+            fair_policy: piecework_controllers::FairPolicy {
+                half_life: options.share_half_life,
+                max_backfill_delay: options.max_backfill_delay,
+            },
             storage_class_aliases: options.storage_class_alias.clone(),
             ..build_controller_options(&options.jobs)
         }),

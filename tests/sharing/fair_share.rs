@@ -113,3 +113,22 @@ fn age_order_serves_backlog_first() {
     assert_eq!(lab.guest.jsonpath(&["pods"], "{.items[*].spec.nodeName}"), "");
     lab.stop();
 }
+
+#[host_test(Root)]
+fn backfill_delays_the_holder_by_the_bound_at_most() {
+    let lab = Lab::start(&["--max-backfill-delay=3s"], 1);
+    lab.compete(2);
+    wait_for_pod(&lab.busy, "queued-0", MESSAGE, "reserved for a pod ahead");
+    // The container cannot start, so its timeout never begins.
+    let mut job = build_job("stuck", 1, IDLE);
+    job["metadata"]["annotations"] = json!({"piecework.dev/timeout-excludes-startup": "true"});
+    let pod = &mut job["spec"]["template"]["spec"];
+    pod["activeDeadlineSeconds"] = json!(2);
+    pod["containers"][0]["envFrom"] = json!([{"configMapRef": {"name": "missing"}}]);
+    lab.busy.apply(&job.to_string());
+    wait_for_pod(&lab.busy, "stuck", "{.spec.nodeName}", "lab");
+    lab.busy.ok(&["delete", "job/second"]);
+    lab.guest.wait("condition=Complete", "job/late");
+    assert_eq!(lab.busy.jsonpath(&["job/stuck"], "{.status.failed}"), "");
+    lab.stop();
+}

@@ -13,6 +13,16 @@ pub const LOG_GAP: &str = "piecework: here a part of this log was rotated away";
 /// Ends a container log of which some part could not be written.
 pub const LOG_LOSS: &str = "piecework: a part of this log was lost to a full or failing disk";
 
+/// The `DisruptionTarget` reason of a Pod that has used reserved capacity for too long.
+pub const BACKFILL_OVERRUN_REASON: &str = "BackfillOverrun";
+
+/// Returns whether the scheduler has evicted the Pod with [`BACKFILL_OVERRUN_REASON`].
+pub fn has_overrun_backfill(pod: &Pod) -> bool {
+    condition(pod, "DisruptionTarget").is_some_and(|target| {
+        target.status == "True" && target.reason.as_deref() == Some(BACKFILL_OVERRUN_REASON)
+    })
+}
+
 /// Returns the Pod's phase, or `Pending` if it has none.
 pub fn phase(pod: &Pod) -> &str {
     pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending")

@@ -56,7 +56,7 @@ use piecework_client::{
     election::{ElectionTiming, Elector},
     workqueue::Workqueue,
 };
-pub use piecework_scheduler::SchedulingOrder;
+pub use piecework_scheduler::{FairPolicy, SchedulingOrder};
 use tokio::task::JoinSet;
 pub use volumes::HostVolumes;
 
@@ -89,6 +89,8 @@ pub struct Options {
     pub node_monitor_period: Duration,
     /// The order in which Pods of equal priority get capacity.
     pub scheduling_order: SchedulingOrder,
+    /// The parameters of the fair order.
+    pub fair_policy: FairPolicy,
     /// How many recently used Jobs, and waiting Pods, the caches do not pack (ADR 0052).
     pub recent_decoded_objects: usize,
     /// The metrics to record. The caller serves them.
@@ -114,6 +116,7 @@ impl Default for Options {
             node_monitor_grace_period: limits::NODE_MONITOR_GRACE_PERIOD,
             node_monitor_period: limits::NODE_MONITOR_PERIOD,
             scheduling_order: SchedulingOrder::default(),
+            fair_policy: FairPolicy::default(),
             recent_decoded_objects: limits::RECENT_DECODED_OBJECTS,
             metrics: Arc::default(),
             volumes: None,
@@ -181,7 +184,7 @@ async fn run_controllers(client: kube::Client, clock: Arc<dyn Clock>, options: O
         &client,
         &clock,
         options.volumes.map(|host| host.node),
-        options.scheduling_order,
+        (options.scheduling_order, options.fair_policy),
         &options.metrics,
         &mut tasks,
     );

@@ -83,6 +83,8 @@ pub const NODE_MONITOR_PERIOD: Duration = Duration::from_secs(5);
 /// How often unschedulable Pods are retried, and their Events repeated, if nothing changes
 /// (spec/jobs.md 11).
 pub const UNSCHEDULABLE_RETRY: Duration = Duration::from_secs(300);
+/// How long a starting scheduler waits for past usage.
+pub const USAGE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Repeated `FailedScheduling` Events per round, matching the Event burst size. The rest follow in
 /// later rounds.
 pub const REPEATS_PER_ROUND: usize = 256;

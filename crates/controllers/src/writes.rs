@@ -199,6 +199,16 @@ pub async fn force_delete(api: &Api<Pod>, pod: &ObjectRef) -> Result<WriteOutcom
     delete_with_preconditions(api, pod, DeleteParams::default().grace_period(0), false).await
 }
 
+/// Deletes the Pod with a grace period of one second. Unlike after [`force_delete`], it keeps its
+/// capacity until its processes have ended.
+///
+/// # Errors
+///
+/// Fails if the request fails, unless the Pod is already deleted.
+pub async fn cut_grace_period(api: &Api<Pod>, pod: &ObjectRef) -> Result<WriteOutcome, Error> {
+    delete_with_preconditions(api, pod, DeleteParams::default().grace_period(1), false).await
+}
+
 /// Deletes the object only if it is unchanged, so that a concurrently orphaned or adopted object
 /// survives.
 ///

@@ -20,8 +20,9 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         let message = format!("room on node {node} is kept for this Job as running Pods end");
         explanation.add_cause("Reservation", message);
     } else if diagnosis.is_behind_reservation() {
-        let message = "free room is kept for a Pod ahead in the queue; only Pods whose --timeout \
-                       (activeDeadlineSeconds) ends in time can use it";
+        let message = "free room is kept for a Pod ahead in the queue; Pods can use it if their \
+                       --timeout and grace period, for all items of a batch, add up to at most \
+                       the server's --max-backfill-delay (default 2h), until that Pod is due";
         explanation.add_cause("Reservation", message);
     }
     note_devices(snapshot, pod, explanation);
@@ -64,5 +65,8 @@ fn describe_shares(snapshot: &JobSnapshot, own: &str) -> Option<String> {
     others.sort_by(|one, other| other.share.unwrap_or(0.0).total_cmp(&one.share.unwrap_or(0.0)));
     let names = [own].into_iter().chain(others.iter().map(|usage| usage.name.as_str()));
     let entries = Vec::from_iter(names.map(describe));
-    Some(format!("Namespace shares: {}.", format_list(&entries, entries.len() as u64)))
+    Some(format!(
+        "Namespace shares: {}. Recent usage counts too; see `piecework usage`.",
+        format_list(&entries, entries.len() as u64)
+    ))
 }

@@ -4,6 +4,8 @@ use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
     rc::Rc,
+    sync::Arc,
+    time::Duration,
 };
 
 use jiff::Timestamp;
@@ -11,10 +13,12 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::quantity::Quantity;
 
 use crate::{
-    NodeView,
+    NodeView, Snapshot,
+    backfill::Backfill,
     filter::{self, NodeInfo},
     ledger::{Ledger, Share},
     lifetime,
+    placer::Placer,
     preemption::nominated_node,
     requests::{self, Amounts, Demand, amount},
     unit::{self, priority},
@@ -44,7 +48,7 @@ pub fn find_shortages<'a>(
     shortages.into_iter().cloned().collect()
 }
 
-fn is_device(resource: &str) -> bool {
+pub fn is_device(resource: &str) -> bool {
     resource.contains('/')
 }
 
@@ -61,15 +65,19 @@ fn find_missing(need: &Amounts, node_info: &NodeInfo) -> Amounts {
 pub(crate) struct Hold<'a> {
     pub namespace: &'a str,
     pub shortages: BTreeSet<String>,
-    /// The time by which deadlines guarantee room for the unit.
-    pub start: Option<Timestamp>,
+    /// As of the start of the round.
+    backfill: Backfill,
+    /// The backfilled Pods that have something that the unit lacks.
+    borrowers: Vec<Arc<Pod>>,
     /// Whether only devices are kept free.
     pub lacks_devices: bool,
     priority: i32,
     keep_free: Needs<'a>,
     /// The share of the awaited Pods in the holder's own namespace. Namespaces with less are
-    /// exempt, so that nobody can occupy part of a node and block the rest.
+    /// exempt if their rank is lower too, so that nobody can occupy part of a node and block the
+    /// rest.
     own_share: Share,
+    rank: Share,
     has_refused: Cell<bool>,
 }
 
@@ -79,22 +87,41 @@ impl<'a> Hold<'a> {
         needs: &Needs<'a>,
         shortages: BTreeSet<String>,
         had_devices: bool,
-        node_infos: &NodeView<'a>,
+        mut backfill: Backfill,
+        placer: &Placer<'a>,
         ledger: &Ledger<'_>,
     ) -> Self {
-        let (namespace, now) = (unit::namespace(holder), ledger.now);
-        let lacks_devices = !had_devices && shortages.iter().any(|resource| is_device(resource));
-        let (mut keep_free, mut own_usage, mut start) = (Needs::new(), Amounts::new(), Some(now));
+        let (namespace, node_infos) = (unit::namespace(holder), &placer.node_infos);
+        let (mut cleared, mut backfilled) = (node_infos.clone(), Vec::new());
+        for (_, node_info) in locate(needs, node_infos) {
+            for pod in node_info.placed.iter().filter(|pod| backfill.contains(pod)) {
+                if let Some(cleared) = cleared.get_mut(filter::name(&node_info.node)) {
+                    cleared.remove(pod, &Demand::from_pod(pod));
+                }
+                backfilled.push(pod.clone());
+            }
+        }
+        backfill.retain(&backfilled);
+        // What the unit would wait for if nothing had been backfilled.
+        let lasting = find_shortages(locate(needs, &cleared));
+        let is_delayed = lasting.is_empty() && !shortages.is_empty();
+        let deadline = ledger.now.checked_add(ledger.policy.max_backfill_delay).ok();
+        backfill.deadline = backfill.deadline.or(deadline).filter(|_| is_delayed);
+        let lacks_devices = !had_devices && lasting.iter().any(|resource| is_device(resource));
+        let (mut keep_free, mut own_usage, mut borrowers) =
+            (Needs::new(), Amounts::new(), Vec::new());
         for (node, need) in needs {
             let Some(node_info) = node_infos.get(node) else { continue };
             let mut need = need.clone();
             need.retain(|resource, _| !lacks_devices || is_device(resource));
             let drain = Drain::new(&need, node_info);
-            for (_, usage) in drain.pods.iter().filter(|(pod, _)| unit::namespace(pod) == namespace)
-            {
-                requests::add(&mut own_usage, usage);
+            for (pod, usage) in &drain.pods {
+                if backfill.contains(pod) {
+                    borrowers.push(Arc::clone(pod));
+                } else if !is_delayed && unit::namespace(pod) == namespace {
+                    requests::add(&mut own_usage, usage);
+                }
             }
-            start = start.zip(drain.predict_end(now)).map(|(one, other)| one.max(other));
             for (resource, needed) in &mut need {
                 needed.nano -= drain.compute_least_freed(resource).nano;
             }
@@ -103,10 +130,12 @@ impl<'a> Hold<'a> {
         Hold {
             namespace,
             shortages,
-            start,
+            backfill,
+            borrowers,
             lacks_devices,
             priority: priority(holder),
             keep_free,
+            rank: placer.holds.applicant_rank,
             own_share: ledger.weigh(namespace, &own_usage),
             has_refused: Cell::new(false),
         }
@@ -119,6 +148,11 @@ impl<'a> Hold<'a> {
 
     pub fn has_refused(&self) -> bool {
         self.has_refused.get()
+    }
+
+    /// Returns the Pods that delay the unit, with the time at which to evict them.
+    pub fn iter_evictions(&self) -> impl Iterator<Item = (Timestamp, Arc<Pod>)> {
+        self.borrowers.iter().filter_map(|pod| Some((self.backfill.deadline?, pod.clone())))
     }
 
     fn overlaps(&self, demand: &Demand, node_info: &NodeInfo) -> bool {
@@ -134,7 +168,7 @@ impl<'a> Hold<'a> {
 struct Drain<'a> {
     missing: Amounts,
     /// The Pods that will free a missing resource, with their usage.
-    pods: Vec<(&'a Pod, Amounts)>,
+    pods: Vec<(&'a Arc<Pod>, Amounts)>,
     total: Amounts,
 }
 
@@ -147,25 +181,10 @@ impl<'a> Drain<'a> {
             Demand::from_pod(pod).add_to(&mut usage);
             if missing.keys().any(|resource| usage.contains_key(resource)) {
                 requests::add(&mut total, &usage);
-                pods.push((&**pod, usage));
+                pods.push((pod, usage));
             }
         }
         Drain { missing, pods, total }
-    }
-
-    /// Returns when enough Pods have reached their deadlines, or `None` if too few have one.
-    fn predict_end(&self, now: Timestamp) -> Option<Timestamp> {
-        let mut ends: Vec<(Timestamp, &Amounts)> = (self.pods.iter())
-            .filter_map(|(pod, usage)| Some((lifetime::predict_end(pod, now)?, usage)))
-            .collect();
-        ends.sort_by_key(|(end, _)| *end);
-        let (mut ends, mut freed, mut time) = (ends.into_iter(), Amounts::new(), now);
-        while self.missing.iter().any(|(resource, missing)| amount(&freed, resource) < *missing) {
-            let (end, usage) = ends.next()?;
-            requests::add(&mut freed, usage);
-            time = end;
-        }
-        Some(time)
     }
 
     /// Returns how much of a resource is freed before the unit fits, in whichever order the Pods
@@ -187,14 +206,26 @@ impl<'a> Drain<'a> {
 #[derive(Clone)]
 pub(crate) struct Holds<'a> {
     now: Timestamp,
+    max_backfill_delay: Duration,
     holds: Vec<Rc<Hold<'a>>>,
+    /// The Pods that this round has placed on reserved capacity.
+    backfilled: Vec<(Rc<Hold<'a>>, &'a Pod)>,
     /// The weighted share of the namespace whose unit is being scheduled.
     pub applicant_share: Share,
+    /// The same, including recent usage.
+    pub applicant_rank: Share,
 }
 
 impl<'a> Holds<'a> {
-    pub fn new(now: Timestamp) -> Self {
-        Holds { now, holds: Vec::new(), applicant_share: 0 }
+    pub fn new(snapshot: &Snapshot<'_>) -> Self {
+        Holds {
+            now: snapshot.now,
+            max_backfill_delay: snapshot.policy.max_backfill_delay,
+            backfilled: Vec::new(),
+            holds: Vec::new(),
+            applicant_share: 0,
+            applicant_rank: 0,
+        }
     }
 
     pub fn add(&mut self, hold: Rc<Hold<'a>>) {
@@ -208,16 +239,35 @@ impl<'a> Holds<'a> {
         demand: &Demand,
         node_info: &NodeInfo,
     ) -> Option<&Hold<'a>> {
-        // Otherwise the Pod's victims would have been evicted for nothing.
-        if nominated_node(pod) == Some(filter::name(&node_info.node)) {
-            return None;
-        }
         self.holds.iter().map(|hold| &**hold).find(|hold| {
-            let end = lifetime::predict_end(pod, self.now);
-            let ends_in_time = end.zip(hold.start).is_some_and(|(end, start)| end < start);
-            let goes_first =
-                (priority(pod), hold.own_share) > (hold.priority, self.applicant_share);
-            !ends_in_time && !goes_first && hold.overlaps(demand, node_info)
+            self.applies(hold, pod, demand, node_info)
+                && !hold.backfill.admits(pod, self.now, self.max_backfill_delay)
         })
+    }
+
+    /// Notes whose capacity a Pod borrows. Call it before adding the Pod to the node.
+    pub fn record_placement(&mut self, pod: &'a Pod, demand: &Demand, node_info: &NodeInfo) {
+        for hold in &self.holds {
+            if self.applies(hold, pod, demand, node_info) {
+                self.backfilled.push((hold.clone(), pod));
+            }
+        }
+    }
+
+    /// Returns the Pods that use the hold's capacity, including those of this round.
+    pub fn collect_backfill(&self, hold: &Rc<Hold<'a>>) -> Backfill {
+        let mut backfill = hold.backfill.clone();
+        for (_, pod) in self.backfilled.iter().filter(|(other, _)| Rc::ptr_eq(hold, other)) {
+            backfill.insert(pod, self.now);
+        }
+        backfill
+    }
+
+    fn applies(&self, hold: &Hold<'_>, pod: &Pod, demand: &Demand, node_info: &NodeInfo) -> bool {
+        // Otherwise the Pod's victims would have been evicted for nothing.
+        let has_preempted = nominated_node(pod) == Some(filter::name(&node_info.node));
+        let is_exempt = self.applicant_share < hold.own_share && self.applicant_rank < hold.rank;
+        let goes_first = (priority(pod), is_exempt) > (hold.priority, false);
+        !has_preempted && !goes_first && hold.overlaps(demand, node_info)
     }
 }

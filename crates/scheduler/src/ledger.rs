@@ -7,9 +7,10 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
 
 use crate::{
-    ClusterState, Snapshot,
+    ClusterState, FairPolicy, Snapshot,
     cluster::{NamespaceUsage, Usage},
-    requests::{self, Amounts, Demand},
+    recent_usage::RecentUsage,
+    requests::{self, Amounts, Demand, to_units},
     shares,
 };
 
@@ -17,10 +18,14 @@ use crate::{
 pub(crate) type Share = u128;
 
 const WHOLE_CLUSTER: f64 = 1e12;
+/// Running Pods count as if they ran for this many more half-lives. Otherwise the namespace with
+/// the least usage would take all free capacity at once.
+const LOOKAHEAD: f64 = 0.01;
 
 /// The resources held by each namespace and Job.
 pub(crate) struct Ledger<'a> {
     pub now: Timestamp,
+    pub policy: FairPolicy,
     cluster: &'a ClusterState,
     weights: BTreeMap<&'a str, f64>,
     /// What this round has added to the cluster's usage.
@@ -31,6 +36,7 @@ impl<'a> Ledger<'a> {
     pub fn new(snapshot: &Snapshot<'a>) -> Self {
         Ledger {
             now: snapshot.now,
+            policy: snapshot.policy,
             cluster: snapshot.cluster,
             weights: shares::collect_weights(snapshot.namespaces),
             charged: Usage::default(),
@@ -53,9 +59,12 @@ impl<'a> Ledger<'a> {
 
     /// Returns the dominant share of `usage`, divided by the namespace's weight.
     pub fn weigh(&self, namespace: &str, usage: &Amounts) -> Share {
+        let dominant = shares::find_dominant(usage, &self.cluster.capacity);
+        self.divide_by_weight(namespace, dominant.map_or(0.0, |(_, share)| share))
+    }
+
+    fn divide_by_weight(&self, namespace: &str, share: f64) -> Share {
         let weight = self.weights.get(namespace).copied().unwrap_or(share_weight::DEFAULT);
-        let share =
-            shares::find_dominant(usage, &self.cluster.capacity).map_or(0.0, |(_, share)| share);
         (share / weight * WHOLE_CLUSTER).round() as Share
     }
 
@@ -63,9 +72,28 @@ impl<'a> Ledger<'a> {
         self.weigh_sum(namespace, self.iter_usage(namespace).map(|usage| &usage.total))
     }
 
-    /// Returns whether one of the namespace's own Pods will free some of the resource.
-    pub fn will_free(&self, namespace: &str, resource: &str) -> bool {
-        self.iter_usage(namespace).any(|usage| usage.temporary.contains_key(resource))
+    /// Returns the namespace's weighted share including its recent usage. The lowest goes first.
+    pub fn rank_namespace(&self, namespace: &str, recent: &RecentUsage) -> Share {
+        self.rank_by(namespace, recent, |_| true)
+    }
+
+    /// Like [`Ledger::rank_namespace`], for the resources that `counts` selects.
+    pub fn rank_by(
+        &self,
+        namespace: &str,
+        recent: &RecentUsage,
+        counts: impl Fn(&str) -> bool,
+    ) -> Share {
+        let capacity = self.cluster.capacity.iter().filter(|(resource, _)| counts(resource));
+        let half_life = self.policy.half_life;
+        let fractions = capacity.map(|(resource, total)| {
+            let held: f64 = (self.iter_usage(namespace))
+                .map(|usage| to_units(requests::amount(&usage.total, resource)))
+                .sum();
+            let past = recent.get(namespace, resource, self.now, half_life);
+            (held + past / (half_life.as_secs_f64() * LOOKAHEAD)) / to_units(*total)
+        });
+        self.divide_by_weight(namespace, fractions.fold(0.0, f64::max))
     }
 
     pub fn job_share(&self, namespace: &str, job: &str) -> Share {

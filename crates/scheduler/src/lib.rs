@@ -40,6 +40,7 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
+mod backfill;
 mod blockers;
 pub mod claims;
 mod cluster;
@@ -55,6 +56,7 @@ pub mod pod_affinity;
 pub mod pods;
 pub mod preemption;
 pub mod queue;
+mod recent_usage;
 pub mod requests;
 mod reservation;
 mod round;
@@ -64,6 +66,7 @@ mod snapshot;
 pub mod spread;
 pub mod taint;
 mod unit;
+mod whole_node;
 
 use std::sync::Arc;
 
@@ -74,7 +77,7 @@ use k8s_openapi::api::core::v1::Pod;
 pub use memory::Memory;
 use piecework_api::pod::{has_terminated, node};
 pub use round::schedule;
-pub use snapshot::{GangQuorums, SchedulingOrder, Snapshot};
+pub use snapshot::{FairPolicy, GangQuorums, SchedulingOrder, Snapshot};
 
 /// The outcome of scheduling one Pod.
 #[derive(Debug, Clone)]

@@ -1,8 +1,11 @@
 //! Predicts when a Pod frees its capacity.
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION;
+use piecework_api::{
+    index_set::CompletionIndexes,
+    items::batch::{BATCH_INDEXES_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+};
 
 /// The API's default for `terminationGracePeriodSeconds`.
 const DEFAULT_GRACE_SECONDS: i64 = 30;
@@ -15,34 +18,16 @@ pub(crate) fn is_service(pod: &Pod) -> bool {
         && time_limit(pod).is_none()
 }
 
-/// Returns the Pod's `activeDeadlineSeconds` plus its grace period.
+/// Returns the Pod's timeout plus its grace period. In a batch, each item has both.
 pub(crate) fn time_limit(pod: &Pod) -> Option<SignedDuration> {
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(DEFAULT_GRACE_SECONDS);
-    Some(SignedDuration::from_secs(spec.active_deadline_seconds?.saturating_add(grace)))
-}
-
-/// Returns the time by which the Pod has ended, assuming that it starts `now` if it has not yet.
-pub(crate) fn predict_end(pod: &Pod, now: Timestamp) -> Option<Timestamp> {
-    let deadline =
-        time_limit(pod).and_then(|limit| find_start(pod).unwrap_or(now).checked_add(limit).ok());
-    let deletion = pod.metadata.deletion_timestamp.as_ref().map(|time| time.0);
-    deadline.into_iter().chain(deletion).min()
-}
-
-/// Returns the time from which the deadline counts.
-fn find_start(pod: &Pod) -> Option<Timestamp> {
-    let status = pod.status.as_ref()?;
-    let annotations = pod.metadata.annotations.as_ref();
-    let excludes_startup = annotations.and_then(|all| all.get(TIMEOUT_EXCLUDES_STARTUP_ANNOTATION));
-    if excludes_startup.is_none_or(|value| value != "true") {
-        return Some(status.start_time.as_ref()?.0);
-    }
-    let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
-    let states = containers.flatten().flat_map(|status| [&status.state, &status.last_state]);
-    let starts = states.flatten().filter_map(|state| match &state.running {
-        Some(running) => running.started_at.as_ref(),
-        None => state.terminated.as_ref()?.started_at.as_ref(),
-    });
-    starts.map(|time| time.0).min()
+    let (timeout, items) = spec.active_deadline_seconds.zip(Some(1)).or_else(|| {
+        let annotations = pod.metadata.annotations.as_ref()?;
+        let timeout: u32 = annotations.get(ITEM_TIMEOUT_ANNOTATION)?.parse().ok()?;
+        let indexes = annotations.get(BATCH_INDEXES_ANNOTATION)?;
+        let items = CompletionIndexes::parse_valid_items(indexes, i32::MAX.into()).len();
+        (items > 0).then_some((timeout.into(), items))
+    })?;
+    Some(SignedDuration::from_secs(timeout.saturating_add(grace).saturating_mul(items)))
 }

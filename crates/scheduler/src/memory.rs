@@ -1,29 +1,42 @@
-//! What the scheduler remembers between rounds: whose turn it is, and the reservations.
-//!
-//! When the only GPU becomes free, all shares are zero. Namespaces break such ties by start-time
-//! fair queuing: each start postpones the namespace's next turn by the Pod's weighted share. Jobs
-//! go to the back of their namespace's line.
+//! What the scheduler remembers between rounds: recent usage, the turns of Jobs, and reservations.
 
-use std::collections::BTreeMap;
-
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
-
-use crate::{
-    ledger::{Ledger, Share},
-    reservation::{Aging, Reservation},
-    unit::job_key,
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
 };
 
-/// The number of namespaces, and of Jobs, beyond which the earlier half of the turns is forgotten.
-const MAX_TURNS: usize = 1024;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::usage::UsageReport;
 
-/// State to pass from each round to the next. Losing it only restarts turns and reservations.
+use crate::{
+    FairPolicy, Snapshot,
+    ledger::{Ledger, Share},
+    pods::PlacedPod,
+    recent_usage::RecentUsage,
+    requests::{Demand, to_units},
+    reservation::{Aging, Reservation},
+    unit::{job_key, namespace},
+};
+
+/// The number of Jobs beyond which the earlier half of the turns is forgotten.
+const MAX_TURNS: usize = 1024;
+/// How long the place of an ended Pod is kept for the next Pod of its namespace.
+const SUCCESSOR_GRACE: SignedDuration = SignedDuration::from_secs(2);
+/// The number of such places beyond which the oldest is given up.
+const MAX_ENDED_PODS: usize = 64;
+
+/// State to pass from each round to the next.
 #[derive(Debug, Clone, Default)]
 pub struct Memory {
-    /// The latest turn that a namespace has taken. Idle namespaces cannot save up earlier ones.
-    virtual_time: Share,
-    namespace_turns: BTreeMap<String, Share>,
+    pub(crate) usage: RecentUsage,
+    usage_recorded_at: Option<Timestamp>,
+    /// The Pods that have no successor yet, with the times at which they ended.
+    ended: VecDeque<(Timestamp, Arc<PlacedPod>)>,
+    /// The backfilled Pods that delayed a holder in the last round, with their deadlines.
+    pub(crate) evictions: Vec<(Timestamp, Arc<Pod>)>,
+    /// When the first place that the last round kept for a successor is given up.
+    pub(crate) kept_until: Option<Timestamp>,
     job_turns: BTreeMap<String, JobTurn>,
     job_turn_count: u64,
     /// In order of precedence.
@@ -49,19 +62,67 @@ impl JobTurn {
 }
 
 impl Memory {
-    /// Returns the virtual time of the namespace's next turn.
-    pub(crate) fn namespace_turn(&self, namespace: &str) -> Share {
-        self.namespace_turns.get(namespace).copied().unwrap_or(0)
+    /// Creates the memory of a scheduler that starts after the usage in `report`.
+    pub fn from_usage(report: &UsageReport, policy: FairPolicy) -> Self {
+        let mut memory = Memory::default();
+        let mut rows = Vec::from_iter(&report.items);
+        rows.sort_by_key(|row| row.end);
+        for row in rows {
+            let amounts = row.requested.iter().map(|(resource, amount)| (resource, *amount));
+            memory.usage.add(&row.namespace, amounts, (row.start, row.end), policy.half_life);
+        }
+        memory
     }
 
-    /// Returns whether others have taken turns that come after the namespace's next one.
-    pub(crate) fn is_overdue(&self, namespace: &str) -> bool {
-        self.namespace_turn(namespace) < self.virtual_time
+    /// Charges the snapshot's placed Pods for the time since the last call. Call it before each
+    /// round, and before the changes since the last one are applied to the cluster.
+    pub fn record_usage(&mut self, snapshot: &Snapshot<'_>) {
+        let now = snapshot.now;
+        let Some(start) = self.usage_recorded_at.replace(now) else { return };
+        let seconds = now.duration_since(start).as_secs_f64().max(0.0);
+        for (namespace, held) in snapshot.cluster.usage.iter() {
+            let amounts = held.total.iter().map(|(name, held)| (name, to_units(*held) * seconds));
+            self.usage.add(namespace, amounts, (start, now), snapshot.policy.half_life);
+        }
     }
 
-    pub(crate) fn record_namespace_turn(&mut self, namespace: &str, cost: Share) {
-        self.virtual_time = self.virtual_time.max(self.namespace_turn(namespace));
-        insert_turn(&mut self.namespace_turns, namespace, self.virtual_time + cost.max(1));
+    /// Records that a Pod has left its node. A Job may create its next Pod only now, and would
+    /// always lose the place to Pods that already wait, so the place is kept for a moment.
+    pub fn record_end(&mut self, placed: Arc<PlacedPod>, now: Timestamp) {
+        if self.ended.len() == MAX_ENDED_PODS {
+            self.ended.pop_front();
+        }
+        self.ended.push_back((now, placed));
+    }
+
+    /// Returns the Pods whose places may be kept, and until when.
+    pub(crate) fn list_ended(&mut self, now: Timestamp) -> Vec<(Timestamp, Arc<PlacedPod>)> {
+        self.ended.retain(|(time, _)| *time <= now && now < *time + SUCCESSOR_GRACE);
+        self.ended.iter().map(|(time, pod)| (*time + SUCCESSOR_GRACE, pod.clone())).collect()
+    }
+
+    /// Forgets and returns the ended Pod that `pod` succeeds, if any.
+    pub(crate) fn take_predecessor(
+        &mut self,
+        pod: &Pod,
+        demand: &Demand,
+    ) -> Option<Arc<PlacedPod>> {
+        let index = self.ended.iter().position(|(_, ended)| {
+            namespace(&ended.pod) == namespace(pod) && ended.demand == *demand
+        })?;
+        self.ended.remove(index).map(|(_, ended)| ended)
+    }
+
+    /// Returns the backfilled Pods that the last round found to have delayed a holder for too
+    /// long. They must be evicted without their grace periods.
+    pub fn list_overdue_backfill(&self, now: Timestamp) -> Vec<&Arc<Pod>> {
+        self.evictions.iter().filter(|(time, _)| *time <= now).map(|(_, pod)| pod).collect()
+    }
+
+    /// Returns when, after `now`, another round is needed even if nothing changes.
+    pub fn find_next_round(&self, now: Timestamp) -> Option<Timestamp> {
+        let times = self.evictions.iter().map(|(time, _)| *time).chain(self.kept_until);
+        times.filter(|time| *time > now).min()
     }
 
     /// Ranks a Job whose first waiting Pod dates from `created`.
@@ -80,15 +141,11 @@ impl Memory {
     pub(crate) fn record_job_turn(&mut self, pod: &Pod, now: Timestamp) {
         self.job_turn_count += 1;
         let turn = JobTurn { waiting_since: now, sequence: self.job_turn_count };
-        insert_turn(&mut self.job_turns, job_key(pod), turn);
+        if self.job_turns.len() >= MAX_TURNS {
+            let mut all = Vec::from_iter(self.job_turns.values().copied());
+            let median = *all.select_nth_unstable(MAX_TURNS / 2).1;
+            self.job_turns.retain(|_, turn| *turn > median);
+        }
+        self.job_turns.insert(job_key(pod).to_owned(), turn);
     }
-}
-
-fn insert_turn<T: Ord + Copy>(turns: &mut BTreeMap<String, T>, key: &str, turn: T) {
-    if turns.len() >= MAX_TURNS {
-        let mut all: Vec<T> = turns.values().copied().collect();
-        let median = *all.select_nth_unstable(MAX_TURNS / 2).1;
-        turns.retain(|_, turn| *turn > median);
-    }
-    turns.insert(key.to_owned(), turn);
 }

@@ -50,7 +50,7 @@ impl<'a> Placer<'a> {
         Placer {
             snapshot: *snapshot,
             node_infos,
-            holds: Holds::new(snapshot.now),
+            holds: Holds::new(snapshot),
             only_node: None,
             reserved_volumes: BTreeSet::new(),
             selected_claims: BTreeSet::new(),
@@ -202,6 +202,7 @@ impl<'a> Placer<'a> {
         if let Some((_, Reverse(name))) = best {
             let mut choices = Vec::new();
             if let Some(node_info) = node_infos.get_mut(name) {
+                holds.record_placement(pod, &demand, node_info);
                 node_info.place(pod, &demand);
                 // The same lookup succeeded during filtering.
                 choices =

@@ -53,6 +53,11 @@ pub fn amount(amounts: &Amounts, resource: &str) -> Quantity {
     amounts.get(resource).copied().unwrap_or_default()
 }
 
+/// Converts a quantity to cores, bytes or devices.
+pub(crate) fn to_units(quantity: Quantity) -> f64 {
+    quantity.nano as f64 / 1e9
+}
+
 /// Adds every quantity in `other` to `total`.
 pub fn add(total: &mut Amounts, other: &Amounts) {
     other.iter().for_each(|(name, amount)| add_resource(total, name, *amount));

@@ -28,6 +28,8 @@ const SERVER_AND_AGENT: &[Heading] = &[
             "webhook-secret-file",
             "storage-class-alias",
             "scheduling-order",
+            "share-half-life",
+            "max-backfill-delay",
         ],
     ),
     ("Security", &["team", "tls-san", "audit-log", "token-auth-file"]),

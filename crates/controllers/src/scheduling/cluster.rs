@@ -61,15 +61,18 @@ impl ClusterTracker {
         }
     }
 
-    /// Records where a Pod is, or that it uses no node.
-    pub fn set_pod(&mut self, uid: &str, placed: Option<&Arc<PlacedPod>>) {
-        if let Some(old) = self.pods.remove(uid) {
-            self.state.remove_pod(&old);
-        }
+    /// Records where a Pod is, or that it uses no node. Returns where it was.
+    pub fn set_pod(
+        &mut self,
+        uid: &str,
+        placed: Option<&Arc<PlacedPod>>,
+    ) -> Option<Arc<PlacedPod>> {
+        let old = self.pods.remove(uid).inspect(|old| self.state.remove_pod(old));
         if let Some(new) = placed {
             self.state.add_pod(new);
             self.pods.insert(uid.to_owned(), new.clone());
         }
+        old
     }
 }
 

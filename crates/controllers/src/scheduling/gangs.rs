@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use parking_lot::Mutex;
-use piecework_api::gang::{RELEASE_REASON, compute_quorum, job_uid};
+use piecework_api::{
+    gang::{RELEASE_REASON, compute_quorum, job_uid, min_count},
+    pod::phase,
+};
 use piecework_client::{
     informer::Delta,
     owner::object_reference,
@@ -31,6 +34,12 @@ pub(super) struct GangTracker {
 struct TrackedGang {
     job: Arc<Job>,
     quorum: usize,
+    /// Counted from the Pods, because the Job's status lags behind their replacement.
+    successes: i32,
+}
+
+fn count_successes(job: &Job) -> i32 {
+    job.status.as_ref().and_then(|status| status.succeeded).unwrap_or(0)
 }
 
 impl GangTracker {
@@ -45,12 +54,25 @@ impl GangTracker {
             let current = new
                 .filter(|job| !is_finished(job) && !job.spec.as_ref().is_some_and(is_suspended))
                 .and_then(|job| {
-                    Some(TrackedGang { quorum: compute_quorum(job)?, job: job.clone() })
+                    let successes =
+                        previous.as_ref().map_or(count_successes(job), |gang| gang.successes);
+                    Some(TrackedGang { quorum: compute_quorum(job)?, job: job.clone(), successes })
                 });
             if previous.map(|gang| gang.quorum) != current.as_ref().map(|gang| gang.quorum) {
                 changed.notify_one();
             }
             jobs.extend(current.map(|gang| (uid(&gang.job.metadata).to_owned(), gang)));
+        });
+        let jobs = tracker.jobs.clone();
+        informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
+            if let Delta::Updated { old, new } = delta
+                && phase(new) == "Succeeded"
+                && phase(old) != "Succeeded"
+                && let Some(job) = job_uid(new)
+                && let Some(gang) = jobs.lock().get_mut(job)
+            {
+                gang.successes += 1;
+            }
         });
         tracker
     }
@@ -61,6 +83,18 @@ impl GangTracker {
         let gangs =
             pods.iter().filter_map(|pod| jobs.get_key_value(&controller(&pod.metadata)?.uid));
         gangs.map(|(uid, gang)| (uid.clone(), gang.quorum)).collect()
+    }
+
+    /// Returns [`Snapshot::wave_remainders`] for the gangs to which `pods` belong.
+    pub(super) fn collect_wave_remainders(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
+        let jobs = self.jobs.lock();
+        let remainders = pods.iter().filter_map(|pod| {
+            let (uid, gang) = jobs.get_key_value(job_uid(pod)?)?;
+            let successes = gang.successes.max(count_successes(&gang.job));
+            let remainder = (-successes).checked_rem_euclid(min_count(gang.job.spec.as_ref()?)?)?;
+            Some((uid.clone(), usize::try_from(remainder).ok()?))
+        });
+        remainders.collect()
     }
 
     /// Stops the release timers, because no Pod is pending.

@@ -6,6 +6,7 @@
 
 mod cluster;
 mod deferred_reports;
+mod fair_share;
 mod gangs;
 pub(crate) mod metrics;
 mod pacing;
@@ -44,7 +45,7 @@ use piecework_client::{
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
-    Memory, SCHEDULER_NAME, SchedulingDecision, SchedulingOrder, Snapshot,
+    FairPolicy, Memory, SCHEDULER_NAME, SchedulingDecision, SchedulingOrder, Snapshot,
     pods::{PlacedPod, PodIndex},
     preemption, schedule,
 };
@@ -64,7 +65,7 @@ pub(crate) fn start(
     client: &Client,
     clock: &Arc<dyn Clock>,
     host: Option<String>,
-    order: SchedulingOrder,
+    (order, policy): (SchedulingOrder, FairPolicy),
     all_metrics: &Metrics,
     tasks: &mut Tasks,
 ) {
@@ -124,6 +125,7 @@ pub(crate) fn start(
         namespaces: informers.namespaces.cache.clone(),
         budgets: informers.disruption_budgets.cache.clone(),
         order,
+        policy,
         memory: Memory::default(),
         gangs: GangTracker::new(informers, changed.clone()),
         assumed: BTreeMap::new(),
@@ -143,6 +145,8 @@ pub(crate) fn start(
         scheduler.namespaces.synced().await;
         scheduler.storage.wait_for_caches().await;
         scheduler.budgets.synced().await;
+        // Only now is the server known to be ready.
+        scheduler.load_usage().await;
         loop {
             let delay = scheduler.run_round(&mut cluster).await;
             let delay = scheduler
@@ -173,6 +177,7 @@ struct Scheduler {
     storage: VolumeSelector,
     budgets: Cache<PodDisruptionBudget>,
     order: SchedulingOrder,
+    policy: FairPolicy,
     memory: Memory,
     gangs: GangTracker,
     /// Bound Pods that the watch has not confirmed yet, by UID.
@@ -200,6 +205,7 @@ impl Scheduler {
         let snapshot = Snapshot {
             now: self.clock.now(),
             order: self.order,
+            policy: self.policy,
             cluster: &cluster.state,
             pending: &round.pods,
             frontier: &round.frontier,
@@ -207,9 +213,12 @@ impl Scheduler {
             claims: &claims,
             budgets: &budgets,
             quorums: &self.gangs.collect_quorums(&round.pods),
+            wave_remainders: &self.gangs.collect_wave_remainders(&round.pods),
         };
         let gang_delay = self.release_stalled_gangs(&snapshot).await;
         let mut decisions = schedule(&snapshot, &mut self.memory);
+        let mut failed = self.evict_overdue_backfill(snapshot.now).await.is_err();
+        let timer = self.memory.find_next_round(snapshot.now);
         let next_round_at = self.finish_round(&round, &decisions);
         let unschedulable_count = decisions
             .iter()
@@ -236,7 +245,6 @@ impl Scheduler {
             .await;
         self.metrics.record_round(started_at.elapsed());
         self.metrics.record_attempts("unschedulable", unschedulable_count);
-        let mut failed = false;
         for outcome in outcomes {
             match outcome {
                 DecisionOutcome::Bound(placed) => {
@@ -263,6 +271,9 @@ impl Scheduler {
         let delay = next_round_at
             .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
             .min(gang_delay);
+        let delay = timer.map_or(delay, |time| {
+            delay.min(Duration::try_from(time.duration_since(self.clock.now())).unwrap_or_default())
+        });
         if failed {
             self.pacing.restart_reviews();
             return self.backoff.record_failure().min(delay);

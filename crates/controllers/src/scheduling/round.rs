@@ -66,13 +66,19 @@ impl Scheduler {
     /// Updates `cluster` and selects Pods from the same state of the watch. Returns `None` if there
     /// is nothing to do until the next change.
     pub(super) fn prepare_round(&mut self, cluster: &mut ClusterTracker) -> Option<Round> {
+        let (now, order, policy) = (self.clock.now(), self.order, self.policy);
+        let before = Snapshot { now, policy, cluster: &cluster.state, ..Snapshot::default() };
+        self.memory.record_usage(&before);
         cluster.update_nodes();
         let mut index = self.pods.lock();
         for uid in index.take_changed() {
             self.assumed.remove(&uid);
             self.unconfirmed.remove(&uid);
             self.reported.remove(&uid);
-            cluster.set_pod(&uid, index.placed.get(&uid));
+            let placed = index.placed.get(&uid);
+            if let (Some(ended), None) = (cluster.set_pod(&uid, placed), placed) {
+                self.memory.record_end(ended, now);
+            }
         }
         let queue = &mut index.queue;
         let waiting = queue.len().saturating_sub(self.assumed.len());
@@ -82,7 +88,6 @@ impl Scheduler {
             return None;
         }
         let scope = self.pacing.choose_scope(queue, !self.deferred_reports.is_empty());
-        let (now, order) = (self.clock.now(), self.order);
         let snapshot = Snapshot { now, order, cluster: &cluster.state, ..Snapshot::default() };
         let is_pending = |uid: &str| !self.assumed.contains_key(uid);
         let selection =

@@ -9,7 +9,11 @@ use k8s_openapi::api::{
     },
     core::v1::Pod,
 };
-use piecework_api::{attempts::is_interrupted, gang, pod::condition};
+use piecework_api::{
+    attempts::is_interrupted,
+    gang,
+    pod::{condition, has_overrun_backfill},
+};
 
 use super::{oom_kill, pods};
 
@@ -26,10 +30,14 @@ pub enum FailureAction {
     FailJob(String),
 }
 
-/// Returns the action of the first rule that matches `pod`. OOM retries, released gangs and
-/// interrupted commands are ignored, whatever the rules say.
+/// Returns the action of the first rule that matches `pod`. OOM retries, released gangs, evicted
+/// backfill and interrupted commands are ignored, whatever the rules say.
 pub fn evaluate(spec: &JobSpec, pod: &Pod) -> FailureAction {
-    if oom_kill::is_retried(spec, pod) || gang::is_released(pod) || is_interrupted(pod) {
+    if oom_kill::is_retried(spec, pod)
+        || gang::is_released(pod)
+        || has_overrun_backfill(pod)
+        || is_interrupted(pod)
+    {
         return FailureAction::Ignore;
     }
     let Some(policy) = spec.pod_failure_policy.as_ref() else { return FailureAction::Count };

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    lifetime::is_service,
     requests::{Amounts, Demand},
     unit::{job_key, namespace},
 };
@@ -18,14 +17,16 @@ pub(crate) struct Usage(BTreeMap<String, NamespaceUsage>);
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct NamespaceUsage {
     pub total: Amounts,
-    /// The part of `total` that is held by Pods that will end.
-    pub temporary: Amounts,
     pub jobs: BTreeMap<String, Amounts>,
 }
 
 impl Usage {
     pub fn get(&self, namespace: &str) -> Option<&NamespaceUsage> {
         self.0.get(namespace)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &NamespaceUsage)> {
+        self.0.iter()
     }
 
     pub fn add(&mut self, pod: &Pod, demand: &Demand) {
@@ -39,9 +40,6 @@ impl Usage {
     fn update(&mut self, pod: &Pod, change: impl Fn(&mut Amounts)) {
         let usage = self.0.entry(namespace(pod).to_owned()).or_default();
         change(&mut usage.total);
-        if !is_service(pod) {
-            change(&mut usage.temporary);
-        }
         let job = usage.jobs.entry(job_key(pod).to_owned()).or_default();
         change(job);
         if job.is_empty() {

@@ -73,8 +73,10 @@ pub(crate) fn form_units<'a>(snapshot: &Snapshot<'a>, queue: Vec<&'a Arc<Pod>>) 
             continue;
         }
         let position = *positions.entry(key(pod)).or_insert_with(|| {
+            // The bound Pods have had their peers, and do not wait for those of the next wave.
+            let starts_wave = snapshot.wave_remainders.get(job_key(pod)) == Some(&bound);
             // The replacement of a preempted member must not take the room back.
-            let goes_first = bound > 0 && preemptor_priority <= Some(priority(pod));
+            let goes_first = bound > 0 && !starts_wave && preemptor_priority <= Some(priority(pod));
             let kind = if goes_first { UnitKind::PartialGang } else { UnitKind::Gang };
             units.push(Unit { pods: Vec::new(), required: quorum - bound, kind });
             units.len() - 1
@@ -92,13 +94,13 @@ pub(crate) fn schedule<'a>(unit: &Unit<'a>, placer: &mut Placer<'a>) -> Vec<Sche
         None if unit.pods.iter().any(|pod| is_new(pod, snapshot.now)) => return Vec::new(),
         None => Diagnosis { gang: Some(GangWait::Pods(quorum)), ..Diagnosis::default() },
         Some(pods) => {
-            let holds = placer.holds.clone();
-            if unit.kind == UnitKind::PartialGang {
-                // The holder may be waiting for this gang to finish.
-                placer.holds = Holds::new(snapshot.now);
-            }
+            // The holder may be waiting for this gang to finish.
+            let suspended = (unit.kind == UnitKind::PartialGang)
+                .then(|| std::mem::replace(&mut placer.holds, Holds::new(&snapshot)));
             let result = place_or_preempt(pods, placer, quorum);
-            placer.holds = holds;
+            if let Some(holds) = suspended {
+                placer.holds = holds;
+            }
             match result {
                 Ok(decisions) => return decisions,
                 Err(diagnosis) => diagnosis,

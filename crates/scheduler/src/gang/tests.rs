@@ -15,6 +15,7 @@ struct Cluster {
     nodes: Vec<Arc<Node>>,
     pods: Vec<Arc<Pod>>,
     quorums: GangQuorums,
+    wave_remainders: BTreeMap<String, usize>,
     claims: Claims,
     now: Timestamp,
 }
@@ -60,6 +61,7 @@ impl Cluster {
             cluster: &ClusterState::new(&self.nodes, &tests::placed(&self.pods)),
             pending: &Vec::from_iter(pending.cloned()),
             quorums: &self.quorums,
+            wave_remainders: &self.wave_remainders,
             claims: &self.claims,
             ..Snapshot::default()
         })
@@ -110,6 +112,16 @@ fn waits_for_missing_pods_and_unknown_jobs() {
 fn completes_a_partly_bound_gang_first() {
     let cluster = Cluster::new(&[3]).add("a", 2, "--").add("b", 2, "0-");
     assert_eq!(cluster.list_placements(), ["b1 on 0"]);
+}
+
+#[test]
+fn next_wave_waits_for_its_turn() {
+    let mut cluster = Cluster::new(&[3]).add("a", 3, "00-").add("b", 0, "-");
+    cluster.wave_remainders.insert("a".into(), 2);
+    assert_eq!(cluster.list_placements(), ["b0 on 0"]);
+    // One of the bound Pods already belongs to the next wave.
+    cluster.wave_remainders.insert("a".into(), 1);
+    assert_eq!(cluster.list_placements(), ["a2 on 0"]);
 }
 
 #[test]

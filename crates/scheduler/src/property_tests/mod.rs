@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod model;
+mod week;
 
 use model::{CPUS_PER_NODE, Model, Stream};
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};

@@ -100,16 +100,16 @@ impl Model {
     pub fn step(&mut self) {
         self.round += 1;
         let now = Timestamp::from_second(self.round).unwrap();
+        let cluster = &self.build_cluster();
+        self.memory.record_usage(&Snapshot { now, cluster, ..Snapshot::default() });
         for index in 0..self.streams.len() {
             self.streams[index].running.retain(|pod| pod.end > self.round);
             self.refill_backlog(index, now);
         }
-        let running = self.streams.iter().flat_map(|state| &state.running);
-        let placed: Vec<_> = running.map(|pod| pod.placed.clone()).collect();
         let pending: Vec<_> = self.streams.iter().flat_map(|state| state.pending.clone()).collect();
         let snapshot = Snapshot {
             now,
-            cluster: &ClusterState::new(&self.nodes, &placed),
+            cluster: &self.build_cluster(),
             pending: &pending,
             namespaces: &self.namespaces,
             quorums: &self.quorums,
@@ -121,6 +121,11 @@ impl Model {
             }
         }
         self.assert_safety();
+    }
+
+    fn build_cluster(&self) -> ClusterState {
+        let running = self.streams.iter().flat_map(|state| &state.running);
+        ClusterState::new(&self.nodes, &Vec::from_iter(running.map(|pod| pod.placed.clone())))
     }
 
     fn refill_backlog(&mut self, index: usize, now: Timestamp) {

@@ -14,6 +14,7 @@ use piecework_api::gang::annotated_min_count;
 use crate::{
     ClusterState, SchedulingDecision,
     hold::find_shortages,
+    ledger::Share,
     placer::Placer,
     pods::PlacedPod,
     queue::RequirementsHash,
@@ -69,12 +70,14 @@ pub(crate) struct Aging {
 
 impl Aging {
     /// Records a round, and returns the Pod to promote to a firm reservation, if any. Units with
-    /// a similar running Pod in their namespace are not starved, and never promoted.
+    /// a similar running Pod in their namespace are not starved, and never promoted. `rank`
+    /// returns the weighted recent usage of some resources by a namespace.
     pub(super) fn record_round<'a>(
         &mut self,
         waiters: &[Waiter<'a>],
         decisions: &[SchedulingDecision],
         cluster: &ClusterState,
+        rank: impl Fn(&str, &BTreeSet<String>) -> Share,
         is_complete: bool,
     ) -> Option<&'a Arc<Pod>> {
         let started: Vec<PlacedPod> = (decisions.iter())
@@ -96,7 +99,12 @@ impl Aging {
             // Smaller Pods can use up every turn of a namespace that has no share.
             let has_share = waiter.has_share
                 || started.iter().any(|other| namespace(&other.pod) == namespace(waiter.pod));
-            if has_share && started.iter().any(|other| waiter.competes_with(other)) {
+            // Losing to a namespace that has used less of the same resources is fair.
+            let usage = |pod: &Pod| rank(namespace(pod), &waiter.shortages);
+            let overtakes = |other: &PlacedPod| {
+                waiter.competes_with(other) && usage(&other.pod) >= usage(waiter.pod)
+            };
+            if has_share && started.iter().any(overtakes) {
                 count = count.saturating_add(1);
                 losers.push((count, key.clone(), waiter));
             }

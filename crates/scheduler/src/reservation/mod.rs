@@ -1,8 +1,8 @@
 //! Reserves capacity for a blocked unit, so that a stream of smaller Pods cannot starve it.
 //!
 //! A reservation starts out tentative: it applies to the later units of one round. Once it has
-//! refused a Pod it is firm, and its unit goes first, on the same nodes, until it is placed. A
-//! backlog of equal Pods therefore has no firm reservations, and follows the shares alone.
+//! refused or backfilled a Pod it is firm, and its unit goes first, on the same nodes, until it is
+//! placed. A backlog of equal Pods therefore has no firm reservations, and follows the shares.
 
 mod aging;
 
@@ -14,17 +14,19 @@ use std::{
 
 pub(crate) use aging::Aging;
 use aging::Waiter;
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    ClusterState, Memory, SchedulingDecision,
+    Memory, SchedulingDecision,
+    backfill::Backfill,
+    filter,
     hold::{Hold, Needs, find_shortages, locate},
     ledger::Ledger,
     placer::Placer,
     queue::RequirementsHash,
     requests::{self, Demand},
     unit::{Unit, UnitKind, job_key, namespace},
+    whole_node::{self, WholeNodes},
 };
 
 /// The most units that get a reservation in one round.
@@ -37,8 +39,7 @@ pub(crate) struct Reservation {
     pub holder: Arc<Pod>,
     /// The node of each required Pod.
     nodes: Vec<String>,
-    /// The earliest start predicted so far. Backfilled Pods that start late cannot postpone it.
-    start: Option<Timestamp>,
+    backfill: Backfill,
     /// Whether the devices were free at some point. CPU and memory then stay reserved, or the unit
     /// could lose them and the devices in turn forever.
     had_devices: bool,
@@ -94,14 +95,13 @@ impl<'a> Planner<'a> {
         previous: Option<Reservation>,
         placer: &mut Placer<'a>,
         ledger: &Ledger<'_>,
-        memory: &Memory,
     ) {
         let namespace = namespace(unit.first());
         let Some(pods) = unit.pods.get(..unit.required) else { return };
         let kind = (namespace, RequirementsHash::from_pod(unit.first()), pods.len());
         let is_eligible = self.considered.insert(kind) && self.grants.len() < MAX_RESERVATIONS;
         if previous.is_none() {
-            if !is_eligible {
+            if !is_eligible || self.should_defer(unit, placer) {
                 return;
             }
             self.waiters.push(Waiter::new(unit.first(), pods.len(), placer));
@@ -110,7 +110,7 @@ impl<'a> Planner<'a> {
             return;
         };
         let shortages = find_shortages(locate(&needs, &placer.node_infos));
-        let mut is_firm = previous.is_some();
+        let is_firm = previous.is_some();
         if !is_firm {
             let mut own = self.grants.iter().filter(|grant| grant.hold.namespace == namespace);
             if shortages.is_empty() || own.any(|own| !own.hold.shortages.is_disjoint(&shortages)) {
@@ -118,21 +118,20 @@ impl<'a> Planner<'a> {
             }
             if find_shortages(locate(&needs, &placer.snapshot.cluster.view())).is_empty() {
                 // The unit lost free capacity to a lower share, and normally wins a later round.
-                // It never does if its namespace's share consists of services or other resources.
-                is_firm = ledger.namespace_share(namespace) > 0
-                    && memory.is_overdue(namespace)
-                    && !shortages.iter().any(|resource| ledger.will_free(namespace, resource));
-                if !is_firm {
-                    return;
-                }
+                return;
             }
         }
-        let had_devices = previous.as_ref().is_some_and(|old| old.had_devices);
-        let mut hold =
-            Hold::new(unit.first(), &needs, shortages, had_devices, &placer.node_infos, ledger);
-        let promised = previous.filter(|old| old.nodes == nodes).and_then(|old| old.start);
-        hold.start = hold.start.into_iter().chain(promised).min();
-        let hold = Rc::new(hold);
+        let (had_devices, backfill) =
+            previous.map(|old| (old.had_devices, old.backfill)).unwrap_or_default();
+        let hold = Rc::new(Hold::new(
+            unit.first(),
+            &needs,
+            shortages,
+            had_devices,
+            backfill,
+            placer,
+            ledger,
+        ));
         placer.holds.add(hold.clone());
         self.grants.push(Grant { unit, nodes, hold, is_firm });
     }
@@ -174,6 +173,21 @@ impl<'a> Planner<'a> {
         Some((nodes, needs))
     }
 
+    /// Returns whether the unit needs a whole node, and enough are being emptied for others.
+    fn should_defer(&self, unit: &Unit<'_>, placer: &Placer<'_>) -> bool {
+        let is_draining = |node: &filter::NodeInfo, device: &str| {
+            self.grants.iter().any(|grant| {
+                grant.nodes.contains(&filter::name(&node.node))
+                    && requests::amount(&Demand::from_pod(grant.unit.first()).requests, device)
+                        == requests::amount(&node.allocatable, device)
+            })
+        };
+        unit.kind == UnitKind::Pod
+            && whole_node::is_deferrable(unit.first(), placer)
+            && WholeNodes::find(unit.first(), placer)
+                .is_some_and(|nodes| nodes.is_half(|node| is_draining(node, &nodes.device)))
+    }
+
     /// Returns whether an earlier unit is next in line for a resource of the node.
     fn is_awaited(&self, node: &str, resource: &str) -> bool {
         let mut grants = self.grants.iter();
@@ -185,18 +199,27 @@ impl<'a> Planner<'a> {
     pub fn finish(
         self,
         decisions: &mut [SchedulingDecision],
-        cluster: &ClusterState,
+        placer: &Placer<'a>,
+        ledger: &Ledger<'_>,
         is_complete: bool,
         memory: &mut Memory,
     ) {
-        let promoted = memory.aging.record_round(&self.waiters, decisions, cluster, is_complete);
+        let cluster = placer.snapshot.cluster;
+        memory.evictions =
+            self.grants.iter().flat_map(|grant| grant.hold.iter_evictions()).collect();
+        let rank = |namespace: &str, resources: &BTreeSet<String>| {
+            ledger.rank_by(namespace, &memory.usage, |resource| resources.contains(resource))
+        };
+        let promoted =
+            memory.aging.record_round(&self.waiters, decisions, cluster, rank, is_complete);
         let (mut reservations, mut reserved_nodes) = (Vec::new(), BTreeMap::new());
         for Grant { unit, nodes, hold, is_firm } in self.grants {
-            let is_firm = is_firm || hold.has_refused();
+            let backfill = placer.holds.collect_backfill(&hold);
+            let is_firm = is_firm || hold.has_refused() || !backfill.is_empty();
             reservations.push(Reservation {
                 holder: unit.first().clone(),
                 nodes: nodes.iter().copied().map(str::to_owned).collect(),
-                start: hold.start,
+                backfill,
                 had_devices: !hold.lacks_devices,
                 is_firm,
             });
@@ -220,7 +243,7 @@ impl<'a> Planner<'a> {
             reservations.push(Reservation {
                 holder,
                 nodes: Vec::new(),
-                start: None,
+                backfill: Backfill::default(),
                 had_devices: false,
                 is_firm: true,
             });

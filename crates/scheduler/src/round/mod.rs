@@ -9,20 +9,23 @@ use std::{
     sync::Arc,
 };
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    Memory, SchedulingDecision, SchedulingOrder, Snapshot, claims, gang,
+    Memory, SchedulingDecision, SchedulingOrder, Snapshot, claims, filter, gang,
     ledger::{Ledger, Share},
     memory::JobRank,
     needs_scheduling,
     placer::{Placer, Preemption},
     pod_affinity,
+    pods::PlacedPod,
     preemption::nominated_node,
     queue::{QueuePosition, RequirementsHash},
-    requests::{Amounts, Demand},
+    requests::Demand,
     reservation::Planner,
     unit::{Unit, UnitKind, job_key, namespace, priority},
+    whole_node::{self, WholeNodes},
 };
 
 /// Schedules the pending Pods in order, accounting for the resources and volumes assigned to
@@ -36,17 +39,25 @@ pub fn schedule(snapshot: &Snapshot<'_>, memory: &mut Memory) -> Vec<SchedulingD
     queue.sort_by_cached_key(|pod| QueuePosition::from_pod(pod));
     let units: Vec<Unit<'_>> = gang::form_units(snapshot, queue);
     let placer = Placer::new(snapshot, snapshot.cluster.view());
+    memory.kept_until = None;
     let mut round = Round {
         planner: Planner::new(std::mem::take(&mut memory.reservations)),
         placer,
         ledger: Ledger::new(snapshot),
         frontier: snapshot.frontier.iter().map(Arc::as_ptr).collect(),
+        ended: memory.list_ended(snapshot.now),
         memory,
         refusals: BTreeMap::new(),
         decisions: Vec::new(),
     };
     let is_complete = round.run(&units).is_continue();
-    round.planner.finish(&mut round.decisions, snapshot.cluster, is_complete, round.memory);
+    round.planner.finish(
+        &mut round.decisions,
+        &round.placer,
+        &round.ledger,
+        is_complete,
+        round.memory,
+    );
     round.decisions
 }
 
@@ -54,8 +65,8 @@ pub fn schedule(snapshot: &Snapshot<'_>, memory: &mut Memory) -> Vec<SchedulingD
 type JobLine<'a> = VecDeque<(usize, &'a Unit<'a>)>;
 /// A namespace's waiting Jobs by rank and age.
 type NamespaceLine<'a> = BTreeMap<(JobRank, usize), JobLine<'a>>;
-/// The waiting namespaces by share, turn and age.
-type ClusterLine<'a> = BTreeMap<(Share, Share, usize), NamespaceLine<'a>>;
+/// The waiting namespaces by rank and age.
+type ClusterLine<'a> = BTreeMap<(Share, usize), NamespaceLine<'a>>;
 
 /// A round in progress. Its methods break when they have bound a Pod of the frontier.
 struct Round<'a, 'm> {
@@ -63,6 +74,8 @@ struct Round<'a, 'm> {
     planner: Planner<'a>,
     ledger: Ledger<'a>,
     frontier: BTreeSet<*const Pod>,
+    /// The ended Pods whose places this round has neither refilled nor kept.
+    ended: Vec<(Timestamp, Arc<PlacedPod>)>,
     memory: &'m mut Memory,
     /// The index in `decisions` of a refusal for each group, since the nodes last changed.
     refusals: BTreeMap<(&'a str, RequirementsHash), usize>,
@@ -105,15 +118,66 @@ impl<'a> Round<'a, '_> {
             unranked.into_values().for_each(|job| self.enqueue_job(&mut jobs, job));
             self.enqueue_namespace(&mut line, name, jobs);
         }
-        while let Some((_, mut jobs)) = line.pop_first()
+        self.fill_empty_nodes(&mut line)?;
+        while let Some(((rank, _), mut jobs)) = line.pop_first()
             && let Some((_, mut job)) = jobs.pop_first()
             && let Some((_, unit)) = job.pop_front()
         {
+            self.keep_places(unit.first(), rank);
             self.attempt(unit, !job.is_empty())?;
             self.enqueue_job(&mut jobs, job);
             self.enqueue_namespace(&mut line, namespace(unit.first()), jobs);
         }
         ControlFlow::Continue(())
+    }
+
+    /// Lets the namespaces near the front each start a Pod that needs an empty node, before smaller
+    /// Pods break the node up.
+    fn fill_empty_nodes(&mut self, line: &mut ClusterLine<'a>) -> ControlFlow<()> {
+        let lowest = line.keys().next().map_or(0, |(rank, _)| *rank);
+        let highest = lowest.saturating_add(lowest / 100 * whole_node::MAX_LEAD_PERCENT);
+        let others = line.split_off(&(highest, usize::MAX));
+        for (place, mut jobs) in std::mem::replace(line, others) {
+            // Ranks do not protect the namespace's other Jobs, so they keep half of the nodes.
+            let found = jobs.iter().enumerate().find(|(index, (_, job))| {
+                let unit = job.front().filter(|(_, unit)| unit.kind == UnitKind::Pod);
+                unit.and_then(|(_, unit)| WholeNodes::find(unit.first(), &self.placer)).is_some_and(
+                    |nodes| nodes.has_empty_node() && (*index == 0 || !nodes.is_half_taken()),
+                )
+            });
+            if let Some(mut job) = found.map(|(_, (key, _))| *key).and_then(|key| jobs.remove(&key))
+                && let Some((_, unit)) = job.pop_front()
+            {
+                self.attempt(unit, !job.is_empty())?;
+                self.enqueue_job(&mut jobs, job);
+                self.enqueue_namespace(line, namespace(unit.first()), jobs);
+            } else {
+                line.insert(place, jobs);
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Keeps the places of ended Pods whose successors would go before `next`, which has `rank`.
+    fn keep_places(&mut self, next: &Pod, rank: Share) {
+        self.ended.retain(|(until, ended)| {
+            let PlacedPod { node, pod, demand } = &**ended;
+            let goes_first = namespace(pod) != namespace(next)
+                && priority(pod) == priority(next)
+                && self.ledger.rank_namespace(namespace(pod), &self.memory.usage) < rank;
+            // Otherwise `next` would preempt instead of waiting.
+            let has_no_victims = |node: &filter::NodeInfo| node.lowest_priority >= priority(next);
+            if goes_first
+                && self.placer.node_infos.values().all(has_no_victims)
+                && let Some(node_info) = self.placer.node_infos.get_mut(node)
+                && filter::check_node(pod, demand, node_info).is_none()
+            {
+                node_info.nominate(pod, demand);
+                self.ledger.charge(pod, demand);
+                self.memory.kept_until = self.memory.kept_until.into_iter().chain([*until]).min();
+            }
+            !goes_first
+        });
     }
 
     fn enqueue_job(&self, line: &mut NamespaceLine<'a>, job: JobLine<'a>) {
@@ -127,8 +191,7 @@ impl<'a> Round<'a, '_> {
 
     fn enqueue_namespace(&self, line: &mut ClusterLine<'a>, name: &str, jobs: NamespaceLine<'a>) {
         if let Some(&(_, age)) = jobs.keys().next() {
-            let turn = self.memory.namespace_turn(name);
-            line.insert((self.ledger.namespace_share(name), turn, age), jobs);
+            line.insert((self.ledger.rank_namespace(name, &self.memory.usage), age), jobs);
         }
     }
 
@@ -161,6 +224,8 @@ impl<'a> Round<'a, '_> {
             });
             return ControlFlow::Continue(());
         }
+        self.placer.holds.applicant_rank =
+            self.ledger.rank_namespace(namespace, &self.memory.usage);
         self.placer.holds.applicant_share = self.ledger.namespace_share(namespace);
         let decisions: Vec<SchedulingDecision> = match unit.kind {
             UnitKind::Pod => {
@@ -168,7 +233,7 @@ impl<'a> Round<'a, '_> {
             }
             UnitKind::Gang | UnitKind::PartialGang => gang::schedule(unit, &mut self.placer),
         };
-        let (mut started, mut flow) = (Amounts::new(), ControlFlow::Continue(()));
+        let (mut has_started, mut flow) = (false, ControlFlow::Continue(()));
         let mut is_blocked = !decisions.is_empty();
         for decision in &decisions {
             match decision {
@@ -181,7 +246,10 @@ impl<'a> Round<'a, '_> {
                     let demand = Demand::from_pod(decision.pod());
                     self.ledger.charge(unit.first(), &demand);
                     if let SchedulingDecision::Bind { pod, .. } = decision {
-                        demand.add_to(&mut started);
+                        has_started = true;
+                        if let Some(old) = self.memory.take_predecessor(pod, &demand) {
+                            self.ended.retain(|(_, ended)| !Arc::ptr_eq(ended, &old));
+                        }
                         if self.frontier.contains(&Arc::as_ptr(pod)) {
                             flow = ControlFlow::Break(());
                         }
@@ -195,13 +263,10 @@ impl<'a> Round<'a, '_> {
             self.refusals.clear();
         }
         self.decisions.extend(decisions);
-        if !started.is_empty() {
-            self.memory.record_namespace_turn(namespace, self.ledger.weigh(namespace, &started));
-            if may_have_more {
-                self.memory.record_job_turn(unit.first(), now);
-            }
+        if has_started && may_have_more {
+            self.memory.record_job_turn(unit.first(), now);
         } else if is_blocked && order == SchedulingOrder::Fair {
-            self.planner.reserve(unit, previous, &mut self.placer, &self.ledger, self.memory);
+            self.planner.reserve(unit, previous, &mut self.placer, &self.ledger);
         }
         flow
     }

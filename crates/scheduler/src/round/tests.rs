@@ -2,21 +2,24 @@
 
 #![allow(clippy::unwrap_used)]
 
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node};
-use piecework_api::share_weight;
+use piecework_api::{
+    items::batch::{BATCH_INDEXES_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    share_weight,
+    usage::{UsageReport, UsageRow},
+};
 use serde_json::{Value, json};
 
 use super::*;
 use crate::{
-    ClusterState,
+    ClusterState, FairPolicy,
     diagnosis::Diagnosis,
-    pods::PlacedPod,
     queue::{Scope, tests::TestQueue},
     tests::{node, pod},
 };
 
 const HEAD: usize = 8;
+const HOUR: i64 = 3600;
 const NOTHING: [&str; 0] = [];
 
 /// A cluster that only ever schedules the head of its queue. Jobs are named `NAMESPACE/NAME`.
@@ -53,8 +56,15 @@ impl Cluster {
         Timestamp::from_second(self.seconds).unwrap()
     }
 
+    fn wait(&mut self, seconds: i64) -> &mut Self {
+        self.seconds += seconds;
+        let cluster = &ClusterState::new(&self.nodes, &self.placed);
+        self.memory.record_usage(&Snapshot { now: self.now(), cluster, ..Snapshot::default() });
+        self
+    }
+
     fn submit(&mut self, job: &str, count: usize, cpu: u8, mut spec: Value) -> &mut Self {
-        self.seconds += 1;
+        self.wait(1);
         spec.as_object_mut().unwrap().entry("restartPolicy").or_insert(json!("Never"));
         let (namespace, name) = job.split_once('/').unwrap();
         let metadata = json!({
@@ -105,7 +115,7 @@ impl Cluster {
     /// Ends the running Pod at `index` in the order of starts, `times` times.
     fn finish(&mut self, index: usize, times: usize) -> Vec<String> {
         let finish_one = |_| {
-            self.seconds += 1;
+            self.wait(1);
             self.placed.remove(index);
             self.settle()
         };
@@ -115,6 +125,10 @@ impl Cluster {
 
 fn gpu() -> Value {
     json!({"overhead": {"example.com/gpu": "1"}})
+}
+
+fn limit(seconds: i64) -> Value {
+    json!({"activeDeadlineSeconds": seconds})
 }
 
 fn count(started: &[String], job: &str) -> usize {
@@ -168,8 +182,9 @@ fn service_does_not_exclude_its_namespace_from_the_only_gpu() {
     let mut cluster = Cluster::new(&[4]);
     cluster.submit("b/database", 1, 1, json!({"restartPolicy": "Always"})).settle();
     cluster.submit("a/sweep", 30, 1, gpu()).submit("b/sweep", 30, 1, gpu()).settle();
-    let share = count(&cluster.finish(1, 20), "b/sweep");
-    assert!((6..=10).contains(&share), "{share}");
+    let started = Vec::from_iter((0..20).flat_map(|_| cluster.wait(HOUR).finish(1, 1)));
+    let share = count(&started, "b/sweep");
+    assert!((9..=11).contains(&share), "{share}");
 }
 
 #[test]
@@ -196,8 +211,7 @@ fn reservation_stays_on_one_node() {
 
 #[test]
 fn uses_idle_capacity_unless_that_delays_the_large_pod() {
-    let limit = |seconds: u32| json!({"activeDeadlineSeconds": seconds});
-    let slow_to_stop = json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 200});
+    let slow_to_stop = json!({"activeDeadlineSeconds": 10, "terminationGracePeriodSeconds": 9000});
     let any = || json!({});
     // (Running Pod, CPUs and spec of the large Pod, small Pods, how many start on 2 idle CPUs)
     for (running, cpus, large, small, expected) in [
@@ -209,9 +223,9 @@ fn uses_idle_capacity_unless_that_delays_the_large_pod() {
         (gpu(), 4, gpu(), any(), 2),
         (any(), 4, gpu(), any(), 0),
         (limit(100), 4, any(), limit(90), 2),
-        (limit(100), 4, any(), limit(110), 0),
+        (limit(100 * HOUR), 4, any(), limit(3 * HOUR), 0),
         (limit(100), 4, any(), slow_to_stop, 0),
-        (any(), 4, any(), limit(1), 0),
+        (any(), 4, any(), limit(HOUR), 2),
     ] {
         let row = format!("{running} {cpus} {large} {small}");
         let mut cluster = Cluster::new(&[4]);
@@ -231,9 +245,106 @@ fn namespace_cannot_occupy_half_and_block_the_rest() {
 }
 
 #[test]
-fn whole_node_pods_alternate_with_a_full_node_of_small_ones() {
+fn whole_node_pods_and_small_ones_get_equal_cpu_time() {
     let mut cluster = Cluster::new(&[4]);
     cluster.submit("a/large", 50, 4, json!({})).submit("b/small", 90, 1, json!({})).settle();
-    let started = cluster.finish(0, 50);
-    assert_eq!((count(&started, "a/large"), count(&started, "b/small")), (10, 40));
+    let mut difference = 0i32;
+    for _ in 0..50 {
+        for placed in &cluster.placed {
+            difference += if job_key(&placed.pod) == "a/large" { 4 } else { -1 };
+        }
+        cluster.wait(HOUR).finish(0, 1);
+    }
+    assert!(difference.abs() <= 16, "{difference} of 200 CPU hours");
+}
+
+#[test]
+fn short_and_long_items_split_one_slot_evenly() {
+    let mut cluster = Cluster::new(&[1]);
+    cluster.submit("a/short", 1, 1, json!({})).submit("b/long", 1, 1, json!({})).settle();
+    let mut seconds = [0, 0];
+    for _ in 0..80 {
+        let job = job_key(&cluster.placed[0].pod).to_owned();
+        let (member, run_time) = if job == "a/short" { (0, 10) } else { (1, 70) };
+        seconds[member] += run_time;
+        let ended = cluster.wait(run_time).placed.remove(0);
+        cluster.memory.record_end(ended, cluster.now());
+        // A round passes before the Job has created its next Pod.
+        cluster.settle();
+        cluster.submit(&job, 1, 1, json!({})).settle();
+    }
+    assert!((seconds[0] - seconds[1]).abs() <= 80, "{seconds:?}");
+}
+
+#[test]
+fn place_is_given_up_if_no_successor_comes() {
+    let mut cluster = Cluster::new(&[1]);
+    cluster.submit("a/sweep", 2, 1, json!({})).settle();
+    cluster.wait(HOUR).submit("b/once", 1, 1, json!({})).finish(0, 1);
+    cluster.memory.record_end(cluster.placed.remove(0), cluster.now());
+    assert_eq!(cluster.settle(), NOTHING);
+    cluster.seconds = cluster.memory.find_next_round(cluster.now()).unwrap().as_second();
+    assert_eq!(cluster.settle(), ["a/sweep"]);
+}
+
+#[test]
+fn usage_before_a_restart_counts_half_after_a_half_life() {
+    let build_row = |namespace: &str, hour: i64, cpu: f64| UsageRow {
+        start: Timestamp::from_second(hour * HOUR).unwrap(),
+        end: Timestamp::from_second((hour + 1) * HOUR).unwrap(),
+        namespace: namespace.into(),
+        requested: [("cpu".into(), cpu)].into(),
+        ..UsageRow::default()
+    };
+    for (today, expected) in [(490.0, "b/next"), (510.0, "a/next")] {
+        let report =
+            UsageReport { items: vec![build_row("a", 0, 1000.0), build_row("b", 168, today)] };
+        let memory = Memory::from_usage(&report, FairPolicy::default());
+        let mut cluster = Cluster { memory, seconds: 200 * HOUR, ..Cluster::new(&[1]) };
+        cluster.submit("a/next", 1, 1, json!({})).submit("b/next", 1, 1, json!({}));
+        assert_eq!(cluster.settle(), [expected]);
+    }
+}
+
+/// Returns a node with one idle CPU, which is reserved behind a Pod without a timeout.
+fn build_reserved_node() -> Cluster {
+    let mut cluster = Cluster::new(&[2]);
+    cluster.submit("a/long", 1, 1, json!({})).settle();
+    cluster.submit("b/large", 1, 2, json!({})).settle();
+    cluster
+}
+
+#[test]
+fn batch_is_backfilled_if_all_its_items_are_short_together() {
+    for (indexes, expected) in [("0-5,9", 1), ("0-99", 0)] {
+        let mut cluster = build_reserved_node();
+        let annotations =
+            json!({BATCH_INDEXES_ANNOTATION: indexes, ITEM_TIMEOUT_ANNOTATION: "600"});
+        let metadata = json!({"namespace": "a", "annotations": annotations});
+        cluster.queue.insert(&pod("batch", "1", "0", json!({"metadata": metadata})));
+        assert_eq!(cluster.settle().len(), expected, "{indexes}");
+    }
+}
+
+#[test]
+fn backfill_stops_once_it_delays_the_holder() {
+    let mut cluster = build_reserved_node();
+    assert_eq!(cluster.submit("c/short", 20, 1, limit(60)).settle(), ["c/short"]);
+    assert_eq!(cluster.finish(1, 3), ["c/short"; 3]);
+    assert_eq!(cluster.finish(0, 2), ["b/large"]);
+}
+
+#[test]
+fn overrunning_backfill_is_evicted_only_after_delaying_the_holder_by_the_bound() {
+    let mut cluster = build_reserved_node();
+    let list_overdue = |cluster: &mut Cluster| {
+        cluster.settle();
+        let pods = cluster.memory.list_overdue_backfill(cluster.now());
+        Vec::from_iter(pods.into_iter().map(|pod| job_key(pod).to_owned()))
+    };
+    cluster.submit("c/stuck", 1, 1, limit(60)).settle();
+    assert_eq!(list_overdue(cluster.wait(10 * HOUR)), NOTHING);
+    cluster.finish(0, 1);
+    assert_eq!(list_overdue(cluster.wait(2 * HOUR - 1)), NOTHING);
+    assert_eq!(list_overdue(cluster.wait(1)), ["c/stuck"]);
 }

@@ -1,0 +1,59 @@
+//! Lends reserved capacity to short Pods (spec/scheduling.md).
+//!
+//! The holder's delay begins when only backfilled Pods are in its way. The bound on it does not
+//! rely on their timeouts, which exclude startup and which their owners can circumvent.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::gang;
+
+use crate::lifetime::time_limit;
+
+/// The Pods that use the capacity of one reservation.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Backfill {
+    /// When each Pod should have ended, by [`key`].
+    ends: BTreeMap<String, Timestamp>,
+    /// When they are evicted. Only set while nothing else is in the holder's way.
+    pub deadline: Option<Timestamp>,
+}
+
+/// Identifies a Pod, or else its whole gang, whose replacements ignore reservations.
+fn key(pod: &Pod) -> &str {
+    gang::job_uid(pod).or(pod.metadata.uid.as_deref()).unwrap_or_default()
+}
+
+fn predict_end(pod: &Pod, now: Timestamp) -> Option<Timestamp> {
+    now.checked_add(time_limit(pod)?).ok()
+}
+
+impl Backfill {
+    /// Returns whether the Pod may start `now`. Once the holder is being delayed, it must not
+    /// outlast the other backfilled Pods.
+    pub fn admits(&self, pod: &Pod, now: Timestamp, max_delay: Duration) -> bool {
+        let latest = match self.deadline {
+            None => now.checked_add(max_delay).ok(),
+            Some(_) => self.ends.values().copied().max(),
+        };
+        predict_end(pod, now).is_some_and(|end| Some(end) <= latest)
+    }
+
+    pub fn insert(&mut self, pod: &Pod, now: Timestamp) {
+        self.ends.extend(predict_end(pod, now).map(|end| (key(pod).to_owned(), end)));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    pub fn contains(&self, pod: &Pod) -> bool {
+        self.ends.contains_key(key(pod))
+    }
+
+    /// Forgets all Pods except `running`.
+    pub fn retain(&mut self, running: &[Arc<Pod>]) {
+        self.ends = running.iter().filter_map(|pod| self.ends.remove_entry(key(pod))).collect();
+    }
+}
