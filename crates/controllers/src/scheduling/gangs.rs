@@ -106,10 +106,12 @@ impl GangTracker {
         Some(self.jobs.lock().get(uid)?.job.clone())
     }
 
-    fn has_finished_pods(&self, uid: &str) -> bool {
-        let job = self.get_job(uid);
-        let status = job.as_ref().and_then(|job| job.status.as_ref());
-        status.is_some_and(|status| status.succeeded.max(status.failed) > Some(0))
+    /// Returns whether the Job has more completions than `minCount`, and some have succeeded.
+    fn runs_in_waves(&self, uid: &str) -> bool {
+        self.get_job(uid).is_some_and(|job| {
+            job.status.as_ref().is_some_and(|status| status.succeeded > Some(0))
+                && job.spec.as_ref().is_some_and(|spec| spec.completions > min_count(spec))
+        })
     }
 }
 
@@ -129,7 +131,7 @@ impl Scheduler {
         }
         let now = Instant::now();
         let later = now + limits::GANG_RELEASE_DELAY;
-        let stalled = gang::find_stalled(snapshot, |uid| self.gangs.has_finished_pods(uid));
+        let stalled = gang::find_stalled(snapshot, |uid| self.gangs.runs_in_waves(uid));
         for gang in stalled {
             let mut due = previous.get(&gang.job_uid).copied().unwrap_or(later);
             if due <= now {

@@ -6,10 +6,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    gang::annotated_min_count,
-    pod::{condition, node},
-};
+use piecework_api::{gang::annotated_min_count, pod::node};
 
 use super::{form_units, group_bound, key, trial};
 use crate::{
@@ -32,18 +29,18 @@ struct PartialGang<'a> {
     missing: Vec<&'a Arc<Pod>>,
 }
 
-/// Returns the gangs whose binding was interrupted and cannot continue now, and those that waiting
-/// cannot complete. Of gangs that block each other, the lowest priority and then the latest loses.
+/// Returns the gangs whose missing Pods do not fit now.
 ///
-/// `has_finished_pods` says whether the Job with the given UID has counted a success or failure.
+/// A gang that `runs_in_waves`, given its Job's UID, makes room by itself. It is only stalled if
+/// waiting cannot complete it. Of gangs that block each other, the lowest priority and then the
+/// latest loses.
 pub fn find_stalled(
     snapshot: &Snapshot<'_>,
-    has_finished_pods: impl Fn(&str) -> bool,
+    runs_in_waves: impl Fn(&str) -> bool,
 ) -> Vec<StalledGang> {
     let (mut stalled, mut waiting): (Vec<_>, Vec<_>) =
         list_partial(snapshot).into_iter().partition(|gang| {
-            let is_interrupted = !has_finished_pods(gang.job_uid()) && gang.lacks_original_pods();
-            (is_interrupted && !gang.fits_now(snapshot))
+            (!runs_in_waves(gang.job_uid()) && !gang.fits_now(snapshot))
                 || !gang.fits_beside(std::slice::from_ref(gang), snapshot)
         });
     while !waiting.is_empty() {
@@ -90,14 +87,6 @@ fn is_on_cordoned_node(pod: &Pod, snapshot: &Snapshot<'_>) -> bool {
 impl<'a> PartialGang<'a> {
     fn job_uid(&self) -> &'a str {
         job_key(self.missing[0])
-    }
-
-    /// Returns whether the missing Pods already existed when the others were bound.
-    fn lacks_original_pods(&self) -> bool {
-        let created = self.missing.iter().map(|pod| &pod.metadata.creation_timestamp).max();
-        self.bound.iter().all(|pod| {
-            created <= condition(pod, "PodScheduled").map(|bound| &bound.last_transition_time)
-        })
     }
 
     fn fits_now(&self, snapshot: &Snapshot<'a>) -> bool {

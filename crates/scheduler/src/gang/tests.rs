@@ -47,7 +47,6 @@ impl Cluster {
             }
             if node != '-' {
                 pod["spec"]["nodeName"] = json!(node);
-                pod["status"]["conditions"] = json!([{"type": "PodScheduled", "status": "True", "lastTransitionTime": EPOCH}]);
             }
             self.pods.push(tests::pod(&format!("{job}{index}"), "1", "0", pod));
         }
@@ -77,8 +76,8 @@ impl Cluster {
         tests::describe(&decisions)
     }
 
-    fn list_stalled(&self, has_finished_pods: bool) -> Vec<String> {
-        let stalled = self.inspect(|snapshot| find_stalled(snapshot, |_| has_finished_pods));
+    fn list_stalled(&self, runs_in_waves: bool) -> Vec<String> {
+        let stalled = self.inspect(|snapshot| find_stalled(snapshot, |_| runs_in_waves));
         stalled.into_iter().map(|gang| gang.job_uid).collect()
     }
 }
@@ -182,7 +181,7 @@ fn releases_the_later_of_two_deadlocked_gangs() {
 }
 
 #[test]
-fn only_a_gang_that_has_run_waits_for_other_pods() {
+fn only_a_gang_that_runs_in_waves_waits_for_other_pods() {
     let cluster = Cluster::new(&[2]).add("a", 2, "0-").add("b", 0, "0");
     assert!(cluster.list_stalled(true).is_empty());
     assert_eq!(cluster.list_stalled(false), ["a"]);

@@ -2,6 +2,7 @@
 //! them are running.
 
 use piecework_controllers::SchedulingOrder;
+use piecework_scripted_runtime::ScriptedExit;
 use serde_json::json;
 
 use super::scenario::{Layout, Scenario, build_group};
@@ -109,5 +110,28 @@ fn restarted_scheduler_releases_gang_that_cannot_be_completed() {
         scenario.advance(SETTLE_SECONDS).await;
         scenario.finish("intruder");
         assert!(run_in_turn(scenario).await);
+    });
+}
+
+/// Makes one running member exit.
+fn end_member(scenario: &Scenario, name: &str, exit: ScriptedExit) {
+    let host = scenario.simulation.cluster.hosts().next().unwrap();
+    let member = host.list_running().into_iter().find(|spec| spec.name == name).unwrap();
+    assert!(host.scripted.finish(&member.id, exit));
+}
+
+#[test]
+fn gang_that_loses_a_place_during_its_backoff_is_released() {
+    Layout::new(1).run(async |scenario| {
+        let mut gang = build_group("default", "gang", SIZE).with_devices(1).with_gang(SIZE);
+        gang.manifest["spec"]["backoffLimit"] = json!(1);
+        scenario.submit(gang).await;
+        scenario.wait_for_running("gang", SIZE).await;
+        scenario.submit(build_group("default", "other", 1).with_devices(2)).await;
+        end_member(scenario, "gang", ScriptedExit::Code(1));
+        scenario.wait_for_running("other", 1).await;
+        scenario.wait_for_running("gang", 0).await;
+        scenario.finish("other");
+        scenario.wait_for_running("gang", SIZE).await;
     });
 }
