@@ -2,6 +2,7 @@
 
 use piecework_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions},
+    gang,
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
     items::Parameters,
 };
@@ -22,6 +23,13 @@ const MEBIBYTE: u64 = 1 << 20;
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     explanation.failures = snapshot.failures.iter().map(|g| summarize(snapshot, g)).collect();
+    if let Some(cause) = gang::find_last_stop(&snapshot.job).and_then(|stop| stop.message.as_ref())
+    {
+        explanation.notes.push(format!("The whole gang was stopped because {cause}."));
+    }
+    if gang::is_finishing(&snapshot.job) {
+        explanation.notes.push("Ranks that have succeeded count once the whole gang has.".into());
+    }
     let has_output = |group: &FailureGroup| group.example.exit_code.is_some();
     if snapshot.failures.iter().any(has_output) {
         let target = format!("job/{}", snapshot.name());

@@ -3,7 +3,7 @@
 //! The Job controller keeps its back-off in memory, so its computation is repeated here on the
 //! Pods. The result is too late after a controller restart or with a lower `--job-backoff-cap`.
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -11,7 +11,8 @@ use k8s_openapi::api::{
     core::v1::{ContainerStatus, Pod},
 };
 use piecework_api::{
-    index_set::CompletionIndexes, items::batch::BatchSize, messages::kubelet::parse_restart_delay,
+    gang, index_set::CompletionIndexes, items::batch::BatchSize,
+    messages::kubelet::parse_restart_delay,
 };
 use piecework_reconcile::job::{
     ItemLedger, Settings, backoff, failure_policy, indexed::IndexProgress, per_index, pods,
@@ -31,6 +32,7 @@ pub fn needs_pods(job: &Job) -> bool {
         CompletionIndexes::parse(status.failed_indexes.as_deref().unwrap_or_default(), i32::MAX);
     let finished = i64::from(status.succeeded.unwrap_or(0)) + failed.len();
     let remaining = match spec.completions {
+        _ if gang::is_finishing(job) => 0,
         Some(completions) => i64::from(completions) - finished,
         None if finished > 0 => 0,
         None => i64::MAX,
@@ -73,9 +75,15 @@ fn find_backoff(snapshot: &JobSnapshot) -> Option<(String, Timestamp)> {
         let limit = snapshot.format_retries("backoffLimitPerIndex", limit);
         return Some((format!("{items} will run again ({limit})"), time?));
     }
-    let (succeeded, mut failed): (Vec<&Pod>, Vec<&Pod>) =
+    let (mut succeeded, mut failed): (Vec<&Pod>, Vec<&Pod>) =
         all.into_iter().partition(|pod| pods::has_succeeded(pod));
     failed.retain(|pod| has_failed(pod) && !failure_policy::is_ignored_disruption(spec, pod));
+    if gang::disrupts_all(spec) {
+        // Only one Pod of each attempt counts.
+        succeeded.clear();
+        failed.sort_by_key(|pod| Reverse(pods::estimate_finish_time(pod)));
+        failed.truncate(job.status.as_ref()?.failed?.try_into().ok()?);
+    }
     let record = backoff::compute_next_record(&BackoffRecord::default(), &failed, &succeeded, *now);
     let time = backoff::compute_retry_time(&record, &settings, *now)?;
     let failures = count(record.failures.into(), "failure");

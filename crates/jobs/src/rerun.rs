@@ -7,6 +7,7 @@ use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::ResourceExt;
 use piecework_api::{
     extensions::restore_original_ttls,
+    gang::disrupts_all,
     history::{ContainerRole, JobOutcome, JobRecord},
     index_set::{CompletionIndexes, Position},
     items::{ItemIndexes, LINES_KEY, RERUN_OF_ANNOTATION},
@@ -19,7 +20,7 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
 use crate::{
-    access::pod_spec,
+    access::{job_spec, pod_spec},
     batch::{decode, jobs_path},
     build::{
         command::draw_name_suffix,
@@ -298,6 +299,10 @@ pub async fn add_archived_successes(
     record: &JobRecord,
     job: &mut Job,
 ) -> Result<(), Failure> {
+    if disrupts_all(job_spec(job)) {
+        // The successes may belong to different attempts of the gang.
+        return Ok(());
+    }
     let containers = pod_spec(job).containers.len();
     let items = ItemIndexes::from_job(job).unwrap_or_default();
     let mut positions = Vec::new();

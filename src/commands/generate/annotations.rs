@@ -230,6 +230,8 @@ const CONDITIONS: Section = Section {
     rows: &[
         (extensions::DEPENDENCIES_MET_CONDITION, "`False` while the Job waits for other Jobs."),
         ("piecework.dev/PodCreationBlocked", "A Job with a start deadline cannot create any Pod."),
+        (piecework_api::gang::FINISHING_CONDITION, "A gang has successes that do not count yet."),
+        (piecework_api::gang::STOPPING_CONDITION, "A gang is being stopped as a whole, and why."),
         ("piecework.dev/Started", "The run deadline counts from this condition's transition time."),
         ("piecework.dev/MemoryRaised", "The message lists the raised memory limits."),
         (batch::RETRIES_CONDITION, "The message lists the items of batches that are retried."),

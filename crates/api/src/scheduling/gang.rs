@@ -1,7 +1,7 @@
 //! Gang membership and size (spec/scheduling.md).
 
 use k8s_openapi::api::{
-    batch::v1::{Job, JobSpec},
+    batch::v1::{Job, JobCondition, JobSpec},
     core::v1::Pod,
 };
 
@@ -13,6 +13,34 @@ pub const MIN_COUNT_ANNOTATION: &str = "piecework.dev/gang-min-count";
 
 /// The `DisruptionTarget` reason of a Pod that was evicted because its gang cannot be completed.
 pub const RELEASE_REASON: &str = "GangReleasedByScheduler";
+
+/// The Job condition that is `True` while the members of a gang are stopped together. Its reason
+/// and message keep naming the latest cause afterwards.
+pub const STOPPING_CONDITION: &str = "piecework.dev/GangStopping";
+
+/// The Job condition that is `True` while a gang has successes that are not counted yet, because
+/// its other members can still fail.
+pub const FINISHING_CONDITION: &str = "piecework.dev/GangFinishing";
+
+/// Returns whether the Job has the disruption mode `all`.
+pub fn disrupts_all(spec: &JobSpec) -> bool {
+    let mode = spec.scheduling.as_ref().and_then(|scheduling| scheduling.disruption_mode.as_ref());
+    mode.is_some_and(|mode| mode.all.is_some())
+}
+
+/// Returns the Job's [`STOPPING_CONDITION`], whatever its status.
+pub fn find_last_stop(job: &Job) -> Option<&JobCondition> {
+    find_condition(job, STOPPING_CONDITION)
+}
+
+/// Returns whether the Job's [`FINISHING_CONDITION`] is `True`.
+pub fn is_finishing(job: &Job) -> bool {
+    find_condition(job, FINISHING_CONDITION).is_some_and(|found| found.status == "True")
+}
+
+fn find_condition<'a>(job: &'a Job, type_: &str) -> Option<&'a JobCondition> {
+    job.status.as_ref()?.conditions.as_ref()?.iter().find(|found| found.type_ == type_)
+}
 
 /// Returns the gang's `minCount`, which defaults to the parallelism, or `None` for other Jobs.
 pub fn min_count(spec: &JobSpec) -> Option<i32> {
@@ -32,6 +60,8 @@ pub fn compute_quorum(job: &Job) -> Option<usize> {
     let succeeded =
         i64::from(status.and_then(|status| status.succeeded).unwrap_or(0)) + uncounted as i64;
     let remaining = match spec.completions.map(i64::from) {
+        // A member can succeed before the last one is bound.
+        _ if is_finishing(job) => 0,
         Some(completions) => {
             let failed = status.and_then(|status| status.failed_indexes.as_deref());
             let failed =

@@ -11,7 +11,6 @@ const fn row(pattern: &'static str, when: RejectWhen, message: &'static str) -> 
 
 /// Unsupported fields of a Job's `spec`, excluding its template.
 pub const JOB: &[Restriction] = &[
-    row("scheduling.disruptionMode.all", Present, "preempts and evicts Pods individually"),
     row("scheduling.resourceClaims", Set, "does not allocate devices by claims"),
     row("scheduling.schedulingConstraints", Set, "does not place gangs by topology"),
 ];
@@ -264,6 +263,7 @@ pub const SUPPORTED_JOB_FIELDS: &[&str] = &[
     "maxFailedIndexes",
     "podFailurePolicy.**",
     "podReplacementPolicy",
+    "scheduling.disruptionMode.all",
     "scheduling.disruptionMode.single",
     "scheduling.schedulingPolicy.basic",
     "scheduling.schedulingPolicy.gang.minCount",

@@ -54,7 +54,7 @@ fn error_names_unsupported_field() {
                     "suspend": true,
                     "jobTemplate": {
                         "spec": {
-                            "scheduling": {"disruptionMode": {"all": {}}},
+                            "scheduling": {"resourceClaims": [{"name": "a"}]},
                             "template": {"spec": {"os": {"name": "windows"}}},
                         },
                     },
@@ -62,8 +62,8 @@ fn error_names_unsupported_field() {
             })
         ),
         [
-            "spec.jobTemplate.spec.scheduling.disruptionMode.all: Forbidden: piecework preempts \
-             and evicts Pods individually",
+            "spec.jobTemplate.spec.scheduling.resourceClaims: Forbidden: piecework does not \
+             allocate devices by claims",
             "spec.jobTemplate.spec.template.spec.os.name: Forbidden: piecework runs Linux \
              containers only",
         ]

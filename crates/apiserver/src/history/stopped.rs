@@ -46,7 +46,8 @@ fn was_suspended(job: &Value, pod: &Value) -> bool {
 /// Returns whether the loss of `pod` is a failure for its Job.
 pub(super) fn is_needed(job: &Value, pod: &Value) -> bool {
     let is_true = |type_| find_condition(job, type_, "True").is_some();
-    let is_excused = is_requeued(pod) && meta::is_deleting(pod);
+    let disrupts_all = job["spec"]["scheduling"]["disruptionMode"]["all"].is_object();
+    let is_excused = (is_requeued(pod) || disrupts_all) && meta::is_deleting(pod);
     !is_excused
         && !was_suspended(job, pod)
         && !meta::is_deleting(job)

@@ -34,6 +34,14 @@ pub fn is_finished(job: &Job) -> bool {
     })
 }
 
+/// Turns a `True` condition to `False`, and keeps its reason and message.
+pub(super) fn clear(status: &mut JobStatus, type_: &str, now: Timestamp) {
+    if let Some(old) = find_true(status, type_).cloned() {
+        let [reason, message] = [old.reason, old.message].map(Option::unwrap_or_default);
+        set(status, type_, "False", &reason, &message, now);
+    }
+}
+
 /// Adds or replaces a condition. Returns `false` if its status, reason and message already match.
 pub fn set(
     status: &mut JobStatus,

@@ -49,6 +49,8 @@ mod disruption_tests;
 #[cfg(test)]
 mod extension_tests;
 #[cfg(test)]
+mod gang_tests;
+#[cfg(test)]
 mod index_audit;
 #[cfg(test)]
 mod indexed_scenario_tests;

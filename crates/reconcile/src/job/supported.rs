@@ -12,13 +12,11 @@ pub fn find_unsupported_fields(spec: &JobSpec, settings: &Settings) -> Vec<Unsup
     const NO_SCHEDULER: &str = "this Job controller runs without piecework's scheduler, so the \
         Pods would be placed individually; use the cluster's own Job controller";
     let Some(scheduling) = &spec.scheduling else { return Vec::new() };
-    let disrupts_all = scheduling.disruption_mode.as_ref().is_some_and(|mode| mode.all.is_some());
     let has_claims = scheduling.resource_claims.iter().flatten().next().is_some();
     let constraints = scheduling.scheduling_constraints.as_ref();
     let has_topology = constraints.is_some_and(|constraints| constraints.topology.is_some());
     let lacks_scheduler = gang::min_count(spec).is_some() && !settings.has_gang_scheduler;
     [
-        (disrupts_all, "spec.scheduling.disruptionMode.all", UNIMPLEMENTED),
         (has_claims, "spec.scheduling.resourceClaims", UNIMPLEMENTED),
         (has_topology, "spec.scheduling.schedulingConstraints", UNIMPLEMENTED),
         (lacks_scheduler, "spec.scheduling.schedulingPolicy.gang", NO_SCHEDULER),

@@ -200,6 +200,8 @@ impl Audit {
             || is_oom_retry(job, pod)
             || policy::is_interrupted(pod)
             || policy::is_gang_released(pod);
+        let is_gang_stopping = policy::disrupts_all(job)
+            && (failing || find_true_condition(job, "piecework.dev/GangStopping").is_some());
         let is_index_listed = |list: &str| {
             completion_index(pod)
                 .is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
@@ -209,6 +211,8 @@ impl Audit {
             // It may have succeeded after the controller counted it as failed (see
             // `check_counters`).
             _ if as_failed => Some(CountAs::Failed),
+            // A gang that stops as a whole counts only the failure that was recorded.
+            _ if is_gang_stopping => Some(CountAs::Ignored),
             // Once the success criteria are met, remaining Pods only lose their finalizer (4.10.2),
             // even if they have since succeeded.
             "Succeeded" if criteria_met && is_deleting(pod) => Some(CountAs::Optional),

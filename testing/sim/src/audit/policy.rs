@@ -23,6 +23,11 @@ pub fn is_failure_ignored(job: &Value, pod: &Value) -> bool {
         .is_some_and(|rule| rule["action"] == "Ignore")
 }
 
+/// Returns whether the Job's Pods stop and restart together.
+pub fn disrupts_all(job: &Value) -> bool {
+    job["spec"]["scheduling"]["disruptionMode"]["all"].is_object()
+}
+
 /// Returns whether the scheduler evicted the Pod because its gang could not be completed. That is
 /// not a failure.
 pub fn is_gang_released(pod: &Value) -> bool {

@@ -456,7 +456,7 @@ fn reports_unsupported_fields_with_validation_errors() {
         actual,
         &[
             "spec.parallelism: Invalid value: -1",
-            "spec.scheduling.disruptionMode.all: Forbidden: piecework",
+            "spec.scheduling.disruptionMode.all: Forbidden: requires",
         ],
         "scheduling",
     );

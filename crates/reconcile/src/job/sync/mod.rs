@@ -5,6 +5,7 @@
 //! replacement is created.
 
 mod batches;
+mod gangs;
 mod recording;
 
 use std::collections::BTreeSet;
@@ -17,10 +18,12 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{attempts::is_command, extensions::JobExtensions, time::truncate_to_seconds};
+use piecework_api::{
+    attempts::is_command, extensions::JobExtensions, gang, time::truncate_to_seconds,
+};
 
 use super::{
-    Plan, Stage, TrackedState, abort, backoff,
+    Plan, Stage, TrackedState, abort, backoff, conditions,
     count::PodTally,
     creation, deadlines,
     dependencies::{self, Readiness},
@@ -133,6 +136,12 @@ impl<'a> JobSync<'a> {
             return self.run_batches(stored);
         }
         let snapshot = JobSnapshot::new(&self);
+        if gang::disrupts_all(self.spec) {
+            if !self.has_gang_succeeded(&snapshot) {
+                return self.run_gang(snapshot);
+            }
+            conditions::clear(&mut self.status, gang::FINISHING_CONDITION, self.now);
+        }
         let decided = outcome::decide(
             self.spec,
             &self.status,

@@ -6,7 +6,7 @@ use piecework_scripted_runtime::ScriptedExit;
 use serde_json::json;
 
 use super::scenario::{Layout, Scenario, build_group};
-use crate::{cluster::Component, devices::DEVICES_PER_NODE};
+use crate::{audit::JOBS, cluster::Component, devices::DEVICES_PER_NODE, workload::PodChange};
 
 const CONTROLLERS: Component = Component::Controllers(0);
 /// The names of the competing Jobs and of their namespaces.
@@ -134,4 +134,44 @@ fn gang_that_loses_a_place_during_its_backoff_is_released() {
         scenario.finish("other");
         scenario.wait_for_running("gang", SIZE).await;
     });
+}
+
+#[test]
+fn gang_restarts_as_a_whole_and_counts_each_failure_once() {
+    for (seed, mode) in (1..).zip(["Indexed", "NonIndexed", "Indexed", "NonIndexed"]) {
+        Layout::new(seed).run(async |scenario| {
+            let mut gang = build_group("default", "gang", SIZE).with_devices(1).with_gang(SIZE);
+            let spec = &mut gang.manifest["spec"];
+            spec["scheduling"]["disruptionMode"] = json!({"all": {}});
+            spec["completionMode"] = json!(mode);
+            spec["backoffLimit"] = json!(1);
+            scenario.submit(gang).await;
+            scenario.wait_for_running("gang", SIZE).await;
+
+            // Disrupting one member frees the devices of all.
+            scenario.submit(build_group("default", "big", 1).with_devices(DEVICES_PER_NODE)).await;
+            scenario.advance(SETTLE_SECONDS).await;
+            scenario.simulation.users.change_pod("gang", 0, PodChange::Disrupt).await.unwrap();
+            scenario.wait_for_running("big", 1).await;
+            scenario.finish("big");
+            scenario.wait_for_running("gang", SIZE).await;
+            scenario.assert_no_failures();
+
+            end_member(scenario, "gang", ScriptedExit::Code(0));
+            scenario.advance(SETTLE_SECONDS).await;
+            end_member(scenario, "gang", ScriptedExit::Code(1));
+            end_member(scenario, "gang", ScriptedExit::Code(1));
+            scenario.advance(seed - 1).await;
+            scenario.simulation.crash(CONTROLLERS).await.unwrap();
+            scenario.simulation.restart(CONTROLLERS).await.unwrap();
+            scenario.wait_for_running("gang", SIZE).await;
+            scenario.finish("gang");
+            let is_counted = |now: &Scenario| {
+                let mut statuses = now.simulation.audit.list(JOBS).map(|job| &job["status"]);
+                statuses.any(|status| status["succeeded"] == SIZE && status["failed"] == 1)
+            };
+            assert!(scenario.wait_until(is_counted).await);
+            assert_eq!(scenario.count_started("gang"), 3 * SIZE);
+        });
+    }
 }
