@@ -9,8 +9,9 @@ use piecework_harness::host_test;
 #[track_caller]
 fn check(directory: &Path, line: &str, code: i32, phrase: &str) {
     let mut command = Command::new(binary_path());
-    command.env_remove("KUBECONFIG").current_dir(directory).args(line.split(' '));
-    let output = command.arg("--data-dir").arg(directory.join("data")).output().unwrap();
+    let (verb, arguments) = line.split_once(' ').unwrap();
+    command.env_remove("KUBECONFIG").current_dir(directory).args([verb, "--data-dir"]);
+    let output = command.arg(directory.join("data")).args(arguments.split(' ')).output().unwrap();
     assert_eq!(output.status.code(), Some(code), "{}", text(&output));
     assert!(text(&output).contains(phrase), "no {phrase:?} in:\n{}", text(&output));
 }
@@ -48,7 +49,7 @@ fn run_rejects_invalid_and_oversized_gangs() {
 }
 
 #[host_test(Root)]
-fn rerun_shrinks_a_gang_to_its_failed_items() {
+fn rerun_repeats_a_whole_gang() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();
     import_busybox(&directory.join("data"));
@@ -62,4 +63,31 @@ fn rerun_shrinks_a_gang_to_its_failed_items() {
     fs::write(directory.join("job.yaml"), manifest).unwrap();
     check(directory, "run job.yaml", 1, "trio");
     check(directory, "rerun trio --failed -j 3 --env FIX=yes", 0, "trio");
+    check(directory, "why trio-rerun-1", 0, "3 of 3 succeeded");
+}
+
+/// Rank 0 exits as soon as it has answered rank 1, which then fails unless `FIX` is set.
+const RANK_SCRIPT: &str = r#"
+if [ "$RANK" = 0 ]; then echo "one of $WORLD_SIZE" | nc -l -p "$MASTER_PORT"; exit; fi
+until nc -w 2 "$PET_MASTER_ADDR" "$PET_MASTER_PORT" < /dev/null | grep one; do sleep 0.1; done
+test -n "$FIX"
+"#;
+
+#[host_test(Root)]
+fn ranks_find_each_other_in_retries_and_reruns() {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    import_busybox(&directory.join("data"));
+    fs::write(directory.join("rank.sh"), RANK_SCRIPT).unwrap();
+    let run = "run --name pair --image busybox --here --gang 2 --timeout 30s";
+    check(directory, &format!("{run} --array 0-1 -- true"), 2, "combined with --array");
+    check(directory, &format!("{run} --retries 1 -- sh rank.sh"), 1, "because rank 1 ");
+    check(directory, "results pair", 1, "item 0 is missing");
+    check(directory, "rerun pair -j 1", 2, "combined with --parallelism");
+    check(directory, "rerun pair --failed --env FIX=yes", 0, "one of 2");
+    check(directory, "results pair", 0, "one of 2");
+
+    fs::write(directory.join("job.yaml"), build_gang("true") + "      subdomain: peers\n").unwrap();
+    check(directory, "run job.yaml", 0, "trio");
+    check(directory, "rerun trio", 2, "names such as trio-0.peers");
 }

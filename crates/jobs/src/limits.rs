@@ -64,3 +64,6 @@ pub const WHY_MAX_EXAMPLES: usize = 5;
 
 /// How long `why` waits for the log of a Pod.
 pub const WHY_LOG_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The largest `--gang`. The names of all members must fit into one environment variable.
+pub const MAX_GANG_SIZE: i64 = 1000;

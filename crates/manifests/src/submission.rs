@@ -17,7 +17,7 @@ use piecework_jobs::{
     manifest::{read_job, write_job},
     submit::{
         created::{CreatedJob, delete},
-        dependencies,
+        dependencies, gang,
         inputs::{self, CreatedInput},
         preflight,
         request::SubmitRequest,
@@ -195,6 +195,7 @@ impl<'a> Submission<'a> {
     ) -> Result<(), RunError> {
         let (client, caller) = (self.client, self.request.caller.as_ref());
         if let Some(mut typed) = read_job(&job) {
+            gang::assign_port(client, &mut typed).await?;
             inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
             write_job(&mut job, &typed)?;
         }
@@ -205,8 +206,8 @@ impl<'a> Submission<'a> {
         let name = created.object.qualified_name();
         reporter.report(&format!("{name} created{}", server.unwrap_or_default()));
         self.all_jobs.push(created.clone());
-        self.jobs.push(created);
-        Ok(())
+        self.jobs.push(created.clone());
+        Ok(gang::create_service(client, &created).await?)
     }
 
     async fn post(&self, object: &Value, dry_run: &str) -> Result<Value, Failure> {

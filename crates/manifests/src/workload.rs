@@ -13,7 +13,7 @@ use piecework_jobs::{
     batch::decode,
     build::{
         command::{build, draw_name_suffix},
-        host, portability, preview,
+        gang, host, portability, preview,
         sources::{Grid, read_file},
         spec::CommandSpec,
     },
@@ -73,6 +73,7 @@ impl Workload {
     ///
     /// Fails if the input is unusable, the Job is invalid, or a named Job has no items.
     pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Option<Self>, Failure> {
+        gang::check_options(spec)?;
         let grid = Grid::load(&spec.sources, &read_file)?;
         if grid.as_ref().is_some_and(|grid| grid.count_items() == 0) {
             // `results NAME` and `--after NAME` would take an earlier Job for this one.
@@ -164,6 +165,11 @@ impl Workload {
         self.jobs().any(|job| fields::uses_host(&job))
     }
 
+    /// Returns whether a Job was built with `--gang`.
+    pub fn uses_gang(&self) -> bool {
+        self.jobs().any(|job| gang::uses_gang(&job))
+    }
+
     /// Returns whether a Job reads the standard input of this process.
     pub fn reads_stdin(&self) -> bool {
         self.jobs().any(|job| fields::reads_stdin(&job))
@@ -243,8 +249,9 @@ impl Workload {
         namespace: Option<&str>,
         reporter: &dyn Reporter,
     ) -> Result<Vec<Value>, Failure> {
-        let mut objects =
-            Vec::from_iter(self.documents.into_iter().map(|document| document.object));
+        let service = self.decode_only_job().as_ref().and_then(gang::build_service);
+        let mut objects = Vec::from_iter(service);
+        objects.extend(self.documents.into_iter().map(|document| document.object));
         for object in &mut objects {
             if let Some(job) = &mut read_job(object)
                 && (fields::is_command_job(job)

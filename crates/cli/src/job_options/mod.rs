@@ -18,6 +18,7 @@ use piecework_jobs::{
         },
     },
     history::parse_job,
+    limits::MAX_GANG_SIZE,
 };
 
 pub use self::items::ItemOptions;
@@ -54,6 +55,9 @@ pub struct CommandOptions {
     /// Give the command a terminal; implies --interactive.
     #[arg(short, long)]
     pub tty: bool,
+    /// Run N copies that start, stop and restart together, with the variables that torchrun reads.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=MAX_GANG_SIZE))]
+    pub gang: Option<u16>,
     #[command(flatten)]
     pub items: ItemOptions,
     #[command(flatten)]
@@ -219,6 +223,7 @@ impl From<CommandOptions> for CommandSpec {
             name: options.name,
             image: options.image,
             host: options.host,
+            gang: options.gang,
             sources: options.items.sources,
             shell: options.items.shell,
             replace: options.items.replace,

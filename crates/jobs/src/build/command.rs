@@ -21,7 +21,7 @@ use piecework_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    arguments, execution,
+    arguments, execution, gang,
     sources::{Grid, Source},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
@@ -101,8 +101,12 @@ pub fn build(
         spec.backoff_limit_per_index = Some(0);
         execution::set_items(&mut job, &items)?;
     }
+    if let Some(size) = options.gang {
+        gang::apply(&mut job, size)?;
+    }
+    let parallelism = options.gang.map(u32::from).or(options.execution.parallelism);
     let execution = ExecutionSpec {
-        parallelism: options.execution.parallelism.or(Some(caller.cpus.max(1))),
+        parallelism: parallelism.or(Some(caller.cpus.max(1))),
         retries: options.execution.retries.or(Some(0)),
         ..options.execution.clone()
     };

@@ -74,14 +74,6 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     if let Some(parallelism) = options.parallelism {
         let completions = spec.completions.map_or(i64::MAX, i64::from);
         spec.parallelism = Some(narrow("--parallelism", completions.min(parallelism.into()))?);
-        // A gang may not be larger than the parallelism. It shrinks only if fewer items are left.
-        if let Some(scheduling) = &mut spec.scheduling
-            && let Some(policy) = &mut scheduling.scheduling_policy
-            && let Some(gang) = &mut policy.gang
-            && spec.completions.is_some()
-        {
-            gang.min_count = gang.min_count.min(spec.completions);
-        }
     }
     if let Some(retries) = options.retries {
         match &mut spec.backoff_limit_per_index {

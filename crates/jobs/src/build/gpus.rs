@@ -9,6 +9,7 @@ use k8s_openapi::api::{
 use piecework_api::{names, quantity::Quantity, usage::is_gpu};
 use piecework_client::untyped::Failure;
 
+use super::gang;
 use crate::access::{iter_limits, pod_spec, pod_spec_mut, set_resource};
 
 /// The kind that is assumed if the nodes are unknown.
@@ -93,6 +94,7 @@ pub fn find_kind(job: &Job) -> Option<String> {
 
 /// Replaces the GPUs of the main containers that have any, or else gives them to the first one.
 pub fn apply(job: &mut Job, kind: &str, count: u16) {
+    gang::update_variable(job, gang::SLOTS_VARIABLE, count.max(1));
     let containers = &mut pod_spec_mut(job).containers;
     let is_replaced = |name: &String| name == kind || is_gpu(name);
     let has_gpus = |container: &Container| iter_limits(container).any(is_replaced);

@@ -1,16 +1,20 @@
 //! Derives a new Job from a finished one.
 
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
-use kube::core::ObjectMeta;
+use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
     extensions::{self, DependencyKind},
+    gang::min_count,
     items::{INPUTS_ANNOTATION, ItemIndexes, RERUN_OF_ANNOTATION},
     names::MAX_LABEL_BYTES,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_client::untyped::Failure;
+use piecework_reconcile::job::conditions::{COMPLETE, find_true};
 
-use super::{command::generate_inputs_name, execution, spec::ExecutionSpec, validate::validate};
+use super::{
+    command::generate_inputs_name, execution, gang, spec::ExecutionSpec, validate::validate,
+};
 use crate::{
     access::{find_annotation, job_spec, job_spec_mut, job_status, remove_keys, set_annotation},
     fields::{find_inputs, is_command_job},
@@ -37,8 +41,14 @@ pub enum Portion {
 }
 
 /// Returns what has succeeded neither in `job` nor in `reruns`, or `None` if nothing is left.
+/// A gang remains as a whole until one of them is complete.
 pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
-    let jobs = reruns.iter().chain([job]);
+    let mut jobs = reruns.iter().chain([job]);
+    if min_count(job_spec(job)).is_some() {
+        return jobs
+            .all(|job| find_true(job_status(job), COMPLETE).is_none())
+            .then_some(Portion::All);
+    }
     if let Some(items) = ItemIndexes::from_job(job) {
         let remaining = jobs.fold(items, |rest, job| rest.difference(&ItemIndexes::completed(job)));
         return (!remaining.is_empty()).then_some(Portion::Items(remaining));
@@ -79,7 +89,7 @@ pub fn format_name(job: &Job, number: u64) -> String {
 ///
 /// # Errors
 ///
-/// Fails if `changes` make the Job invalid.
+/// Fails if `changes` make the Job invalid, or if its Pods would not find each other.
 pub fn build(
     earlier: &Job,
     name: &str,
@@ -108,7 +118,11 @@ pub fn build(
         Portion::Completions(count) => job_spec_mut(&mut job).completions = Some(*count),
         Portion::All | Portion::Items(_) => {}
     }
+    if gang::uses_gang(&job) {
+        gang::check_execution(changes)?;
+    }
     execution::apply(&mut job, changes)?;
+    gang::rename_members(&mut job, &earlier.name_any())?;
     if is_command_job(&job) {
         validate(&job)?;
     }

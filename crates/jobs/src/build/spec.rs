@@ -16,6 +16,7 @@ pub struct CommandSpec {
     pub name: Option<String>,
     pub image: Option<String>,
     pub host: bool,
+    pub gang: Option<u16>,
     pub sources: Vec<Source>,
     pub shell: bool,
     pub replace: Option<String>,

@@ -37,6 +37,7 @@ use super::{
 };
 use crate::{
     access::{job_spec, job_status, pod_spec},
+    build::gang::uses_gang,
     fields::{has_retries, has_terminal, is_command_job, is_single_command, uses_batches},
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS, SPOOL_MEMORY_BYTES},
@@ -226,7 +227,8 @@ impl LogReaders {
             }
         };
         let only = jobs.first().filter(|_| jobs.len() == 1).map(|created| &created.job);
-        let collated = only.filter(|job| order.collates(job, is_terminal[0]));
+        // Whether the output of a gang's member is final is known only when the Job ends.
+        let collated = only.filter(|job| !uses_gang(job) && order.collates(job, is_terminal[0]));
         let is_live = !prefix && collated.is_none() && only.is_some_and(is_single_command);
         let mut readers = Self {
             client: client.clone(),

@@ -2,6 +2,7 @@
 
 pub mod created;
 pub mod dependencies;
+pub mod gang;
 pub mod inputs;
 mod namespace_policy;
 pub mod preflight;

@@ -31,6 +31,11 @@ pub async fn submit_and_follow(
                 "--keep-order needs a Job made from options; use `piecework results` instead",
             ));
         }
+        if request.output.keep_order && workload.uses_gang() {
+            return Err(RunError::rejected(
+                "--gang cannot be combined with --keep-order; use `piecework results` instead",
+            ));
+        }
         let stages = plan_stages(&workload.documents, &request.submit)?;
         let submission =
             Submission::prepare(&context.client, &request.submit, &mut workload, progress).await?;

@@ -1,0 +1,90 @@
+//! Gives a `--gang` Job its place to meet: a port of the host, or a Service.
+
+use std::{
+    collections::BTreeSet,
+    net::{Ipv4Addr, TcpListener},
+    ops::Range,
+};
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, watcher::list},
+};
+use piecework_reconcile::job::conditions::is_finished;
+use serde_json::json;
+
+use super::created::CreatedJob;
+use crate::{
+    access::{find_variable, main_container},
+    batch::{decode, jobs_path},
+    build::gang::{PORT_VARIABLE, build_service, update_variable, uses_gang},
+    fields::{MANAGED_BY_LABEL, MANAGER, uses_host},
+};
+
+/// Below torchrun's default, node ports and the kernel's ephemeral ports.
+const HOST_PORTS: Range<u16> = 10_300..29_400;
+
+/// Gives a `--host` gang a port that is free, and that no unfinished Job of its namespace has.
+///
+/// # Errors
+///
+/// Fails if the Jobs cannot be listed, or if no port is left.
+pub async fn assign_port(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
+    if !uses_gang(job) || !uses_host(job) {
+        return Ok(());
+    }
+    let (others, _) = list(client, &jobs_path(&job.namespace().unwrap_or_default())).await?;
+    let others = others.iter().filter_map(|other| decode::<Job>(other).ok());
+    let taken: BTreeSet<u16> =
+        others.filter(|other| !is_finished(other)).filter_map(|other| find_port(&other)).collect();
+    // Process IDs keep apart the gangs that cannot be listed: those of simultaneous commands, other
+    // users and other servers.
+    let offset = std::process::id() as usize % HOST_PORTS.len();
+    let mut ports = HOST_PORTS.skip(offset).chain(HOST_PORTS.take(offset));
+    let is_free = |port: &u16| {
+        !taken.contains(port) && TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok()
+    };
+    let port = ports.find(is_free).ok_or_else(|| {
+        Failure::usage("--gang found no free port on this host; use --image instead of --host")
+    })?;
+    update_variable(job, PORT_VARIABLE, port);
+    Ok(())
+}
+
+fn find_port(job: &Job) -> Option<u16> {
+    find_variable(main_container(job), PORT_VARIABLE)?.value.as_ref()?.parse().ok()
+}
+
+/// Creates the Service of a gang as a dependent of its Job. Does nothing for other Jobs.
+///
+/// # Errors
+///
+/// Fails if a request fails, or if an unrelated Service has the name.
+pub async fn create_service(client: &ApiClient, created: &CreatedJob) -> Result<(), Failure> {
+    let CreatedJob { object, uid, job, .. } = created;
+    let Some(mut service) = build_service(job) else { return Ok(()) };
+    service["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid}]);
+    let name = service["metadata"]["name"].as_str().unwrap_or_default();
+    let collection = format!("/api/v1/namespaces/{}/services", escape(&object.namespace));
+    let path = format!("{collection}/{}", escape(name));
+    // The garbage collector may be about to delete the Service of an earlier Job of this name.
+    let removal = match client.get(&path).await {
+        Ok(old)
+            if old["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
+                && old["spec"]["selector"] == service["spec"]["selector"] =>
+        {
+            client.delete(&path, &json!({})).await.map(drop)
+        }
+        Ok(_) => Err(Failure::usage(format!(
+            "--gang needs to create service/{name}, which exists; choose another --name"
+        ))),
+        Err(failure) => Err(failure),
+    };
+    match removal {
+        Err(failure) if !failure.is_not_found() => Err(failure),
+        _ => client.post(&collection, &service).await.map(drop),
+    }
+}
