@@ -50,9 +50,11 @@ pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
 
 /// Returns what an attempt of `job` has used, or `None` if nothing was measured.
 pub fn charge_attempt(job: &JobRecord, attempt: &Attempt) -> Option<UsageRow> {
-    let end = attempt.finished_at;
-    let latest_start = end.checked_sub(SignedDuration::from_micros(1)).ok()?;
-    let start = attempt.started_at?.clamp(end.checked_sub(MAX_DURATION).ok()?, latest_start);
+    // A batch's own processes can write its times. The API server has limited those in the future.
+    let created = attempt.created_at.max(job.metadata.creation_timestamp);
+    let earliest = created.max(attempt.finished_at.checked_sub(MAX_DURATION).ok()?);
+    let start = attempt.started_at?.max(earliest);
+    let end = attempt.finished_at.max(start.checked_add(SignedDuration::from_micros(1)).ok()?);
     let seconds = end.duration_since(start).as_secs_f64();
     let cpu = attempt.cpu_microseconds.map(|time| ("cpu".to_owned(), time as f64 / 1e6));
     let memory = attempt.peak_memory_bytes.map(|peak| ("memory".to_owned(), peak as f64 * seconds));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use jiff::SignedDuration;
 use piecework_api::{
     extensions::COMMAND_ANNOTATION,
     history::{
@@ -34,6 +35,8 @@ use crate::{
     strategy::{HistoryRole, KindStrategy},
 };
 
+/// How far the times of an attempt may be ahead of this server's clock.
+const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 const CONTAINER_FIELDS: Projection =
     Only(&[("name", All), ("resources", All), ("restartPolicy", All)]);
 /// The fields from which attempts are derived.
@@ -176,8 +179,12 @@ impl History {
         job_name: Option<&str>,
     ) -> ApiResult<()> {
         let origin = self.resolve_origin(namespace).await?;
-        // Nodes classify the exit of a child like any other.
+        let latest = self.storage.now() + MAX_CLOCK_SKEW;
         for AttemptEntry { attempt, .. } in &mut entries {
+            // Every hour of an attempt becomes a permanent row of the usage ledger.
+            attempt.started_at = attempt.started_at.map(|time| time.min(latest));
+            attempt.finished_at = attempt.finished_at.min(latest);
+            // Nodes classify the exit of a child like any other.
             if attempt.container_role == ContainerRole::Child {
                 attempt.mark_child();
             }

@@ -528,3 +528,20 @@ async fn usage_counts_each_bound_pod_once_despite_a_failing_archive() {
     assert_eq!(server.store.usage("/usage-charges/").in_directory, 0);
     server.delete(PATH, None).await.expect(405);
 }
+
+#[tokio::test]
+async fn forged_times_are_charged_only_within_the_life_of_the_job() {
+    let (server, archive) = server_with_archive().await;
+    let uid = get_uid(&server.post(JOBS, &job("forger")).await.expect(201));
+    for (start, end) in [(1990, 1992), (2025, 2027), (2100, 2102)] {
+        let [start, end] = [start, end].map(|year| format!("{year}-01-01T00:00:00Z"));
+        let attempt =
+            json!({"podUid": end, "startedAt": start, "finishedAt": end, "cpuMicroseconds": 1});
+        let path = format!("{RECORDS}/{uid}/attempts");
+        server.post(&path, &json!({"items": [attempt]})).await.expect(200);
+    }
+    let end = "2200-01-01T00:00:00Z".parse().unwrap();
+    let rows = archive.report_usage(Timestamp::UNIX_EPOCH, end, &[], true).unwrap().items;
+    let periods = Vec::from_iter(rows.iter().map(|row| format!("{:.0} {:.0}", row.start, row.end)));
+    assert_eq!(periods, ["2026-01-01T00:00:00Z 2026-01-01T01:00:00Z"]);
+}

@@ -50,6 +50,8 @@ pub struct JournalReader {
     /// Whether each finished item succeeded, in the plan's order.
     results: Vec<bool>,
     running_since: Option<Timestamp>,
+    /// When the previous item ended. Items cannot overlap, so no time is charged twice.
+    idle_since: Timestamp,
     elapsed: Duration,
 }
 
@@ -80,6 +82,7 @@ impl JournalReader {
             reported: usize::from_le_bytes(reported),
             results: Vec::new(),
             running_since: None,
+            idle_since: Timestamp::UNIX_EPOCH,
             elapsed: Duration::ZERO,
         })
     }
@@ -90,7 +93,7 @@ impl JournalReader {
         while self.results.len() < self.plan.items.len() {
             let exit = match (self.peek_record()?, self.running_since) {
                 (Record::Start(time), None) => {
-                    self.running_since = Some(to_timestamp(time));
+                    self.running_since = Some(to_timestamp(time).max(self.idle_since));
                     self.line.clear();
                     continue;
                 }
@@ -132,6 +135,7 @@ impl JournalReader {
     pub fn finish_running(&mut self, has_succeeded: bool, time: Timestamp) {
         if let Some(start) = self.running_since.take() {
             self.results.push(has_succeeded);
+            self.idle_since = time;
             self.elapsed += Duration::try_from(time.duration_since(start)).unwrap_or_default();
         }
     }

@@ -190,3 +190,14 @@ fn values_are_substituted_once() {
     let item = PlannedItem { values: vec!["@1;".into(), "b".into()], ..PlannedItem::default() };
     assert_eq!(plan.substitute("a@0;@1;1 @2;@é@", &item), "a@1;b1 @2;@é@");
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_item_cannot_start_before_the_previous_one_ended() {
+    let mut batch = Batch::new(2);
+    batch.run_item("", Some(0));
+    let forged = serde_json::to_string(&piecework_runner::journal::Record::Start(1)).unwrap();
+    batch.append_to_journal(&format!("{forged}\n"));
+    batch.finish(Some(false)).await;
+    let entries = batch.server.take_received().1;
+    assert_eq!(entries[1].attempt.started_at, Some(entries[0].attempt.finished_at));
+}
