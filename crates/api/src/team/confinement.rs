@@ -106,6 +106,7 @@ fn check_host_processes(spec: &Value, account: &AccountId) -> Vec<String> {
     }
     let read_user = |owner: &Value| owner["securityContext"]["runAsUser"].as_i64();
     for (path, container) in iter_containers(spec) {
+        violations.extend(check_host_handlers(&path, container));
         if container["image"] != host_process::IMAGE {
             violations.push(format!("{path}.image must be {}", host_process::IMAGE));
         } else if read_user(container).or(read_user(spec)) != Some(i64::from(account.uid)) {
@@ -113,6 +114,19 @@ fn check_host_processes(spec: &Value, account: &AccountId) -> Vec<String> {
                 "securityContext.runAsUser must be {} for the host process {path}",
                 account.uid
             ));
+        }
+    }
+    violations
+}
+
+/// The agent would connect as root to any port of the node, whose address a host process shares.
+fn check_host_handlers(path: &str, container: &Value) -> Vec<String> {
+    let probes = ["livenessProbe", "readinessProbe", "startupProbe"];
+    let mut violations = Vec::new();
+    for field in probes.into_iter().chain(["lifecycle.postStart", "lifecycle.preStop"]) {
+        let handler = field.split('.').fold(container, |parent, name| &parent[name]);
+        if ["grpc", "httpGet", "tcpSocket"].into_iter().any(|kind| !handler[kind].is_null()) {
+            violations.push(format!("{path}.{field} would connect to the node as root (use exec)"));
         }
     }
     violations

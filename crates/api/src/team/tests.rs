@@ -50,6 +50,7 @@ fn names_each_forbidden_field() {
         (debug(json!({"image": IMAGE, "securityContext": {"runAsUser": 0}})), "runAsUser"),
         (json!({"containers": [{"image": IMAGE}, {"image": "a"}]}), "containers[1].image"),
         (json!({"hostUsers": false, "containers": [{"image": IMAGE}]}), "hostUsers"),
+        (debug(json!({"image": IMAGE, "lifecycle": {"preStop": {"httpGet": {}}}})), "preStop"),
         (json!({"nodeName": "n"}), "nodeSelector"),
         (json!({"schedulerName": "mine"}), "schedulerName"),
         (json!({"tolerations": [{"operator": "Exists"}]}), "tolerations[0]"),
