@@ -1,11 +1,13 @@
 //! Restricts the objects in a namespace that belongs to a Unix account (spec/team.md).
 //!
-//! The rules for Pods and claims ignore the requester, because controllers write on a member's
-//! behalf. An update is checked only if it changes what the rules read, so that status writes and
+//! The rules for the specs of Pods and claims ignore the requester, because controllers write for
+//! members. An update is checked only if it changes what the rules read, so that status writes and
 //! deletions always proceed.
 
 use piecework_api::{
     admission::runtime_class,
+    gang,
+    items::batch,
     kinds, meta,
     team::{self, ACCOUNT_ANNOTATION, AccountId},
 };
@@ -18,6 +20,10 @@ use crate::{
     storage::lookup,
     strategy::{KindStrategy, PodSecurity},
 };
+
+/// The Pod annotations by which the Job controller describes a Pod to the scheduler.
+const CONTROLLER_ANNOTATIONS: [&str; 3] =
+    [gang::MIN_COUNT_ANNOTATION, batch::BATCH_INDEXES_ANNOTATION, batch::ITEM_TIMEOUT_ANNOTATION];
 
 /// Returns the account of the request's namespace. A malformed one denies the write.
 pub(super) async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
@@ -90,6 +96,10 @@ pub(super) async fn check_pod(review: &AdmissionReview<'_>, pod: &Value) -> ApiR
         let existing = existing.unwrap_or_default();
         violations.retain(|violation| !existing.contains(violation));
     }
+    let reserved = find_controller_fields(pod, review.old);
+    if !reserved.is_empty() && !review.is_from_administrator().await? {
+        violations.extend(reserved);
+    }
     if review.old.is_none() {
         violations.extend(find_missing_grants(review, pod, &account).await?);
     }
@@ -105,6 +115,7 @@ pub(super) async fn check_template(review: &AdmissionReview<'_>, object: &Value)
     {
         team::confine(&mut pod["spec"], &account);
         let mut violations = check_fields(review, &pod, &account);
+        violations.extend(find_controller_fields(&pod, None));
         violations.extend(find_missing_grants(review, &pod, &account).await?);
         return reject_any(review, &account, &violations);
     }
@@ -114,6 +125,25 @@ pub(super) async fn check_template(review: &AdmissionReview<'_>, object: &Value)
 fn check_fields(review: &AdmissionReview<'_>, pod: &Value, account: &AccountId) -> Vec<String> {
     let namespace = review.namespace.unwrap_or_default();
     [team::check_confinement(pod, account), team::check_queueing(pod, namespace)].concat()
+}
+
+/// Describes the changes that only the Job controller may make. With them, any Pod could join a
+/// partly placed gang, which goes ahead of the queue.
+fn find_controller_fields(pod: &Value, old: Option<&Value>) -> Vec<String> {
+    let read_job = |pod: &Value| {
+        meta::controller(pod).filter(|owner| owner["kind"] == "Job").map(|job| job["uid"].clone())
+    };
+    let mut violations = Vec::new();
+    if read_job(pod).is_some() && read_job(pod) != old.and_then(read_job) {
+        violations.push("ownerReferences must not name a Job as the controller".to_owned());
+    }
+    for key in CONTROLLER_ANNOTATIONS {
+        let before = old.and_then(|old| old["metadata"]["annotations"].get(key));
+        if pod["metadata"]["annotations"].get(key) != before {
+            violations.push(format!("the annotation {key} is reserved for the Job controller"));
+        }
+    }
+    violations
 }
 
 async fn find_missing_grants(

@@ -126,3 +126,19 @@ async fn members_cannot_take_volumes_node_ports_or_budgets() {
         assert_forbidden(&post_as_alice(&server, &path, &object).await, field);
     }
 }
+
+#[tokio::test]
+async fn only_the_job_controller_adds_pods_to_a_gang() {
+    let server = start_with_account().await;
+    grant(&server, "create").await;
+    let uid = server.post(JOBS, &job("j")).await.expect(201)["metadata"]["uid"].clone();
+    let mut pod = pod("p");
+    pod["metadata"]["annotations"]["piecework.dev/gang-min-count"] = json!("2");
+    pod["metadata"]["ownerReferences"] = json!([
+        {"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": uid, "controller": true}
+    ]);
+    for field in ["ownerReferences", "gang-min-count"] {
+        assert_forbidden(&post_as_alice(&server, PODS, &pod).await, field);
+    }
+    server.post(PODS, &pod).await.expect(201);
+}
