@@ -100,6 +100,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "",
         "Namespace",
         KindStrategy {
+            admission: &[Plugin::AccountNamespace],
             is_namespace: true,
             history: Some(HistoryRole::Namespace),
             pod_security: Some(PodSecurity::NamespaceLabels),
@@ -304,6 +305,8 @@ pub(crate) enum Plugin {
     AccountBudget,
     /// Keeps a member's claim from binding the volumes of others.
     AccountClaim,
+    /// Keeps a namespace with unconfined Pods from getting an account.
+    AccountNamespace,
     /// Confines a Pod to the account of its namespace.
     AccountPod,
     /// Gives a member's Pod the requests that no LimitRange has supplied.

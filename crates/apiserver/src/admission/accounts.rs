@@ -62,6 +62,24 @@ pub(super) async fn annotate(
     Ok(account)
 }
 
+/// Refuses to give an account a namespace with unconfined Pods, which it could enter with `exec`.
+pub(super) async fn check_namespace(
+    review: &AdmissionReview<'_>,
+    namespace: &Value,
+) -> ApiResult<()> {
+    let had_none = review.old.is_some_and(|old| team::read_annotation(old).is_none());
+    if had_none && team::read_annotation(namespace).is_some() {
+        let name = Some(meta::name(namespace));
+        let pods = lookup::list_objects(&review.admission.storage, "v1", "Pod", name).await?;
+        if pods.iter().any(|pod| team::read_annotation(&pod.object).is_none()) {
+            return Err(review.forbid(&format!(
+                "its Pods are not confined; delete them before adding {ACCOUNT_ANNOTATION}"
+            )));
+        }
+    }
+    Ok(())
+}
+
 fn check_annotation(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     if review.old.is_some_and(|old| team::read_annotation(old) != team::read_annotation(object)) {
         return Err(review.forbid(&format!("the annotation {ACCOUNT_ANNOTATION} is immutable")));

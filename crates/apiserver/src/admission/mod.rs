@@ -295,6 +295,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
         match plugin {
             Plugin::AccountBudget => accounts::check_budget(review, object).await?,
             Plugin::AccountClaim => accounts::check_claim(review, object).await?,
+            Plugin::AccountNamespace => accounts::check_namespace(review, object).await?,
             Plugin::AccountPod => accounts::check_pod(review, object).await?,
             Plugin::AccountService => accounts::check_service(review, object).await?,
             Plugin::LimitRanger if review.old.is_none() => {

@@ -142,3 +142,10 @@ async fn only_the_job_controller_adds_pods_to_a_gang() {
     }
     server.post(PODS, &pod).await.expect(201);
 }
+
+#[tokio::test]
+async fn namespace_with_unconfined_pods_cannot_get_an_account() {
+    let server = server().await;
+    server.post(PODS, &pod("p")).await.expect(201);
+    assert_forbidden(&server.merge(NAMESPACE, &build_annotation("alice:1001")).await, "confined");
+}
