@@ -349,6 +349,13 @@ async fn store(
             };
         }
         capacity::check(&registry.storage, caller, &key, Growth::NewObject)?;
+        capacity::check_member_share(
+            &registry.storage,
+            caller,
+            review.namespace,
+            Growth::NewObject,
+        )
+        .await?;
         let mut ops =
             vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
         ops.extend(allocation.into_iter().chain(&namespace_guard).cloned());

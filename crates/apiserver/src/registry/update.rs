@@ -155,7 +155,10 @@ pub(crate) async fn write(
             .filter(|_| !write.dry_run)
             .map_or(0, |value| value.len().saturating_sub(current.value.len()))
         {
-            capacity::check(&registry.storage, write.caller, &key, Growth::LargerObject(bytes))?;
+            let growth = Growth::LargerObject(bytes);
+            capacity::check(&registry.storage, write.caller, &key, growth)?;
+            capacity::check_member_share(&registry.storage, write.caller, write.namespace, growth)
+                .await?;
         }
         let op = match &value {
             None => Op::Delete { key: key.as_str().into(), expect },

@@ -9,10 +9,12 @@
 //! controllers and nodes, are always allowed. In-flight writes are not counted, so a limit can be
 //! exceeded by one object per seat (`flow_control::seats`).
 
-use piecework_api::status::Status;
+use std::collections::BTreeSet;
+
+use piecework_api::{kinds, status::Status, team};
 use piecework_store::StoreUsage;
 
-use super::Storage;
+use super::{Storage, keys, lookup};
 use crate::{
     error::{ApiResult, OVERLOAD_RETRY_SECONDS},
     identity::{self, Identity, node_name},
@@ -29,6 +31,8 @@ pub const SMALL_COLLECTION_DIVISOR: usize = 64;
 /// Maximum growth in bytes of a small update. Enough to suspend, cordon or set a TTL, which helps
 /// to free space.
 pub const SMALL_GROWTH_BYTES: usize = 1024;
+/// A team member's namespace may use the limit divided by this.
+const MEMBER_SHARE_DIVISOR: usize = 4;
 
 /// Worst-case ratio of decoded to stored size, used to attribute memory usage to a collection.
 pub const DECODED_SIZE_FACTOR: usize = 128;
@@ -84,6 +88,38 @@ pub(crate) fn check(
         "the server's memory is full: it uses {total} bytes, and the limit is {limit}; \
          {hint} --memory-limit"
     ))
+}
+
+/// Fails with 403 if `namespace` belongs to a team member and has used its share of the store.
+pub(crate) async fn check_member_share(
+    storage: &Storage,
+    caller: &Identity,
+    namespace: Option<&str>,
+    growth: Growth,
+) -> ApiResult<()> {
+    let share = store_limit(storage) / MEMBER_SHARE_DIVISOR;
+    let (Some(name), Some(namespaces)) = (namespace, kinds::by_kind("v1", "Namespace")) else {
+        return Ok(());
+    };
+    if storage.store.usage(&keys::build_prefix(namespaces, None)).total < share {
+        return Ok(());
+    }
+    // Several versions and groups can serve the same objects.
+    let prefixes: BTreeSet<String> = (kinds::kinds().iter().filter(|kind| kind.is_namespaced()))
+        .map(|kind| keys::build_prefix(kind, namespace))
+        .collect();
+    let used: usize = prefixes.iter().map(|prefix| storage.store.usage(prefix).in_directory).sum();
+    if !allows(StoreUsage { total: used, in_directory: used }, share, caller, growth)
+        && let Some(stored) = lookup::find(storage, namespaces, None, name).await?
+        && team::read_annotation(&stored.object).is_some()
+    {
+        let message = format!(
+            "the objects in the namespace {name} take {used} bytes, and a member's share of \
+             --store-limit is {share}; delete unused objects"
+        );
+        return Err(Status::failure(403, "Forbidden", message).into());
+    }
+    Ok(())
 }
 
 fn allows(usage: StoreUsage, limit: usize, caller: &Identity, growth: Growth) -> bool {
@@ -209,6 +245,27 @@ mod tests {
         server.merge(&small, &data(100)).await.expect(200);
         server.delete(&large, None).await.expect(200);
         server.post(CONFIGMAPS, &configmap("new", json!({}))).await.expect(201);
+    }
+
+    #[tokio::test]
+    async fn a_member_cannot_fill_the_store() {
+        const SHARE: usize = 500_000;
+        let server = server().await;
+        server.api.limit_store(SHARE * MEMBER_SHARE_DIVISOR);
+        let metadata =
+            json!({"name": "alice", "annotations": {(team::ACCOUNT_ANNOTATION): "alice:1001"}});
+        let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
+        server.post("/api/v1/namespaces", &namespace).await.expect(201);
+        for (path, codes) in
+            [("/api/v1/namespaces/alice/configmaps", [403, 403]), (CONFIGMAPS, [201, 200])]
+        {
+            let large = format!("{path}/large");
+            let data = |bytes: usize| json!({"data": {"a": "x".repeat(bytes)}});
+            server.post(path, &configmap("large", json!({}))).await.expect(201);
+            server.merge(&large, &data(SHARE)).await.expect(200);
+            server.post(path, &configmap("new", json!({}))).await.expect(codes[0]);
+            server.merge(&large, &data(SHARE + 2 * SMALL_GROWTH_BYTES)).await.expect(codes[1]);
+        }
     }
 
     #[tokio::test]
