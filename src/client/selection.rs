@@ -38,6 +38,8 @@ pub struct Connection {
     pub not_found_hint: Option<String>,
     /// Why the user may have expected another server.
     pub caveat: Option<String>,
+    /// What the user should know before starting a Job there.
+    pub submit_warning: Option<String>,
 }
 
 /// A server, or a history to read without one.
@@ -112,6 +114,7 @@ impl Selection {
             )),
             data_dir: Some(path),
             caveat: None,
+            submit_warning: None,
         })
     }
 }
@@ -245,6 +248,7 @@ async fn select_team(login: Login) -> anyhow::Result<Selection> {
         data_dir: None,
         not_found_hint: None,
         caveat: None,
+        submit_warning: login.credentials.warning,
     }))
 }
 
@@ -325,6 +329,7 @@ fn open(config: kube::Config) -> anyhow::Result<Connection> {
         data_dir: None,
         not_found_hint: None,
         caveat: None,
+        submit_warning: None,
     })
 }
 

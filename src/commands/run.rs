@@ -407,7 +407,11 @@ async fn connect_for(
 }
 
 fn require_server(selection: anyhow::Result<Selection>) -> Result<Connection, RunError> {
-    selection.and_then(Selection::connect_to_server).map_err(|error| {
+    let connection = selection.and_then(Selection::connect_to_server);
+    if let Ok(Connection { submit_warning: Some(warning), .. }) = &connection {
+        print_note(&format!("Warning: {warning}"));
+    }
+    connection.map_err(|error| {
         error.downcast().unwrap_or_else(|error| RunError::rejected(format_error_chain(&*error)))
     })
 }

@@ -117,3 +117,20 @@ fn a_team_server_needs_root_a_group_and_a_free_socket() {
         assert!(text(&output).contains(reason), "{}", text(&output));
     }
 }
+
+#[host_test(Root)]
+fn submit_warns_until_the_namespace_has_a_network_policy() {
+    let team = Team::start(&["--no-agent", "--no-controllers"]);
+    let admin = team.admin();
+    admin.apply(
+        "{apiVersion: v1, kind: Node, metadata: {name: old, annotations: \
+         {piecework.dev/network-policy-unsupported: nft is missing}}}",
+    );
+    let submit = |name: &str| {
+        text(&team.alice.output(&format!("piecework submit --name {name} --image busybox -- true")))
+    };
+    assert!(submit("open").contains("other members' containers can connect"));
+    admin.ok(&["delete", "node", "old"]);
+    assert!(!submit("closed").contains("can connect"));
+    admin.ok(&["get", "networkpolicy", "same-namespace", "-n", "alice"]);
+}
