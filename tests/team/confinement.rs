@@ -167,6 +167,14 @@ fn only_the_allocated_device_opens_and_hooks_miss_host_paths() {
         assert_eq!(printed.matches("open").count(), expected, "{options}");
     }
     assert!(!devices.path().join("hooked").exists());
+    let kept = team.alice.ok(&format!(
+        "mkfifo pid finish
+        piecework run --attach --host --gpus 2 -- sh -c 'echo $$ > pid; cat finish' &
+        exec 7< /proc/$(cat pid)/root{path}/gpu0
+        true > finish; wait $!
+        stat -L -c %u:%a /proc/self/fd/7"
+    ));
+    assert_eq!(kept, "0:0\n");
 }
 
 #[host_test(Root)]

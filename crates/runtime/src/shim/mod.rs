@@ -14,6 +14,7 @@ pub(crate) mod confinement;
 pub(crate) mod control;
 mod exec;
 mod id_map;
+mod lent_nodes;
 mod oom;
 mod pause;
 mod process;

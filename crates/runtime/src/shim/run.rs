@@ -16,6 +16,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{
     confinement,
+    lent_nodes::LentNodes,
     oom::OomGroup,
     process::{
         child::Child,
@@ -418,6 +419,7 @@ fn start_in_container(
         cgroups: bind_mounts::open_cgroups(intent, layout)?,
         devices: Devices::find(privileged).context(|| "find the nodes of /dev".into())?,
         device_nodes,
+        lent_nodes: LentNodes::prepare(intent)?,
         device_mounts: spec
             .devices
             .mounts
@@ -440,7 +442,8 @@ fn start_in_container(
         streams: child_ends,
         user_record,
     };
-    let child = init.start()?;
+    let mut child = init.start()?;
+    child.lent_nodes = init.root.lent_nodes;
     let mut scratch = init.root.scratch;
     let message = scratch.message.take();
     Ok(StartedProcess { child, oom, restricts_devices, message, scratch: Some(scratch) })

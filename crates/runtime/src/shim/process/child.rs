@@ -19,8 +19,11 @@ use rustix::event::PollFlags;
 
 use super::command::{self, ReportSocket};
 use crate::{
-    Error, ExitUsage, error::Context as _, linux::process,
-    shim::seccomp::listener::SeccompListener, sys,
+    Error, ExitUsage,
+    error::Context as _,
+    linux::process,
+    shim::{lent_nodes::LentNodes, seccomp::listener::SeccompListener},
+    sys,
 };
 
 /// The exit code of a child that failed before exec.
@@ -32,6 +35,8 @@ pub struct Child {
     pub pidfd: OwnedFd,
     /// Must be served for as long as the child or its descendants run.
     pub listener: Option<SeccompListener>,
+    /// Must be dropped before the exit is recorded.
+    pub lent_nodes: Option<LentNodes>,
 }
 
 impl Child {
@@ -84,7 +89,7 @@ impl Child {
         };
         let (pid, pidfd) = sys::process::clone(flags, cgroup, &in_child)
             .context(|| "clone the container process".into())?;
-        let mut child = Child { pid, pidfd, listener: None };
+        let mut child = Child { pid, pidfd, listener: None, lent_nodes: None };
         drop(report_end);
         if let Some(report) = report.take() {
             child.listener = report.wait(|| on_pause(pid)).inspect_err(|_| child.kill())?;

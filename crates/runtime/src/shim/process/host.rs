@@ -40,6 +40,7 @@ use crate::{
         state::records::StartIntent,
     },
     shim::{
+        lent_nodes::LentNodes,
         rootfs::safe_path,
         stdio::{InstalledStdio, terminal},
     },
@@ -113,11 +114,14 @@ impl<'a> HostProgram<'a> {
     ) -> Result<Child, Error> {
         prctl::set_child_subreaper(true).context(|| "become a subreaper".into())?;
         let cgroup = hierarchy::open_clone_target(self.layout, |name| self.find_cgroup(name))?;
-        Child::start(0, cgroup.as_ref().map(AsFd::as_fd), |report| {
+        let lent_nodes = LentNodes::prepare(self.intent)?;
+        let child = Child::start(0, cgroup.as_ref().map(AsFd::as_fd), |report| {
             let _ = unistd::setsid();
-            let Err(error) = install_stdio().and_then(|streams| self.execute(&streams, report));
+            let Err(error) = install_stdio()
+                .and_then(|streams| self.execute(&streams, lent_nodes.as_ref(), report));
             error.to_string()
-        })
+        })?;
+        Ok(Child { lent_nodes, ..child })
     }
 
     fn find_cgroup(&self, controller: &str) -> Option<&'a str> {
@@ -127,6 +131,7 @@ impl<'a> HostProgram<'a> {
     fn execute(
         &self,
         streams: &InstalledStdio,
+        lent_nodes: Option<&LentNodes>,
         report: BorrowedFd<'_>,
     ) -> Result<Infallible, Error> {
         let Self { spec, host, .. } = self;
@@ -134,7 +139,7 @@ impl<'a> HostProgram<'a> {
         hierarchy::move_self(self.layout, |name| self.find_cgroup(name))?;
         let apply_limits = || rlimits::apply_inherited(&host.soft_limits, &spec.rlimits);
         let entered = if let Some(account) = &self.intent.sandbox.spec.account {
-            host_devices::grant(self.intent, account)?;
+            host_devices::grant(self.intent, account, lent_nodes)?;
             self.close_other_files(report).context(|| "close descriptors".into())?;
             self.switch_user(self.select_account_ids(account)?, streams)?;
             capabilities::set(0, 0).and_then(|()| apply_limits()).map_err(Error::Failed)?;

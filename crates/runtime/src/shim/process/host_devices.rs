@@ -23,6 +23,7 @@ use crate::{
     mounts::mount_filesystem,
     shim::{
         confinement::{self, DeviceRule},
+        lent_nodes::LentNodes,
         rootfs::device_nodes::ResolvedNode,
     },
 };
@@ -58,7 +59,11 @@ pub fn restrict(intent: &StartIntent, layout: &CgroupLayout) -> Result<bool, Err
 /// # Errors
 ///
 /// Fails if a node cannot be created or mounted.
-pub fn grant(intent: &StartIntent, account: &PodAccount) -> Result<(), Error> {
+pub fn grant(
+    intent: &StartIntent,
+    account: &PodAccount,
+    lent: Option<&LentNodes>,
+) -> Result<(), Error> {
     for spec in &intent.spec.devices.nodes {
         let path = spec.host_path.as_deref().unwrap_or(Path::new(&spec.path));
         let step = || format!("give {} access to {}", account.name, path.display());
@@ -68,7 +73,7 @@ pub fn grant(intent: &StartIntent, account: &PodAccount) -> Result<(), Error> {
             // The owner could change the mode, and the cgroup does not enforce lesser permissions.
             if node.build_rule().is_some_and(|rule| rule.access.contains("rw")) {
                 node.mode = 0o600;
-                cover_node(&node, path, &intent.mount_point, account).context(step)?;
+                cover_node(&node, path, &intent.mount_point, account, lent).context(step)?;
             }
         }
     }
@@ -80,12 +85,13 @@ fn cover_node(
     path: &Path,
     scratch: &Path,
     account: &PodAccount,
+    lent: Option<&LentNodes>,
 ) -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::DOWNSTREAM)?;
     mount_filesystem("tmpfs", scratch, MountFlags::NOSUID, "mode=700")?;
     let own = scratch.join("node");
-    node.make_node(&own, Uid::from_raw(account.uid), Gid::from_raw(account.gid))?;
+    node.make_node(&own, Uid::from_raw(account.uid), Gid::from_raw(account.gid), lent)?;
     Ok(mount_bind(&own, path)?)
 }
 

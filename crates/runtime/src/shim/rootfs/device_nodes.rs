@@ -9,13 +9,13 @@ use std::{
     path::Path,
 };
 
-use rustix::fs::{AtFlags, FileType, Gid, Mode, Uid};
+use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid};
 
 use crate::{
     DeviceKind, DeviceNode, Error,
     error::Context as _,
     linux::{rootless, state::records::SandboxRecord},
-    shim::confinement::DeviceRule,
+    shim::{confinement::DeviceRule, lent_nodes::LentNodes},
     sys::mount,
 };
 
@@ -84,7 +84,12 @@ impl ResolvedNode {
     /// # Errors
     ///
     /// Fails if the node cannot be created.
-    pub fn create(&self, user: (u32, u32), sandbox: &SandboxRecord) -> Result<(), Error> {
+    pub fn create(
+        &self,
+        user: (u32, u32),
+        sandbox: &SandboxRecord,
+        lent: Option<&LentNodes>,
+    ) -> Result<(), Error> {
         if let Some(tree) = &self.tree {
             return super::attach_at(tree.as_fd(), &self.spec.path, false, false, None);
         }
@@ -93,12 +98,18 @@ impl ResolvedNode {
         let gid = self.spec.gid.unwrap_or(user.1).saturating_add(first_host_id);
         let account = sandbox.spec.account.as_ref();
         let (uid, gid) = account.map_or((uid, gid), |account| (account.uid, account.gid));
-        self.make_node(Path::new(&self.spec.path), Uid::from_raw(uid), Gid::from_raw(gid))
+        self.make_node(Path::new(&self.spec.path), Uid::from_raw(uid), Gid::from_raw(gid), lent)
             .context(|| format!("create device {}", self.spec.path))
     }
 
     /// Creates the node at `path`, replacing any file there.
-    pub(in crate::shim) fn make_node(&self, path: &Path, uid: Uid, gid: Gid) -> io::Result<()> {
+    pub(in crate::shim) fn make_node(
+        &self,
+        path: &Path,
+        uid: Uid,
+        gid: Gid,
+        lent: Option<&LentNodes>,
+    ) -> io::Result<()> {
         let (parent, name) =
             path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
         let parent = super::create_directory(parent)?;
@@ -116,6 +127,10 @@ impl ResolvedNode {
         let made = rustix::fs::mknodat(&parent, name, kind, Mode::from_raw_mode(self.mode), device);
         rustix::process::umask(umask);
         made?;
+        if let Some(lent) = lent {
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            lent.add(&rustix::fs::openat(&parent, name, flags, Mode::empty())?)?;
+        }
         Ok(rustix::fs::chownat(&parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?)
     }
 }

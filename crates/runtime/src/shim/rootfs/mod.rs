@@ -32,7 +32,9 @@ use self::{
     devices::Devices, empty_namespace::EmptyNamespace, image_volumes::ImageVolume,
     scratch::Scratch,
 };
-use super::{confinement, process::user::ResolvedUser, user_namespace::UserNamespace};
+use super::{
+    confinement, lent_nodes::LentNodes, process::user::ResolvedUser, user_namespace::UserNamespace,
+};
 use crate::{
     Error,
     error::Context as _,
@@ -57,6 +59,7 @@ pub struct Rootfs {
     pub devices: Devices,
     /// The nodes of the allocated devices.
     pub device_nodes: Vec<ResolvedNode>,
+    pub lent_nodes: Option<LentNodes>,
     pub device_mounts: Vec<BindMount>,
     /// Where the container's hooks find the rootfs, if it has any.
     pub hook_root: Option<PathBuf>,
@@ -168,7 +171,7 @@ impl Rootfs {
         // Do this before mounting volumes, so that no node is created in one.
         let owner = user.as_ref().map_or((0, 0), |user| (user.uid, user.gid));
         for node in &self.device_nodes {
-            node.create(owner, &intent.sandbox)?;
+            node.create(owner, &intent.sandbox, self.lent_nodes.as_ref())?;
         }
         let mut image_volumes = Vec::new();
         for volume in &self.image_volumes {
