@@ -76,7 +76,7 @@ impl Paths {
         self.records().join(format!("{}.json", sanitize(uid)))
     }
 
-    /// Directory of the namespaces that have pulled a private image.
+    /// Directory of the namespaces that have pulled an image.
     pub fn image_pulls(&self, id: &str) -> PathBuf {
         self.data.join("pulls").join(sanitize(id))
     }

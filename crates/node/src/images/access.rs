@@ -1,7 +1,8 @@
 //! Keeps a team member from using an image that took another namespace's credentials to pull.
 //!
-//! Such an image has a directory with a file for each namespace that has pulled it. A member who is
-//! not listed has to pull it too, which transfers only the manifest. The functions block briefly.
+//! A pulled image has a file for each namespace that has pulled it, or one for all if that took no
+//! Secret. Any other member has to pull it too, which transfers only the manifest. The functions
+//! block briefly.
 
 use std::{fs, io};
 
@@ -10,6 +11,9 @@ use piecework_api::team::ACCOUNT_ANNOTATION;
 use piecework_images::{Error, Image, host};
 
 use crate::{context::Context, host::paths::Paths, pod::spec::find_annotation};
+
+/// Marks an image that was pulled without Secrets. The name of a namespace has no dot.
+const PUBLIC: &str = "all.namespaces";
 
 /// Looks up an image, leaving out one that the Pod may not use yet.
 ///
@@ -27,7 +31,7 @@ pub async fn find(context: &Context, pod: &Pod, reference: &str) -> Result<Optio
 }
 
 fn may_use(paths: &Paths, pod: &Pod, id: &str) -> bool {
-    !paths.image_pulls(id).exists() || paths.image_pull(id, pod).exists()
+    paths.image_pulls(id).join(PUBLIC).exists() || paths.image_pull(id, pod).exists()
 }
 
 /// Notes that the Pod has pulled the image `id`.
@@ -37,11 +41,12 @@ fn may_use(paths: &Paths, pod: &Pod, id: &str) -> bool {
 /// Fails if the record cannot be written.
 pub fn record_pull(paths: &Paths, pod: &Pod, id: &str) -> io::Result<()> {
     let secrets = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref());
-    if secrets.unwrap_or_default().is_empty() && may_use(paths, pod, id) {
-        return Ok(());
-    }
+    let marker = match secrets.unwrap_or_default() {
+        [] => paths.image_pulls(id).join(PUBLIC),
+        _ => paths.image_pull(id, pod),
+    };
     fs::create_dir_all(paths.image_pulls(id))?;
-    fs::write(paths.image_pull(id, pod), "")
+    fs::write(marker, "")
 }
 
 #[cfg(test)]
@@ -62,9 +67,12 @@ mod tests {
                 serde_json::from_value::<Pod>(pod).unwrap()
             },
         );
+        assert!(!may_use(&paths, &bob, "private"), "an interrupted pull leaves no record");
         record_pull(&paths, &bob, "public").unwrap();
+        assert!(may_use(&paths, &alice, "public"));
+        record_pull(&paths, &alice, "public").unwrap();
         record_pull(&paths, &alice, "private").unwrap();
-        assert!(may_use(&paths, &alice, "public") && may_use(&paths, &alice, "private"));
+        assert!(may_use(&paths, &bob, "public") && may_use(&paths, &alice, "private"));
         assert!(!may_use(&paths, &bob, "private"));
         record_pull(&paths, &bob, "private").unwrap();
         assert!(may_use(&paths, &bob, "private"));
