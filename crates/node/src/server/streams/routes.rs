@@ -13,6 +13,7 @@ use axum::{
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::team::ACCOUNT_ANNOTATION;
 use piecework_runtime::ExecSpec;
 use piecework_streaming::{
     CommandOutcome, NegotiatedUpgrade, NegotiationError, PortForward, Protocol, RemoteCommand,
@@ -335,11 +336,14 @@ async fn prepare_forward(
     if matches!(negotiated.protocol, Protocol::WebSocketPorts(_)) {
         check_ports(&query.ports).map_err(|error| reject(400, error.to_string()))?;
     }
+    // The address of a member's host process is the node's, and only the runtime dials as them.
+    let is_account_on_host = spec::find_annotation(&pod, ACCOUNT_ANNOTATION).is_some()
+        && pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
     let target = ForwardTarget {
         runtime: Arc::clone(&state.context.runtime),
         sandbox: pod.metadata.uid.clone().unwrap_or_default(),
         pod: format!("{}_{}", params.pod, params.namespace),
-        address: query.outside.then(|| {
+        address: (query.outside && !is_account_on_host).then(|| {
             pod.status.as_ref().and_then(|status| status.pod_ip.clone()).unwrap_or_default()
         }),
     };
