@@ -88,6 +88,8 @@ pub const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub const CONCURRENT_PULLS: usize = 16;
 /// Maximum concurrent pulls per registry.
 pub const CONCURRENT_PULLS_PER_REGISTRY: usize = 8;
+/// Maximum concurrent pulls per team member.
+pub const CONCURRENT_PULLS_PER_ACCOUNT: usize = 6;
 /// Maximum concurrent pulls per image. They share one download.
 pub const CONCURRENT_PULLS_PER_IMAGE: usize = 4;
 
@@ -178,6 +180,8 @@ pub const NFS_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 pub const NFS_UNMOUNT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent host path checks. Each occupies a thread; further Pods wait.
 pub const MAX_PENDING_HOST_PATHS: usize = 1024;
+/// Maximum threads that access the volumes of one team member; their further Pods wait.
+pub const MAX_THREADS_PER_ACCOUNT: usize = 16;
 /// Maximum images in the Node's status, largest first (as upstream).
 pub const MAX_REPORTED_IMAGES: usize = 50;
 /// Maximum names per image in the Node's status (as upstream).

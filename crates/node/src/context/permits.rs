@@ -17,8 +17,8 @@ use piecework_images::reference::Reference;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{
-    CONCURRENT_PULLS, CONCURRENT_PULLS_PER_IMAGE, CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS,
-    START_PERMIT_TIMEOUT,
+    CONCURRENT_PULLS, CONCURRENT_PULLS_PER_ACCOUNT, CONCURRENT_PULLS_PER_IMAGE,
+    CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS, START_PERMIT_TIMEOUT,
 };
 
 /// The kind of object being started.
@@ -31,6 +31,7 @@ pub enum StartKind {
 /// The scope of a pull concurrency limit.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum PullScope {
+    Account(String),
     Image(String),
     Registry(String),
     All,
@@ -74,8 +75,12 @@ impl Permits {
         work.await
     }
 
-    /// Acquires the permits to hold while pulling `image`.
-    pub async fn acquire_pull(&self, image: &str) -> Vec<OwnedSemaphorePermit> {
+    /// Acquires the permits to hold while pulling `image`, for a team member's `account` if any.
+    pub async fn acquire_pull(
+        &self,
+        image: &str,
+        account: Option<&str>,
+    ) -> Vec<OwnedSemaphorePermit> {
         let registry =
             Reference::parse(image).map(|reference| reference.registry).unwrap_or_default();
         // Acquire the narrowest scope first, so that a waiter holds no permit that unrelated pulls
@@ -86,7 +91,9 @@ impl Permits {
             (PullScope::All, CONCURRENT_PULLS),
         ];
         let mut permits = Vec::new();
-        for (scope, limit) in limits {
+        let own =
+            account.map(|name| (PullScope::Account(name.to_owned()), CONCURRENT_PULLS_PER_ACCOUNT));
+        for (scope, limit) in own.into_iter().chain(limits) {
             // The semaphores are never closed.
             permits.extend(self.get_or_create_semaphore(scope, limit).acquire_owned().await);
         }
@@ -152,6 +159,16 @@ mod tests {
     }
 
     #[test]
+    fn one_member_cannot_hold_all_pull_permits() {
+        let permits = Permits::default();
+        let pull = |image: &str, account| permits.acquire_pull(image, Some(account)).now_or_never();
+        let held: Vec<_> =
+            (0..100).filter_map(|host| pull(&format!("r{host}.example/a"), "bob")).collect();
+        assert_eq!(held.len(), CONCURRENT_PULLS_PER_ACCOUNT);
+        assert!(pull("busybox", "alice").is_some());
+    }
+
+    #[test]
     fn limits_pulls_per_image_and_registry() {
         let (permits, mut held) = (Permits::default(), Vec::new());
         // (image, how many of 100 pulls start while all earlier pulls are still running)
@@ -165,12 +182,12 @@ mod tests {
         ];
         for (image, expected) in rows {
             let started: Vec<_> =
-                (0..100).filter_map(|_| permits.acquire_pull(image).now_or_never()).collect();
+                (0..100).filter_map(|_| permits.acquire_pull(image, None).now_or_never()).collect();
             assert_eq!(started.len(), expected, "{image}");
             held.push(started);
         }
         drop(held);
-        let _last = permits.acquire_pull("other").now_or_never();
+        let _last = permits.acquire_pull("other", None).now_or_never();
         assert_eq!(permits.pulls.lock().len(), 3);
     }
 }

@@ -10,15 +10,54 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use piecework_runtime::account::PodAccount;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::SetOnce,
+    sync::{Semaphore, SetOnce, oneshot},
 };
 
+use super::setup;
 use crate::{
-    limits::{HOST_PATH_TIMEOUT, MAX_PENDING_HOST_PATHS},
+    host::disk,
+    limits::{HOST_PATH_TIMEOUT, MAX_PENDING_HOST_PATHS, MAX_THREADS_PER_ACCOUNT},
     resolve::{ResolveError, volumes::VolumePreparation},
 };
+
+/// Runs blocking `work` on a Pod's volumes. A member can make any access hang, also after a probe,
+/// so each account has threads of its own.
+///
+/// # Errors
+///
+/// Fails if no thread can be spawned or `work` panics.
+pub async fn run_blocking<T: Send + 'static>(
+    account: Option<&PodAccount>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, String> {
+    static THREADS: Mutex<BTreeMap<u32, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
+    let Some(account) = account else { return disk::run_blocking(work).await };
+    let create = || Arc::new(Semaphore::new(MAX_THREADS_PER_ACCOUNT));
+    let threads = Arc::clone(THREADS.lock().entry(account.uid).or_insert_with(create));
+    let permit = threads.acquire_owned().await;
+    let (sender, result) = oneshot::channel();
+    let run = move || {
+        let _permit = permit;
+        let _ = sender.send(work());
+    };
+    let spawned = std::thread::Builder::new().name("host-path".into()).spawn(run);
+    spawned.map_err(|error| format!("failed to start a thread: {error}"))?;
+    result.await.map_err(|_| "a thread for volumes has panicked".to_owned())
+}
+
+async fn check_as_account(path: &Path, account: &PodAccount) -> Result<(), String> {
+    let (owned_path, owner) = (path.to_owned(), account.clone());
+    let probe = move || drop(setup::read_file_type(&owned_path, Some(&owner)));
+    let result = tokio::time::timeout(HOST_PATH_TIMEOUT, run_blocking(Some(account), probe)).await;
+    result.unwrap_or_else(|_| Err(describe_timeout(path)))
+}
+
+fn describe_timeout(path: &Path) -> String {
+    format!("the filesystem of {} is not responding", path.display())
+}
 
 /// In-flight probes by path, each with its completion signal. Clones share state.
 #[derive(Clone, Default)]
@@ -33,6 +72,7 @@ impl HostPathChecker {
     pub async fn check_responsive(
         &self,
         preparations: &[(String, VolumePreparation)],
+        account: Option<&PodAccount>,
     ) -> Result<(), ResolveError> {
         // Skip this in simulations, where other threads would be nondeterministic.
         if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
@@ -43,9 +83,12 @@ impl HostPathChecker {
             | VolumePreparation::Nfs { path, .. }
             | VolumePreparation::Shared { path, .. } = preparation
             {
-                self.check_path(path, |path| drop(path.metadata()))
-                    .await
-                    .map_err(|reason| ResolveError::set_up(volume, reason))?;
+                let is_host_path = matches!(preparation, VolumePreparation::HostPath { .. });
+                let result = match account.filter(|_| is_host_path) {
+                    Some(account) => check_as_account(path, account).await,
+                    None => self.check_path(path, |path| drop(path.metadata())).await,
+                };
+                result.map_err(|reason| ResolveError::set_up(volume, reason))?;
             }
         }
         Ok(())
@@ -59,7 +102,7 @@ impl HostPathChecker {
         let Some(done) = self.start_probe(path, probe)? else { return Ok(()) };
         match tokio::time::timeout(HOST_PATH_TIMEOUT, done.wait()).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(format!("the filesystem of {} is not responding", path.display())),
+            Err(_) => Err(describe_timeout(path)),
         }
     }
 
@@ -94,9 +137,26 @@ impl HostPathChecker {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use futures::FutureExt;
     use tokio::sync::RwLock;
 
     use super::*;
+
+    #[tokio::test]
+    async fn hung_account_has_bounded_threads_and_blocks_no_other() {
+        static SERVER: RwLock<()> = RwLock::const_new(());
+        let [alice, bob] =
+            [1, 2].map(|uid| PodAccount { name: String::new(), uid, gid: uid, groups: Vec::new() });
+        let (outage, threads) = (SERVER.write().await, Arc::new(()));
+        for _ in 0..2 * MAX_THREADS_PER_ACCOUNT {
+            let held = Arc::clone(&threads);
+            let hang = move || drop((SERVER.blocking_read(), held));
+            assert!(run_blocking(Some(&bob), hang).now_or_never().is_none());
+        }
+        assert_eq!(Arc::strong_count(&threads) - 1, MAX_THREADS_PER_ACCOUNT);
+        run_blocking(Some(&alice), || ()).await.unwrap();
+        drop(outage);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn hung_paths_use_one_thread_each_up_to_limit() {

@@ -7,6 +7,7 @@ use std::{collections::BTreeSet, sync::OnceLock};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
+use piecework_api::team::ACCOUNT_ANNOTATION;
 use piecework_client::{Api, path::find};
 use piecework_images::{Error, Image, registry::Keyring};
 
@@ -15,7 +16,10 @@ use crate::{
     context::{Context, events},
     go_duration,
     images::access,
-    pod::observed::{FAILED_MOUNT, ImageFailure, Observation},
+    pod::{
+        observed::{FAILED_MOUNT, ImageFailure, Observation},
+        spec::find_annotation,
+    },
 };
 
 /// The time spent pulling the image of one attempt, including failed tries. It is shared with the
@@ -164,7 +168,8 @@ async fn pull(
         "Pulling",
         format!("Pulling image {reference:?}"),
     );
-    let _permits = context.permits.acquire_pull(reference).await;
+    let account = find_annotation(pod, ACCOUNT_ANNOTATION);
+    let _permits = context.permits.acquire_pull(reference, account).await;
     // Another Pod may have pulled the image in the meantime.
     if !always && let Some(image) = access::find(context, pod, reference).await? {
         return Ok(image);

@@ -20,7 +20,6 @@ use tokio::sync::OnceCell;
 use super::sources;
 use crate::{
     context::Context,
-    host::disk,
     pod::spec::all_containers,
     resolve::{
         ConfigError, ResolveError,
@@ -29,7 +28,7 @@ use crate::{
         sources::SourceRefs,
         volumes::{SizeBudget, VolumeDirs, VolumePreparation, plan_preparations},
     },
-    volumes::{atomic_writer, confinement, nfs, setup, tmpfs::Tmpfs},
+    volumes::{atomic_writer, confinement, host_paths, nfs, setup, tmpfs::Tmpfs},
 };
 
 /// Volume state shared by a Pod's containers.
@@ -133,10 +132,11 @@ impl PodVolumes {
     /// Fails if the closure panics.
     pub async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
+        account: Option<&PodAccount>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, String> {
         let (volumes, _guard) = (Arc::clone(self), self.queue.lock().await);
-        disk::run_blocking(move || work(&volumes)).await
+        host_paths::run_blocking(account, move || work(&volumes)).await
     }
 
     /// Mounts the NFS exports among `preparations` and checks that all filesystems respond.
@@ -148,6 +148,7 @@ impl PodVolumes {
         &self,
         context: &Context,
         preparations: &[(String, VolumePreparation)],
+        account: Option<&PodAccount>,
     ) -> Result<(), ResolveError> {
         for (volume, preparation) in preparations {
             if let VolumePreparation::Nfs { path, export } = preparation {
@@ -158,7 +159,7 @@ impl PodVolumes {
                     .map_err(|error| ResolveError::set_up(volume, error.to_string()))?;
             }
         }
-        context.host_paths.check_responsive(preparations).await
+        context.host_paths.check_responsive(preparations, account).await
     }
 
     /// Sets up one container's volumes. `files` is the Pod's tmpfs directory.
@@ -255,10 +256,10 @@ impl PodVolumes {
                 budget: SizeBudget::default(),
             };
             let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
-            self.ensure_reachable(context, &preparations).await?;
-            let (tmpfs, account) = (context.tmpfs.clone(), account.cloned());
-            let result = self.run_blocking(move |volumes| {
-                volumes.set_up(&tmpfs, &dirs.files, &preparations, account.as_ref())
+            self.ensure_reachable(context, &preparations, account).await?;
+            let (tmpfs, owner) = (context.tmpfs.clone(), account.cloned());
+            let result = self.run_blocking(account, move |volumes| {
+                volumes.set_up(&tmpfs, &dirs.files, &preparations, owner.as_ref())
             });
             result.await.map_err(ConfigError)??;
         }

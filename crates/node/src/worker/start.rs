@@ -27,7 +27,7 @@ use crate::{
         volumes::{HostPathKind, VolumePreparation},
     },
     volumes::{
-        confinement, env_files, mount_points,
+        confinement, env_files, host_paths, mount_points,
         setup::{self, can_run_inline},
     },
 };
@@ -178,12 +178,12 @@ async fn find_unusable_source(
 ) -> Option<String> {
     for (_, preparation) in preparations {
         let VolumePreparation::HostPath { path, kind } = preparation else { continue };
-        let (path, kind, account) = (path.clone(), *kind, account.cloned());
+        let (path, kind, owner) = (path.clone(), *kind, account.cloned());
         let node = context.facts.node_name.clone();
         let check = move || {
-            let is_missing = match setup::read_file_type(&path, account.as_ref()) {
+            let is_missing = match setup::read_file_type(&path, owner.as_ref()) {
                 Ok(found) => kind == HostPathKind::Directory && !found.is_dir(),
-                Err(error) => account.is_none() || error.kind() == io::ErrorKind::NotFound,
+                Err(error) => owner.is_none() || error.kind() == io::ErrorKind::NotFound,
             };
             if is_missing
                 && !matches!(kind, HostPathKind::DirectoryOrCreate | HostPathKind::FileOrCreate)
@@ -193,9 +193,9 @@ async fn find_unusable_source(
                     path.display()
                 ));
             }
-            setup::prepare_host_path(&path, kind, Some(&account?)).err()
+            setup::prepare_host_path(&path, kind, Some(&owner?)).err()
         };
-        if let Ok(Some(message)) = disk::run_blocking(check).await {
+        if let Ok(Some(message)) = host_paths::run_blocking(account, check).await {
             return Some(message);
         }
     }
@@ -268,7 +268,10 @@ async fn try_start(
         target => target.and_then(|target| target.id),
     };
     let (mut runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
-    volumes.ensure_reachable(context, &plan.preparations).await.map_err(to_start_failure)?;
+    volumes
+        .ensure_reachable(context, &plan.preparations, account.as_ref())
+        .await
+        .map_err(to_start_failure)?;
     if runtime_spec.is_command
         && let Some(message) =
             find_unusable_source(context, &plan.preparations, account.as_ref()).await
@@ -293,8 +296,9 @@ async fn try_start(
         *score = (*score).max(Some(0));
     }
     let mut mounts = std::mem::take(&mut runtime_spec.mounts);
+    let owner = account.clone();
     let prepare = move |volumes: &PodVolumes| {
-        let account = account.as_ref();
+        let account = owner.as_ref();
         volumes.set_up(&tmpfs, &files, &plan.preparations, account).map_err(to_start_failure)?;
         if account.is_some() {
             confinement::assign_owners(&mut mounts, &plan.preparations);
@@ -307,7 +311,7 @@ async fn try_start(
     runtime_spec.mounts = if inline {
         prepare(&volumes)
     } else {
-        volumes.run_blocking(prepare).await.map_err(create_error)?
+        volumes.run_blocking(account.as_ref(), prepare).await.map_err(create_error)?
     }?;
     runtime_spec.host = host;
     launch::prepare(context, &inputs, &mut runtime_spec).await.map_err(create_error)?;

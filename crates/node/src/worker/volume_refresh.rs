@@ -209,7 +209,7 @@ async fn refresh_volume(
     };
     let files = volumes::build_api_files(volume, &inputs).map_err(|error| error.0)?;
     let group = pod.spec.as_ref().and_then(volumes::fs_group);
-    let written = pod_volumes.run_blocking(move |pod_volumes| {
+    let written = pod_volumes.run_blocking(None, move |pod_volumes| {
         let removed = pod_volumes.lock();
         if *removed { Ok(()) } else { atomic_writer::write(&path, &files, group) }
     });
