@@ -21,6 +21,11 @@ impl From<OrderFlag> for SchedulingOrder {
     }
 }
 
+/// Parses the value of `--share-half-life`.
+///
+/// # Errors
+///
+/// Fails unless `text` is a positive duration.
 pub fn parse_half_life(text: &str) -> Result<Duration, String> {
     let half_life = parse_duration(text).map_err(|error| error.to_string())?;
     if half_life.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(half_life) }

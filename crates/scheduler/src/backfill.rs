@@ -14,15 +14,15 @@ use crate::lifetime::time_limit;
 /// The Pods that use the capacity of one reservation.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Backfill {
-    /// When each Pod should have ended, by [`key`].
+    /// When each Pod should have ended, by [`iter_keys`].
     ends: BTreeMap<String, Timestamp>,
     /// When they are evicted. Only set while nothing else is in the holder's way.
     pub deadline: Option<Timestamp>,
 }
 
-/// Identifies a Pod, or else its whole gang, whose replacements ignore reservations.
-fn key(pod: &Pod) -> &str {
-    gang::job_uid(pod).or(pod.metadata.uid.as_deref()).unwrap_or_default()
+/// Returns the Pod's UID, and that of its gang, whose replacements ignore reservations.
+fn iter_keys(pod: &Pod) -> impl Iterator<Item = &str> {
+    pod.metadata.uid.as_deref().into_iter().chain(gang::job_uid(pod))
 }
 
 fn predict_end(pod: &Pod, now: Timestamp) -> Option<Timestamp> {
@@ -41,7 +41,9 @@ impl Backfill {
     }
 
     pub fn insert(&mut self, pod: &Pod, now: Timestamp) {
-        self.ends.extend(predict_end(pod, now).map(|end| (key(pod).to_owned(), end)));
+        if let Some(end) = predict_end(pod, now) {
+            self.ends.extend(iter_keys(pod).map(|key| (key.to_owned(), end)));
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -49,11 +51,16 @@ impl Backfill {
     }
 
     pub fn contains(&self, pod: &Pod) -> bool {
-        self.ends.contains_key(key(pod))
+        iter_keys(pod).any(|key| self.ends.contains_key(key))
     }
 
-    /// Forgets all Pods except `running`.
+    /// Forgets all Pods except `running`. Replacements in a gang get entries of their own.
     pub fn retain(&mut self, running: &[Arc<Pod>]) {
-        self.ends = running.iter().filter_map(|pod| self.ends.remove_entry(key(pod))).collect();
+        let old = std::mem::take(&mut self.ends);
+        for pod in running {
+            if let Some(end) = iter_keys(pod).find_map(|key| old.get(key)) {
+                self.ends.extend(iter_keys(pod).map(|key| (key.to_owned(), *end)));
+            }
+        }
     }
 }

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::gang::job_uid;
+use piecework_api::gang::{annotated_min_count, job_uid};
 pub use stalled::{StalledGang, find_stalled};
 
 use crate::{
@@ -21,6 +21,7 @@ use crate::{
     hold::Holds,
     placer::{Placer, Preemption},
     preemption::nominated_node,
+    requests::Demand,
     unit::{Unit, UnitKind, job_key, namespace, priority},
 };
 
@@ -83,7 +84,26 @@ pub(crate) fn form_units<'a>(snapshot: &Snapshot<'a>, queue: Vec<&'a Arc<Pod>>) 
         });
         units[position].pods.push(pod);
     }
+    for unit in units.iter_mut().filter(|unit| unit.kind == UnitKind::PartialGang) {
+        if bound.get(&key(unit.first())).is_some_and(|bound| would_grow(unit, bound)) {
+            unit.kind = UnitKind::Gang;
+        }
+    }
     units
+}
+
+/// Returns whether the unit asks for more or other Pods than its gang has had a turn for. Memory
+/// is ignored, because a retry after an OOM kill requests more.
+fn would_grow(unit: &Unit<'_>, bound: &[&Arc<Pod>]) -> bool {
+    let measure = |pod: &&Arc<Pod>| {
+        let mut requests = Demand::from_pod(pod).requests;
+        requests.remove("memory");
+        requests
+    };
+    let size = bound.first().map(measure);
+    let count = bound.iter().filter_map(|pod| annotated_min_count(pod)).max();
+    count < Some(bound.len() + unit.required)
+        || unit.pods.iter().take(unit.required).any(|pod| Some(measure(pod)) != size)
 }
 
 /// Places the unit's required Pods, or changes nothing. The others follow in a later round.

@@ -114,6 +114,16 @@ fn completes_a_partly_bound_gang_first() {
 }
 
 #[test]
+fn gang_cannot_grow_ahead_of_the_queue() {
+    let mut raised = Cluster::new(&[3]).add("a", 2, "00-").add("b", 0, "-");
+    raised.quorums.insert("a".into(), 3);
+    assert_eq!(raised.list_placements(), ["b0 on 0"]);
+    let larger = json!({"overhead": {"cpu": "1"}});
+    let mixed = Cluster::new(&[3]).add("a", 2, "0").add_with("a", 2, "-", &larger).add("b", 0, "-");
+    assert_eq!(mixed.list_placements(), ["b0 on 0"]);
+}
+
+#[test]
 fn next_wave_waits_for_its_turn() {
     let mut cluster = Cluster::new(&[3]).add("a", 3, "00-").add("b", 0, "-");
     cluster.wave_remainders.insert("a".into(), 2);

@@ -343,6 +343,9 @@ fn overrunning_backfill_is_evicted_only_after_delaying_the_holder_by_the_bound()
         Vec::from_iter(pods.into_iter().map(|pod| job_key(pod).to_owned()))
     };
     cluster.submit("c/stuck", 1, 1, limit(60)).settle();
+    // Posing as a gang does not hide the Pod.
+    Arc::make_mut(&mut Arc::make_mut(&mut cluster.placed[1]).pod).metadata.annotations =
+        Some([(piecework_api::gang::MIN_COUNT_ANNOTATION.into(), "1".into())].into());
     assert_eq!(list_overdue(cluster.wait(10 * HOUR)), NOTHING);
     cluster.finish(0, 1);
     assert_eq!(list_overdue(cluster.wait(2 * HOUR - 1)), NOTHING);
