@@ -54,6 +54,23 @@ def test_example(piecework, tmp_path, engine, exit_code, report):
     check_job(piecework, failed, "Failed", exit_code, "input is missing")
 
 
+@HOST_IMAGE
+@pytest.mark.parametrize("engine", ["mpi", "pytorch", "spark"])
+def test_gang(piecework, tmp_path, engine):
+    directory = tmp_path / engine
+    shutil.copytree(REPOSITORY / "examples/engines" / engine, directory)
+
+    status, output = run_example(directory, "succeed")
+    assert status == 0
+    assert "result: 42 from 2 members\n" in output
+
+    status, output = run_example(directory, "fail")
+    assert status == 1
+    assert "input is missing\n" in output
+    job = json.loads(piecework.run("get", f"job/{engine}-fail", "-o", "json").stdout)
+    assert (job["status"].get("succeeded"), job["status"]["failed"]) == (None, 1)
+
+
 def run_example(directory, step):
     """Return the engine's exit status and output."""
     path = [INSTALLED / directory.name / "bin", find_binary().parent, os.environ["PATH"]]
