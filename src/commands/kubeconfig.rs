@@ -12,7 +12,10 @@ use anyhow::{Context, bail};
 use kube::config::Kubeconfig;
 use piecework_apiserver::pki::Pki;
 use piecework_fs::private;
-use rustix::fs::{FileType, Mode, fchmod, fstat};
+use rustix::{
+    fs::{FileType, Mode, Stat, fchmod, fstat},
+    process::geteuid,
+};
 
 use crate::{
     cli::KubeconfigOptions,
@@ -70,7 +73,10 @@ fn write_login(mut login: Login, options: KubeconfigOptions) -> anyhow::Result<(
     let url = options.server.unwrap_or_else(|| to_external_url(&login.url));
     let authority = url.strip_prefix("https://").unwrap_or(&url);
     login.url = format!("https://{authority}");
-    if options.print || is_stdout_a_file() {
+    // The token must not end up in a script's log, or in a file that cannot be made private.
+    let is_redirected = stat_stdout_file()
+        .is_some_and(|file| file.st_size == 0 && file.st_uid == geteuid().as_raw());
+    if options.print || is_redirected {
         print_privately(&format_yaml(&login.to_kubeconfig())?)?;
         if let Ok(address) = authority.parse::<SocketAddr>()
             && address.ip().is_loopback()
@@ -123,13 +129,15 @@ fn format_yaml(kubeconfig: &Kubeconfig) -> anyhow::Result<String> {
     Ok(serde_saphyr::to_string(&serde_json::to_value(kubeconfig)?)?)
 }
 
-fn is_stdout_a_file() -> bool {
+/// Returns `None` unless standard output is a regular file.
+fn stat_stdout_file() -> Option<Stat> {
     fstat(std::io::stdout())
-        .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
+        .ok()
+        .filter(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
 }
 
 fn print_privately(text: &str) -> anyhow::Result<()> {
-    if is_stdout_a_file()
+    if stat_stdout_file().is_some()
         && let Err(error) = fchmod(std::io::stdout(), Mode::RUSR | Mode::WUSR)
     {
         // Under `sudo -u`, the file belongs to another user.

@@ -32,6 +32,7 @@ fn members_get_a_namespace_and_private_credentials() {
     let team = Team::start(&["--no-agent"]);
     let Team { alice, bob, eve, .. } = &team;
     assert_eq!(alice.ok("piecework kubeconfig > laptop; stat -c %a laptop"), "600\n");
+    alice.ok("{ echo start; piecework kubeconfig; } > log; ! grep token log");
     let merged = bob.ok("kubectl config set-context work >&2; kubectl config use-context work >&2
         stat -c %a $(piecework kubeconfig)
         kubectl config current-context; kubectl config get-contexts -o name | wc -l");
