@@ -54,6 +54,12 @@ fn members_get_a_namespace_and_private_credentials() {
 
     alice.ok("piecework delete rolebinding piecework:owner --wait=false; piecework get jobs");
     assert_refused(alice, "piecework get jobs --kubeconfig laptop", "was revoked");
+
+    alice.ok(r#"piecework kubeconfig
+        kubectl patch rolebinding piecework:owner -p '{"metadata": {"finalizers": ["a.io/b"]}}'
+        kubectl delete rolebinding piecework:owner --wait=false"#);
+    assert_refused(alice, "piecework get jobs --kubeconfig .kube/config", "was revoked");
+    assert_refused(alice, "piecework kubeconfig", "remove its finalizers");
 }
 
 #[host_test(Root)]
@@ -128,7 +134,7 @@ fn submit_warns_until_the_namespace_has_a_network_policy() {
          {piecework.dev/network-policy-unsupported: nft is missing}}}",
     );
     let submit = |name: &str| {
-        text(&team.alice.output(&format!("piecework submit --name {name} --image busybox -- true")))
+        team.alice.ok(&format!("piecework submit --name {name} --image busybox -- true 2>&1"))
     };
     assert!(submit("open").contains("other members' containers can connect"));
     admin.ok(&["delete", "node", "old"]);

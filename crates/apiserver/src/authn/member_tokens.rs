@@ -74,6 +74,7 @@ pub(super) async fn authenticate(
         .expect("role bindings are served");
     let binding =
         lookup::find(storage, kind, Some(&claims.namespace), &claims.binding.name).await?;
+    let binding = binding.filter(|binding| !meta::is_deleting(&binding.object));
     if binding.is_none_or(|binding| meta::uid(&binding.object) != claims.binding.uid) {
         return reject("was revoked");
     }

@@ -84,6 +84,13 @@ impl ApiServer {
             result => result.map(|_| None)?,
         };
         let binding = get_or_create(registry, build_binding(&namespace, &account)).await?;
+        if meta::is_deleting(&binding.object) {
+            let message = format!(
+                "the RoleBinding {namespace}/{OWNER_ROLE} is being deleted; an administrator must \
+                 remove its finalizers"
+            );
+            return Err(Status::unavailable(message).into());
+        }
         let (token, expires_at) =
             member_tokens::issue(&self.pipeline.authenticator, &account, &binding.object)?;
         Ok(MemberCredentials { user: account.name, namespace, token, expires_at, warning })
@@ -95,9 +102,13 @@ async fn ensure_namespace(registry: &Registry, account: &AccountId) -> ApiResult
     let candidates = list_namespace_names(account);
     let namespaces = lookup::list_objects(&registry.storage, "v1", "Namespace", None).await?;
     let existing = (namespaces.iter().filter(|stored| is_owned(&stored.object)))
-        .map(|stored| meta::name(&stored.object).to_owned())
-        .min_by_key(|name| !candidates.contains(name));
-    if let Some(name) = existing {
+        .map(|stored| (meta::is_deleting(&stored.object), meta::name(&stored.object).to_owned()))
+        .min_by_key(|(is_deleting, name)| (*is_deleting, !candidates.contains(name)));
+    if let Some((is_deleting, name)) = existing {
+        if is_deleting {
+            let message = format!("your namespace {name} is being deleted; try again later");
+            return Err(Status::unavailable(message).into());
+        }
         return Ok(name);
     }
     for name in &candidates {
