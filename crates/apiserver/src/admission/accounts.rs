@@ -28,7 +28,10 @@ const CONTROLLER_ANNOTATIONS: [&str; 3] =
 /// Returns the account of the request's namespace. A malformed one denies the write.
 pub(super) async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
     let namespace = review.find_namespace().await?;
-    let text = namespace.as_ref().and_then(team::read_annotation);
+    parse_account(review, namespace.as_ref().and_then(team::read_annotation))
+}
+
+fn parse_account(review: &AdmissionReview<'_>, text: Option<&str>) -> ApiResult<Option<AccountId>> {
     text.map(str::parse::<AccountId>).transpose().map_err(|error| {
         review.forbid(&format!("the namespace's annotation {ACCOUNT_ANNOTATION}: {error}"))
     })
@@ -62,18 +65,22 @@ pub(super) async fn annotate(
     Ok(account)
 }
 
-/// Refuses to give an account a namespace with unconfined Pods, which it could enter with `exec`.
+/// Refuses to give an account a namespace with others' Pods, which it could enter with `exec`.
 pub(super) async fn check_namespace(
     review: &AdmissionReview<'_>,
     namespace: &Value,
 ) -> ApiResult<()> {
-    let had_none = review.old.is_some_and(|old| team::read_annotation(old).is_none());
-    if had_none && team::read_annotation(namespace).is_some() {
+    let account = team::read_annotation(namespace);
+    if account != review.old.and_then(team::read_annotation)
+        && parse_account(review, account)?.is_some()
+        && review.old.is_some()
+    {
         let name = Some(meta::name(namespace));
         let pods = lookup::list_objects(&review.admission.storage, "v1", "Pod", name).await?;
-        if pods.iter().any(|pod| team::read_annotation(&pod.object).is_none()) {
+        if pods.iter().any(|pod| team::read_annotation(&pod.object) != account) {
             return Err(review.forbid(&format!(
-                "its Pods are not confined; delete them before adding {ACCOUNT_ANNOTATION}"
+                "its Pods are not confined to that account; delete them before setting \
+                 {ACCOUNT_ANNOTATION}"
             )));
         }
     }

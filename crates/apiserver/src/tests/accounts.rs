@@ -144,8 +144,11 @@ async fn only_the_job_controller_adds_pods_to_a_gang() {
 }
 
 #[tokio::test]
-async fn namespace_with_unconfined_pods_cannot_get_an_account() {
-    let server = server().await;
-    server.post(PODS, &pod("p")).await.expect(201);
-    assert_forbidden(&server.merge(NAMESPACE, &build_annotation("alice:1001")).await, "confined");
+async fn namespace_with_pods_cannot_get_another_account() {
+    for server in [server().await, start_with_account().await] {
+        server.post(PODS, &pod("p")).await.expect(201);
+        for (account, reason) in [("bob:1002", "not confined"), ("bob", "NAME:UID")] {
+            assert_forbidden(&server.merge(NAMESPACE, &build_annotation(account)).await, reason);
+        }
+    }
 }
