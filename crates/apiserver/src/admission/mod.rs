@@ -99,6 +99,8 @@ pub(crate) struct AdmissionReview<'a> {
     /// The stored object, or `None` on create.
     pub(crate) old: Option<&'a Value>,
     pub(crate) dry_run: bool,
+    /// Starts empty. Lets the plugins share one read of the Namespace.
+    pub(crate) namespace_cache: OnceLock<Option<Value>>,
 }
 
 impl AdmissionReview<'_> {
@@ -119,8 +121,11 @@ impl AdmissionReview<'_> {
         let Some((kind, name)) = namespace_lifecycle::kind().zip(self.namespace) else {
             return Ok(None);
         };
+        if let Some(cached) = self.namespace_cache.get() {
+            return Ok(cached.clone());
+        }
         let found = lookup::find(&self.admission.storage, kind, None, name).await?;
-        Ok(found.map(|namespace| namespace.object.clone()))
+        Ok(self.namespace_cache.get_or_init(|| found.map(|stored| stored.object.clone())).clone())
     }
 
     /// Returns whether `user` has the verb `use` on a class, in the request's namespace.

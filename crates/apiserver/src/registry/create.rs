@@ -120,6 +120,7 @@ pub(crate) async fn insert_as(
             display_name: requested_name,
             old: None,
             dry_run,
+            namespace_cache: Default::default(),
         };
         defaults::apply(kind, &mut candidate);
         // Record ownership before admission, so that fields added by admission have no owner and

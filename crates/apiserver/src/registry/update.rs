@@ -135,6 +135,7 @@ pub(crate) async fn write(
             display_name: write.name,
             old: Some(old),
             dry_run: write.dry_run,
+            namespace_cache: Default::default(),
         };
         let allocation =
             admission::lock_allocations(&registry.admission, write.kind, &new, Some(old)).await?;
