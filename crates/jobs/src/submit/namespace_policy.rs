@@ -10,7 +10,7 @@ use piecework_api::{
 };
 use piecework_client::{
     path::escape,
-    untyped::{ApiClient, Failure},
+    untyped::{ApiClient, Failure, Reporter},
 };
 use serde_json::json;
 
@@ -72,24 +72,36 @@ impl NamespacePolicy {
     }
 
     /// Adapts the Job to the Pod Security level, or fails with the option that the level forbids.
-    pub fn apply(&self, job: &mut Job) -> Result<(), Failure> {
+    pub fn apply(&self, job: &mut Job, reporter: &dyn Reporter) -> Result<(), Failure> {
         if self.level == Level::Privileged {
             return Ok(());
         }
+        let read_user = |job: &Job| {
+            pod_spec(job).security_context.as_ref().and_then(|context| context.run_as_user)
+        };
+        let requested_user = read_user(job);
         if self.level == Level::Restricted {
             drop_privileges(job);
         }
         let spec = piecework_json::Value::from(encode(pod_spec(job))?);
         let violations =
             pod_security::find_violations(self.level, &piecework_json::Value::Null, &spec);
-        let Some(violations) = pod_security::format_violations(&violations) else { return Ok(()) };
+        let Some(violations) = pod_security::format_violations(&violations) else {
+            if read_user(job) != requested_user {
+                reporter.report(&format!(
+                    "the Job runs as user {NOBODY}, because its namespace has the Pod Security \
+                     level restricted"
+                ));
+            }
+            return Ok(());
+        };
         let has_mounts = pod_spec(job).volumes.iter().flatten().any(|v| v.host_path.is_some());
         let flag =
             [(uses_host(job), "--host"), (uses_here(job), "--here"), (has_mounts, "--mount")]
                 .into_iter()
                 .find_map(|(is_used, flag)| is_used.then_some(flag));
         Err(Failure::usage(format!(
-            "namespace {} enforces the Pod Security level {}, which forbids {}; use an image that \
+            "namespace {} has the Pod Security level {}, which forbids {}; use an image that \
              contains your files, another namespace, or a server with --team",
             job.metadata.namespace.as_deref().unwrap_or_default(),
             self.level.name(),

@@ -43,7 +43,7 @@ pub async fn check(
     } else {
         NamespacePolicy::UNRESTRICTED
     };
-    policy.apply(job)?;
+    policy.apply(job, client.reporter())?;
     let flag = [(fields::uses_host(job), "--host"), (fields::uses_here(job), "--here")]
         .into_iter()
         .find_map(|(is_used, flag)| is_used.then_some(flag));
