@@ -37,6 +37,8 @@ fn run_rejects_invalid_and_oversized_gangs() {
     for (manifest, phrase) in [
         (gang.replace("minCount: 3", "minCount: 4"), "equal to parallelism (3)"),
         (gang.replace("minCount: 3", "minCount: 0"), "greater than or equal to 1"),
+        (gang.replace("3}}", "2}}, disruptionMode: {all: {}}"), "remove minCount"),
+        (gang.replace("3}}", "3}}, disruptionMode: {all: {}}"), "with backoffLimit"),
         (gang.replace("{gang:", "{basic: {}, gang:"), "exactly one"),
         (format!("{gang}      schedulerName: other\n"), "only with its own scheduler"),
         (format!("{gang}---\n{quota}"), "a gang of 3 Pods exceeds pods=2"),

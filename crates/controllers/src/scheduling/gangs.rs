@@ -109,7 +109,7 @@ impl GangTracker {
     /// Returns whether the Job has more completions than `minCount`, and some have succeeded.
     fn runs_in_waves(&self, uid: &str) -> bool {
         self.get_job(uid).is_some_and(|job| {
-            job.status.as_ref().is_some_and(|status| status.succeeded > Some(0))
+            count_successes(&job) > 0
                 && job.spec.as_ref().is_some_and(|spec| spec.completions > min_count(spec))
         })
     }

@@ -118,3 +118,17 @@ fn only_a_deletion_before_the_exit_cancels_a_success() {
         assert_eq!(cluster.counts(), counts);
     }
 }
+
+#[test]
+fn an_eviction_by_the_node_counts_as_a_failure() {
+    let mut cluster = create_gang(0);
+    let ranks = start_ranks(&mut cluster);
+    let mut pod = cluster.pods[&ranks[0]].clone();
+    let target =
+        json!({"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet"});
+    pod.status.as_mut().unwrap().conditions = Some(vec![from_value(target).unwrap()]);
+    cluster.put(&ranks[0], pod);
+    cluster.finish_all_pods(137);
+    cluster.settle();
+    assert_eq!(cluster.counts(), (0, 1, 0, 0));
+}

@@ -23,11 +23,14 @@ pub fn validate(spec: &Value, errors: &mut Vec<FieldError>) {
     }
     // A CronJob's template is not defaulted.
     let parallelism = int(spec, "parallelism").unwrap_or(1);
+    let min_count = int(&scheduling["schedulingPolicy"]["gang"], "minCount");
     if is_present(&scheduling["disruptionMode"], "all") {
         let conflict = if !is_present(&scheduling["schedulingPolicy"], "gang") {
             Some("requires schedulingPolicy.gang")
         } else if int(spec, "completions") > Some(parallelism) {
             Some("requires all Pods to run at once: set parallelism to completions")
+        } else if min_count.is_some_and(|count| count < parallelism) {
+            Some("requires all Pods to run at once: remove minCount")
         } else if is_present(spec, "backoffLimitPerIndex") {
             Some("retries all indexes together: replace backoffLimitPerIndex with backoffLimit")
         } else {
@@ -36,7 +39,7 @@ pub fn validate(spec: &Value, errors: &mut Vec<FieldError>) {
         let path = "spec.scheduling.disruptionMode.all";
         errors.extend(conflict.map(|detail| FieldError::forbidden(path, detail)));
     }
-    let Some(min_count) = int(&scheduling["schedulingPolicy"]["gang"], "minCount") else { return };
+    let Some(min_count) = min_count else { return };
     let path = "spec.scheduling.schedulingPolicy.gang.minCount";
     if min_count < 1 {
         errors.push(FieldError::invalid(path, min_count, "must be greater than or equal to 1"));

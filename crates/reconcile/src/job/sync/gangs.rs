@@ -166,8 +166,12 @@ fn is_disrupted(member: &PodSummary<'_>) -> bool {
         PodState::Active => false,
         PodState::Terminating => true,
         _ if is_command(&pod.metadata) => is_interrupted(pod),
-        // A node that rejects every Pod would otherwise cause a tight loop.
-        _ if pods::was_rejected(pod) => false,
+        // A rejection or node pressure can recur in every attempt, so it needs a limit.
+        PodState::Failed
+            if pods::was_rejected(pod) || find_disruption(pod) == Some("TerminationByKubelet") =>
+        {
+            false
+        }
         PodState::Failed => pods::is_deleting(pod) || find_disruption(pod).is_some(),
         PodState::Succeeded => was_deleted_before_exit(pod) || find_disruption(pod).is_some(),
     }
