@@ -2,6 +2,7 @@
 
 mod admission;
 mod confinement;
+mod gangs;
 mod guide;
 mod identity;
 mod queue;
