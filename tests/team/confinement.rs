@@ -20,6 +20,7 @@ fn create_pod(login: &Login, name: &str, path: Value, mut container: Value) {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": {
         "restartPolicy": "Never",
         "terminationGracePeriodSeconds": 0,
+        "securityContext": {"fsGroup": 100_000},
         "containers": [container],
         "volumes": [{"name": "host", "hostPath": path}, {"name": "scratch", "emptyDir": {}}],
     }});
@@ -142,7 +143,8 @@ fn only_the_allocated_device_opens_and_hooks_miss_host_paths() {
             json!({"path": format!("/dev/gpu{name}"), "hostPath": format!("{path}/gpu{name}")});
         json!({"name": name, "containerEdits": {"deviceNodes": [node]}})
     });
-    let script = r#"cd "$(grep -o '/[^"]*/mounted' config.json)"; mkdir -p mnt; touch mnt/hooked"#;
+    let script = r#"cd "$(grep -o '/[^"]*/mounted' config.json)"
+        mkdir -p mnt; touch hooked mnt/hooked"#;
     let hook =
         json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-ec", script]});
     let spec = json!({
@@ -166,6 +168,7 @@ fn only_the_allocated_device_opens_and_hooks_miss_host_paths() {
         ));
         assert_eq!(printed.matches("open").count(), expected, "{options}");
     }
+    team.alice.ok(&format!("piecework run --attach {container} --gpus 1 -- test -e /hooked"));
     assert!(!devices.path().join("hooked").exists());
     let kept = team.alice.ok(&format!(
         "mkfifo pid finish

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use piecework_images::ImageConfig;
 
-use super::{ConfigError, expand::expand_args};
+use super::{ConfigError, expand::expand_args, volumes::fs_group};
 
 /// Builds the command line. `command` replaces the image's ENTRYPOINT and CMD; `args` alone
 /// replaces only CMD.
@@ -110,10 +110,11 @@ pub fn resolve_user(
 /// Returns the Pod's `supplementalGroups` and `fsGroup`, deduplicated.
 pub fn collect_supplemental_groups(spec: &PodSpec) -> Vec<u32> {
     let Some(context) = &spec.security_context else { return Vec::new() };
-    let listed = context.supplemental_groups.iter().flatten().chain(context.fs_group.iter());
+    let listed = context.supplemental_groups.iter().flatten();
     let mut seen = std::collections::BTreeSet::new();
     listed
         .filter_map(|group| u32::try_from(*group).ok())
+        .chain(fs_group(spec))
         .filter(|group| seen.insert(*group))
         .collect()
 }

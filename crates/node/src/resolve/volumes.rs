@@ -14,7 +14,7 @@ use piecework_api::{
     messages::{MissingKey, MissingObject, ReferenceKind},
     quantity::Quantity,
 };
-use piecework_runtime::Mount;
+use piecework_runtime::{Mount, linux::features::IDS_PER_POD};
 
 use super::{
     ConfigError, ResolveError, claims, expand, huge_pages,
@@ -117,12 +117,15 @@ pub struct VolumePlan {
     pub mounts: Vec<Mount>,
 }
 
-/// Returns the Pod's `fsGroup`.
+/// Returns the Pod's `fsGroup`. `nogroup` stands in for one that its user namespace does not have.
 pub fn fs_group(spec: &PodSpec) -> Option<u32> {
+    const NOGROUP: u32 = 65_534;
+    let is_mapped = |group| spec.host_users != Some(false) || group < IDS_PER_POD;
     spec.security_context
         .as_ref()
         .and_then(|context| context.fs_group)
         .and_then(|group| u32::try_from(group).ok())
+        .map(|group| if is_mapped(group) { group } else { NOGROUP })
 }
 
 /// The host directories of a Pod's volumes.
