@@ -63,11 +63,14 @@ fn any_container_user_is_the_member_in_host_paths() {
         }
     }
     let owners = [&team.alice, &team.bob].map(|login| {
-        login.ok("piecework run --attach --image busybox --here -- \
-            sh -ec 'touch given; chown 7:7 given /bin'");
+        login.ok("piecework run --attach --image busybox --mount $PWD:/w -- \
+            sh -ec 'touch /w/given; chown 7:7 /w/given /bin'");
         fs::metadata(login.home.join("given")).unwrap().uid()
     });
     assert!(owners[0] != owners[1] && owners.iter().all(|uid| *uid > 1 << 31), "{owners:?}");
+    team.alice.ok("mkdir raw out; tar cf raw.tar raw
+        piecework run --attach --image busybox --here -- tar xf raw.tar -C out
+        test -O out/raw");
 }
 
 #[host_test(Root)]

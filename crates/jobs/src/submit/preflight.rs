@@ -68,9 +68,9 @@ pub async fn check(
         check_mounts(job)?;
         caller.map_or(Ok(()), |caller| check_gpu_selection(job, caller))?;
     }
-    if policy.has_account && fields::uses_here(job) {
-        // The node maps any user to the account, and most images expect root.
-        command::set_user(job, &UnixUser::default());
+    if let Some(caller) = caller.filter(|_| policy.has_account && fields::uses_here(job)) {
+        // The node adds the account's groups. Their numbers mean other groups in the container.
+        command::set_user(job, &UnixUser { groups: Vec::new(), ..caller.user });
     }
     let allows_host = policy.has_account || read_label(&node, HOST_PROCESSES_LABEL) == "true";
     if fields::uses_host(job) && !allows_host {
