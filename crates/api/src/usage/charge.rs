@@ -11,6 +11,8 @@ use crate::{
     pod::is_terminal_json,
 };
 
+/// The charge for a Pod that starts and ends within one second.
+const MIN_DURATION: SignedDuration = SignedDuration::from_millis(250);
 /// The longest charge. It bounds the effect of a clock that was not set.
 const MAX_DURATION: SignedDuration = SignedDuration::from_hours(1000 * 24);
 
@@ -26,8 +28,9 @@ pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
         .and_then(|condition| parse_time(&condition["lastTransitionTime"]));
     let start = parse_time(&pod["metadata"]["creationTimestamp"]).max(scheduled)?;
     // The start is rounded down, so a precise end would add half a second to the average Pod.
-    let now = Timestamp::from_second(now.as_second()).ok()?;
-    let end = find_finish(pod).map_or(now, |finish| finish.min(now));
+    let second = Timestamp::from_second(now.as_second()).ok()?;
+    let end = find_finish(pod).map_or(second, |finish| finish.min(second));
+    let end = end.max(start.checked_add(MIN_DURATION).ok()?.min(now));
     let start = start.max(end.checked_sub(MAX_DURATION).ok()?);
     if end <= start {
         return None;
@@ -86,4 +89,21 @@ fn iter_array(array: &Value) -> impl Iterator<Item = &Value> {
 
 fn parse_time(time: &Value) -> Option<Timestamp> {
     time.as_str()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_shorter_than_a_second_is_not_free() {
+        let pod = json!({
+            "metadata": {"creationTimestamp": "1970-01-01T00:00:00Z"},
+            "spec": {"containers": [{"resources": {"requests": {"cpu": "4"}}}]},
+        });
+        let now = Timestamp::UNIX_EPOCH + SignedDuration::from_millis(900);
+        assert_eq!(charge_pod(&pod, now).map(|row| row.requested["cpu"]), Some(1.0));
+    }
 }
