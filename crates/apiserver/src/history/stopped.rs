@@ -4,6 +4,7 @@
 use jiff::Timestamp;
 use piecework_api::{
     extensions::{COMMAND_ANNOTATION, reason::CANCELLED},
+    gang::RELEASE_REASON,
     history::{Attempt, STOPPED_REASON, SUSPENDED_REASON},
     items::batch::BATCH_INDEXES_ANNOTATION,
     meta,
@@ -48,7 +49,10 @@ pub(super) fn is_needed(job: &Value, pod: &Value) -> bool {
     let is_true = |type_| find_condition(job, type_, "True").is_some();
     let disrupts_all = job["spec"]["scheduling"]["disruptionMode"]["all"].is_object();
     let is_excused = (is_requeued(pod) || disrupts_all) && meta::is_deleting(pod);
+    let is_released = find_condition(pod, "DisruptionTarget", "True")
+        .is_some_and(|target| target["reason"].as_str() == Some(RELEASE_REASON));
     !is_excused
+        && !is_released
         && !was_suspended(job, pod)
         && !meta::is_deleting(job)
         && !is_true("SuccessCriteriaMet")
@@ -65,4 +69,21 @@ pub(super) fn classify(attempt: &mut Attempt, pod: &Value, job: Option<&Value>) 
         .or(read_reason(job, "FailureTarget").filter(|reason| *reason == CANCELLED))
         .or(was_suspended(job, pod).then_some(SUSPENDED_REASON));
     attempt.reason = reason.unwrap_or(STOPPED_REASON).to_owned();
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_release_of_a_gang_is_not_a_failure() {
+        let job: Value = json!({"metadata": {}, "spec": {}}).into();
+        for (reason, is_failure) in [(RELEASE_REASON, false), ("PreemptionByScheduler", true)] {
+            let target = json!({"type": "DisruptionTarget", "status": "True", "reason": reason});
+            let pod: Value = json!({"status": {"conditions": [target]}}).into();
+            assert_eq!(is_needed(&job, &pod), is_failure, "{reason}");
+        }
+    }
 }
