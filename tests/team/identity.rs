@@ -37,7 +37,7 @@ fn members_get_a_namespace_and_private_credentials() {
         stat -c %a $(piecework kubeconfig)
         kubectl config current-context; kubectl config get-contexts -o name | wc -l");
     assert_eq!(merged, "600\nwork\n2\n");
-    assert_refused(bob, "piecework get secrets -n alice", "forbidden");
+    assert_refused(bob, "piecework get secrets -n alice", "belongs to alice");
     assert_refused(eve, "piecework get jobs", "only the Unix group lab");
     assert_eq!(eve.ok("piecework run --host -- echo local"), "local\n");
     assert_refused(eve, "piecework get jobs", "only the Unix group lab");

@@ -4,10 +4,11 @@
 //! unless a rule allows it.
 
 use http::Method;
-use piecework_api::kinds::Kind;
+use piecework_api::{kinds::Kind, team::MEMBERS_GROUP};
 
 use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{
+    authn::team::find_owner,
     authz,
     error::ApiResult,
     identity,
@@ -118,8 +119,19 @@ async fn require_allowed(
     request: &RequestInfo,
     attributes: &Attributes,
 ) -> ApiResult<String> {
-    match authz::check_access(authorizer, &request.caller, attributes).await? {
-        Some(reason) => Ok(reason),
-        None => Err(attributes.forbidden_status(&request.caller).into()),
+    if let Some(reason) = authz::check_access(authorizer, &request.caller, attributes).await? {
+        return Ok(reason);
     }
+    let mut status = attributes.forbidden_status(&request.caller);
+    if let Attributes::Resource(resource) = attributes
+        && request.caller.in_group(MEMBERS_GROUP)
+        && let Some(owner) = find_owner(&authorizer.storage, &resource.namespace).await?
+        && owner.name != request.caller.user
+    {
+        status.message += &format!(
+            ": the namespace belongs to {}; `piecework queue` shows the whole team's queue",
+            owner.name
+        );
+    }
+    Err(status.into())
 }
