@@ -63,13 +63,15 @@ fn any_container_user_is_the_member_in_host_paths() {
         }
     }
     let owners = [&team.alice, &team.bob].map(|login| {
-        login.ok("piecework run --attach --image busybox --mount $PWD:/w -- \
-            sh -ec 'touch /w/given; chown 7:7 /w/given /bin'");
-        fs::metadata(login.home.join("given")).unwrap().uid()
+        let map = login.ok("piecework run --attach --image busybox -- \
+            sh -ec 'chown 7:7 /bin; cat /proc/self/uid_map'");
+        map.split_whitespace().nth(1).unwrap().parse::<u32>().unwrap()
     });
     assert!(owners[0] != owners[1] && owners.iter().all(|uid| *uid > 1 << 31), "{owners:?}");
     team.alice.ok("mkdir raw out; tar cf raw.tar raw
         piecework run --attach --image busybox --here -- tar xf raw.tar -C out
+        test -O out/raw; rmdir out/raw
+        piecework run --attach --image busybox --mount $PWD:/w -- tar xf /w/raw.tar -C /w/out
         test -O out/raw");
 }
 

@@ -5,7 +5,7 @@
 
 use std::{os::unix::fs::MetadataExt, path::Path};
 
-use piecework_runtime::{Mount, MountOwner};
+use piecework_runtime::{ContainerSpec, Mount, MountOwner};
 
 use crate::resolve::volumes::{HostPathKind, VolumePreparation};
 
@@ -46,5 +46,21 @@ pub fn assign_owners(mounts: &mut [Mount], preparations: &[(String, VolumePrepar
         });
         mount.owner =
             if mount.pod_private { MountOwner::Pod } else { provided.unwrap_or_default() };
+    }
+}
+
+/// Keeps a command from giving files in a host path to IDs that the member's shell lacks, unless it
+/// adds `CHOWN` explicitly. Call it after [`assign_owners`].
+pub fn forbid_chown(spec: &mut ContainerSpec) {
+    const TAR_OPTIONS: &str = "TAR_OPTIONS";
+    let is_writable = |mount: &Mount| mount.owner == MountOwner::Account && !mount.read_only;
+    let is_requested = spec.security.add_capabilities.iter().any(|name| name == "CHOWN");
+    if !spec.is_command || is_requested || !spec.mounts.iter().any(is_writable) {
+        return;
+    }
+    spec.security.drop_capabilities.push("CHOWN".into());
+    // As root, GNU tar would fail to restore the owners.
+    if spec.env.iter().all(|(name, _)| name != TAR_OPTIONS) {
+        spec.env.push((TAR_OPTIONS.into(), "--no-same-owner".into()));
     }
 }

@@ -315,6 +315,9 @@ async fn try_start(
     }?;
     runtime_spec.host = host;
     launch::prepare(context, &inputs, &mut runtime_spec).await.map_err(create_error)?;
+    if account.is_some() {
+        confinement::forbid_chown(&mut runtime_spec);
+    }
     let acquired = context.devices.acquire(uid, pod_spec, &container.name).await;
     let mut devices = acquired.map_err(|error| match error {
         DeviceError::Unavailable { .. }
