@@ -20,9 +20,14 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         let message = format!("room on node {node} is kept for this Job as running Pods end");
         explanation.add_cause("Reservation", message);
     } else if diagnosis.is_behind_reservation() {
-        let message = "free room is kept for a Pod ahead in the queue; Pods can use it if their \
-                       --timeout and grace period, for all items of a batch, add up to at most \
-                       the server's --max-backfill-delay (default 2h), until that Pod is due";
+        let own = match piecework_scheduler::time_limit(pod) {
+            Some(limit) => format!("this Pod may take {limit:#}, including grace periods"),
+            None => "this Job has no --timeout".to_owned(),
+        };
+        let message = format!(
+            "free room is kept for a Pod ahead in the queue, and lent only to Pods that delay it \
+             by at most the server's --max-backfill-delay (default 2h); {own}"
+        );
         explanation.add_cause("Reservation", message);
     }
     note_devices(snapshot, pod, explanation);

@@ -19,7 +19,7 @@ pub(crate) fn is_service(pod: &Pod) -> bool {
 }
 
 /// Returns the Pod's timeout plus its grace period. In a batch, each item has both.
-pub(crate) fn time_limit(pod: &Pod) -> Option<SignedDuration> {
+pub fn time_limit(pod: &Pod) -> Option<SignedDuration> {
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(DEFAULT_GRACE_SECONDS);
     let (timeout, items) = spec.active_deadline_seconds.zip(Some(1)).or_else(|| {
