@@ -192,6 +192,9 @@ pub struct Attempt {
     pub output: OutputState,
     /// The compressed size of the output.
     pub output_bytes: u64,
+    /// The digest of the snapshot of its collected files ([`crate::files`]), if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
 }
 
 impl Attempt {

@@ -13,6 +13,7 @@
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`], [`usage`] |
+//! | Uploaded and collected files | [`files`] |
 //! | Members of a team server | [`team`] |
 //! | Pod status | [`pod`], [`attempts`] |
 //!
@@ -50,6 +51,7 @@ pub mod decode;
 pub mod defaults;
 pub mod events;
 pub mod extensions;
+pub mod files;
 pub mod history;
 pub mod host_process;
 pub mod index_set;

@@ -5,7 +5,7 @@
 
 use piecework_api::{
     admission::{network_policy, quota},
-    backoff_curve, cron, extensions,
+    backoff_curve, cron, extensions, files,
     items::{self, PathPart, Placeholder, batch},
     node_labels, share_weight, team, volume_binding,
 };
@@ -130,6 +130,14 @@ const JOB: Section = Section {
             extensions::COMMAND_ANNOTATION,
             "If `\"true\"`, signals reach all processes of the first container, and background \
              processes get the grace period to finish. Set for every Job made from options.",
+        ),
+        (
+            files::UPLOAD_ANNOTATION,
+            "The digest of the snapshot in each item's working directory. Flag: `--upload`.",
+        ),
+        (
+            files::COLLECT_ANNOTATION,
+            "A JSON array of patterns for the files to store after each item. Flag: `--collect`.",
         ),
         (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
         (

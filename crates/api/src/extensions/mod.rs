@@ -15,7 +15,7 @@ pub use parse::{
 };
 pub use validation::{validate_cron_job, validate_job};
 
-use crate::{backoff_curve, items};
+use crate::{backoff_curve, files, items};
 
 /// The prefix of every extension.
 pub const PREFIX: &str = "piecework.dev/";
@@ -71,11 +71,13 @@ pub const GUARD_PROGRAM: &str = "/this-job-needs-a-piecework-server";
 pub const DISABLED_DEVICES_ANNOTATION: &str = "piecework.dev/disabled-devices";
 
 /// The annotations that agents implement. The Job controller copies them to new Pods.
-pub const AGENT_ANNOTATIONS: [&str; 4] = [
+pub const AGENT_ANNOTATIONS: [&str; 6] = [
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     FAIL_STOPPED_PODS_ANNOTATION,
     COMMAND_ANNOTATION,
     UMASK_ANNOTATION,
+    files::UPLOAD_ANNOTATION,
+    files::COLLECT_ANNOTATION,
 ];
 
 /// Every annotation with [`PREFIX`] that a Job may have.
@@ -105,6 +107,8 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     COMMAND_ANNOTATION,
     UMASK_ANNOTATION,
     PROGRAM_ANNOTATION,
+    files::UPLOAD_ANNOTATION,
+    files::COLLECT_ANNOTATION,
     backoff_curve::BASE_ANNOTATION,
     backoff_curve::CAP_ANNOTATION,
 ];

@@ -1,0 +1,31 @@
+//! The annotations that give each item a working directory and collect files from it (ADR 0061).
+
+/// The digest of the snapshot that each item's working directory starts with.
+pub const UPLOAD_ANNOTATION: &str = "piecework.dev/upload";
+/// A JSON array of patterns. The matching files that an item creates or changes are stored.
+pub const COLLECT_ANNOTATION: &str = "piecework.dev/collect";
+/// The working directory of an item in an image, if its Job has either annotation.
+pub const WORK_DIRECTORY: &str = "/piecework-work";
+/// The maximum length of [`COLLECT_ANNOTATION`].
+pub const MAX_PATTERNS_BYTES: usize = 4096;
+
+/// Checks the value of [`UPLOAD_ANNOTATION`].
+pub(crate) fn check_digest(text: &str) -> Result<(), &'static str> {
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    match text.strip_prefix("sha256:") {
+        Some(hex) if hex.len() == 64 && hex.bytes().all(is_digit) => Ok(()),
+        _ => Err("must be sha256: followed by 64 hexadecimal digits"),
+    }
+}
+
+/// Parses the value of [`COLLECT_ANNOTATION`].
+///
+/// # Errors
+///
+/// Fails if it is too long or not an array of strings.
+pub fn parse_patterns(text: &str) -> Result<Vec<String>, String> {
+    if text.len() > MAX_PATTERNS_BYTES {
+        return Err(format!("must have at most {MAX_PATTERNS_BYTES} bytes"));
+    }
+    serde_json::from_str(text).map_err(|_| r#"must be a JSON array, such as ["out/*"]"#.into())
+}
