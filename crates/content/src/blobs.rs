@@ -1,0 +1,127 @@
+//! The blobs of one namespace, wherever they are kept.
+
+use std::io;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use serde::{Deserialize, Serialize};
+use tokio_util::io::ReaderStream;
+
+use crate::{Digest, Error, Hasher, Result};
+
+/// Files are read in pieces of this size.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The bytes of a blob. `Error::from` recovers the [`Error`] of a store from a failed item.
+pub type BlobStream = BoxStream<'static, io::Result<Bytes>>;
+
+/// A blob that is being read.
+pub struct Blob {
+    /// The length in bytes.
+    pub size: u64,
+    /// Fails before its last byte if the content does not match the digest. Nothing that it
+    /// yields can be trusted until then.
+    pub stream: BlobStream,
+}
+
+/// How much a namespace may store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Limits {
+    /// The namespace's quota, if it has one.
+    pub quota_bytes: Option<u64>,
+    /// What counts against the quota.
+    pub used_bytes: u64,
+}
+
+impl Limits {
+    /// Returns how many more bytes fit, which is `u64::MAX` without a quota.
+    pub fn available_bytes(&self) -> u64 {
+        self.quota_bytes.map_or(u64::MAX, |quota| quota.saturating_sub(self.used_bytes))
+    }
+}
+
+/// The blobs of one namespace. Every method can fail with [`Error::Unavailable`] or
+/// [`Error::Refused`].
+#[async_trait]
+pub trait BlobStore: Send + Sync {
+    /// Returns those of `digests` that are not stored, each once, and keeps the others from
+    /// garbage collection for as long as a new blob. Requires permission to write.
+    async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>>;
+
+    /// Stores `size` bytes durably. Fails with [`Error::Mismatch`] or [`Error::Full`], and then
+    /// stores nothing.
+    async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()>;
+
+    /// Starts to read a blob, or fails with [`Error::NotFound`].
+    async fn get(&self, digest: &Digest) -> Result<Blob>;
+
+    /// Returns the quota and its use.
+    async fn limits(&self) -> Result<Limits>;
+
+    /// Stores a blob from memory, and returns its digest.
+    async fn put_bytes(&self, bytes: Bytes) -> Result<Digest> {
+        let digest = Digest::of(&bytes);
+        self.put(&digest, bytes.len() as u64, stream_bytes(bytes)).await?;
+        Ok(digest)
+    }
+
+    /// Reads a blob into memory. Fails with [`Error::Invalid`] if it exceeds `max_bytes`.
+    async fn get_bytes(&self, digest: &Digest, max_bytes: u64) -> Result<Bytes> {
+        let Blob { size, stream } = self.get(digest).await?;
+        if size > max_bytes {
+            return Err(Error::Invalid(format!(
+                "{digest} has {size} bytes, more than the limit of {max_bytes}"
+            )));
+        }
+        collect(stream).await
+    }
+}
+
+/// Streams bytes from memory.
+pub fn stream_bytes(bytes: Bytes) -> BlobStream {
+    stream::iter([Ok(bytes)]).boxed()
+}
+
+/// Streams a file from its current position to its end.
+pub fn stream_file(file: std::fs::File) -> BlobStream {
+    ReaderStream::with_capacity(tokio::fs::File::from_std(file), CHUNK_BYTES).boxed()
+}
+
+/// Reads a stream whose length is known to be limited.
+pub(crate) async fn collect(mut stream: BlobStream) -> Result<Bytes> {
+    let mut bytes = Vec::new();
+    while let Some(chunk) = stream.try_next().await? {
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes.into())
+}
+
+/// Fails with [`Error::Mismatch`] unless `source` has this digest and size.
+///
+/// The last chunk is held back until then, for readers that stop after `size` bytes.
+pub(crate) fn verify(digest: Digest, size: u64, source: BlobStream) -> BlobStream {
+    stream::try_unfold(Some((source, Hasher::new(), size)), move |state| async move {
+        let Some((mut source, mut hasher, mut remaining)) = state else { return Ok(None) };
+        let mismatch = || io::Error::from(Error::Mismatch(digest));
+        let mut last = None;
+        while let Some(chunk) = source.try_next().await? {
+            if chunk.is_empty() {
+                continue;
+            }
+            remaining = remaining.checked_sub(chunk.len() as u64).ok_or_else(mismatch)?;
+            hasher.update(&chunk);
+            if remaining > 0 {
+                return Ok(Some((chunk, Some((source, hasher, remaining)))));
+            }
+            last = Some(chunk);
+        }
+        if remaining > 0 || hasher.finish() != digest {
+            return Err(mismatch());
+        }
+        Ok(last.map(|chunk| (chunk, None)))
+    })
+    .boxed()
+}
