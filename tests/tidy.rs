@@ -60,6 +60,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("images", &["fs", "telemetry", "tls"]),
+    ("snapshot", &["content", "fs"]),
     ("runtime", &["fs", "streaming"]),
     ("runner", &["logs", "runtime"]),
     (

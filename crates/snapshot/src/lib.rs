@@ -1,1 +1,21 @@
-//! Immutable snapshots of directories.
+//! Immutable snapshots of directories, for uploads and collected files (ADR 0061).
+//!
+//! [`scan()`] and [`Patterns::select`] choose files, [`store`] and [`upload`] turn them into blobs,
+//! and [`Snapshot`] reads them back. A loaded snapshot has no path or link that leads out of it.
+
+mod cache;
+mod error;
+mod format;
+pub mod limits;
+mod packing;
+mod patterns;
+mod restore;
+mod scan;
+mod selection;
+
+pub use error::{Error, Result};
+pub use format::{Content, Entry, Kind, Snapshot};
+pub use packing::{Progress, Stored, store, upload};
+pub use patterns::{Matches, Patterns};
+pub use scan::{IGNORE_FILE, Scan, scan};
+pub use selection::{Selection, SkipReason, Skipped, Stamp};

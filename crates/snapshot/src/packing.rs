@@ -1,0 +1,232 @@
+//! Stores selected files. Small files share a blob, and large ones are split.
+//!
+//! The root is stored last, so a snapshot that can be loaded is complete.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{Read, Seek, SeekFrom},
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use piecework_content::{BlobStore, Digest, stream_bytes};
+use rustix::fs::fstat;
+
+use crate::{
+    Entry, Error, Kind, Result, Selection, Stamp,
+    cache::{Cache, settle},
+    error::run_blocking,
+    format::{Extent, encode},
+    limits::{BLOB_BYTES, CONCURRENT_BLOBS, MAX_PACKED_BYTES, MAX_SNAPSHOT_BYTES},
+    selection::open_beneath,
+};
+
+/// Receives the number of bytes that are done, and their total.
+pub type Progress<'a> = &'a (dyn Fn(u64, u64) + Sync);
+
+/// A snapshot that has been stored.
+#[derive(Clone, Copy, Debug)]
+pub struct Stored {
+    pub root: Digest,
+    /// The bytes of file contents that the store did not have.
+    pub sent_bytes: u64,
+}
+
+/// Stores the files as a snapshot.
+///
+/// # Errors
+///
+/// Fails if they are too large, if one is unreadable or has changed, or if the store fails.
+pub async fn store(
+    selection: &Selection,
+    store: &dyn BlobStore,
+    progress: Progress<'_>,
+) -> Result<Stored> {
+    Plan::new(selection, selection.entries.clone())?.send(store, progress).await
+}
+
+/// Like [`store`], but checks the quota first, and reads only the files that have changed since the
+/// last call with the same `cache_file`.
+///
+/// # Errors
+///
+/// Fails with [`Error::OverQuota`], or like [`store`].
+pub async fn upload(
+    selection: &Selection,
+    store: &dyn BlobStore,
+    cache_file: Option<&Path>,
+    progress: Progress<'_>,
+) -> Result<Stored> {
+    let available_bytes = store.limits().await?.available_bytes();
+    let cache = cache_file.map(Cache::read).unwrap_or_default();
+    let known = Vec::from_iter(cache.sizes.keys().copied());
+    let missing = store.find_missing(&known).await?;
+    let (mut entries, mut sizes) = (selection.entries.clone(), BTreeMap::new());
+    for (index, content) in cache.find_reusable(selection, missing) {
+        sizes.extend(content.blobs.iter().map(|digest| (*digest, cache.sizes[digest])));
+        entries[index].kind = Kind::File(content);
+    }
+    let mut plan = Plan::new(selection, entries)?;
+    let stamps = settle(&selection.stamps).await;
+    plan.check_quota(store, available_bytes).await?;
+    let stored = plan.send(store, progress).await?;
+    if let Some(path) = cache_file {
+        sizes.extend(plan.sizes);
+        // Without a cache, the next upload is only slower.
+        let _ = Cache { sizes, files: plan.entries.into_iter().zip(stamps).collect() }.write(path);
+    }
+    Ok(stored)
+}
+
+/// A part of the entry `index`.
+#[derive(Clone)]
+struct Piece {
+    index: usize,
+    path: Arc<PathBuf>,
+    stamp: Stamp,
+    extent: Extent,
+}
+
+/// The pieces that make up one blob.
+#[derive(Clone, Default)]
+struct Pack {
+    pieces: Vec<Piece>,
+    size: u64,
+}
+
+struct Plan {
+    root: Arc<OwnedFd>,
+    entries: Vec<Entry>,
+    packs: Vec<Pack>,
+    /// The bytes in all packs.
+    total: u64,
+    /// The length of each blob that [`Self::send`] has made.
+    sizes: BTreeMap<Digest, u64>,
+}
+
+impl Plan {
+    /// Assigns the files that have no blobs yet to packs.
+    fn new(selection: &Selection, mut entries: Vec<Entry>) -> Result<Self> {
+        if selection.size() > MAX_SNAPSHOT_BYTES {
+            return Err(Error::TooLarge);
+        }
+        let (mut packs, mut shared) = (Vec::new(), Pack::default());
+        for (index, entry) in entries.iter_mut().enumerate() {
+            let content = match &mut entry.kind {
+                Kind::File(content) if content.blobs.is_empty() => content,
+                _ => continue,
+            };
+            let (path, stamp) = (Arc::new(entry.path.clone()), selection.stamps[index]);
+            for extent in content.split() {
+                let piece = Piece { index, path: path.clone(), stamp, extent };
+                if content.size > MAX_PACKED_BYTES {
+                    packs.push(Pack { pieces: vec![piece], size: extent.length });
+                    continue;
+                }
+                if shared.size + content.size > BLOB_BYTES {
+                    packs.push(std::mem::take(&mut shared));
+                }
+                content.offset = shared.size;
+                shared.size += content.size;
+                shared.pieces.push(piece);
+            }
+        }
+        if shared.size > 0 {
+            packs.push(shared);
+        }
+        let total = packs.iter().map(|pack| pack.size).sum();
+        Ok(Self { root: selection.root.clone(), entries, packs, total, sizes: BTreeMap::new() })
+    }
+
+    async fn check_quota(&self, store: &dyn BlobStore, available_bytes: u64) -> Result<()> {
+        if self.total <= available_bytes {
+            return Ok(());
+        }
+        // They may still fit, if the store has some of them.
+        let (mut seen, mut needed) = (BTreeSet::new(), 0);
+        for pack in &self.packs {
+            let (digest, _) = read_pack(self.root.clone(), pack.clone()).await?;
+            if seen.insert(digest) && !store.find_missing(&[digest]).await?.is_empty() {
+                needed += pack.size;
+            }
+            if needed > available_bytes {
+                return Err(Error::OverQuota { available_bytes });
+            }
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self, store: &dyn BlobStore, progress: Progress<'_>) -> Result<Stored> {
+        let root = self.root.clone();
+        let mut transfers = stream::iter(std::mem::take(&mut self.packs))
+            .map(move |pack| send_pack(store, root.clone(), pack))
+            .buffered(CONCURRENT_BLOBS)
+            .boxed();
+        let (mut done, mut sent_bytes) = (0, 0);
+        while let Some((pack, digest, sent)) = transfers.try_next().await? {
+            for piece in &pack.pieces {
+                if let Kind::File(content) = &mut self.entries[piece.index].kind {
+                    content.blobs.push(digest);
+                }
+            }
+            self.sizes.insert(digest, pack.size);
+            sent_bytes += sent;
+            done += pack.size;
+            progress(done, self.total);
+        }
+        let (blobs, bytes) = encode(&self.entries)?;
+        // Nothing refers to the first blobs yet, and a slow transfer can outlast their protection.
+        if let Some(lost) = store.find_missing(&blobs).await?.pop() {
+            return Err(piecework_content::Error::NotFound(lost).into());
+        }
+        let root = Digest::of(&bytes);
+        put_if_missing(store, root, bytes).await?;
+        Ok(Stored { root, sent_bytes })
+    }
+}
+
+async fn send_pack(
+    store: &dyn BlobStore,
+    root: Arc<OwnedFd>,
+    pack: Pack,
+) -> Result<(Pack, Digest, u64)> {
+    let (digest, bytes) = read_pack(root, pack.clone()).await?;
+    let sent = put_if_missing(store, digest, bytes).await?;
+    Ok((pack, digest, sent))
+}
+
+/// Returns the number of bytes sent.
+async fn put_if_missing(store: &dyn BlobStore, digest: Digest, bytes: Bytes) -> Result<u64> {
+    if store.find_missing(&[digest]).await?.is_empty() {
+        return Ok(0);
+    }
+    let size = bytes.len() as u64;
+    store.put(&digest, size, stream_bytes(bytes)).await?;
+    Ok(size)
+}
+
+async fn read_pack(root: Arc<OwnedFd>, pack: Pack) -> Result<(Digest, Bytes)> {
+    run_blocking(move || {
+        let mut bytes = Vec::with_capacity(pack.size as usize);
+        for piece in &pack.pieces {
+            match append(&root, piece, &mut bytes) {
+                Ok(true) => {}
+                Ok(false) => return Err(Error::Changed(piece.path.to_path_buf())),
+                Err(error) => return Err(Error::read(&piece.path, error)),
+            }
+        }
+        Ok((Digest::of(&bytes), Bytes::from(bytes)))
+    })
+    .await
+}
+
+/// Reads a piece, and returns whether its file is still as it was selected.
+fn append(root: &OwnedFd, piece: &Piece, bytes: &mut Vec<u8>) -> std::io::Result<bool> {
+    let mut file = open_beneath(root, &piece.path)?;
+    file.seek(SeekFrom::Start(piece.extent.file_offset))?;
+    let length = (&file).take(piece.extent.length).read_to_end(bytes)?;
+    Ok(length as u64 == piece.extent.length && Stamp::from(fstat(&file)?) == piece.stamp)
+}

@@ -1,0 +1,137 @@
+//! Reads the files of a snapshot. Every blob is verified before any of it is used.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder, File, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt, symlink},
+    path::Path,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, stream};
+use piecework_content::{BlobStore, BlobStream, Digest};
+use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
+
+use crate::{
+    Content, Entry, Error, Kind, Progress, Result, Snapshot,
+    error::run_blocking,
+    format::Extent,
+    limits::{BLOB_BYTES, CONCURRENT_BLOBS},
+    selection::NANOS_PER_SECOND,
+};
+
+impl Content {
+    /// Streams one file of a [`Snapshot`]. This also fetches the files that share its blob, so use
+    /// [`Snapshot::restore`] for many.
+    pub fn read(&self, store: Arc<dyn BlobStore>) -> BlobStream {
+        let read = move |(digest, extent): (Digest, Extent)| {
+            let store = store.clone();
+            async move {
+                let blob = store.get_bytes(&digest, BLOB_BYTES).await.map_err(io::Error::from)?;
+                cut(&blob, extent).map_err(io::Error::other)
+            }
+        };
+        stream::iter(self.list_extents()).then(read).boxed()
+    }
+}
+
+impl Snapshot {
+    /// Creates the entries in `directory` with their modes and times, fetching each blob once.
+    /// Directories are always accessible to their owner. Nothing is synced to disk.
+    ///
+    /// `directory` must exist, and nobody else may write to it meanwhile. Files are incomplete
+    /// until this succeeds, so restore into a temporary directory and rename. Check [`Self::size`]
+    /// first if the snapshot is untrusted.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a path exists or cannot be written, if a blob is too short, or if the store fails.
+    pub async fn restore(
+        &self,
+        store: &dyn BlobStore,
+        directory: &Path,
+        progress: Progress<'_>,
+    ) -> Result<()> {
+        let mut blobs = BTreeMap::<Digest, Vec<(usize, Extent)>>::new();
+        for (index, entry) in self.entries().iter().enumerate() {
+            for (digest, extent) in entry.content().map(Content::list_extents).unwrap_or_default() {
+                blobs.entry(digest).or_default().push((index, extent));
+            }
+        }
+        self.apply_to_entries(directory, create).await?;
+        let mut fetches = stream::iter(blobs)
+            .map(move |(digest, extents)| async move {
+                store.get_bytes(&digest, BLOB_BYTES).await.map(|blob| (blob, extents))
+            })
+            .buffer_unordered(CONCURRENT_BLOBS)
+            .boxed();
+        let (mut done, total) = (0, self.size());
+        while let Some((blob, extents)) = fetches.try_next().await? {
+            let (snapshot, directory) = (self.clone(), directory.to_owned());
+            done += run_blocking(move || snapshot.write(&directory, &blob, &extents)).await?;
+            progress(done, total);
+        }
+        self.apply_to_entries(directory, set_attributes).await
+    }
+
+    async fn apply_to_entries(
+        &self,
+        directory: &Path,
+        step: fn(&Path, &Entry) -> io::Result<()>,
+    ) -> Result<()> {
+        let (snapshot, directory) = (self.clone(), directory.to_owned());
+        run_blocking(move || {
+            snapshot.entries().iter().try_for_each(|entry| {
+                step(&directory.join(&entry.path), entry)
+                    .map_err(|error| Error::Write(entry.path.clone(), error))
+            })
+        })
+        .await
+    }
+
+    /// Returns the number of bytes written.
+    fn write(&self, directory: &Path, blob: &Bytes, extents: &[(usize, Extent)]) -> Result<u64> {
+        for &(index, extent) in extents {
+            let (path, bytes) = (&self.entries()[index].path, cut(blob, extent)?);
+            (File::options().write(true).open(directory.join(path)))
+                .and_then(|file| file.write_all_at(&bytes, extent.file_offset))
+                .map_err(|error| Error::Write(path.clone(), error))?;
+        }
+        Ok(extents.iter().map(|(_, extent)| extent.length).sum())
+    }
+}
+
+fn cut(blob: &Bytes, extent: Extent) -> Result<Bytes> {
+    let range = extent.blob_offset as usize..(extent.blob_offset + extent.length) as usize;
+    if range.end > blob.len() {
+        return Err(Error::Invalid("a file extends beyond its blob".into()));
+    }
+    Ok(blob.slice(range))
+}
+
+/// Fails if the path exists. Every parent is thus a new directory, and not a link.
+fn create(path: &Path, entry: &Entry) -> io::Result<()> {
+    match &entry.kind {
+        Kind::Directory => DirBuilder::new().mode(0o700).create(path),
+        Kind::File(_) => {
+            File::options().write(true).create_new(true).mode(0o600).open(path).map(drop)
+        }
+        Kind::Link(target) => symlink(target, path),
+    }
+}
+
+fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+    match entry.kind {
+        Kind::Directory => fs::set_permissions(path, Permissions::from_mode(entry.mode | 0o700))?,
+        Kind::File(_) => fs::set_permissions(path, Permissions::from_mode(entry.mode))?,
+        Kind::Link(_) => {}
+    }
+    let time = Timespec {
+        tv_sec: entry.mtime.div_euclid(NANOS_PER_SECOND),
+        tv_nsec: entry.mtime.rem_euclid(NANOS_PER_SECOND),
+    };
+    let times = Timestamps { last_access: time, last_modification: time };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}

@@ -1,0 +1,164 @@
+//! Chooses the files of an upload by its ignore files.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    ops::Bound,
+    path::{Path, PathBuf},
+};
+
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use rustix::fs::{FileType, fstat};
+
+use crate::{Error, Result, Selection, Stamp, format::stays_inside, selection::Decision};
+
+/// Has the syntax of `.gitignore`, and overrides it.
+pub const IGNORE_FILE: &str = ".pieceworkignore";
+/// A directory that contains one of these is a virtual environment, which cannot be moved.
+const ENVIRONMENT_MARKERS: [&str; 2] = ["pyvenv.cfg", "conda-meta"];
+
+/// The result of [`scan`]. Paths are relative.
+#[derive(Clone, Debug)]
+pub struct Scan {
+    pub selection: Selection,
+    /// What was left out. A directory ends with `/`, and its contents are not listed.
+    pub ignored: Vec<PathBuf>,
+    /// What is included only because it was named.
+    pub forced: Vec<PathBuf>,
+}
+
+/// Selects what is beneath the canonical path `directory` and is not ignored. Blocks.
+///
+/// `.git`, virtual environments and the files that this process prints to count as ignored. The
+/// relative paths in `named` are selected regardless.
+///
+/// # Errors
+///
+/// Fails if `directory` or an ignore file cannot be read, or with [`Error::TooManyEntries`].
+pub fn scan(directory: &Path, named: &BTreeSet<PathBuf>) -> Result<Scan> {
+    let repository = directory.ancestors().position(|path| path.join(".git").exists());
+    let ancestors = directory.ancestors().take(repository.unwrap_or(0) + 1);
+    let mut scopes = ancestors.map(Scope::read).collect::<Result<Vec<_>>>()?;
+    scopes.reverse();
+    let outputs = [fstat(io::stdout()), fstat(io::stderr())].into_iter().flatten().map(Stamp::from);
+    let mut scanner = Scanner {
+        root: directory,
+        named,
+        outputs: outputs.map(|stamp| (stamp.device, stamp.inode)).collect(),
+        outer_scopes: scopes.len() - 1,
+        scopes,
+        ignored: Vec::new(),
+        forced: Vec::new(),
+    };
+    let selection = Selection::walk(directory, &mut |path, stamp| scanner.decide(path, stamp))?;
+    Ok(Scan { selection, ignored: scanner.ignored, forced: scanner.forced })
+}
+
+/// What decides about the contents of a directory.
+enum Scope {
+    /// Its ignore files, in order of precedence.
+    Rules(Box<[Gitignore; 2]>),
+    /// It is ignored, but leads to a named path.
+    Ignored,
+    /// It is ignored, but it or a parent is named.
+    Forced,
+}
+
+impl Scope {
+    fn read(directory: &Path) -> Result<Self> {
+        let rules = [read_rules(directory, IGNORE_FILE)?, read_rules(directory, ".gitignore")?];
+        Ok(Self::Rules(Box::new(rules)))
+    }
+}
+
+fn read_rules(directory: &Path, name: &str) -> Result<Gitignore> {
+    let path = directory.join(name);
+    if !path.is_file() {
+        return Ok(Gitignore::empty());
+    }
+    let bytes = fs::read(&path).map_err(|error| Error::read(&path, error))?;
+    let mut builder = GitignoreBuilder::new(directory);
+    for line in String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines() {
+        // For git, a malformed pattern matches nothing.
+        if let Err(error) = builder.add_line(None, line)
+            && name == IGNORE_FILE
+        {
+            return Err(Error::read(&path, io::Error::other(error)));
+        }
+    }
+    builder.build().map_err(|error| Error::read(&path, io::Error::other(error)))
+}
+
+struct Scanner<'a> {
+    root: &'a Path,
+    named: &'a BTreeSet<PathBuf>,
+    /// The device and inode of standard output and error, which change during the upload.
+    outputs: Vec<(u64, u64)>,
+    /// One for each parent of the current path, from the top of the repository down.
+    scopes: Vec<Scope>,
+    /// How many of them are above `root`.
+    outer_scopes: usize,
+    ignored: Vec<PathBuf>,
+    forced: Vec<PathBuf>,
+}
+
+impl Scanner<'_> {
+    fn decide(&mut self, path: &Path, stamp: &Stamp) -> Result<Decision> {
+        self.scopes.truncate(self.outer_scopes + path.iter().count());
+        let absolute = self.root.join(path);
+        let is_directory = stamp.file_type() == FileType::Directory;
+        let is_output = self.outputs.contains(&(stamp.device, stamp.inode));
+        let is_ignored = is_output || self.is_ignored(&absolute, is_directory);
+        if is_ignored {
+            let shown = if is_directory { path.join("") } else { path.to_owned() };
+            // A path sorts directly before those beneath it.
+            let next =
+                self.named.range::<Path, _>((Bound::Included(path), Bound::Unbounded)).next();
+            match next.filter(|named| named.starts_with(path) && !is_output) {
+                Some(named) if is_directory && named != path => {
+                    self.scopes.push(Scope::Ignored);
+                    return Ok(Decision::Take);
+                }
+                Some(_) => self.forced.push(shown),
+                None => {
+                    self.ignored.push(shown);
+                    return Ok(Decision::Leave);
+                }
+            }
+        }
+        if is_directory {
+            let is_forced = is_ignored || matches!(self.scopes.last(), Some(Scope::Forced));
+            self.scopes.push(if is_forced { Scope::Forced } else { Scope::read(&absolute)? });
+        } else if stamp.file_type() == FileType::Symlink {
+            return Ok(self.find_direct_target(path).map_or(Decision::Take, Decision::Retarget));
+        }
+        Ok(Decision::Take)
+    }
+
+    fn is_ignored(&self, path: &Path, is_directory: bool) -> bool {
+        let apply = |file: usize| {
+            self.scopes.iter().rev().find_map(|scope| {
+                let Scope::Rules(rules) = scope else { return None };
+                let verdict = rules[file].matched(path, is_directory);
+                (!verdict.is_none()).then(|| verdict.is_ignore())
+            })
+        };
+        let by_default = path.ends_with(".git")
+            || (is_directory && ENVIRONMENT_MARKERS.iter().any(|name| path.join(name).exists()));
+        match self.scopes.last() {
+            Some(Scope::Ignored) => true,
+            Some(Scope::Forced) => by_default,
+            _ => apply(0).unwrap_or_else(|| by_default || apply(1) == Some(true)),
+        }
+    }
+
+    /// Returns a relative target for a link that reaches the directory by way of its outside.
+    fn find_direct_target(&self, link: &Path) -> Option<PathBuf> {
+        let absolute = self.root.join(link);
+        absolute.read_link().ok().filter(|target| !stays_inside(link, target))?;
+        let resolved = absolute.canonicalize().ok()?;
+        let ascents = "../".repeat(link.iter().count() - 1);
+        let root = Path::new(if ascents.is_empty() { "." } else { ascents.as_str() });
+        Some(root.join(resolved.strip_prefix(self.root).ok()?))
+    }
+}
