@@ -34,7 +34,7 @@ pub struct CommandOptions {
     /// Name of the Job [default: the program's name and a random suffix].
     #[arg(long, value_parser = parse_name)]
     pub name: Option<String>,
-    /// Container image to run the command in. Only files in --here and --mount are kept.
+    /// Container image to run the command in. Files are kept by --here, --mount or --collect.
     #[arg(long, conflicts_with = "host", value_parser = check_image)]
     pub image: Option<String>,
     /// Run on this machine as your shell would: with your user, directory, variables and files.
@@ -46,6 +46,14 @@ pub struct CommandOptions {
     /// Mount a file or directory of the host; may be repeated.
     #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount)]
     pub mount: Vec<Mount>,
+    /// Give each item its own copy of this directory to work in, without the files that .gitignore
+    /// and .pieceworkignore list.
+    #[arg(long, value_name = "DIR", value_parser = parse_upload)]
+    #[arg(conflicts_with_all = ["here", "workdir"])]
+    pub upload: Option<PathBuf>,
+    /// Bring back the files that an item writes and that match, such as 'out/*'; may be repeated.
+    #[arg(long, value_name = "PATTERN", conflicts_with_all = ["here", "workdir"])]
+    pub collect: Vec<String>,
     /// Working directory of the command.
     #[arg(long, value_name = "DIR")]
     pub workdir: Option<String>,
@@ -195,6 +203,11 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     Ok(Mount { source, kind, destination: parse_container_path(destination)?, is_read_only })
 }
 
+pub(crate) fn parse_upload(text: &str) -> Result<PathBuf, String> {
+    let path = PathBuf::from(text).canonicalize().map_err(|error| error.to_string())?;
+    path.is_dir().then_some(path).ok_or_else(|| "expected a directory, such as .".into())
+}
+
 fn parse_grace_period(text: &str) -> Result<Duration, String> {
     // kubectl's option of this name takes plain seconds.
     (text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok()))
@@ -229,6 +242,8 @@ impl From<CommandOptions> for CommandSpec {
             replace: options.items.replace,
             here: options.here,
             mount: options.mount,
+            upload: options.upload,
+            collect: options.collect,
             workdir: options.workdir,
             interactive: options.interactive,
             tty: options.tty,

@@ -1,6 +1,6 @@
 //! What a user can ask of a Job that runs a command.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use piecework_api::{duration, items::batch::BatchSize, quantity::Quantity};
 
@@ -22,6 +22,9 @@ pub struct CommandSpec {
     pub replace: Option<String>,
     pub here: bool,
     pub mount: Vec<Mount>,
+    /// A canonical path.
+    pub upload: Option<PathBuf>,
+    pub collect: Vec<String>,
     pub workdir: Option<String>,
     pub interactive: bool,
     pub tty: bool,
