@@ -9,6 +9,7 @@ mod cron_job_controller;
 mod difference;
 mod job_controller;
 mod kubeadm;
+mod kubelet;
 mod updates;
 mod variants;
 mod workload_controllers;
@@ -37,6 +38,9 @@ pub fn list_trials() -> Vec<Trial> {
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));
+    trials.extend([
+        kubelet_trial("smoke", |c| { println!("{}", c.check("piecework run --attach --image busybox --array 0-1 -- sh -c 'sleep 2; nslookup kubernetes.default.svc.cluster.local'")); }),
+    ]);
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
     let requirements = [
@@ -59,6 +63,15 @@ fn trial(
             .block_on(check(&upstream));
         Ok(())
     })
+}
+
+fn kubelet_trial(name: &str, check: fn(&kubelet::Cluster)) -> Trial {
+    let trial = Trial::test(format!("upstream::kubelet::{name}"), move || {
+        // Namespaces belong to a thread, and the harness reuses its threads.
+        let thread = std::thread::spawn(move || check(&kubelet::Cluster::start()));
+        thread.join().map_err(|_| "see the panic above".into())
+    });
+    guard(trial, kubelet::REQUIREMENTS)
 }
 
 async fn build_client(kubeconfig: &Path) -> kube::Client {
