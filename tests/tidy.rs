@@ -83,7 +83,21 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("join", &["api", "client", "fs", "telemetry", "tls"]),
-    ("jobs", &["api", "client", "codec", "explain", "images", "json", "logs", "reconcile"]),
+    (
+        "jobs",
+        &[
+            "api",
+            "client",
+            "codec",
+            "content",
+            "explain",
+            "images",
+            "json",
+            "logs",
+            "reconcile",
+            "snapshot",
+        ],
+    ),
     (
         "manifests",
         &[

@@ -2,6 +2,8 @@
 
 /// The digest of the snapshot that each item's working directory starts with.
 pub const UPLOAD_ANNOTATION: &str = "piecework.dev/upload";
+/// The absolute path of the uploaded directory on the client.
+pub const UPLOAD_DIRECTORY_ANNOTATION: &str = "piecework.dev/upload-directory";
 /// A JSON array of patterns. The matching files that an item creates or changes are stored.
 pub const COLLECT_ANNOTATION: &str = "piecework.dev/collect";
 /// The working directory of an item in an image, if its Job has either annotation.

@@ -2,7 +2,10 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION};
+use piecework_api::{
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
+    items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION},
+};
 use piecework_client::untyped::Failure;
 use piecework_codec::Codec;
 use serde_json::{Value, json};
@@ -49,6 +52,16 @@ pub fn uses_here(job: &Job) -> bool {
 pub fn uses_host(job: &Job) -> bool {
     is_command_job(job)
         && main_container(job).image.as_deref() == Some(piecework_api::host_process::IMAGE)
+}
+
+/// Returns whether the Job's items start with a snapshot.
+pub fn uses_upload(job: &Job) -> bool {
+    find_annotation(job, UPLOAD_ANNOTATION).is_some()
+}
+
+/// Returns whether each item has its own directory, as with `--upload` or `--collect`.
+pub fn uses_work_directory(job: &Job) -> bool {
+    uses_upload(job) || find_annotation(job, COLLECT_ANNOTATION).is_some()
 }
 
 /// Returns whether a command Job has only one item.

@@ -92,7 +92,7 @@ pub async fn submit_manifest(
         let message = "the manifest contains no Job or CronJob; add one, or use `piecework apply`";
         return Err(Failure::usage(message).into());
     }
-    let workload = Workload { documents, cron_jobs: Vec::new(), is_generated: false };
+    let workload = Workload { documents, cron_jobs: Vec::new(), is_generated: false, upload: None };
     create(client, &build_request(namespace), workload, is_dry_run).await
 }
 
@@ -110,7 +110,7 @@ pub async fn submit_rerun(
 ) -> Result<Vec<Job>, SubmitError> {
     let request = build_request(namespace);
     let spec = RerunSpec { job: job.to_owned(), failed_only, changes };
-    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), &request).await? else {
+    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), None, &request).await? else {
         return Ok(Vec::new());
     };
     validate(client, namespace, &workload.documents).await?;

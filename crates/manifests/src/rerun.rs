@@ -1,11 +1,20 @@
 //! Combines a rerun with the objects that it needs.
 
-use piecework_api::items::INPUTS_LABEL;
+use std::path::PathBuf;
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use piecework_api::{files::UPLOAD_ANNOTATION, items::INPUTS_LABEL};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
-    build::references,
+    batch::decode,
+    build::{files::request_upload, references},
+    fields::uses_work_directory,
+    manifest::write_job,
     rerun::{RerunSpec, plan},
-    submit::request::SubmitRequest,
+    submit::{
+        request::SubmitRequest,
+        upload::{Upload, abbreviate},
+    },
 };
 use serde_json::Value;
 
@@ -15,7 +24,7 @@ use crate::{
 };
 
 /// Builds a rerun with the objects in `files`, except their Jobs and CronJobs. Reports a note and
-/// returns `None` if no item is left.
+/// returns `None` if no item is left. `directory` replaces the Job's snapshot.
 ///
 /// # Errors
 ///
@@ -24,10 +33,11 @@ pub async fn prepare(
     client: &ApiClient,
     spec: &RerunSpec,
     files: Vec<String>,
+    directory: Option<PathBuf>,
     request: &SubmitRequest,
 ) -> Result<Option<Workload>, Failure> {
     let Some(rerun) = plan(client, &request.namespace, spec).await? else { return Ok(None) };
-    let job = rerun.manifest.clone();
+    let mut job = rerun.manifest.clone();
     let mut objects = read_supplied(client.clone(), files).await?;
     if request.is_ephemeral_server {
         let missing = references::find_missing(&job, &objects);
@@ -39,9 +49,38 @@ pub async fn prepare(
             )));
         }
     }
-    objects.extend(rerun.copy_inputs().await?);
+    let inputs = rerun.copy_inputs().await?;
+    let mut upload = None;
+    if let Some(directory) = directory {
+        upload = Some(replace_upload(&mut job, &inputs, directory).await?);
+    } else if let Some(digest) = job["metadata"]["annotations"][UPLOAD_ANNOTATION].as_str() {
+        client.report(&format!(
+            "using the same files as before (snapshot {}); --upload DIR takes a new snapshot",
+            abbreviate(digest)
+        ));
+    }
+    objects.extend(inputs);
     objects.push(job);
-    Ok(Some(Workload::from_objects(objects, false)))
+    Ok(Some(Workload { upload, ..Workload::from_objects(objects, false) }))
+}
+
+async fn replace_upload(
+    manifest: &mut Value,
+    inputs: &[Value],
+    directory: PathBuf,
+) -> Result<Upload, Failure> {
+    let mut job: Job = decode(manifest)?;
+    if !uses_work_directory(&job) {
+        return Err(Failure::usage(
+            "--upload needs a Job that was made with --upload or --collect; start a new one with \
+             `piecework run`",
+        ));
+    }
+    request_upload(&mut job, &directory)?;
+    write_job(manifest, &job)?;
+    let chunks: Vec<ConfigMap> =
+        inputs.iter().map(decode::<ConfigMap>).collect::<Result<_, _>>()?;
+    read_on_thread(move || Upload::scan(&directory, &job, &chunks)).await
 }
 
 async fn read_supplied(client: ApiClient, files: Vec<String>) -> Result<Vec<Value>, Failure> {

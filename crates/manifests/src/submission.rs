@@ -22,6 +22,7 @@ use piecework_jobs::{
         preflight,
         request::SubmitRequest,
         ttl,
+        upload::check_stored,
     },
 };
 use serde_json::{Value, json};
@@ -60,7 +61,8 @@ impl Drop for Submission<'_> {
 }
 
 impl<'a> Submission<'a> {
-    /// Checks and completes the Jobs of all stages. On a running server, this creates nothing.
+    /// Checks and completes the Jobs of all stages, and stores their upload. On a running server,
+    /// this creates no objects.
     ///
     /// # Errors
     ///
@@ -71,7 +73,7 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
-        let Workload { documents, is_generated, .. } = workload;
+        let Workload { documents, is_generated, upload, .. } = workload;
         let submission = Self {
             client,
             request,
@@ -106,6 +108,12 @@ impl<'a> Submission<'a> {
                         .await?
                 {
                     reporter.report(&warning);
+                }
+                match upload.as_ref() {
+                    Some(upload) => {
+                        upload.send(client, &mut typed, request.caller.as_ref(), reporter).await?
+                    }
+                    None => check_stored(client, &typed).await?,
                 }
                 write_job(job, &typed)?;
             }

@@ -20,7 +20,7 @@ use piecework_jobs::{
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
-    submit::inputs,
+    submit::{inputs, upload::Upload},
 };
 use serde_json::Value;
 
@@ -40,13 +40,15 @@ pub struct Workload {
     pub(crate) cron_jobs: Vec<Document>,
     /// Set if the Job was built from this process's command line.
     pub(crate) is_generated: bool,
+    /// The files to store for the only Job.
+    pub upload: Option<Upload>,
 }
 
 impl Workload {
     /// Wraps objects that come from no file.
     pub(crate) fn from_objects(objects: Vec<Value>, is_generated: bool) -> Self {
         let documents = objects.into_iter().map(Document::from).collect();
-        Self { documents, cron_jobs: Vec::new(), is_generated }
+        Self { documents, cron_jobs: Vec::new(), is_generated, upload: None }
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
@@ -84,9 +86,11 @@ impl Workload {
             )));
         }
         let (chunks, job) = build(spec, grid.as_ref(), caller, draw_name_suffix())?;
+        let upload =
+            spec.upload.as_ref().map(|path| Upload::scan(path, &job, &chunks)).transpose()?;
         let objects =
             chunks.into_iter().map(|chunk| fields::encode(&chunk)).chain([fields::encode(&job)]);
-        Ok(Some(Self::from_objects(objects.collect::<Result<_, _>>()?, true)))
+        Ok(Some(Self { upload, ..Self::from_objects(objects.collect::<Result<_, _>>()?, true) }))
     }
 
     /// Passes the command of each item to `print`, quoted for a shell.
@@ -135,7 +139,7 @@ impl Workload {
         }
         // Reports invalid ordering annotations before a server is started.
         stages::plan(&documents)?;
-        Ok(Self { documents, cron_jobs, is_generated: false })
+        Ok(Self { documents, cron_jobs, is_generated: false, upload: None })
     }
 
     /// Returns the Job if it has a name and is the only object apart from its inputs.

@@ -30,7 +30,7 @@ pub struct Scan {
 /// Selects what is beneath the canonical path `directory` and is not ignored. Blocks.
 ///
 /// `.git`, virtual environments and the files that this process prints to count as ignored. The
-/// relative paths in `named` are selected regardless.
+/// relative paths in `named` are selected regardless, except for a whole virtual environment.
 ///
 /// # Errors
 ///
@@ -69,6 +69,10 @@ impl Scope {
         let rules = [read_rules(directory, IGNORE_FILE)?, read_rules(directory, ".gitignore")?];
         Ok(Self::Rules(Box::new(rules)))
     }
+}
+
+fn is_environment(directory: &Path) -> bool {
+    ENVIRONMENT_MARKERS.iter().any(|name| directory.join(name).exists())
 }
 
 fn read_rules(directory: &Path, name: &str) -> Result<Gitignore> {
@@ -119,8 +123,9 @@ impl Scanner<'_> {
                     self.scopes.push(Scope::Ignored);
                     return Ok(Decision::Take);
                 }
-                Some(_) => self.forced.push(shown),
-                None => {
+                // `python -m venv venv` does not ask for the local one.
+                Some(_) if !is_environment(&absolute) => self.forced.push(shown),
+                _ => {
                     self.ignored.push(shown);
                     return Ok(Decision::Leave);
                 }
@@ -143,8 +148,7 @@ impl Scanner<'_> {
                 (!verdict.is_none()).then(|| verdict.is_ignore())
             })
         };
-        let by_default = path.ends_with(".git")
-            || (is_directory && ENVIRONMENT_MARKERS.iter().any(|name| path.join(name).exists()));
+        let by_default = path.ends_with(".git") || (is_directory && is_environment(path));
         match self.scopes.last() {
             Some(Scope::Ignored) => true,
             Some(Scope::Forced) => by_default,

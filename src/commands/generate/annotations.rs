@@ -139,6 +139,10 @@ const JOB: Section = Section {
             files::COLLECT_ANNOTATION,
             "A JSON array of patterns for the files to store after each item. Flag: `--collect`.",
         ),
+        (
+            files::UPLOAD_DIRECTORY_ANNOTATION,
+            "The uploaded directory on the client. Flag: `--upload`.",
+        ),
         (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
         (
             extensions::PROGRAM_ANNOTATION,

@@ -108,6 +108,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     UMASK_ANNOTATION,
     PROGRAM_ANNOTATION,
     files::UPLOAD_ANNOTATION,
+    files::UPLOAD_DIRECTORY_ANNOTATION,
     files::COLLECT_ANNOTATION,
     backoff_curve::BASE_ANNOTATION,
     backoff_curve::CAP_ANNOTATION,

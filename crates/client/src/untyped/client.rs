@@ -37,6 +37,11 @@ impl ApiClient {
         Self { client, reporter: Arc::new(reporter), reported_warnings: Arc::default() }
     }
 
+    /// Returns the wrapped client.
+    pub fn kube_client(&self) -> kube::Client {
+        self.client.clone()
+    }
+
     /// Returns a client that collects its own [`Self::warnings`] and reports nothing.
     pub fn silence(&self) -> Self {
         Self::new(self.client.clone(), super::Silent)

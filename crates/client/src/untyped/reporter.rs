@@ -6,6 +6,9 @@ use std::sync::Arc;
 pub trait Reporter {
     /// Passes on one message, which has no trailing newline.
     fn report(&self, message: &str);
+
+    /// Passes on a message that the next one makes obsolete, and that may be dropped.
+    fn report_progress(&self, _message: &str) {}
 }
 
 /// A [`Reporter`] that discards all messages.
@@ -18,5 +21,9 @@ impl Reporter for Silent {
 impl<R: Reporter + ?Sized> Reporter for Arc<R> {
     fn report(&self, message: &str) {
         (**self).report(message);
+    }
+
+    fn report_progress(&self, message: &str) {
+        (**self).report_progress(message);
     }
 }

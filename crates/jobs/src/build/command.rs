@@ -21,7 +21,7 @@ use piecework_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    arguments, execution, gang,
+    arguments, execution, files, gang,
     sources::{Grid, Source},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
@@ -74,11 +74,14 @@ pub fn build(
     set_annotation(&mut job, extensions::COMMAND_ANNOTATION, "true");
     if options.here || options.host {
         set_annotation(&mut job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
-        select_node(&mut job, &caller.hostname);
+        if options.upload.is_none() {
+            select_node(&mut job, &caller.hostname);
+        }
         // On the caller's own server, root in a container is the caller.
         let root = UnixUser::default();
         set_user(&mut job, if options.host { &caller.user } else { &root });
     }
+    files::apply(&mut job, options)?;
     let (mut objects, mut items) = (Vec::new(), None);
     if let [Source::Array(indexes)] = &options.sources[..] {
         items = Some(indexes.clone());

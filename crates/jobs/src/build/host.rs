@@ -29,7 +29,7 @@ use crate::{
         pod_spec, set_annotation,
     },
     caller::Caller,
-    fields::{find_program, unescape, uses_host},
+    fields::{find_program, unescape, uses_host, uses_upload},
 };
 
 /// How much of a `#!` line the kernel reads.
@@ -50,7 +50,8 @@ pub fn runs_as(job: &Job, caller: &Caller) -> bool {
 ///
 /// Fails if the program or the working directory does not exist.
 pub fn resolve_program(job: &mut Job, caller: &Caller) -> Result<Option<String>, Failure> {
-    let Some(name) = find_program(job) else { return Ok(None) };
+    // The program of an upload is in the snapshot or on a node.
+    let Some(name) = find_program(job).filter(|_| !uses_upload(job)) else { return Ok(None) };
     let directory = find_directory(job);
     let explicit = find_variable(main_container(job), "PATH");
     let explicit = explicit.and_then(|path| unescape(path.value.as_deref()?)).map(OsString::from);
@@ -103,7 +104,10 @@ fn find_directory(job: &Job) -> &Path {
 /// Returns the `data` of the Secret for `caller`, and drops the Job's defaults that it overrides.
 pub fn inherit_environment(job: &mut Job, caller: &Caller) -> Value {
     let mut variables = caller.variables.clone();
-    if caller.directory.as_deref() != Some(find_directory(job)) {
+    if uses_upload(job) {
+        // The node sets it.
+        variables.remove(OsStr::new("PWD"));
+    } else if caller.directory.as_deref() != Some(find_directory(job)) {
         variables.insert("PWD".into(), find_directory(job).into());
     }
     threads::update_defaults(main_container_mut(job), |name| {

@@ -3,6 +3,7 @@
 mod arguments;
 pub mod command;
 mod execution;
+pub mod files;
 pub mod gang;
 pub mod gpus;
 pub mod host;

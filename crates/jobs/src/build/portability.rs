@@ -6,6 +6,7 @@ use piecework_api::{
     extensions::{
         AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION, SUBMITTER_ANNOTATION,
     },
+    files::UPLOAD_DIRECTORY_ANNOTATION,
     items::{PARAMETERS_ANNOTATION, RERUN_OF_ANNOTATION},
 };
 use piecework_client::untyped::Failure;
@@ -17,12 +18,13 @@ use crate::{
 };
 
 /// Ignoring these does not change what runs.
-const ADVISORY: [&str; 5] = [
+const ADVISORY: [&str; 6] = [
     BASE_ANNOTATION,
     CAP_ANNOTATION,
     PROGRAM_ANNOTATION,
     RERUN_OF_ANNOTATION,
     SUBMITTER_ANNOTATION,
+    UPLOAD_DIRECTORY_ANNOTATION,
 ];
 
 /// Lists the options or annotations of `job` that Kubernetes would ignore.

@@ -3,6 +3,7 @@
 pub mod created;
 pub mod dependencies;
 pub mod gang;
+mod host_nodes;
 pub mod inputs;
 mod namespace_policy;
 pub mod preflight;
@@ -10,4 +11,5 @@ pub mod request;
 pub mod stop;
 pub mod ttl;
 pub mod updates;
+pub mod upload;
 pub mod webhooks;

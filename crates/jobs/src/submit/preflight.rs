@@ -11,7 +11,7 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, watcher::list};
 
-use super::namespace_policy::NamespacePolicy;
+use super::{host_nodes, namespace_policy::NamespacePolicy};
 use crate::{
     access::{find_limit, main_container, pod_spec},
     batch::decode,
@@ -19,6 +19,9 @@ use crate::{
     caller::{Caller, UnixUser},
     fields,
 };
+
+pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use --image, or start \
+    the server with --allow-host-processes";
 
 /// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
 /// on this machine's node whatever its template says.
@@ -60,6 +63,11 @@ pub async fn check(
     })?;
     let mut nodes: Vec<Node> = nodes.iter().map(decode).collect::<Result<_, _>>()?;
     let node = match local {
+        Some((caller, _))
+            if fields::uses_host(job) && fields::uses_upload(job) && !is_ephemeral_server =>
+        {
+            host_nodes::place(job, nodes, caller, policy.has_account, client.reporter())?
+        }
         Some((caller, flag)) => place_on_local_node(job, nodes, caller, flag)?,
         None => nodes.pop().unwrap_or_default(),
     };
@@ -74,19 +82,16 @@ pub async fn check(
     }
     let allows_host = policy.has_account || read_label(&node, HOST_PROCESSES_LABEL) == "true";
     if fields::uses_host(job) && !allows_host {
-        return Err(Failure::usage(
-            "--host is not allowed on this server; use --image, or start the server with \
-             --allow-host-processes",
-        ));
+        return Err(Failure::usage(HOST_REFUSED));
     }
     Ok(describe_unenforced_limits(job, &node))
 }
 
-fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {
+pub(super) fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {
     node.labels().get(key).map_or("", String::as_str)
 }
 
-fn find_boot_id(node: &Node) -> Option<&str> {
+pub(super) fn find_boot_id(node: &Node) -> Option<&str> {
     Some(&node.status.as_ref()?.node_info.as_ref()?.boot_id)
 }
 
@@ -123,7 +128,7 @@ fn place_on_local_node(
         .ok_or_else(|| {
             Failure::usage(format!(
                 "{flag} needs a node on this machine, but the server has none; use `piecework \
-                 run`, or --image and --mount with a directory that its nodes share",
+                 run`, or send the directory to its nodes with --upload",
             ))
         })?;
     let user = match root_uid {

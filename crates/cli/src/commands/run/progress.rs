@@ -1,16 +1,25 @@
 //! Progress reporting for a run: a bar or spinner on a terminal, plain stderr lines otherwise.
 
+use std::time::Duration;
+
+use parking_lot::Mutex;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::status::ItemCounts;
+use tokio::time::Instant;
 
 use super::printer::{Printer, PrinterMessage};
 use crate::{limits::MAX_BUFFERED_OUTPUT_BYTES, terminal::Terminal};
+
+/// How often a transfer prints a line if there is no terminal.
+const LOGGED_PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Prints progress and logs without blocking. Call [`Self::wait_for_capacity`] before writing bulk
 /// output.
 pub struct Progress {
     printer: Printer,
     last_status: String,
+    is_interactive: bool,
+    last_report: Mutex<Instant>,
 }
 
 impl Progress {
@@ -23,7 +32,12 @@ impl Progress {
         let printer = Printer::start(terminal.clone()).map_err(|error| {
             Failure::usage(format!("failed to spawn the output thread: {error}"))
         })?;
-        Ok(Self { printer, last_status: String::new() })
+        Ok(Self {
+            printer,
+            last_status: String::new(),
+            is_interactive: terminal.interactive,
+            last_report: Mutex::new(Instant::now()),
+        })
     }
 
     /// Shows a status line if it differs from the previous one.
@@ -89,7 +103,16 @@ impl Reporter for Progress {
     fn report(&self, message: &str) {
         self.print_note(message);
     }
+
+    fn report_progress(&self, message: &str) {
+        let mut last_report = self.last_report.lock();
+        if self.is_interactive || last_report.elapsed() >= LOGGED_PROGRESS_INTERVAL {
+            *last_report = Instant::now();
+            self.printer.send(PrinterMessage::Status(message.to_owned()));
+        }
+    }
 }
+
 #[cfg(test)]
 mod tests {
     use std::io;

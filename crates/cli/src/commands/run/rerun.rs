@@ -1,12 +1,17 @@
 //! The options of `rerun`.
 
+use std::path::PathBuf;
+
 use clap::Args;
 use futures::future::LocalBoxFuture;
 use piecework_jobs::{history::parse_job, rerun::RerunSpec};
 use piecework_manifests::{error::RunError, rerun::prepare, workload::Workload};
 
 use super::RunRequest;
-use crate::{Context, job_options::ExecutionOptions};
+use crate::{
+    Context,
+    job_options::{ExecutionOptions, parse_upload},
+};
 
 /// What to run again, and with which changes.
 #[derive(Debug, Clone, Args)]
@@ -21,6 +26,9 @@ pub struct RerunSelection {
     /// Jobs and CronJobs; may be repeated.
     #[arg(short, long, value_name = "FILE")]
     pub filename: Vec<String>,
+    /// Take a new snapshot of this directory [default: use the Job's snapshot again].
+    #[arg(long, value_name = "DIR", value_parser = parse_upload)]
+    pub upload: Option<PathBuf>,
     #[command(flatten)]
     pub changes: ExecutionOptions,
 }
@@ -36,15 +44,15 @@ pub fn prepare_rerun<'a>(
     request: &'a RunRequest,
 ) -> LocalBoxFuture<'a, Result<Option<Workload>, RunError>> {
     Box::pin(async move {
-        let RerunSelection { job, failed, filename, changes } = selection.clone();
+        let RerunSelection { job, failed, filename, upload, changes } = selection.clone();
         let spec = RerunSpec { job, failed_only: failed, changes: changes.into() };
-        prepare(&Context::new(client).client, &spec, filename, &request.submit).await.map_err(
-            |failure| {
+        prepare(&Context::new(client).client, &spec, filename, upload, &request.submit)
+            .await
+            .map_err(|failure| {
                 let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());
                 let mut error = RunError::from(failure);
                 error.message.extend(hint.map(|hint| format!("\n{hint}")));
                 error
-            },
-        )
+            })
     })
 }

@@ -80,6 +80,12 @@ pub async fn load_workload(
                 Workload::read_manifests(&files, recursive, &Terminal::standard()).map(Some)
             }
             (None, false) => Workload::from_command(&options.into(), &caller),
+            (Some(file), false) if options.upload.is_some() || !options.collect.is_empty() => {
+                Err(Failure::usage(format!(
+                    "--upload and --collect cannot be combined with the manifest {file:?}; put -- \
+                     before the command, and quote patterns so that your shell does not expand them"
+                )))
+            }
             (Some(file), false) => Err(Failure::usage(format!(
                 "Job options cannot be combined with the manifest {file:?}; set them in that \
                  file, or put -- before {file:?} if it is the command"
@@ -106,6 +112,9 @@ pub fn print_workload(
     namespace: Option<&str>,
 ) -> Result<(), RunError> {
     let terminal = Terminal::standard();
+    if let Some(upload) = &workload.upload {
+        upload.list(&terminal);
+    }
     let text = match format {
         ManifestFormat::Commands => {
             let mut print = |command: String| terminal.write_result(&format!("{command}\n"));

@@ -1,0 +1,109 @@
+//! Chooses the nodes and the user of a `--host` Job that brings its files, and so can run anywhere.
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
+};
+use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL};
+use piecework_client::untyped::{Failure, Reporter};
+
+use super::preflight::{HOST_REFUSED, find_boot_id, read_label};
+use crate::{
+    access::pod_spec_mut,
+    build::{command, gang::uses_gang, host},
+    caller::{Caller, UnixUser},
+    fields::HOSTNAME_LABEL,
+};
+
+/// Restricts the Job to the nodes that can run it, and returns one of them. `has_account` is set
+/// in a team member's namespace.
+pub(super) fn place(
+    job: &mut Job,
+    mut nodes: Vec<Node>,
+    caller: &Caller,
+    has_account: bool,
+    reporter: &dyn Reporter,
+) -> Result<Node, Failure> {
+    let is_local = |node: &Node| find_boot_id(node) == Some(caller.boot_id.as_str());
+    let read_owner = |node: &Node| read_label(node, ROOT_UID_LABEL).to_owned();
+    let mut owners = BTreeSet::from(["0".to_owned()]);
+    let mut requirements = Vec::new();
+    if !has_account {
+        nodes.retain(|node| read_label(node, HOST_PROCESSES_LABEL) == "true");
+        requirements.push(require(HOST_PROCESSES_LABEL, vec!["true".into()]));
+        owners.insert(caller.user.uid.to_string());
+        if caller.user.uid == 0 {
+            owners.extend(nodes.iter().map(read_owner));
+        } else if !nodes.iter().any(|node| owners.contains(&read_owner(node))) {
+            // User 0 stands for the owner of a rootless node. It must never reach another node.
+            owners = nodes.iter().map(read_owner).collect();
+            command::set_user(job, &UnixUser::default());
+        }
+    } else if !nodes.iter().any(is_local) {
+        // The server fills in the account, whose IDs need not be those on this machine.
+        pod_spec_mut(job).security_context = None;
+    }
+    nodes.retain(|node| owners.contains(&read_owner(node)));
+    let node = nodes.into_iter().max_by_key(|node| (is_available(node), is_local(node)));
+    let node = node.ok_or_else(|| Failure::usage(HOST_REFUSED))?;
+    requirements.push(require(ROOT_UID_LABEL, Vec::from_iter(owners)));
+    let term = NodeSelectorTerm { match_expressions: Some(requirements), match_fields: None };
+    let pod = pod_spec_mut(job);
+    pod.node_selector = None;
+    let affinity = pod.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
+    affinity.required_during_scheduling_ignored_during_execution =
+        Some(NodeSelector { node_selector_terms: vec![term] });
+    if uses_gang(job) {
+        // Its members meet on the loopback address.
+        command::select_node(job, read_label(&node, HOSTNAME_LABEL));
+    }
+    if !host::runs_as(job, caller) {
+        reporter.report(
+            "this Job runs as an account of the nodes, without the variables of this shell; pass \
+             them with --env",
+        );
+    }
+    Ok(node)
+}
+
+fn require(label: &str, values: Vec<String>) -> NodeSelectorRequirement {
+    NodeSelectorRequirement { key: label.into(), operator: "In".into(), values: Some(values) }
+}
+
+/// A node that is cordoned or not ready has a taint.
+fn is_available(node: &Node) -> bool {
+    node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).is_none_or(Vec::is_empty)
+}
+
+#[cfg(test)]
+mod tests {
+    use piecework_client::untyped::Silent;
+    use serde_json::json;
+
+    use super::*;
+    use crate::{access::pod_spec, batch::decode, fields::encode};
+
+    #[test]
+    fn an_unprivileged_caller_never_becomes_root() {
+        let user = UnixUser { uid: 1000, ..UnixUser::default() };
+        let caller = Caller { user, ..Caller::default() };
+        for (root_allows_host, uid, owners) in
+            [("true", 1000, json!(["0", "1000"])), ("false", 0, json!(["7"]))]
+        {
+            let nodes = [("0", root_allows_host), ("7", "true")].map(|(owner, allows_host)| {
+                let labels = json!({ROOT_UID_LABEL: owner, HOST_PROCESSES_LABEL: allows_host});
+                decode::<Node>(&json!({"metadata": {"labels": labels}})).unwrap()
+            });
+            let mut job = Job::default();
+            command::set_user(&mut job, &caller.user);
+            place(&mut job, nodes.into(), &caller, false, &Silent).unwrap();
+            let pod = encode(pod_spec(&job)).unwrap();
+            assert_eq!(pod["securityContext"]["runAsUser"], uid);
+            let required =
+                &pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
+            assert_eq!(required["nodeSelectorTerms"][0]["matchExpressions"][1]["values"], owners);
+        }
+    }
+}

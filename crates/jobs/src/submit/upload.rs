@@ -1,0 +1,275 @@
+//! `--upload`: chooses the files of a directory, and stores them before their Job is created.
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::{Path, PathBuf},
+    pin::pin,
+    time::Duration,
+};
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use kube::ResourceExt;
+use parking_lot::Mutex;
+use piecework_api::files::UPLOAD_ANNOTATION;
+use piecework_client::untyped::{ApiClient, Failure, Reporter};
+use piecework_content::{Digest, check_root};
+use piecework_explain::text::{count, format_bytes, format_list, neutralize};
+use piecework_snapshot::{
+    Entry, Error, IGNORE_FILE, Kind, Scan, SkipReason, limits::MAX_SNAPSHOT_BYTES,
+};
+
+use crate::{
+    access::{find_annotation, set_annotation},
+    build::{files::PENDING_DIGEST, preview::print_commands},
+    caller::Caller,
+    content::open_store,
+    fields::find_program,
+};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+/// What separates a path from the rest of an option or script.
+const SEPARATORS: &str = " \t\n;&|<>()`'\"=,:@";
+
+/// The chosen files of a directory.
+#[derive(Debug, Clone)]
+pub struct Upload {
+    directory: PathBuf,
+    scan: Scan,
+}
+
+impl Upload {
+    /// Chooses the files for `job` in the canonical `directory`. `chunks` hold its inputs. Blocks.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there are too many, if one cannot be uploaded, or if the program is not among them.
+    pub fn scan(directory: &Path, job: &Job, chunks: &[ConfigMap]) -> Result<Self, Failure> {
+        let reject = |reason: String| Failure::usage(describe_failure(directory, &reason));
+        let named = find_named_paths(directory, job, chunks)?;
+        let scan = piecework_snapshot::scan(directory, &named).map_err(|error| match &error {
+            Error::TooManyEntries { largest } => {
+                reject(describe_excess(&error, largest, |number| number.to_string()))
+            }
+            _ => reject(error.to_string()),
+        })?;
+        // A socket or pipe has no contents that an item could miss.
+        let lost = scan.selection.skipped.iter().filter(|each| each.reason != SkipReason::Special);
+        if let Some(list) = join(lost.map(ToString::to_string)) {
+            return Err(reject(format!(
+                "{list}; fix that, or list it in {IGNORE_FILE} and do not name it in the command"
+            )));
+        }
+        check_program(directory, job)?;
+        let upload = Self { directory: directory.to_owned(), scan };
+        if upload.scan.selection.size() > MAX_SNAPSHOT_BYTES {
+            return Err(upload.explain(&Error::TooLarge));
+        }
+        Ok(upload)
+    }
+
+    /// Reports every file, for `--dry-run`.
+    pub fn list(&self, reporter: &dyn Reporter) {
+        for file in self.iter_files() {
+            reporter.report(&format!("{:>8}  {}", format_bytes(file.size()), show(&file.path)));
+        }
+        for path in &self.scan.ignored {
+            reporter.report(&format!(" ignored  {}", show(path)));
+        }
+        self.summarize("would upload", reporter);
+    }
+
+    fn iter_files(&self) -> impl Iterator<Item = &Entry> {
+        self.scan.selection.entries().iter().filter(|entry| entry.kind != Kind::Directory)
+    }
+
+    fn summarize(&self, verb: &str, reporter: &dyn Reporter) {
+        let Scan { selection, ignored, forced } = &self.scan;
+        let files = count(self.iter_files().count() as u64, "file");
+        let (size, directory) = (format_bytes(selection.size()), show(&self.directory));
+        reporter.report(&format!("{verb} {files} ({size}) from {directory}"));
+        let broken = self.iter_files().filter(|entry| {
+            matches!(entry.kind, Kind::Link(_))
+                && resolve(&self.directory, &entry.path)
+                    .is_none_or(|path| path != Path::new("") && selection.find(&path).is_none())
+        });
+        for (label, list) in [
+            ("  ignored", join(ignored.iter().map(|path| show(path)))),
+            ("  included because the command names it", join(forced.iter().map(|path| show(path)))),
+            ("Warning: left out", join(selection.skipped.iter().map(ToString::to_string))),
+            ("Warning: links whose target is not uploaded", join(broken.map(|e| show(&e.path)))),
+        ] {
+            if let Some(list) = list {
+                reporter.report(&format!("{label}: {list}"));
+            }
+        }
+    }
+
+    /// Stores the files in the Job's namespace, and writes their digest into the Job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they exceed the quota or have changed since the scan, or if the store fails.
+    pub async fn send(
+        &self,
+        client: &ApiClient,
+        job: &mut Job,
+        caller: Option<&Caller>,
+        reporter: &dyn Reporter,
+    ) -> Result<(), Failure> {
+        let store = open_store(client, &job.namespace().unwrap_or_default()).await?;
+        self.summarize("uploading", reporter);
+        let cache = caller.and_then(|caller| self.find_cache_file(caller));
+        let latest = Mutex::new(None);
+        let record = |done: u64, total: u64| *latest.lock() = Some([done, total]);
+        let selection = &self.scan.selection;
+        let mut sending =
+            pin!(piecework_snapshot::upload(selection, &*store, cache.as_deref(), &record));
+        let result = loop {
+            if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut sending).await {
+                break result;
+            }
+            if let Some([done, total]) = latest.lock().take().map(|both| both.map(format_bytes)) {
+                reporter.report_progress(&format!("uploaded {done} of {total}"));
+            }
+        };
+        let stored = result.map_err(|error| self.explain(&error))?;
+        let (root, sent) = (stored.root.to_string(), format_bytes(stored.sent_bytes));
+        reporter.report(&format!("snapshot {} stored, {sent} sent", abbreviate(&root)));
+        set_annotation(job, UPLOAD_ANNOTATION, root);
+        Ok(())
+    }
+
+    fn find_cache_file(&self, caller: &Caller) -> Option<PathBuf> {
+        let read = |name: &str| {
+            caller.variables.get(OsStr::new(name)).map(PathBuf::from).filter(|p| p.is_absolute())
+        };
+        let base = read("XDG_CACHE_HOME").or_else(|| Some(read("HOME")?.join(".cache")))?;
+        // Under sudo, it can belong to another user, who must not decide what is uploaded.
+        let owner = base.ancestors().find_map(|path| path.metadata().ok())?.uid();
+        let name = Digest::of(self.directory.as_os_str().as_bytes()).hex();
+        (owner == rustix::process::geteuid().as_raw())
+            .then(|| base.join("piecework/uploads").join(name))
+    }
+
+    fn explain(&self, error: &Error) -> Failure {
+        let largest = self.scan.selection.list_largest(Entry::size);
+        let reason = match error {
+            Error::OverQuota { available_bytes } => {
+                let left = format_bytes(*available_bytes);
+                let problem = format!("only {left} is left of the namespace's quota");
+                describe_excess(&problem, &largest, format_bytes)
+            }
+            Error::TooLarge | Error::Store(piecework_content::Error::Full(_)) => {
+                describe_excess(error, &largest, format_bytes)
+            }
+            Error::Changed(_) => format!("{error}; try again, or list it in {IGNORE_FILE}"),
+            _ => error.to_string(),
+        };
+        let message = describe_failure(&self.directory, &reason);
+        if error.is_transient() { Failure::Incomplete(message) } else { Failure::usage(message) }
+    }
+}
+
+/// Checks that the snapshot that a rerun or a manifest names, if any, is still stored.
+///
+/// # Errors
+///
+/// Fails if it is not, or if the store fails.
+pub async fn check_stored(client: &ApiClient, job: &Job) -> Result<(), Failure> {
+    let text = find_annotation(job, UPLOAD_ANNOTATION).unwrap_or_default();
+    // The server explains a malformed digest.
+    let Ok(root) = text.parse::<Digest>() else { return Ok(()) };
+    if text == PENDING_DIGEST {
+        return Err(Failure::usage(
+            "this manifest has no files, because --dry-run uploads nothing; repeat the command \
+             with --upload and without --dry-run",
+        ));
+    }
+    let store = open_store(client, &job.namespace().unwrap_or_default()).await?;
+    check_root(&*store, &root).await.map_err(|error| {
+        let message = format!("cannot use snapshot {}: {error}", abbreviate(text));
+        if error.is_transient() {
+            return Failure::Incomplete(message);
+        }
+        Failure::usage(format!("{message}; take a new one with --upload DIR"))
+    })
+}
+
+/// Shortens a digest for messages.
+pub fn abbreviate(digest: &str) -> String {
+    digest.trim_start_matches("sha256:").chars().take(12).collect()
+}
+
+/// Returns the paths in `directory` that any item's command mentions, and their link targets.
+fn find_named_paths(
+    directory: &Path,
+    job: &Job,
+    chunks: &[ConfigMap],
+) -> Result<BTreeSet<PathBuf>, Failure> {
+    let mut words = BTreeSet::<String>::new();
+    print_commands(job, chunks, &mut |command| {
+        for word in shlex::split(&command).unwrap_or_else(|| vec![command.clone()]) {
+            let parts = word.split(|character: char| SEPARATORS.contains(character));
+            let value = word.split_once('=').map(|(_, value)| value);
+            words.extend(parts.chain(value).map(String::from));
+            words.insert(word);
+        }
+        Ok(())
+    })?;
+    let mut named = BTreeSet::<PathBuf>::new();
+    for path in words.iter().map(Path::new) {
+        if path.is_relative() && directory.join(path).symlink_metadata().is_ok() {
+            named.insert(path.iter().filter(|name| *name != ".").collect());
+            named.extend(resolve(directory, path));
+        }
+    }
+    Ok(named)
+}
+
+/// Follows links, and returns the relative path of the result if that exists in `directory`.
+fn resolve(directory: &Path, path: &Path) -> Option<PathBuf> {
+    let resolved = directory.join(path).canonicalize().ok()?;
+    resolved.strip_prefix(directory).ok().map(Path::to_path_buf)
+}
+
+/// Only a node can find a program with an absolute path or on `PATH`.
+fn check_program(directory: &Path, job: &Job) -> Result<(), Failure> {
+    let is_relative = |name: &String| name.contains('/') && !name.starts_with('/');
+    let Some(name) = find_program(job).filter(is_relative) else { return Ok(()) };
+    let problem = match resolve(directory, Path::new(&name)).map(|p| directory.join(p).metadata()) {
+        Some(Ok(found)) if found.is_file() && found.mode() & 0o111 != 0 => return Ok(()),
+        Some(_) => "it is not an executable file; check its permissions".to_owned(),
+        None if name.contains(' ') => "command not found; for a shell command, add --shell".into(),
+        None => {
+            format!("it is not in {}; paths start at the directory of --upload", show(directory))
+        }
+    };
+    Err(Failure::usage(format!("cannot run {name:?}: {problem}")))
+}
+
+fn describe_failure(directory: &Path, reason: &str) -> String {
+    format!("cannot upload {}: {reason}", show(directory))
+}
+
+fn describe_excess(
+    problem: &dyn std::fmt::Display,
+    largest: &[(PathBuf, u64)],
+    format: fn(u64) -> String,
+) -> String {
+    let largest =
+        largest.iter().map(|(path, total)| format!("{} ({})", show(path), format(*total)));
+    let largest = join(largest).unwrap_or_default();
+    format!("{problem}; most is in {largest}; list what is not needed in {IGNORE_FILE}")
+}
+
+fn show(path: &Path) -> String {
+    neutralize(&path.to_string_lossy())
+}
+
+/// Lists the first few entries, if there are any.
+fn join(entries: impl Iterator<Item = String>) -> Option<String> {
+    let entries = Vec::from_iter(entries);
+    (!entries.is_empty()).then(|| format_list(&entries, entries.len() as u64))
+}
