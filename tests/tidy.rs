@@ -59,7 +59,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "tls",
         ],
     ),
-    ("images", &["fs", "telemetry", "tls"]),
+    ("images", &["content", "fs", "telemetry", "tls"]),
     ("snapshot", &["content", "fs"]),
     ("runtime", &["fs", "streaming"]),
     ("runner", &["logs", "runtime"]),

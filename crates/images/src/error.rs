@@ -2,7 +2,7 @@
 
 use crate::{
     host,
-    problem::{HOST_IMAGE_FLAG, HOST_PROCESS_FLAG},
+    problem::{HOST_IMAGE_FLAG, HOST_PROCESS_FLAG, NOT_SERVED},
 };
 
 /// A failed image operation.
@@ -20,6 +20,9 @@ pub enum Error {
     /// The registry rejected the credentials or denied access.
     #[error("pull {reference}: {message}")]
     Denied { reference: String, message: String },
+    /// An image that was imported into the server is gone, or not for this Pod or node.
+    #[error("{reference} {NOT_SERVED}: {reason}")]
+    NotServed { reference: String, reason: &'static str },
     /// The host image was requested but is not enabled.
     #[error("the image {name} exposes the host's root filesystem and is disabled; \
          enable it with {HOST_IMAGE_FLAG}", name = host::NAME)]
@@ -30,6 +33,9 @@ pub enum Error {
     /// The image or archive is malformed or unsupported.
     #[error("{0}")]
     Invalid(String),
+    /// The server's content store failed or refused.
+    #[error(transparent)]
+    Server(#[from] piecework_content::Error),
     /// An I/O operation failed.
     #[error("{context}: {source}")]
     Io {
@@ -57,9 +63,13 @@ impl Error {
             Self::Denied { reference, message } => {
                 Self::Denied { reference: reference.clone(), message: message.clone() }
             }
+            Self::NotServed { reference, reason } => {
+                Self::NotServed { reference: reference.clone(), reason }
+            }
             Self::HostImage => Self::HostImage,
             Self::HostProcess => Self::HostProcess,
             Self::Invalid(message) => Self::Invalid(message.clone()),
+            Self::Server(error) => Self::Invalid(error.to_string()),
             Self::Io { context, source } => Self::Io {
                 context: context.clone(),
                 source: std::io::Error::new(source.kind(), source.to_string()),

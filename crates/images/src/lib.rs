@@ -8,6 +8,7 @@
 //!
 //! - `store`: blobs, the reference index, import, pull and garbage collection.
 //! - [`registry`]: the registry client, its configuration and credentials.
+//! - [`server`]: the images in a server's content store.
 //! - `layers`: decompression and confined unpacking of archives.
 //! - `oci`: references, digests, manifests and configurations.
 //! - [`host`]: the host's root filesystem as an image.
@@ -38,6 +39,7 @@ pub mod limits;
 mod oci;
 mod problem;
 pub mod registry;
+pub mod server;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -46,4 +48,4 @@ pub use error::Error;
 pub use image::{Image, ImageConfig};
 pub use oci::{document::architecture, empty_image::write_empty_layout, reference};
 pub use problem::ImageProblem;
-pub use store::{ImageStore, import::Naming};
+pub use store::{ImageStore, import::Naming, pull::PullSource};

@@ -1,6 +1,7 @@
 //! Classifies an image error from its text, which is all that a Pod's status has.
 
 pub(crate) const NOT_FOUND: &str = "not found in the registry";
+pub(crate) const NOT_SERVED: &str = "cannot be fetched from the server";
 pub(crate) const DENIED: &str = "access is denied";
 pub(crate) const HOST_IMAGE_FLAG: &str = "--allow-host-image";
 pub(crate) const HOST_PROCESS_FLAG: &str = "--allow-host-processes";
@@ -27,6 +28,7 @@ impl ImageProblem {
             "ErrImageNeverPull",
             "InvalidImageName",
             NOT_FOUND,
+            NOT_SERVED,
             HOST_IMAGE_FLAG,
             HOST_PROCESS_FLAG,
         ];
@@ -70,6 +72,7 @@ mod tests {
             (explain(StatusCode::NOT_FOUND), Unavailable),
             (explain(StatusCode::UNAUTHORIZED), Denied),
             (explain(StatusCode::BAD_GATEWAY), Transient),
+            (Error::NotServed { reference: "a".into(), reason: "b" }.to_string(), Unavailable),
             (Error::HostImage.to_string(), Unavailable),
             (Error::HostProcess.to_string(), Unavailable),
             ("pull access denied, repository does not exist".into(), PossiblyDenied),

@@ -178,6 +178,11 @@ pub struct Manifest {
 }
 
 impl Manifest {
+    /// Returns the configuration and the layers.
+    pub fn iter_blobs(&self) -> impl Iterator<Item = &Descriptor> {
+        [&self.config].into_iter().chain(&self.layers)
+    }
+
     /// Rejects artifacts such as SBOMs, signatures and Helm charts. `artifactType` does not
     /// identify them: crane sets it on images, and cosign omits it.
     ///

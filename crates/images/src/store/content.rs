@@ -38,6 +38,24 @@ pub struct ReferenceIndex {
     pub references: BTreeMap<String, ReferenceEntry>,
 }
 
+impl ReferenceIndex {
+    /// Sets a reference. A Job may be pinned to the import that it replaces, which therefore stays
+    /// as `REPOSITORY@DIGEST` until the disk fills up, like a pulled image.
+    fn insert(&mut self, name: &str, entry: ReferenceEntry) {
+        let repository = Reference::parse(name).map(|parsed| parsed.name()).unwrap_or_default();
+        let own = format!("{repository}@{}", entry.digest);
+        if !entry.pulled {
+            self.references.retain(|name, kept| !kept.pulled || *name != own);
+        }
+        if let Some(old) = self.references.insert(name.to_owned(), entry) {
+            let kept = format!("{repository}@{}", old.digest);
+            if !old.pulled && kept != own {
+                self.references.entry(kept).or_insert(ReferenceEntry { pulled: true, ..old });
+            }
+        }
+    }
+}
+
 /// The target of a reference.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ReferenceEntry {
@@ -49,6 +67,9 @@ pub struct ReferenceEntry {
     /// True if pulled from a registry, false if imported.
     #[serde(default)]
     pub pulled: bool,
+    /// The [`crate::server::ServerImage`] as which the directory's server has this import.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub published: Option<String>,
 }
 
 /// The file name of the reference index.
@@ -370,6 +391,16 @@ impl ContentStore {
         Ok((*manifest, configuration))
     }
 
+    /// Returns the manifest and configuration of each intact image.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the index cannot be read.
+    pub fn list_manifests(&self) -> Result<Vec<(Manifest, Configuration)>, Error> {
+        let entries = self.read_references()?.references.into_values();
+        Ok(entries.filter_map(|entry| self.read_manifest(&entry.manifest).ok()).collect())
+    }
+
     /// Unpacks missing layers and adds `references` to the index. All blobs must be stored already.
     /// The result lists only `references`, not the image's earlier names.
     ///
@@ -387,6 +418,11 @@ impl ContentStore {
         let (manifest, configuration) = self.read_manifest(manifest_digest)?;
         let diff_ids = &configuration.rootfs.diff_ids;
         let mut staged: Vec<(StagingDir, PathBuf)> = Vec::new();
+        let mut verified = BTreeSet::new();
+        for (known, configuration) in self.list_manifests()? {
+            let digests = known.layers.into_iter().map(|layer| layer.digest);
+            verified.extend(digests.zip(configuration.rootfs.diff_ids));
+        }
         // The directories of the layers so far, lowest first.
         let mut lower: Vec<PathBuf> = Vec::new();
         for ((layer, diff_id), candidates) in
@@ -406,7 +442,14 @@ impl ContentStore {
                 .or_else(find_stored_layer)
                 .map(|candidate| candidate.join(LAYER_FILES));
             let files = match existing {
-                Some(files) => files,
+                Some(files) => {
+                    // Otherwise, naming a private layer's diff ID would be enough to use it.
+                    if pulled && verified.insert((layer.digest.clone(), diff_id.clone())) {
+                        let scratch = self.create_temporary_directory()?;
+                        self.unpack_into(scratch.path(), &layer.digest, diff_id, &lower)?;
+                    }
+                    files
+                }
                 None => {
                     let staging = self.create_temporary_directory()?;
                     let depends_on_lower =
@@ -436,12 +479,13 @@ impl ContentStore {
         sync_directory(&self.root.join("layers"))?;
         self.update_references(|index| {
             for reference in references {
-                index.references.insert(
-                    reference.clone(),
+                index.insert(
+                    reference,
                     ReferenceEntry {
                         manifest: manifest_digest.to_string(),
                         digest: digest.to_string(),
                         pulled,
+                        published: None,
                     },
                 );
             }

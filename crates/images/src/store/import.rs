@@ -12,7 +12,7 @@ use super::{
     layout::{self, EntryName, LayoutImage, open_blob, open_file, read_blob, read_limited},
 };
 use crate::{
-    Error, Image,
+    Error,
     layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{self, UnpackLimits},
     oci::{
@@ -36,17 +36,22 @@ pub enum Naming {
     BaseName(String),
 }
 
+/// Completes an image whose blobs are stored, given the digest of its manifest, its digest in the
+/// archive and its names.
+type Commit<'a, T> = &'a dyn Fn(&AddGuard, &str, &str, &[String]) -> Result<T, Error>;
+
 /// Imports the images at `path`; `-` is standard input.
 ///
 /// # Errors
 ///
 /// Fails if the archive is unreadable or invalid, or an image cannot be named.
-pub fn import(
+pub fn import<T>(
     content: &ContentStore,
     path: &Path,
     naming: &Naming,
     limits: UnpackLimits,
-) -> Result<Vec<Image>, Error> {
+    commit: Commit<'_, T>,
+) -> Result<Vec<T>, Error> {
     match naming {
         Naming::FromArchive => {}
         Naming::Reference(name) => drop(Reference::parse(name)?),
@@ -67,7 +72,8 @@ pub fn import(
     let archive = (!metadata.is_dir()).then(|| ArchiveReader::open(file, &name)).transpose()?;
     let guard = content.lock_for_adding()?;
     let import_directory = |directory: &Path| {
-        Importer { content, guard: &guard, root: ConfinedDir::open(directory)?, path, naming }.run()
+        let root = ConfinedDir::open(directory)?;
+        Importer { content, guard: &guard, root, path, naming, commit }.run()
     };
     let Some(archive) = archive else { return import_directory(path) };
     let spool = content.create_temporary_directory()?;
@@ -85,17 +91,18 @@ fn duplicate_stdin() -> std::io::Result<File> {
     std::os::fd::AsFd::as_fd(&std::io::stdin()).try_clone_to_owned().map(File::from)
 }
 
-struct Importer<'a> {
+struct Importer<'a, T> {
     content: &'a ContentStore,
     guard: &'a AddGuard,
     root: ConfinedDir,
     /// The path that the user gave.
     path: &'a Path,
     naming: &'a Naming,
+    commit: Commit<'a, T>,
 }
 
-impl Importer<'_> {
-    fn run(&self) -> Result<Vec<Image>, Error> {
+impl<T> Importer<'_, T> {
+    fn run(&self) -> Result<Vec<T>, Error> {
         let path = describe_source(self.path);
         let docker = self.read_optional("manifest.json")?.map(|bytes| {
             go_json::decode::<Vec<DockerImage>>(&bytes, &["Config", "RepoTags", "Layers"])
@@ -122,7 +129,7 @@ impl Importer<'_> {
 
     /// Imports the images of an OCI layout. If the archive is also in Docker's format, `docker` is
     /// its `manifest.json`, which may have the full names.
-    fn import_layout(&self, index: &Index, docker: &[DockerImage]) -> Result<Vec<Image>, Error> {
+    fn import_layout(&self, index: &Index, docker: &[DockerImage]) -> Result<Vec<T>, Error> {
         let images = layout::find_images(&self.root, index)?;
         let count =
             images.iter().map(|image| &image.descriptor.digest).collect::<BTreeSet<_>>().len();
@@ -156,7 +163,7 @@ impl Importer<'_> {
             .collect()
     }
 
-    fn copy_image(&self, image: &LayoutImage, names: &[String]) -> Result<Image, Error> {
+    fn copy_image(&self, image: &LayoutImage, names: &[String]) -> Result<T, Error> {
         let manifest = &image.manifest;
         parse_configuration(
             &read_blob(&self.root, &manifest.config, limits::MAX_CONFIG_BYTES)?,
@@ -169,10 +176,10 @@ impl Importer<'_> {
                     .add_blob(&mut open_blob(&self.root, blob)?, Some((&blob.digest, blob.size)))?;
             }
         }
-        self.content.commit_image(self.guard, &image.descriptor.digest, &image.digest, names, false)
+        (self.commit)(self.guard, &image.descriptor.digest, &image.digest, names)
     }
 
-    fn import_docker(&self, mut archive: Vec<DockerImage>) -> Result<Vec<Image>, Error> {
+    fn import_docker(&self, mut archive: Vec<DockerImage>) -> Result<Vec<T>, Error> {
         if archive.iter().any(|image| !image.repo_tags.is_empty()) {
             archive.retain(|image| !image.repo_tags.is_empty());
         }
@@ -207,12 +214,11 @@ impl Importer<'_> {
             let bytes = serde_json::to_vec(&manifest)
                 .map_err(|e| Error::io("write a manifest", e.into()))?;
             let (digest, _) = self.content.add_blob(&mut bytes.as_slice(), None)?;
-            images.push(self.content.commit_image(
+            images.push((self.commit)(
                 self.guard,
                 &digest,
                 &digest,
                 &self.choose_names(&image.repo_tags, &digest)?,
-                false,
             )?);
         }
         Ok(images)

@@ -9,7 +9,7 @@ mod cache;
 pub mod content;
 pub mod import;
 mod layout;
-mod pull;
+pub mod pull;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,6 +25,7 @@ use futures::{
 };
 use import::Naming;
 use parking_lot::Mutex;
+use pull::PullSource;
 
 use crate::{
     Error, Image,
@@ -137,7 +138,34 @@ impl ImageStore {
     pub async fn import_as(&self, path: &Path, naming: Naming) -> Result<Vec<Image>, Error> {
         let (content, limits, path) =
             (self.content.clone(), self.unpack_limits, path.to_path_buf());
-        pull::run_blocking(move || import::import(&content, &path, &naming, limits)).await
+        pull::run_blocking(move || {
+            import::import(&content, &path, &naming, limits, &|guard, manifest, digest, names| {
+                content.commit_image(guard, manifest, digest, names, false)
+            })
+        })
+        .await
+    }
+
+    /// Returns the names of the imports that have not been sent to the directory's server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference index cannot be read.
+    pub fn list_unpublished(&self) -> Result<Vec<String>, Error> {
+        let mut entries = self.content.read_references()?.references;
+        entries.retain(|_, entry| !entry.pulled && entry.published.is_none());
+        Ok(entries.into_keys().collect())
+    }
+
+    /// Returns the digest that `reference` had in its registry or archive.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reference index cannot be read.
+    pub async fn find_digest(&self, reference: &Reference) -> Result<Option<String>, Error> {
+        let content = self.content.clone();
+        let mut index = pull::run_read(move || content.read_references()).await?;
+        Ok(index.references.remove(&reference.to_string()).map(|entry| entry.digest))
     }
 
     /// Lists images, ordered by their first reference. Corrupt ones are skipped with a warning.
@@ -279,6 +307,15 @@ impl ImageStore {
     /// failures and [`Error::HostImage`] if the host image is disabled. Also fails on an invalid
     /// reference, invalid content or an I/O error.
     pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
+        self.pull_from(reference, PullSource::Registry { keyring, usable_images: None }).await
+    }
+
+    /// Pulls an image from `source`, and stores it as `reference`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::pull_with`], or with [`Error::NotServed`].
+    pub async fn pull_from(&self, reference: &str, source: PullSource) -> Result<Image, Error> {
         if reference == host::PROCESS_NAME {
             return self.get(reference).await?.ok_or(Error::HostProcess);
         }
@@ -286,7 +323,12 @@ impl ImageStore {
             return self.host.as_ref().map(|host| host.to_image()).ok_or(Error::HostImage);
         }
         let reference = Reference::parse(reference)?;
-        let key = format!("{reference} {}", keyring.fingerprint());
+        let key = match &source {
+            PullSource::Registry { keyring, usable_images } => {
+                format!("{reference} {} {usable_images:?}", keyring.fingerprint())
+            }
+            PullSource::Server(..) => reference.to_string(),
+        };
         let shared: SharedPull = {
             let mut pulls = self.pulls.0.lock();
             pulls.retain(|_, pull| pull.upgrade().is_some());
@@ -295,7 +337,7 @@ impl ImageStore {
                 None => {
                     let (content, registries) = (self.content.clone(), self.registries.clone());
                     let started = async move {
-                        pull::pull(&content, &reference, &keyring, registries)
+                        pull::pull(&content, &reference, &source, registries)
                             .await
                             .map_err(Arc::new)
                     }
@@ -345,7 +387,10 @@ fn find_manifests(
 ) -> Result<Vec<String>, Error> {
     let parsed = Reference::parse(query);
     if let Ok(reference) = &parsed {
-        if let Some(entry) = index.references.get(&reference.to_string()) {
+        let name = reference.to_string();
+        let find_published =
+            || index.references.values().find(|entry| entry.published.as_ref() == Some(&name));
+        if let Some(entry) = index.references.get(&name).or_else(find_published) {
             return Ok(vec![entry.manifest.clone()]);
         }
         if let Version::Digest(digest) = &reference.version {

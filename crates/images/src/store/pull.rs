@@ -1,14 +1,15 @@
-//! Pulls an image from its registry into the store, verifying the digest of everything it
-//! downloads.
+//! Pulls an image from a registry or the server into the store, verifying the digest of everything
+//! it downloads.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{StreamExt, TryStreamExt, stream};
+use piecework_content::{BlobStore, Digest, Error as ContentError};
 use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
-use super::content::ContentStore;
+use super::content::{AddGuard, ContentStore};
 use crate::{
     Error, Image, limits,
     oci::{
@@ -28,7 +29,22 @@ use crate::{
         hosts_file::Capability,
         retry::DownloadRetries,
     },
+    server::parse_root,
 };
+
+/// Where a pull gets its content.
+pub enum PullSource {
+    /// The registry that the reference names.
+    Registry {
+        /// Tried before the node's credentials.
+        keyring: Keyring,
+        /// If set, only the blobs of the images with these IDs count as present. The registry must
+        /// send the others, since it may be the user's own and could claim to have any.
+        usable_images: Option<BTreeSet<String>>,
+    },
+    /// The blobs of a namespace on the server, and the image's root among them.
+    Server(Arc<dyn BlobStore>, Digest),
+}
 
 /// Pulls `reference`. Blobs that the store already has are not fetched again.
 ///
@@ -38,12 +54,79 @@ use crate::{
 pub async fn pull(
     content: &ContentStore,
     reference: &Reference,
+    source: &PullSource,
+    config: Arc<RegistryConfig>,
+) -> Result<Image, Error> {
+    match source {
+        PullSource::Registry { keyring, usable_images } => {
+            pull_from_registry(content, reference, keyring, usable_images.as_ref(), config).await
+        }
+        PullSource::Server(blobs, root) => {
+            match pull_from_server(content, reference, &**blobs, root).await {
+                Err(Error::Server(ContentError::NotFound(_))) => Err(Error::NotServed {
+                    reference: reference.to_string(),
+                    reason: "its content is missing; import the image again",
+                }),
+                result => result,
+            }
+        }
+    }
+}
+
+async fn pull_from_server(
+    content: &ContentStore,
+    reference: &Reference,
+    blobs: &dyn BlobStore,
+    root: &Digest,
+) -> Result<Image, Error> {
+    let bytes = blobs.get_bytes(root, limits::MAX_MANIFEST_BYTES).await?;
+    let manifest = parse_root(&bytes)?;
+    let guard = lock(content).await?;
+    let (digest, _) = content.add_blob(&mut &bytes[..], None)?;
+    copy_blob(content, blobs, &manifest.config.digest).await?;
+    // This checks the number of layers.
+    content.read_manifest(&digest)?;
+    for layer in &manifest.layers {
+        copy_blob(content, blobs, &layer.digest).await?;
+    }
+    commit(content, guard, digest.clone(), digest, reference).await
+}
+
+async fn copy_blob(
+    content: &ContentStore,
+    blobs: &dyn BlobStore,
+    digest: &str,
+) -> Result<(), Error> {
+    // Opening the blob proves that the namespace has it, even if there is no need to read it.
+    let parsed: Digest = digest.parse()?;
+    let mut blob = blobs.get(&parsed).await?;
+    if content.has_blob(digest, blob.size)? {
+        return Ok(());
+    }
+    let to_write_error = |error: std::io::Error| Error::io("write a blob", error);
+    let file = content.create_temporary_file()?;
+    let clone = tokio::fs::File::from_std(file.as_file().try_clone().map_err(to_write_error)?);
+    let mut writer = tokio::io::BufWriter::with_capacity(limits::COPY_BUFFER_BYTES, clone);
+    while let Some(chunk) = blob.stream.next().await {
+        let chunk = chunk.map_err(ContentError::from)?;
+        writer.write_all(&chunk).await.map_err(to_write_error)?;
+    }
+    writer.flush().await.map_err(to_write_error)?;
+    let (content, digest) = (content.clone(), digest.to_owned());
+    run_blocking(move || content.commit_blob(file, &digest)).await
+}
+
+async fn pull_from_registry(
+    content: &ContentStore,
+    reference: &Reference,
     keyring: &Keyring,
+    usable_images: Option<&BTreeSet<String>>,
     config: Arc<RegistryConfig>,
 ) -> Result<Image, Error> {
     let name = reference.registry.clone();
     let endpoints = run_read(move || config.find_endpoints(&name)).await?;
-    let puller = ImagePuller { endpoints: Failover::new(reference, keyring, endpoints), reference };
+    let endpoints = Failover::new(reference, keyring, endpoints);
+    let mut puller = ImagePuller { endpoints, reference, usable_blobs: None };
     let mut version = reference.version.clone();
     let stored = puller.find_stored(content).await?;
     let is_split = puller.endpoints.has_split_capabilities();
@@ -56,10 +139,16 @@ pub async fn pull(
             version = Version::Digest(current);
         }
     }
-    let guard = {
-        let content = content.clone();
-        run_blocking(move || content.lock_for_adding()).await?
-    };
+    let guard = lock(content).await?;
+    if let Some(ids) = usable_images {
+        let (content, mut blobs) = (content.clone(), BTreeSet::new());
+        for (manifest, _) in run_read(move || content.list_manifests()).await? {
+            if ids.contains(&manifest.config.digest) {
+                blobs.extend(manifest.iter_blobs().map(|blob| blob.digest.clone()));
+            }
+        }
+        puller.usable_blobs = Some(blobs);
+    }
     let (digest, manifest_digest, manifest) = puller.store_manifest(content, version).await?;
     puller.fetch_blob(content, &manifest.config, limits::MAX_CONFIG_BYTES).await?;
     parse_configuration(
@@ -76,6 +165,21 @@ pub async fn pull(
         .buffer_unordered(limits::CONCURRENT_DOWNLOADS)
         .try_collect::<Vec<()>>()
         .await?;
+    commit(content, guard, manifest_digest, digest, reference).await
+}
+
+async fn lock(content: &ContentStore) -> Result<AddGuard, Error> {
+    let content = content.clone();
+    run_blocking(move || content.lock_for_adding()).await
+}
+
+async fn commit(
+    content: &ContentStore,
+    guard: AddGuard,
+    manifest_digest: String,
+    digest: String,
+    reference: &Reference,
+) -> Result<Image, Error> {
     let content = content.clone();
     let names = vec![reference.to_string()];
     // Unpacking continues if the pull is cancelled, so the blocking task holds the permit.
@@ -122,6 +226,8 @@ pub async fn run_blocking<T: Send + 'static>(
 struct ImagePuller<'a> {
     endpoints: Failover<'a>,
     reference: &'a Reference,
+    /// The stored blobs that need no download. `None` means all.
+    usable_blobs: Option<BTreeSet<String>>,
 }
 
 /// Returns the tag or digest, and the capability that a host needs to serve it.
@@ -247,7 +353,9 @@ impl ImagePuller<'_> {
         descriptor: &Descriptor,
         limit: u64,
     ) -> Result<(), Error> {
-        if content.has_blob(&descriptor.digest, descriptor.size)? {
+        let is_usable =
+            self.usable_blobs.as_ref().is_none_or(|blobs| blobs.contains(&descriptor.digest));
+        if is_usable && content.has_blob(&descriptor.digest, descriptor.size)? {
             return Ok(());
         }
         if descriptor.size > limit {

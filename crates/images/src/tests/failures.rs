@@ -323,3 +323,21 @@ async fn reports_registry_errors() {
         assert!(store.list().await.unwrap().is_empty());
     }
 }
+
+#[tokio::test]
+async fn a_registry_must_send_the_blobs_of_an_unusable_image() {
+    let temp_dir = tempfile::tempdir().unwrap();
+    let source = temp_dir.path().join("source");
+    let manifest = write_layout(&source, None, &[layer(&[file("a", "1")])], Compression::Gzip);
+    let respond = |path: &str, _| {
+        (if path.contains("/blobs/") { "404 Not Found" } else { "" }, Vec::new(), UNLIMITED)
+    };
+    let (address, _) = serve_image(&source, manifest, Box::new(respond));
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
+    let id = store.import(&source, Some("private")).await.unwrap().remove(0).id;
+    for (usable, succeeds) in [("other".to_owned(), false), (id, true)] {
+        let (keyring, usable_images) = (Default::default(), Some([usable].into()));
+        let source = crate::PullSource::Registry { keyring, usable_images };
+        assert_eq!(store.pull_from(&format!("{address}/a:1"), source).await.is_ok(), succeeds);
+    }
+}

@@ -8,4 +8,5 @@ mod failures;
 mod import;
 mod layouts;
 mod registry;
+mod server;
 mod unpacking;
