@@ -150,6 +150,9 @@ pub struct Attempt {
     pub restart: u32,
     /// Empty if the Pod was never scheduled.
     pub node: String,
+    /// The image that ran, as `REPOSITORY@DIGEST` or an image ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
     /// The CDI names of the container's devices on that node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,

@@ -54,6 +54,7 @@ pub mod extensions;
 pub mod files;
 pub mod history;
 pub mod host_process;
+pub mod image_pin;
 pub mod index_set;
 pub mod items;
 mod kind;

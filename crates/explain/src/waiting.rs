@@ -111,11 +111,13 @@ fn explain_startup(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanat
             }
             _ if reason.contains("Image") => {
                 let image = &container.image;
+                let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
+                let node = node.unwrap_or_default();
                 explanation.add_cause(
                     "ImagePull",
                     format!(
-                        "image {image} is not available; check its name, or load it with \
-                         `piecework image import`: {message}"
+                        "image {image} is not available on node {node}; check its name, or load \
+                         it with `piecework image import`: {message}"
                     ),
                 );
             }

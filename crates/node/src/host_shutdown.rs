@@ -114,7 +114,9 @@ async fn stop_container(
     deadline: Instant,
 ) -> Result<Observation, Error> {
     let ContainerStatus { id, name, attempt, image, image_id, .. } = container;
-    runtime.signal_container(&id, stop_signal::resolve(images, None, Some(&image)).await).await?;
+    runtime
+        .signal_container(&id, stop_signal::resolve(images, None, Some(&image_id)).await)
+        .await?;
     if timeout_at(deadline, runtime.wait_container(&id)).await.is_err() {
         runtime.signal_container(&id, stop_signal::SIGKILL).await?;
     }

@@ -127,6 +127,11 @@ const JOB: Section = Section {
             "If `\"true\"`, a Pod that is stopped by its deletion fails even if it exits with 0.",
         ),
         (
+            piecework_api::image_pin::IMAGE_ANNOTATION,
+            "`IMAGE=REPOSITORY@DIGEST`: the version that containers with this image run. Set for \
+             every Job made with `--image`.",
+        ),
+        (
             extensions::COMMAND_ANNOTATION,
             "If `\"true\"`, signals reach all processes of the first container, and background \
              processes get the grace period to finish. Set for every Job made from options.",

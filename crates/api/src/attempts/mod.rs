@@ -128,6 +128,8 @@ fn read_status(status: &ContainerStatus, base: Attempt) -> impl Iterator<Item = 
     let [state, last] =
         [&status.state, &status.last_state].map(|state| state.clone().unwrap_or_default());
     let attempt = Attempt { restart: status.restart_count.try_into().unwrap_or(0), ..base.clone() };
+    let image = Some(status.image_id.clone()).filter(|id| !id.is_empty());
+    let attempt = Attempt { image, ..attempt };
     let (phase, attempt) =
         match (state.terminated, state.running, state.waiting.unwrap_or_default()) {
             (Some(exit), ..) if never_ran(&exit) => {

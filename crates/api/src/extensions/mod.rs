@@ -15,7 +15,7 @@ pub use parse::{
 };
 pub use validation::{validate_cron_job, validate_job};
 
-use crate::{backoff_curve, files, items};
+use crate::{backoff_curve, files, image_pin::IMAGE_ANNOTATION, items};
 
 /// The prefix of every extension.
 pub const PREFIX: &str = "piecework.dev/";
@@ -71,7 +71,8 @@ pub const GUARD_PROGRAM: &str = "/this-job-needs-a-piecework-server";
 pub const DISABLED_DEVICES_ANNOTATION: &str = "piecework.dev/disabled-devices";
 
 /// The annotations that agents implement. The Job controller copies them to new Pods.
-pub const AGENT_ANNOTATIONS: [&str; 6] = [
+pub const AGENT_ANNOTATIONS: [&str; 7] = [
+    IMAGE_ANNOTATION,
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     FAIL_STOPPED_PODS_ANNOTATION,
     COMMAND_ANNOTATION,
@@ -102,6 +103,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     CANCEL_ANNOTATION,
     TRIGGERED_ANNOTATION,
     SUBMITTER_ANNOTATION,
+    IMAGE_ANNOTATION,
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     FAIL_STOPPED_PODS_ANNOTATION,
     COMMAND_ANNOTATION,

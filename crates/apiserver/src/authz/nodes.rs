@@ -5,7 +5,7 @@
 //! Requests that are not allowed here fall through to RBAC.
 
 use piecework_api::{
-    history,
+    history, image_pin,
     kinds::{self, Kind},
     meta, node_labels,
     pod::is_terminal_json,
@@ -124,7 +124,9 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         ("", "pods", "status") if matches!(verb, "get" | "update" | "patch") => {
             NodeDecision::IfOwnPod
         }
-        ("", "pods", "eviction") if verb == "create" => NodeDecision::IfOwnPod,
+        ("", "pods", "eviction" | image_pin::SUBRESOURCE) if verb == "create" => {
+            NodeDecision::IfOwnPod
+        }
         ("coordination.k8s.io", "leases", "") => match verb {
             // The name of a new Lease is in the body, which `check_write` validates.
             "create" => allow_if(attributes.namespace == LEASE_NAMESPACE),

@@ -12,7 +12,7 @@ use super::{
     Exchange, create, delete, get, history, list,
     non_resource::{discovery, health, openapi, openid, version},
     patch, queue, reviews,
-    subresources::{binding, eviction, log, proxy, streams, token_request},
+    subresources::{binding, eviction, image_pin, log, proxy, streams, token_request},
     update, usage, watch,
 };
 use crate::{
@@ -223,6 +223,9 @@ async fn route_resource(
         {
             let namespace = path.namespace.as_deref().unwrap_or_default();
             return streams::connect(exchange, kind, namespace, name, subresource).await;
+        }
+        Some(piecework_api::image_pin::SUBRESOURCE) if verb == Verb::Create => {
+            return Box::pin(image_pin::propose(exchange, path, name, body)).await;
         }
         Some("binding") if verb == Verb::Create => {
             binding::bind(exchange, path.namespace.as_deref().unwrap_or_default(), Some(name), body)

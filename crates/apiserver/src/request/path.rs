@@ -194,7 +194,11 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     } else {
         namespace.is_none()
     };
-    if !scope_matches || subresource.as_deref().is_some_and(|sub| kind.subresource(sub).is_none()) {
+    let is_served = |name: &str| {
+        kind.subresource(name).is_some()
+            || (kind.kind, name) == ("Pod", piecework_api::image_pin::SUBRESOURCE)
+    };
+    if !scope_matches || !subresource.as_deref().is_none_or(is_served) {
         return RequestTarget::Unknown;
     }
     RequestTarget::Resource(ResourcePath { kind, namespace, name, subresource })

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::api::core::v1::ConfigMap;
 use permits::Permits;
 use piecework_client::{clock::Clock, recorder::Recorder};
+use piecework_images::server::ServerImage;
 use piecework_runtime::Runtime;
 use root_ca::RootCaCache;
 use shared_reads::SharedReads;
@@ -51,6 +52,7 @@ pub struct Context {
     pub facts: NodeFacts,
     pub network: Network,
     pub config_maps: SharedReads<Option<Arc<ConfigMap>>>,
+    pub image_tags: SharedReads<Option<ServerImage>>,
     pub root_ca: RootCaCache,
     pub host_paths: HostPathChecker,
     pub permits: Permits,
@@ -109,6 +111,7 @@ impl Context {
             facts,
             network,
             config_maps: SharedReads::default(),
+            image_tags: SharedReads::default(),
             root_ca: RootCaCache::default(),
             host_paths: HostPathChecker::default(),
             permits: Permits::default(),

@@ -1,14 +1,15 @@
-//! Keeps a team member from using an image that took another namespace's credentials to pull.
+//! Keeps a Pod from using another namespace's imported image, and a team member from using one that
+//! took another namespace's credentials to pull.
 //!
 //! A pulled image has a file for each namespace that has pulled it, or one for all if that took no
 //! Secret. Any other member has to pull it too, which transfers only the manifest. The functions
 //! block briefly.
 
-use std::{fs, io};
+use std::{collections::BTreeSet, fs, io};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::team::ACCOUNT_ANNOTATION;
-use piecework_images::{Error, Image, host};
+use piecework_images::{Error, Image, host, server::ServerImage};
 
 use crate::{context::Context, host::paths::Paths, pod::spec::find_annotation};
 
@@ -27,7 +28,33 @@ pub async fn find(context: &Context, pod: &Pod, reference: &str) -> Result<Optio
         return Ok(Some(host::build_process_image()));
     }
     let image = context.images.get(reference).await?;
-    Ok(image.filter(|image| !is_member || !image.pulled || may_use(&context.paths, pod, &image.id)))
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    Ok(image.filter(|image| {
+        if let Some(imported) = ServerImage::parse(reference) {
+            return imported.is_visible_in(namespace);
+        }
+        // A lookup by ID finds the images of all namespaces.
+        let imports: Vec<_> =
+            image.references.iter().filter_map(|name| ServerImage::parse(name)).collect();
+        if !imports.is_empty() && imports.len() == image.references.len() {
+            return imports.iter().any(|imported| imported.is_visible_in(namespace));
+        }
+        !is_member || !image.pulled || may_use(&context.paths, pod, &image.id)
+    }))
+}
+
+/// Returns the IDs of the images whose blobs a member's pull can skip, or `None` for other Pods.
+///
+/// # Errors
+///
+/// Fails if the images cannot be listed.
+pub async fn list_usable(context: &Context, pod: &Pod) -> Result<Option<BTreeSet<String>>, Error> {
+    if find_annotation(pod, ACCOUNT_ANNOTATION).is_none() {
+        return Ok(None);
+    }
+    let mut images = context.images.list().await?;
+    images.retain(|image| !image.pulled || may_use(&context.paths, pod, &image.id));
+    Ok(Some(images.into_iter().map(|image| image.id).collect()))
 }
 
 fn may_use(paths: &Paths, pod: &Pod, id: &str) -> bool {

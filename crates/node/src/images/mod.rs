@@ -2,12 +2,14 @@
 //! Only images from the agent's store have layers.
 
 pub mod access;
+pub mod selection;
 pub mod stop_signal;
 
 use std::{path::Path, sync::Arc};
 
 use piecework_images::{
-    Error, Image, ImageConfig, ImageStore, host, reference::Reference, registry::Keyring,
+    Error, Image, ImageConfig, ImageStore, PullSource, host,
+    reference::{Reference, Version},
 };
 use piecework_runtime::cri::images::{RuntimeImage, RuntimeImages};
 
@@ -45,19 +47,38 @@ impl Images {
         }
     }
 
-    /// Pulls an image, trying `keyring` before the host's credentials.
+    /// Returns `REPOSITORY@DIGEST` for a present image, or its ID if it has no digest.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::get`], or if the image is absent.
+    pub async fn find_exact_name(&self, reference: &str) -> Result<String, Error> {
+        let parsed = Reference::parse(reference)?;
+        if matches!(parsed.version, Version::Digest(_)) {
+            return Ok(parsed.to_string());
+        }
+        let prefix = format!("{}@", parsed.name());
+        if let Images::Store(store) = self
+            && let Some(digest) = store.find_digest(&parsed).await?
+        {
+            return Ok(format!("{prefix}{digest}"));
+        }
+        let image = self.get(reference).await?.ok_or_else(|| Error::NotFound(reference.into()))?;
+        Ok(image.references.into_iter().find(|name| name.starts_with(&prefix)).unwrap_or(image.id))
+    }
+
+    /// Pulls an image.
     ///
     /// # Errors
     ///
     /// Fails if the reference is invalid, the pull fails, or the host image is requested from an
     /// external runtime.
-    pub async fn pull_with(&self, reference: &str, keyring: Keyring) -> Result<Image, Error> {
-        match self {
-            Images::Store(store) => store.pull_with(reference, keyring).await,
-            Images::Runtime(_) if host::is_reserved(reference) => {
-                Err(Error::Invalid(format!("the image {reference} requires the embedded runtime")))
-            }
-            Images::Runtime(runtime) => {
+    pub async fn pull(&self, reference: &str, source: PullSource) -> Result<Image, Error> {
+        match (self, source) {
+            (Images::Store(store), source) => store.pull_from(reference, source).await,
+            (Images::Runtime(runtime), PullSource::Registry { keyring, .. })
+                if !host::is_reserved(reference) =>
+            {
                 let parsed = Reference::parse(reference)?;
                 let credentials = keyring.resolve(&parsed.registry, &parsed.repository).await;
                 let warning =
@@ -68,6 +89,9 @@ impl Images {
                     reference: parsed.to_string(),
                     message: format!("{error}{warning}"),
                 })
+            }
+            _ => {
+                Err(Error::Invalid(format!("the image {reference} requires the embedded runtime")))
             }
         }
     }

@@ -84,10 +84,12 @@ impl Worker {
                 else {
                     return;
                 };
-                let times = self.track_pull(&container);
+                let (times, images) = (self.track_pull(&container), Arc::clone(&self.images));
                 self.observed.apply(Observation::ImagePulling { container });
                 spawn_unless_ready(
-                    async move { image_pull::ensure(&context, &pod, &container_spec, &times).await },
+                    async move {
+                        image_pull::ensure(&context, &pod, &container_spec, &images, &times).await
+                    },
                     &mut self.pulling,
                     &mut self.ready,
                 );
@@ -102,8 +104,13 @@ impl Worker {
                 self.observed.apply(Observation::Starting { container, attempt, id });
                 let (volumes, cancellation) =
                     (Arc::clone(&self.volumes), self.cancellation.clone());
-                let params =
-                    StartParams { pod_ip: Some(self.address()), target, volumes, cancellation };
+                let params = StartParams {
+                    pod_ip: Some(self.address()),
+                    target,
+                    images: Arc::clone(&self.images),
+                    volumes,
+                    cancellation,
+                };
                 self.spawn_critical(async move {
                     start::start(&context, &pod, &container_spec, attempt, params).await
                 });
@@ -364,7 +371,7 @@ impl Worker {
             .containers
             .get(&container)
             .and_then(|state| state.attempts.get(&attempt))
-            .map(|state| state.image.clone());
+            .map(|state| state.image_id.clone());
         self.critical.spawn(async move {
             let signal = if kill {
                 SIGKILL

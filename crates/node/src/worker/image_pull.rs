@@ -1,7 +1,7 @@
 //! Makes a container's image available according to its pull policy.
 //!
-//! Imported images (`piecework image import`) are used as they are, even with policy Always,
-//! because they have no registry and must work offline.
+//! The policy concerns registries only. An imported image is fetched from the server even with
+//! Never, and no registry is asked about it even with Always.
 
 use std::{collections::BTreeSet, sync::OnceLock};
 
@@ -9,13 +9,16 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use piecework_api::team::ACCOUNT_ANNOTATION;
 use piecework_client::{Api, path::find};
-use piecework_images::{Error, Image, registry::Keyring};
+use piecework_images::{Error, Image, PullSource, registry::Keyring, server::ServerImage};
 
 use super::pod_volumes;
 use crate::{
     context::{Context, events},
     go_duration,
-    images::access,
+    images::{
+        access,
+        selection::{self, PodImages, SelectedImage},
+    },
     pod::{
         observed::{FAILED_MOUNT, ImageFailure, Observation},
         spec::find_annotation,
@@ -30,11 +33,48 @@ pub struct PullTimes {
     pub finished_at: OnceLock<Timestamp>,
 }
 
-/// Pulls or finds the image.
+/// Selects the image's version, pulls or finds it, and records it in `images`.
 pub async fn ensure(
     context: &Context,
     pod: &Pod,
     container: &Container,
+    images: &PodImages,
+    times: &PullTimes,
+) -> Observation {
+    let reference = container.image.as_deref().unwrap_or_default();
+    let is_ready = |result: &Observation| matches!(result, Observation::ImageReady { .. });
+    let attempt = async {
+        let SelectedImage { mut name, needs_pin } =
+            selection::select(context, pod, reference, images.get(reference)).await?;
+        let mut result = find_or_pull(context, pod, container, &name, times).await;
+        if needs_pin && is_ready(&result) {
+            name = selection::pin(context, pod, reference).await?;
+            if access::find(context, pod, &name).await?.is_none() {
+                result = find_or_pull(context, pod, container, &name, times).await;
+            }
+        }
+        if is_ready(&result) {
+            images.set(reference, name);
+        }
+        Ok::<_, Error>(result)
+    };
+    attempt.await.unwrap_or_else(|error| {
+        let message = format!("Failed to pull image {reference:?}: {error}");
+        events::publish_warning(context, pod, Some(&container.name), "Failed", message);
+        Observation::ImageFailed {
+            container: container.name.clone(),
+            reason: ImageFailure::Pull,
+            message: error.to_string(),
+            at: context.clock.now(),
+        }
+    })
+}
+
+async fn find_or_pull(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    selected: &str,
     times: &PullTimes,
 ) -> Observation {
     let reference = container.image.clone().unwrap_or_default();
@@ -45,8 +85,11 @@ pub async fn ensure(
         message,
         at: context.clock.now(),
     };
-    let always = container.image_pull_policy.as_deref() == Some("Always");
-    match access::find(context, pod, &reference).await {
+    let is_imported = ServerImage::parse(selected).is_some()
+        || (selected != reference && selected.starts_with("sha256:"));
+    let policy = container.image_pull_policy.as_deref().filter(|_| !is_imported);
+    let always = policy == Some("Always");
+    match access::find(context, pod, selected).await {
         Ok(Some(image)) if !always || !image.pulled => {
             // The image can arrive by other means after a failed pull.
             if times.started_at.get().is_some() {
@@ -77,9 +120,7 @@ pub async fn ensure(
             at: context.clock.now(),
         };
     }
-    if container.image_pull_policy.as_deref() == Some("Never")
-        && !piecework_images::host::is_reserved(&reference)
-    {
+    if policy == Some("Never") && !piecework_images::host::is_reserved(&reference) {
         let message =
             format!("Container image {reference:?} is not present with pull policy of Never");
         events::publish_warning(
@@ -100,7 +141,7 @@ pub async fn ensure(
     }
     let start = context.clock.now();
     times.started_at.get_or_init(|| start);
-    match pull(context, pod, container, &reference, always).await {
+    match pull(context, pod, container, selected, always).await {
         Ok(image) => {
             times.finished_at.get_or_init(|| context.clock.now());
             let elapsed = go_duration::format_millis(
@@ -166,7 +207,7 @@ async fn pull(
         pod,
         &container.name,
         "Pulling",
-        format!("Pulling image {reference:?}"),
+        format!("Pulling image {:?}", container.image.as_deref().unwrap_or_default()),
     );
     let account = find_annotation(pod, ACCOUNT_ANNOTATION);
     let _permits = context.permits.acquire_pull(reference, account).await;
@@ -174,7 +215,12 @@ async fn pull(
     if !always && let Some(image) = access::find(context, pod, reference).await? {
         return Ok(image);
     }
-    let image = context.images.pull_with(reference, load_keyring(context, pod).await).await?;
+    if let Some(imported) = ServerImage::parse(reference) {
+        return context.images.pull(reference, imported.to_source(&context.client)).await;
+    }
+    let usable_images = access::list_usable(context, pod).await?;
+    let source = PullSource::Registry { keyring: load_keyring(context, pod).await, usable_images };
+    let image = context.images.pull(reference, source).await?;
     access::record_pull(&context.paths, pod, &image.id).map_err(|error| Error::Pull {
         reference: reference.to_owned(),
         message: format!("failed to record the pull: {error}"),

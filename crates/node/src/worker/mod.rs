@@ -41,6 +41,7 @@ use self::completions::Completion;
 use super::context::Context;
 use crate::{
     context::{events, status_delay::StatusDelay},
+    images::selection::PodImages,
     limits::SHUTDOWN_REPORT_TIMEOUT,
     pod::{
         attempt::AttemptState,
@@ -90,6 +91,7 @@ pub struct Worker {
     /// Suppresses non-terminal status updates for a new Pod.
     status_delay: StatusDelay,
     volumes: Arc<PodVolumes>,
+    images: Arc<PodImages>,
     /// The Pod's address before the sandbox was last created or verified. Initially empty.
     previous_address: String,
     delete_gate: WriteGate,
@@ -189,6 +191,7 @@ impl Worker {
             signalled: BTreeSet::new(),
             status_gate: WriteGate::new(),
             status_delay,
+            images: Arc::default(),
             volumes: Arc::new(PodVolumes::new(leftovers.has_files)),
             previous_address: String::new(),
             delete_gate: WriteGate::new(),

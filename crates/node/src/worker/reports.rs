@@ -62,12 +62,19 @@ impl PodReports {
         }
     }
 
-    /// Adds the attempt's devices and startup times.
+    /// Adds the attempt's image, devices and startup times.
     fn add_startup(&self, attempt: &mut Attempt, pod: Option<&Pod>, observed: &ObservedPod) {
         if let Some(spec) = pod.and_then(|pod| pod.spec.as_ref()) {
             let own = devices::select_for_container(spec, &attempt.container, &observed.devices);
             attempt.devices = own.into_values().flatten().map(|device| device.name).collect();
         }
+        let container = observed.containers.get(&attempt.container);
+        let run = container.and_then(|container| container.attempts.get(&attempt.restart));
+        attempt.image = run
+            .filter(|run| {
+                !run.image_id.is_empty() && !piecework_images::host::is_reserved(&run.image)
+            })
+            .map(|run| run.image_id.clone());
         // A restarted agent accepts the Pod again, after its containers have started.
         let start = attempt.started_at.unwrap_or(attempt.finished_at);
         attempt.accepted_at = Some(observed.accepted_at).filter(|time| *time <= start);

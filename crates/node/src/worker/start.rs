@@ -11,7 +11,7 @@ use crate::{
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
-    images::access,
+    images::{access, selection::PodImages},
     launch,
     limits::MAX_PREVIOUS_LOGS,
     pod::{
@@ -48,6 +48,7 @@ pub struct TargetContainer {
 pub struct StartParams {
     pub pod_ip: Option<String>,
     pub target: Option<TargetContainer>,
+    pub images: Arc<PodImages>,
     pub volumes: Arc<PodVolumes>,
     pub cancellation: Cancellation,
 }
@@ -207,7 +208,7 @@ async fn try_start(
     pod: &Pod,
     container: &Container,
     attempt: u32,
-    StartParams { pod_ip, target, volumes, cancellation }: StartParams,
+    StartParams { pod_ip, target, images, volumes, cancellation }: StartParams,
 ) -> Result<ContainerStatus, (&'static str, String)> {
     let config_error = |message: String| (CONFIG_ERROR, message);
     let create_error = |message: String| (CREATE_ERROR, message);
@@ -220,12 +221,19 @@ async fn try_start(
         .await
         .map_err(to_start_failure)?;
     let reference = container.image.clone().unwrap_or_default();
-    let mut image = access::find(context, pod, &reference)
+    let selected = images
+        .get(&reference)
+        .ok_or_else(|| create_error(format!("image {reference:?} has not been pulled")))?;
+    let mut image = access::find(context, pod, &selected)
         .await
         .map_err(|error| create_error(error.to_string()))?
         .ok_or_else(|| {
             create_error(format!("image {reference:?} was removed before the container started"))
         })?;
+    if selected.contains('@') && (selected != reference || image.digests.contains(&selected)) {
+        // All nodes report the same name, whichever others they have for the image.
+        image.digests = vec![selected];
+    }
     let refs =
         SourceRefs { has_no_tokens_yet: volumes.is_blank(), ..collect_refs(pod_spec, container) };
     let mut sources = sources::fetch(context, pod, &refs)

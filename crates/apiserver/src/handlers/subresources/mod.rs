@@ -2,6 +2,7 @@
 
 pub(crate) mod binding;
 pub(crate) mod eviction;
+pub(crate) mod image_pin;
 pub(crate) mod log;
 pub(crate) mod node_client;
 pub(crate) mod proxy;

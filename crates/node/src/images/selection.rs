@@ -1,0 +1,155 @@
+//! Decides which version of an image a Pod runs: its Job's pin, else the server's tag, else what
+//! the name means on this node.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
+use piecework_api::{
+    extensions::COMMAND_ANNOTATION,
+    image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal, SUBRESOURCE},
+};
+use piecework_client::path::escape;
+use piecework_images::{Error, host, server::ServerImage};
+
+use super::{Images, access};
+use crate::{context::Context, pod::spec::find_annotation};
+
+/// Retrying here spares a Pod the long backoff of a failed pull when its server restarts.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const RETRIES: usize = 20;
+/// How long a container's restart waits for the server before it uses the same image again.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The names under which the node has a Pod's images, by the names in its spec.
+#[derive(Default)]
+pub struct PodImages(Mutex<BTreeMap<String, String>>);
+
+impl PodImages {
+    /// Returns the version of `reference` that was last made available.
+    pub fn get(&self, reference: &str) -> Option<String> {
+        self.0.lock().get(reference).cloned()
+    }
+
+    /// Records that the Pod's next containers run `reference` as `name`.
+    pub fn set(&self, reference: &str, name: String) {
+        self.0.lock().insert(reference.to_owned(), name);
+    }
+}
+
+/// The image to find or pull.
+pub struct SelectedImage {
+    pub name: String,
+    /// Whether to call [`pin`] once the image is present.
+    pub needs_pin: bool,
+}
+
+/// Chooses the version of `reference`. `previous` is the one that the Pod has run before.
+///
+/// # Errors
+///
+/// Fails if the server does not answer, or if the Pod or this node cannot use its image.
+pub async fn select(
+    context: &Context,
+    pod: &Pod,
+    reference: &str,
+    previous: Option<String>,
+) -> Result<SelectedImage, Error> {
+    let settle = |name| SelectedImage { name, needs_pin: false };
+    if host::is_reserved(reference) {
+        return Ok(settle(reference.to_owned()));
+    }
+    if let Some(previous) = previous {
+        let current = tokio::time::timeout(RESTART_TIMEOUT, query(context, pod, reference)).await;
+        return Ok(current.ok().and_then(Result::ok).unwrap_or_else(|| settle(previous)));
+    }
+    for _ in 0..RETRIES {
+        match query(context, pod, reference).await {
+            Err(Error::Server(_) | Error::Pull { .. }) => {}
+            result => return result,
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    query(context, pod, reference).await
+}
+
+async fn query(context: &Context, pod: &Pod, reference: &str) -> Result<SelectedImage, Error> {
+    let is_command = find_annotation(pod, COMMAND_ANNOTATION) == Some("true");
+    let mut exact =
+        ImagePin::find(find_annotation(pod, IMAGE_ANNOTATION), reference).map(str::to_owned);
+    if exact.is_none() && is_command {
+        // The Job may have been pinned after this Pod was created.
+        exact = propose(context, pod, reference, None).await?;
+    }
+    if exact.is_none() {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let lookup = ServerImage::resolve(&context.client, namespace, reference);
+        let tagged = context.image_tags.get(&format!("{namespace}/{reference}"), lookup).await?;
+        exact = tagged.map(|image| image.to_string());
+        if exact.is_some() && is_command {
+            exact = propose(context, pod, reference, exact.clone()).await?.or(exact);
+        }
+    }
+    Ok(match exact {
+        Some(exact) => {
+            SelectedImage { name: localize(context, pod, exact).await?, needs_pin: false }
+        }
+        None => SelectedImage { name: reference.to_owned(), needs_pin: is_command },
+    })
+}
+
+/// Pins the Pod's Job to this node's version of `reference`, unless another node came first.
+/// Returns the name of the image to run.
+///
+/// # Errors
+///
+/// Fails like [`select`], or if the image is no longer present.
+pub async fn pin(context: &Context, pod: &Pod, reference: &str) -> Result<String, Error> {
+    let own = context.images.find_exact_name(reference).await?;
+    let pinned = propose(context, pod, reference, Some(own.clone())).await?;
+    localize(context, pod, pinned.unwrap_or(own)).await
+}
+
+/// Checks that an image of the server is usable here, and returns its name on this node.
+async fn localize(context: &Context, pod: &Pod, name: String) -> Result<String, Error> {
+    let Some(image) = ServerImage::parse(&name) else { return Ok(name) };
+    let reason = if !image.is_visible_in(pod.metadata.namespace.as_deref().unwrap_or_default()) {
+        "it belongs to another namespace"
+    } else if matches!(context.images, Images::Runtime(_)) {
+        let (id, _) = image.inspect(&context.client).await?;
+        if access::find(context, pod, &id).await?.is_some() {
+            return Ok(id);
+        }
+        "this node uses a CRI runtime; load the same archive with `ctr -n k8s.io images import`, \
+         or use a registry"
+    } else {
+        return Ok(name);
+    };
+    Err(Error::NotServed { reference: name, reason })
+}
+
+async fn propose(
+    context: &Context,
+    pod: &Pod,
+    reference: &str,
+    exact: Option<String>,
+) -> Result<Option<String>, Error> {
+    let fail = |cause: String| Error::Pull {
+        reference: reference.to_owned(),
+        message: format!("failed to ask the server for the Job's version: {cause}"),
+    };
+    let namespace = escape(pod.metadata.namespace.as_deref().unwrap_or_default());
+    let name = escape(pod.metadata.name.as_deref().unwrap_or_default());
+    let proposal = serde_json::json!(PinProposal { reference: reference.to_owned(), exact });
+    let request =
+        hyper::Request::post(format!("/api/v1/namespaces/{namespace}/pods/{name}/{SUBRESOURCE}"))
+            .header(hyper::header::CONTENT_TYPE, "application/json")
+            .body(proposal.to_string().into_bytes())
+            .map_err(|error| fail(error.to_string()))?;
+    match context.client.request::<PinProposal>(request).await {
+        Ok(response) => Ok(response.exact),
+        // The Job is gone, or the server is not piecework.
+        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+        Err(error) => Err(fail(error.to_string())),
+    }
+}
