@@ -80,7 +80,7 @@ pub enum Command {
     Ui(ui::UiOptions),
     /// Check whether this host can run Jobs, and show how to fix it.
     Doctor(doctor::DoctorOptions),
-    /// Manage local container images.
+    /// Manage container images.
     #[command(after_help = help::examples::IMAGE)]
     Image(ImageOptions),
     /// Copy, back up or restore a server's data.
@@ -402,7 +402,20 @@ pub struct ControllersOptions {
 
 #[derive(Debug, Clone, Args)]
 pub struct ImageOptions {
-    /// Data directory that contains the images [default: same as `piecework server`].
+    /// Use the server in this kubeconfig file [default: chosen as for `piecework submit`].
+    #[arg(long, value_name = "FILE", global = true)]
+    pub kubeconfig: Option<PathBuf>,
+    /// Use this namespace's images [default: yours; for an administrator, those shared by all].
+    #[arg(short, long, global = true)]
+    pub namespace: Option<String>,
+    /// Use only this host's images, as `piecework run` and `piecework with` do, and no server.
+    #[arg(long, global = true, conflicts_with_all = ["kubeconfig", "namespace"])]
+    pub local: bool,
+    /// Whether the command uses a server without its data directory.
+    #[arg(skip)]
+    pub is_remote: bool,
+    /// Use this data directory, and its server if that is running [default: same as `piecework
+    /// server`].
     #[arg(long, value_name = "DIR", global = true)]
     pub data_dir: Option<PathBuf>,
     #[command(flatten)]

@@ -1,15 +1,110 @@
-//! `piecework image`: manages the images in a data directory. A running server sees changes
-//! immediately.
+//! `piecework image`: manages the images of the selected server, or of a data directory.
 //!
 //! Only `import` and `pull` create a missing `--data-dir`.
 
-use std::path::Path;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
-use anyhow::bail;
-use piecework_cli::image::ImageCommand;
-use piecework_images::ImageStore;
+use anyhow::{Context, bail, ensure};
+use piecework_apiserver::SignInError;
+use piecework_cli::{
+    ServerFlags,
+    image::{ImageCommand, ImageTarget, describe_scope},
+};
+use piecework_images::{
+    ImageStore,
+    server::{NamespaceImages, Progress, SHARED_NAMESPACE},
+};
 
-use crate::{cli::ImageOptions, data_dir};
+use crate::{
+    cli::ImageOptions,
+    client::{
+        print_note,
+        selection::{Connection, Selection, Source, reject_override, select},
+    },
+    data_dir::{self, ephemeral::find_enclosing_data_dir},
+};
+
+/// How long to wait for a server's version.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a starting server waits for [`publish_imports`], which then goes on in the background.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Sets `local`, `is_remote` and `data_dir`. Leaves no thread behind, so the process can still
+/// enter the user namespace that a data directory needs.
+///
+/// # Errors
+///
+/// Fails if the user chose a server that cannot store images.
+pub fn choose_target(options: &mut ImageOptions) -> anyhow::Result<()> {
+    if options.kubeconfig.is_none() && options.namespace.is_none() {
+        options.local |= matches!(options.command, ImageCommand::Pull { .. });
+        if let Some(directory) = &options.data_dir {
+            options.local |= !directory.join("kubeconfig").exists();
+        } else {
+            options.data_dir = find_enclosing_data_dir();
+            options.local |= options.data_dir.is_some();
+        }
+    }
+    if options.local {
+        return Ok(());
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(probe_target(options))
+}
+
+async fn probe_target(options: &mut ImageOptions) -> anyhow::Result<()> {
+    let flags = to_server_flags(options);
+    // A directory's images serve all namespaces.
+    let allows_directory = options.namespace.is_none();
+    let is_implicit = allows_directory && Source::detect(&flags) == Source::Default;
+    let problem = match select(&flags).await {
+        Ok(Selection::Server(Connection { data_dir: Some(path), .. })) if allows_directory => {
+            options.data_dir = Some(path);
+            return Ok(());
+        }
+        Ok(Selection::Directory { path, team_error, .. }) if allows_directory => {
+            options.data_dir = Some(path);
+            team_error.map(anyhow::Error::from)
+        }
+        Ok(Selection::Server(connection)) => match check_server(&connection).await {
+            Ok(()) => {
+                options.is_remote = true;
+                return Ok(());
+            }
+            Err(error) if is_implicit => Some(error),
+            Err(error) => bail!("{error:#}; for this host's images, use --local"),
+        },
+        Ok(stopped) => return stopped.connect_to_server().map(drop),
+        Err(error) if is_implicit => Some(error).filter(|error| error.is::<SignInError>()),
+        Err(error) => return Err(error),
+    };
+    if let Some(problem) = problem {
+        print_note(&format!("Warning: using only this host's images: {problem:#}"));
+    }
+    options.local = true;
+    Ok(())
+}
+
+async fn check_server(connection: &Connection) -> anyhow::Result<()> {
+    let url = connection.url.as_deref().unwrap_or_default();
+    let version = tokio::time::timeout(PROBE_TIMEOUT, connection.client.apiserver_version())
+        .await
+        .with_context(|| format!("{url} does not respond"))?
+        .with_context(|| format!("cannot reach {url}"))?;
+    ensure!(
+        version.git_version.contains("piecework"),
+        "{url} is a Kubernetes cluster, which gets its images only from a registry"
+    );
+    Ok(())
+}
+
+fn to_server_flags(options: &ImageOptions) -> ServerFlags {
+    ServerFlags { kubeconfig: options.kubeconfig.clone(), data_dir: options.data_dir.clone() }
+}
 
 /// Returns `--data-dir` if it does not exist and the subcommand must not create it.
 pub fn find_missing_directory(options: &ImageOptions) -> Option<&Path> {
@@ -27,8 +122,51 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     if let Some(directory) = find_missing_directory(&options) {
         bail!("data directory {} does not exist", directory.display());
     }
-    let directory = data_dir::prepare(options.data_dir)?;
-    let store = ImageStore::open(&directory.join("images"))?
-        .with_registries(options.registries.to_config());
-    Ok(piecework_cli::image::run(&store, options.command).await?)
+    let mut target = ImageTarget::default();
+    if !options.local {
+        let flags = to_server_flags(&options);
+        let selection = select(&flags).await?;
+        if matches!(options.command, ImageCommand::Rm { .. }) {
+            reject_override(&flags, &selection)?;
+        }
+        let Connection { client, url, .. } = selection.connect_to_server()?;
+        let images = match &options.namespace {
+            Some(namespace) => NamespaceImages::new(&client, namespace),
+            None => NamespaceImages::choose(&client).await?,
+        };
+        if matches!(options.command, ImageCommand::Import { .. }) {
+            let (url, scope) = (url.unwrap_or_default(), describe_scope(&images.namespace));
+            let hint =
+                if options.is_remote { " (`run` without --attach needs --local)" } else { "" };
+            print_note(&format!("Importing into {url} for {scope}{hint}"));
+        }
+        target.server = Some((client, images));
+    }
+    if !options.is_remote {
+        let store = ImageStore::open(&data_dir::prepare(options.data_dir)?.join("images"))?;
+        target.store = Some(store.with_registries(options.registries.to_config()));
+    }
+    Ok(piecework_cli::image::run(&target, options.command).await?)
+}
+
+/// Gives all nodes the images that were imported into `directory` while its server was stopped.
+/// Failures are logged, and retried at the next start.
+pub async fn publish_imports(client: kube::Client, directory: PathBuf) {
+    if !directory.exists() {
+        return;
+    }
+    let publish = async move {
+        let store = ImageStore::open(&directory)?;
+        let shared = NamespaceImages::new(&client, SHARED_NAMESPACE);
+        let progress: Progress = Arc::new(|_: &str, _, _| {});
+        for name in store.list_unpublished()? {
+            if let Err(error) = shared.publish(&store, &name, &progress).await {
+                tracing::warn!(name, %error, "failed to share an imported image with other nodes");
+            }
+        }
+        Ok::<(), piecework_images::Error>(())
+    };
+    if let Ok(Ok(Err(error))) = tokio::time::timeout(PUBLISH_TIMEOUT, tokio::spawn(publish)).await {
+        tracing::warn!(%error, "failed to list the imported images");
+    }
 }

@@ -92,9 +92,7 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         Command::Agent(options) if options.data_dir.is_none() => {
             options.data_dir = Some(data_dir::standard_path()?);
         }
-        Command::Image(options) if options.data_dir.is_none() => {
-            options.data_dir = find_enclosing_data_dir();
-        }
+        Command::Image(options) => image::choose_target(options)?,
         Command::Rerun(options) => {
             options.temporary.directory = find_rerun_directory(options)?;
         }
@@ -169,7 +167,9 @@ fn container_data_dir(command: &mut Command) -> Option<&mut Option<PathBuf>> {
             Some(&mut options.temporary.directory).filter(|directory| directory.is_some())
         }
         // The command reports a mistyped directory, so it must not be created here.
-        Command::Image(options) if image::find_missing_directory(options).is_none() => {
+        Command::Image(options)
+            if !options.is_remote && image::find_missing_directory(options).is_none() =>
+        {
             Some(&mut options.data_dir)
         }
         _ => None,

@@ -70,7 +70,9 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
             unreachable: options.default_unreachable_toleration_seconds.into(),
         }),
     };
+    let image_dir = config.image_dir.clone();
     let mut control_plane = ControlPlane::start(config).await?;
+    super::image::publish_imports(control_plane.admin_client(), image_dir).await;
     {
         let mut stdout = std::io::stdout().lock();
         // Keep serving even if stdout is closed.

@@ -1,13 +1,21 @@
-//! The `piecework image` commands, which manage the local image store.
+//! The `piecework image` commands, which manage the images of a server or a data directory.
 
-use std::{collections::BTreeSet, io::Write, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{IsTerminal, Write},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use clap::Subcommand;
-use piecework_images::{Image, ImageStore, Naming};
+use piecework_images::{
+    ImageStore, Naming,
+    server::{NamespaceImages, Progress, SHARED_NAMESPACE},
+};
 
 use crate::output::align::align;
 
-/// Manage the local image store.
+/// Manage container images.
 #[derive(Debug, Clone, Subcommand)]
 pub enum ImageCommand {
     /// Import an OCI layout (directory or tar) or a `docker save` archive.
@@ -27,7 +35,7 @@ pub enum ImageCommand {
         #[arg(long, value_name = "REPOSITORY", conflicts_with = "name")]
         base_name: Option<String>,
     },
-    /// Pull images from a registry.
+    /// Pull images from a registry into this host's data directory.
     #[command(after_help = "Examples:
   piecework image pull busybox python:3.13-slim
   piecework image pull registry.lan:5000/sim:1 --insecure-registry registry.lan:5000")]
@@ -36,7 +44,7 @@ pub enum ImageCommand {
         #[arg(required = true, value_name = "REFERENCE")]
         references: Vec<String>,
     },
-    /// List local images.
+    /// List images.
     #[command(alias = "list")]
     #[command(after_help = "Examples:
   piecework image ls
@@ -46,7 +54,7 @@ pub enum ImageCommand {
         #[arg(short, long)]
         quiet: bool,
     },
-    /// Remove local images.
+    /// Remove images.
     #[command(alias = "remove")]
     #[command(after_help = "Examples:
   piecework image rm sim:1 sim:2")]
@@ -63,21 +71,41 @@ pub enum Error {
     /// The image store reported an error.
     #[error(transparent)]
     Store(#[from] piecework_images::Error),
+    /// The namespace has no such tag.
+    #[error("no image {reference} was imported for {scope}; see `piecework image ls`")]
+    NotOnServer {
+        /// The name or ID that the user gave.
+        reference: String,
+        /// See [`describe_scope`].
+        scope: String,
+    },
+    /// `pull` was given a server or a namespace.
+    #[error("`image pull` works only on this host; the nodes of a server pull what they need")]
+    PullIntoServer,
     /// The output could not be written.
     #[error(transparent)]
     Output(#[from] std::io::Error),
 }
 
+/// Where a command acts. Both are set for a data directory whose server is running.
+#[derive(Default)]
+pub struct ImageTarget {
+    /// The store of a data directory on this host.
+    pub store: Option<ImageStore>,
+    /// A server, and the namespace on it that the command changes.
+    pub server: Option<(kube::Client, NamespaceImages)>,
+}
+
 /// Runs an image command and prints its result to stdout.
 ///
 /// # Errors
-/// Fails if the store operation fails or stdout cannot be written.
-pub async fn run(store: &ImageStore, command: ImageCommand) -> Result<(), Error> {
-    run_to(store, command, &mut std::io::stdout()).await
+/// Fails if the store or the server fails, or stdout cannot be written.
+pub async fn run(target: &ImageTarget, command: ImageCommand) -> Result<(), Error> {
+    run_to(target, command, &mut std::io::stdout()).await
 }
 
 async fn run_to(
-    store: &ImageStore,
+    target: &ImageTarget,
     command: ImageCommand,
     out: &mut dyn Write,
 ) -> Result<(), Error> {
@@ -87,43 +115,34 @@ async fn run_to(
                 .map(Naming::Reference)
                 .or(base_name.map(Naming::BaseName))
                 .unwrap_or(Naming::FromArchive);
-            let images = store.import_as(&path, naming).await?;
-            for reference in
-                images.iter().flat_map(|image| &image.references).collect::<BTreeSet<_>>()
-            {
+            for reference in import(target, &path, naming).await? {
                 writeln!(out, "{reference} imported")?;
             }
         }
         ImageCommand::Pull { references } => {
+            let store = target.store.as_ref().ok_or(Error::PullIntoServer)?;
             for reference in references {
                 let image = store.pull(&reference).await?;
-                writeln!(out, "{reference} pulled ({})", format_short_id(&image))?;
+                writeln!(out, "{reference} pulled ({})", format_short_id(&image.id))?;
             }
         }
-        ImageCommand::Ls { quiet } => {
-            let images = store.list().await?;
-            let rows = images
-                .iter()
-                .flat_map(|image| image.references.iter().map(move |reference| (reference, image)));
-            if quiet {
-                for (reference, _) in rows {
-                    writeln!(out, "{reference}")?;
-                }
-                return Ok(());
+        ImageCommand::Ls { quiet: true } => {
+            for reference in list(target).await?.keys() {
+                writeln!(out, "{reference}")?;
             }
-            let mut text = String::from("REFERENCE\tIMAGE ID\tSIZE\n");
-            for (reference, image) in rows {
-                text.push_str(&format!(
-                    "{reference}\t{}\t{}\n",
-                    format_short_id(image),
-                    format_size(image.size_bytes)
-                ));
+        }
+        ImageCommand::Ls { quiet: false } => {
+            let mut text = String::from("REFERENCE\tIMAGE ID\tSIZE\tAVAILABLE TO\n");
+            for (reference, ListedImage { details, scope }) in list(target).await? {
+                let details = details.map(|(id, size)| (format_short_id(&id), format_size(size)));
+                let (id, size) = details.unwrap_or_else(|| ("-".into(), "-".into()));
+                text.push_str(&format!("{reference}\t{id}\t{size}\t{scope}\n"));
             }
             out.write_all(align(&text).as_bytes())?;
         }
         ImageCommand::Rm { references } => {
             for reference in references {
-                store.remove(&reference).await?;
+                remove(target, &reference).await?;
                 writeln!(out, "{reference} removed")?;
             }
         }
@@ -131,8 +150,101 @@ async fn run_to(
     Ok(())
 }
 
-fn format_short_id(image: &Image) -> String {
-    image.id.trim_start_matches("sha256:").chars().take(12).collect()
+async fn import(
+    target: &ImageTarget,
+    path: &Path,
+    naming: Naming,
+) -> Result<BTreeSet<String>, Error> {
+    let progress: Progress = Arc::new(print_progress);
+    let mut names = BTreeSet::new();
+    if let Some(store) = &target.store {
+        let images = store.import_as(path, naming).await?;
+        names.extend(images.into_iter().flat_map(|image| image.references));
+        if let Some((_, server)) = &target.server {
+            for name in &names {
+                server.publish(store, name, &progress).await?;
+            }
+        }
+    } else if let Some((_, server)) = &target.server {
+        names.extend(server.import(path, naming, &progress).await?);
+    }
+    Ok(names)
+}
+
+fn print_progress(name: &str, sent: u64, total: u64) {
+    let mut stderr = std::io::stderr();
+    let [done, size] = [sent, total].map(format_size);
+    let _ = match (sent, stderr.is_terminal()) {
+        (0, _) => writeln!(stderr, "{name}: sending {size} that the server does not have"),
+        (_, true) if sent < total => write!(stderr, "\x1b[K{done} of {size}\r"),
+        (_, true) => write!(stderr, "\x1b[K"),
+        (_, false) => Ok(()),
+    };
+}
+
+struct ListedImage {
+    /// The ID and the size in bytes, if the user can read them.
+    details: Option<(String, u64)>,
+    scope: String,
+}
+
+/// Returns the image that a Pod would get for each name.
+async fn list(target: &ImageTarget) -> Result<BTreeMap<String, ListedImage>, Error> {
+    let mut rows = BTreeMap::new();
+    if let Some(store) = &target.store {
+        for image in store.list().await? {
+            for name in image.references {
+                let details = Some((image.id.clone(), image.size_bytes));
+                rows.insert(name, ListedImage { details, scope: "this host".into() });
+            }
+        }
+    }
+    if let Some((client, server)) = &target.server {
+        let mut tags = NamespaceImages::new(client, SHARED_NAMESPACE).list().await?;
+        tags.extend(server.list().await?);
+        for (name, image) in tags {
+            let details = image.inspect(client).await.ok();
+            rows.insert(name, ListedImage { details, scope: describe_scope(&image.namespace) });
+        }
+    }
+    Ok(rows)
+}
+
+/// Names the Pods that can use the images of `namespace`.
+pub fn describe_scope(namespace: &str) -> String {
+    match namespace {
+        SHARED_NAMESPACE => "all namespaces".into(),
+        _ => format!("namespace {namespace}"),
+    }
+}
+
+async fn remove(target: &ImageTarget, reference: &str) -> Result<(), Error> {
+    let mut is_removed = false;
+    if let Some((client, server)) = &target.server {
+        is_removed = server.remove(reference).await?;
+        let digits = reference.trim_start_matches("sha256:");
+        if !is_removed && digits.len() >= 12 {
+            let prefix = format!("sha256:{digits}");
+            for (name, image) in server.list().await? {
+                if image.inspect(client).await.is_ok_and(|(id, _)| id.starts_with(&prefix)) {
+                    is_removed |= server.remove(&name).await?;
+                }
+            }
+        }
+        if !is_removed && target.store.is_none() {
+            let scope = describe_scope(&server.namespace);
+            return Err(Error::NotOnServer { reference: reference.to_owned(), scope });
+        }
+    }
+    let Some(store) = &target.store else { return Ok(()) };
+    match store.remove(reference).await {
+        Err(piecework_images::Error::NotFound(_)) if is_removed => Ok(()),
+        result => Ok(result?),
+    }
+}
+
+fn format_short_id(id: &str) -> String {
+    id.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
 /// Formats a size in decimal units, as Docker does.
@@ -168,12 +280,13 @@ mod tests {
     #[tokio::test]
     async fn handles_empty_store() {
         let directory = tempfile::tempdir().unwrap();
-        let store = ImageStore::open(directory.path()).unwrap();
+        let store = Some(ImageStore::open(directory.path()).unwrap());
+        let target = ImageTarget { store, server: None };
         let mut out = Vec::new();
-        run_to(&store, ImageCommand::Ls { quiet: false }, &mut out).await.unwrap();
-        assert_eq!(String::from_utf8(out).unwrap(), "REFERENCE  IMAGE ID  SIZE\n");
+        run_to(&target, ImageCommand::Ls { quiet: false }, &mut out).await.unwrap();
+        assert_eq!(String::from_utf8(out).unwrap(), "REFERENCE  IMAGE ID  SIZE  AVAILABLE TO\n");
         let error =
-            run_to(&store, ImageCommand::Rm { references: vec!["perl".into()] }, &mut Vec::new())
+            run_to(&target, ImageCommand::Rm { references: vec!["perl".into()] }, &mut Vec::new())
                 .await
                 .unwrap_err();
         assert_eq!(error.to_string(), "no image perl in the local store");
