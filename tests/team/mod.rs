@@ -5,6 +5,7 @@ mod confinement;
 mod gangs;
 mod guide;
 mod identity;
+mod images;
 mod queue;
 
 use std::{

@@ -40,6 +40,8 @@ pub struct RerunSpec {
     pub job: String,
     /// Selects only the items that have not succeeded in the Job or its reruns.
     pub failed_only: bool,
+    /// Runs the current version of this image instead of the one that the Job ran.
+    pub image: Option<String>,
     pub changes: ExecutionSpec,
 }
 
@@ -96,7 +98,8 @@ pub async fn plan<'a>(
         .map(|number| rerun::format_name(&earlier.job, number))
         .find(|name| source.find_live(name).is_none())
         .unwrap_or_default();
-    let job = rerun::build(&earlier.job, &name, &portion, &spec.changes, draw_name_suffix())?;
+    let mut job = rerun::build(&earlier.job, &name, &portion, &spec.changes, draw_name_suffix())?;
+    crate::image::choose_for_rerun(client, &mut job, spec.image.as_deref())?;
     let mut manifest = earlier.manifest;
     write_job(&mut manifest, &job)?;
     Ok(Some(Rerun { manifest, job, earlier: earlier.job, source }))

@@ -109,7 +109,7 @@ pub async fn submit_rerun(
     changes: ExecutionSpec,
 ) -> Result<Vec<Job>, SubmitError> {
     let request = build_request(namespace);
-    let spec = RerunSpec { job: job.to_owned(), failed_only, changes };
+    let spec = RerunSpec { job: job.to_owned(), failed_only, image: None, changes };
     let Some(workload) = rerun::prepare(client, &spec, Vec::new(), None, &request).await? else {
         return Ok(Vec::new());
     };

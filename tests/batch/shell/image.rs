@@ -145,3 +145,20 @@ fn files_that_are_moved_to_a_temporary_directory_are_rescued() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn the_first_node_pins_an_image_that_the_server_does_not_have() {
+    let shell = Shell::with_busybox(Account::Root);
+    piecework_images::write_empty_layout(&shell.path("empty")).unwrap();
+    shell.check(
+        r#"
+        timeout 60 piecework run --name pinned --image busybox --here --array 1-3 -j 1 -- \
+            sh -c 'touch started; until [ -e replaced ]; do sleep 0.05; done' &
+        eventually test -e started
+        piecework image import ../../empty --name busybox
+        touch replaced
+        wait $!
+        piecework history pinned -o json | grep '"image": *"docker.io/library/busybox@sha256:'
+        "#,
+    );
+}

@@ -41,6 +41,9 @@ pub async fn check(
     if !is_piecework {
         check_portable(job)?;
     }
+    if is_piecework {
+        crate::image::pin_import(client, job).await?;
+    }
     let policy = if fields::is_command_job(job) && !is_ephemeral_server {
         NamespacePolicy::fetch(client, job, is_piecework).await?
     } else {

@@ -22,6 +22,9 @@ pub struct RerunSelection {
     /// Run only the items that have not succeeded in the Job or its reruns.
     #[arg(long)]
     pub failed: bool,
+    /// Run the current version of this image [default: the version that the Job ran].
+    #[arg(long)]
+    pub image: Option<String>,
     /// Apply the Secrets, ConfigMaps, claims and other objects in this manifest first, skipping its
     /// Jobs and CronJobs; may be repeated.
     #[arg(short, long, value_name = "FILE")]
@@ -44,8 +47,8 @@ pub fn prepare_rerun<'a>(
     request: &'a RunRequest,
 ) -> LocalBoxFuture<'a, Result<Option<Workload>, RunError>> {
     Box::pin(async move {
-        let RerunSelection { job, failed, filename, upload, changes } = selection.clone();
-        let spec = RerunSpec { job, failed_only: failed, changes: changes.into() };
+        let RerunSelection { job, failed, image, filename, upload, changes } = selection.clone();
+        let spec = RerunSpec { job, failed_only: failed, image, changes: changes.into() };
         prepare(&Context::new(client).client, &spec, filename, upload, &request.submit)
             .await
             .map_err(|failure| {
