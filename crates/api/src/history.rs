@@ -185,6 +185,9 @@ pub struct Attempt {
     /// Whether the attempt was ended from outside, and counts as neither a success nor a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub interrupted: bool,
+    /// Whether its live log starts with [`crate::launcher::LOG_START`].
+    #[serde(skip)]
+    pub marks_log_start: bool,
     /// User plus system time. `None` if the runtime does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_microseconds: Option<u64>,

@@ -60,6 +60,7 @@ pub mod items;
 mod kind;
 pub mod kinds;
 pub mod label_selector;
+pub mod launcher;
 pub mod managed_fields;
 pub mod messages;
 pub mod meta;

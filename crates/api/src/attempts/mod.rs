@@ -12,6 +12,7 @@ pub use pod_items::{ItemState, PodItems};
 use crate::{
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    launcher,
     pod::{condition, container_statuses, is_sidecar, node, phase},
     quantity::Quantity,
 };
@@ -85,11 +86,17 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
         let attempt = Attempt {
             container: container.name.clone(),
             container_role,
+            marks_log_start: launcher::marks_log_start(container),
             memory_limit_bytes: find_memory_limit(container),
             ..identify_pod(pod)
         };
         let status = container_statuses(pod).find(|status| status.name == container.name);
         attempts.extend(read_status(status.unwrap_or(&ContainerStatus::default()), attempt));
+    }
+    if launcher::lacks_shell(pod) {
+        for found in attempts.iter_mut().filter(|found| found.attempt.failed) {
+            found.attempt.message = launcher::MISSING_SHELL.into();
+        }
     }
     if phase(pod) == "Failed" && is_interrupted(pod) {
         for found in &mut attempts {
@@ -108,7 +115,7 @@ pub fn identify_pod(pod: &Pod) -> Attempt {
     let annotation = |key: &str| metadata.annotations.as_ref()?.get(key);
     let index = annotation(INDEX_ANNOTATION).or(annotation(COMPLETION_INDEX_ANNOTATION));
     Attempt {
-        index: index.and_then(|index| index.parse().ok()),
+        index: launcher::find_index(pod).or_else(|| index?.parse().ok()),
         input: annotation(INPUT_ANNOTATION).cloned(),
         pod: metadata.name.clone().unwrap_or_default(),
         pod_uid: metadata.uid.clone().unwrap_or_default(),

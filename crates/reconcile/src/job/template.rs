@@ -6,7 +6,7 @@ use k8s_openapi::{
 };
 use piecework_api::{
     extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
-    gang,
+    gang, launcher,
 };
 
 use super::claim::build_owner_reference;
@@ -59,6 +59,8 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
         ..ObjectMeta::default()
     };
     let mut spec = template.spec.clone();
+    // This controller gives each Pod its item, so an exported command needs no shell.
+    spec.iter_mut().for_each(launcher::remove);
     if let Some(containers) = spec.as_mut().and_then(|spec| spec.init_containers.as_mut()) {
         containers.retain(|container| {
             container.command.as_ref().is_none_or(|words| words != &[GUARD_PROGRAM])
@@ -85,6 +87,18 @@ mod tests {
         job.spec.get_or_insert_default().template.metadata.get_or_insert_default().annotations =
             Some([(gang::MIN_COUNT_ANNOTATION.to_owned(), "2".to_owned())].into());
         assert_eq!(gang::job_uid(&build_pod(&job).unwrap()), None);
+    }
+
+    #[test]
+    fn pods_of_an_exported_command_have_no_launcher() {
+        let mut job = Job::default();
+        job.metadata.uid = Some("uid".into());
+        let pod = job.spec.get_or_insert_default().template.spec.get_or_insert_default();
+        pod.containers.push(Default::default());
+        pod.containers[0].command = Some(vec!["$(PIECEWORK_INDEX)".into()]);
+        let original = pod.clone();
+        launcher::Launcher { indexes: "1-3".parse().unwrap(), inputs: None }.install(pod);
+        assert_eq!(build_pod(&job).unwrap().spec, Some(original));
     }
 
     #[test]
