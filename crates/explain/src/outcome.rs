@@ -1,7 +1,10 @@
 //! Determines a Job's state, and explains how it ended.
 
 use piecework_api::{
-    extensions::reason::DEPENDENCY_FAILED,
+    extensions::{
+        is_cancelled_by_deadline,
+        reason::{CANCELLED, DEPENDENCY_FAILED},
+    },
     history::JobOutcome,
     index_set::CompletionIndexes,
     items::{ItemIndexes, batch::BatchSize},
@@ -28,6 +31,7 @@ pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
     let outcome = snapshot.record.as_ref().map(|record| record.outcome);
     match snapshot.find_failure() {
         Some(failure) if failure.reason.as_deref() == Some("Cancelled") => JobState::Cancelled,
+        Some(_) if is_cancelled_by_deadline(&snapshot.job) => JobState::Cancelled,
         Some(_) => JobState::Failed,
         None if snapshot.find_condition(COMPLETE).is_some() => JobState::Complete,
         None if snapshot.is_archived && outcome != Some(JobOutcome::Active) => {
@@ -84,6 +88,10 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     let Some(failure) = snapshot.find_failure() else { return };
     let reason = failure.reason.as_deref().unwrap_or(FAILED);
+    if is_cancelled_by_deadline(&snapshot.job) {
+        explanation.add_cause(CANCELLED, "the Job was cancelled");
+        return;
+    }
     let missed_start = scheduling::find_missed_start(snapshot)
         .map(|message| Diagnosis::parse(message).summarize());
     let limit = describe_limit(snapshot, reason);

@@ -2,12 +2,12 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::extensions::{CANCEL_ANNOTATION, PREFIX};
+use piecework_api::extensions::{CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::json;
 
-use crate::{batch, history::HistoryClient};
+use crate::{access::job_spec, batch, history::HistoryClient};
 
 /// Asks the Job controller to cancel `job`, unless it has finished.
 ///
@@ -23,7 +23,7 @@ pub async fn request_cancellation(
     if is_finished(job) {
         return Ok(format!("job.batch/{name} has already finished"));
     }
-    if !can_cancel(job, history.is_some()) {
+    if !can_cancel(job) {
         let manager = find_manager(job);
         return Err(Failure::usage(format!(
             "cannot cancel job/{name}: its controller, {manager}, would ignore \
@@ -31,15 +31,24 @@ pub async fn request_cancellation(
         )));
     }
     let metadata = json!({"uid": job.metadata.uid, "annotations": {CANCEL_ANNOTATION: "true"}});
+    let mut patch = json!({"metadata": metadata});
+    if history.is_none() && find_manager(job) == BUILTIN_MANAGER {
+        // Kubernetes ignores the annotation, and the deadline of a suspended Job.
+        patch["spec"] = json!({"activeDeadlineSeconds": 0, "suspend": false});
+        if let Some(seconds @ 1..) = job_spec(job).active_deadline_seconds {
+            patch["metadata"]["annotations"][ORIGINAL_DEADLINE_ANNOTATION] =
+                seconds.to_string().into();
+        }
+    }
     let path = batch::job_path(&job.namespace().unwrap_or_default(), &name);
-    client.merge_patch(&path, &json!({"metadata": metadata})).await?;
+    client.merge_patch(&path, &patch).await?;
     Ok(format!("job.batch/{name} cancelled"))
 }
 
 /// Returns whether the Job's controller is known to honour a cancellation.
-pub fn can_cancel(job: &Job, server_has_history: bool) -> bool {
+pub fn can_cancel(job: &Job) -> bool {
     let manager = find_manager(job);
-    manager.starts_with(PREFIX) || (server_has_history && manager == BUILTIN_MANAGER)
+    manager.starts_with(PREFIX) || manager == BUILTIN_MANAGER
 }
 
 fn find_manager(job: &Job) -> &str {

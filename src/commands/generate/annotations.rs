@@ -292,6 +292,7 @@ const INTERNAL: Section = Section {
     rows: &[
         (extensions::SUBMITTER_ANNOTATION, "Workload or Pod: the user to whom it is charged."),
         (extensions::ORIGINAL_TTL_ANNOTATION, "Job: the TTLs that `piecework run` has extended."),
+        (extensions::ORIGINAL_DEADLINE_ANNOTATION, "Job: its deadline before `cancel`."),
         (cron::annotations::SCHEDULE_CHANGED_AT, "CronJob: when the schedule was last edited."),
         (
             cron::annotations::OBSERVED_SCHEDULE,

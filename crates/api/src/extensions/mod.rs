@@ -9,6 +9,7 @@ mod parse;
 mod tests;
 mod validation;
 
+use k8s_openapi::api::batch::v1::Job;
 pub use original_ttl::restore_original_ttls;
 pub use parse::{
     AnnotationError, Dependency, DependencyKind, JobExtensions, OomRetry, Webhook, parse_umask,
@@ -36,6 +37,8 @@ pub const TTL_AFTER_SUCCESS_ANNOTATION: &str = "piecework.dev/ttl-after-success"
 pub const TTL_AFTER_FAILURE_ANNOTATION: &str = "piecework.dev/ttl-after-failure";
 /// A JSON merge patch with the TTLs that `piecework run` has temporarily extended.
 pub const ORIGINAL_TTL_ANNOTATION: &str = "piecework.dev/original-ttl";
+/// The `activeDeadlineSeconds` that a cancellation on Kubernetes has replaced with 0.
+pub const ORIGINAL_DEADLINE_ANNOTATION: &str = "piecework.dev/original-deadline";
 /// Enables retries with more memory after an OOM kill, up to this quantity.
 pub const OOM_MEMORY_CAP_ANNOTATION: &str = "piecework.dev/oom-memory-cap";
 /// The factor by which memory grows after each OOM kill.
@@ -96,6 +99,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     TTL_AFTER_SUCCESS_ANNOTATION,
     TTL_AFTER_FAILURE_ANNOTATION,
     ORIGINAL_TTL_ANNOTATION,
+    ORIGINAL_DEADLINE_ANNOTATION,
     OOM_MEMORY_CAP_ANNOTATION,
     OOM_MEMORY_FACTOR_ANNOTATION,
     WEBHOOK_URL_ANNOTATION,
@@ -126,6 +130,12 @@ pub const WEBHOOK_FINALIZER: &str = "piecework.dev/webhook";
 pub const MAX_DEPENDENCIES: usize = 256;
 /// The default of [`OOM_MEMORY_FACTOR_ANNOTATION`].
 pub const DEFAULT_OOM_MEMORY_FACTOR: f64 = 2.0;
+
+/// Returns whether the Job was cancelled on Kubernetes, where it fails by a deadline of 0.
+pub fn is_cancelled_by_deadline(job: &Job) -> bool {
+    job.spec.as_ref().is_some_and(|spec| spec.active_deadline_seconds == Some(0))
+        && job.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(CANCEL_ANNOTATION))
+}
 
 /// The reasons for which an extension fails a Job.
 pub mod reason {

@@ -134,7 +134,7 @@ async fn get_job(
     for warning in resolved.warnings.into_iter().chain(client.warnings()) {
         warnings.add(warning);
     }
-    let can_cancel = control::can_cancel(&snapshot.job, snapshot.record.is_some());
+    let can_cancel = control::can_cancel(&snapshot.job);
     Ok(Json(JobDetail {
         explanation: Explanation { state: row.state, ..diagnosis.explanation.clone() },
         indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, row.has_ended()),
