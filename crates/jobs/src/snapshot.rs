@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     extensions::JobExtensions,
     history::{Attempt, JobRecord},
+    launcher::LOG_START,
     pod::{container_statuses, node, phase},
 };
 use piecework_client::{
@@ -27,6 +28,7 @@ use crate::{
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
     },
+    output::input_lookup::InputLookup,
     queue::fetch_holdings,
 };
 
@@ -220,7 +222,13 @@ impl SnapshotReader<'_> {
 
     async fn read_pod_failures(&mut self) {
         let mut failures = group_pod_failures(&self.snapshot.job, &self.snapshot.pods);
+        let inputs = InputLookup::new(&self.snapshot.job);
         for group in failures.iter_mut().take(WHY_MAX_EXAMPLES) {
+            inputs.complete(self.client, &mut group.example).await;
+            for &index in &group.indexes {
+                let line = inputs.read_line(self.client, index).await;
+                self.snapshot.inputs.extend(line.map(|line| (index, line)));
+            }
             if group.example.exit_code.is_some() {
                 let lines = tokio::time::timeout(WHY_LOG_TIMEOUT, self.read_log(&group.example));
                 let lines = lines.await.unwrap_or_else(|_| Err(Failure::usage("timed out")));
@@ -241,7 +249,8 @@ impl SnapshotReader<'_> {
         let mut bytes = Vec::new();
         let read = log.take(MAX_LOG_LINE_BYTES as u64).read_to_end(&mut bytes).await;
         read.map_err(|error| Failure::Connection(error.to_string()))?;
-        Ok(String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect())
+        let text = String::from_utf8_lossy(&bytes);
+        Ok(text.lines().filter(|line| *line != LOG_START).map(str::to_owned).collect())
     }
 
     /// Returns whether the container of a failed attempt is running again.

@@ -21,13 +21,18 @@ use piecework_reconcile::job::conditions::{find_true, is_finished};
 use serde_json::Value;
 
 use super::{
+    input_lookup::InputLookup,
     missing::{MissingOutput, NOT_RECORDED, SeenAttempts, UNREADABLE, describe_gap},
     sources::JobSources,
     stream::{Chunk, Gap, OutputStream, ReadOptions, open_archived, open_live},
 };
 use crate::{
-    access::job_status, batch::decode, fields::owns, history::AttemptFilter,
-    limits::MAX_LOG_STREAMS, watch::watch,
+    access::job_status,
+    batch::decode,
+    fields::{owns, uses_batches},
+    history::AttemptFilter,
+    limits::MAX_LOG_STREAMS,
+    watch::watch,
 };
 
 /// The destination of a [`JobLogReader`].
@@ -58,6 +63,7 @@ pub struct JobLogReader<'a, S> {
     filter: AttemptFilter,
     options: ReadOptions,
     sink: S,
+    inputs: InputLookup,
     /// The IDs of the attempts that were printed.
     printed: RefCell<BTreeSet<String>>,
     /// How many items of each batch have been read, by the UID of its Pod.
@@ -83,6 +89,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             filter,
             options,
             sink,
+            inputs: InputLookup::new(&sources.job),
             printed: RefCell::default(),
             read_items: RefCell::default(),
             job: RefCell::new(sources.job.clone()),
@@ -295,7 +302,11 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
             Ok(output) => {
                 self.printed.borrow_mut().insert(attempt.id());
-                self.copy(attempt, output).await.map(|()| None)
+                let mut attempt = attempt.clone();
+                if !uses_batches(&self.sources.job) {
+                    self.inputs.complete(self.client, &mut attempt).await;
+                }
+                self.copy(&attempt, output).await.map(|()| None)
             }
             Err(failure) => Ok(Some(failure)),
         }

@@ -2,6 +2,7 @@
 
 mod collator;
 mod destination;
+pub(crate) mod input_lookup;
 mod item_reader;
 pub mod job_reader;
 pub mod line_writer;

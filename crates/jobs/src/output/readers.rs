@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     collator::{Collator, Ending},
     destination::{CollatorHandle, Destination, PodState},
+    input_lookup::InputLookup,
     item_reader::ItemReader,
     line_writer::{LogItem, OutputQueue},
     log_reader::LogSource,
@@ -84,6 +85,7 @@ struct ObservedPod {
 #[derive(Clone, Default)]
 struct JobLogs {
     record: JobRecord,
+    inputs: Arc<InputLookup>,
     is_command: bool,
     uses_batches: bool,
     has_prefix: bool,
@@ -219,6 +221,7 @@ impl LogReaders {
             let is_command = is_command_job(&created.job);
             JobLogs {
                 record: identify_record(&created.object.namespace, &created.uid),
+                inputs: Arc::new(InputLookup::new(&created.job)),
                 is_command,
                 uses_batches: uses_batches(&created.job),
                 has_terminal: has_terminal(&created.job),
@@ -343,7 +346,8 @@ impl LogReaders {
         let items =
             items.filter(|items| items.container == attempt.container && attempt.restart == 0);
         let batch = items.map(|items| items.assignment.indexes.clone()).unwrap_or_default();
-        let source = LogSource { record: logs.record.clone(), attempt, batch };
+        let mut source = LogSource { record: logs.record.clone(), attempt, batch };
+        let inputs = (logs.has_prefix && !logs.uses_batches).then(|| logs.inputs.clone());
         let destination = self.build_destination(job);
         let is_collated = destination.find_collator(&source.attempt).is_some();
         let splits_batch =
@@ -354,6 +358,9 @@ impl LogReaders {
         }
         let (client, permits) = (self.client.clone(), self.permits.clone());
         self.spawn(async move {
+            if let Some(inputs) = inputs {
+                Box::pin(inputs.complete(&client, &mut source.attempt)).await;
+            }
             if splits_batch {
                 Box::pin(ItemReader::new(source, destination).follow(&client, &permits, pod)).await;
             } else {

@@ -12,6 +12,7 @@ use futures::{
 use jiff::Timestamp;
 use piecework_api::{
     history::{Attempt, AttemptEntry, JobRecord, OutputState},
+    launcher::LOG_START,
     pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::{
@@ -70,6 +71,71 @@ pub struct ReadOptions {
 ///
 /// Fails if the request fails, with a 404 if the Pod is gone.
 pub async fn open_live(
+    client: &ApiClient,
+    namespace: &str,
+    attempt: &Attempt,
+    is_previous: bool,
+    options: ReadOptions,
+) -> Result<OutputStream, Failure> {
+    let output = request_log(client, namespace, attempt, is_previous, options).await?;
+    if !attempt.marks_log_start || attempt.reason == "StartError" {
+        return Ok(output);
+    }
+    let (start, rest) = split_log_start(output).await?;
+    let is_rotated = match start {
+        _ if options.since.is_some() || options.tail_lines.is_some() => false,
+        LogStart::Marked => false,
+        LogStart::Unmarked => true,
+        LogStart::Empty => options.follow || attempt.exit_code.is_some(),
+    };
+    if is_rotated {
+        return Ok(stream::iter([Ok(Chunk::Gap(Gap::Rotated))]).chain(rest).boxed());
+    }
+    if !options.follow || start != LogStart::Marked {
+        return Ok(rest);
+    }
+    // A kubelet can skip lines when it rotates a log that is being followed.
+    let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
+    let check = async move {
+        let options = ReadOptions { limit_bytes: Some(LOG_START.len() + 1), ..Default::default() };
+        let head = request_log(&client, &namespace, &attempt, is_previous, options).await.ok()?;
+        let (start, _) = split_log_start(head).await.ok()?;
+        (start != LogStart::Marked).then_some(Ok::<_, Failure>(Chunk::Gap(Gap::Rotated)))
+    };
+    Ok(rest.chain(stream::once(check).filter_map(ready)).boxed())
+}
+
+/// Whether a log begins with the line [`LOG_START`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LogStart {
+    Marked,
+    Unmarked,
+    Empty,
+}
+
+/// Returns how a log begins, and the log without the mark, which may follow a timestamp.
+async fn split_log_start(output: OutputStream) -> Result<(LogStart, OutputStream), Failure> {
+    let (mut output, mut head, mut other) = (output.fuse(), Vec::<u8>::new(), None);
+    while other.is_none() && !head.contains(&b'\n') && head.len() < MAX_LOG_LINE_BYTES {
+        match output.try_next().await? {
+            Some(Chunk::Data(Stream::Stdout, bytes)) => head.extend(bytes),
+            Some(chunk) => other = Some(chunk),
+            None => break,
+        }
+    }
+    let start = match head.iter().position(|byte| *byte == b'\n') {
+        Some(end) if head[..end].ends_with(LOG_START.as_bytes()) => {
+            head.drain(..=end);
+            LogStart::Marked
+        }
+        None if head.is_empty() => LogStart::Empty,
+        _ => LogStart::Unmarked,
+    };
+    let head = (!head.is_empty()).then_some(Chunk::Data(Stream::Stdout, head));
+    Ok((start, stream::iter(head.into_iter().chain(other)).map(Ok).chain(output).boxed()))
+}
+
+async fn request_log(
     client: &ApiClient,
     namespace: &str,
     attempt: &Attempt,
@@ -254,6 +320,8 @@ fn skip_lines(text: ByteStream, mut remaining: usize) -> ByteStream {
 
 #[cfg(test)]
 mod tests {
+    use piecework_client::untyped::Silent;
+
     use super::*;
 
     /// Checks every size of piece. Shows stderr in upper case and a gap as `#`.
@@ -279,6 +347,30 @@ mod tests {
         check(split_text, &format!("a\n{LOG_LOSS}\n"), "a\n#").await;
         let text = format!("a{LOG_GAP}\n{LOG_GAP}\n\npie\npie");
         check(split_text, &text, &format!("a{LOG_GAP}\n#\npie\npie")).await;
+    }
+
+    #[tokio::test]
+    async fn a_log_that_lost_its_mark_has_a_gap() {
+        let marked = format!("{LOG_START}\na\n");
+        let marked = marked.as_str();
+        for (followed, afterwards, expected) in
+            [(marked, marked, "a\n"), (marked, "", "a\n#"), ("b\n", "b\n", "#b\n"), ("", "", "#")]
+        {
+            let logs = [afterwards, followed].map(String::from);
+            let respond = move |uri: axum::http::Uri| {
+                ready(logs[usize::from(uri.to_string().contains("follow=true"))].clone())
+            };
+            let router: axum::Router = axum::Router::new().fallback(respond);
+            let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
+            let attempt = Attempt { pod: "p".into(), marks_log_start: true, ..Attempt::default() };
+            let options = ReadOptions { follow: true, ..ReadOptions::default() };
+            let output = open_live(&client, "default", &attempt, false, options).await.unwrap();
+            let shown = output.map_ok(|chunk| match chunk {
+                Chunk::Data(_, bytes) => bytes,
+                Chunk::Gap(_) => b"#".to_vec(),
+            });
+            assert_eq!(shown.try_concat().await.unwrap(), expected.as_bytes());
+        }
     }
 
     #[tokio::test]
