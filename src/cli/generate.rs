@@ -38,6 +38,6 @@ pub struct GenerateOptions {
 pub enum DocumentKind {
     /// One man page for each command.
     Man,
-    /// cli.md, fields.md and annotations.md of the user guide.
+    /// The generated pages of the user guide.
     Reference,
 }

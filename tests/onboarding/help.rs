@@ -71,7 +71,7 @@ fn visible_commands_have_man_pages() {
 #[host_test]
 fn reference_is_up_to_date() {
     let directory = generate("reference");
-    for name in ["cli.md", "annotations.md", "fields.md"] {
+    for name in ["cli.md", "annotations.md", "fields.md", "targets.md"] {
         let generated = fs::read_to_string(directory.path().join(name)).unwrap();
         assert!(generated == read_reference(name), "{name} is stale; run `make reference`");
     }

@@ -60,14 +60,16 @@ fn run() {
 }
 
 fn fails_exported_jobs_that_need_extensions(k: &Kubectl) {
-    for (name, range, condition) in [("plain", "0-1", "Complete"), ("shifted", "10-11", "Failed")] {
+    for (name, range, condition) in
+        [("plain", "0-1", "Complete"), ("batched", "0-1 --batch 2", "Failed")]
+    {
         let line =
             format!("run --dry-run --name {name} --image busybox --array {range} -- echo {{}}");
         let export = Command::new(binary_path()).args(line.split(' ')).output().unwrap();
         k.apply(str::from_utf8(&export.stdout).unwrap());
         k.wait(&format!("condition={condition}"), &format!("job/{name}"));
     }
-    assert_eq!(k.jsonpath(&["job/shifted"], "{.status.succeeded}"), "");
+    assert_eq!(k.jsonpath(&["job/batched"], "{.status.succeeded}"), "");
 }
 
 fn wait_until_not_ready(k: &Kubectl, node: &str, reason: &str) {

@@ -67,3 +67,9 @@ pub const WHY_LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The largest `--gang`. The names of all members must fit into one environment variable.
 pub const MAX_GANG_SIZE: i64 = 1000;
+
+/// The most input ConfigMaps of a Job on Kubernetes, where every Pod mounts all of them.
+pub const MAX_LAUNCHER_CHUNKS: usize = 64;
+
+/// The longest list of item indexes on Kubernetes. Linux limits one argument to 128 KiB.
+pub const MAX_LAUNCHER_INDEXES_BYTES: usize = 120 << 10;

@@ -157,6 +157,10 @@ impl<'a> JobSource<'a> {
         Ok(Self { client, namespace, live, history })
     }
 
+    pub fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
     fn find_live(&self, reference: &str) -> Option<&Value> {
         self.live
             .iter()

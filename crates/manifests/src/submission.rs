@@ -103,9 +103,14 @@ impl<'a> Submission<'a> {
                 let caller = request.caller.as_ref().filter(|caller| {
                     *is_generated || host::runs_as(&typed, caller) || request.is_ephemeral_server
                 });
-                if let Some(warning) =
-                    preflight::check(client, &mut typed, caller, request.is_ephemeral_server)
-                        .await?
+                if let Some(warning) = preflight::check(
+                    client,
+                    &mut typed,
+                    caller,
+                    request.is_ephemeral_server,
+                    *is_generated,
+                )
+                .await?
                 {
                     reporter.report(&warning);
                 }

@@ -104,7 +104,10 @@ impl Workload {
     ) -> Result<(), Failure> {
         let chunks = self.objects().filter(|object| inputs::is_chunk(object));
         let chunks: Vec<ConfigMap> = chunks.map(decode::<ConfigMap>).collect::<Result<_, _>>()?;
-        self.jobs().try_for_each(|job| preview::print_commands(&job, &chunks, print))
+        self.jobs().try_for_each(|mut job| {
+            portability::restore(&mut job);
+            preview::print_commands(&job, &chunks, print)
+        })
     }
 
     /// Reads manifests, and reports what is left out. Blocks while it reads.
@@ -276,13 +279,7 @@ impl Workload {
 
 /// Makes a generated Job safe to use elsewhere, and reports what it depends on.
 fn prepare_export(job: &mut Job, reporter: &dyn Reporter) {
-    let extensions = portability::list_extensions(job).join(", ");
-    if !extensions.is_empty() {
-        portability::add_guard(job);
-        reporter.report(&format!(
-            "Warning: this Job needs piecework for {extensions}, and fails on Kubernetes"
-        ));
-    }
+    portability::export(job, reporter);
     if fields::uses_host(job) {
         host::set_secret(job, None);
         reporter.report(

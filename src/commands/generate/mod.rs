@@ -4,6 +4,7 @@ mod annotations;
 mod fields;
 mod man;
 mod markdown;
+mod targets;
 
 use std::fs;
 
@@ -33,6 +34,7 @@ pub fn execute(options: &GenerateOptions) -> anyhow::Result<()> {
         DocumentKind::Reference => {
             write("cli.md", markdown::render(&root).as_bytes())?;
             write("fields.md", fields::render().as_bytes())?;
+            write("targets.md", targets::render().as_bytes())?;
             write("annotations.md", annotations::render().as_bytes())
         }
     }

@@ -120,7 +120,7 @@ fn exported_manifest_computes_the_same_items() {
         r#"
         for batch in '' '--batch 2'; do
             exits 0 piecework run --dry-run --image busybox --array 10-12 $batch -- echo {}
-            grep 'fails on Kubernetes' err
+            if [ "$batch" ]; then grep 'fails on Kubernetes' err; else [ ! -s err ]; fi
             [ "$(piecework run - < out | sort | xargs)" = '10 11 12' ]
         done
         exits 0 piecework run --dry-run --image busybox --array 0-2 -- echo {}

@@ -2,6 +2,8 @@
 
 mod items;
 #[cfg(test)]
+mod portability_tests;
+#[cfg(test)]
 mod tests;
 
 use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
@@ -16,6 +18,7 @@ use piecework_jobs::{
             CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path, parse_cpus,
             parse_memory, parse_timeout,
         },
+        targets::Target,
     },
     history::parse_job,
     limits::MAX_GANG_SIZE,
@@ -153,16 +156,7 @@ impl PolicyOptions {
     /// Returns a given flag that a temporary server cannot honour, because it has no other objects
     /// and exits with this Job.
     pub fn find_server_only_flag(&self) -> Option<&'static str> {
-        [
-            ("--after", !self.after.is_empty()),
-            ("--after-failure", !self.after_failure.is_empty()),
-            ("--after-any", !self.after_any.is_empty()),
-            ("--ttl-after-success", self.ttl_after_success.is_some()),
-            ("--ttl-after-failure", self.ttl_after_failure.is_some()),
-            ("--webhook-secret", self.webhook_secret.is_some()),
-        ]
-        .into_iter()
-        .find_map(|(flag, is_given)| is_given.then_some(flag))
+        Target::LocalRun.find_refused_policy(&self.clone().into())
     }
 }
 

@@ -8,7 +8,6 @@ use piecework_jobs::{
     batch::decode,
     build::{
         command::build,
-        portability::check_portable,
         preview::print_commands,
         rerun::{self, Portion},
         sources::Grid,
@@ -27,7 +26,7 @@ struct CommandLine {
 }
 
 /// Splits `line` at spaces, except for a last word after ` => `. Every file contains `input`.
-fn build_objects(line: &str, input: &str) -> Result<(Vec<ConfigMap>, Job), String> {
+pub(super) fn build_objects(line: &str, input: &str) -> Result<(Vec<ConfigMap>, Job), String> {
     let mut parts = line.split(" => ");
     let words = parts.next().unwrap().split(' ').chain(parts);
     let parsed = CommandLine::try_parse_from(["run"].into_iter().chain(words));
@@ -236,12 +235,4 @@ fn non_indexed_rerun_runs_the_missing_completions() {
     };
     assert_eq!(rerun::find_remaining(&job(2), &[job(1)]), Some(Portion::Completions(2)));
     assert_eq!(rerun::find_remaining(&job(2), &[job(3)]), None);
-}
-
-#[test]
-fn names_options_that_kubernetes_would_ignore() {
-    check_portable(&build_job("--image i --array 0-9 --retries 2 --timeout 1m -- a {}")).unwrap();
-    let error =
-        check_portable(&build_job("--image i --array 1-9 --batch 2 --after b -- a")).unwrap_err();
-    assert!(["--array", "--batch", "--after"].iter().all(|flag| error.to_string().contains(flag)));
 }

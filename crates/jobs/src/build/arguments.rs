@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
-use piecework_api::items::{PathPart, Placeholder};
+use piecework_api::{
+    items::{PathPart, Placeholder},
+    launcher,
+};
 use piecework_explain::text::quote;
 
 use super::{
@@ -64,8 +67,10 @@ pub fn translate(
     Ok((arguments?, variables))
 }
 
-/// Formats a container's command for reading, without the escapes and the launcher of `--shell`.
+/// Formats a container's command for reading, without the escapes and launchers.
 pub fn describe_command(container: &Container) -> String {
+    let mut container = container.clone();
+    launcher::remove_from_container(&mut container);
     let words = container.command.iter().chain(&container.args).flatten();
     let words = Vec::from_iter(words.map(|word| word.replace("$$", "$")));
     match &words[..] {

@@ -13,8 +13,8 @@ use kube::core::ObjectMeta;
 use piecework_api::{
     extensions, host_process,
     items::{
-        COMPLETION_INDEX_ANNOTATION, INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes,
-        PARAMETERS_ANNOTATION, Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
+        COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
+        Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
     },
     names,
 };
@@ -154,8 +154,6 @@ pub(crate) fn select_node(job: &mut Job, hostname: &str) {
 /// Returns the option that sets an annotation.
 pub fn find_flag(annotation: &str) -> Option<&'static str> {
     match annotation {
-        INDEXES_ANNOTATION => Some("--array other than 0-N"),
-        INPUTS_ANNOTATION => Some("--each, --each-line or --each-row"),
         BATCH_ANNOTATION => Some("--batch"),
         extensions::OOM_MEMORY_CAP_ANNOTATION => Some("--max-memory"),
         _ => list_policies(&PolicySpec::default())
@@ -171,7 +169,9 @@ pub(super) fn generate_inputs_name(job: &str, random: [u8; 5]) -> String {
 }
 
 /// Returns the flag, annotation and value of each policy.
-fn list_policies(options: &PolicySpec) -> [(&'static str, &'static str, Option<String>); 9] {
+pub(super) fn list_policies(
+    options: &PolicySpec,
+) -> [(&'static str, &'static str, Option<String>); 9] {
     use extensions::*;
     let join = |jobs: &[String]| (!jobs.is_empty()).then(|| jobs.join(","));
     [

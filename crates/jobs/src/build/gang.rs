@@ -5,15 +5,15 @@ use k8s_openapi::api::{
     core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector},
 };
 use kube::ResourceExt;
-use piecework_api::{gang::disrupts_all, items::COMPLETION_INDEX_ANNOTATION};
+use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
 use super::spec::{CommandSpec, ExecutionSpec};
 use crate::{
     access::{
-        add_reference, job_spec, job_spec_mut, main_container, main_container_mut, pod_spec,
-        pod_spec_mut,
+        add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
+        pod_spec, pod_spec_mut,
     },
     fields::{MANAGED_BY_LABEL, MANAGER, is_command_job, uses_host},
 };
@@ -26,7 +26,7 @@ pub(super) const SLOTS_VARIABLE: &str = "PIECEWORK_GANG_SLOTS";
 
 /// Returns whether the Job was built with `--gang`.
 pub fn uses_gang(job: &Job) -> bool {
-    is_command_job(job) && disrupts_all(job_spec(job))
+    is_command_job(job) && find_variable(main_container(job), PORT_VARIABLE).is_some()
 }
 
 /// Rejects the options that contradict `--gang`, if that is set.
@@ -69,9 +69,7 @@ pub(super) fn apply(job: &mut Job, size: u16) -> Result<(), Failure> {
     let spec = job_spec_mut(job);
     spec.completion_mode = Some("Indexed".into());
     spec.completions = Some(size.into());
-    let scheduling = spec.scheduling.get_or_insert_default();
-    scheduling.scheduling_policy.get_or_insert_default().gang.get_or_insert_default();
-    scheduling.disruption_mode.get_or_insert_default().all = serde_json::from_value(json!({})).ok();
+    schedule_together(job);
     let (name, is_host) = (job.name_any(), uses_host(job));
     if !is_host {
         if name.contains('.') || !name.starts_with(|first: char| first.is_ascii_lowercase()) {
@@ -84,6 +82,13 @@ pub(super) fn apply(job: &mut Job, size: u16) -> Result<(), Failure> {
     }
     add_variables(job, size, is_host);
     Ok(())
+}
+
+/// Makes the members start and restart together.
+pub(super) fn schedule_together(job: &mut Job) {
+    let scheduling = job_spec_mut(job).scheduling.get_or_insert_default();
+    scheduling.scheduling_policy.get_or_insert_default().gang.get_or_insert_default();
+    scheduling.disruption_mode.get_or_insert_default().all = serde_json::from_value(json!({})).ok();
 }
 
 fn add_variables(job: &mut Job, size: u16, is_host: bool) {

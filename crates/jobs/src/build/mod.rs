@@ -14,6 +14,7 @@ pub mod rerun;
 mod script;
 pub mod sources;
 pub mod spec;
+pub mod targets;
 mod template;
 mod threads;
 mod validate;

@@ -1,37 +1,142 @@
-//! Keeps a Job that needs piecework from computing something else on Kubernetes.
+//! Translates a Job made from options into one that Kubernetes runs by itself, and back (ADR 0062).
+//!
+//! What cannot be translated is refused, so that no Job computes something else there.
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Container};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Container, EnvVar},
+};
 use piecework_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
     extensions::{
         AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION, SUBMITTER_ANNOTATION,
     },
-    files::UPLOAD_DIRECTORY_ANNOTATION,
-    items::{PARAMETERS_ANNOTATION, RERUN_OF_ANNOTATION},
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION},
+    items::{
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, MAX_CHUNK_BYTES, PARAMETERS_ANNOTATION,
+        RERUN_OF_ANNOTATION,
+    },
+    launcher::{self, LOG_START, LOG_START_VARIABLE, Launcher},
 };
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{Failure, Reporter};
 
-use super::command::find_flag;
+use super::{command::find_flag, gang, targets::Target};
 use crate::{
-    access::{job_spec, main_container, pod_spec_mut},
-    fields::{has_terminal, is_command_job, uses_host},
+    access::{
+        find_annotation, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
+        pod_spec, pod_spec_mut,
+    },
+    fields::{find_inputs, has_retries, has_terminal, is_command_job, uses_host},
+    limits::{MAX_LAUNCHER_CHUNKS, MAX_LAUNCHER_INDEXES_BYTES},
 };
+
+/// Tells the reader of a Job's output what a kubelet does to it.
+pub const MERGED_STREAMS_NOTE: &str = "on Kubernetes, each item's stderr is part of its stdout";
+const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are scheduled \
+    separately, so some may wait for others that do not fit; --timeout limits that";
 
 /// Ignoring these does not change what runs.
-const ADVISORY: [&str; 6] = [
+const ADVISORY: &[&str] = &[
     BASE_ANNOTATION,
     CAP_ANNOTATION,
+    PARAMETERS_ANNOTATION,
     PROGRAM_ANNOTATION,
     RERUN_OF_ANNOTATION,
     SUBMITTER_ANNOTATION,
     UPLOAD_DIRECTORY_ANNOTATION,
 ];
+/// The launcher implements these for a command.
+const ITEM_ANNOTATIONS: [&str; 2] = [INDEXES_ANNOTATION, INPUTS_ANNOTATION];
 
-/// Lists the options or annotations of `job` that Kubernetes would ignore.
-pub fn list_extensions(job: &Job) -> Vec<&str> {
-    if job_spec(job).managed_by.as_ref().is_some_and(|name| name.starts_with(PREFIX)) {
-        return Vec::new();
+/// Makes `job` run on Kubernetes. Repeating this changes nothing.
+///
+/// # Errors
+///
+/// Fails with the options or annotations that cannot work there.
+pub fn translate(job: &mut Job, reporter: &dyn Reporter) -> Result<(), Failure> {
+    try_translate(job, Vec::new(), reporter).map_err(|obstacles| {
+        Failure::usage(format!(
+            "this is not a piecework server, so it does not support {obstacles}; change that, or \
+             choose another server with --kubeconfig"
+        ))
+    })
+}
+
+/// Translates a Job for a manifest, or else warns and makes it fail on Kubernetes.
+pub fn export(job: &mut Job, reporter: &dyn Reporter) {
+    // Only a submission can connect these to a bucket.
+    let transfers = [(UPLOAD_ANNOTATION, "--upload"), (COLLECT_ANNOTATION, "--collect")]
+        .into_iter()
+        .filter_map(|(key, flag)| find_annotation(job, key).map(|_| flag.to_owned()))
+        .collect();
+    if let Err(obstacles) = try_translate(job, transfers, reporter) {
+        add_guard(job);
+        reporter.report(&format!(
+            "Warning: this Job needs piecework for {obstacles}, and fails on Kubernetes"
+        ));
     }
+}
+
+/// Reverses [`translate`].
+pub fn restore(job: &mut Job) {
+    if is_command_job(job) {
+        launcher::remove(pod_spec_mut(job));
+    }
+    if gang::uses_gang(job) && job_spec(job).scheduling.is_none() {
+        gang::schedule_together(job);
+    }
+}
+
+/// Makes a command and its reruns mark the start of their logs once they are translated, so that
+/// readers notice a rotation.
+pub fn mark_log_start(job: &mut Job) {
+    if main_container(job).command.is_some() {
+        let (name, value) = (LOG_START_VARIABLE.to_owned(), Some(LOG_START.to_owned()));
+        let variables = main_container_mut(job).env.get_or_insert_default();
+        variables.push(EnvVar { name, value, value_from: None });
+    }
+}
+
+/// Translates the Job, or returns `obstacles` together with those that it finds.
+fn try_translate(
+    job: &mut Job,
+    mut obstacles: Vec<String>,
+    reporter: &dyn Reporter,
+) -> Result<(), String> {
+    if job_spec(job).managed_by.as_ref().is_some_and(|name| name.starts_with(PREFIX)) {
+        return Ok(());
+    }
+    restore(job);
+    let launcher = plan_launcher(job);
+    obstacles.extend(list_refused(job).into_iter().map(String::from));
+    obstacles.extend(launcher.as_ref().and_then(|launcher| find_launcher_obstacle(job, launcher)));
+    if !obstacles.is_empty() {
+        return Err(obstacles.join(", "));
+    }
+    if let Some(launcher) = launcher {
+        launcher.install(pod_spec_mut(job));
+    }
+    if gang::uses_gang(job) {
+        // Without retries, the first failure still stops all members.
+        job_spec_mut(job).scheduling = None;
+        reporter.report(GANG_WARNING);
+    }
+    Ok(())
+}
+
+fn plan_launcher(job: &Job) -> Option<Launcher> {
+    let is_needed = ITEM_ANNOTATIONS.iter().any(|key| find_annotation(job, key).is_some())
+        || find_variable(main_container(job), LOG_START_VARIABLE).is_some();
+    (is_needed && is_command_job(job)).then(|| Launcher {
+        indexes: ItemIndexes::from_job(job).unwrap_or_default(),
+        inputs: find_inputs(job),
+    })
+}
+
+/// Lists the options, or the annotations of a manifest, that Kubernetes would ignore.
+fn list_refused(job: &Job) -> Vec<&str> {
+    let is_command = is_command_job(job);
+    let is_rerun = find_annotation(job, RERUN_OF_ANNOTATION).is_some();
     job.metadata
         .annotations
         .iter()
@@ -39,16 +144,48 @@ pub fn list_extensions(job: &Job) -> Vec<&str> {
         .filter(|key| key.starts_with(PREFIX) && !ADVISORY.contains(key))
         // These only refine standard fields, which still apply.
         .filter(|key| !AGENT_ANNOTATIONS.contains(key))
-        // The same options set the inputs.
-        .filter(|key| *key != PARAMETERS_ANNOTATION)
-        .map(|key| find_flag(key).filter(|_| is_command_job(job)).unwrap_or(key))
+        .filter(|key| !(is_command && ITEM_ANNOTATIONS.contains(key)))
+        .map(|key| match key {
+            INDEXES_ANNOTATION if is_rerun => "--failed for an Indexed Job from a manifest",
+            _ => find_flag(key).filter(|_| is_command || is_rerun).unwrap_or(key),
+        })
         .chain(uses_host(job).then_some("--host"))
         .chain(has_terminal(job).then_some("--tty"))
+        .filter(|flag| Target::Kubernetes.refuses(flag))
+        // One member would restart alone, and wait for others that have finished.
+        .chain((gang::uses_gang(job) && has_retries(job)).then_some("--retries with --gang"))
         .collect()
 }
 
+fn find_launcher_obstacle(job: &Job, launcher: &Launcher) -> Option<String> {
+    let source = match (find_annotation(job, RERUN_OF_ANNOTATION), &launcher.inputs) {
+        (Some(_), _) => "--failed",
+        (_, Some(_)) => "--each, --each-line or --each-row",
+        _ => "--array",
+    };
+    let problem = if main_container(job).command.is_none() {
+        "without a command after --".to_owned()
+    } else if pod_spec(job).containers.len() > 1 {
+        "with several containers".to_owned()
+    } else if launcher.list_chunks().len() > MAX_LAUNCHER_CHUNKS {
+        format!("with more than {} MiB of input", (MAX_LAUNCHER_CHUNKS * MAX_CHUNK_BYTES) >> 20)
+    } else if launcher.indexes.to_string().len() > MAX_LAUNCHER_INDEXES_BYTES {
+        format!("with a list of indexes longer than {} KiB", MAX_LAUNCHER_INDEXES_BYTES >> 10)
+    } else {
+        let mut names = main_container(job).env.iter().flatten().map(|variable| &variable.name);
+        let name = names.find(|name| !is_shell_name(name))?;
+        return Some(format!("--env {name} (`sh` may drop such a name)"));
+    };
+    Some(format!("{source} {problem}"))
+}
+
+fn is_shell_name(name: &str) -> bool {
+    !name.starts_with(|first: char| first.is_ascii_digit())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+}
+
 /// Adds an init container that cannot start. Only piecework's Job controller leaves it out.
-pub fn add_guard(job: &mut Job) {
+fn add_guard(job: &mut Job) {
     let guard = Container {
         name: "needs-piecework".into(),
         image: main_container(job).image.clone(),
@@ -64,21 +201,4 @@ pub fn add_guard(job: &mut Job) {
     {
         containers.push(guard);
     }
-}
-
-/// Rejects extensions on a server whose Job controller does not know them.
-///
-/// # Errors
-///
-/// Fails with the options that would be ignored.
-pub fn check_portable(job: &Job) -> Result<(), Failure> {
-    let ignored = list_extensions(job);
-    if ignored.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "this is not a piecework server, so it would ignore {}; remove that, or choose another \
-         server with --kubeconfig",
-        ignored.join(", ")
-    )))
 }

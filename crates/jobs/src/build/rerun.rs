@@ -13,7 +13,8 @@ use piecework_client::untyped::Failure;
 use piecework_reconcile::job::conditions::{COMPLETE, find_true};
 
 use super::{
-    command::generate_inputs_name, execution, gang, spec::ExecutionSpec, validate::validate,
+    command::generate_inputs_name, execution, gang, portability, spec::ExecutionSpec,
+    validate::validate,
 };
 use crate::{
     access::{find_annotation, job_spec, job_spec_mut, job_status, remove_keys, set_annotation},
@@ -22,11 +23,12 @@ use crate::{
 
 const NAME_INFIX: &str = "-rerun-";
 /// Annotations that describe how the earlier Job was created or stopped.
-const STALE_ANNOTATIONS: [&str; 5] = [
+const STALE_ANNOTATIONS: [&str; 6] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
     extensions::CANCEL_ANNOTATION,
+    extensions::ORIGINAL_DEADLINE_ANNOTATION,
     extensions::SUBMITTER_ANNOTATION,
 ];
 
@@ -44,7 +46,7 @@ pub enum Portion {
 /// A gang remains as a whole until one of them is complete.
 pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
     let mut jobs = reruns.iter().chain([job]);
-    if min_count(job_spec(job)).is_some() {
+    if min_count(job_spec(job)).is_some() || gang::uses_gang(job) {
         return jobs
             .all(|job| find_true(job_status(job), COMPLETE).is_none())
             .then_some(Portion::All);
@@ -99,6 +101,7 @@ pub fn build(
 ) -> Result<Job, Failure> {
     let mut job = copy_definition(earlier, name);
     set_annotation(&mut job, RERUN_OF_ANNOTATION, find_original_uid(earlier));
+    portability::restore(&mut job);
     if let Some(inputs) = find_inputs(earlier) {
         let copy = inputs.with_name(&generate_inputs_name(name, random));
         let copy = copy.map_err(|error| Failure::usage(error.to_string()))?;
@@ -143,6 +146,10 @@ fn copy_definition(earlier: &Job, name: &str) -> Job {
         suspend: None,
         ..job_spec(earlier).clone()
     };
+    if extensions::is_cancelled_by_deadline(earlier) {
+        let original = find_annotation(earlier, extensions::ORIGINAL_DEADLINE_ANNOTATION);
+        spec.active_deadline_seconds = original.and_then(|seconds| seconds.parse().ok());
+    }
     for metadata in spec.template.metadata.iter_mut().chain([&mut metadata]) {
         remove_keys(&mut metadata.labels, &[JOB_NAME_LABELS, CONTROLLER_UID_LABELS].concat());
     }

@@ -15,7 +15,7 @@ use super::{host_nodes, namespace_policy::NamespacePolicy};
 use crate::{
     access::{find_limit, main_container, pod_spec},
     batch::decode,
-    build::{command, portability::check_portable},
+    build::{command, portability},
     caller::{Caller, UnixUser},
     fields,
 };
@@ -24,7 +24,8 @@ pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use
     the server with --allow-host-processes";
 
 /// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
-/// on this machine's node whatever its template says.
+/// on this machine's node whatever its template says. `is_generated` is set if it comes directly
+/// from options.
 ///
 /// # Errors
 ///
@@ -34,12 +35,21 @@ pub async fn check(
     job: &mut Job,
     caller: Option<&Caller>,
     is_ephemeral_server: bool,
+    is_generated: bool,
 ) -> Result<Option<String>, Failure> {
     let version = client.get("/version").await?;
     let is_piecework =
         version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework"));
-    if !is_piecework {
-        check_portable(job)?;
+    if is_piecework {
+        portability::restore(job);
+    } else {
+        if is_generated {
+            portability::mark_log_start(job);
+        }
+        portability::translate(job, client.reporter())?;
+        if fields::is_command_job(job) {
+            client.report(portability::MERGED_STREAMS_NOTE);
+        }
     }
     if is_piecework {
         crate::image::pin_import(client, job).await?;

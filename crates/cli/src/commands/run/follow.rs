@@ -11,7 +11,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     duration::format_human, extensions::DEPENDENCIES_MET_CONDITION, history::JobOutcome,
-    items::ItemIndexes,
+    items::ItemIndexes, launcher,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{neutralize, quote};
@@ -366,6 +366,9 @@ impl JobFollower {
             && find_program(job).is_some_and(|name| is_single_command(job) || !name.contains('/'))
         {
             self.missing_program = exit.message.as_deref().map(neutralize);
+        }
+        if launcher::lacks_shell(pod) {
+            self.missing_program = Some(launcher::MISSING_SHELL.into());
         }
         for (key, message) in find_startup_problems(pod) {
             let is_image = matches!(key, ProblemKey::Image { .. });

@@ -1,0 +1,95 @@
+//! Tests for the translation of command lines for Kubernetes.
+#![allow(clippy::unwrap_used)]
+
+use std::{collections::BTreeSet, process::Command};
+
+use clap::Args;
+use piecework_api::{
+    items::{LINES_KEY, PathPart, Placeholder, raw_bytes},
+    launcher::INPUTS_DIRECTORY,
+};
+use piecework_client::untyped::Silent;
+use piecework_jobs::{
+    access::main_container,
+    build::{
+        portability::{restore, translate},
+        targets::OPTIONS,
+    },
+    fields::unescape,
+};
+
+use super::{CommandOptions, tests::build_objects};
+use crate::commands::run::OutputOptions;
+
+#[test]
+fn every_option_has_a_row_in_the_table_of_targets() {
+    let command = CommandOptions::augment_args(clap::Command::new("run"));
+    let command = OutputOptions::augment_args(command);
+    let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
+    assert_eq!(
+        BTreeSet::from_iter(shown.filter_map(|argument| argument.get_long())),
+        BTreeSet::from_iter(OPTIONS.iter().map(|(flag, _)| flag.trim_start_matches('-')))
+    );
+}
+
+#[test]
+fn translation_is_repeatable_and_reversible() {
+    for options in ["--array 1-9:2 -- a $$ {}", "--each-line f --shell -- a {/}", "--gang 2 -- a"] {
+        let (_, original) = build_objects(&format!("--image i {options}"), "x\n").unwrap();
+        let mut job = original.clone();
+        translate(&mut job, &Silent).unwrap();
+        translate(&mut job, &Silent).unwrap();
+        assert_ne!(job, original);
+        restore(&mut job);
+        assert_eq!(job, original);
+    }
+}
+
+#[test]
+fn names_options_that_kubernetes_cannot_honour() {
+    let input = format!("{}\n", "\x01".repeat(20_000)).repeat(65);
+    for (options, expected) in [
+        ("--array 1-9 --batch 2 --after b -- a", "support --after, --batch;"),
+        ("--gang 2 --retries 1 -- a", "--retries with --gang"),
+        ("--array 1-2", "--array without a command"),
+        ("--array 1-2 --env a.b=c -- a", "--env a.b"),
+        ("--each-line f -- a", "more than 12 MiB"),
+    ] {
+        let (_, mut job) = build_objects(&format!("--image i {options}"), &input).unwrap();
+        let error = translate(&mut job, &Silent).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn launcher_computes_the_same_arguments_as_the_controller() {
+    let paths = ["a/b.c.d", "/", "//a//", "..a", "a.b/", "a.b/c", "/.a.", "-n"];
+    let texts = [" $(HOME) $$ `id` * '%s ", "\",\"\\u0041\\", "\t\x01é\u{10fe80}"];
+    let values = [&paths[..], &texts[..]].concat();
+    let directory = tempfile::tempdir().unwrap();
+    // A newline in a value turns all lines into JSON.
+    for last in ["a", "a\n\n"] {
+        let values = [&values[..], &[last]].concat();
+        let line = "--image i -0 --each-line f -- printf %s| $(HOME) {#} {} {.} {/} {//} {/.}";
+        let (chunks, mut job) = build_objects(line, &values.join("\0")).unwrap();
+        translate(&mut job, &Silent).unwrap();
+        let lines = &chunks[0].data.as_ref().unwrap()[LINES_KEY];
+        std::fs::write(directory.path().join("0"), lines).unwrap();
+        let words = main_container(&job).command.iter().flatten();
+        let words = words.map(|word| unescape(word).unwrap().replace(INPUTS_DIRECTORY, "."));
+        let words = Vec::from_iter(words);
+        for (index, value) in values.into_iter().enumerate() {
+            let output = Command::new(&words[0])
+                .args(&words[1..])
+                .current_dir(directory.path())
+                .env("PIECEWORK_POSITION", index.to_string())
+                .env(raw_bytes::VARIABLE, "true")
+                .output()
+                .unwrap();
+            let parts =
+                PathPart::ALL.map(|part| Placeholder::Line(part).evaluate(0, Some(value)).unwrap());
+            let expected = format!("$(HOME)|{index}|{}|", parts.join("|"));
+            assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{output:?}");
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Jobs made from options on a real kubelet, with nothing of piecework in the cluster.
+
+use super::kubelet::Cluster;
+
+const FUNCTIONS: &str = r#"
+    exits() {
+        local code=0
+        timeout 120 "${@:2}" > out 2> err < /dev/null || code=$?
+        cat err >&2
+        [ $code = "$1" ]
+    }
+    attach() { exits "$1" piecework run --attach --image busybox --name "${@:2}"; }
+"#;
+
+const RERUNS_FAILED_ITEMS: &str = r#"
+    printf '%s\n' file,text 'a/b.csv,"$(id) ""*"""' c.txt,bad > rows.csv
+    attach 1 rows -k --each-row rows.csv --shell -- '[ {text} != bad$FIX ] && echo {#} {file/.} {text}'
+    [ "$(cat out)" = '0 b $(id) "*"' ]
+    exits 0 piecework rerun rows --failed --attach --prefix --env FIX=1
+    [ "$(cat out)" = '[file=c.txt text=bad] 1 c bad' ]
+    exits 0 piecework results rows
+    [ "$(cat out)" = $'0 b $(id) "*"\n1 c bad' ]
+    exits 0 kubectl delete pods -l job-name=rows-rerun-1
+    exits 1 piecework results rows
+    grep 'item 1 is missing' err
+"#;
+
+const EXPORTS_THE_SAME_ITEMS: &str = r#"
+    exits 0 piecework run --dry-run --name export --image busybox --array 7,10 -- echo {}
+    kubectl create -f out
+    exits 0 piecework wait job/export
+    [ "$(kubectl logs -l job-name=export | sort -n)" = $'7\n10' ]
+"#;
+
+const CANCELS_A_JOB_THAT_CAN_RUN_AGAIN: &str = r#"
+    exits 0 piecework submit --name long --image busybox --array 5 --shell -- 'sleep ${T:-999}; echo {}'
+    exits 0 piecework cancel long
+    exits 1 piecework wait job/long
+    exits 0 piecework rerun long --failed --attach --env T=0
+    [ "$(cat out)" = 5 ]
+"#;
+
+const STOPS_AND_RERUNS_A_WHOLE_GANG: &str = r#"
+    attach 2 gang --gang 2 --retries 1 -- true
+    grep -e '--retries with --gang' err
+    attach 1 gang --gang 2 --shell -- '[ $RANK$T != 1 ] && sleep ${T:-999} && echo $RANK $MASTER_ADDR'
+    exits 0 piecework rerun gang --failed --attach --env T=0
+    [ "$(sort out | xargs)" = '0 gang-rerun-1-0.gang-rerun-1 1 gang-rerun-1-0.gang-rerun-1' ]
+"#;
+
+/// Runs each case in the cluster.
+pub fn check(cluster: &Cluster) {
+    for script in [
+        RERUNS_FAILED_ITEMS,
+        EXPORTS_THE_SAME_ITEMS,
+        CANCELS_A_JOB_THAT_CAN_RUN_AGAIN,
+        STOPS_AND_RERUNS_A_WHOLE_GANG,
+    ] {
+        cluster.check(&format!("{FUNCTIONS}{script}"));
+    }
+}
