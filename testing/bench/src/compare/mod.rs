@@ -8,6 +8,7 @@ mod containers;
 mod control_plane;
 mod results;
 mod testbed;
+mod upload;
 
 use std::{fs, path::Path};
 
@@ -37,6 +38,8 @@ pub enum Comparison {
     Etcd,
     /// 1,000 completions, against the control plane of Kubernetes.
     Kubernetes,
+    /// Uploading 10,000 files against rsync, and again after one has changed.
+    Upload,
 }
 
 /// One half of a pair.
@@ -62,6 +65,7 @@ impl Comparison {
                 Some("HyperQueue (run scripts/setup bench)")
             }
             Self::Kubernetes if !has_kubernetes() => Some("Kubernetes (run scripts/kubernetes)"),
+            Self::Upload if !upload::has_rsync() => Some("rsync (run scripts/setup bench)"),
             _ => None,
         }
     }
@@ -72,6 +76,7 @@ impl Comparison {
             Self::Pods => containers::measure_pods(testbed, side).await,
             Self::Backlog => backlog::measure(testbed, side).await,
             Self::Nodes => control_plane::measure_nodes(testbed, side).await,
+            Self::Upload => upload::measure(testbed, side).await,
             Self::Etcd => control_plane::measure_etcd(testbed, side).await,
             Self::Kubernetes => control_plane::measure_kubernetes(testbed, side).await,
         }
