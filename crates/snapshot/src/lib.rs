@@ -12,6 +12,8 @@ mod patterns;
 mod restore;
 mod scan;
 mod selection;
+#[cfg(test)]
+mod tests;
 
 pub use error::{Error, Result};
 pub use format::{Content, Entry, Kind, Snapshot};

@@ -1,0 +1,194 @@
+//! Tests that go from a directory through a store and back.
+#![allow(clippy::unwrap_used)]
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
+    fs::{self, File, Permissions},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{PermissionsExt, symlink},
+        net::UnixListener,
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::TryStreamExt;
+use piecework_content::{Bucket, Digest, read_root};
+use serde_json::json;
+use tempfile::{TempDir, tempdir};
+
+use crate::{limits::BLOB_BYTES, *};
+
+/// Creates the files in a list that is split at spaces. Each contains its path.
+fn create_tree(paths: &str) -> TempDir {
+    let root = tempdir().unwrap();
+    for path in paths.split(' ') {
+        fs::create_dir_all(root.path().join(path).parent().unwrap()).unwrap();
+        fs::write(root.path().join(path), path).unwrap();
+    }
+    root
+}
+
+fn list_files(selection: &Selection) -> String {
+    let files = selection.entries().iter().filter(|entry| entry.kind != Kind::Directory);
+    Vec::from_iter(files.map(|entry| entry.path.display().to_string())).join(" ")
+}
+
+async fn upload_all(root: &TempDir, bucket: &Bucket, cache: &TempDir) -> Stored {
+    let (selection, cache) = (Selection::all(root.path()).unwrap(), cache.path().join("cache"));
+    upload(&selection, bucket, Some(cache.as_path()), &|_, _| {}).await.unwrap()
+}
+
+async fn restore_all(bucket: &Bucket, stored: Stored) -> TempDir {
+    let (snapshot, copy) =
+        (Snapshot::load(bucket, &stored.root).await.unwrap(), tempdir().unwrap());
+    snapshot.restore(bucket, copy.path(), &|_, _| {}).await.unwrap();
+    copy
+}
+
+#[tokio::test]
+async fn restores_contents_modes_times_links_and_any_name() {
+    let (root, bucket) = (create_tree("a/b a.b %41\n"), Bucket::in_memory());
+    let large = b"seven b".repeat(BLOB_BYTES as usize / 6);
+    fs::write(root.path().join("large"), &large).unwrap();
+    fs::write(root.path().join(OsStr::from_bytes(b"\xff")), "").unwrap();
+    fs::create_dir(root.path().join("empty")).unwrap();
+    fs::set_permissions(root.path().join("a/b"), Permissions::from_mode(0o510)).unwrap();
+    symlink("../a.b", root.path().join("a/link")).unwrap();
+    let selection = Selection::all(root.path()).unwrap();
+    assert_eq!(selection.entries().len(), 8);
+    let stored = store(&selection, &bucket, &|_, _| {}).await.unwrap();
+
+    let copy = restore_all(&bucket, stored).await;
+    assert_eq!(Selection::all(copy.path()).unwrap().entries(), selection.entries());
+    assert_eq!(fs::read(copy.path().join("a/link")).unwrap(), b"a.b");
+    assert!(fs::read(copy.path().join("large")).unwrap() == large);
+    let snapshot = Snapshot::load(&bucket, &stored.root).await.unwrap();
+    let content = snapshot.find(Path::new("large")).unwrap().content().unwrap();
+    let chunks: Vec<_> = content.read(Arc::new(bucket)).try_collect().await.unwrap();
+    assert!(chunks.concat() == large);
+}
+
+#[tokio::test]
+async fn sends_only_what_the_store_lacks() {
+    let (root, bucket) = (create_tree("a unchanged"), Bucket::in_memory());
+    let (cache, path) = (tempdir().unwrap(), root.path().join("a"));
+    let first = upload_all(&root, &bucket, &cache).await;
+    for cache in [&cache, &tempdir().unwrap()] {
+        let again = upload_all(&root, &bucket, cache).await;
+        assert_eq!((again.root, again.sent_bytes), (first.root, 0));
+    }
+    let mtime = path.metadata().unwrap().modified().unwrap();
+    for text in ["x", "y", "z"] {
+        fs::write(&path, text).unwrap();
+        File::open(&path).unwrap().set_modified(mtime).unwrap();
+        let stored = upload_all(&root, &bucket, &cache).await;
+        let copy = restore_all(&bucket, stored).await;
+        let read = |name: &str| fs::read_to_string(copy.path().join(name)).unwrap();
+        assert_eq!([read("a"), read("unchanged")], [text, "unchanged"]);
+        assert_eq!(stored.sent_bytes, 1);
+    }
+    assert_eq!(upload_all(&root, &Bucket::in_memory(), &cache).await.sent_bytes, 10);
+}
+
+#[tokio::test]
+async fn a_removed_file_does_not_stay_in_a_shared_blob() {
+    let (root, bucket) = (create_tree("key unchanged"), Bucket::in_memory());
+    let cache = tempdir().unwrap();
+    upload_all(&root, &bucket, &cache).await;
+    fs::remove_file(root.path().join("key")).unwrap();
+    let stored = upload_all(&root, &bucket, &cache).await;
+    assert_eq!(read_root(&bucket, &stored.root).await.unwrap(), [Digest::of(b"unchanged")]);
+}
+
+#[tokio::test]
+async fn reports_changes_after_the_selection() {
+    let (root, bucket) = (create_tree("a/file"), Bucket::in_memory());
+    let selection = Selection::all(root.path()).unwrap();
+    fs::write(root.path().join("a/file"), "something longer").unwrap();
+    assert!(matches!(store(&selection, &bucket, &|_, _| {}).await, Err(Error::Changed(_))));
+
+    let selection = Selection::all(root.path()).unwrap();
+    fs::rename(root.path().join("a"), root.path().join("b")).unwrap();
+    symlink("b", root.path().join("a")).unwrap();
+    assert!(matches!(store(&selection, &bucket, &|_, _| {}).await, Err(Error::Read(..))));
+}
+
+#[test]
+fn rejects_roots_that_leave_the_directory() {
+    let directory = |path: &str| json!({"path": path, "mode": 0, "mtime": 0, "kind": "directory"});
+    let link = |to: &str| json!({"path": "a/l", "mode": 0, "mtime": 0, "kind": {"link": to}});
+    let is_valid = |entries: &serde_json::Value| {
+        let root = json!({"version": 1, "blobs": [], "entries": entries});
+        Snapshot::decode(root.to_string().as_bytes()).is_ok()
+    };
+    assert!(is_valid(&json!([directory("a"), link("../b")])));
+    let file = json!({"file": {"size": 1, "offset": 0, "blobs": [Digest::of(b"unlisted")]}});
+    for entries in [
+        json!([directory("/a")]),
+        json!([directory("%2E%2E")]),
+        json!([directory("a"), directory("a")]),
+        json!([directory("a"), link("../..")]),
+        json!([directory("a"), link("/etc")]),
+        json!([directory("a"), link("other/..")]),
+        json!([directory("a"), link("."), directory("a/l/b")]),
+        json!([{"path": "a", "mode": 0o4755, "mtime": 0, "kind": "directory"}]),
+        json!([{"path": "a", "mode": 0, "mtime": 0, "kind": file}]),
+    ] {
+        assert!(!is_valid(&entries), "{entries}");
+    }
+}
+
+#[test]
+fn ignore_files_apply_unless_a_path_is_named() {
+    let tree = create_tree(
+        ".hidden a.o keep.o bin/sim bin/x data/b.o env/pyvenv.cfg sub/.git sub/c.o sub/t t",
+    );
+    let root = tree.path().canonicalize().unwrap();
+    fs::write(root.join(".gitignore"), "*.o\nbin/\n.*ignore").unwrap();
+    fs::write(root.join(IGNORE_FILE), "!keep.o\n/data").unwrap();
+    fs::write(root.join("sub/.gitignore"), "t").unwrap();
+    assert_eq!(list_files(&scan(&root, &BTreeSet::new()).unwrap().selection), ".hidden keep.o t");
+    let named = BTreeSet::from(["bin/sim", "data", "env", "sub"].map(PathBuf::from));
+    let found = scan(&root, &named).unwrap();
+    assert_eq!(list_files(&found.selection), ".hidden bin/sim data/b.o keep.o t");
+    assert_eq!(found.forced, ["bin/sim", "data"].map(PathBuf::from));
+
+    fs::rename(root.join("sub/.git"), root.join(".git")).unwrap();
+    assert_eq!(list_files(&scan(&root.join("sub"), &named).unwrap().selection), "");
+}
+
+#[test]
+fn reports_special_files_and_links_that_leave() {
+    let tree = create_tree("a/file");
+    let root = tree.path().canonicalize().unwrap();
+    symlink(root.join("a/file"), root.join("a/inside")).unwrap();
+    symlink("..", root.join("outside")).unwrap();
+    UnixListener::bind(root.join("socket")).unwrap();
+    let selection = scan(&root, &BTreeSet::new()).unwrap().selection;
+    assert_eq!(selection.find(Path::new("a/inside")).unwrap().kind, Kind::Link("../a/file".into()));
+    let reasons = Vec::from_iter(selection.skipped.into_iter().map(|each| each.reason));
+    assert_eq!(reasons, [SkipReason::Link("..".into()), SkipReason::Special]);
+}
+
+#[test]
+fn patterns_select_wanted_files_and_whole_directories() {
+    let root = create_tree("a.csv old out/.b out/deep/c.csv");
+    for (pattern, expected) in [
+        ("*.{csv,tsv}", "a.csv"),
+        ("**/*.csv", "a.csv out/deep/c.csv"),
+        ("out/*", "out/.b out/deep/c.csv"),
+        ("./*/deep/", "out/deep/c.csv"),
+        ("old", ""),
+    ] {
+        let patterns = Patterns::new(&[pattern.into()]).unwrap();
+        let found = patterns.select(root.path(), &mut |path, _| !path.ends_with("old")).unwrap();
+        assert_eq!(list_files(&found.selection), expected);
+        assert_eq!(found.unmatched.len(), usize::from(expected.is_empty()), "{pattern}");
+    }
+    for pattern in ["", "/out", "a/../..", "[", "out/{}.txt", "{rate}"] {
+        assert!(Patterns::new(&[pattern.into()]).is_err(), "{pattern}");
+    }
+}
