@@ -15,3 +15,4 @@ mod results;
 mod run;
 mod runner;
 mod shell;
+mod upload;

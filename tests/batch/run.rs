@@ -50,6 +50,7 @@ impl Workspace {
             binary_path(),
         ]);
         command.current_dir(self.path("work")).env_remove("KUBECONFIG").stdin(Stdio::null());
+        command.env("XDG_CACHE_HOME", self.path("cache"));
         command
     }
 

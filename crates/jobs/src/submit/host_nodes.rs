@@ -51,7 +51,6 @@ pub(super) fn place(
     requirements.push(require(ROOT_UID_LABEL, Vec::from_iter(owners)));
     let term = NodeSelectorTerm { match_expressions: Some(requirements), match_fields: None };
     let pod = pod_spec_mut(job);
-    pod.node_selector = None;
     let affinity = pod.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
     affinity.required_during_scheduling_ignored_during_execution =
         Some(NodeSelector { node_selector_terms: vec![term] });
