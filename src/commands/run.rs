@@ -103,6 +103,7 @@ pub async fn run(
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
+    let upload = job.upload.clone();
     let loading = load(files, job, &mut caller, &target, true);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connection =
@@ -112,6 +113,7 @@ pub async fn run(
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
+    let request = RunRequest { upload, ..request };
     let changes = Adaptations::from(changes);
     let check = Check {
         options: &changes,
@@ -224,6 +226,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         }
     };
     let mut request = build_request(&target, &server, &caller, connection.as_ref(), printing);
+    request.upload.clone_from(&selection.upload);
     request.submit.detach = connection.is_some() && !attach;
     if request.submit.detach
         && let Some(flag) = printing.find_flag()
@@ -320,8 +323,11 @@ async fn run_on_temporary_server(
     };
     if config.history.is_some() {
         ephemeral.enable_recovery()?;
-    } else if workload.is_batched_command() && !request.output.line_buffer {
-        // Only an archive tells the items of a batch apart. This one is removed with the server.
+    } else if workload.collects_files()
+        || (workload.is_batched_command() && !request.output.line_buffer)
+    {
+        // Only an archive names collected files and tells the items of a batch apart. This one is
+        // removed with the server.
         config.history = Some(HistoryConfig::new(ephemeral.path(), HistoryMode::Temporary));
         request.discards_history = true;
     }
@@ -391,6 +397,7 @@ fn build_request(
         stdin_client: connection.map(|connection| connection.client.clone()),
         output,
         discards_history: false,
+        upload: None,
     }
 }
 

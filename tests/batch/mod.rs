@@ -2,6 +2,7 @@
 
 mod attempts;
 mod batch_option;
+mod collect;
 mod control;
 mod interruptions;
 mod items;

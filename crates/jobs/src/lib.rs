@@ -11,6 +11,7 @@ pub mod access;
 pub mod batch;
 pub mod build;
 pub mod caller;
+pub mod collect;
 pub mod content;
 pub mod control;
 pub mod fields;

@@ -35,6 +35,12 @@ pub const LOG_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum concurrent log streams of `logs -f` or `run`.
 pub const MAX_LOG_STREAMS: usize = 64;
 
+/// Items whose collected files `run` downloads at once.
+pub const MAX_CONCURRENT_DOWNLOADS: usize = 8;
+
+/// Problems with collected files that are spelled out. The others are counted.
+pub const MAX_LISTED_FILE_PROBLEMS: usize = 20;
+
 /// Timeout for cleanup in `run`: force-deleting Pods, rolling back Jobs and restoring a TTL.
 pub const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 

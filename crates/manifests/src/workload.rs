@@ -167,6 +167,11 @@ impl Workload {
         self.is_command() && self.jobs().any(|job| fields::uses_batches(&job))
     }
 
+    /// Returns whether a Job was built with `--collect`.
+    pub fn collects_files(&self) -> bool {
+        self.jobs().any(|job| piecework_jobs::collect::collects_files(&job))
+    }
+
     /// Returns whether a Job was built with `--host`.
     pub fn uses_host(&self) -> bool {
         self.jobs().any(|job| fields::uses_host(&job))

@@ -177,6 +177,16 @@ fn gnu_parallel_guide_works() {
 }
 
 #[host_test(Root)]
+fn files_guide_works() {
+    check_as_root("docs/how-to/files.md", SHELL);
+}
+
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+fn files_guide_works_rootless() {
+    check_rootless("docs/how-to/files.md");
+}
+
+#[host_test(Root)]
 fn cron_guide_works() {
     check_as_root("docs/how-to/cron.md", SHELL_WITH_SERVER);
 }

@@ -18,6 +18,7 @@ use piecework_client::untyped::{
 use piecework_jobs::{
     access::job_status,
     batch,
+    collect::collects_files,
     history::{HistoryClient, parse_job},
     status::{determine_outcome, to_count},
 };
@@ -51,6 +52,8 @@ struct JobResult {
     /// Set if only the history has the Job.
     #[serde(skip)]
     is_archived: bool,
+    #[serde(skip)]
+    collects_files: bool,
 }
 
 impl JobResult {
@@ -68,6 +71,7 @@ impl JobResult {
             succeeded: to_count(job_status(&job).succeeded),
             failed: to_count(job_status(&job).failed),
             is_archived: false,
+            collects_files: collects_files(&job),
         })
     }
 
@@ -116,6 +120,15 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
                     Some(_) => format_pretty(&json!(job)),
                     None => job.format_line(),
                 })?;
+                if job.collects_files {
+                    let is_default = job.namespace == context.client.default_namespace();
+                    let flag =
+                        if is_default { String::new() } else { format!(" -n {}", job.namespace) };
+                    context.terminal.write_stderr_line(&format!(
+                        "to download its files: piecework results {}{flag} --dir DIR",
+                        job.name
+                    ));
+                }
             }
             Err(failure) => failures.push(failure),
         }

@@ -3,15 +3,18 @@
 //! A file gets its name only when it is whole, and an existing file is never changed.
 
 use std::{
-    fs::{self, File, Permissions},
-    io::{self, BufRead, BufReader, ErrorKind, Write},
+    fs::{self, Permissions},
+    io::{self, ErrorKind, Write},
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use piecework_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
-use piecework_jobs::results::{ItemOutcome, ItemResult};
+use piecework_jobs::{
+    collect::have_same_bytes,
+    results::{ItemOutcome, ItemResult},
+};
 use piecework_logs::Stream;
 use tempfile::NamedTempFile;
 
@@ -22,7 +25,8 @@ pub(super) fn prepare(root: &Path, indexes: &ItemIndexes) -> Result<(), Failure>
     for entry in fs::read_dir(root).map_err(describe)? {
         let entry = entry.map_err(describe)?;
         let index = entry.file_name().to_string_lossy().parse::<u32>();
-        if index.is_ok_and(|index| !indexes.contains(index)) {
+        if index.is_ok_and(|index| !indexes.contains(index)) && entry.path().join("stdout").exists()
+        {
             return Err(describe_conflict(&entry.path()));
         }
     }
@@ -61,6 +65,10 @@ impl ItemFiles {
 
     /// Gives the files their names. `stdout` comes last, so it implies `stderr`.
     pub fn commit(self) -> Result<(), Failure> {
+        // An item may have returned a link of this name.
+        if self.directory.is_symlink() {
+            return Err(describe_conflict(&self.directory));
+        }
         let mut new = Vec::new();
         for (file, name) in [(self.stderr, "stderr"), (self.stdout, "stdout")] {
             let path = self.directory.join(name);
@@ -86,20 +94,6 @@ fn persist(file: NamedTempFile, path: &Path) -> io::Result<()> {
     }
     file.persist_noclobber(path)?;
     Ok(())
-}
-
-fn have_same_bytes(left: &Path, right: &Path) -> io::Result<bool> {
-    let mut left = BufReader::new(File::open(left)?);
-    let mut right = BufReader::new(File::open(right)?);
-    loop {
-        let (a, b) = (left.fill_buf()?, right.fill_buf()?);
-        let length = a.len().min(b.len());
-        if length == 0 || a[..length] != b[..length] {
-            return Ok(a == b);
-        }
-        left.consume(length);
-        right.consume(length);
-    }
 }
 
 fn describe_conflict(path: &Path) -> Failure {

@@ -8,12 +8,19 @@ use std::path::PathBuf;
 use clap::Args;
 use piecework_api::items::Parameters;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{history::parse_job, results::ResultReader};
+use piecework_jobs::{
+    collect::{Downloader, collects_files},
+    history::parse_job,
+    results::ResultReader,
+};
 use piecework_logs::Stream;
 
 pub use self::table::TableFormat;
 use self::{directory::ItemFiles, table::ResultTable};
-use super::select::resolve_namespace;
+use super::{
+    run::{bar, files::show_progress},
+    select::resolve_namespace,
+};
 use crate::{Context, options::Scope};
 
 /// Options for `results`.
@@ -28,7 +35,7 @@ pub struct ResultsOptions {
     pub job: String,
     #[command(flatten)]
     pub scope: Scope,
-    /// Write the files DIR/INDEX/stdout and DIR/INDEX/stderr.
+    /// Write DIR/INDEX/stdout and DIR/INDEX/stderr, and download the files of --collect to DIR.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
     /// Print a table with each item's parameters, outcome, usage and output.
@@ -48,6 +55,13 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     if let Some(path) = &options.dir {
         directory::prepare(path, &reader.indexes)?;
     }
+    let has_files = collects_files(&reader.job);
+    let downloader = (options.dir.clone().filter(|_| has_files))
+        .map(|directory| Downloader::new(&context.client, &reader.job, directory))
+        .map(|downloader| downloader.reserve_outputs(reader.indexes.clone()));
+    // A spinner would overwrite the rows of a table.
+    let shows_table = options.output.is_some() && terminal.stdout_is_terminal;
+    let spinner = (downloader.is_some() && terminal.interactive && !shows_table).then(bar::create);
     let start = |format| ResultTable::start(terminal, format, Parameters::from_job(&reader.job));
     let mut table = options.output.map(start).transpose()?;
     let prints_bytes = options.dir.is_none() && table.is_none();
@@ -72,6 +86,10 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
         if let Some(files) = files.filter(|_| is_whole) {
             files.commit()?;
         }
+        if let Some(downloader) = &downloader {
+            let show = |text: String| spinner.iter().for_each(|bar| bar.set_message(text.clone()));
+            show_progress(downloader, downloader.download_item(&item), show).await;
+        }
         if let Some(table) = &mut table {
             let input = reader.read_input(&item).await;
             table.print_row(&item, input.as_deref(), is_whole)?;
@@ -80,5 +98,19 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     if let Some(table) = table {
         table.finish()?;
     }
-    reader.finish()
+    spinner.iter().for_each(|bar| bar.finish_and_clear());
+    let Some(downloader) = downloader else {
+        if has_files {
+            terminal.write_stderr_line("this Job collects files; add --dir DIR to download them");
+        }
+        return reader.finish();
+    };
+    terminal.write_stderr_line(&downloader.summarize());
+    match (downloader.ensure_whole(), reader.finish()) {
+        (Err(files), Err(output)) => {
+            terminal.write_stderr_line(&files.to_string());
+            Err(output)
+        }
+        (files, output) => files.and(output),
+    }
 }

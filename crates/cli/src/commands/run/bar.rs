@@ -7,7 +7,7 @@ use piecework_api::duration::format_human;
 use piecework_jobs::status::ItemCounts;
 
 /// The redraw interval.
-const TICK: Duration = Duration::from_millis(120);
+pub const TICK: Duration = Duration::from_millis(120);
 const SPINNER_TEMPLATE: &str = "{spinner:.cyan} {elapsed} {wide_msg}";
 const BAR_TEMPLATE: &str = "{spinner:.cyan} {bar:20.green/dim} {pos}/{len} {details}";
 /// The columns of [`BAR_TEMPLATE`] without its numbers and message.

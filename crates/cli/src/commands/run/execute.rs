@@ -5,7 +5,10 @@ use std::pin::{Pin, pin};
 use futures::{Stream, StreamExt};
 use nix::sys::signal::Signal;
 use piecework_client::untyped::Failure;
-use piecework_jobs::submit::{ttl, webhooks};
+use piecework_jobs::{
+    collect::collects_files,
+    submit::{ttl, webhooks},
+};
 use piecework_manifests::{
     check::BlockerMonitor,
     error::{COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError},
@@ -128,6 +131,10 @@ async fn follow_jobs(
     if request.submit.detach {
         for job in jobs {
             progress.write_output(format!("{}\n", job.object.name).into_bytes());
+            if collects_files(&job.job) {
+                let reader = request.suggest_results(&context.client, &job.object);
+                progress.print_note(&format!("to download its files later: {reader} --dir DIR"));
+            }
         }
         return Ok(match progress.flush().await {
             Ok(()) | Err(Failure::ClosedPipe) => COMPLETE,
@@ -159,11 +166,14 @@ async fn follow_jobs(
                 _ = interrupts.next() => {}
                 _ = tokio::time::timeout(BLOCKER_DRAIN_TIMEOUT, follower.drain(progress)) => {}
             }
+            follower.salvage_files(interrupts.next(), progress).await;
+            follower.report_files(progress);
             return Err(report);
         }
     };
     Ok(match followed {
         Ok(()) if !follower.has_finished() => {
+            follower.salvage_files(interrupts.next(), progress).await;
             let code = follower.report(context, progress).await;
             submission.roll_back(progress).await;
             code
@@ -171,7 +181,9 @@ async fn follow_jobs(
         Ok(()) => {
             let draining = async {
                 let forwarded = stdin.finish().await;
-                follower.drain(progress).await?;
+                let drained = follower.drain(progress).await;
+                follower.download_files(progress).await;
+                drained?;
                 forwarded.map(|note| note.iter().for_each(|note| progress.print_note(note)))
             };
             let drained = tokio::select! {
@@ -186,6 +198,7 @@ async fn follow_jobs(
                     INTERRUPTED
                 }
                 Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
+                    follower.report_files(progress);
                     report_failure(progress, &failure)
                 }
                 Some(_) => follower.report(context, progress).await,
@@ -207,6 +220,8 @@ async fn follow_jobs(
         }
         Err(failure) => {
             ttl::restore(&context.client, &request.submit, jobs, progress).await;
+            follower.salvage_files(interrupts.next(), progress).await;
+            follower.report_files(progress);
             report_failure(progress, &failure)
         }
     })

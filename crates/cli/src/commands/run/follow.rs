@@ -39,11 +39,11 @@ use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
 use tokio::time::timeout;
 
-use super::{RunRequest, progress::Progress};
+use super::{RunRequest, files::RunFiles, progress::Progress};
 use crate::{
     Context,
     commands::why::explain_job,
-    limits::{LOG_BATCH_CHUNKS, MAX_STARTUP_NOTICES},
+    limits::{INTERRUPTED_OUTPUT_TIMEOUT, LOG_BATCH_CHUNKS, MAX_STARTUP_NOTICES},
 };
 
 /// The reason in the status of a command whose program does not exist.
@@ -62,6 +62,7 @@ struct FollowedJob {
     outcome: Option<JobOutcome>,
     /// The items whose output is missing or not whole.
     missing: Vec<u32>,
+    files: Option<RunFiles>,
 }
 
 impl FollowedJob {
@@ -103,6 +104,7 @@ impl JobFollower {
                     last_status_line: String::new(),
                     outcome: None,
                     missing: Vec::new(),
+                    files: RunFiles::start(&context.client, request, &created.job),
                 })
                 .collect(),
             changes: watch_jobs(&context.client, jobs),
@@ -246,6 +248,9 @@ impl JobFollower {
                 if let Some(current) = change.into_existing().into_iter().find(is_same) {
                     job.outcome = determine_outcome(&current).map(|(outcome, _)| outcome);
                     self.logs.observe_job(&current);
+                    if let Some(files) = &job.files {
+                        files.follower.observe_job(&current);
+                    }
                     job.job = current;
                 } else if is_deleted && job.outcome.is_none() {
                     job.outcome = Some(JobOutcome::Interrupted);
@@ -352,6 +357,9 @@ impl JobFollower {
     fn observe_pod(&mut self, index: usize, pod: &Pod, progress: &Progress) {
         if owns(&self.jobs[index].job, pod) {
             self.logs.observe(index, pod);
+            if let Some(files) = &self.jobs[index].files {
+                files.follower.observe_pod(pod);
+            }
             self.report_startup_problems(index, pod, progress);
         }
     }
@@ -432,6 +440,36 @@ impl JobFollower {
         progress.flush().await
     }
 
+    /// Downloads the remaining collected files after the Jobs have ended.
+    pub async fn download_files(&mut self, progress: &Progress) {
+        for files in self.jobs.iter_mut().filter_map(|job| job.files.as_mut()) {
+            files.finish(&self.client, progress).await;
+        }
+    }
+
+    /// Like [`Self::download_files`] for a run that ends early. Gives up at `interrupt`, and after
+    /// a moment if the files can still be downloaded later.
+    pub async fn salvage_files(&mut self, interrupt: impl Future, progress: &Progress) {
+        let are_kept = !self.request.discards_history;
+        tokio::select! {
+            biased;
+            () = self.download_files(progress) => {}
+            _ = interrupt => {}
+            () = tokio::time::sleep(INTERRUPTED_OUTPUT_TIMEOUT), if are_kept => {}
+        }
+    }
+
+    /// Prints what became of the collected files, and returns whether all are in place.
+    pub fn report_files(&self, progress: &Progress) -> bool {
+        let mut are_whole = true;
+        for job in &self.jobs {
+            let reader = self.request.suggest_results(&self.client, &job.created.object);
+            let reader = (!self.request.discards_history).then_some(&*reader);
+            are_whole &= job.files.as_ref().is_none_or(|files| files.report(reader, progress));
+        }
+        are_whole
+    }
+
     /// Prints the outcome of each Job and returns the exit code.
     pub async fn report(&self, context: &Context, progress: &Progress) -> u8 {
         progress.finish();
@@ -440,6 +478,7 @@ impl JobFollower {
             && !self.jobs.iter().all(is_complete)
         {
             progress.print_note(&format!("error: {message}; check the command and its image"));
+            self.report_files(progress);
             return REJECTED;
         }
         for job in &self.jobs {
@@ -448,6 +487,7 @@ impl JobFollower {
                 progress.print_note(&failure.to_string());
             }
         }
+        let has_all_files = self.report_files(progress);
         let reader = self.suggest_reader();
         if self.is_output_incomplete {
             progress.print_note(&format!("error: the output is incomplete; try `{reader}`"));
@@ -463,17 +503,14 @@ impl JobFollower {
             }
             progress.print_note(&format!("Warning: {problem}"));
         }
-        if self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
+        if has_all_files && self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
     }
 
     /// Returns the command that prints the run's output again.
     pub fn suggest_reader(&self) -> String {
         match &self.jobs[..] {
             [only] if is_command_job(&only.job) => {
-                let object = &only.created.object;
-                let flags = self.format_server_flags(&object.namespace);
-                let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
-                format!("piecework results {}{flags}", object.name)
+                self.request.suggest_results(&self.client, &only.created.object)
             }
             _ => "piecework logs job/NAME --all".to_owned(),
         }

@@ -75,6 +75,10 @@ pub async fn stop(
             let reader = follower.suggest_reader();
             progress.print_note(&format!("not all logs were printed; try `{reader}`"));
         }
+        if let Some(follower) = &mut follower {
+            follower.salvage_files(interrupts.next(), progress).await;
+            follower.report_files(progress);
+        }
         match removed {
             Some(Ok(())) => {}
             Some(Err(failure)) => {

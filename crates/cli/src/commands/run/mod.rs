@@ -3,8 +3,9 @@
 //! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, `FAILED`,
 //! `REJECTED` or `INTERRUPTED`. Interrupting a run deletes its Jobs.
 
-mod bar;
+pub(super) mod bar;
 mod execute;
+pub(super) mod files;
 mod follow;
 mod interrupt;
 mod printer;
@@ -13,11 +14,13 @@ mod rerun;
 mod stdin;
 mod workload;
 
-use std::pin::pin;
+use std::{path::PathBuf, pin::pin};
 
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
 use nix::sys::signal::Signal;
+use piecework_client::untyped::{ApiClient, object::SelectedObject};
+use piecework_explain::text::quote;
 use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
     error::{FAILED, INTERRUPTED},
@@ -75,9 +78,21 @@ pub struct RunRequest {
     pub output: OutputOptions,
     /// Set if the server's history ends with the run, so that nothing can be rerun.
     pub discards_history: bool,
+    /// The directory of `--upload`, to which collected files return.
+    pub upload: Option<PathBuf>,
     /// A client that can upgrade its connection, to forward standard input. Unset if the Job reads
     /// that directly.
     pub stdin_client: Option<kube::Client>,
+}
+
+impl RunRequest {
+    /// Returns the `results` command for `job`.
+    fn suggest_results(&self, client: &ApiClient, job: &SelectedObject) -> String {
+        let namespace = Some(&*job.namespace).filter(|name| *name != client.default_namespace());
+        let flags = self.server_flags.to_arguments(namespace);
+        let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
+        format!("piecework results {}{flags}", job.name)
+    }
 }
 
 /// Creates the workload, follows it unless it is detached, and returns the exit code.

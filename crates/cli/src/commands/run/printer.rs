@@ -25,6 +25,8 @@ pub enum PrinterMessage {
     Note(String),
     /// The spinner's message. Printed as a note if there is no spinner.
     Status(String),
+    /// The spinner's message, which brings a cleared spinner back. Needs a terminal.
+    Activity(String),
     /// Clears the spinner.
     Finish,
 }
@@ -34,7 +36,9 @@ impl PrinterMessage {
     fn size_bytes(&self) -> usize {
         let content = match self {
             PrinterMessage::Output(bytes) | PrinterMessage::ErrorOutput(bytes) => bytes.len(),
-            PrinterMessage::Note(text) | PrinterMessage::Status(text) => text.len(),
+            PrinterMessage::Note(text)
+            | PrinterMessage::Status(text)
+            | PrinterMessage::Activity(text) => text.len(),
             PrinterMessage::Counts(_) | PrinterMessage::Finish => 0,
         };
         size_of::<Self>() + content
@@ -178,6 +182,11 @@ impl PrinterThread {
             (PrinterMessage::Status(text), Some(bar)) => bar::show_text(bar, text),
             (PrinterMessage::Status(text) | PrinterMessage::Note(text), _) => {
                 self.write_above_spinner(|| self.terminal.write_stderr_line(&text))
+            }
+            (PrinterMessage::Activity(text), _) => {
+                if !self.is_mid_line {
+                    bar::show_text(self.bar.get_or_insert_with(bar::create), text);
+                }
             }
             (PrinterMessage::Finish, _) => {
                 self.bar.take().iter().for_each(ProgressBar::finish_and_clear)

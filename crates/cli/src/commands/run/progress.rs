@@ -106,7 +106,9 @@ impl Reporter for Progress {
 
     fn report_progress(&self, message: &str) {
         let mut last_report = self.last_report.lock();
-        if self.is_interactive || last_report.elapsed() >= LOGGED_PROGRESS_INTERVAL {
+        if self.is_interactive {
+            self.printer.send(PrinterMessage::Activity(message.to_owned()));
+        } else if last_report.elapsed() >= LOGGED_PROGRESS_INTERVAL {
             *last_report = Instant::now();
             self.printer.send(PrinterMessage::Status(message.to_owned()));
         }

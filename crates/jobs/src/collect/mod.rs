@@ -1,0 +1,208 @@
+//! Brings the files of `--collect` back to a local directory (docs/running-jobs.md).
+//!
+//! The inputs are [`open_store`] and each attempt's `files`. What they supply is untrusted.
+
+mod follow;
+mod report;
+mod staging;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use parking_lot::Mutex;
+use piecework_api::{
+    files::{COLLECT_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, parse_patterns},
+    items::ItemIndexes,
+};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_content::{BlobStore, Digest};
+use piecework_explain::text::{count, format_bytes};
+use piecework_snapshot::{Entry, Kind, Patterns, Snapshot};
+use tokio::{sync::OnceCell, task::spawn_blocking};
+
+pub use self::{follow::FileFollower, staging::have_same_bytes};
+use self::{
+    report::{Placement, Report},
+    staging::{Staging, enters_git},
+};
+use crate::{
+    access::find_annotation,
+    content::open_store,
+    results::{ItemOutcome, ItemResult},
+};
+
+/// The directory for files whose path is taken.
+const CONFLICTS_DIRECTORY: &str = "piecework-conflicts";
+/// The directory for the files of items that have not succeeded.
+const FAILED_DIRECTORY: &str = "piecework-failed";
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Returns whether the items of `job` store files.
+pub fn collects_files(job: &Job) -> bool {
+    find_annotation(job, COLLECT_ANNOTATION).is_some()
+}
+
+/// Returns the directory that `job` has uploaded if that is within the current one, and otherwise
+/// the current one. Whoever can edit the Job could name any directory.
+pub fn choose_directory(job: &Job) -> PathBuf {
+    let Ok(current) = std::env::current_dir() else { return ".".into() };
+    find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION)
+        .and_then(|path| Path::new(path).canonicalize().ok())
+        .filter(|path| path.strip_prefix(&current).is_ok_and(|rest| !enters_git(rest)))
+        .unwrap_or(current)
+}
+
+/// Downloads the files of a Job's items, and keeps track of those that are not in their place.
+pub struct Downloader {
+    client: ApiClient,
+    job: Job,
+    directory: PathBuf,
+    /// See [`Self::reserve_outputs`].
+    outputs: Arc<ItemIndexes>,
+    store: OnceCell<Arc<dyn BlobStore>>,
+    received_bytes: AtomicU64,
+    report: Mutex<Report>,
+}
+
+impl Downloader {
+    /// Prepares to download to `directory`, which must exist.
+    pub fn new(client: &ApiClient, job: &Job, directory: PathBuf) -> Self {
+        Self {
+            client: client.clone(),
+            job: job.clone(),
+            directory,
+            outputs: Arc::default(),
+            store: OnceCell::new(),
+            received_bytes: AtomicU64::new(0),
+            report: Mutex::default(),
+        }
+    }
+
+    /// Treats `INDEX/stdout` and `INDEX/stderr` of these items as taken.
+    pub fn reserve_outputs(self, items: ItemIndexes) -> Self {
+        Self { outputs: Arc::new(items), ..self }
+    }
+
+    /// Downloads the files of an item that has ended. [`Self::ensure_whole`] reports any failure.
+    pub async fn download_item(&self, item: &ItemResult) {
+        if item.outcome == ItemOutcome::Pending || self.has_item(item.index) {
+            return;
+        }
+        let has_succeeded = item.outcome == ItemOutcome::Succeeded;
+        let result = match item.attempt().and_then(|attempt| attempt.files.as_deref()) {
+            Some(snapshot) => self.download(item.index, snapshot, has_succeeded).await,
+            None if has_succeeded => Err("neither the history nor a Pod names them".into()),
+            None => Ok(()),
+        };
+        if let Err(error) = result {
+            self.report.lock().add_missing(item.index, error.to_string());
+        }
+    }
+
+    fn has_item(&self, index: u32) -> bool {
+        self.report.lock().items.contains(&index)
+    }
+
+    /// Changes nothing if it fails, so that it can be repeated.
+    async fn download(&self, index: u32, root: &str, has_succeeded: bool) -> Result<(), BoxError> {
+        if self.has_item(index) {
+            return Ok(());
+        }
+        let patterns = find_annotation(&self.job, COLLECT_ANNOTATION).unwrap_or_default();
+        let patterns = Patterns::new(&parse_patterns(patterns)?)?;
+        let root: Digest = root.parse()?;
+        let (snapshot, staging) = self.fetch(&root).await?;
+        let job_name = self.job.name_any().replace('/', "-");
+        let name = format!("{job_name}-{index}-{}", &root.hex()[..8]);
+        let outputs = self.outputs.clone();
+        let placements = spawn_blocking(move || {
+            let entries = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
+            Vec::from_iter(entries.map(|entry| {
+                let placement = place(&staging, &patterns, &outputs, entry, &name, has_succeeded);
+                (entry.path.clone(), placement.unwrap_or_else(Placement::Unwritten))
+            }))
+        })
+        .await?;
+        self.report.lock().add_item(index, placements);
+        Ok(())
+    }
+
+    async fn fetch(&self, root: &Digest) -> Result<(Snapshot, Staging), BoxError> {
+        let namespace = self.job.namespace().unwrap_or_default();
+        let store = self.store.get_or_try_init(|| open_store(&self.client, &namespace)).await?;
+        let snapshot = Snapshot::load(&**store, root).await?;
+        let (directory, bytes) = (self.directory.clone(), snapshot.size());
+        let staging = spawn_blocking(move || Staging::create(&directory, bytes)).await?;
+        let staging = staging
+            .map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
+        let counted = AtomicU64::new(0);
+        let progress = |done: u64, _: u64| {
+            self.received_bytes
+                .fetch_add(done.saturating_sub(counted.swap(done, Relaxed)), Relaxed);
+        };
+        snapshot.restore(&**store, &staging.files, &progress).await?;
+        Ok((snapshot, staging))
+    }
+
+    /// Returns a line for a spinner.
+    pub fn describe_progress(&self) -> String {
+        let items = count(self.report.lock().items.len() as u64, "item");
+        let bytes = format_bytes(self.received_bytes.load(Relaxed));
+        format!("downloading files: {bytes} received, {items} done")
+    }
+
+    /// Says how many files have arrived, and where they are.
+    pub fn summarize(&self) -> String {
+        self.report.lock().summarize(&self.directory)
+    }
+
+    /// Checks the items that were downloaded.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Failure::Incomplete`] if a file is missing or not in its place.
+    pub fn ensure_whole(&self) -> Result<(), Failure> {
+        self.report.lock().ensure_whole(&self.job.name_any(), &self.directory)
+    }
+}
+
+/// Returns whether a file at `path` would be in the way of the output of one of `items`.
+fn blocks_output(path: &Path, items: &ItemIndexes) -> bool {
+    let mut names = path.iter().map(|name| name.to_str().unwrap_or_default());
+    let first = names.next().unwrap_or_default();
+    first.parse::<u32>().is_ok_and(|index| items.contains(index) && index.to_string() == first)
+        && matches!(names.next(), None | Some("stdout" | "stderr"))
+}
+
+fn place(
+    staging: &Staging,
+    patterns: &Patterns,
+    outputs: &ItemIndexes,
+    entry: &Entry,
+    item_name: &str,
+    has_succeeded: bool,
+) -> std::io::Result<Placement> {
+    let links_to_git = matches!(&entry.kind, Kind::Link(target) if enters_git(target));
+    Ok(if !patterns.matches(&entry.path) {
+        Placement::Refused("it matches no pattern of --collect")
+    } else if enters_git(&entry.path) || links_to_git {
+        Placement::Refused("it leads into .git")
+    } else if !has_succeeded {
+        staging.set_aside(entry, FAILED_DIRECTORY, item_name)?;
+        Placement::OfFailedItem
+    } else if !blocks_output(&entry.path, outputs) && staging.place(entry, &entry.path)? {
+        Placement::InPlace { bytes: entry.size() }
+    } else {
+        Placement::Conflict(staging.set_aside(entry, CONFLICTS_DIRECTORY, item_name)?)
+    })
+}

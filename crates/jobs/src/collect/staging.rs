@@ -1,0 +1,171 @@
+//! Moves downloaded files from a temporary directory to their places. Everything here blocks.
+//!
+//! A file gets its name only when it is whole. Nothing is replaced, and no symbolic link is
+//! followed, even if the directory changes meanwhile.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File, Permissions},
+    io::{self, BufRead, BufReader, ErrorKind, Write},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::fs::{PermissionsExt, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+use piecework_explain::text::format_bytes;
+use piecework_snapshot::{Entry, Kind};
+use rustix::{
+    fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat_with, statvfs},
+    io::Errno,
+};
+use tempfile::TempDir;
+
+const PARTIAL_PREFIX: &str = ".partial-";
+
+/// A temporary directory within the destination. Dropping it removes it.
+pub(super) struct Staging {
+    /// Where the snapshot is to be restored.
+    pub files: PathBuf,
+    destination: OwnedFd,
+    /// The permission bits that the umask leaves.
+    allowed_mode: u32,
+    _directory: TempDir,
+}
+
+impl Staging {
+    /// Fails if `destination` is not writable or has no room for `bytes`.
+    pub fn create(destination: &Path, bytes: u64) -> io::Result<Self> {
+        // Some network filesystems report no size.
+        if statvfs(destination).is_ok_and(|disk| {
+            disk.f_blocks > 0 && disk.f_bfree.saturating_mul(disk.f_frsize) < bytes
+        }) {
+            return Err(io::Error::other(format!("no room for {}", format_bytes(bytes))));
+        }
+        let directory = tempfile::Builder::new()
+            .prefix(PARTIAL_PREFIX)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(destination)?;
+        ignore_contents(directory.path())?;
+        let files = directory.path().join("incomplete");
+        fs::create_dir(&files)?;
+        Ok(Self {
+            allowed_mode: files.metadata()?.permissions().mode() & 0o777,
+            destination: File::open(destination)?.into(),
+            files,
+            _directory: directory,
+        })
+    }
+
+    /// Moves a file or link to the relative `path`, unless an equal one is there. Returns `false`
+    /// if something else has that path, or if a parent is not a real directory.
+    pub fn place(&self, entry: &Entry, path: &Path) -> io::Result<bool> {
+        let parent = match self.create_directories(path.parent().unwrap_or(path)) {
+            Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(false),
+            parent => parent?,
+        };
+        let target = locate(&parent).join(path.file_name().unwrap_or_default());
+        let source = self.files.join(&entry.path);
+        let created = match &entry.kind {
+            Kind::Link(link) => symlink(link, &target),
+            _ => {
+                let mode = (entry.mode & self.allowed_mode) | 0o400;
+                fs::set_permissions(&source, Permissions::from_mode(mode))?;
+                move_file(&source, &target)
+            }
+        };
+        match (created, &entry.kind) {
+            (Ok(()), _) => Ok(true),
+            (Err(error), _) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            (_, Kind::Link(link)) => Ok(target.read_link().is_ok_and(|found| found == *link)),
+            _ => Ok(target.symlink_metadata()?.is_file()
+                && have_same_bytes(&source, &target).unwrap_or(false)),
+        }
+    }
+
+    /// Moves a file or link to `area/item`, and returns its new relative path.
+    pub fn set_aside(&self, entry: &Entry, area: &str, item: &str) -> io::Result<PathBuf> {
+        let directory = self.create_directories(Path::new(area))?;
+        ignore_contents(&locate(&directory))?;
+        let path = Path::new(area).join(item).join(&entry.path);
+        if self.place(entry, &path)? {
+            return Ok(path);
+        }
+        Err(io::Error::other(format!("{} exists and differs", path.display())))
+    }
+
+    fn create_directories(&self, path: &Path) -> io::Result<OwnedFd> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut directory = self.destination.try_clone()?;
+        for name in path {
+            match mkdirat(&directory, name, Mode::from_raw_mode(0o777)) {
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+            directory = openat(&directory, name, flags, Mode::empty())?;
+        }
+        Ok(directory)
+    }
+}
+
+/// Returns a path that leads to `directory` for as long as it is open.
+fn locate(directory: &OwnedFd) -> PathBuf {
+    format!("/proc/self/fd/{}", directory.as_raw_fd()).into()
+}
+
+/// Keeps a directory out of commits and uploads.
+fn ignore_contents(directory: &Path) -> io::Result<()> {
+    match File::create_new(directory.join(".gitignore")) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        file => file?.write_all(b"*\n"),
+    }
+}
+
+/// Fails with [`ErrorKind::AlreadyExists`] instead of replacing `target`.
+fn move_file(source: &Path, target: &Path) -> io::Result<()> {
+    // Only saves the sync.
+    if target.symlink_metadata().is_ok() {
+        return Err(ErrorKind::AlreadyExists.into());
+    }
+    File::open(source)?.sync_data()?;
+    match renameat_with(CWD, source, CWD, target, RenameFlags::NOREPLACE) {
+        // NFS does not support the flag.
+        Err(Errno::INVAL) => fs::hard_link(source, target),
+        Err(Errno::XDEV) => {
+            let parent = target.parent().unwrap_or(target);
+            let mut copy = tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(parent)?;
+            io::copy(&mut File::open(source)?, copy.as_file_mut())?;
+            copy.as_file().set_permissions(source.metadata()?.permissions())?;
+            copy.as_file().sync_data()?;
+            copy.persist_noclobber(target).map(drop).map_err(io::Error::from)
+        }
+        moved => Ok(moved?),
+    }
+}
+
+/// Returns whether `path` has a component that some filesystem takes for `.git`.
+pub(super) fn enters_git(path: &Path) -> bool {
+    path.iter()
+        .map(OsStr::to_string_lossy)
+        .any(|name| matches!(name.to_lowercase().trim_end_matches(['.', ' ']), ".git" | "git~1"))
+}
+
+/// Compares two files.
+///
+/// # Errors
+///
+/// Fails if one cannot be read.
+pub fn have_same_bytes(left: &Path, right: &Path) -> io::Result<bool> {
+    let mut left = BufReader::new(File::open(left)?);
+    let mut right = BufReader::new(File::open(right)?);
+    loop {
+        let (a, b) = (left.fill_buf()?, right.fill_buf()?);
+        let length = a.len().min(b.len());
+        if length == 0 || a[..length] != b[..length] {
+            return Ok(a == b);
+        }
+        left.consume(length);
+        right.consume(length);
+    }
+}

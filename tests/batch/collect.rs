@@ -1,0 +1,59 @@
+//! How `run`, `rerun` and `results --dir` bring collected files back.
+
+use std::fs;
+
+use piecework_fixture::Server;
+use piecework_harness::host_test;
+
+use super::run::Workspace;
+
+/// Returns the sorted lines of the files that a shell pattern matches.
+fn read_all(workspace: &Workspace, pattern: &str) -> String {
+    let mut command = std::process::Command::new("sh");
+    command.args(["-c", &format!("sort {pattern}")]).current_dir(workspace.path("work"));
+    String::from_utf8(command.output().unwrap().stdout).unwrap()
+}
+
+#[host_test(Root)]
+fn files_return_to_the_uploaded_directory_across_reruns() {
+    for batch in ["", "--batch 2"] {
+        let workspace = Workspace::new();
+        fs::create_dir(workspace.path("work/sim")).unwrap();
+        workspace.write("sim/task", "mkdir -p out; echo $1$FIXED > out/$1; [ $1$FIXED != 2 ]");
+        let options = format!("--image busybox --upload sim --collect 'out/*' {batch}");
+        workspace.expect(1, &format!("run --name a {options} --array 1-3 -- sh task {{}}"));
+        assert_eq!(read_all(&workspace, "sim/out/*"), "1\n3\n");
+        assert_eq!(read_all(&workspace, "sim/piecework-failed/a-2-*/out/2"), "2\n");
+
+        workspace.expect(0, "rerun a --failed -e FIXED=b");
+        assert_eq!(read_all(&workspace, "sim/out/*"), "1\n2b\n3\n");
+        assert!(workspace.expect(0, "results a").1.contains("--dir"));
+        for _ in 0..2 {
+            workspace.expect(0, "results a --dir saved");
+            assert_eq!(read_all(&workspace, "saved/out/*"), "1\n2b\n3\n");
+        }
+    }
+}
+
+#[host_test(Root)]
+fn files_arrive_while_other_items_run() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let first = workspace.path("work/0.txt").display().to_string();
+    let script = format!("until [ $0 = 0 -o -e {first} ]; do sleep 0.1; done; echo $0 > $0.txt");
+    let options = format!("--mount {0}:{0}", workspace.path("work").display());
+    let options = format!("--image busybox {options} --timeout 30s --collect '*.txt' --array 0-1");
+    workspace.expect(0, &format!("run --attach {options} -- sh -c '{script}' {{}}"));
+    assert_eq!(read_all(&workspace, "*.txt"), "0\n1\n");
+    server.stop();
+}
+
+#[host_test(Root)]
+fn two_items_with_one_path_keep_both_versions() {
+    let workspace = Workspace::new();
+    let line =
+        "run --no-history --host --upload . --collect x --array 0-1 --shell -- 'echo {} > x'";
+    let (_, err) = workspace.expect(1, line);
+    assert!(err.contains("differs from that of item"), "{err}");
+    assert_eq!(read_all(&workspace, "x piecework-conflicts/*/x"), "0\n1\n");
+}
