@@ -59,3 +59,14 @@ test("shows earlier attempts of a deleted Job", async ({ page, open, server, nam
   await page.reload();
   await expect(page.getByRole("log")).toHaveText("first");
 });
+
+test("saves a collected file without opening it", async ({ page, open, server, namespace }) => {
+  const script = "mkdir out; echo '<h1>result</h1>' > out/a.html";
+  await server.runScript(`submit -n ${namespace} --name report --collect out/*`, script);
+  await open(`/jobs/${namespace}/report/logs`);
+  const saving = page.waitForEvent("download");
+  await button(page, "Save out/a.html").click();
+  const download = await saving;
+  expect(download.suggestedFilename()).toBe("a.html");
+  expect(readFileSync(await download.path(), "utf8")).toBe("<h1>result</h1>\n");
+});

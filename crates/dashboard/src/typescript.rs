@@ -40,6 +40,7 @@ fn committed_types_are_current() {
     types.visit::<QueueView>();
     types.visit::<views::attempts::AttemptList>();
     types.visit::<views::cron_jobs::CronJobList>();
+    types.visit::<views::files::CollectedFiles>();
     types.visit::<views::form_manifest::QuickJob>();
     types.visit::<views::items::ItemList>();
     types.visit::<views::job::JobDetail>();

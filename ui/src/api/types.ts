@@ -6,7 +6,7 @@
  */
 export type ActionResult = { message: string, created: Array<CreatedJob>, warnings: Array<string>, };
 
-export type Attempt = { id: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, phases: Array<Phase>, };
+export type Attempt = { id: string, index?: number, input?: string, pod: string, container: string, restart: number, node?: string, state: AttemptState, reason?: string, exitCode?: number, cpuSeconds?: number, peakMemoryBytes?: number, files?: string, phases: Array<Phase>, };
 
 /**
  * GET /namespaces/NAMESPACE/jobs/JOB/attempts, live and archived, newest first.
@@ -31,6 +31,13 @@ export type Cause = { field?: string,
  * The line of the manifest, starting at 1.
  */
 line?: number, message: string, };
+
+export type CollectedFile = { path: string, bytes: number, };
+
+/**
+ * GET /namespaces/NAMESPACE/jobs/JOB/files?snapshot=DIGEST, where DIGEST is an attempt's `files`.
+ */
+export type CollectedFiles = { files: Array<CollectedFile>, total: number, };
 
 export type ContainerView = { requests: DeclaredResources, limits: DeclaredResources, name: string, durationSeconds?: Distribution,
 /**

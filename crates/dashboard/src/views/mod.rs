@@ -3,6 +3,7 @@
 pub mod attempts;
 pub mod cache;
 pub mod cron_jobs;
+pub mod files;
 pub mod form_manifest;
 mod index_sets;
 pub mod items;
@@ -34,6 +35,7 @@ pub fn routes() -> Router<Gateway> {
     Router::new()
         .merge(attempts::routes())
         .merge(cron_jobs::routes())
+        .merge(files::routes())
         .merge(form_manifest::routes())
         .merge(items::routes())
         .merge(job::routes())

@@ -7,6 +7,7 @@ import { Badge, Button, Notice, showError, STATE_APPEARANCE } from "../../compon
 import { formatBytes, formatCount, formatDuration, pluralize, secondsBetween } from "../../format";
 import { setQuery, useQuery } from "../../router";
 import { describeOutcome, isActive, nameAttempt } from "./attempts";
+import { CollectedFiles } from "./CollectedFiles";
 import { LOG_LIMITS } from "./log-buffer";
 import { LogLines } from "./LogLines";
 import { LogSearch } from "./search";
@@ -35,6 +36,7 @@ export function LogViewer({ job, attempt }: { job: JobRow; attempt: Attempt }) {
   return (
     <>
       <AttemptSummary attempt={attempt} />
+      {attempt.files && <CollectedFiles job={job} snapshot={attempt.files} />}
       <div class="row log-toolbar">
         <div class="log-search">
           <input
