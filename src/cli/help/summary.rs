@@ -9,13 +9,13 @@ Options:
   --host              Run on this machine, as your shell would
   --image IMAGE       Run in a container; --here adds the current directory
   --name NAME         Name the Job, for `results`, `why` and `rerun`
+  --upload DIR, --collect PATTERN   Work in a copy of DIR; bring files back
   --array RANGE       One item for each number, such as 1-100, as {}
   --each-line FILE    One item for each line (- is standard input), as {}
   --each NAME=A,B     One item for each value, as {NAME}; repeat for a grid
   --each-row FILE     One item for each row of a CSV or TSV file, as {COLUMN}
   --shell             Run COMMAND as a pipeline, with every value quoted
-  -j N                Items to run at once [default: the number of CPUs]
-  --batch auto        Run short items with less overhead
+  -j N, --batch auto  Items to run at once; less overhead for short items
   --cpus N, --memory SIZE, --gpus N, --timeout DURATION   Limits of each item
   --retries N, --max-fails N   Retry each item; stop after N items have failed";
 
