@@ -47,6 +47,11 @@ install_packages() {
         apt-get update -q >&2
         (cd "$work/debs" && "${download[@]}" >&2)
     }
+    unpack_packages
+}
+
+# unpack_packages: unpacks the packages in $work/debs.
+unpack_packages() {
     local deb
     for deb in "$work"/debs/*.deb; do
         # --keep-directory-symlink: ./lib/... goes through the usrmerge links.
@@ -85,7 +90,7 @@ store_blob() {
 
 # finish_layout REFERENCE CONFIG [ARCH]: writes the layer, config, manifest and index. CONFIG holds
 # the members of the image's `config` JSON object. The layer is reproducible: names are sorted, and
-# timestamps and owners are fixed.
+# timestamps and owners are fixed. It is compressed unless UNCOMPRESSED is set.
 finish_layout() {
     local reference=$1 run_config=$2 media=application/vnd.oci.image
     local diff layer layer_size config config_size manifest manifest_size architecture
@@ -95,8 +100,9 @@ finish_layout() {
         -cf "$work/layer.tar" .
     diff=$(sha256sum "$work/layer.tar")
     diff=${diff%% *}
-    gzip -1 -n "$work/layer.tar"
-    read -r layer layer_size < <(store_blob "$work/layer.tar.gz")
+    local format=tar
+    [ -n "${UNCOMPRESSED:-}" ] || { gzip -1 -n "$work/layer.tar"; format=tar+gzip; }
+    read -r layer layer_size < <(store_blob "$work"/layer.tar*)
     {
         printf '{"created":"1970-01-01T00:00:00Z","architecture":"%s",' "$architecture"
         printf '"os":"linux","config":{%s},' "$run_config"
@@ -108,7 +114,7 @@ finish_layout() {
         printf '"config":{"mediaType":"%s","digest":"sha256:%s","size":%s},' \
             "$media.config.v1+json" "$config" "$config_size"
         printf '"layers":[{"mediaType":"%s","digest":"sha256:%s","size":%s}]}' \
-            "$media.layer.v1.tar+gzip" "$layer" "$layer_size"
+            "$media.layer.v1.$format" "$layer" "$layer_size"
     } >"$work/manifest.json"
     read -r manifest manifest_size < <(store_blob "$work/manifest.json")
     printf '{"imageLayoutVersion":"1.0.0"}' >"$out/oci-layout"
