@@ -10,6 +10,7 @@
 //! - [`client`] connects to an API server in another process.
 //! - [`data_dir`] creates data directories, and [`host`] finds the host's name and address.
 //! - `doctor` checks whether the host can run containers.
+//! - `transfer` moves an item's files in a Pod on Kubernetes.
 //! - [`process`] sets up logging, signals, rootless mode and the async runtime.
 //!
 //! The `crash-points` feature adds a hook that lets crash tests kill the server between two steps
@@ -36,3 +37,4 @@ pub mod host;
 mod node;
 pub mod process;
 mod team;
+mod transfer;

@@ -23,6 +23,10 @@ const RESERVED: &[&str] = &[
     "ITEM_LD_DEBUG",
     "ITEM_LD_PRELOAD",
     "RUNNER_PLAN",
+    // Read by clients for --upload and --collect on Kubernetes.
+    "BUCKET",
+    "TRANSFER_IMAGE",
+    "TRANSFER_SERVICE_ACCOUNT",
     // Read by both a team server and its clients.
     "TEAM_SOCKET",
     // Expanded by the systemd units.

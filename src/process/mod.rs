@@ -34,13 +34,14 @@ static INHERITED_OPEN_FILES: OnceLock<(u64, u64)> = OnceLock::new();
 /// Applies process-wide settings. Call it first in `main`.
 ///
 /// The container runtime re-executes the current binary as a shim. In that case this function runs
-/// the shim and returns the code that `main` must exit with. The item runner and the probe
-/// process of `doctor` start the same way.
+/// the shim and returns the code that `main` must exit with. The item runner, the file
+/// transfer on Kubernetes and the probe process of `doctor` start the same way.
 #[must_use]
 pub fn bootstrap() -> Option<ExitCode> {
     let arguments: Vec<_> = std::env::args_os().collect();
     if let Some(code) = piecework_runtime::shim::dispatch(&arguments)
         .or_else(|| piecework_runner::dispatch(&arguments))
+        .or_else(|| crate::transfer::dispatch(&arguments))
     {
         return Some(code.into());
     }

@@ -80,6 +80,7 @@ pub mod strategy;
 pub mod supported;
 pub mod table;
 pub mod team;
+pub mod transfer;
 pub mod usage;
 pub mod validation;
 pub mod workload;

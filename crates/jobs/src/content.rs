@@ -3,7 +3,12 @@
 use std::sync::Arc;
 
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_content::{ApiBlobs, BlobStore};
+use piecework_content::{ApiBlobs, BlobStore, Bucket};
+
+use crate::submit::preflight::is_piecework;
+
+/// Names the bucket that takes the place of the server's store on Kubernetes.
+pub(crate) const BUCKET_VARIABLE: &str = "PIECEWORK_BUCKET";
 
 /// Returns the store that the Jobs of `namespace` use.
 ///
@@ -14,5 +19,19 @@ pub async fn open_store(
     client: &ApiClient,
     namespace: &str,
 ) -> Result<Arc<dyn BlobStore>, Failure> {
-    Ok(Arc::new(ApiBlobs::new(client.kube_client(), namespace)))
+    if is_piecework(client).await? {
+        return Ok(Arc::new(ApiBlobs::new(client.kube_client(), namespace)));
+    }
+    match std::env::var(BUCKET_VARIABLE) {
+        Ok(url) if url.starts_with("s3://") => Ok(Arc::new(open_bucket(&url)?)),
+        _ => Err(Failure::usage(format!(
+            "on Kubernetes, files are in the bucket that their Job was submitted with; set \
+             {BUCKET_VARIABLE}=s3://BUCKET/PREFIX and its AWS_* variables"
+        ))),
+    }
+}
+
+/// Opens a bucket with the `AWS_*` variables of this process.
+pub(crate) fn open_bucket(url: &str) -> Result<Bucket, Failure> {
+    Bucket::open(url).map_err(|error| Failure::usage(format!("{BUCKET_VARIABLE}: {error}")))
 }

@@ -50,6 +50,11 @@ impl Origin {
         Self { source: Some(Arc::new(source)), moves: Vec::new() }
     }
 
+    /// Returns whether the object was read rather than generated.
+    pub(crate) fn has_source(&self) -> bool {
+        self.source.is_some()
+    }
+
     /// Returns the origin of a derived object whose `field` was copied from `original_field`.
     pub fn map_field(mut self, field: &str, original_field: &str) -> Self {
         self.moves.push((normalize(field), normalize(original_field)));

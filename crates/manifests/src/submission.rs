@@ -21,6 +21,7 @@ use piecework_jobs::{
         inputs::{self, CreatedInput},
         preflight,
         request::SubmitRequest,
+        transfer::TransferSettings,
         ttl,
         upload::check_stored,
     },
@@ -45,6 +46,8 @@ pub struct Submission<'a> {
     request: &'a SubmitRequest,
     resources: Resources,
     inputs: Vec<CreatedInput>,
+    /// Set if the only Job moves its files through a bucket.
+    transfer: Option<TransferSettings<'a>>,
     /// The Jobs of all stages so far.
     all_jobs: Vec<CreatedJob>,
     /// The Jobs of the current stage that have been created.
@@ -74,11 +77,12 @@ impl<'a> Submission<'a> {
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
         let Workload { documents, is_generated, upload, .. } = workload;
-        let submission = Self {
+        let mut submission = Self {
             client,
             request,
             resources: Resources::discover(client).await?,
             inputs: Vec::new(),
+            transfer: None,
             all_jobs: Vec::new(),
             jobs: Vec::new(),
             services: Services::default(),
@@ -88,6 +92,8 @@ impl<'a> Submission<'a> {
         }
         let needs_dry_run = documents.len() > 1;
         let creates_namespace = documents.iter().any(|document| document.kind() == "Namespace");
+        let is_manifest = documents.iter().any(|document| document.origin.has_source());
+        let key_owner = request.caller.as_ref().filter(|_| !is_manifest);
         let mut jobs = Vec::new();
         for job in documents.iter_mut().map(|d| &mut d.object).filter(|object| is_job(object)) {
             job["metadata"]["namespace"] = json!(get_namespace(job, &request.namespace));
@@ -114,6 +120,7 @@ impl<'a> Submission<'a> {
                 {
                     reporter.report(&warning);
                 }
+                submission.transfer = TransferSettings::load(client, &typed, key_owner).await?;
                 match upload.as_ref() {
                     Some(upload) => {
                         upload.send(client, &mut typed, request.caller.as_ref(), reporter).await?
@@ -210,6 +217,9 @@ impl<'a> Submission<'a> {
         if let Some(mut typed) = read_job(&job) {
             gang::assign_port(client, &mut typed).await?;
             inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
+            if let Some(transfer) = &self.transfer {
+                transfer.apply(client, &mut typed, &mut self.inputs, reporter).await?;
+            }
             write_job(&mut job, &typed)?;
         }
         let original_ttl = if self.request.detach { None } else { ttl::extend(&mut job) };

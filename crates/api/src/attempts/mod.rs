@@ -15,6 +15,7 @@ use crate::{
     launcher,
     pod::{condition, container_statuses, is_sidecar, node, phase},
     quantity::Quantity,
+    transfer,
 };
 
 /// How far an attempt has come.
@@ -92,6 +93,9 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
         };
         let status = container_statuses(pod).find(|status| status.name == container.name);
         attempts.extend(read_status(status.unwrap_or(&ContainerStatus::default()), attempt));
+    }
+    if transfer::has_transfer(spec) {
+        attempts.iter_mut().for_each(|found| transfer::apply_report(&mut found.attempt));
     }
     if launcher::lacks_shell(pod) {
         for found in attempts.iter_mut().filter(|found| found.attempt.failed) {

@@ -14,6 +14,7 @@ use super::{
     sources::{Column, Grid, ValueClass},
     spec::CommandSpec,
     template::{TemplateParser, Token},
+    transfer::find_command,
 };
 use crate::fields::escape;
 
@@ -71,7 +72,7 @@ pub fn translate(
 pub fn describe_command(container: &Container) -> String {
     let mut container = container.clone();
     launcher::remove_from_container(&mut container);
-    let words = container.command.iter().chain(&container.args).flatten();
+    let words = find_command(&container).iter().chain(container.args.iter().flatten());
     let words = Vec::from_iter(words.map(|word| word.replace("$$", "$")));
     match &words[..] {
         [_, _, launcher, _, text] if launcher == script::LAUNCHER => text.clone(),

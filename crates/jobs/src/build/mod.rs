@@ -17,6 +17,7 @@ pub mod spec;
 pub mod targets;
 mod template;
 mod threads;
+pub(crate) mod transfer;
 mod validate;
 
 pub use arguments::describe_command;

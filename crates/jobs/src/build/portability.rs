@@ -20,7 +20,7 @@ use piecework_api::{
 };
 use piecework_client::untyped::{Failure, Reporter};
 
-use super::{command::find_flag, gang, targets::Target};
+use super::{command::find_flag, gang, targets::Target, transfer};
 use crate::{
     access::{
         find_annotation, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
@@ -77,9 +77,10 @@ pub fn export(job: &mut Job, reporter: &dyn Reporter) {
     }
 }
 
-/// Reverses [`translate`].
+/// Reverses [`translate`], and disconnects the Job from its bucket.
 pub fn restore(job: &mut Job) {
     if is_command_job(job) {
+        transfer::remove(job);
         launcher::remove(pod_spec_mut(job));
     }
     if gang::uses_gang(job) && job_spec(job).scheduling.is_none() {

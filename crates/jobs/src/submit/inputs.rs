@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::created::CreatedJob;
 use crate::{
-    build::{command::draw_name_suffix, host},
+    build::{command::draw_name_suffix, host, transfer},
     caller::Caller,
     fields::{find_inputs, uses_host},
 };
@@ -89,13 +89,27 @@ pub async fn create_environment(
         }
         _ => return Ok(()),
     };
+    let name = create_secret(client, job, data, created).await?;
+    host::set_secret(job, Some(&name));
+    Ok(())
+}
+
+/// Creates a Secret for `job`, adds it to `created` and returns its name.
+pub(super) async fn create_secret(
+    client: &ApiClient,
+    job: &Job,
+    data: Value,
+    created: &mut Vec<CreatedInput>,
+) -> Result<String, Failure> {
+    let namespace = job.metadata.namespace.clone().unwrap_or_default();
+    let collection = format!("/api/v1/namespaces/{}/secrets", escape(&namespace));
     let prefix = format!("{}-env-", job.metadata.name.as_deref().unwrap_or("job"));
     let name = names::generate(&prefix, draw_name_suffix());
-    host::set_secret(job, Some(&name));
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data});
-    created.push(CreatedInput { path: format!("{collection}/{}", escape(&name)), namespace, name });
-    let result = client.post(&collection, &secret).await.map(drop);
+    let path = format!("{collection}/{}", escape(&name));
+    created.push(CreatedInput { path, namespace, name: name.clone() });
+    let result = client.post(&collection, &secret).await.map(|_| name);
     created.pop_if(|_| result.as_ref().is_err_and(|failure| (400..500).contains(&failure.code())));
     result
 }
@@ -114,6 +128,7 @@ pub async fn set_owners(
         let refers_to_it = |job: &Job| {
             find_inputs(job).is_some_and(|lines| lines.name() == input.name)
                 || host::find_secret(job) == Some(&input.name)
+                || transfer::find_secret(job) == Some(&input.name)
         };
         let owners: Vec<Value> = jobs
             .iter()

@@ -9,6 +9,7 @@ mod namespace_policy;
 pub mod preflight;
 pub mod request;
 pub mod stop;
+pub mod transfer;
 pub mod ttl;
 pub mod updates;
 pub mod upload;

@@ -37,9 +37,7 @@ pub async fn check(
     is_ephemeral_server: bool,
     is_generated: bool,
 ) -> Result<Option<String>, Failure> {
-    let version = client.get("/version").await?;
-    let is_piecework =
-        version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework"));
+    let is_piecework = is_piecework(client).await?;
     if is_piecework {
         portability::restore(job);
     } else {
@@ -98,6 +96,12 @@ pub async fn check(
         return Err(Failure::usage(HOST_REFUSED));
     }
     Ok(describe_unenforced_limits(job, &node))
+}
+
+/// Tells a piecework server from another Kubernetes API server.
+pub(crate) async fn is_piecework(client: &ApiClient) -> Result<bool, Failure> {
+    let version = client.get("/version").await?;
+    Ok(version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")))
 }
 
 pub(super) fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {
