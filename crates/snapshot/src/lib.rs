@@ -3,6 +3,7 @@
 //! [`scan()`] and [`Patterns::select`] choose files, [`store`] and [`upload`] turn them into blobs,
 //! and [`Snapshot`] reads them back. A loaded snapshot has no path or link that leads out of it.
 
+mod bundle;
 mod cache;
 mod error;
 mod format;
@@ -15,9 +16,10 @@ mod selection;
 #[cfg(test)]
 mod tests;
 
+pub use bundle::Bundle;
 pub use error::{Error, Result};
 pub use format::{Content, Entry, Kind, Snapshot};
-pub use packing::{Progress, Stored, store, upload};
+pub use packing::{Progress, Stored, store, store_bundle, upload};
 pub use patterns::{Matches, Patterns};
 pub use scan::{IGNORE_FILE, Scan, scan};
 pub use selection::{Selection, SkipReason, Skipped, Stamp};

@@ -5,7 +5,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Seek, SeekFrom},
-    os::fd::OwnedFd,
+    os::{fd::OwnedFd, unix::fs::FileExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -16,7 +16,7 @@ use piecework_content::{BlobStore, Digest, stream_bytes};
 use rustix::fs::fstat;
 
 use crate::{
-    Entry, Error, Kind, Result, Selection, Stamp,
+    Bundle, Entry, Error, Kind, Result, Selection, Stamp,
     cache::{Cache, settle},
     error::run_blocking,
     format::{Extent, encode},
@@ -81,12 +81,34 @@ pub async fn upload(
     Ok(stored)
 }
 
+/// Stores the files of an untrusted bundle. Its paths are never opened.
+///
+/// # Errors
+///
+/// Fails with [`Error::OverQuota`], if the bundle is too short, or if the store fails.
+pub async fn store_bundle(bundle: Arc<Bundle>, store: &dyn BlobStore) -> Result<Stored> {
+    let entries = bundle.entries().to_vec();
+    let mut plan = Plan::assign_packs(Source::Bundle(bundle), entries);
+    if plan.packs.len() > 1 {
+        // Storing only a part would use up the quota for nothing.
+        let available_bytes = store.limits().await?.available_bytes();
+        plan.check_quota(store, available_bytes).await?;
+    }
+    plan.send(store, &|_, _| {}).await
+}
+
+/// Where the contents of the entries are.
+enum Source {
+    /// With the stamp of each entry.
+    Directory(Arc<OwnedFd>, Vec<Stamp>),
+    Bundle(Arc<Bundle>),
+}
+
 /// A part of the entry `index`.
 #[derive(Clone)]
 struct Piece {
     index: usize,
     path: Arc<PathBuf>,
-    stamp: Stamp,
     extent: Extent,
 }
 
@@ -98,7 +120,7 @@ struct Pack {
 }
 
 struct Plan {
-    root: Arc<OwnedFd>,
+    source: Arc<Source>,
     entries: Vec<Entry>,
     packs: Vec<Pack>,
     /// The bytes in all packs.
@@ -108,20 +130,25 @@ struct Plan {
 }
 
 impl Plan {
-    /// Assigns the files that have no blobs yet to packs.
-    fn new(selection: &Selection, mut entries: Vec<Entry>) -> Result<Self> {
+    fn new(selection: &Selection, entries: Vec<Entry>) -> Result<Self> {
         if selection.size() > MAX_SNAPSHOT_BYTES {
             return Err(Error::TooLarge);
         }
+        let source = Source::Directory(selection.root.clone(), selection.stamps.clone());
+        Ok(Self::assign_packs(source, entries))
+    }
+
+    /// Assigns the files that have no blobs yet to packs.
+    fn assign_packs(source: Source, mut entries: Vec<Entry>) -> Self {
         let (mut packs, mut shared) = (Vec::new(), Pack::default());
         for (index, entry) in entries.iter_mut().enumerate() {
             let content = match &mut entry.kind {
                 Kind::File(content) if content.blobs.is_empty() => content,
                 _ => continue,
             };
-            let (path, stamp) = (Arc::new(entry.path.clone()), selection.stamps[index]);
+            let path = Arc::new(entry.path.clone());
             for extent in content.split() {
-                let piece = Piece { index, path: path.clone(), stamp, extent };
+                let piece = Piece { index, path: path.clone(), extent };
                 if content.size > MAX_PACKED_BYTES {
                     packs.push(Pack { pieces: vec![piece], size: extent.length });
                     continue;
@@ -138,7 +165,7 @@ impl Plan {
             packs.push(shared);
         }
         let total = packs.iter().map(|pack| pack.size).sum();
-        Ok(Self { root: selection.root.clone(), entries, packs, total, sizes: BTreeMap::new() })
+        Self { source: Arc::new(source), entries, packs, total, sizes: BTreeMap::new() }
     }
 
     async fn check_quota(&self, store: &dyn BlobStore, available_bytes: u64) -> Result<()> {
@@ -148,7 +175,7 @@ impl Plan {
         // They may still fit, if the store has some of them.
         let (mut seen, mut needed) = (BTreeSet::new(), 0);
         for pack in &self.packs {
-            let (digest, _) = read_pack(self.root.clone(), pack.clone()).await?;
+            let (digest, _) = read_pack(self.source.clone(), pack.clone()).await?;
             if seen.insert(digest) && !store.find_missing(&[digest]).await?.is_empty() {
                 needed += pack.size;
             }
@@ -160,9 +187,9 @@ impl Plan {
     }
 
     async fn send(&mut self, store: &dyn BlobStore, progress: Progress<'_>) -> Result<Stored> {
-        let root = self.root.clone();
+        let source = self.source.clone();
         let mut transfers = stream::iter(std::mem::take(&mut self.packs))
-            .map(move |pack| send_pack(store, root.clone(), pack))
+            .map(move |pack| send_pack(store, source.clone(), pack))
             .buffered(CONCURRENT_BLOBS)
             .boxed();
         let (mut done, mut sent_bytes) = (0, 0);
@@ -190,10 +217,10 @@ impl Plan {
 
 async fn send_pack(
     store: &dyn BlobStore,
-    root: Arc<OwnedFd>,
+    source: Arc<Source>,
     pack: Pack,
 ) -> Result<(Pack, Digest, u64)> {
-    let (digest, bytes) = read_pack(root, pack.clone()).await?;
+    let (digest, bytes) = read_pack(source, pack.clone()).await?;
     let sent = put_if_missing(store, digest, bytes).await?;
     Ok((pack, digest, sent))
 }
@@ -208,11 +235,11 @@ async fn put_if_missing(store: &dyn BlobStore, digest: Digest, bytes: Bytes) -> 
     Ok(size)
 }
 
-async fn read_pack(root: Arc<OwnedFd>, pack: Pack) -> Result<(Digest, Bytes)> {
+async fn read_pack(source: Arc<Source>, pack: Pack) -> Result<(Digest, Bytes)> {
     run_blocking(move || {
         let mut bytes = Vec::with_capacity(pack.size as usize);
         for piece in &pack.pieces {
-            match append(&root, piece, &mut bytes) {
+            match append(&source, piece, &mut bytes) {
                 Ok(true) => {}
                 Ok(false) => return Err(Error::Changed(piece.path.to_path_buf())),
                 Err(error) => return Err(Error::read(&piece.path, error)),
@@ -224,9 +251,18 @@ async fn read_pack(root: Arc<OwnedFd>, pack: Pack) -> Result<(Digest, Bytes)> {
 }
 
 /// Reads a piece, and returns whether its file is still as it was selected.
-fn append(root: &OwnedFd, piece: &Piece, bytes: &mut Vec<u8>) -> std::io::Result<bool> {
+fn append(source: &Source, piece: &Piece, bytes: &mut Vec<u8>) -> std::io::Result<bool> {
+    let (root, stamp) = match source {
+        Source::Directory(root, stamps) => (root, stamps[piece.index]),
+        Source::Bundle(bundle) => {
+            let (start, offset) =
+                (bytes.len(), bundle.offsets[piece.index] + piece.extent.file_offset);
+            bytes.resize(start + piece.extent.length as usize, 0);
+            return bundle.file.read_exact_at(&mut bytes[start..], offset).map(|()| true);
+        }
+    };
     let mut file = open_beneath(root, &piece.path)?;
     file.seek(SeekFrom::Start(piece.extent.file_offset))?;
     let length = (&file).take(piece.extent.length).read_to_end(bytes)?;
-    Ok(length as u64 == piece.extent.length && Stamp::from(fstat(&file)?) == piece.stamp)
+    Ok(length as u64 == piece.extent.length && Stamp::from(fstat(&file)?) == stamp)
 }

@@ -66,6 +66,14 @@ impl Patterns {
         !self.list_matching(path).is_empty()
     }
 
+    /// Returns the directories that the patterns name literally, such as `out` for `out/*`.
+    pub fn list_parents(&self) -> Vec<PathBuf> {
+        let find = |Pattern { text, prefix, depth }: &Pattern| -> PathBuf {
+            prefix.iter().take(depth - usize::from(!text.ends_with('/'))).collect()
+        };
+        self.patterns.iter().map(find).collect()
+    }
+
     fn list_matching(&self, path: &Path) -> Vec<usize> {
         let paths = path.ancestors().filter(|path| !path.as_os_str().is_empty());
         paths.flat_map(|path| self.globs.matches(path)).collect()

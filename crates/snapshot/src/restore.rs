@@ -22,6 +22,9 @@ use crate::{
     selection::NANOS_PER_SECOND,
 };
 
+/// Writes a part of a file, given the index of its entry and the offset in it. May block.
+type Sink = Arc<dyn Fn(usize, u64, &[u8]) -> io::Result<()> + Send + Sync>;
+
 impl Content {
     /// Streams one file of a [`Snapshot`]. This also fetches the files that share its blob, so use
     /// [`Snapshot::restore`] for many.
@@ -54,13 +57,28 @@ impl Snapshot {
         directory: &Path,
         progress: Progress<'_>,
     ) -> Result<()> {
+        self.apply_to_entries(directory, create).await?;
+        let (snapshot, root) = (self.clone(), directory.to_owned());
+        let write = move |index: usize, offset: u64, bytes: &[u8]| {
+            let path = root.join(&snapshot.entries()[index].path);
+            File::options().write(true).open(path)?.write_all_at(bytes, offset)
+        };
+        self.fetch_contents(store, Arc::new(write), progress).await?;
+        self.apply_to_entries(directory, set_attributes).await
+    }
+
+    pub(crate) async fn fetch_contents(
+        &self,
+        store: &dyn BlobStore,
+        sink: Sink,
+        progress: Progress<'_>,
+    ) -> Result<()> {
         let mut blobs = BTreeMap::<Digest, Vec<(usize, Extent)>>::new();
         for (index, entry) in self.entries().iter().enumerate() {
             for (digest, extent) in entry.content().map(Content::list_extents).unwrap_or_default() {
                 blobs.entry(digest).or_default().push((index, extent));
             }
         }
-        self.apply_to_entries(directory, create).await?;
         let mut fetches = stream::iter(blobs)
             .map(move |(digest, extents)| async move {
                 store.get_bytes(&digest, BLOB_BYTES).await.map(|blob| (blob, extents))
@@ -69,11 +87,11 @@ impl Snapshot {
             .boxed();
         let (mut done, total) = (0, self.size());
         while let Some((blob, extents)) = fetches.try_next().await? {
-            let (snapshot, directory) = (self.clone(), directory.to_owned());
-            done += run_blocking(move || snapshot.write(&directory, &blob, &extents)).await?;
+            let (snapshot, sink) = (self.clone(), sink.clone());
+            done += run_blocking(move || snapshot.write(&sink, &blob, &extents)).await?;
             progress(done, total);
         }
-        self.apply_to_entries(directory, set_attributes).await
+        Ok(())
     }
 
     async fn apply_to_entries(
@@ -92,11 +110,10 @@ impl Snapshot {
     }
 
     /// Returns the number of bytes written.
-    fn write(&self, directory: &Path, blob: &Bytes, extents: &[(usize, Extent)]) -> Result<u64> {
+    fn write(&self, sink: &Sink, blob: &Bytes, extents: &[(usize, Extent)]) -> Result<u64> {
         for &(index, extent) in extents {
             let (path, bytes) = (&self.entries()[index].path, cut(blob, extent)?);
-            (File::options().write(true).open(directory.join(path)))
-                .and_then(|file| file.write_all_at(&bytes, extent.file_offset))
+            sink(index, extent.file_offset, &bytes)
                 .map_err(|error| Error::Write(path.clone(), error))?;
         }
         Ok(extents.iter().map(|(_, extent)| extent.length).sum())
@@ -112,7 +129,7 @@ fn cut(blob: &Bytes, extent: Extent) -> Result<Bytes> {
 }
 
 /// Fails if the path exists. Every parent is thus a new directory, and not a link.
-fn create(path: &Path, entry: &Entry) -> io::Result<()> {
+pub(crate) fn create(path: &Path, entry: &Entry) -> io::Result<()> {
     match &entry.kind {
         Kind::Directory => DirBuilder::new().mode(0o700).create(path),
         Kind::File(_) => {
@@ -122,7 +139,7 @@ fn create(path: &Path, entry: &Entry) -> io::Result<()> {
     }
 }
 
-fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
+pub(crate) fn set_attributes(path: &Path, entry: &Entry) -> io::Result<()> {
     match entry.kind {
         Kind::Directory => fs::set_permissions(path, Permissions::from_mode(entry.mode | 0o700))?,
         Kind::File(_) => fs::set_permissions(path, Permissions::from_mode(entry.mode))?,
