@@ -29,4 +29,4 @@ pub mod private;
 mod remove;
 
 pub use atomic::{Durability, write_atomic};
-pub use remove::remove_tree;
+pub use remove::{remove_own_tree, remove_tree};

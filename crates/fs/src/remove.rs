@@ -15,7 +15,7 @@ use std::{
 
 use rustix::{
     fs::{
-        AtFlags, FileType, Mode, OFlags, RawDir, ResolveFlags, SeekFrom, fstat, openat2, seek,
+        AtFlags, CWD, FileType, Mode, OFlags, RawDir, ResolveFlags, SeekFrom, fstat, openat2, seek,
         tell, unlinkat,
     },
     io::Errno,
@@ -62,6 +62,32 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     remover.clear(&root, 0, &mut [MaybeUninit::uninit(); LISTING_BYTES]);
     remover.record(unlink(&parent, &name, AtFlags::REMOVEDIR), &parent, &name);
     remover.first_error.map_or(Ok(()), Err)
+}
+
+/// Like [`remove_tree`], but also removes the caller's directories that lack permissions.
+/// `path` must be canonical.
+///
+/// # Errors
+///
+/// See [`remove_tree`].
+pub fn remove_own_tree(path: &Path) -> io::Result<()> {
+    let mut pending = match remove_tree(path) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => vec![path.to_owned()],
+        result => return result,
+    };
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    while let Some(next) = pending.pop() {
+        if let Ok(directory) = openat2(CWD, &next, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
+        {
+            let opened = format!("/proc/self/fd/{}", directory.as_raw_fd());
+            if rustix::fs::chmod(opened.as_str(), Mode::RWXU).is_ok() {
+                pending.extend(
+                    fs::read_dir(opened)?.flatten().map(|entry| next.join(entry.file_name())),
+                );
+            }
+        }
+    }
+    remove_tree(path)
 }
 
 struct TreeRemover {
