@@ -62,7 +62,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("images", &["content", "fs", "telemetry", "tls"]),
     ("snapshot", &["content", "fs"]),
     ("runtime", &["fs", "streaming"]),
-    ("runner", &["logs", "runtime"]),
+    ("runner", &["content", "fs", "logs", "runtime", "snapshot"]),
     (
         "node",
         &[
@@ -71,6 +71,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "cdi",
             "client",
             "codec",
+            "content",
             "fairness",
             "fs",
             "images",
@@ -78,6 +79,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "logs",
             "runner",
             "runtime",
+            "snapshot",
             "streaming",
             "tls",
         ],

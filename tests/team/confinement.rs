@@ -211,3 +211,17 @@ fn node_refuses_an_account_that_it_does_not_have() {
     }
     server.stop();
 }
+
+#[host_test(Root)]
+fn members_have_private_working_directories() {
+    let team = Team::start(&[]);
+    team.alice.ok(r#"mkdir project; cd project; echo text > input; chmod 600 input
+        run='piecework run --attach --upload . --collect out'
+        for mode in --host '--image busybox'; do
+            $run $mode -- sh -ec 'cp "$(pwd -P)/input" out; echo more >> input'
+            cmp input out; rm out
+            if $run $mode -- ln -s /etc/shadow out; then exit 1; fi
+        done
+        $run --host -- sh -c 'stat -c %U:%a .. > out'
+        grep -x alice:700 out"#);
+}

@@ -7,7 +7,7 @@ pub const UPLOAD_DIRECTORY_ANNOTATION: &str = "piecework.dev/upload-directory";
 /// A JSON array of patterns. The matching files that an item creates or changes are stored.
 pub const COLLECT_ANNOTATION: &str = "piecework.dev/collect";
 /// The working directory of an item in an image, if its Job has either annotation.
-pub const WORK_DIRECTORY: &str = "/piecework-work";
+pub const WORK_DIRECTORY: &str = "/piecework-item/work";
 /// The maximum length of [`COLLECT_ANNOTATION`].
 pub const MAX_PATTERNS_BYTES: usize = 4096;
 

@@ -4,37 +4,46 @@ use std::{
     fs::{self, File, Permissions},
     io::{self, Write},
     os::unix::fs::PermissionsExt,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
+    files::{COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns},
     items::{Placeholder, batch::Assignment, raw_bytes},
 };
 use piecework_runner::{
     COMMAND, DIRECTORY,
+    handover::{OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE},
     install::{PROGRAM_DIRECTORY, install},
     journal::{JOURNAL_FILE, OUTPUT_FILE},
-    plan::{LOADER_VARIABLES, PLAN_FILE, PLAN_VARIABLE, Plan, PlannedItem, WITHHELD_PREFIX},
+    plan::{
+        LOADER_VARIABLES, PLAN_FILE, PLAN_VARIABLE, Plan, PlannedFiles, PlannedItem, UPLOAD_FILE,
+        WITHHELD_PREFIX,
+    },
 };
-use piecework_runtime::{ContainerSpec, Mount, MountOwner};
+use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 
 use crate::{
     batch::{self, output::compute_output_limit},
     context::Context,
+    files::{outbox, upload},
     host::disk,
     images::stop_signal,
     limits::MIN_GRACE_SECONDS,
-    pod::spec::{find_annotation, termination_grace_seconds},
+    pod::spec::{
+        find_annotation, find_runner_timeout, has_work_directory, termination_grace_seconds,
+    },
     resolve::{
         ConfigError, container::ContainerInputs, environment::build_environment,
         process::build_arguments,
     },
+    volumes::host_directory,
 };
 
-/// Changes `spec` to start the runner, if it has a command or a batch.
+/// Changes `spec` to start the runner, if it has a command, a batch or files to transfer.
 ///
 /// # Errors
 ///
@@ -42,13 +51,15 @@ use crate::{
 pub async fn prepare(
     context: &Context,
     inputs: &ContainerInputs<'_>,
+    account: Option<&PodAccount>,
     spec: &mut ContainerSpec,
 ) -> Result<(), String> {
     let assignment = match batch::find_container(inputs.pod) == Some(&spec.name) {
         true => Assignment::from_pod(inputs.pod).map_err(|error| error.to_string())?,
         false => None,
     };
-    if assignment.is_none() && !spec.is_command {
+    let has_files = has_work_directory(inputs.pod, &spec.name);
+    if assignment.is_none() && !spec.is_command && !has_files {
         return Ok(());
     }
     let mut plan = build_plan(context, inputs, spec);
@@ -58,6 +69,12 @@ pub async fn prepare(
             // The results became final at the first exit. Without a command, the runner says so.
             spec.args.clear();
         }
+    }
+    if has_files {
+        plan.files = Some(Box::pin(add_item_files(context, inputs.pod, account, spec)).await?);
+        plan.caller_directory = None;
+        let timeout = find_runner_timeout(inputs.pod).map(i64::unsigned_abs);
+        plan.timeout = plan.timeout.or(timeout.map(Duration::from_secs));
     }
     spec.env = withhold_loader_variables(std::mem::take(&mut spec.env));
     spec.env.retain(|(name, _)| name != PLAN_VARIABLE);
@@ -84,18 +101,92 @@ async fn add_batch_files(
     spec: &mut ContainerSpec,
 ) -> Result<(), String> {
     let directory = context.paths.batch(&spec.sandbox);
-    // Each file is passed on its own, so the container cannot replace it with a link or a FIFO.
     for name in [PLAN_FILE, JOURNAL_FILE, OUTPUT_FILE] {
-        match &mut spec.host {
-            Some(host) => host.files.push((name.into(), directory.join(name))),
-            None => spec.mounts.push(build_mount(&directory.join(name), name, name == PLAN_FILE)),
-        }
+        pass_file(spec, directory.join(name), name, name == PLAN_FILE);
     }
     let create = move || {
         create_files(&directory, &plan)
             .map_err(|error| format!("failed to create {}: {error}", directory.display()))
     };
     disk::run_blocking(create).await.flatten()
+}
+
+/// Passes the upload and the outbox, and replaces the working directory.
+async fn add_item_files(
+    context: &Context,
+    pod: &Pod,
+    account: Option<&PodAccount>,
+    spec: &mut ContainerSpec,
+) -> Result<PlannedFiles, String> {
+    let patterns = find_annotation(pod, COLLECT_ANNOTATION).map(parse_patterns).transpose();
+    let patterns = patterns.map_err(|error| format!("{COLLECT_ANNOTATION} {error}"))?;
+    let (paths, uid) = (context.paths.clone(), spec.sandbox.clone());
+    let (account, is_host) = (account.cloned(), spec.host.is_some());
+    let create = move || -> io::Result<PathBuf> {
+        outbox::create_files(&paths.batch(&uid))?;
+        if is_host {
+            return host_directory::reserve(&paths.volumes(&uid), account);
+        }
+        let parent = paths.work(&uid);
+        fs::create_dir_all(&parent)?;
+        fs::set_permissions(&parent, Permissions::from_mode(0o777)).map(|()| parent)
+    };
+    let parent = disk::run_blocking(create).await?;
+    let parent =
+        parent.map_err(|error| format!("failed to create the working directory: {error}"))?;
+    let directory = set_work_directory(spec, parent)?;
+    let (link, shared) = (context.paths.upload(&spec.sandbox), context.paths.batch(&spec.sandbox));
+    let has_upload = upload::link(context, pod, link.clone()).await?;
+    if has_upload {
+        pass_file(spec, link, UPLOAD_FILE, true);
+    }
+    if patterns.is_some() {
+        for name in [OUTBOX_FILE, REQUEST_FILE, RECEIPT_FILE] {
+            pass_file(spec, shared.join(name), name, name == RECEIPT_FILE);
+        }
+    }
+    Ok(PlannedFiles {
+        directory,
+        has_upload,
+        patterns: patterns.unwrap_or_default(),
+        restart: spec.attempt,
+    })
+}
+
+/// Returns the working directory as the runner sees it. The runner creates it in the node's
+/// directory `parent`, so that it belongs to the item's user.
+fn set_work_directory(spec: &mut ContainerSpec, parent: PathBuf) -> Result<PathBuf, String> {
+    let (target, name) = WORK_DIRECTORY.rsplit_once('/').unwrap_or_default();
+    let directory = if spec.host.is_some() {
+        spec.working_dir = "/".into();
+        parent.join(name)
+    } else {
+        if let Some(mount) =
+            spec.mounts.iter().find(|mount| Path::new(&mount.target).starts_with(target))
+        {
+            return Err(format!("cannot mount {}; choose a path outside {target}", mount.target));
+        }
+        spec.mounts.push(Mount {
+            source: parent,
+            target: target.into(),
+            pod_private: true,
+            owner: MountOwner::Pod,
+            ..Mount::default()
+        });
+        spec.working_dir = WORK_DIRECTORY.into();
+        PathBuf::from(WORK_DIRECTORY)
+    };
+    spec.env.retain(|(name, _)| name != "PWD");
+    spec.env.push(("PWD".into(), directory.display().to_string()));
+    Ok(directory)
+}
+
+/// Each file is passed on its own, so the container cannot replace it with a link or a FIFO.
+fn pass_file(spec: &mut ContainerSpec, path: PathBuf, name: &str, read_only: bool) {
+    match &mut spec.host {
+        Some(host) => host.files.push((name.into(), path)),
+        None => spec.mounts.push(build_mount(&path, name, read_only)),
+    }
 }
 
 async fn install_runner(context: &Context) -> Result<Vec<String>, String> {

@@ -14,6 +14,7 @@
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
 //! | `launch`, `batch` | Starting the runner; reading a batch's journal |
+//! | `files` | Fetching uploads; storing collected files |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
 //! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
@@ -54,6 +55,7 @@ mod context;
 mod devices;
 mod error;
 mod eviction;
+mod files;
 mod go_duration;
 mod history;
 mod host;

@@ -68,6 +68,14 @@ pub const REMOVED_POD_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub const WRITE_RETRY_BASE: Duration = Duration::from_millis(200);
 /// Maximum backoff for API writes and signals.
 pub const WRITE_RETRY_CAP: Duration = Duration::from_secs(30);
+/// The longest pause before an upload is fetched again, or collected files are sent again.
+pub const TRANSFER_RETRY_CAP: Duration = Duration::from_secs(5);
+/// An item's time for copying and storing its files, beyond its timeout and grace period.
+pub const TRANSFER_ALLOWANCE_SECONDS: i64 = 600;
+/// The total size of the unused uploads that remain cached when another one is fetched.
+pub const MAX_UNUSED_UPLOAD_BYTES: u64 = 10 << 30;
+/// The number of such uploads.
+pub const MAX_UNUSED_UPLOADS: usize = 64;
 
 /// Delay before a new Pod's first non-terminal status update. A Pod that finishes sooner needs one
 /// write instead of three.

@@ -17,6 +17,7 @@ use nix::sys::{
     signal::{SigSet, Signal},
     signalfd::SignalFd,
 };
+use piecework_content::Digest;
 use piecework_logs::{LogLine, Stream};
 use piecework_runtime::{HostProcess, full_disk};
 use rustix::{
@@ -33,6 +34,8 @@ pub const OUTPUT_FILE: &str = "output";
 pub const MAX_MESSAGE_LENGTH: usize = 4096;
 /// The longest line of the journal, which allows for a message of JSON escapes.
 pub const MAX_RECORD_BYTES: u64 = 32 << 10;
+/// The message of an item that has exceeded its timeout.
+pub const TIMEOUT_MESSAGE: &str = "The item was active longer than the specified deadline";
 /// Starts a termination message that the runner has written.
 const CAUSE_HEADER: &str = "piecework.dev/exit-cause: ";
 /// Output that is no longer needed is freed once it reaches this many bytes.
@@ -66,6 +69,9 @@ pub struct ItemExit {
     pub output_end: u64,
     /// Whether some output could not be written.
     pub is_output_lost: bool,
+    /// The root of its collected files, which have been stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub files: Option<Digest>,
 }
 
 impl ItemExit {
@@ -108,8 +114,12 @@ pub enum ExitCause {
     ProgramNotFound,
     /// It exited with 0, but processes that it had started were killed.
     ChildrenKilled,
-    /// It exited with 0, but wrote files beside the caller's directory or moved them out of it.
+    /// It exited with 0, but left files in a place that does not outlive it.
     StrayFiles,
+    /// It exited with 0, but wrote no file that matches one of the patterns to collect.
+    FilesMissing,
+    /// It exited with 0, but some of the files to collect could not be stored.
+    FilesNotStored,
     /// The node's disk had no space for the journal or for the container's files.
     DiskFull,
     /// The runner could not continue for another reason.
@@ -119,7 +129,14 @@ pub enum ExitCause {
 impl ExitCause {
     /// Returns whether the program ran and ended before its timeout.
     pub fn is_own_exit(self) -> bool {
-        matches!(self, Self::Exited | Self::ChildrenKilled | Self::StrayFiles)
+        matches!(
+            self,
+            Self::Exited
+                | Self::ChildrenKilled
+                | Self::StrayFiles
+                | Self::FilesMissing
+                | Self::FilesNotStored
+        )
     }
 
     /// Returns the reason for a container's status or an attempt.
@@ -132,6 +149,8 @@ impl ExitCause {
             Self::ProgramNotFound => "ProgramNotFound",
             Self::ChildrenKilled => "ChildrenKilled",
             Self::StrayFiles => "StrayFiles",
+            Self::FilesMissing => "FilesMissing",
+            Self::FilesNotStored => "FilesNotStored",
             Self::DiskFull => "DiskFull",
             Self::RunnerFailed => "RunnerFailed",
         }

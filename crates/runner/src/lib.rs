@@ -14,6 +14,7 @@
 
 mod command;
 mod container_files;
+pub mod handover;
 pub mod install;
 pub mod journal;
 mod leftovers;
@@ -25,6 +26,7 @@ mod stray_files;
 mod supervisor;
 mod sys;
 mod terminal;
+mod work_directory;
 
 use std::{
     ffi::OsString,

@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 
 /// The name of the file that holds the [`Plan`] as JSON.
 pub const PLAN_FILE: &str = "plan.json";
+/// The name of the bundle of uploaded files.
+pub const UPLOAD_FILE: &str = "upload";
 /// The variable that holds the [`Plan`] instead, if there is no batch.
 pub const PLAN_VARIABLE: &str = "PIECEWORK_RUNNER_PLAN";
 /// Variables that would affect the runner's own dynamic loader. The agent passes them with
@@ -53,6 +55,20 @@ pub struct Plan {
     pub has_terminal: bool,
     /// Delays the start until a client has attached to the terminal.
     pub awaits_client: bool,
+    pub files: Option<PlannedFiles>,
+}
+
+/// The working directory that each item gets afresh.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedFiles {
+    /// The runner removes everything else from its parent.
+    pub directory: PathBuf,
+    /// Whether there is an [`UPLOAD_FILE`].
+    pub has_upload: bool,
+    /// The files to [hand over](crate::handover).
+    pub patterns: Vec<String>,
+    /// The container's restart count. The first item's request has the next number.
+    pub restart: u32,
 }
 
 /// One item of a [`Plan`].

@@ -11,11 +11,12 @@ use piecework_runtime::full_disk;
 
 use crate::{
     container_files::{OomCounter, PassedFiles, TerminationMessage},
-    journal::{ExitCause, ItemExit, JournalWriter},
+    journal::{ExitCause, ItemExit, JournalWriter, TIMEOUT_MESSAGE},
     output::ItemPipes,
     plan::{PLAN_FILE, PLAN_VARIABLE, Plan},
     supervisor::Supervisor,
     terminal,
+    work_directory::WorkDirectory,
 };
 
 /// Runs `command` as the plan says, and returns the container's exit code.
@@ -61,7 +62,8 @@ fn run_plan(
     files: &PassedFiles,
     message: Option<&TerminationMessage>,
 ) -> io::Result<u8> {
-    let supervisor = Supervisor::new(plan, command)?;
+    let directory = plan.files.as_ref().map(|planned| WorkDirectory::open(planned, files));
+    let supervisor = Supervisor::new(plan, command, directory.transpose()?)?;
     match plan.items.is_empty() {
         true => run_once(supervisor, files, message),
         false => run_batch(supervisor, plan, files, message),
@@ -86,6 +88,9 @@ fn run_once(
 ) -> io::Result<u8> {
     let mut exit = supervisor.run_item(None, None)?;
     check_disk(&exit, files)?;
+    if exit.cause == ExitCause::TimedOut {
+        (exit.code, exit.message) = (exit.code.max(1), TIMEOUT_MESSAGE.into());
+    }
     if let Some(file) = message.filter(|_| !exit.message.is_empty()) {
         exit.append_message(&file.take());
         // A missing explanation must not make a finished item run again.

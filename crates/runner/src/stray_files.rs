@@ -1,4 +1,5 @@
-//! Rescues the files that an item writes beside the caller's directory, such as `../results`.
+//! Reports the files that would vanish with an item, and rescues those beside the caller's
+//! directory, such as `../results`.
 //!
 //! The runtime makes the parents read-only if the image has no use for them. The others, such as
 //! `/root`, must stay writable, but vanish with the container.
@@ -16,6 +17,11 @@ use std::{
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::journal::{ExitCause, Incident};
+
+/// Directories that tools fill as a side effect.
+const CACHE_NAMES: [&str; 2] = ["__pycache__", "node_modules"];
+/// Files that mark their directory as a cache or a virtual environment.
+const CACHE_MARKERS: [&str; 2] = ["CACHEDIR.TAG", "pyvenv.cfg"];
 
 /// The contents of the parents before an item starts.
 pub struct ParentSnapshot<'a> {
@@ -96,6 +102,28 @@ impl<'a> ParentSnapshot<'a> {
         }
         Ok(target)
     }
+}
+
+/// Warns about files in an item's own working directory that no pattern collects.
+pub fn describe_uncollected(mut paths: impl Iterator<Item = PathBuf>) -> Option<Incident> {
+    let first = paths.next()?;
+    let others = if paths.next().is_some() { ", among others," } else { "" };
+    Some(Incident {
+        cause: ExitCause::StrayFiles,
+        fails_item: false,
+        message: format!(
+            "{first:?}{others} was not collected and is discarded; to keep a file, write it in the \
+             working directory and name it with --collect"
+        ),
+    })
+}
+
+/// Returns whether `entry` is hidden, or is otherwise unlikely to hold results.
+pub fn is_cache(entry: &walkdir::DirEntry) -> bool {
+    let has_marker = || CACHE_MARKERS.iter().any(|name| entry.path().join(name).exists());
+    entry.file_name().as_bytes().starts_with(b".")
+        || CACHE_NAMES.iter().any(|name| entry.file_name() == *name)
+        || (entry.file_type().is_dir() && has_marker())
 }
 
 /// Returns whether programs use `directory` for files that they do not expect to keep.

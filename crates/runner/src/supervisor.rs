@@ -38,6 +38,7 @@ use crate::{
     plan::{Plan, PlannedItem},
     stray_files::ParentSnapshot,
     sys,
+    work_directory::WorkDirectory,
 };
 
 /// The exit code of a process that could not start. Adding n gives that for signal n.
@@ -54,6 +55,7 @@ pub struct Supervisor<'a> {
     plan: &'a Plan,
     command: CommandTemplate,
     caller_files: Option<CallerFiles<'a>>,
+    work_directory: Option<WorkDirectory<'a>>,
     signals: SignalFd,
     /// The signal with which the container was told to stop.
     stop_signal: Option<i32>,
@@ -87,7 +89,11 @@ impl<'a> Supervisor<'a> {
     /// # Errors
     ///
     /// Fails if signals cannot be received.
-    pub fn new(plan: &'a Plan, command: &[OsString]) -> io::Result<Self> {
+    pub fn new(
+        plan: &'a Plan,
+        command: &[OsString],
+        work_directory: Option<WorkDirectory<'a>>,
+    ) -> io::Result<Self> {
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
         let command = CommandTemplate::capture(command);
@@ -95,6 +101,7 @@ impl<'a> Supervisor<'a> {
             plan,
             command,
             caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
+            work_directory,
             signals,
             stop_signal: None,
             is_paused: false,
@@ -121,12 +128,13 @@ impl<'a> Supervisor<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if signals or output cannot be read.
+    /// Fails if signals or output cannot be read, or the working directory cannot be prepared.
     pub fn run_item(
         &mut self,
         item: Option<&PlannedItem>,
         mut pipes: Option<ItemPipes<'_>>,
     ) -> io::Result<ItemExit> {
+        self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         let parents = self.plan.caller_directory.as_deref().map(ParentSnapshot::take);
         if let Some(files) = &mut self.caller_files {
             for argument in self.command.list_arguments(self.plan, item) {
@@ -155,7 +163,13 @@ impl<'a> Supervisor<'a> {
         let moved =
             self.caller_files.as_mut().map(|files| files.find_moved(&self.plan.scratch_volumes));
         let rescue = parents.and_then(|before| before.rescue(&moved.unwrap_or_default()));
-        for incident in tree.incident.into_iter().chain(rescue) {
+        // Without its shim, the agent takes the item for lost and would not answer.
+        let is_orphaned = self.stop_signal == Some(HostProcess::ORPHANED_SIGNAL as i32);
+        let uncollected = match &self.work_directory {
+            Some(directory) if !is_orphaned => directory.collect(&mut exit)?,
+            _ => Vec::new(),
+        };
+        for incident in tree.incident.into_iter().chain(rescue).chain(uncollected) {
             let line = format!("piecework: {}\n", incident.message);
             match &mut pipes {
                 Some(pipes) => pipes.write(Stream::Stderr, line.as_bytes()),

@@ -10,6 +10,7 @@ mod node_faults;
 mod process_tree;
 mod sources;
 mod usage;
+mod work_directory;
 
 use std::{
     fs,

@@ -9,7 +9,7 @@ use std::{
     io::{self, BufRead, BufReader, Read},
     ops::Range,
     os::unix::fs::{FileExt, OpenOptionsExt},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -22,22 +22,23 @@ use piecework_api::{
 };
 use piecework_runner::{
     journal::{
-        ExitCause, ItemExit, JOURNAL_FILE, MAX_RECORD_BYTES, OUTPUT_FILE, Record, free_output,
+        ExitCause, ItemExit, JOURNAL_FILE, MAX_RECORD_BYTES, OUTPUT_FILE, Record, TIMEOUT_MESSAGE,
+        free_output,
     },
     plan::{PLAN_FILE, Plan},
 };
 
 use super::output::ItemOutput;
-use crate::limits::STATUS_TEXT_BYTES;
+use crate::{files::outbox, limits::STATUS_TEXT_BYTES};
 
 /// Holds the number of items that have been reported. The container has no access to it.
 const CURSOR_FILE: &str = "reported";
 /// Larger CPU times and memory sizes are not believed, so that sums of them cannot overflow.
 const MAX_USAGE: u64 = 1 << 46;
-const TIMEOUT_MESSAGE: &str = "The item was active longer than the specified deadline";
 
 /// A position in a batch's journal, with the results up to there.
 pub struct JournalReader {
+    directory: PathBuf,
     plan: Plan,
     journal: BufReader<File>,
     /// The part of the next record that has been read.
@@ -73,6 +74,7 @@ impl JournalReader {
         // The file is empty at first.
         let _ = cursor.read_exact_at(&mut reported, 0);
         Ok(JournalReader {
+            directory: directory.to_owned(),
             plan,
             journal,
             line: Vec::new(),
@@ -126,6 +128,7 @@ impl JournalReader {
             peak_memory_bytes: container
                 .peak_memory_bytes
                 .filter(|_| container.reason == "OOMKilled"),
+            files: outbox::find_stored(&self.directory, self.results.len() as u32),
             ..container.clone()
         };
         self.describe_running(attempt, self.output.metadata().map_or(0, |file| file.len()))
@@ -207,6 +210,7 @@ fn add_exit(identity: &Attempt, exit: &ItemExit) -> Attempt {
         interrupted: false,
         cpu_microseconds: exit.cpu_microseconds.filter(|time| *time <= MAX_USAGE),
         peak_memory_bytes: exit.peak_memory_bytes.filter(|size| *size <= MAX_USAGE),
+        files: exit.files.map(String::from),
         ..identity.clone()
     }
 }

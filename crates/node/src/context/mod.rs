@@ -22,6 +22,7 @@ use super::images::Images;
 use crate::{
     Options,
     devices::manager::DeviceManager,
+    files::upload_cache::UploadCache,
     history::reporter::Reporter,
     host::{info::HostInfo, paths::Paths},
     host_shutdown::HostShutdown,
@@ -39,6 +40,7 @@ pub struct Context {
     pub client: kube::Client,
     pub runtime: Arc<dyn Runtime>,
     pub images: Images,
+    pub uploads: UploadCache,
     pub devices: DeviceManager,
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
@@ -99,6 +101,7 @@ impl Context {
         };
         Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
+            uploads: UploadCache::open(paths.uploads()),
             runner_command: OnceCell::new(),
             devices: DeviceManager::new(paths.clone()),
             client,

@@ -130,6 +130,7 @@ impl<'a> EvictionMonitor<'a> {
         if self.is_awaiting_cleanup().await {
             return;
         }
+        let Some(shortage) = self.reclaim_uploads(shortage).await else { return };
         let Some(shortage) = self.reclaim_images(shortage).await else { return };
         let Some(shortage) = self.trim_logs(shortage).await else { return };
         self.evict(&shortage).await;
@@ -198,6 +199,16 @@ impl<'a> EvictionMonitor<'a> {
         }
         self.terminating = None;
         false
+    }
+
+    /// Removes unused uploads if that can help. Returns the remaining shortage, if any.
+    async fn reclaim_uploads(&mut self, shortage: Shortage) -> Option<Shortage> {
+        if !shortage.signal.is_disk() || !self.context.paths.uploads().exists() {
+            return Some(shortage);
+        }
+        let uploads = self.context.uploads.clone();
+        let _ = disk::run_blocking(move || uploads.trim(0)).await;
+        self.update_conditions().await.shortage
     }
 
     /// Removes unused images if that can help. Returns the remaining shortage, if any.

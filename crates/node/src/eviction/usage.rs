@@ -85,7 +85,7 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
     for (container, attempt) in list_latest_attempts(pod) {
         let logs = measure_path(context.paths.container_logs(pod, &container)).await;
         // Only the writable layer counts, and only running containers have one.
-        let writable_layer = match context
+        let mut writable_layer = match context
             .runtime
             .writable_layer(&build_container_id(uid, &container, attempt))
             .await
@@ -93,7 +93,13 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
             Ok(Some(directory)) => measure_path(directory).await,
             _ => TreeSize::default(),
         };
-        let journal_bytes = match batch::find_container(pod) == Some(&container) {
+        let has_files = spec::has_work_directory(pod, &container);
+        if has_files {
+            let work = measure_path(context.paths.work(uid)).await;
+            writable_layer.bytes = writable_layer.bytes.saturating_add(work.bytes);
+            writable_layer.inodes = writable_layer.inodes.saturating_add(work.inodes);
+        }
+        let journal_bytes = match has_files || batch::find_container(pod) == Some(&container) {
             true => measure_path(context.paths.batch(uid)).await.bytes,
             false => 0,
         };

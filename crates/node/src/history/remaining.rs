@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::{attempt, job_pod::JobPod, reporter::Reporter};
 use crate::{
     batch::tracker::BatchTracker,
+    files::outbox,
     host::paths::{Paths, build_log_path, parse_log_directory_uid},
     images::stop_signal::SIGKILL,
     limits::{CONCURRENT_HISTORY_REPORTS, MAX_SPOOLED_OUTPUT_BYTES, REMOVED_POD_EXIT_TIMEOUT},
@@ -81,12 +82,16 @@ impl StoppedNode<'_> {
                 || matches!(status.state, ContainerState::Running { .. })
                 || (exit.signal == Some(SIGKILL) && !exit.oom_killed);
             let identity = attempt::build_identity(&job_pod, name, container, restart);
-            let report = job_pod.build_report(add_exit(identity, &exit, was_stopped));
+            let mut report = job_pod.build_report(add_exit(identity, &exit, was_stopped));
             let log = build_log_path(&log_directory, name, restart);
             if job_pod.is_runner(&report.attempt) {
                 let mut tracker = BatchTracker::new(self.paths.batch(&job_pod.uid));
                 tracker.finish(&self.reporter, report, None, log).await;
             } else {
+                if pod.as_ref().is_none_or(|pod| spec::collects_files(pod, name)) {
+                    report.attempt.files =
+                        outbox::find_stored(&self.paths.batch(&job_pod.uid), restart);
+                }
                 self.reporter.report(report, log).await;
             }
         }

@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `pulls/<image>/<ns>`
 /// - `spool/`
 /// - `runner/` and `volumes/<uid>/batch.d/`
+/// - `uploads/`, `volumes/<uid>/upload.bundle` and `volumes/<uid>/work.d/`
 #[derive(Debug, Clone)]
 pub struct Paths {
     data: PathBuf,
@@ -65,8 +66,23 @@ impl Paths {
         self.data.join("runner")
     }
 
-    /// Directory of the plan and journal of one Pod's batch. It is removed with the volumes, whose
-    /// names have no dots.
+    /// Directory of the cached uploads.
+    pub fn uploads(&self) -> PathBuf {
+        self.data.join("uploads")
+    }
+
+    /// One Pod's hard link to its cached upload.
+    pub fn upload(&self, uid: &str) -> PathBuf {
+        self.volumes(uid).join("upload.bundle")
+    }
+
+    /// Parent of the working directory of one Pod's items, unless they are host processes.
+    pub fn work(&self, uid: &str) -> PathBuf {
+        self.volumes(uid).join("work.d")
+    }
+
+    /// Directory of the plan, journal and outbox of one Pod's runner. It is removed with the
+    /// volumes, whose names have no dots.
     pub fn batch(&self, uid: &str) -> PathBuf {
         self.volumes(uid).join("batch.d")
     }

@@ -21,7 +21,7 @@ use super::{
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS,
     MISSING_RETRY_SECONDS, MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS,
-    PULL_ERROR_SECONDS,
+    PULL_ERROR_SECONDS, TRANSFER_ALLOWANCE_SECONDS,
 };
 
 /// Upstream's message, which clients match on.
@@ -71,7 +71,12 @@ pub enum NextState {
 
 /// Returns when `activeDeadlineSeconds` expires, if its timer is running (spec/jobs.md 9.5).
 pub fn compute_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
-    let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
+    let seconds = match spec::find_runner_timeout(pod) {
+        Some(timeout) => timeout
+            .saturating_add(spec::termination_grace_seconds(pod))
+            .saturating_add(TRANSFER_ALLOWANCE_SECONDS),
+        None => pod.spec.as_ref()?.active_deadline_seconds?,
+    };
     let start = if spec::has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION) {
         observed.first_started_at?
     } else {

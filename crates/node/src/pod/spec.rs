@@ -6,7 +6,11 @@ use k8s_openapi::api::core::v1::{
 };
 pub use piecework_api::pod::{has_terminated, phase};
 use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
-use piecework_api::{extensions::COMMAND_ANNOTATION, host_process::is_host_process};
+use piecework_api::{
+    extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
+    host_process::is_host_process,
+};
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -272,6 +276,28 @@ pub fn is_command(pod: &Pod, container: &Container) -> bool {
     is_host_process(container)
         || (has_flag(pod, COMMAND_ANNOTATION)
             && first.is_some_and(|first| first.name == container.name))
+}
+
+/// Returns whether the items of the container `name` have working directories of their own.
+pub fn has_work_directory(pod: &Pod, name: &str) -> bool {
+    let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+    first.is_some_and(|first| first.name == name)
+        && [UPLOAD_ANNOTATION, COLLECT_ANNOTATION]
+            .iter()
+            .any(|key| find_annotation(pod, key).is_some())
+}
+
+/// Returns whether files are collected from the container `name`.
+pub fn collects_files(pod: &Pod, name: &str) -> bool {
+    find_annotation(pod, COLLECT_ANNOTATION).is_some() && has_work_directory(pod, name)
+}
+
+/// Returns `activeDeadlineSeconds` if the runner applies it, so that it excludes file transfers.
+pub fn find_runner_timeout(pod: &Pod) -> Option<i64> {
+    let spec = pod.spec.as_ref()?;
+    let applies = has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION)
+        && has_work_directory(pod, &spec.containers.first()?.name);
+    spec.active_deadline_seconds.filter(|_| applies)
 }
 
 /// `status.startTime`, or the time the agent accepted the Pod, in whole seconds as the API keeps

@@ -5,6 +5,7 @@
 pub mod atomic_writer;
 pub mod confinement;
 pub mod env_files;
+pub mod host_directory;
 pub mod host_paths;
 pub mod hugetlbfs;
 pub mod mount_points;

@@ -148,6 +148,7 @@ fn unmount_below(path: &Path) -> io::Result<bool> {
 ///
 /// Fails if a volume cannot be unmounted or removed.
 pub fn remove_all(directory: &Path) -> io::Result<()> {
+    super::host_directory::remove(directory);
     let entries = match fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,

@@ -3,7 +3,7 @@
 //! Each action is marked in `ObservedPod` before it starts, and its result goes to
 //! `Worker::handle_completion`. Work that completes immediately is not spawned as a task.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{convert::Infallible, future::Future, sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use jiff::Timestamp;
@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     context::events,
+    files::{outbox, upload},
     images::stop_signal::{self, SIGKILL},
     limits::TERMINAL_STATUS_WATCH_TIMEOUT,
     pod::{
@@ -88,6 +89,9 @@ impl Worker {
                 self.observed.apply(Observation::ImagePulling { container });
                 spawn_unless_ready(
                     async move {
+                        if spec::has_work_directory(&pod, &container_spec.name) {
+                            upload::prefetch(&context, &pod).boxed().await;
+                        }
                         image_pull::ensure(&context, &pod, &container_spec, &images, &times).await
                     },
                     &mut self.pulling,
@@ -423,7 +427,8 @@ impl Worker {
         });
     }
 
-    /// Ensures that each running attempt has exactly one task waiting for its exit.
+    /// Ensures that each running attempt has exactly one task waiting for its exit, which
+    /// meanwhile stores its collected files.
     pub(super) fn watch_exits(&mut self, pod: Option<&Arc<Pod>>) {
         // Prune finished attempts, since a container may keep restarting for years.
         let is_live =
@@ -453,9 +458,18 @@ impl Worker {
                 .map(|(container, _)| container);
             let log =
                 pod.map(|pod| context.paths.log(pod, &container, attempt)).unwrap_or_default();
+            let collecting = pod.filter(|pod| spec::collects_files(pod, &container)).cloned();
             self.spawn_abortable(async move {
-                let exit =
-                    exit::wait_with_message(&context, &id, container_spec.as_ref(), &log).await;
+                let store_files = match &collecting {
+                    Some(pod) => outbox::serve(&context, pod).boxed(),
+                    None => std::future::pending::<Infallible>().boxed(),
+                };
+                let container_spec = container_spec.as_ref();
+                let exit = tokio::select! {
+                    biased;
+                    exit = exit::wait_with_message(&context, &id, container_spec, &log) => exit,
+                    never = store_files => match never {},
+                };
                 Observation::State {
                     container,
                     attempt,

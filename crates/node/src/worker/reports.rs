@@ -7,11 +7,12 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::history::Attempt;
+use piecework_api::{files::COLLECT_ANNOTATION, history::Attempt};
 use tokio::time::Instant;
 
 use super::{Worker, batch::BatchRead, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
+    files::outbox,
     history::{
         attempt::{self, ReportedCounts},
         job_pod::{JobPod, find_job_uid},
@@ -24,6 +25,7 @@ use crate::{
     pod::{
         devices,
         observed::{ObservedPod, SandboxState},
+        spec,
         step::PodAction,
         termination::running_attempts,
     },
@@ -153,6 +155,7 @@ impl Worker {
         self.reports.is_saved |= should_save;
         self.reports.is_in_flight = true;
         let context = Arc::clone(&self.context);
+        let last_seen = self.desired.last_seen().cloned();
         self.critical.spawn(async move {
             let saved = Arc::clone(&job_pod);
             if should_save && let Ok(Err(error)) = disk::run_blocking(move || saved.save()).await {
@@ -161,7 +164,14 @@ impl Worker {
             let find_log = |attempt: &Attempt| {
                 build_log_path(&job_pod.log_directory, &attempt.container, attempt.restart)
             };
-            for attempt in attempts {
+            for mut attempt in attempts {
+                if last_seen
+                    .as_ref()
+                    .is_some_and(|pod| spec::collects_files(pod, &attempt.container))
+                {
+                    attempt.files =
+                        outbox::find_stored(&context.paths.batch(&job_pod.uid), attempt.restart);
+                }
                 let log = find_log(&attempt);
                 context.history.report(job_pod.build_report(attempt), log).await;
             }
@@ -184,7 +194,9 @@ impl Worker {
         actions: &mut Vec<PodAction>,
         now: Instant,
     ) -> Option<Instant> {
-        let has_batch = self.reports.job_pod.as_ref()?.batch_container.is_some();
+        let collects = |pod: &Arc<Pod>| spec::find_annotation(pod, COLLECT_ANNOTATION).is_some();
+        let has_results = self.reports.job_pod.as_ref()?.batch_container.is_some()
+            || self.desired.last_seen().is_some_and(collects);
         // Removing the sandbox of a force-deleted Pod would kill its containers without recording
         // their exits.
         let is_running = running_attempts(&self.observed).next().is_some();
@@ -200,8 +212,8 @@ impl Worker {
         actions.retain(|action| match action {
             PodAction::RemoveSandbox => !is_in_flight && deadline.is_none(),
             PodAction::Discard => !is_in_flight && !is_running,
-            // The journal is removed with the volumes.
-            PodAction::RemoveVolumes if has_batch => !is_in_flight,
+            // The journal and the receipt are removed with the volumes.
+            PodAction::RemoveVolumes if has_results => !is_in_flight,
             // A restart prunes earlier logs, and a new sandbox has no exit records.
             PodAction::StartContainer { attempt: 1.., .. }
             | PodAction::CreateSandbox

@@ -322,7 +322,9 @@ async fn try_start(
         volumes.run_blocking(account.as_ref(), prepare).await.map_err(create_error)?
     }?;
     runtime_spec.host = host;
-    launch::prepare(context, &inputs, &mut runtime_spec).await.map_err(create_error)?;
+    launch::prepare(context, &inputs, account.as_ref(), &mut runtime_spec)
+        .await
+        .map_err(create_error)?;
     if account.is_some() {
         confinement::forbid_chown(&mut runtime_spec);
     }

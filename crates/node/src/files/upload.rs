@@ -1,0 +1,54 @@
+//! Brings a Pod's upload to the node.
+
+use std::{fs, io, path::PathBuf};
+
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::files::UPLOAD_ANNOTATION;
+use piecework_content::Digest;
+use piecework_snapshot::{Error, Result};
+
+use super::{open_store, retry, upload_cache::CachedUpload};
+use crate::{
+    context::Context,
+    host::disk,
+    pod::{observed::PodEviction, spec::find_annotation},
+};
+
+/// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
+pub async fn prefetch(context: &Context, pod: &Pod) {
+    if let Err(error) = retry(context, pod, "fetch the upload", || fetch(context, pod)).await {
+        let eviction = PodEviction { message: describe(context, &error), by_pressure: false };
+        context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
+        std::future::pending().await
+    }
+}
+
+/// Makes `path` a hard link to the Pod's upload, which keeps that in the cache. Returns `false` if
+/// the Pod has none.
+///
+/// # Errors
+///
+/// Fails if the upload cannot be fetched or linked.
+pub async fn link(context: &Context, pod: &Pod, path: PathBuf) -> Result<bool, String> {
+    let upload = fetch(context, pod).await.map_err(|error| describe(context, &error))?;
+    let Some(upload) = upload else { return Ok(false) };
+    let create = move || match fs::hard_link(upload.path(), &path) {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            Err(format!("failed to link the upload to {}: {error}", path.display()))
+        }
+        _ => Ok(true),
+    };
+    disk::run_blocking(create).await.flatten()
+}
+
+async fn fetch(context: &Context, pod: &Pod) -> Result<Option<CachedUpload>> {
+    let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) else { return Ok(None) };
+    let root: Digest = text.parse()?;
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let store = open_store(context, pod);
+    context.uploads.fetch(&store, namespace, &root).await.map(Some)
+}
+
+fn describe(context: &Context, error: &Error) -> String {
+    format!("node {} cannot fetch the upload: {error}", context.facts.node_name)
+}

@@ -1,0 +1,173 @@
+//! The node's copies of uploads: one read-only bundle for each namespace and snapshot.
+//!
+//! A bundle gets its name only when it is whole and synced. It is in use while a task holds its
+//! lock or a Pod has a hard link to it.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    fs::{self, Permissions},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+    sync::{Arc, Weak},
+};
+
+use piecework_content::{BlobStore, Digest};
+use piecework_snapshot::{Error, Result, Snapshot};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::{
+    host::disk,
+    limits::{MAX_UNUSED_UPLOAD_BYTES, MAX_UNUSED_UPLOADS},
+};
+
+/// The subdirectory for bundles that are being fetched.
+const INCOMPLETE: &str = "incomplete";
+
+/// Clones share state.
+#[derive(Clone)]
+pub struct UploadCache {
+    directory: PathBuf,
+    locks: Arc<parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<PathBuf>>>>>,
+}
+
+/// A locked bundle.
+pub struct CachedUpload(OwnedMutexGuard<PathBuf>);
+
+impl CachedUpload {
+    /// Returns the bundle's file.
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl UploadCache {
+    /// Removes what an earlier agent was fetching into `directory`, which need not exist.
+    pub fn open(directory: PathBuf) -> Self {
+        let _ = fs::remove_dir_all(directory.join(INCOMPLETE));
+        Self { directory, locks: Arc::default() }
+    }
+
+    /// Returns the snapshot `root` of `namespace`. Concurrent calls share one download.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the snapshot is unavailable or invalid, or does not fit on the disk.
+    pub async fn fetch(
+        &self,
+        store: &dyn BlobStore,
+        namespace: &str,
+        root: &Digest,
+    ) -> Result<CachedUpload> {
+        let path = self.directory.join(Digest::of(format!("{namespace}/{root}").as_bytes()).hex());
+        let upload = CachedUpload(self.find_lock(&path).lock_owned().await);
+        if path.exists() {
+            return Ok(upload);
+        }
+        let snapshot = Snapshot::load(store, root).await?;
+        let (cache, size) = (self.clone(), snapshot.size());
+        let create = move || -> io::Result<_> {
+            let incomplete = cache.directory.join(INCOMPLETE);
+            fs::create_dir_all(&incomplete)?;
+            cache.make_room(size)?;
+            let temporary = tempfile::NamedTempFile::new_in(incomplete)?;
+            Ok((temporary.as_file().try_clone()?, temporary))
+        };
+        let (file, temporary) = self.run_blocking(create).await?;
+        snapshot.write_bundle(store, file).await?;
+        let publish = move || -> io::Result<_> {
+            temporary.as_file().set_permissions(Permissions::from_mode(0o444))?;
+            temporary.as_file().sync_all()?;
+            temporary.persist(path)?;
+            Ok(upload)
+        };
+        let upload = self.run_blocking(publish).await?;
+        tracing::info!(namespace, %root, size, "fetched an upload");
+        Ok(upload)
+    }
+
+    /// Removes the least recently used bundles until at most `max_bytes` are unused. Blocking.
+    pub fn trim(&self, max_bytes: u64) {
+        let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
+        let mut unused = Vec::from_iter(entries.filter_map(|entry| {
+            let path = self.find_lock(&entry.path()).try_lock_owned().ok()?;
+            let file = entry.metadata().ok()?;
+            (file.is_file() && file.nlink() == 1).then_some((path, file))
+        }));
+        // Removing a Pod's link updates this time.
+        unused.sort_by_key(|(_, file)| Reverse((file.ctime(), file.ctime_nsec())));
+        let mut bytes = 0;
+        for (position, (path, file)) in unused.into_iter().enumerate() {
+            bytes += file.len();
+            if (bytes > max_bytes || position >= MAX_UNUSED_UPLOADS)
+                && let Err(error) = fs::remove_file(&*path)
+            {
+                tracing::warn!(path = %path.display(), %error, "failed to remove an upload");
+            }
+        }
+    }
+
+    /// Checks for space for the bundle and one item's copy, since no quota limits their size.
+    fn make_room(&self, size: u64) -> io::Result<()> {
+        for max_bytes in [MAX_UNUSED_UPLOAD_BYTES, 0] {
+            self.trim(max_bytes);
+            let space = rustix::fs::statvfs(&self.directory)?;
+            if space.f_bavail.saturating_mul(space.f_frsize) >= 2 * size {
+                return Ok(());
+            }
+        }
+        let message = format!("the upload needs {} bytes of free space", 2 * size);
+        Err(io::Error::new(io::ErrorKind::StorageFull, message))
+    }
+
+    fn find_lock(&self, path: &Path) -> Arc<Mutex<PathBuf>> {
+        let mut locks = self.locks.lock();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        let known = locks.get(path).and_then(Weak::upgrade);
+        let lock = known.unwrap_or_else(|| Arc::new(Mutex::new(path.to_owned())));
+        locks.insert(path.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let result = disk::run_blocking(work).await.map_err(io::Error::other).flatten();
+        result.map_err(|error| Error::Write(self.directory.clone(), error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use piecework_content::Bucket;
+    use piecework_snapshot::{Selection, store};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn fetches_once_per_namespace_and_keeps_what_is_in_use() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("file"), "text").unwrap();
+        let (full, empty) = (Bucket::in_memory(), Bucket::in_memory());
+        let files = Selection::all(directory.path()).unwrap();
+        let root = store(&files, &full, &|_, _| {}).await.unwrap().root;
+        let cache = UploadCache::open(directory.path().join("cache"));
+        let is_found = async |blobs: &Bucket, namespace: &str| {
+            cache.fetch(blobs, namespace, &root).await.is_ok()
+        };
+
+        assert_eq!(tokio::join!(is_found(&full, "a"), is_found(&empty, "a")), (true, true));
+        assert!(!is_found(&empty, "b").await);
+
+        let link = directory.path().join("link");
+        fs::hard_link(cache.fetch(&empty, "a", &root).await.unwrap().path(), &link).unwrap();
+        cache.trim(0);
+        assert!(is_found(&empty, "a").await);
+        fs::remove_file(link).unwrap();
+        cache.trim(0);
+        assert!(!is_found(&empty, "a").await);
+    }
+}

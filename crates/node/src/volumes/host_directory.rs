@@ -1,0 +1,76 @@
+//! The temporary directory of a host process, whose user cannot enter the data directory.
+//!
+//! Its path is recorded with the Pod's volumes before the runner creates it, so it is removed even
+//! after a crash. The functions block.
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use piecework_fs::{Durability, remove_own_tree, write_atomic};
+use piecework_runtime::account::{PodAccount, run_as};
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+
+/// The names of volumes have no dots.
+const RECORD_FILE: &str = "host-directory.json";
+
+#[derive(Serialize, Deserialize)]
+struct DirectoryRecord {
+    path: PathBuf,
+    account: Option<PodAccount>,
+}
+
+/// Returns a path that other users cannot predict, for the Pod whose directory is `volumes`.
+///
+/// # Errors
+///
+/// Fails if it cannot be recorded.
+pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBuf> {
+    if let Some(record) = load(volumes) {
+        return Ok(record.path);
+    }
+    let random = fs::read_to_string("/proc/sys/kernel/random/uuid")?;
+    let path = find_parent().canonicalize()?.join(format!("piecework-item-{}", random.trim()));
+    let record = DirectoryRecord { path, account };
+    let json = serde_json::to_vec(&record)?;
+    write_atomic(&volumes.join(RECORD_FILE), &json, 0o600, Durability::Synced)?;
+    Ok(record.path)
+}
+
+/// Removes the directory, if there is one, with no more than its user's permissions. A failure is
+/// only logged, because that user could otherwise keep the Pod from ending.
+pub fn remove(volumes: &Path) {
+    let Some(DirectoryRecord { path, account }) = load(volumes) else { return };
+    let user = account.or_else(|| {
+        let found =
+            path.symlink_metadata().ok().filter(|found| found.uid() != geteuid().as_raw())?;
+        let (uid, gid) = (found.uid(), found.gid());
+        Some(PodAccount { name: String::new(), uid, gid, groups: Vec::new() })
+    });
+    if let Err(error) = run_as(user.as_ref(), || remove_own_tree(&path)).flatten()
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "failed to remove a working directory");
+    }
+}
+
+/// Prefers `/var/tmp` to `/tmp`, which is often in memory.
+fn find_parent() -> PathBuf {
+    let is_usable = |path: &PathBuf| {
+        // Root starts processes for all users, and may have a private `TMPDIR`.
+        path.metadata().is_ok_and(|found| !geteuid().is_root() || found.mode() & 0o1003 == 0o1003)
+    };
+    let configured = std::env::var_os("TMPDIR").map(PathBuf::from);
+    configured
+        .into_iter()
+        .chain([PathBuf::from("/var/tmp")])
+        .find(is_usable)
+        .unwrap_or_else(|| "/tmp".into())
+}
+
+fn load(volumes: &Path) -> Option<DirectoryRecord> {
+    serde_json::from_slice(&fs::read(volumes.join(RECORD_FILE)).ok()?).ok()
+}

@@ -1,0 +1,135 @@
+//! The files through which the runner hands an item's collected files to the agent.
+//!
+//! The runner writes a bundle to [`OUTBOX_FILE`] and a new number to [`REQUEST_FILE`], and waits
+//! until [`RECEIPT_FILE`] has that number. The item ends only then, and a restarted agent finds the
+//! request again.
+
+use std::{
+    fs::File,
+    io,
+    os::{fd::AsFd, unix::fs::FileExt},
+    time::Duration,
+};
+
+use nix::sys::{signal::SigSet, signalfd::SignalFd};
+use piecework_content::Digest;
+use piecework_runtime::HostProcess;
+use piecework_snapshot::Selection;
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+};
+
+use crate::{add_path, container_files::PassedFiles};
+
+/// The name of the bundle of collected files.
+pub const OUTBOX_FILE: &str = "outbox";
+/// The name of the file with the number of the latest request.
+pub const REQUEST_FILE: &str = "request";
+/// The name of the file with the number and [`Receipt`] of the last answered request.
+pub const RECEIPT_FILE: &str = "receipt";
+/// The size of those two files. They start as zeros, so that writing them needs no more space.
+pub const SLOT_BYTES: usize = 4096;
+const NUMBER_BYTES: usize = size_of::<u32>();
+/// A reason of this many characters fits even if it consists of JSON escapes.
+const MAX_REASON_LENGTH: usize = 600;
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_millis(200);
+
+/// The root of the stored files, or why they were not stored.
+pub type Receipt = Result<Digest, String>;
+
+/// Returns the number in a request or receipt file, which is 0 at first.
+///
+/// # Errors
+///
+/// Fails if the file is too short or unreadable.
+pub fn read_number(file: &File) -> io::Result<u32> {
+    let mut bytes = [0; NUMBER_BYTES];
+    file.read_exact_at(&mut bytes, 0)?;
+    Ok(u32::from_le_bytes(bytes))
+}
+
+/// Returns the receipt for request `number`, if the file has it.
+///
+/// # Errors
+///
+/// Fails if the file is damaged.
+pub fn read_receipt(file: &File, number: u32) -> io::Result<Option<Receipt>> {
+    if read_number(file)? != number {
+        return Ok(None);
+    }
+    let mut json = [0; SLOT_BYTES - NUMBER_BYTES];
+    file.read_exact_at(&mut json, NUMBER_BYTES as u64)?;
+    Ok(Some(serde_json::from_slice(&json)?))
+}
+
+/// Answers request `number`.
+///
+/// # Errors
+///
+/// Fails if the file cannot be written.
+pub fn write_receipt(file: &File, number: u32, receipt: Receipt) -> io::Result<()> {
+    let receipt: Receipt = receipt.map_err(|text| text.chars().take(MAX_REASON_LENGTH).collect());
+    let mut json = serde_json::to_vec(&receipt)?;
+    json.resize(SLOT_BYTES - NUMBER_BYTES, b' ');
+    file.write_all_at(&json, NUMBER_BYTES as u64)?;
+    // Writing the number last keeps the runner from reading a partial receipt.
+    file.write_all_at(&number.to_le_bytes(), 0)
+}
+
+/// Returns the next pause between two reads of a file, which is about a tenth of the wait so far.
+pub fn lengthen_pause(previous: Duration) -> Duration {
+    (previous + previous / 10).clamp(MIN_PAUSE, MAX_PAUSE)
+}
+
+/// The runner's side of the files.
+pub(crate) struct Outbox {
+    bundle: File,
+    request: File,
+    receipt: File,
+}
+
+impl Outbox {
+    pub fn open(files: &PassedFiles) -> io::Result<Self> {
+        let open = |name: &str| {
+            let path = files.locate(name);
+            let file = File::options().read(true).write(name != RECEIPT_FILE).open(&path);
+            file.map_err(add_path(&path))
+        };
+        Ok(Self {
+            bundle: open(OUTBOX_FILE)?,
+            request: open(REQUEST_FILE)?,
+            receipt: open(RECEIPT_FILE)?,
+        })
+    }
+
+    /// Waits until the agent has stored or refused the files.
+    pub fn send(&self, selection: &Selection, number: u32) -> io::Result<Receipt> {
+        let receipt = match selection.write_bundle(&self.bundle) {
+            Ok(()) => self.request_receipt(number)?,
+            Err(error) => Err(format!("cannot copy them to the node's data directory: {error}")),
+        };
+        self.bundle.set_len(0)?;
+        Ok(receipt)
+    }
+
+    /// A stop signal stays pending, so that the grace period can be used for the transfer.
+    fn request_receipt(&self, number: u32) -> io::Result<Receipt> {
+        self.request.write_all_at(&number.to_le_bytes(), 0)?;
+        let orphaned = SignalFd::new(&SigSet::from_iter([HostProcess::ORPHANED_SIGNAL]))?;
+        let mut pause = Duration::ZERO;
+        loop {
+            if let Some(receipt) = read_receipt(&self.receipt, number)? {
+                return Ok(receipt);
+            }
+            pause = lengthen_pause(pause);
+            let mut sources = [PollFd::from_borrowed_fd(orphaned.as_fd(), PollFlags::IN)];
+            match poll(&mut sources, Timespec::try_from(pause).ok().as_ref()) {
+                Ok(0) | Err(Errno::INTR) => {}
+                Ok(_) => return Err(io::Error::other("its shim has died")),
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! Gives each item a working directory with the uploaded files, and collects its results.
+//!
+//! The runner has the item's permissions, so no link can lead it to anything more.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use piecework_fs::remove_own_tree;
+use piecework_snapshot::{Bundle, Matches, Patterns, Stamp};
+use rustix::{
+    process::geteuid,
+    time::{ClockId, clock_getres},
+};
+use walkdir::{DirEntry, WalkDir};
+
+use crate::{
+    add_path,
+    container_files::PassedFiles,
+    handover::Outbox,
+    journal::{ExitCause, Incident, ItemExit},
+    plan::{PlannedFiles, UPLOAD_FILE},
+    stray_files,
+};
+
+/// The directory that the items of a container use in turn.
+pub struct WorkDirectory<'a> {
+    path: &'a Path,
+    /// Holds nothing else, unless an item writes to `..`.
+    parent: &'a Path,
+    upload: Option<Bundle>,
+    patterns: Patterns,
+    outbox: Option<Outbox>,
+    /// The number of the current item's request to store its files.
+    request: u32,
+    /// The entries as the current item found them, by absolute path.
+    pristine: BTreeMap<PathBuf, Stamp>,
+}
+
+impl<'a> WorkDirectory<'a> {
+    /// Opens the agent's files. On the host, also creates the private parent directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file is missing, or if the parent cannot be created.
+    pub fn open(plan: &'a PlannedFiles, files: &PassedFiles) -> io::Result<Self> {
+        let parent = plan.directory.parent().ok_or(io::ErrorKind::InvalidInput)?;
+        // A restarted process finds that of its predecessor.
+        let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
+        if !files.is_in_container() && !parent.symlink_metadata().is_ok_and(is_own) {
+            DirBuilder::new().mode(0o700).create(parent).map_err(add_path(parent))?;
+        }
+        let upload = files.locate(UPLOAD_FILE);
+        let open_upload = || File::open(&upload).and_then(Bundle::open).map_err(add_path(&upload));
+        Ok(Self {
+            path: &plan.directory,
+            parent,
+            upload: plan.has_upload.then(open_upload).transpose()?,
+            patterns: Patterns::new(&plan.patterns).map_err(io::Error::other)?,
+            outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
+            request: plan.restart,
+            pristine: BTreeMap::new(),
+        })
+    }
+
+    /// Makes the directory equal to the upload, and enters it. Only what differs is copied.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be removed or written.
+    pub fn reset(&mut self) -> io::Result<()> {
+        self.request += 1;
+        self.remove_changes()?;
+        let kept = self.pristine.len();
+        fs::create_dir_all(self.path).map_err(add_path(self.path))?;
+        self.pristine.insert(self.path.to_owned(), read_stamp(self.path)?);
+        if let Some(upload) = &self.upload {
+            for (index, entry) in upload.entries().iter().enumerate() {
+                let path = self.path.join(&entry.path);
+                if !self.pristine.contains_key(&path) {
+                    upload.extract(index, &path).map_err(add_path(&path))?;
+                    self.pristine.insert(path.clone(), read_stamp(&path)?);
+                }
+            }
+            if self.pristine.len() > kept {
+                // A change within the same tick of the clock could go unnoticed.
+                let tick = clock_getres(ClockId::RealtimeCoarse);
+                #[allow(clippy::disallowed_methods)] // No event announces the tick.
+                std::thread::sleep(tick.try_into().unwrap_or_default());
+            }
+        }
+        for directory in self.patterns.list_parents() {
+            // If an uploaded file is in the way, the item may replace it.
+            let _ = fs::create_dir_all(self.path.join(directory));
+        }
+        std::env::set_current_dir(self.path).map_err(add_path(self.path))
+    }
+
+    fn remove_changes(&mut self) -> io::Result<()> {
+        let previous = std::mem::take(&mut self.pristine);
+        let mut pending = vec![self.parent.to_owned()];
+        while let Some(directory) = pending.pop() {
+            for entry in fs::read_dir(&directory).map_err(add_path(&directory))? {
+                let path = entry?.path();
+                let now = read_stamp(&path)?;
+                let is_directory = now.mode & libc::S_IFMT == libc::S_IFDIR;
+                let is_same = |old: &Stamp| *old == now || (is_directory && old.mode == now.mode);
+                if previous.get(&path).is_some_and(is_same) {
+                    pending.extend(is_directory.then(|| path.clone()));
+                    self.pristine.insert(path, now);
+                } else {
+                    remove_own_tree(&path)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Has the finished item's files stored, and returns what is missing or left behind.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the agent cannot be asked.
+    pub fn collect(&self, exit: &mut ItemExit) -> io::Result<Vec<Incident>> {
+        let mut incidents = match &self.outbox {
+            Some(outbox) => self.store(outbox, exit)?,
+            None => Vec::new(),
+        };
+        incidents.extend(stray_files::describe_uncollected(self.list_uncollected()));
+        Ok(incidents)
+    }
+
+    fn store(&self, outbox: &Outbox, exit: &mut ItemExit) -> io::Result<Vec<Incident>> {
+        let fail = |cause, message| Incident { cause, message, fails_item: true };
+        let refuse = |reason: String| {
+            fail(ExitCause::FilesNotStored, format!("the item's files were not stored: {reason}"))
+        };
+        let mut is_changed =
+            |path: &Path, now: &Stamp| self.pristine.get(&self.path.join(path)) != Some(now);
+        let Matches { selection, unmatched } =
+            match self.patterns.select(self.path, &mut is_changed) {
+                Ok(matches) => matches,
+                Err(error) => return Ok(vec![refuse(error.to_string())]),
+            };
+        let mut incidents = Vec::new();
+        if !selection.entries().is_empty() {
+            match outbox.send(&selection, self.request)? {
+                Ok(root) => exit.files = Some(root),
+                Err(reason) => incidents.push(refuse(reason)),
+            }
+        }
+        if let Some(first) = selection.skipped.first() {
+            let count = selection.skipped.len();
+            let message = format!("{count} of the item's files cannot be collected: {first}");
+            incidents.push(fail(ExitCause::FilesNotStored, message));
+        }
+        if exit.has_succeeded() && !unmatched.is_empty() {
+            let patterns = unmatched.join("' or '");
+            let message = format!("the item wrote no file that matches --collect '{patterns}'");
+            incidents.push(fail(ExitCause::FilesMissing, message));
+        }
+        Ok(incidents)
+    }
+
+    /// Lists the files that the item has written and no pattern matches, by relative path.
+    fn list_uncollected(&self) -> impl Iterator<Item = PathBuf> {
+        let is_written = |entry: &DirEntry| {
+            let summarize = |stamp: Stamp| (stamp.size, stamp.mtime);
+            entry.file_type().is_file()
+                && self.pristine.get(entry.path()).copied().map(summarize)
+                    != read_stamp(entry.path()).ok().map(summarize)
+        };
+        let entries = WalkDir::new(self.parent).min_depth(1).into_iter();
+        let candidates = entries.filter_entry(|entry| !stray_files::is_cache(entry)).flatten();
+        candidates.filter(is_written).filter_map(|entry| {
+            match entry.path().strip_prefix(self.path) {
+                Ok(path) => (!self.patterns.matches(path)).then(|| path.to_owned()),
+                Err(_) => Some(Path::new("..").join(entry.path().strip_prefix(self.parent).ok()?)),
+            }
+        })
+    }
+}
+
+fn read_stamp(path: &Path) -> io::Result<Stamp> {
+    rustix::fs::lstat(path).map(Stamp::from).map_err(|error| add_path(path)(error.into()))
+}

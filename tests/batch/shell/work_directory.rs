@@ -1,0 +1,98 @@
+//! Each item's working directory, and how its node stores the collected files.
+
+use std::fs;
+
+use piecework_harness::host_test;
+
+use super::{Account, Shell};
+
+#[host_test(Root)]
+fn every_item_starts_with_the_unchanged_upload() {
+    for account in [Account::Root, Account::Rootless] {
+        Shell::with_busybox(account).check(
+            r#"
+            mkdir -p source/data
+            echo a > source/data/changed; echo b > source/data/removed; echo c > source/kept
+            ln -s kept source/link
+            echo '[ "$(cat $PWD/data/* link | xargs)" = "a b c" ]
+                [ "$(ls -A . out | xargs)" = ".: data item kept link out out:" ]
+                echo x > data/changed; rm data/removed; ln -sf / link
+                mkdir -p __pycache__/a; touch __pycache__/a/b; chmod 500 __pycache__/a
+                pwd -P > out/$1' > source/item
+            for mode in {--host,'--image busybox'}\ {,'--batch 2'}; do
+                exits 0 env -C source timeout 60 piecework run $mode --upload . --collect 'out/*' \
+                    --array 0-1 -j1 -- sh -e item {}
+                [ $(grep -c '"data/changed" was not collected' err) = 2 ]
+                [ "$(ls source/out | xargs)" = '0 1' ]
+                [ ! -e "$(dirname $(cat source/out/1))" ]
+                rm -r source/out
+            done
+            "#,
+        );
+    }
+}
+
+#[host_test(Root)]
+fn item_fails_unless_all_its_files_are_stored() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        fails_as() {
+            exits 1 timeout 60 piecework run --name a --image busybox --array 0-0 $batch \
+                --collect 'r/*' --collect log --timeout 2s -- sh -c "echo text > log; $2"
+            piecework history a -o json > attempts
+            grep $1 attempts
+            grep '"files"' attempts
+        }
+        for batch in '--batch 2' ''; do
+            fails_as FilesMissing true
+            grep -F "'r/*'" err
+            fails_as FilesNotStored 'mkfifo r/pipe; ln -s /etc/shadow r/link'
+        done
+        fails_as DeadlineExceeded 'trap "exit 0" TERM; sleep 99 & wait'
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn transfer_resumes_after_the_server_is_killed() {
+    let shell = Shell::new(Account::Root);
+    let start = || shell.start_server(Account::Root, &["--allow-host-processes"]);
+    let mut server = start();
+    fs::write(shell.path("home/work/pid"), server.pid().to_string()).unwrap();
+    shell.check(
+        r#"
+        head -c 100000000 /dev/urandom > original
+        mkdir source; touch source/input
+        for batch in 1 2; do
+            piecework submit --name j$batch --host --cpus 0.1 --array 0-0 --collect copy \
+                --upload source $([ $batch = 1 ] || echo --batch 2) -- timeout 60 sh -c \
+                "cp $PWD/original copy; pwd >> $PWD/ran; until [ -e $PWD/go ]; do sleep 0.01; done"
+        done
+        eventually '[ $(wc -l < ran) = 2 ]'
+        kill -STOP $(cat pid)
+        touch go
+        count() { cat ../data/node/volumes/*/batch.d/$1 | tr -d '\0' | wc -c; }
+        export -f count
+        eventually '[ $(count request) = 2 ]'
+        # The server runs in short steps until it has stored a part of the file.
+        step() { kill -CONT $(cat pid); sleep 0.01; kill -STOP $(cat pid); }
+        export -f step
+        eventually 'step; find ../data -path "*/blobs/*" -size +1M | grep .'
+        [ $(count receipt) = 0 ]
+        "#,
+    );
+    server.kill();
+    let mut server = start();
+    shell.check(
+        r#"
+        for job in j1 j2; do
+            timeout 60 piecework wait job/$job
+            piecework results $job --dir $job
+            cmp original "$(find $job -name copy)"
+        done
+        [ $(wc -l < ran) = 2 ]
+        for directory in $(cat ran); do eventually test ! -e $directory; done
+        "#,
+    );
+    server.stop();
+}
