@@ -1,65 +1,45 @@
-//! Moves files between the bucket and the item's working directory.
+//! Moves bundles of files between the bucket and the runner, as a node agent would.
 
-use std::{
-    collections::BTreeMap,
-    env,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, env, fs::File, io, path::Path, sync::Arc, time::Duration};
 
-use piecework_api::{files::WORK_DIRECTORY, transfer::Transfer};
+use piecework_api::transfer::{DIRECTORY, Transfer};
 use piecework_content::{Bucket, Digest};
-use piecework_runner::journal::ItemExit;
-use piecework_snapshot::{Patterns, Snapshot, Stamp};
+use piecework_runner::{
+    handover::{
+        OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, lengthen_pause, read_number, write_receipt,
+    },
+    plan::UPLOAD_FILE,
+};
+use piecework_snapshot::{Bundle, Snapshot, store_bundle};
 
-/// A working directory that holds the upload.
-pub struct ItemFiles {
-    bucket: Bucket,
-    patterns: Option<Patterns>,
-    uploaded: BTreeMap<PathBuf, Stamp>,
-}
-
-impl ItemFiles {
-    /// Fills the empty working directory.
-    pub async fn restore(transfer: &Transfer) -> anyhow::Result<Self> {
-        let (bucket, directory) = (open_bucket(transfer)?, Path::new(WORK_DIRECTORY));
-        if let Some(root) = &transfer.upload {
-            let snapshot = Snapshot::load(&bucket, &root.parse::<Digest>()?).await?;
-            snapshot.restore(&bucket, directory, &|_, _| {}).await?;
-        }
-        let (patterns, mut uploaded) = (Patterns::new(&transfer.patterns)?, BTreeMap::new());
-        patterns.select(directory, &mut |path, stamp| {
-            uploaded.insert(path.to_owned(), *stamp);
-            false
-        })?;
-        Ok(Self { bucket, patterns: (!transfer.patterns.is_empty()).then_some(patterns), uploaded })
-    }
-
-    /// Stores the collected files and returns their digest. The item fails if any is missing.
-    pub async fn store(&self, exit: &mut ItemExit) -> Option<String> {
-        let patterns = self.patterns.as_ref()?;
-        let mut problems = Vec::new();
-        let storing = async {
-            let found = patterns.select(Path::new(WORK_DIRECTORY), &mut |path, stamp| {
-                self.uploaded.get(path) != Some(stamp)
-            })?;
-            problems.extend(found.unmatched.iter().map(|text| format!("no file matches {text}")));
-            problems.extend(found.selection.skipped.iter().map(ToString::to_string));
-            piecework_snapshot::store(&found.selection, &self.bucket, &|_, _| {}).await
-        };
-        let stored = storing.await;
-        problems.extend(stored.as_ref().err().map(|error| format!("cannot store files: {error}")));
-        if exit.has_succeeded() && !problems.is_empty() {
-            (exit.code, exit.message) = (1, problems.join("; "));
-        }
-        Some(stored.ok()?.root.to_string())
-    }
-}
-
-fn open_bucket(transfer: &Transfer) -> piecework_content::Result<Bucket> {
-    // The container's variables give the Pod its own identity. They must not redirect any keys.
+/// Opens the bucket with the transfer's keys, or else with the Pod's own identity.
+pub fn open_bucket(transfer: &Transfer) -> piecework_content::Result<Bucket> {
+    // The container's variables must not send the keys elsewhere.
     let own = (env::vars_os().filter(|_| !transfer.has_keys()))
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut variables: BTreeMap<String, String> = own.collect();
     variables.extend(transfer.variables.clone());
     Bucket::open_with(&transfer.bucket, variables)
+}
+
+/// Puts the snapshot `root` where the runner expects it.
+pub async fn fetch_upload(bucket: &Bucket, root: &str) -> anyhow::Result<()> {
+    let snapshot = Snapshot::load(bucket, &root.parse::<Digest>()?).await?;
+    let bundle = File::create(Path::new(DIRECTORY).join(UPLOAD_FILE))?;
+    Ok(snapshot.write_bundle(bucket, bundle).await?)
+}
+
+/// Waits for the runner's only request, and returns the root of the files if they were stored.
+pub async fn answer_request(bucket: &Bucket) -> io::Result<Option<Digest>> {
+    let open =
+        |name: &str| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
+    let (requests, mut pause) = (open(REQUEST_FILE)?, Duration::ZERO);
+    while read_number(&requests)? == 0 {
+        pause = lengthen_pause(pause);
+        tokio::time::sleep(pause).await;
+    }
+    let stored = store_bundle(Arc::new(Bundle::open(open(OUTBOX_FILE)?)?), bucket).await;
+    let receipt = stored.map(|stored| stored.root).map_err(|error| error.to_string());
+    write_receipt(&open(RECEIPT_FILE)?, read_number(&requests)?, receipt.clone())?;
+    Ok(receipt.ok())
 }

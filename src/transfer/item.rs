@@ -1,4 +1,4 @@
-//! The first process of the main container: restores the upload, starts the runner, and stores the
+//! The first process of the main container: fetches the upload, starts the runner, and stores the
 //! item's files. It prints nothing, because the log is the item's output.
 
 use std::{
@@ -6,6 +6,8 @@ use std::{
     ffi::OsString,
     fs,
     os::unix::process::{CommandExt, ExitStatusExt},
+    path::Path,
+    pin::pin,
     time::Duration,
 };
 
@@ -20,16 +22,17 @@ use nix::{
 };
 use piecework_api::{
     files::WORK_DIRECTORY,
-    transfer::{RUN_COMMAND, TRANSFER_VARIABLE, Transfer, TransferReport},
+    transfer::{DIRECTORY, RUN_COMMAND, TRANSFER_VARIABLE, Transfer, TransferReport},
 };
 use piecework_runner::{
+    handover::create_files,
     journal::{ExitCause, ItemExit},
-    plan::{PLAN_VARIABLE, Plan},
+    plan::{PLAN_VARIABLE, Plan, PlannedFiles},
 };
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
-    files::ItemFiles,
+    files::{answer_request, fetch_upload, open_bucket},
     install::{CERTIFICATES, build_command},
 };
 
@@ -52,7 +55,7 @@ pub fn run(command: &[OsString]) -> anyhow::Result<u8> {
     prctl::set_dumpable(false)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (code, report) = runtime.block_on(run_with_files(command)).unwrap_or_else(|error| {
-        let reason = Some(ExitCause::StartError.to_reason(1).to_owned());
+        let reason = Some(ExitCause::RunnerFailed.to_reason(1).to_owned());
         (1, TransferReport { files: None, reason, message: format!("{error:#}") })
     });
     runtime.shutdown_background();
@@ -67,16 +70,25 @@ async fn run_with_files(command: &[OsString]) -> anyhow::Result<(u8, TransferRep
     let transfer: Transfer = serde_json::from_str(&env::var(TRANSFER_VARIABLE)?)
         .ok()
         .context("PIECEWORK_TRANSFER_IMAGE does not match the client; use the same version")?;
-    let files = tokio::select! {
-        biased;
-        _ = stops.next() => bail!("the Pod was stopped while it fetched the upload"),
-        files = ItemFiles::restore(&transfer) => {
-            files.with_context(|| format!("cannot fetch the upload from {}", transfer.bucket))?
+    let bucket = open_bucket(&transfer)?;
+    if let Some(root) = &transfer.upload {
+        tokio::select! {
+            biased;
+            _ = stops.next() => bail!("the Pod was stopped while it fetched the upload"),
+            result = fetch_upload(&bucket, root) => {
+                result.with_context(|| format!("cannot fetch the upload from {}", transfer.bucket))?
+            }
         }
+    }
+    create_files(Path::new(DIRECTORY)).with_context(|| format!("cannot write to {DIRECTORY}"))?;
+    let mut running = pin!(supervise(command, &transfer, &mut stops));
+    let (files, ItemExit { cause, code, message, .. }) = tokio::select! {
+        biased;
+        root = answer_request(&bucket) => {
+            (root.context("cannot take the item's files")?.map(String::from), running.await?)
+        }
+        exit = &mut running => (None, exit?),
     };
-    let mut exit = supervise(command, &transfer, &mut stops).await?;
-    let files = files.store(&mut exit).await;
-    let ItemExit { cause, code, message, .. } = exit;
     let reason = (cause != ExitCause::Exited).then(|| cause.to_reason(code.into()).to_owned());
     Ok((code, TransferReport { files, reason, message }))
 }
@@ -90,7 +102,7 @@ fn listen_for_stops() -> anyhow::Result<StopRequests> {
     Ok(stream::select_all(streams).boxed())
 }
 
-/// Runs `command` under the runner, which returns once no process is left to write files.
+/// Runs `command` under the runner, which applies the same rules as on a piecework node.
 async fn supervise(
     command: &[OsString],
     transfer: &Transfer,
@@ -101,10 +113,16 @@ async fn supervise(
         grace_period: Duration::from_secs(transfer.grace_period_seconds),
         stop_signal: Signal::SIGTERM as i32,
         termination_message_path: Some(MESSAGE_PATH.into()),
+        files: Some(PlannedFiles {
+            directory: WORK_DIRECTORY.into(),
+            has_upload: transfer.upload.is_some(),
+            patterns: transfer.patterns.clone(),
+            restart: 0,
+        }),
         ..Plan::default()
     };
     let mut runner = tokio::process::Command::from(build_command(piecework_runner::COMMAND));
-    runner.args(command).current_dir(WORK_DIRECTORY);
+    runner.args(command).env("PWD", WORK_DIRECTORY);
     runner.env(PLAN_VARIABLE, serde_json::to_string(&plan)?).env_remove(TRANSFER_VARIABLE);
     if env::var_os(CERTIFICATES_VARIABLE).is_some_and(|path| path == CERTIFICATES) {
         runner.env_remove(CERTIFICATES_VARIABLE);

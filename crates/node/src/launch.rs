@@ -16,7 +16,7 @@ use piecework_api::{
 };
 use piecework_runner::{
     COMMAND, DIRECTORY,
-    handover::{OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE},
+    handover::{self, OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE},
     install::{PROGRAM_DIRECTORY, install},
     journal::{JOURNAL_FILE, OUTPUT_FILE},
     plan::{
@@ -29,7 +29,7 @@ use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 use crate::{
     batch::{self, output::compute_output_limit},
     context::Context,
-    files::{outbox, upload},
+    files::upload,
     host::disk,
     images::stop_signal,
     limits::MIN_GRACE_SECONDS,
@@ -123,7 +123,7 @@ async fn add_item_files(
     let (paths, uid) = (context.paths.clone(), spec.sandbox.clone());
     let (account, is_host) = (account.cloned(), spec.host.is_some());
     let create = move || -> io::Result<PathBuf> {
-        outbox::create_files(&paths.batch(&uid))?;
+        handover::create_files(&paths.batch(&uid))?;
         if is_host {
             return host_directory::reserve(&paths.volumes(&uid), account);
         }

@@ -5,9 +5,13 @@
 //! request again.
 
 use std::{
-    fs::File,
-    io,
-    os::{fd::AsFd, unix::fs::FileExt},
+    fs::{File, Permissions},
+    io::{self, Write},
+    os::{
+        fd::AsFd,
+        unix::fs::{FileExt, PermissionsExt},
+    },
+    path::Path,
     time::Duration,
 };
 
@@ -38,6 +42,23 @@ const MAX_PAUSE: Duration = Duration::from_millis(200);
 
 /// The root of the stored files, or why they were not stored.
 pub type Receipt = Result<Digest, String>;
+
+/// Creates the files for any container user, unless they exist. Blocking.
+///
+/// # Errors
+///
+/// Fails if a file cannot be written.
+pub fn create_files(directory: &Path) -> io::Result<()> {
+    std::fs::create_dir_all(directory)?;
+    for (name, mode) in [(OUTBOX_FILE, 0o666), (REQUEST_FILE, 0o666), (RECEIPT_FILE, 0o644)] {
+        let mut file = File::options().append(true).create(true).open(directory.join(name))?;
+        file.set_permissions(Permissions::from_mode(mode))?;
+        if name != OUTBOX_FILE && file.metadata()?.len() == 0 {
+            file.write_all(&[0; SLOT_BYTES])?;
+        }
+    }
+    Ok(())
+}
 
 /// Returns the number in a request or receipt file, which is 0 at first.
 ///

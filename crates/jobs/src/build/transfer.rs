@@ -33,10 +33,13 @@ pub(crate) fn wrap(job: &mut Job, image: &str, secret: &str) {
     }));
     let container = main_container_mut(job);
     container.command.get_or_insert_default().splice(..0, build_prefix());
-    container.volume_mounts.get_or_insert_default().extend([
-        VolumeMount { read_only: Some(true), ..build_mount(INSTALLER, DIRECTORY) },
-        build_mount(WORK_VOLUME, WORK_DIRECTORY),
-    ]);
+    // The runner creates the directory itself, so that it belongs to the container's user.
+    let (parent, _) = WORK_DIRECTORY.rsplit_once('/').unwrap_or_default();
+    container.working_dir = Some(parent.into());
+    container
+        .volume_mounts
+        .get_or_insert_default()
+        .extend([build_mount(INSTALLER, DIRECTORY), build_mount(WORK_VOLUME, parent)]);
     let key =
         SecretKeySelector { name: secret.into(), key: TRANSFER_VARIABLE.into(), optional: None };
     let source = EnvVarSource { secret_key_ref: Some(key), ..Default::default() };
@@ -60,6 +63,7 @@ pub(crate) fn remove(job: &mut Job) {
     retain(&mut container.volume_mounts, |mount| is_kept(&mount.name));
     retain(&mut container.env, |variable| variable.name != TRANSFER_VARIABLE);
     container.command = Some(find_command(container).to_vec());
+    container.working_dir = Some(WORK_DIRECTORY.into());
 }
 
 /// Returns a container's command as it was before [`wrap`].
@@ -119,7 +123,12 @@ mod tests {
             "runAsNonRoot": true,
             "seccompProfile": {"type": "RuntimeDefault"},
         });
-        let container = json!({"name": "main", "command": ["./sim"], "securityContext": context});
+        let container = json!({
+            "name": "main",
+            "command": ["./sim"],
+            "workingDir": WORK_DIRECTORY,
+            "securityContext": context,
+        });
         let spec = json!({"template": {"spec": {"containers": [container]}}});
         let original: Job = decode(&json!({"spec": spec})).unwrap();
         let mut job = original.clone();

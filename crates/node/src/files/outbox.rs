@@ -4,41 +4,19 @@
 //! namespace.
 
 use std::{
-    convert::Infallible,
-    fs::{File, Permissions},
-    io::{self, Write},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt},
-    path::Path,
-    sync::Arc,
+    convert::Infallible, fs::File, io, os::unix::fs::OpenOptionsExt, path::Path, sync::Arc,
     time::Duration,
 };
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runner::handover::{
-    OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, Receipt, SLOT_BYTES, lengthen_pause, read_number,
-    read_receipt, write_receipt,
+    OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, Receipt, lengthen_pause, read_number, read_receipt,
+    write_receipt,
 };
 use piecework_snapshot::{Bundle, store_bundle};
 
 use super::{open_store, retry};
 use crate::{batch, context::Context, host::disk, limits::TRANSFER_RETRY_CAP};
-
-/// Creates the files for any container user, unless they exist. Blocking.
-///
-/// # Errors
-///
-/// Fails if a file cannot be written.
-pub fn create_files(directory: &Path) -> io::Result<()> {
-    std::fs::create_dir_all(directory)?;
-    for (name, mode) in [(OUTBOX_FILE, 0o666), (REQUEST_FILE, 0o666), (RECEIPT_FILE, 0o644)] {
-        let mut file = File::options().append(true).create(true).open(directory.join(name))?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        if name != OUTBOX_FILE && file.metadata()?.len() == 0 {
-            file.write_all(&[0; SLOT_BYTES])?;
-        }
-    }
-    Ok(())
-}
 
 /// Returns the root of an item's files if they are the last that were stored. `position` is its
 /// place in the batch, or else its container's restart count. Blocking.
