@@ -25,6 +25,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("scheduler", &["api", "codec"]),
     ("explain", &["api", "reconcile", "scheduler"]),
     ("store", &["telemetry"]),
+    ("content", &["fs", "telemetry", "tls"]),
     ("history", &["api", "codec", "fs", "logs"]),
     (
         "apiserver",
@@ -32,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "accounts",
             "api",
             "codec",
+            "content",
             "explain",
             "fairness",
             "fs",

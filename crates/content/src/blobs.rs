@@ -1,6 +1,6 @@
 //! The blobs of one namespace, wherever they are kept.
 
-use std::io;
+use std::{io, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -13,6 +13,8 @@ use crate::{Digest, Error, Hasher, Result};
 
 /// Files are read in pieces of this size.
 const CHUNK_BYTES: usize = 256 << 10;
+/// How long a transfer may make no progress.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The bytes of a blob. `Error::from` recovers the [`Error`] of a store from a failed item.
 pub type BlobStream = BoxStream<'static, io::Result<Bytes>>;
@@ -122,6 +124,17 @@ pub(crate) fn verify(digest: Digest, size: u64, source: BlobStream) -> BlobStrea
             return Err(mismatch());
         }
         Ok(last.map(|chunk| (chunk, None)))
+    })
+    .fuse()
+    .boxed()
+}
+
+/// Fails with [`Error::Unavailable`] if `source` keeps its reader waiting for [`IDLE_TIMEOUT`].
+pub(crate) fn fail_when_idle(source: BlobStream) -> BlobStream {
+    stream::try_unfold(source, |mut source| async move {
+        let next = tokio::time::timeout(IDLE_TIMEOUT, source.try_next()).await;
+        let stalled = |_| Error::Unavailable(format!("the transfer stalled for {IDLE_TIMEOUT:?}"));
+        io::Result::Ok(next.map_err(stalled)??.map(|chunk| (chunk, source)))
     })
     .boxed()
 }

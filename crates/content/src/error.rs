@@ -58,3 +58,24 @@ impl From<Error> for io::Error {
         }
     }
 }
+
+impl From<object_store::Error> for Error {
+    fn from(error: object_store::Error) -> Self {
+        use io::ErrorKind::{QuotaExceeded, StorageFull};
+        use object_store::Error::{NotFound, PermissionDenied, Unauthenticated};
+
+        let first: &(dyn std::error::Error + 'static) = &error;
+        let message = format!("content store: {}", piecework_telemetry::format_error_chain(first));
+        let is_full = std::iter::successors(Some(first), |&cause| cause.source())
+            .filter_map(|cause| cause.downcast_ref::<io::Error>())
+            .any(|cause| matches!(cause.kind(), StorageFull | QuotaExceeded));
+        match error {
+            // Callers expect missing objects, so this `NotFound` is about the bucket.
+            NotFound { .. } | PermissionDenied { .. } | Unauthenticated { .. } => {
+                Self::Refused(message)
+            }
+            _ if is_full => Self::Full(message),
+            _ => Self::Unavailable(message),
+        }
+    }
+}

@@ -1,15 +1,30 @@
 //! A content-addressed store for images, uploads and collected files (spec/content.md, ADR 0060).
 //!
+//! Clients use a [`BlobStore`]: [`ApiBlobs`] for a server, or a [`Bucket`] directly. A server keeps
+//! a [`Repository`] for each namespace, which adds tags, a quota and garbage collection.
+//!
 //! A blob becomes visible only when it is whole and matches its digest.
 
+pub mod api;
 mod blobs;
+mod bucket;
 mod digest;
 mod error;
+mod garbage;
+mod quota;
+mod repository;
 mod root;
+mod s3;
 mod tag;
+#[cfg(test)]
+mod tests;
 
-pub use blobs::{Blob, BlobStore, BlobStream, Limits, stream_bytes, stream_file};
+pub use api::ApiBlobs;
+pub use blobs::{Blob, BlobStore, BlobStream, IDLE_TIMEOUT, Limits, stream_bytes, stream_file};
+pub use bucket::{Bucket, Entry};
 pub use digest::{Digest, Hasher};
 pub use error::{Error, Result};
+pub use garbage::Collection;
+pub use repository::Repository;
 pub use root::{MAX_ROOT_BYTES, check_root, read_root};
 pub use tag::Tag;

@@ -1,0 +1,233 @@
+//! The messages of the content API, and its client (spec/content.md).
+
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt, future::ready};
+use http::{Method, Request, Response, header::CONTENT_LENGTH};
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
+use kube::client::Body;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::{sync::Notify, time::timeout};
+
+use crate::{
+    Blob, BlobStore, BlobStream, Digest, Error, Limits, Result, Tag,
+    blobs::{collect, fail_when_idle, verify},
+};
+
+/// The `reason` of a 404 for a missing blob, tag or namespace. Any other means that the server does
+/// not have this API.
+pub const NOT_FOUND_REASON: &str = "ContentNotFound";
+/// The `reason` for an upload that does not match its digest or size.
+pub const MISMATCH_REASON: &str = "ContentMismatch";
+/// Keeps a request below the server's limit on bodies.
+const DIGESTS_PER_REQUEST: usize = 20_000;
+/// How long a request may neither send nor receive. An upload can wait for its turn.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A list of digests or tags.
+#[derive(Serialize, Deserialize)]
+pub struct List<T> {
+    pub items: Vec<T>,
+}
+
+/// Sets a [`Tag`].
+#[derive(Serialize, Deserialize)]
+pub struct TagRequest {
+    pub name: String,
+    pub root: Digest,
+}
+
+/// The content of one namespace on a server.
+///
+/// # Errors
+///
+/// Every request can fail with [`Error::Unavailable`], [`Error::Refused`] or
+/// [`Error::Unsupported`]. A transfer is not repeated.
+#[derive(Clone)]
+pub struct ApiBlobs {
+    client: kube::Client,
+    namespace: String,
+}
+
+/// The `Status` of a failed request.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Rejection {
+    code: u16,
+    reason: String,
+    message: Option<String>,
+}
+
+impl From<Rejection> for Error {
+    fn from(Rejection { code, reason, message }: Rejection) -> Self {
+        let message = message.unwrap_or_else(|| format!("the content API responded with {code}"));
+        match code {
+            404 if reason != NOT_FOUND_REASON => Self::Unsupported,
+            400 | 413 => Self::Invalid(message),
+            507 => Self::Full(message),
+            408 | 429 | 500.. => Self::Unavailable(message),
+            _ => Self::Refused(message),
+        }
+    }
+}
+
+type Reply = Result<Response<Body>, Rejection>;
+
+#[allow(clippy::missing_errors_doc, reason = "documented on the type")]
+impl ApiBlobs {
+    /// Uses the server and the credentials of `client`.
+    pub fn new(client: kube::Client, namespace: &str) -> Self {
+        Self { client, namespace: namespace.to_owned() }
+    }
+
+    /// Lists the tags by name.
+    pub async fn list_tags(&self) -> Result<Vec<Tag>> {
+        let response = self.send(Method::GET, "tags", Body::empty()).await??;
+        Ok(decode::<List<Tag>>(response).await?.items)
+    }
+
+    /// Returns a tag, if it exists.
+    pub async fn get_tag(&self, name: &str) -> Result<Option<Tag>> {
+        let found = self.find(Method::GET, "tags", Tag::compute_id(name)).await?;
+        let Some(response) = found else { return Ok(None) };
+        decode(response).await
+    }
+
+    /// Creates or replaces a tag. The root and its blobs must be stored.
+    pub async fn set_tag(&self, name: &str, root: &Digest) -> Result<()> {
+        let body = encode(&TagRequest { name: name.to_owned(), root: *root })?;
+        self.send(Method::POST, "tags", body).await??;
+        Ok(())
+    }
+
+    /// Removes a tag, and returns whether it existed.
+    pub async fn delete_tag(&self, name: &str) -> Result<bool> {
+        Ok(self.find(Method::DELETE, "tags", Tag::compute_id(name)).await?.is_some())
+    }
+
+    async fn find(
+        &self,
+        method: Method,
+        resource: &str,
+        name: Digest,
+    ) -> Result<Option<Response<Body>>> {
+        match self.send(method, &format!("{resource}/{name}"), Body::empty()).await? {
+            Err(rejection) if rejection.reason == NOT_FOUND_REASON => Ok(None),
+            reply => Ok(Some(reply?)),
+        }
+    }
+
+    async fn send(&self, method: Method, path: &str, body: Body) -> Result<Reply> {
+        self.send_with_progress(method, path, body, &Notify::new()).await
+    }
+
+    async fn send_with_progress(
+        &self,
+        method: Method,
+        path: &str,
+        body: Body,
+        progress: &Notify,
+    ) -> Result<Reply> {
+        let namespace = &self.namespace;
+        if !namespace.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return Err(Error::Invalid(format!("{namespace:?} is not a valid namespace")));
+        }
+        let uri = format!("/apis/piecework.dev/v1/namespaces/{namespace}/{path}");
+        let request = Request::builder().method(method).uri(uri).body(body);
+        let request = request.map_err(describe_failure)?;
+        let stall = async { while timeout(RESPONSE_TIMEOUT, progress.notified()).await.is_ok() {} };
+        let response = tokio::select! {
+            biased;
+            response = self.client.send(request) => response.map_err(describe_failure)?,
+            () = stall => return Err(describe_failure(io::Error::from(io::ErrorKind::TimedOut))),
+        };
+        if response.status().is_success() {
+            return Ok(Ok(response));
+        }
+        let code = response.status().as_u16();
+        Ok(Err(Rejection { code, ..decode::<Rejection>(response).await.unwrap_or_default() }))
+    }
+}
+
+#[async_trait]
+impl BlobStore for ApiBlobs {
+    async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
+        let mut missing = Vec::new();
+        for chunk in digests.chunks(DIGESTS_PER_REQUEST) {
+            let body = encode(&List { items: chunk.to_vec() })?;
+            let response = self.send(Method::POST, "blobs", body).await??;
+            missing.extend(decode::<List<Digest>>(response).await?.items);
+        }
+        let mut seen = BTreeSet::new();
+        missing.retain(|digest| seen.insert(*digest));
+        Ok(missing)
+    }
+
+    async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()> {
+        let progress = Arc::new(Notify::new());
+        // The transport would report a failure of the source as one of the server.
+        let source_error = Arc::new(Mutex::new(None::<io::Error>));
+        let (notifier, slot) = (progress.clone(), source_error.clone());
+        let stream: BlobStream = Box::pin(stream.map(move |chunk| {
+            notifier.notify_one();
+            chunk.map_err(|error| io::Error::from(slot.lock().insert(error).kind()))
+        }));
+        let path = format!("blobs/{digest}?size={size}");
+        let body = wrap_stream(stream).send(Request::new(Body::empty())).await;
+        let body = body.map_err(describe_failure)?.into_body();
+        let reply = self.send_with_progress(Method::PUT, &path, body, &progress).await;
+        if let Some(error) = source_error.lock().take() {
+            return Err(error.into());
+        }
+        match reply? {
+            Ok(_) => Ok(()),
+            Err(rejection) if rejection.reason == MISMATCH_REASON => Err(Error::Mismatch(*digest)),
+            Err(rejection) => Err(rejection.into()),
+        }
+    }
+
+    async fn get(&self, digest: &Digest) -> Result<Blob> {
+        let found = self.find(Method::GET, "blobs", *digest).await?;
+        let response = found.ok_or(Error::NotFound(*digest))?;
+        let length = response.headers().get(CONTENT_LENGTH);
+        let size = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+        let size = size.ok_or_else(|| Error::Invalid(format!("{digest} came without its size")))?;
+        Ok(Blob { size, stream: verify(*digest, size, stream_body(response)) })
+    }
+
+    async fn limits(&self) -> Result<Limits> {
+        let response = self.send(Method::GET, "blobs", Body::empty()).await??;
+        decode(response).await
+    }
+}
+
+/// Returns a client whose only response has `stream` as its body. kube can send a streaming
+/// [`Body`], but has no other way to construct one.
+fn wrap_stream(stream: BlobStream) -> kube::Client {
+    let mut response = Some(Response::new(StreamBody::new(stream.map_ok(Frame::data))));
+    let respond = move |_: Request<Body>| ready(response.take().ok_or("the stream was taken"));
+    kube::Client::new(tower::service_fn(respond), "")
+}
+
+fn stream_body(response: Response<Body>) -> BlobStream {
+    let chunks = response.into_body().into_data_stream();
+    fail_when_idle(Box::pin(
+        chunks.map(|chunk| chunk.map_err(|error| io::Error::from(describe_failure(error)))),
+    ))
+}
+
+fn encode(message: &impl Serialize) -> Result<Body> {
+    Ok(serde_json::to_vec(message).map_err(io::Error::from)?.into())
+}
+
+async fn decode<T: DeserializeOwned>(response: Response<Body>) -> Result<T> {
+    serde_json::from_slice(&collect(stream_body(response)).await?).map_err(describe_failure)
+}
+
+fn describe_failure(error: impl std::error::Error) -> Error {
+    let causes = piecework_telemetry::format_error_chain(&error);
+    Error::Unavailable(format!("a request to the content store failed: {causes}"))
+}

@@ -1,0 +1,318 @@
+//! Blobs and small named objects in a directory or an S3 bucket. Writes are atomic and durable.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, future::try_join, stream};
+use jiff::Timestamp;
+use object_store::{
+    GetResultPayload, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
+    local::LocalFileSystem, memory::InMemory, path::Path as ObjectPath,
+};
+use tokio::io::{AsyncRead, AsyncReadExt};
+use tokio_util::io::StreamReader;
+
+use crate::{
+    Blob, BlobStore, BlobStream, Digest, Error, Limits, Result,
+    blobs::{collect, fail_when_idle, verify},
+    s3, stream_file,
+};
+
+pub(crate) const BLOBS: &str = "blobs";
+/// How many small requests one operation has in flight.
+pub(crate) const CONCURRENCY: usize = 16;
+/// With more digests than this, one listing is cheaper than a request for each.
+const MAX_SINGLE_LOOKUPS: usize = 500;
+const FILE_PART_BYTES: u64 = 1 << 20;
+/// S3 takes up to 10,000 parts of at least 5 MiB.
+const S3_PART_BYTES: u64 = 5 << 20;
+const S3_MAX_PARTS: u64 = 10_000;
+/// Blobs leave this much of a disk, or a twentieth of a small one, to the server's other data.
+const MAX_DISK_RESERVE_BYTES: u64 = 1 << 30;
+
+/// A directory or a prefix of an S3 bucket. Clones are cheap.
+///
+/// Keys have the form `a/b/c`. Those below `blobs` belong to the [`BlobStore`].
+///
+/// # Errors
+///
+/// Requests can fail with [`Error::Unavailable`] or [`Error::Refused`], and writes also with
+/// [`Error::Full`].
+#[derive(Clone)]
+pub struct Bucket {
+    backend: Backend,
+    prefix: ObjectPath,
+}
+
+#[derive(Clone)]
+enum Backend {
+    /// Created by the first write.
+    Directory(PathBuf),
+    Service(Arc<dyn ObjectStore>),
+}
+
+/// An object in a [`Bucket`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    /// The last part of the key.
+    pub name: String,
+    /// The length in bytes.
+    pub size: u64,
+    /// When it was written, by the bucket's clock.
+    pub modified: Timestamp,
+}
+
+impl From<ObjectMeta> for Entry {
+    fn from(object: ObjectMeta) -> Self {
+        let modified = Timestamp::from_microsecond(object.last_modified.timestamp_micros());
+        Self {
+            name: object.location.filename().unwrap_or_default().to_owned(),
+            size: object.size,
+            modified: modified.unwrap_or(Timestamp::MAX),
+        }
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "documented on the type")]
+impl Bucket {
+    /// Like [`Self::open_with`], with the variables of this process.
+    pub fn open(location: &str) -> Result<Self> {
+        let variables = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+        Self::open_with(location, variables)
+    }
+
+    /// Opens a directory, or `s3://BUCKET/PREFIX` with the usual `AWS_*` variables. Sends no
+    /// request. Fails with [`Error::Invalid`] if the location or a variable is malformed.
+    pub fn open_with(
+        location: &str,
+        variables: impl IntoIterator<Item = (String, String)>,
+    ) -> Result<Self> {
+        let reject = |reason: &str| Error::Invalid(format!("cannot use {location}: {reason}"));
+        let Some((scheme, rest)) = location.split_once("://") else {
+            return Ok(Self::directory(Path::new(location)));
+        };
+        let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        if scheme != "s3" || name.is_empty() {
+            return Err(reject("expected s3://BUCKET/PREFIX"));
+        }
+        let prefix = ObjectPath::parse(prefix).map_err(|error| reject(&error.to_string()))?;
+        let service = s3::connect(name, variables.into_iter().collect())
+            .map_err(|error| reject(&error.to_string()))?;
+        Ok(Self { backend: Backend::Service(Arc::new(service)), prefix })
+    }
+
+    /// Uses a directory, which the first write creates with mode 0700.
+    pub fn directory(path: &Path) -> Self {
+        Self { backend: Backend::Directory(path.to_owned()), prefix: ObjectPath::default() }
+    }
+
+    /// Creates an empty bucket for tests.
+    pub fn in_memory() -> Self {
+        Self { backend: Backend::Service(Arc::new(InMemory::new())), prefix: ObjectPath::default() }
+    }
+
+    /// Returns the part of this bucket below `directory`.
+    #[must_use]
+    pub fn child(&self, directory: &str) -> Self {
+        Self { backend: self.backend.clone(), prefix: self.locate(directory) }
+    }
+
+    /// Creates or replaces an object.
+    pub async fn write(&self, key: &str, bytes: Bytes) -> Result<()> {
+        self.connect_for_writing()?.put(&self.locate(key), bytes.into()).await?;
+        Ok(())
+    }
+
+    /// Reads an object into memory, if it exists.
+    pub async fn read(&self, key: &str) -> Result<Option<Bytes>> {
+        let found = allow_missing(self.connect()?.get(&self.locate(key)).await)?;
+        let Some(object) = found else { return Ok(None) };
+        Ok(Some(object.bytes().await?))
+    }
+
+    /// Describes an object, if it exists.
+    pub async fn find(&self, key: &str) -> Result<Option<Entry>> {
+        Ok(allow_missing(self.connect()?.head(&self.locate(key)).await)?.map(Entry::from))
+    }
+
+    /// Lists the objects directly in `directory`, in no particular order.
+    pub async fn list(&self, directory: &str) -> Result<Vec<Entry>> {
+        let listing = self.connect()?.list_with_delimiter(Some(&self.locate(directory))).await?;
+        Ok(listing.objects.into_iter().map(Entry::from).collect())
+    }
+
+    /// Lists the names of the directories at the top of this bucket.
+    pub async fn list_children(&self) -> Result<Vec<String>> {
+        let listing = self.connect()?.list_with_delimiter(Some(&self.prefix)).await?;
+        let names = listing.common_prefixes.iter().filter_map(ObjectPath::filename);
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Removes an object, if it exists.
+    pub async fn delete(&self, key: &str) -> Result<()> {
+        allow_missing(self.connect()?.delete(&self.locate(key)).await).map(drop)
+    }
+
+    /// Removes the partial files in `directory` that nobody has written since `cutoff`.
+    pub(crate) async fn remove_partial(&self, directory: &str, cutoff: Timestamp) -> Result<()> {
+        let Backend::Directory(root) = &self.backend else { return Ok(()) };
+        let path = root.join(self.locate(directory).to_string());
+        let Ok(mut files) = tokio::fs::read_dir(path).await else { return Ok(()) };
+        while let Some(file) = files.next_entry().await? {
+            // object_store writes to `NAME#NUMBER`, and omits such files from its listings.
+            if file.file_name().as_encoded_bytes().contains(&b'#')
+                && let Ok(metadata) = file.metadata().await
+                && metadata.modified()? < std::time::SystemTime::from(cutoff)
+            {
+                tokio::fs::remove_file(file.path()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Escapes each part of `key`, so that it cannot leave the prefix.
+    fn locate(&self, key: &str) -> ObjectPath {
+        let parts = key.split('/').filter(|part| !part.is_empty());
+        parts.fold(self.prefix.clone(), |path, part| path.join(part))
+    }
+
+    fn connect(&self) -> Result<Arc<dyn ObjectStore>> {
+        match &self.backend {
+            Backend::Directory(root) if !root.try_exists()? => Ok(Arc::new(InMemory::new())),
+            _ => self.connect_for_writing(),
+        }
+    }
+
+    fn connect_for_writing(&self) -> Result<Arc<dyn ObjectStore>> {
+        let root = match &self.backend {
+            Backend::Directory(root) => root,
+            Backend::Service(service) => return Ok(service.clone()),
+        };
+        if !root.is_dir() {
+            piecework_fs::private::make_directory(root)
+                .and_then(|()| fs::File::open(root.join(".."))?.sync_all())
+                .map_err(|error| {
+                    Error::Refused(format!("cannot create {}: {error}", root.display()))
+                })?;
+        }
+        Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)))
+    }
+
+    fn check_disk_space(&self, bytes: u64) -> Result<()> {
+        let Backend::Directory(root) = &self.backend else { return Ok(()) };
+        let disk = rustix::fs::statvfs(root.as_path()).map_err(io::Error::from)?;
+        let reserve = disk.f_blocks.saturating_mul(disk.f_frsize) / 20;
+        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
+        // Filesystems without a size report zeros.
+        if reserve > 0 && available.saturating_sub(reserve.min(MAX_DISK_RESERVE_BYTES)) < bytes {
+            return Err(Error::Full(format!(
+                "the disk of the content store {} has no room for {bytes} more bytes; free some \
+                 space there",
+                root.display()
+            )));
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl BlobStore for Bucket {
+    async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
+        let keys: BTreeSet<String> = digests.iter().map(build_blob_key).collect();
+        let entries = if keys.len() > MAX_SINGLE_LOOKUPS {
+            self.list(BLOBS).await?
+        } else {
+            let lookups = stream::iter(keys).map(|key| async move { self.find(&key).await });
+            let found: Vec<Option<Entry>> = lookups.buffered(CONCURRENCY).try_collect().await?;
+            found.into_iter().flatten().collect()
+        };
+        let mut seen: BTreeSet<Digest> =
+            entries.iter().filter_map(|entry| Digest::from_hex(&entry.name)).collect();
+        Ok(digests.iter().copied().filter(|digest| seen.insert(*digest)).collect())
+    }
+
+    async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()> {
+        let (store, key) = (self.connect_for_writing()?, build_blob_key(digest));
+        self.check_disk_space(size)?;
+        let stream = verify(*digest, size, stream);
+        let part_bytes = match self.backend {
+            Backend::Directory(_) => FILE_PART_BYTES,
+            Backend::Service(_) => S3_PART_BYTES.max(size.div_ceil(S3_MAX_PARTS)),
+        };
+        if size <= part_bytes {
+            return self.write(&key, collect(stream).await?).await;
+        }
+        let mut guard = AbortOnDrop(None);
+        let upload = guard.0.insert(store.put_multipart(&self.locate(&key)).await?);
+        let mut reader: Reader = Box::new(StreamReader::new(stream));
+        let mut part = read_part(&mut reader, part_bytes).await?;
+        while !part.is_empty() {
+            // Concurrent uploads have passed the first check with the same free space.
+            self.check_disk_space(part.len() as u64)?;
+            let sending = upload.put_part(part.into());
+            let sending = async { sending.await.map_err(Error::from) };
+            part = try_join(sending, read_part(&mut reader, part_bytes)).await?.1;
+        }
+        upload.complete().await?;
+        guard.0.take();
+        Ok(())
+    }
+
+    async fn get(&self, digest: &Digest) -> Result<Blob> {
+        let location = self.locate(&build_blob_key(digest));
+        let found = allow_missing(self.connect()?.get(&location).await)?;
+        let object = found.ok_or(Error::NotFound(*digest))?;
+        let size = object.meta.size;
+        let stream = match object.payload {
+            GetResultPayload::File(file, _) => stream_file(file),
+            GetResultPayload::Stream(chunks) => {
+                fail_when_idle(chunks.err_into::<Error>().err_into::<io::Error>().boxed())
+            }
+        };
+        Ok(Blob { size, stream: verify(*digest, size, stream) })
+    }
+
+    async fn limits(&self) -> Result<Limits> {
+        Ok(Limits::default())
+    }
+}
+
+pub(crate) fn build_blob_key(digest: &Digest) -> String {
+    format!("{BLOBS}/{}", digest.hex())
+}
+
+fn allow_missing<T>(result: object_store::Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        other => Ok(Some(other?)),
+    }
+}
+
+type Reader = Box<dyn AsyncRead + Send + Unpin>;
+
+/// Reads exactly `bytes`, except at the end. Some services require parts of equal size.
+async fn read_part(reader: &mut Reader, bytes: u64) -> Result<Vec<u8>> {
+    let mut part = Vec::with_capacity(bytes.min(S3_PART_BYTES) as usize);
+    AsyncReadExt::take(reader, bytes).read_to_end(&mut part).await?;
+    Ok(part)
+}
+
+/// Releases the parts of an upload that fails or is cancelled.
+struct AbortOnDrop(Option<Box<dyn MultipartUpload>>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        if let Some(mut upload) = self.0.take()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            runtime.spawn(async move { upload.abort().await });
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! Removes the blobs that nothing refers to, while other processes use the bucket.
+//!
+//! Whoever is about to refer to a blob first writes it or a *lease* on it, then waits for the
+//! *sweep markers* that exist, and then checks that the blob is there. A collector first writes its
+//! marker, and then looks for new leases and writes. So at least one of them sees the other.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use jiff::{SignedDuration, Timestamp};
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use crate::{
+    BlobStore, Digest, Error, Repository, Result,
+    bucket::{BLOBS, CONCURRENCY, build_blob_key},
+    read_root,
+    tag::TAGS,
+};
+
+pub(crate) const LEASES: &str = "leases";
+const SWEEPS: &str = "sweeps";
+/// How long a write or a lease protects a blob.
+const GRACE: SignedDuration = SignedDuration::from_hours(1);
+/// The same while blobs keep arriving, since a slow upload refers to them only at its end.
+const BUSY_GRACE: SignedDuration = SignedDuration::from_hours(24);
+/// Lets a namespace that has used up its quota still run Jobs with the content that it has.
+const LEASE_OVERDRAFT_BYTES: u64 = 64 << 20;
+/// For how long after writing its marker a collector may start deletions.
+const SWEEP_DURATION: Duration = Duration::from_secs(5);
+/// A marker that stays for this long belongs to a dead process.
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(30);
+const SWEEP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// One pass of garbage collection. [Mark](Self::mark) everything that can refer to the repository,
+/// then [sweep](Self::sweep).
+pub struct Collection {
+    repository: Repository,
+    /// Blobs and leases from before this time have no protection.
+    cutoff: Timestamp,
+    stored: BTreeSet<Digest>,
+    roots: BTreeSet<Digest>,
+    garbage: BTreeSet<Digest>,
+    applied_leases: BTreeSet<String>,
+}
+
+impl Repository {
+    /// Removes expired leases and partial uploads, and starts a collection if any blob has lost its
+    /// protection.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bucket does.
+    pub async fn start_collection(&self, now: Timestamp) -> Result<Option<Collection>> {
+        for directory in [BLOBS, LEASES, SWEEPS, TAGS] {
+            self.bucket.remove_partial(directory, now - GRACE).await?;
+        }
+        let blobs = self.bucket.list(BLOBS).await?;
+        let is_busy = self.is_receiving() || blobs.iter().any(|blob| blob.modified > now - GRACE);
+        let mut collection = Collection {
+            repository: self.clone(),
+            cutoff: now - if is_busy { BUSY_GRACE } else { GRACE },
+            stored: BTreeSet::new(),
+            roots: BTreeSet::new(),
+            garbage: BTreeSet::new(),
+            applied_leases: BTreeSet::new(),
+        };
+        for blob in blobs {
+            let Some(digest) = Digest::from_hex(&blob.name) else { continue };
+            collection.stored.insert(digest);
+            if blob.modified < collection.cutoff {
+                collection.garbage.insert(digest);
+            }
+        }
+        collection.apply_leases().await?;
+        Ok((!collection.garbage.is_empty()).then_some(collection))
+    }
+
+    pub(crate) async fn lease(&self, digests: &[Digest]) -> Result<()> {
+        let json = serde_json::to_vec(digests).map_err(std::io::Error::from)?;
+        let reservation = self.quota.reserve(json.len() as u64, LEASE_OVERDRAFT_BYTES).await?;
+        let key = format!("{LEASES}/{}", Uuid::new_v4());
+        self.bucket.write(&key, json.into()).await?;
+        reservation.commit();
+        Ok(())
+    }
+
+    /// Waits for the sweeps in progress, and returns those of `digests` that are gone.
+    pub(crate) async fn find_swept(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
+        let markers = self.bucket.list(SWEEPS).await?;
+        let started = Instant::now();
+        for marker in markers {
+            let key = format!("{SWEEPS}/{}", marker.name);
+            while self.bucket.find(&key).await?.is_some() {
+                if started.elapsed() > SWEEP_TIMEOUT {
+                    self.bucket.delete(&key).await?;
+                }
+                sleep(SWEEP_POLL_INTERVAL).await;
+            }
+        }
+        self.bucket.find_missing(digests).await
+    }
+}
+
+impl Collection {
+    /// Keeps every blob whose digest occurs in `text`, and what it lists if it is a root.
+    ///
+    /// The text is not parsed, so references in fields and formats of later versions count too.
+    pub fn mark(&mut self, text: &[u8]) {
+        self.roots.extend(find_digests(text).filter(|digest| self.stored.contains(digest)));
+    }
+
+    /// Deletes the blobs that are not marked, tagged or protected.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bucket does. Nothing is deleted unless every tag, root and lease was read.
+    pub async fn sweep(mut self) -> Result<()> {
+        self.apply_roots().await?;
+        while !self.garbage.is_empty() {
+            let (count, deadline) = (self.garbage.len(), Instant::now() + SWEEP_DURATION);
+            // Even a full disk usually accepts an empty file.
+            let marker = format!("{SWEEPS}/{}", Uuid::new_v4());
+            self.repository.bucket.write(&marker, Bytes::new()).await?;
+            // After a failure, a deletion may still be in flight, so the marker stays.
+            self.delete_garbage(deadline).await?;
+            self.repository.bucket.delete(&marker).await?;
+            self.repository.quota.invalidate().await;
+            if self.garbage.len() == count {
+                return Err(Error::Unavailable("the content store responds too slowly".into()));
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_roots(&mut self) -> Result<()> {
+        let repository = &self.repository;
+        for tag in repository.list_tags().await? {
+            self.roots.insert(tag.root);
+        }
+        let roots = std::mem::take(&mut self.roots);
+        // Few at once, because roots can be large.
+        let mut lists = stream::iter(roots).map(|root| list_needed(repository, root)).buffered(4);
+        while let Some(needed) = lists.try_next().await? {
+            for digest in needed {
+                self.garbage.remove(&digest);
+            }
+        }
+        Ok(())
+    }
+
+    async fn apply_leases(&mut self) -> Result<()> {
+        let bucket = &self.repository.bucket;
+        for lease in bucket.list(LEASES).await? {
+            let key = format!("{LEASES}/{}", lease.name);
+            if lease.modified < self.cutoff {
+                bucket.delete(&key).await?;
+            } else if !self.garbage.is_empty() && self.applied_leases.insert(lease.name) {
+                let text = bucket.read(&key).await?.unwrap_or_default();
+                for digest in find_digests(&text) {
+                    self.garbage.remove(&digest);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete_garbage(&mut self, deadline: Instant) -> Result<()> {
+        self.apply_leases().await?;
+        while !self.garbage.is_empty() && Instant::now() < deadline {
+            let batch: Vec<Digest> =
+                std::iter::from_fn(|| self.garbage.pop_first()).take(CONCURRENCY).collect();
+            let deletions: Vec<_> =
+                batch.into_iter().map(|digest| self.delete_blob(digest, deadline)).collect();
+            try_join_all(deletions).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_blob(&self, digest: Digest, deadline: Instant) -> Result<()> {
+        let (bucket, key) = (&self.repository.bucket, build_blob_key(&digest));
+        let is_old = bucket.find(&key).await?.is_some_and(|blob| blob.modified < self.cutoff);
+        if is_old && Instant::now() < deadline {
+            bucket.delete(&key).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn list_needed(repository: &Repository, root: Digest) -> Result<Vec<Digest>> {
+    let mut needed = match read_root(repository, &root).await {
+        Err(Error::Invalid(_) | Error::NotFound(_)) => Vec::new(),
+        other => other?,
+    };
+    needed.push(root);
+    Ok(needed)
+}
+
+fn find_digests(text: &[u8]) -> impl Iterator<Item = Digest> {
+    const PREFIX: &str = "sha256:";
+    memchr::memmem::find_iter(text, PREFIX).filter_map(move |start| {
+        Digest::from_hex(std::str::from_utf8(text[start + PREFIX.len()..].get(..64)?).ok()?)
+    })
+}

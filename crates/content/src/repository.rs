@@ -1,0 +1,128 @@
+//! A server's view of the content of one namespace.
+
+use std::{collections::BTreeSet, io, sync::Arc};
+
+use async_trait::async_trait;
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::{Mutex, Semaphore};
+
+use crate::{
+    Blob, BlobStore, BlobStream, Bucket, Digest, Error, Limits, Result, blobs::fail_when_idle,
+    bucket::build_blob_key, quota::Quota,
+};
+
+/// Further uploads to the namespace wait.
+const MAX_CONCURRENT_UPLOADS: usize = 16;
+
+/// The blobs and tags of a namespace. Clones share the quota, and several processes can use one
+/// bucket at once.
+#[derive(Clone)]
+pub struct Repository {
+    pub(crate) bucket: Bucket,
+    pub(crate) quota: Arc<Quota>,
+    uploads: Arc<Semaphore>,
+    /// Held while a root, which can be large, is in memory.
+    root_check: Arc<Mutex<()>>,
+    sources: Vec<Bucket>,
+}
+
+impl Repository {
+    /// Uses all of `bucket`.
+    pub fn new(bucket: Bucket, quota_bytes: Option<u64>) -> Self {
+        Self {
+            quota: Arc::new(Quota::new(bucket.clone(), quota_bytes)),
+            bucket,
+            uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
+            root_check: Arc::default(),
+            sources: Vec::new(),
+        }
+    }
+
+    /// Lets this handle read the blobs of `sources` too. [`BlobStore::find_missing`] copies them.
+    #[must_use]
+    pub fn with_sources(self, sources: Vec<Bucket>) -> Self {
+        Self { sources, ..self }
+    }
+
+    /// Calls [`crate::check_root`], for one root at a time.
+    ///
+    /// # Errors
+    ///
+    /// Fails like that function.
+    pub async fn check_root(&self, root: &Digest) -> Result<()> {
+        let _turn = self.root_check.lock().await;
+        crate::check_root(self, root).await
+    }
+
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.uploads.available_permits() < MAX_CONCURRENT_UPLOADS
+    }
+
+    async fn get_from_sources(&self, digest: &Digest) -> Result<Blob> {
+        for source in &self.sources {
+            match source.get(digest).await {
+                Err(Error::NotFound(_)) => {}
+                other => return other,
+            }
+        }
+        Err(Error::NotFound(*digest))
+    }
+}
+
+#[async_trait]
+impl BlobStore for Repository {
+    async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
+        let mut absent = self.bucket.find_missing(digests).await?;
+        let mut seen: BTreeSet<Digest> = absent.iter().copied().collect();
+        let present: Vec<Digest> =
+            digests.iter().copied().filter(|digest| seen.insert(*digest)).collect();
+        if !present.is_empty() {
+            self.lease(&present).await?;
+            absent.extend(self.find_swept(&present).await?);
+        }
+        let mut missing = Vec::new();
+        for digest in absent {
+            match self.get_from_sources(&digest).await {
+                Ok(blob) => self.put(&digest, blob.size, blob.stream).await?,
+                Err(Error::NotFound(_)) => missing.push(digest),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(missing)
+    }
+
+    async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()> {
+        let _permit = self.uploads.acquire().await;
+        let reservation = self.quota.reserve(size, 0).await?;
+        self.bucket.put(digest, size, fail_when_idle(stream)).await?;
+        reservation.commit();
+        // A sweep may have been about to delete an older copy.
+        if !self.find_swept(&[*digest]).await?.is_empty() {
+            return Err(Error::Unavailable(format!("{digest} expired as it arrived; try again")));
+        }
+        Ok(())
+    }
+
+    async fn get(&self, digest: &Digest) -> Result<Blob> {
+        let Blob { size, stream } = match self.bucket.get(digest).await {
+            Err(Error::NotFound(_)) => return self.get_from_sources(digest).await,
+            other => other?,
+        };
+        let bucket = self.bucket.clone();
+        let stream = stream.or_else(move |error| discard_damaged(bucket.clone(), error.into()));
+        Ok(Blob { size, stream: stream.boxed() })
+    }
+
+    async fn limits(&self) -> Result<Limits> {
+        self.quota.measure().await
+    }
+}
+
+/// Passes on the failure of a read. A damaged blob is removed, or no upload would replace it.
+async fn discard_damaged(bucket: Bucket, error: Error) -> io::Result<bytes::Bytes> {
+    if let Error::Mismatch(digest) = &error {
+        tracing::warn!(%digest, "removing a damaged blob from the content store");
+        bucket.delete(&build_blob_key(digest)).await?;
+    }
+    Err(error.into())
+}

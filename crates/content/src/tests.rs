@@ -1,0 +1,123 @@
+//! Tests of a repository in a directory.
+#![allow(clippy::unwrap_used)]
+
+use std::{fs, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream};
+use jiff::{SignedDuration, Timestamp};
+use tempfile::TempDir;
+
+use super::*;
+
+fn open(quota_bytes: Option<u64>) -> (TempDir, Repository) {
+    let directory = tempfile::tempdir().unwrap();
+    let repository = Repository::new(Bucket::directory(directory.path()), quota_bytes);
+    (directory, repository)
+}
+
+/// Stores a root that needs one blob, and returns both digests.
+async fn put_root(store: &Repository, text: &'static str) -> [Digest; 2] {
+    let blob = store.put_bytes(text.into()).await.unwrap();
+    [store.put_bytes(format!(r#"{{"blobs":["{blob}"]}}"#).into()).await.unwrap(), blob]
+}
+
+/// Makes all files two hours old, and returns the present.
+fn backdate(directory: &TempDir) -> Timestamp {
+    let now = directory.path().metadata().unwrap().modified().unwrap();
+    for child in fs::read_dir(directory).unwrap() {
+        for file in fs::read_dir(child.unwrap().path()).unwrap() {
+            let file = fs::File::open(file.unwrap().path()).unwrap();
+            file.set_modified(now - Duration::from_secs(7200)).unwrap();
+        }
+    }
+    now.try_into().unwrap()
+}
+
+#[tokio::test]
+async fn only_whole_blobs_become_visible() {
+    let (_directory, store) = open(None);
+    for size in [1, 2 << 20, (2 << 20) + 1] {
+        let bytes = Bytes::from(vec![7; size]);
+        let digest = Digest::of(&bytes);
+        for wrong in [vec![7_u8; size - 1], vec![7; size + 1], vec![8; size]] {
+            let chunks: Vec<std::io::Result<Bytes>> =
+                wrong.chunks(1 << 16).map(|chunk| Ok(Bytes::copy_from_slice(chunk))).collect();
+            let result = store.put(&digest, size as u64, stream::iter(chunks).boxed()).await;
+            assert!(matches!(result, Err(Error::Mismatch(_))), "{result:?}");
+        }
+        assert_eq!(store.find_missing(&[digest, digest]).await.unwrap(), [digest]);
+        store.put_bytes(bytes.clone()).await.unwrap();
+        assert!(store.get_bytes(&digest, u64::MAX).await.unwrap() == bytes);
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_blob_fails_its_reader_and_is_then_missing() {
+    let (directory, store) = open(None);
+    let digest = store.put_bytes("good".into()).await.unwrap();
+    fs::write(directory.path().join("blobs").join(digest.hex()), "evil").unwrap();
+    assert!(matches!(store.get_bytes(&digest, 4).await, Err(Error::Mismatch(_))));
+    assert_eq!(store.find_missing(&[digest]).await.unwrap(), [digest]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_holds_quota_until_it_stalls() {
+    let store = Repository::new(Bucket::in_memory(), Some(10_000));
+    let digest = Digest::of(b"");
+    let (stalled, second) = futures::join!(
+        store.put(&digest, 8000, stream::pending().boxed()),
+        store.put_bytes("a".into())
+    );
+    assert!(stalled.unwrap_err().is_transient());
+    assert!(matches!(second, Err(Error::Full(_))));
+    let [root, _] = put_root(&store, "a").await;
+    assert!(matches!(store.put_bytes("b".into()).await, Err(Error::Full(_))));
+    store.check_root(&root).await.unwrap();
+}
+
+#[tokio::test]
+async fn collection_keeps_what_is_marked_tagged_or_claimed_meanwhile() {
+    let (directory, store) = open(None);
+    let mut roots = Vec::new();
+    for text in ["marked", "tagged", "checked", "rewritten", "unused"] {
+        roots.push(put_root(&store, text).await);
+    }
+    let tag = Tag { name: "a/b:1".into(), root: roots[1][0], created: Timestamp::UNIX_EPOCH };
+    store.set_tag(&tag).await.unwrap();
+    let [stale, active] = ["blobs/a#1", "blobs/b#1"].map(|name| directory.path().join(name));
+    fs::write(&stale, "").unwrap();
+    let now = backdate(&directory);
+    fs::write(&active, "").unwrap();
+
+    let mut collection = store.start_collection(now).await.unwrap().unwrap();
+    collection.mark(format!("\"image@{}\" sha256:", roots[0][0]).as_bytes());
+    let other_server = Repository::new(Bucket::directory(directory.path()), None);
+    other_server.check_root(&roots[2][0]).await.unwrap();
+    put_root(&other_server, "rewritten").await;
+    collection.sweep().await.unwrap();
+    assert_eq!(store.find_missing(&roots.concat()).await.unwrap(), roots[4]);
+    assert!(!stale.exists() && active.exists());
+}
+
+#[tokio::test]
+async fn a_slow_upload_keeps_its_first_blobs() {
+    let (directory, store) = open(None);
+    store.put_bytes("first".into()).await.unwrap();
+    let now = backdate(&directory);
+    store.put_bytes("second".into()).await.unwrap();
+    assert!(store.start_collection(now).await.unwrap().is_none());
+    assert!(store.start_collection(now + SignedDuration::from_hours(2)).await.unwrap().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_check_waits_for_a_sweep_even_if_its_collector_dies() {
+    let bucket = Bucket::in_memory();
+    let store = Repository::new(bucket.clone(), None);
+    let digests = [store.put_bytes("a".into()).await.unwrap()];
+    bucket.write("sweeps/other", Bytes::new()).await.unwrap();
+    let mut check = store.find_missing(&digests);
+    tokio::time::timeout(Duration::from_secs(4), &mut check).await.unwrap_err();
+    bucket.delete(&format!("blobs/{}", digests[0].hex())).await.unwrap();
+    assert_eq!(check.await.unwrap(), digests);
+}
