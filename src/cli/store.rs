@@ -25,6 +25,13 @@ pub struct StoreOptions {
     /// host's memory or cgroup limit].
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     pub memory_limit: Option<usize>,
+    /// Keep images, uploads and collected files in s3://BUCKET/PREFIX, with the credentials in the
+    /// AWS_* variables. Servers on etcd store none without it [default: the data directory].
+    #[arg(long, value_name = "URL", value_parser = parse_bucket)]
+    pub content_store: Option<String>,
+    /// Space for the images, uploads and collected files of each namespace.
+    #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = parse_limit)]
+    pub content_quota: usize,
     #[command(flatten)]
     pub etcd: EtcdFlags,
 }
@@ -57,8 +64,8 @@ pub enum StoreCommand {
     /// first.
     #[command(after_help = super::help::examples::STORE_COPY)]
     Copy(CopyOptions),
-    /// Back up an embedded store, its CA and the Job history to a file. The server can keep
-    /// running.
+    /// Back up an embedded store, its CA, the Job history and the data directory's content store
+    /// to a file. The server can keep running.
     #[command(after_help = super::help::examples::STORE_BACKUP)]
     Backup(BackupOptions),
     /// Restore a backup into a new data directory.
@@ -139,6 +146,10 @@ fn parse_store(text: &str) -> Result<StoreChoice, String> {
         "embedded" => Ok(StoreChoice::Embedded),
         _ => parse_etcd_endpoints(text).map(StoreChoice::Etcd),
     }
+}
+
+fn parse_bucket(text: &str) -> Result<String, &'static str> {
+    text.starts_with("s3://").then(|| text.to_owned()).ok_or("expected s3://BUCKET/PREFIX")
 }
 
 pub(super) fn parse_limit(text: &str) -> Result<usize, String> {

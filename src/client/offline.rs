@@ -6,7 +6,7 @@ use anyhow::Context;
 use piecework_apiserver::{ApiServer, HistoryMode, Identity, Options, pki::Pki};
 
 use super::kubeconfig::ADMINISTRATOR;
-use crate::control_plane::{history::HistoryConfig, store::StoreConfig};
+use crate::control_plane::{content::ContentConfig, history::HistoryConfig, store::StoreConfig};
 
 /// Returns a client for the history of a data directory that has no running server.
 ///
@@ -18,7 +18,7 @@ pub async fn serve_history(data_dir: &Path) -> anyhow::Result<kube::Client> {
 }
 
 /// Returns a client of an in-process API server that has an empty store and no listener. It serves
-/// the history of `data_dir`, if given.
+/// the history and content of `data_dir`, if given.
 ///
 /// # Errors
 ///
@@ -40,6 +40,7 @@ pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Clie
     apiserver.publish_root_ca(&pki.ca_pem).await?;
     if let Some(data_dir) = data_dir {
         HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
+        ContentConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver, false).await?;
     }
     Ok(kube::Client::new(apiserver.service(Identity::new(user, groups)), "default"))
 }

@@ -42,7 +42,11 @@ use crate::{
         selection::{self, Connection, Selection},
     },
     control_plane::{
-        ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
+        ControlPlane,
+        config::ControlPlaneConfig,
+        content::{ContentConfig, ContentLocation},
+        history::HistoryConfig,
+        store::StoreConfig,
     },
     data_dir::{
         self,
@@ -307,6 +311,7 @@ async fn run_on_temporary_server(
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: options.history.to_config(&base, HistoryMode::Temporary),
+        content: ContentConfig::new(&base, HistoryMode::Temporary),
         run_agent: true,
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
@@ -321,6 +326,9 @@ async fn run_on_temporary_server(
             build_controller_options(&options.jobs),
         )
     };
+    if config.history.is_none() {
+        config.content.location = ContentLocation::Scratch(ephemeral.path().to_owned());
+    }
     if config.history.is_some() {
         ephemeral.enable_recovery()?;
     } else if workload.collects_files()

@@ -9,7 +9,11 @@ use piecework_apiserver::{HistoryMode, NodeLossTolerations};
 use super::build_controller_options;
 use crate::{
     cli::ServerOptions,
-    control_plane::{ControlPlane, config::ControlPlaneConfig},
+    control_plane::{
+        ControlPlane,
+        config::ControlPlaneConfig,
+        content::{ContentConfig, ContentLocation},
+    },
     data_dir,
     host::default_node_name,
     node::{ownership, runtime::is_host_shutting_down},
@@ -32,6 +36,14 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         image_dir: state_dir.join("images"),
         device_lock_dir: Some(data_dir::device_lock_path(&state_dir)),
         history: options.history.to_config(&state_dir, HistoryMode::Server),
+        content: ContentConfig {
+            location: options
+                .store
+                .content_store
+                .map_or(ContentLocation::DataDir, ContentLocation::Bucket),
+            quota_bytes: Some(options.store.content_quota as u64),
+            ..ContentConfig::new(&state_dir, HistoryMode::Server)
+        },
         state_dir,
         store,
         store_limit: options.store.store_limit,

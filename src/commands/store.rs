@@ -22,7 +22,10 @@ use crate::{
     cli::store::{
         BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StoreLocation,
     },
-    control_plane::store::{build_etcd_options, has_embedded_store, superseded},
+    control_plane::{
+        content,
+        store::{build_etcd_options, has_embedded_store, superseded},
+    },
     data_dir,
 };
 
@@ -116,12 +119,17 @@ fn resolve_data_dir(explicit: Option<PathBuf>) -> anyhow::Result<PathBuf> {
 
 fn backup(options: &BackupOptions) -> anyhow::Result<()> {
     let directory = resolve_data_dir(options.data_dir.clone())?;
+    let content = directory.join(content::DIRECTORY);
     if !has_embedded_store(&directory) {
         // Only `piecework run` leaves a history without a CA. A server on etcd has both.
         if directory.join("history").is_dir() && !directory.join("pki").exists() {
             let (from, to) = (directory.display(), options.file.display());
-            piecework_history::backup_standalone(&directory.join("history"), &options.file)
-                .with_context(|| format!("failed to back up {from} to {to}"))?;
+            piecework_history::backup_standalone(
+                &directory.join("history"),
+                &content,
+                &options.file,
+            )
+            .with_context(|| format!("failed to back up {from} to {to}"))?;
             print_summary(&format!("backed up the history of {from}, which has no store, to {to}"));
             return Ok(());
         }
@@ -142,10 +150,12 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
         ));
     }
     let mut records = Ok(None);
-    // The history is copied last, so it has the result of every item that the store counts.
+    // The history is copied later, so it has the result of every item that the store counts.
     embedded::backup(&directory.join("store"), &options.file, &attachments, |file| {
         records = piecework_history::backup(&directory.join("history"), file);
-        Ok(())
+        piecework_history::backup_content(&content, file).map_err(|error| {
+            piecework_store::Error::Backend(format!("back up {}: {error}", content.display()))
+        })
     })?;
     let records = records.with_context(|| {
         format!("saved the store and CA to {}, but not the history", options.file.display())
@@ -162,8 +172,14 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
 
 fn restore(options: RestoreOptions) -> anyhow::Result<()> {
     let directory = data_dir::prepare(Some(resolve_data_dir(options.data_dir)?))?;
+    let restore_content = || {
+        piecework_history::restore_content(&options.file, &directory.join(content::DIRECTORY))
+            .context("failed to restore the files and images")
+    };
     if piecework_history::is_standalone_backup(&options.file) {
         let (from, to) = (options.file.display(), directory.display());
+        // First, because a directory with a history cannot be restored into again.
+        restore_content()?;
         let outcome = piecework_history::restore(&options.file, &directory.join("history"))
             .with_context(|| format!("failed to restore {from}"))?;
         if outcome == RestoreOutcome::KeptExisting {
@@ -183,7 +199,7 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
                 .and_then(|()| {
                     history = piecework_history::restore(&options.file, &directory.join("history"))
                         .context("failed to restore the history")?;
-                    Ok(())
+                    restore_content()
                 })
                 .map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))
         })?;

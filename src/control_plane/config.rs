@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use piecework_apiserver::{NodeLossTolerations, STORE_LIMIT_BYTES};
+use piecework_apiserver::{HistoryMode, NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::registry::RegistryConfig;
 use piecework_node::{EvictionOptions, Housekeeping};
 use piecework_runtime::{
@@ -14,7 +14,7 @@ use piecework_runtime::{
     linux::{Lifetime, cni::CniPaths},
 };
 
-use super::{history::HistoryConfig, store::StoreConfig};
+use super::{content::ContentConfig, history::HistoryConfig, store::StoreConfig};
 use crate::{cli::node::RuntimeChoice, host::default_node_name};
 
 /// Selects and configures the components to start.
@@ -30,6 +30,7 @@ pub struct ControlPlaneConfig {
     pub memory_limit: Option<usize>,
     /// The history archive, or `None` to record nothing.
     pub history: Option<HistoryConfig>,
+    pub content: ContentConfig,
     /// The directory of the image store.
     pub image_dir: PathBuf,
     /// The API server's listen address.
@@ -74,7 +75,7 @@ pub struct ControlPlaneConfig {
 
 impl ControlPlaneConfig {
     /// Returns the defaults for a temporary server on a free loopback port, without a node agent.
-    /// Images are stored under `state_dir`.
+    /// Images and content are stored under `state_dir`.
     pub fn ephemeral(
         state_dir: PathBuf,
         store: StoreConfig,
@@ -82,6 +83,7 @@ impl ControlPlaneConfig {
     ) -> Self {
         ControlPlaneConfig {
             image_dir: state_dir.join("images"),
+            content: ContentConfig::new(&state_dir, HistoryMode::Server),
             state_dir,
             store,
             store_limit: STORE_LIMIT_BYTES,

@@ -4,6 +4,7 @@
 //! with its own identity.
 
 pub mod config;
+pub mod content;
 pub mod history;
 mod memory_limit;
 mod signer;
@@ -129,6 +130,7 @@ impl ControlPlane {
         if let Some(history) = &config.history {
             history.attach(&apiserver).await;
         }
+        config.content.attach(&apiserver, is_store_shared).await?;
         if is_store_shared {
             store::superseded::mark_stale(&config.state_dir)?;
         }

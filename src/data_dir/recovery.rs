@@ -9,7 +9,8 @@ use piecework_runtime::Runtime;
 
 use super::claims::ClaimOwners;
 use crate::control_plane::{
-    ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
+    ControlPlane, config::ControlPlaneConfig, content::ContentConfig, history::HistoryConfig,
+    store::StoreConfig,
 };
 
 /// Stops the containers of the run in `directory` and archives their attempts. Only its API server
@@ -25,6 +26,7 @@ pub async fn archive_run(
 ) -> anyhow::Result<ClaimOwners> {
     let config = ControlPlaneConfig {
         history: Some(history.clone()),
+        content: ContentConfig::new(&history.directory.with_file_name(""), history.mode),
         controllers: None,
         ..ControlPlaneConfig::ephemeral(
             directory.into(),

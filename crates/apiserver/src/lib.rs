@@ -48,6 +48,7 @@
 //! | `registry` | `Registry` | Create, update and delete; initial objects |
 //! | `history` | `History` | Records Jobs and Pods in the history archive |
 //! | `admission` | `Admission` | Rules that depend on other objects or on the caller |
+//! | `content` | `Content` | The blobs and tags of namespaces, and their garbage collection |
 //! | `storage` | `Storage` | Keys, decode cache, scans and capacity limits |
 //! | `watch` | per stream | Event streams from store changes |
 //!
@@ -61,6 +62,7 @@ mod authz;
 mod clock;
 mod cluster_info;
 mod codec;
+mod content;
 mod error;
 mod flow_control;
 mod handlers;
@@ -83,6 +85,7 @@ pub use admission::NodeLossTolerations;
 pub use authn::static_tokens::StaticTokens;
 pub use clock::{Clock, system_clock};
 pub use codec::body::parse_yaml;
+pub use content::ContentOptions;
 pub use error::StartError;
 pub use history::{HistoryMode, replication::ReplicationOptions};
 pub use identity::Identity;

@@ -45,6 +45,8 @@ pub(crate) struct KindStrategy {
     pub(crate) served_from_agents: bool,
     /// The response summarizes the Jobs and Pods of all namespaces.
     pub(crate) is_queue: bool,
+    /// Requests are served from the content store.
+    pub(crate) is_content: bool,
 }
 
 impl KindStrategy {
@@ -75,6 +77,7 @@ const DEFAULT: KindStrategy = KindStrategy {
     served_from_archive: false,
     served_from_agents: false,
     is_queue: false,
+    is_content: false,
 };
 
 const WORKLOAD: KindStrategy = KindStrategy {
@@ -173,7 +176,10 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "batch",
         "CronJob",
         KindStrategy {
-            admission: &[Plugin::JobWebhook("/spec/jobTemplate")],
+            admission: &[
+                Plugin::JobWebhook("/spec/jobTemplate"),
+                Plugin::Upload("/spec/jobTemplate"),
+            ],
             pod_security: Some(PodSecurity::Template("/spec/jobTemplate/spec/template")),
             has_submitter: true,
             ..DEFAULT
@@ -183,7 +189,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "batch",
         "Job",
         KindStrategy {
-            admission: &[Plugin::JobWebhook("")],
+            admission: &[Plugin::JobWebhook(""), Plugin::Upload("")],
             default_orphan_warning: Some(JOB_ORPHAN_WARNING),
             history: Some(HistoryRole::Job),
             ..WORKLOAD
@@ -211,6 +217,8 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "NetworkPolicy",
         KindStrategy { admission: &[Plugin::NetworkPolicy], ..DEFAULT },
     ),
+    ("piecework.dev", "Blob", KindStrategy { is_content: true, ..DEFAULT }),
+    ("piecework.dev", "Tag", KindStrategy { is_content: true, ..DEFAULT }),
     ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
     ("piecework.dev", "Usage", KindStrategy { served_from_archive: true, ..DEFAULT }),
     ("piecework.dev", "Queue", KindStrategy { is_queue: true, ..DEFAULT }),
@@ -319,6 +327,8 @@ pub(crate) enum Plugin {
     ClusterIp,
     /// Checks the webhook of the Job or Job template at this JSON pointer.
     JobWebhook(&'static str),
+    /// Checks the upload of the Job or Job template at this JSON pointer.
+    Upload(&'static str),
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
     /// Rejects a NetworkPolicy that a node cannot enforce.
@@ -435,7 +445,13 @@ mod tests {
         for (group, name, strategy) in STRATEGIES {
             let mut served = kinds::served_kinds()
                 .chain(kinds::create_only_kinds())
-                .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::USAGE])
+                .chain([
+                    &kinds::JOB_RECORD,
+                    &kinds::QUEUE,
+                    &kinds::USAGE,
+                    &kinds::BLOB,
+                    &kinds::TAG,
+                ])
                 .chain(&kinds::METRICS_KINDS);
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(

@@ -1,6 +1,7 @@
 //! [`Archive`], the entry point for recording and reading history.
 
 use std::{
+    cell::RefCell,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -239,6 +240,24 @@ impl Archive {
     /// Returns the JSON of an input ConfigMap.
     pub fn read_input(&self, job_uid: &str, chunk: u32) -> Result<Option<Vec<u8>>> {
         self.database.read(|db| inputs::read(db, job_uid, chunk))
+    }
+
+    /// Passes the JSON of every manifest and attempt to `visit`, even if this version cannot decode
+    /// it. `namespace` selects by name and UID, which the records of runs lack. Fails while a
+    /// damaged copy may hold more.
+    pub fn visit_documents(
+        &self,
+        namespace: Option<(&str, Option<&str>)>,
+        visit: impl FnMut(&[u8]),
+    ) -> Result<()> {
+        let visit = RefCell::new(visit);
+        self.database
+            .read(|db| records::visit_documents(db, namespace, &mut *visit.borrow_mut()))?;
+        if self.has_damaged_copy() {
+            let message = "history/damaged in the data directory may hold more records";
+            return Err(crate::Error::Invalid(message.to_owned()));
+        }
+        Ok(())
     }
 
     /// Durably erases records, whatever their outcome, and refuses to record these Jobs again.

@@ -1,7 +1,7 @@
 //! Copies an archive into a SQLite backup file, and back.
 //!
 //! The table `history_files` holds the files of one generation in chunks, because an output can
-//! exceed the size of a SQLite value.
+//! exceed the size of a SQLite value. `content_files` holds those of the content store.
 
 use std::{
     fs::{File, OpenOptions},
@@ -21,6 +21,8 @@ use crate::{
     retention::LIMITS_FILE,
 };
 
+const HISTORY: &str = "history_files";
+const CONTENT: &str = "content_files";
 const CHUNK_BYTES: u64 = 1 << 20;
 
 /// What [`restore`] has done.
@@ -60,38 +62,87 @@ pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
     let records =
         copy.query_row("SELECT count(*) FROM jobs WHERE NOT removed", [], |row| row.get(0))?;
 
-    let target = Connection::open(file)?;
-    target.execute_batch(
-        "BEGIN; CREATE TABLE history_files (name TEXT NOT NULL, chunk INTEGER NOT NULL,
-            data BLOB NOT NULL, PRIMARY KEY (name, chunk))",
-    )?;
-    add_file(&target, "archive.db", snapshot.reopen()?)?;
-    add_file(&target, LIMITS_FILE, Retention::load(root)?.encode()?.as_bytes())?;
+    let target = begin_table(file, HISTORY)?;
+    add_file(&target, HISTORY, "archive.db", snapshot.reopen()?)?;
+    add_file(&target, HISTORY, LIMITS_FILE, Retention::load(root)?.encode()?.as_bytes())?;
     if generation.last_loss_at().is_some() {
-        add_file(&target, INCOMPLETE, io::empty())?;
+        add_file(&target, HISTORY, INCOMPLETE, io::empty())?;
     }
     for name in outputs::list_files(&copy)? {
         match File::open(generation.outputs().join(&name)) {
             // Retention or a purge has removed it since the snapshot. Readers will see it as lost.
             Err(error) if error.kind() == ErrorKind::NotFound && generation.path().exists() => {}
-            output => add_file(&target, &format!("outputs/{name}"), output?)?,
+            output => add_file(&target, HISTORY, &format!("outputs/{name}"), output?)?,
         }
     }
     target.execute_batch("COMMIT")?;
     Ok(Some(records))
 }
 
-/// Like [`backup`], but creates `file` (mode 0600) with nothing else in it.
+/// Adds the content store in `root`, which may be in use, to the SQLite database `file`. Call it
+/// after everything that refers to content has been copied.
+///
+/// # Errors
+///
+/// Fails if `root` exists but cannot be read, or `file` cannot be written.
+pub fn backup_content(root: &Path, file: &Path) -> Result<()> {
+    if !root.try_exists()? {
+        return Ok(());
+    }
+    let target = begin_table(file, CONTENT)?;
+    // In this order, so that no tag is newer than the copy of the blobs.
+    for kind in ["tags", "blobs"] {
+        for entry in walkdir::WalkDir::new(root) {
+            let entry = entry.map_err(io::Error::from)?;
+            let path = entry.path();
+            let name = path.strip_prefix(root).unwrap_or(path).to_string_lossy();
+            let is_whole_file = entry.file_type().is_file() && !name.contains('#');
+            if is_whole_file && path.parent().is_some_and(|parent| parent.ends_with(kind)) {
+                match File::open(path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => {}
+                    content => add_file(&target, CONTENT, &name, content?)?,
+                }
+            }
+        }
+    }
+    Ok(target.execute_batch("COMMIT")?)
+}
+
+/// Adds what [`backup_content`] has saved to the content store in `root`, keeping existing files.
+///
+/// # Errors
+///
+/// Fails if `file` is unreadable or invalid, or `root` cannot be written.
+pub fn restore_content(file: &Path, root: &Path) -> Result<()> {
+    let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+    if !has_table(&source, CONTENT)? {
+        return Ok(());
+    }
+    private::make_directory(root)?;
+    for name in list_names(&source, CONTENT)? {
+        // The store ignores files with such a suffix, and removes them in time.
+        let (path, partial) = (root.join(&name), root.join(format!("{name}#0")));
+        if !path.try_exists()? {
+            std::fs::create_dir_all(path.with_file_name(""))?;
+            extract_file(&source, CONTENT, &name, &partial)?;
+            std::fs::rename(partial, path)?;
+        }
+    }
+    Ok(rustix::fs::syncfs(File::open(root)?).map_err(io::Error::from)?)
+}
+
+/// Like [`backup`] and [`backup_content`], but creates `file` (mode 0600) with nothing else in it.
 ///
 /// # Errors
 ///
 /// Also fails if there is no archive or `file` exists.
-pub fn backup_standalone(root: &Path, file: &Path) -> Result<()> {
+pub fn backup_standalone(root: &Path, content: &Path, file: &Path) -> Result<()> {
     let directory = std::path::absolute(file)?.with_file_name("");
     let partial = tempfile::NamedTempFile::new_in(&directory)?;
     if backup(root, partial.path())?.is_none() {
         return Err(Error::Invalid(format!("{} contains no history", root.display())));
     }
+    backup_content(content, partial.path())?;
     let persisted = partial.persist_noclobber(file).map_err(|failure| {
         Error::Invalid(format!("cannot create {}: {}", file.display(), failure.error))
     })?;
@@ -101,17 +152,31 @@ pub fn backup_standalone(root: &Path, file: &Path) -> Result<()> {
 
 /// Returns whether `file` is readable and was written by [`backup_standalone`].
 pub fn is_standalone_backup(file: &Path) -> bool {
-    let sql = "SELECT group_concat(name) FROM sqlite_schema WHERE type = 'table'";
+    let sql = "SELECT group_concat(name) FROM sqlite_schema WHERE type = 'table' AND name != ?";
     Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)
-        .and_then(|source| source.query_row(sql, [], |row| row.get::<_, String>(0)))
-        .is_ok_and(|tables| tables == "history_files")
+        .and_then(|source| source.query_row(sql, [CONTENT], |row| row.get::<_, String>(0)))
+        .is_ok_and(|tables| tables == HISTORY)
 }
 
-fn add_file(target: &Connection, name: &str, mut content: impl Read) -> Result<()> {
+/// Starts a transaction that creates a table of files.
+fn begin_table(file: &Path, table: &str) -> Result<Connection> {
+    let target = Connection::open(file)?;
+    target.execute_batch(&format!(
+        "BEGIN; CREATE TABLE {table} (name TEXT NOT NULL, chunk INTEGER NOT NULL,
+            data BLOB NOT NULL, PRIMARY KEY (name, chunk))"
+    ))?;
+    Ok(target)
+}
+
+fn has_table(source: &Connection, table: &str) -> Result<bool> {
+    Ok(source.prepare("SELECT 1 FROM sqlite_schema WHERE name = ?")?.exists([table])?)
+}
+
+fn add_file(target: &Connection, table: &str, name: &str, mut content: impl Read) -> Result<()> {
     for chunk in 0_i64.. {
         let mut data = Vec::new();
         let length = content.by_ref().take(CHUNK_BYTES).read_to_end(&mut data)?;
-        target.execute("INSERT INTO history_files VALUES (?, ?, ?)", (name, chunk, data))?;
+        target.execute(&format!("INSERT INTO {table} VALUES (?, ?, ?)"), (name, chunk, data))?;
         if (length as u64) < CHUNK_BYTES {
             break;
         }
@@ -131,35 +196,42 @@ pub fn restore(file: &Path, root: &Path) -> Result<RestoreOutcome> {
     if !directory::list_generations(root)?.is_empty() {
         return Ok(RestoreOutcome::KeptExisting);
     }
-    if !source.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'history_files'")?.exists([])? {
+    if !has_table(&source, HISTORY)? {
         drop(lock);
         Archive::open(root, Retention::default()).record_loss()?;
         return Ok(RestoreOutcome::NotInBackup);
     }
     Generation::create_next(root, |generation| {
         private::make_directory(&generation.outputs())?;
-        let mut names = source.prepare("SELECT DISTINCT name FROM history_files")?;
-        for name in names.query_map([], |row| row.get::<_, String>(0))? {
-            let name = name?;
+        for name in list_names(&source, HISTORY)? {
             let directory = if name == LIMITS_FILE { root.to_owned() } else { generation.path() };
-            extract_file(&source, &name, &directory)?;
+            extract_file(&source, HISTORY, &name, &directory.join(&name))?;
         }
         Ok(())
     })?;
     Ok(RestoreOutcome::Restored)
 }
 
-fn extract_file(source: &Connection, name: &str, directory: &Path) -> Result<()> {
-    if !Path::new(name).components().all(|part| matches!(part, Component::Normal(_))) {
+/// Returns the names of the files in a table. None of them leads out of a directory.
+fn list_names(source: &Connection, table: &str) -> Result<Vec<String>> {
+    let mut statement = source.prepare(&format!("SELECT DISTINCT name FROM {table}"))?;
+    let names: Vec<String> =
+        statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?;
+    let is_plain =
+        |name: &str| Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
+    if let Some(name) = names.iter().find(|name| !is_plain(name)) {
         return Err(Error::Invalid(format!(
             "the backup has a file with the invalid name {name:?}"
         )));
     }
-    let path = directory.join(name);
+    Ok(names)
+}
+
+fn extract_file(source: &Connection, table: &str, name: &str, path: &Path) -> Result<()> {
     let mut file =
         OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
     let mut chunks =
-        source.prepare("SELECT data FROM history_files WHERE name = ? ORDER BY chunk")?;
+        source.prepare(&format!("SELECT data FROM {table} WHERE name = ? ORDER BY chunk"))?;
     for data in chunks.query_map([name], |row| row.get::<_, Vec<u8>>(0))? {
         file.write_all(&data?)?;
     }

@@ -31,7 +31,10 @@ mod undecodable;
 mod usage;
 
 pub use archive::Archive;
-pub use backup::{RestoreOutcome, backup, backup_standalone, is_standalone_backup, restore};
+pub use backup::{
+    RestoreOutcome, backup, backup_content, backup_standalone, is_standalone_backup, restore,
+    restore_content,
+};
 pub use changes::{ChangeBatch, Cursor, MissingOutput};
 pub use error::{Error, Result};
 pub use outputs::{OutputReader, OutputWriter};

@@ -64,6 +64,25 @@ pub(crate) fn read_manifest(db: &Connection, id: i64) -> Result<Option<Vec<u8>>>
     db.query_first("SELECT data FROM manifests WHERE job = ?", [id], |row| row.get(0))
 }
 
+pub(crate) fn visit_documents(
+    db: &Connection,
+    namespace: Option<(&str, Option<&str>)>,
+    visit: &mut dyn FnMut(&[u8]),
+) -> Result<()> {
+    let sql = "SELECT id FROM jobs WHERE NOT removed
+        AND (?1 IS NULL OR (namespace = ?1 AND namespace_uid IS ?2))";
+    for id in db.query_all(sql, namespace.unzip(), |row| row.get::<_, i64>(0))? {
+        if let Some(manifest) = read_manifest(db, id)? {
+            visit(&zstd::decode_all(manifest.as_slice())?);
+        }
+        db.query_all("SELECT attempt FROM attempts WHERE job = ?", [id], |row| {
+            visit(row.get_ref(0)?.as_bytes()?);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
 /// Orders the states of one Job.
 fn rank(snapshot: &JobSnapshot) -> (u8, u64) {
     let stage = match snapshot.record.outcome {

@@ -14,6 +14,8 @@ const SERVER_AND_AGENT: &[Heading] = &[
             "store",
             "store-limit",
             "memory-limit",
+            "content-store",
+            "content-quota",
             "etcd-ca",
             "etcd-cert",
             "etcd-key",

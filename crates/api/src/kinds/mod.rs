@@ -5,6 +5,7 @@
 //! row to `stored.rs` and write the functions that it names.
 
 mod autoscaling;
+mod content;
 mod create_only;
 mod empty;
 mod job_record;
@@ -15,6 +16,7 @@ mod stored;
 mod unsupported;
 mod workloads;
 
+pub use content::{BLOB, TAG};
 use create_only::CREATE_ONLY;
 use empty::EMPTY_KINDS;
 pub use job_record::{JOB_RECORD, USAGE};

@@ -28,6 +28,7 @@ pub(crate) mod token_secret;
 pub(crate) mod token_volume;
 mod tolerations;
 pub(crate) mod topology_labels;
+mod uploads;
 
 use std::sync::{Arc, OnceLock};
 
@@ -42,6 +43,7 @@ use crate::{
     authn::Authenticator,
     authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
     cluster_info::ClusterInfo,
+    content::Content,
     error::{ApiError, ApiResult},
     identity::Identity,
     random::Identifiers,
@@ -60,6 +62,8 @@ pub(crate) struct Admission {
     pub(crate) tolerations: OnceLock<NodeLossTolerations>,
     /// Unset if this server runs no controllers.
     pub(crate) webhook_check: OnceLock<job_webhooks::WebhookCheck>,
+    /// Unset if this server stores no content.
+    pub(crate) content: OnceLock<Arc<Content>>,
     quota_locks: QuotaLocks,
     /// Serializes allocations of cluster IPs, node ports and Pod CIDRs.
     allocation_lock: tokio::sync::Mutex<()>,
@@ -81,6 +85,7 @@ impl Admission {
             cluster,
             tolerations: OnceLock::new(),
             webhook_check: OnceLock::new(),
+            content: OnceLock::new(),
             quota_locks: QuotaLocks::default(),
             allocation_lock: tokio::sync::Mutex::default(),
         }
@@ -307,6 +312,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
                 limit_ranges::check(review, object).await?
             }
             Plugin::JobWebhook(path) => job_webhooks::check(review, object, path)?,
+            Plugin::Upload(path) => Box::pin(uploads::check(review, object, path)).await?,
             Plugin::Membership if review.old.is_none() => membership::check(review).await?,
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::check(review, object).await?,

@@ -298,6 +298,8 @@ fn build_edit_rules() -> Vec<Rule> {
         Rule::new(WRITE, &["apps"], &["statefulsets", "statefulsets/scale"]),
         Rule::new(WRITE, &["batch"], &["cronjobs", "jobs"]),
         Rule::new(&["delete", "deletecollection"], &[history::GROUP], &["jobrecords"]),
+        Rule::new(&["create", "update"], &[history::GROUP], &["blobs"]),
+        Rule::new(&["create", "delete"], &[history::GROUP], &["tags"]),
         Rule::new(WRITE, &["autoscaling"], &["horizontalpodautoscalers"]),
         Rule::new(WRITE, &["networking.k8s.io"], &["ingresses", "networkpolicies"]),
         Rule::new(WRITE, &["policy"], &["poddisruptionbudgets"]),
@@ -355,7 +357,7 @@ fn build_view_rules() -> Vec<Rule> {
         Rule::new(READ, &["apps"], &["controllerrevisions"]),
         Rule::new(READ, &["batch"], &["cronjobs", "cronjobs/status", "jobs", "jobs/status"]),
         Rule::new(READ, &[metrics::GROUP], &["nodes", "pods"]),
-        Rule::new(&["get", "list"], &[history::GROUP], &["jobrecords"]),
+        Rule::new(&["get", "list"], &[history::GROUP], &["blobs", "jobrecords", "tags"]),
         Rule::new(
             &["get"],
             &[history::GROUP],

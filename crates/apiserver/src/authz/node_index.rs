@@ -20,6 +20,8 @@ pub(super) enum ReferenceKind {
     Secret,
     Claim,
     ServiceAccount,
+    /// The blobs and tags of the Pod's namespace. The name is empty.
+    Content,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +117,7 @@ fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> {
 /// Returns the objects that a Pod's spec references by name.
 fn collect_references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
     let spec = &pod["spec"];
-    let mut references = BTreeSet::new();
+    let mut references = BTreeSet::from([(ReferenceKind::Content, String::new())]);
     let mut add = |kind: ReferenceKind, name: &Value| {
         if let Some(name) = name.as_str().filter(|name| !name.is_empty()) {
             references.insert((kind, name.to_owned()));

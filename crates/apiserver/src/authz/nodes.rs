@@ -41,6 +41,11 @@ pub(super) async fn is_allowed(
             .view(&authorizer.storage)
             .await?
             .is_referenced(node, kind, &attributes.namespace, &attributes.name),
+        NodeDecision::IfActiveInNamespace => authorizer
+            .nodes
+            .view(&authorizer.storage)
+            .await?
+            .is_referenced(node, ReferenceKind::Content, &attributes.namespace, ""),
         NodeDecision::IfClaimed => match find_bound_claim(authorizer, &attributes.name).await? {
             None => false,
             Some((namespace, name)) => authorizer
@@ -91,6 +96,8 @@ enum NodeDecision {
     IfOwnPod,
     /// Allowed if one of the node's Pods references the object.
     IfUsed(ReferenceKind),
+    /// Allowed if the node has an unfinished Pod in the namespace.
+    IfActiveInNamespace,
     /// Allowed if one of the node's Pods uses the PersistentVolume's claim.
     IfClaimed,
     /// Allowed if the cluster has a NetworkPolicy, whose selectors the node must resolve.
@@ -154,6 +161,14 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         // The handlers check that the node ran the attempt.
         (history::GROUP, history::RESOURCE, "attempts") => allow_if(verb == "create"),
         (history::GROUP, history::RESOURCE, "log") => allow_if(verb == "update"),
+        // Any Pod can use the administrator's images.
+        (history::GROUP, "blobs" | "tags", "")
+            if is_read && attributes.namespace == "kube-public" =>
+        {
+            NodeDecision::Allow
+        }
+        (history::GROUP, "blobs", "") => NodeDecision::IfActiveInNamespace,
+        (history::GROUP, "tags", "") if is_read => NodeDecision::IfActiveInNamespace,
         // Agents also perform the role of kube-proxy.
         ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
         ("node.k8s.io", "runtimeclasses", "") => allow_if(is_read),

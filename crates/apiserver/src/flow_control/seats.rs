@@ -28,7 +28,7 @@ use piecework_store::Store;
 
 use super::{
     Throttle,
-    body_budget::{BodyBudget, sender_key},
+    body_budget::{BodyBudget, BodyReservation, sender_key},
     response_budget::{self, ResponseBudget},
 };
 use crate::{
@@ -236,6 +236,19 @@ impl Throttle<'_> {
 
     /// Reads the whole body and then waits for a seat, so that a slow sender does not hold one.
     pub(crate) async fn read_body(&self, body: Body) -> ApiResult<Bytes> {
+        let (bytes, _reservation) = self.buffer_body(body).await?;
+        let is_large =
+            bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
+        self.wait_for_seat(if is_large { WorkClass::LargeObject } else { WorkClass::Write })
+            .await?;
+        Ok(bytes)
+    }
+
+    /// Reads the whole body, which counts against the body budget while the reservation is held.
+    pub(crate) async fn buffer_body(
+        &self,
+        body: Body,
+    ) -> ApiResult<(Bytes, Option<BodyReservation<'_>>)> {
         let fairness = &self.control.fairness;
         // Nodes have their own budget, so that other clients cannot block heartbeats.
         let budget = if node_name(&self.request.caller).is_some() {
@@ -252,11 +265,7 @@ impl Throttle<'_> {
             }
         };
         let bytes = body::read(body, charge).await?;
-        let is_large =
-            bytes.len() >= LARGE_BYTES || body::may_expand(&self.request.headers, &bytes);
-        self.wait_for_seat(if is_large { WorkClass::LargeObject } else { WorkClass::Write })
-            .await?;
-        Ok(bytes)
+        Ok((bytes, reservation))
     }
 
     /// Returns the pool and flow for replaying watch history, which costs as much as a list.

@@ -3,6 +3,7 @@
 //! A handler decodes an authorized request, calls the registry, storage or a node agent, and
 //! encodes the response.
 
+mod content;
 mod create;
 mod delete;
 mod delete_options;

@@ -9,7 +9,7 @@ use piecework_api::{
 use piecework_telemetry::encode_process_metrics;
 
 use super::{
-    Exchange, create, delete, get, history, list,
+    Exchange, content, create, delete, get, history, list,
     non_resource::{discovery, health, openapi, openid, version},
     patch, queue, reviews,
     subresources::{binding, eviction, image_pin, log, proxy, streams, token_request},
@@ -40,6 +40,9 @@ pub(crate) async fn route(
     }
     if let Some(resource) = route.archive_target() {
         return Box::pin(history::route(exchange, resource, verb, body)).await;
+    }
+    if let Some(resource) = route.content_target() {
+        return Box::pin(content::route(exchange, resource, verb, body)).await;
     }
     body::check_announced_size(&exchange.request.headers, &body)?;
     match target {

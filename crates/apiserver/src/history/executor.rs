@@ -58,7 +58,7 @@ struct FailureLog {
 
 /// The asynchronous interface of an [`Archive`].
 pub(crate) struct ArchiveExecutor {
-    pub(super) archive: Arc<Archive>,
+    pub(crate) archive: Arc<Archive>,
     /// Notified after each write.
     pub(crate) written: Notify,
     pub(super) failures: Counter,

@@ -116,6 +116,15 @@ impl History {
         Ok(Scope { namespace: namespace.map(str::to_owned), namespace_uids, local: is_admin })
     }
 
+    /// Fails with 503 if the archive may lack something that this server or a peer has accepted.
+    pub(crate) async fn check_complete(&self) -> ApiResult<()> {
+        let mut gaps = self.pull_from_peers().await;
+        if self.executor.is_behind() || self.backlog.count() > 0 {
+            gaps.push("some Jobs have not reached the history yet".to_owned());
+        }
+        if gaps.is_empty() { Ok(()) } else { Err(Status::unavailable(gaps.join("; ")).into()) }
+    }
+
     async fn list_namespace_uids(&self, name: Option<&str>) -> ApiResult<Vec<String>> {
         let namespaces = match name {
             Some(name) => {

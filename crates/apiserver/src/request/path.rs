@@ -178,7 +178,7 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     }
     let unstored = kinds::METRICS_KINDS
         .iter()
-        .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::USAGE])
+        .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::USAGE, &kinds::BLOB, &kinds::TAG])
         .find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural));
     let Some(kind) = unstored.or_else(|| kinds::by_resource(group, version, plural)) else {
         return RequestTarget::Unknown;

@@ -35,9 +35,15 @@ impl Route {
         KindStrategy::for_kind(path.kind).served_from_archive.then_some(path)
     }
 
-    /// Returns whether the body is the output of an attempt, which can have any size.
+    /// Returns the resource if it is served from the content store.
+    pub(crate) fn content_target(&self) -> Option<&ResourcePath> {
+        let RequestTarget::Resource(path) = &self.target else { return None };
+        KindStrategy::for_kind(path.kind).is_content.then_some(path)
+    }
+
+    /// Returns whether the body is a blob or the output of an attempt, which can have any size.
     pub(crate) fn is_upload(&self) -> bool {
-        self.verb == Verb::Update && self.archive_target().is_some()
+        self.verb == Verb::Update && self.archive_target().or(self.content_target()).is_some()
     }
 
     /// Returns the resource if this request is proxied to a Pod or node agent.

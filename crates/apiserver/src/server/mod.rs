@@ -19,6 +19,7 @@ use crate::{
     authz::Authorizer,
     clock::{self, Clock},
     cluster_info::ClusterInfo,
+    content::{Content, ContentOptions},
     error::StartError,
     flow_control::FlowControl,
     handlers::{
@@ -218,6 +219,22 @@ impl ApiServer {
         }
     }
 
+    /// Serves `blobs` and `tags` (spec/content.md). Call it after [`ApiServer::set_history`]. Only
+    /// the first call has an effect.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StartError::DefaultObjects`] if the store fails.
+    pub async fn set_content(&self, options: ContentOptions) -> Result<(), StartError> {
+        let history = self.registry.history.get().cloned();
+        let content = Content::open(options, self.storage.clone(), history).await;
+        let content = Arc::new(content.map_err(StartError::create_failed("the content store"))?);
+        if self.registry.admission.content.set(content.clone()).is_ok() && !content.is_offline() {
+            content.spawn_collector();
+        }
+        Ok(())
+    }
+
     /// Exchanges history with the other servers on the same store. Only the first call after
     /// [`ApiServer::set_history`] has an effect.
     pub async fn replicate_history(&self, options: ReplicationOptions) {
@@ -235,10 +252,13 @@ impl ApiServer {
     }
 
     /// Finishes recording and syncs the archive. A temporary server also ends its active records
-    /// and applies retention. Call it before exiting.
+    /// and applies retention, also to content. Call it before exiting.
     pub async fn close_history(&self) {
         if let Some(history) = self.registry.history.get() {
             history.close().await;
+            if let Some(content) = self.registry.admission.content.get() {
+                content.close().await;
+            }
         }
     }
 

@@ -10,6 +10,7 @@ mod bootstrap;
 mod certificates;
 mod client_compatibility;
 mod connections;
+mod content;
 mod delete;
 mod discovery;
 mod errors;

@@ -33,13 +33,21 @@ fn backup_without_history_leaves_a_notice_until_it_expires() {
 }
 
 #[test]
-fn standalone_backup_is_recognized_and_never_overwritten() {
+fn standalone_backup_has_content_and_is_never_overwritten() {
     let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
     let (file, root) = (target.path().join("backup"), target.path().join("history"));
     add(&archive, "a", []);
-    backup_standalone(source.path(), &file).unwrap();
+    let (content, copy) = (source.path().join("content"), target.path().join("content"));
+    std::fs::create_dir_all(content.join("n/blobs")).unwrap();
+    for name in ["n/blobs/whole", "n/blobs/partial#1"] {
+        std::fs::write(content.join(name), "data").unwrap();
+    }
+    backup_standalone(source.path(), &content, &file).unwrap();
+    restore_content(&file, &copy).unwrap();
+    assert_eq!(std::fs::read(copy.join("n/blobs/whole")).unwrap(), b"data");
+    assert_eq!(std::fs::read_dir(copy.join("n/blobs")).unwrap().count(), 1);
     add(&archive, "b", []);
-    backup_standalone(source.path(), &file).unwrap_err();
+    backup_standalone(source.path(), &content, &file).unwrap_err();
     assert!(is_standalone_backup(&file));
     assert_eq!(restore(&file, &root).unwrap(), RestoreOutcome::Restored);
     assert_eq!(list_uids(&Archive::open(root, Retention::default()), &Scope::ALL), ["a"]);

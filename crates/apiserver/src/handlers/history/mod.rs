@@ -60,6 +60,9 @@ pub(super) async fn route(
     }
     if is_purge && result.is_ok() {
         history.flush_to_peers().await;
+        if let Some(content) = exchange.state.registry.admission.content.get() {
+            content.request_collection().await;
+        }
     }
     result
 }

@@ -1,0 +1,165 @@
+//! Schedules garbage collection, and finds the references to content.
+//!
+//! Nothing is removed from a repository unless all that can refer to it was read.
+
+use std::{sync::Arc, time::Duration};
+
+use piecework_api::{kinds, status::Status};
+use piecework_content::{Collection, Repository, Tag};
+use piecework_history::Archive;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{Content, LOCAL, find_namespace_uid, split_directory};
+use crate::{error::ApiResult, history::HistoryMode, storage::keys, strategy::KindStrategy};
+
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Lets nodes report the files that they stored before the server stopped.
+const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
+/// Jobs of all namespaces can refer to its images.
+const SHARED_NAMESPACE: &str = "kube-public";
+const PAGE_OBJECTS: usize = 500;
+/// An empty object whose age tells runs when the last of them collected garbage.
+const STAMP: &str = "collected";
+
+impl Content {
+    /// Collects garbage in the background until `self` is dropped.
+    pub(crate) fn spawn_collector(self: &Arc<Self>) {
+        let (content, requests) = (Arc::downgrade(self), self.collection_requests.clone());
+        tokio::spawn(async move {
+            let _ = timeout(FIRST_COLLECTION_DELAY, requests.notified()).await;
+            while let Some(content) = content.upgrade() {
+                let started = Instant::now();
+                content.collect_garbage().await;
+                drop(content);
+                // Users can request collections, so their share of the time is limited.
+                sleep((started.elapsed() * 20).min(COLLECTION_INTERVAL)).await;
+                let _ = timeout(COLLECTION_INTERVAL, requests.notified()).await;
+            }
+        });
+    }
+
+    /// Starts a collection soon. An offline server is about to exit, and so collects at once.
+    pub(crate) async fn request_collection(&self) {
+        if self.is_offline() {
+            Box::pin(self.collect_garbage()).await;
+        } else {
+            self.collection_requests.notify_one();
+        }
+    }
+
+    /// Collects garbage at the end of a run, unless another run has done so recently.
+    pub(crate) async fn close(&self) {
+        if self.options.mode != HistoryMode::Temporary
+            || self.own.list_children().await.unwrap_or_default().is_empty()
+        {
+            return;
+        }
+        let last = self.own.find(STAMP).await.ok().flatten();
+        let age = last.map(|stamp| self.storage.now().duration_since(stamp.modified));
+        if age.is_none_or(|age| age.unsigned_abs() > COLLECTION_INTERVAL) {
+            let _ = self.own.write(STAMP, bytes::Bytes::new()).await;
+            self.collect_garbage().await;
+        }
+    }
+
+    pub(crate) async fn collect_garbage(&self) {
+        let repositories = self.list_repositories().await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "failed to list the content store");
+            Vec::new()
+        });
+        for (directory, repository) in repositories {
+            if let Err(error) = self.collect_repository(&directory, &repository).await {
+                let namespace = split_directory(&directory).0;
+                tracing::warn!(namespace, %error, "failed to remove unused files and images");
+            }
+        }
+    }
+
+    async fn list_repositories(&self) -> ApiResult<Vec<(String, Repository)>> {
+        let mut repositories = Vec::new();
+        for directory in self.own.list_children().await? {
+            repositories.push((directory.clone(), self.open_repository(&directory)));
+        }
+        // A server also purges and expires the records of runs.
+        if self.options.mode == HistoryMode::Server {
+            let local = self.options.directory.child(LOCAL);
+            for directory in local.list_children().await? {
+                let repository = Repository::new(local.child(&directory), None);
+                repositories.push((directory, repository));
+            }
+        }
+        Ok(repositories)
+    }
+
+    async fn collect_repository(&self, directory: &str, repository: &Repository) -> ApiResult<()> {
+        let (namespace, uid) = split_directory(directory);
+        let is_removed =
+            uid.is_some() && find_namespace_uid(&self.storage, namespace).await?.as_deref() != uid;
+        if is_removed {
+            self.repositories.lock().remove(directory);
+            for tag in repository.list_tags().await? {
+                repository.delete_tag(&Tag::compute_id(&tag.name)).await?;
+            }
+        }
+        let Some(mut collection) = repository.start_collection(self.storage.now()).await? else {
+            return Ok(());
+        };
+        // In this order, because a Job is recorded before it is removed.
+        if !is_removed {
+            self.mark_objects(namespace, &mut collection).await?;
+        }
+        let collection = self.mark_records(directory.to_owned(), collection).await?;
+        Ok(collection.sweep().await?)
+    }
+
+    /// Marks what Pods and the objects that create them refer to.
+    async fn mark_objects(&self, namespace: &str, collection: &mut Collection) -> ApiResult<()> {
+        let prefixes: Vec<String> = kinds::served_kinds()
+            .filter(|kind| KindStrategy::for_kind(kind).has_submitter)
+            .map(|kind| {
+                keys::build_prefix(kind, (namespace != SHARED_NAMESPACE).then_some(namespace))
+            })
+            .collect();
+        // At one revision, because references pass from owners to the objects that they create.
+        let (store, mut revision) = (&self.storage.store, None);
+        for prefix in prefixes {
+            let mut start: Option<Arc<str>> = None;
+            loop {
+                let page = store.list(&prefix, start.as_deref(), PAGE_OBJECTS, revision).await?;
+                for entry in &page.entries {
+                    collection.mark(&entry.value);
+                }
+                (start, revision) = (page.next, Some(page.revision));
+                if start.is_none() {
+                    break;
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn mark_records(
+        &self,
+        directory: String,
+        collection: Collection,
+    ) -> ApiResult<Collection> {
+        let mark = move |archive: &Archive, mut collection: Collection| {
+            let (namespace, uid) = split_directory(&directory);
+            let owner = (namespace != SHARED_NAMESPACE).then_some((namespace, uid));
+            let visited = archive.visit_documents(owner, |text| collection.mark(text));
+            visited.map(|()| collection)
+        };
+        let archive = match (&self.history, &self.options.unserved_archive) {
+            (Some(history), _) => {
+                history.check_complete().await?;
+                Archive::clone(&history.executor.archive)
+            }
+            (None, Some(archive)) => archive.clone(),
+            (None, None) => return Ok(collection),
+        };
+        let marked = tokio::task::spawn_blocking(move || mark(&archive, collection)).await;
+        let marked = marked.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(marked.map_err(|error| Status::unavailable(error.to_string()))?)
+    }
+}

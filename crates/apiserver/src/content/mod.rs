@@ -1,0 +1,165 @@
+//! Connects the API server to the content store (spec/content.md).
+//!
+//! A server keeps a namespace's repository in `CLUSTER_UID/NAME.UID`, so that neither a later
+//! namespace nor another cluster shares it. All runs of a data directory share `local/NAME`.
+
+mod collector;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use parking_lot::Mutex;
+use piecework_api::{kinds, meta, status::Status};
+use piecework_content::{Bucket, Error, Repository, api};
+use piecework_history::Archive;
+use tokio::sync::Notify;
+
+use crate::{
+    error::{ApiError, ApiResult},
+    history::{History, HistoryMode},
+    identity::{Identity, is_superuser},
+    storage::{Storage, lookup},
+};
+
+const LOCAL: &str = "local";
+
+/// Where and how a server stores content.
+pub struct ContentOptions {
+    /// The content of the data directory.
+    pub directory: Bucket,
+    /// Replaces `directory` for this server's own content.
+    pub bucket: Option<Bucket>,
+    /// Whether other servers may share the cluster. Nothing is then stored without a `bucket`.
+    pub has_peers: bool,
+    pub mode: HistoryMode,
+    /// The limit of each namespace.
+    pub quota_bytes: Option<u64>,
+    /// The records of the data directory if the server does not serve them. They keep content too.
+    pub unserved_archive: Option<Archive>,
+}
+
+/// The repositories of all namespaces.
+pub(crate) struct Content {
+    options: ContentOptions,
+    /// The parent of this server's repositories.
+    own: Bucket,
+    storage: Arc<Storage>,
+    history: Option<Arc<History>>,
+    /// By directory in `own`.
+    repositories: Mutex<BTreeMap<String, Repository>>,
+    collection_requests: Arc<Notify>,
+}
+
+impl Content {
+    pub(crate) async fn open(
+        options: ContentOptions,
+        storage: Arc<Storage>,
+        history: Option<Arc<History>>,
+    ) -> ApiResult<Self> {
+        let parent = match options.mode {
+            HistoryMode::Server => get_namespace_uid(&storage, "kube-system").await?,
+            HistoryMode::Temporary | HistoryMode::Offline => LOCAL.to_owned(),
+        };
+        Ok(Self {
+            own: options.bucket.as_ref().unwrap_or(&options.directory).child(&parent),
+            options,
+            storage,
+            history,
+            repositories: Mutex::default(),
+            collection_requests: Arc::default(),
+        })
+    }
+
+    pub(crate) fn is_offline(&self) -> bool {
+        self.options.mode == HistoryMode::Offline
+    }
+
+    /// Fails if other servers could not read what this one stores.
+    pub(crate) fn check_writable(&self) -> ApiResult<()> {
+        if self.options.has_peers && self.options.bucket.is_none() {
+            let message = "servers on etcd need a shared bucket to store files and images; start \
+                each with --content-store s3://BUCKET/PREFIX";
+            return Err(Error::Refused(message.to_owned()).into());
+        }
+        Ok(())
+    }
+
+    /// Returns the content of a namespace, with that of all the records that `caller` sees in it.
+    pub(crate) async fn resolve(
+        &self,
+        caller: &Identity,
+        namespace: &str,
+    ) -> ApiResult<Repository> {
+        let mut sources = Vec::new();
+        if is_superuser(caller) {
+            sources = self.list_sources(namespace).await?;
+        }
+        if self.options.mode != HistoryMode::Server {
+            return Ok(self.open_repository(namespace).with_sources(sources));
+        }
+        let uid = get_namespace_uid(&self.storage, namespace).await?;
+        Ok(self.open_repository(&format!("{namespace}.{uid}")).with_sources(sources))
+    }
+
+    fn open_repository(&self, directory: &str) -> Repository {
+        let open = || Repository::new(self.own.child(directory), self.options.quota_bytes);
+        self.repositories.lock().entry(directory.to_owned()).or_insert_with(open).clone()
+    }
+
+    /// Lists the repositories of the other servers that have used this data directory.
+    async fn list_sources(&self, namespace: &str) -> ApiResult<Vec<Bucket>> {
+        let is_server = self.options.mode == HistoryMode::Server;
+        let mut sources = Vec::new();
+        for parent in self.options.directory.list_children().await? {
+            let is_source = if parent == LOCAL {
+                is_server || self.options.bucket.is_some()
+            } else {
+                !is_server
+            };
+            if !is_source {
+                continue;
+            }
+            let parent = self.options.directory.child(&parent);
+            for directory in parent.list_children().await? {
+                if split_directory(&directory).0 == namespace {
+                    sources.push(parent.child(&directory));
+                }
+            }
+        }
+        Ok(sources)
+    }
+}
+
+/// Returns the namespace of a repository, and its UID unless the repository is local.
+fn split_directory(directory: &str) -> (&str, Option<&str>) {
+    directory.split_once('.').map_or((directory, None), |(name, uid)| (name, Some(uid)))
+}
+
+async fn find_namespace_uid(storage: &Storage, name: &str) -> ApiResult<Option<String>> {
+    let kind = kinds::by_kind("v1", "Namespace").ok_or(ApiError::PageNotFound)?;
+    let namespace = lookup::find(storage, kind, None, name).await?;
+    Ok(namespace.map(|namespace| meta::uid(&namespace.object).to_owned()))
+}
+
+async fn get_namespace_uid(storage: &Storage, name: &str) -> ApiResult<String> {
+    let uid = find_namespace_uid(storage, name).await?;
+    uid.ok_or_else(|| build_not_found_error(format!("namespaces {name:?} not found")))
+}
+
+pub(crate) fn build_not_found_error(message: String) -> ApiError {
+    Status::failure(404, api::NOT_FOUND_REASON, message).into()
+}
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        let (code, reason) = match error {
+            Error::NotFound(_) => (404, api::NOT_FOUND_REASON),
+            Error::Mismatch(_) => (400, api::MISMATCH_REASON),
+            Error::Invalid(_) => (400, "BadRequest"),
+            Error::Full(_) => (507, "InsufficientStorage"),
+            Error::Refused(_) => (403, "Forbidden"),
+            Error::Unsupported => (404, "NotFound"),
+            Error::Unavailable(_) | Error::Io(_) => (503, "ServiceUnavailable"),
+        };
+        Status::failure(code, reason, error.to_string()).into()
+    }
+}

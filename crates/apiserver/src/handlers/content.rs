@@ -1,0 +1,115 @@
+//! Serves `blobs` and `tags` from the content store (spec/content.md).
+//!
+//! Requests count as streams, so a slow client or bucket holds no seat that others wait for.
+
+use std::io;
+
+use axum::body::Body;
+use futures::{StreamExt, TryStreamExt, stream};
+use http::{Response, StatusCode, header::CONTENT_LENGTH};
+use piecework_api::{kinds::TAG, status::Status};
+use piecework_content::{
+    Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Tag,
+    api::{List, TagRequest},
+};
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc;
+
+use super::Exchange;
+use crate::{
+    codec::response::{self, build_json},
+    content::build_not_found_error,
+    error::ApiResult,
+    flow_control::long_running::hold_during_response,
+    request::{path::ResourcePath, verb::Verb},
+};
+
+pub(super) async fn route(
+    exchange: &Exchange<'_>,
+    path: &ResourcePath,
+    verb: Verb,
+    body: Body,
+) -> ApiResult<Response<Body>> {
+    let content = exchange.state.registry.admission.content.get().ok_or(Error::Unsupported)?;
+    let Some(namespace) = path.namespace.as_deref() else {
+        return Err(Status::bad_request("content is served only by namespace").into());
+    };
+    let name = path.name.as_deref().map(str::parse::<Digest>).transpose()?;
+    if matches!(verb, Verb::Create | Verb::Update) {
+        content.check_writable()?;
+    }
+    let permit = exchange.throttle.open_stream()?;
+    let repository = content.resolve(&exchange.request.caller, namespace).await?;
+    let no_such_tag = || build_not_found_error(format!("namespace {namespace} has no such tag"));
+    let is_tag = std::ptr::eq(path.kind, &TAG);
+    let response = match (verb, name) {
+        (Verb::List, None) if is_tag => {
+            build_json(StatusCode::OK, &List { items: repository.list_tags().await? })
+        }
+        (Verb::Get, Some(id)) if is_tag => {
+            build_json(StatusCode::OK, &repository.get_tag(&id).await?.ok_or_else(no_such_tag)?)
+        }
+        (Verb::Create, None) if is_tag => {
+            let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
+            let TagRequest { name, root } = parse(&bytes)?;
+            let tag = Tag { name, root, created: exchange.state.storage.now() };
+            repository.set_tag(&tag).await?;
+            build_json(StatusCode::CREATED, &tag)
+        }
+        (Verb::Delete, Some(id)) if is_tag => {
+            if !repository.delete_tag(&id).await? {
+                return Err(no_such_tag());
+            }
+            content.request_collection().await;
+            Response::new(Body::empty())
+        }
+        (Verb::List, None) => build_json(StatusCode::OK, &repository.limits().await?),
+        (Verb::Get, Some(digest)) => send_blob(exchange, repository.get(&digest).await?),
+        (Verb::Create, None) => {
+            let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
+            let digests: List<Digest> = parse(&bytes)?;
+            let items = repository.find_missing(&digests.items).await?;
+            build_json(StatusCode::OK, &List { items })
+        }
+        (Verb::Update, Some(digest)) if !is_tag => {
+            let (size, stream) = receive_blob(exchange, body)?;
+            let stored = repository.put(&digest, size, stream).await;
+            if matches!(stored, Err(Error::Full(_))) {
+                content.request_collection().await;
+            }
+            stored.map(|()| Response::new(Body::empty()))?
+        }
+        _ => return Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+    };
+    Ok(hold_during_response(permit, response))
+}
+
+fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {
+    serde_json::from_slice(body).map_err(|error| Error::Invalid(format!("invalid body: {error}")))
+}
+
+fn receive_blob(exchange: &Exchange<'_>, body: Body) -> ApiResult<(u64, BlobStream)> {
+    let size = exchange.request.query.get_non_empty("size").and_then(|size| size.parse().ok());
+    let size = size.ok_or_else(|| Status::bad_request("size must be the length in bytes"))?;
+    let chunks = exchange.request.abort_on_shutdown(body).into_data_stream();
+    Ok((size, chunks.map_err(io::Error::other).boxed()))
+}
+
+fn send_blob(exchange: &Exchange<'_>, mut blob: Blob) -> Response<Body> {
+    let (size, (sender, mut receiver)) = (blob.size, mpsc::channel(1));
+    // Only a task can close the blob when the client stops reading.
+    tokio::spawn(async move {
+        while let Some(chunk) = blob.stream.next().await {
+            if sender.send_timeout(chunk, IDLE_TIMEOUT).await.is_err() {
+                drop(blob);
+                let _ = sender.send(Err(io::ErrorKind::TimedOut.into())).await;
+                break;
+            }
+        }
+    });
+    let body = Body::from_stream(stream::poll_fn(move |context| receiver.poll_recv(context)));
+    let body = exchange.request.abort_on_shutdown(body);
+    let mut response = response::from_body(StatusCode::OK, "application/octet-stream", body);
+    response.headers_mut().insert(CONTENT_LENGTH, size.into());
+    response
+}
