@@ -12,14 +12,19 @@ use piecework_runner::{
 };
 use piecework_snapshot::{Bundle, Snapshot, store_bundle};
 
+/// A short outage of the bucket must not cost an item its work.
+const STORE_RETRIES: u32 = 20;
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
 /// Opens the bucket with the transfer's keys, or else with the Pod's own identity.
+#[allow(clippy::disallowed_methods)] // Objects expire in real time.
 pub fn open_bucket(transfer: &Transfer) -> piecework_content::Result<Bucket> {
     // The container's variables must not send the keys elsewhere.
     let own = (env::vars_os().filter(|_| !transfer.has_keys()))
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     let mut variables: BTreeMap<String, String> = own.collect();
     variables.extend(transfer.variables.clone());
-    Bucket::open_with(&transfer.bucket, variables)
+    Ok(Bucket::open_with(&transfer.bucket, variables)?.with_renewal(jiff::Timestamp::now()))
 }
 
 /// Puts the snapshot `root` where the runner expects it.
@@ -38,7 +43,16 @@ pub async fn answer_request(bucket: &Bucket) -> io::Result<Option<Digest>> {
         pause = lengthen_pause(pause);
         tokio::time::sleep(pause).await;
     }
-    let stored = store_bundle(Arc::new(Bundle::open(open(OUTBOX_FILE)?)?), bucket).await;
+    let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
+    let mut retries = 0..STORE_RETRIES;
+    let stored = loop {
+        match store_bundle(bundle.clone(), bucket).await {
+            Err(error) if error.is_transient() && retries.next().is_some() => {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+            result => break result,
+        }
+    };
     let receipt = stored.map(|stored| stored.root).map_err(|error| error.to_string());
     write_receipt(&open(RECEIPT_FILE)?, read_number(&requests)?, receipt.clone())?;
     Ok(receipt.ok())

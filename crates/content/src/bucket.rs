@@ -10,7 +10,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, future::try_join, stream};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use object_store::{
     GetResultPayload, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
     local::LocalFileSystem, memory::InMemory, path::Path as ObjectPath,
@@ -29,6 +29,7 @@ pub(crate) const BLOBS: &str = "blobs";
 pub(crate) const CONCURRENCY: usize = 16;
 /// With more digests than this, one listing is cheaper than a request for each.
 const MAX_SINGLE_LOOKUPS: usize = 500;
+const RENEWAL_AGE: SignedDuration = SignedDuration::from_hours(7 * 24);
 const FILE_PART_BYTES: u64 = 1 << 20;
 /// S3 takes up to 10,000 parts of at least 5 MiB.
 const S3_PART_BYTES: u64 = 5 << 20;
@@ -48,6 +49,7 @@ const MAX_DISK_RESERVE_BYTES: u64 = 1 << 30;
 pub struct Bucket {
     backend: Backend,
     prefix: ObjectPath,
+    renew_before: Option<Timestamp>,
 }
 
 #[derive(Clone)]
@@ -105,23 +107,38 @@ impl Bucket {
         let prefix = ObjectPath::parse(prefix).map_err(|error| reject(&error.to_string()))?;
         let service = s3::connect(name, variables.into_iter().collect())
             .map_err(|error| reject(&error.to_string()))?;
-        Ok(Self { backend: Backend::Service(Arc::new(service)), prefix })
+        Ok(Self { backend: Backend::Service(Arc::new(service)), prefix, renew_before: None })
     }
 
     /// Uses a directory, which the first write creates with mode 0700.
     pub fn directory(path: &Path) -> Self {
-        Self { backend: Backend::Directory(path.to_owned()), prefix: ObjectPath::default() }
+        Self {
+            backend: Backend::Directory(path.to_owned()),
+            prefix: ObjectPath::default(),
+            renew_before: None,
+        }
     }
 
     /// Creates an empty bucket for tests.
     pub fn in_memory() -> Self {
-        Self { backend: Backend::Service(Arc::new(InMemory::new())), prefix: ObjectPath::default() }
+        Self {
+            backend: Backend::Service(Arc::new(InMemory::new())),
+            prefix: ObjectPath::default(),
+            renew_before: None,
+        }
     }
 
     /// Returns the part of this bucket below `directory`.
     #[must_use]
     pub fn child(&self, directory: &str) -> Self {
-        Self { backend: self.backend.clone(), prefix: self.locate(directory) }
+        Self { prefix: self.locate(directory), ..self.clone() }
+    }
+
+    /// For a bucket whose objects expire by age: makes [`BlobStore::find_missing`] write the blobs
+    /// that it finds again, if they are more than a week old at `now`.
+    #[must_use]
+    pub fn with_renewal(self, now: Timestamp) -> Self {
+        Self { renew_before: now.checked_sub(RENEWAL_AGE).ok(), ..self }
     }
 
     /// Creates or replaces an object.
@@ -233,6 +250,15 @@ impl BlobStore for Bucket {
             let found: Vec<Option<Entry>> = lookups.buffered(CONCURRENCY).try_collect().await?;
             found.into_iter().flatten().collect()
         };
+        for entry in &entries {
+            if Some(entry.modified) < self.renew_before
+                && let Some(digest) = Digest::from_hex(&entry.name)
+                && digests.contains(&digest)
+            {
+                let Blob { size, stream } = self.get(&digest).await?;
+                self.put(&digest, size, stream).await?;
+            }
+        }
         let mut seen: BTreeSet<Digest> =
             entries.iter().filter_map(|entry| Digest::from_hex(&entry.name)).collect();
         Ok(digests.iter().copied().filter(|digest| seen.insert(*digest)).collect())
@@ -313,6 +339,25 @@ impl Drop for AbortOnDrop {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(async move { upload.abort().await });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn reusing_an_old_blob_renews_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let bucket = Bucket::directory(directory.path());
+        let digest = bucket.put_bytes("text".into()).await.unwrap();
+        let (key, written) = (build_blob_key(&digest), Timestamp::UNIX_EPOCH);
+        fs::File::open(directory.path().join(&key)).unwrap().set_modified(written.into()).unwrap();
+        for (age, is_renewed) in [(RENEWAL_AGE / 2, false), (RENEWAL_AGE * 2, true)] {
+            let bucket = bucket.clone().with_renewal(written + age);
+            assert!(bucket.find_missing(&[digest]).await.unwrap().is_empty());
+            assert_eq!(bucket.find(&key).await.unwrap().unwrap().modified > written, is_renewed);
         }
     }
 }

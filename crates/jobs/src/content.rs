@@ -32,6 +32,9 @@ pub async fn open_store(
 }
 
 /// Opens a bucket with the `AWS_*` variables of this process.
+#[allow(clippy::disallowed_methods)] // Objects expire in real time.
 pub(crate) fn open_bucket(url: &str) -> Result<Bucket, Failure> {
-    Bucket::open(url).map_err(|error| Failure::usage(format!("{BUCKET_VARIABLE}: {error}")))
+    Bucket::open(url)
+        .map(|bucket| bucket.with_renewal(jiff::Timestamp::now()))
+        .map_err(|error| Failure::usage(format!("{BUCKET_VARIABLE}: {error}")))
 }
