@@ -22,6 +22,8 @@ use crate::{
 pub const NOT_FOUND_REASON: &str = "ContentNotFound";
 /// The `reason` for an upload that does not match its digest or size.
 pub const MISMATCH_REASON: &str = "ContentMismatch";
+/// The namespace of the administrator's images, which Pods of all namespaces can use.
+pub const SHARED_NAMESPACE: &str = "kube-public";
 /// Keeps a request below the server's limit on bodies.
 const DIGESTS_PER_REQUEST: usize = 20_000;
 /// How long a request may neither send nor receive. An upload can wait for its turn.

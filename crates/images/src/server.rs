@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The namespace whose images every namespace can use.
-pub const SHARED_NAMESPACE: &str = "kube-public";
+pub use piecework_content::api::SHARED_NAMESPACE;
 const PREFIX: &str = "piecework.dev/imported/";
 
 /// Receives an image's name, the bytes sent so far, and the bytes that the server lacked.

@@ -130,13 +130,24 @@ pub(crate) fn build_cluster_role_bindings() -> Vec<Value> {
 pub(crate) fn build_namespaced_objects() -> Vec<Value> {
     // `cluster-info` publishes the cluster CA, signed with each bootstrap token, so that a joining
     // node can verify the server.
-    let name = "piecework:cluster-info";
     let rule = json!({
         "apiGroups": [""],
         "resources": ["configmaps"],
         "resourceNames": [bootstrap_token::CLUSTER_INFO],
         "verbs": ["get"],
     });
+    let anonymous = json!({"apiGroup": GROUP, "kind": "User", "name": ANONYMOUS});
+    let users = json!({"apiGroup": GROUP, "kind": "Group", "name": AUTHENTICATED});
+    let tags = Rule::new(&["get", "list"], &[history::GROUP], &["tags"]);
+    [
+        build_public_grant("piecework:cluster-info", &rule, &json!([anonymous, users])),
+        build_public_grant("piecework:shared-images", &json!(tags), &json!([users])),
+    ]
+    .concat()
+}
+
+/// Builds a Role in `kube-public` and its binding.
+fn build_public_grant(name: &str, rule: &Value, subjects: &Value) -> Vec<Value> {
     let mut metadata = build_metadata(name);
     metadata["namespace"] = json!(bootstrap_token::CLUSTER_INFO_NAMESPACE);
     vec![
@@ -150,10 +161,7 @@ pub(crate) fn build_namespaced_objects() -> Vec<Value> {
             "apiVersion": format!("{GROUP}/v1"),
             "kind": "RoleBinding",
             "metadata": metadata,
-            "subjects": [
-                {"apiGroup": GROUP, "kind": "User", "name": ANONYMOUS},
-                {"apiGroup": GROUP, "kind": "Group", "name": AUTHENTICATED}
-            ],
+            "subjects": subjects,
             "roleRef": {"apiGroup": GROUP, "kind": "Role", "name": name},
         }),
     ]

@@ -12,6 +12,7 @@ use piecework_api::{
     selector::FieldSelector,
     status::Status,
 };
+use piecework_content::api::SHARED_NAMESPACE;
 use piecework_json::Value;
 
 use super::{Attributes, Authorizer, ResourceAttributes, node_index::ReferenceKind};
@@ -163,7 +164,7 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         (history::GROUP, history::RESOURCE, "log") => allow_if(verb == "update"),
         // Any Pod can use the administrator's images.
         (history::GROUP, "blobs" | "tags", "")
-            if is_read && attributes.namespace == "kube-public" =>
+            if is_read && attributes.namespace == SHARED_NAMESPACE =>
         {
             NodeDecision::Allow
         }

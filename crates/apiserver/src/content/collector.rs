@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use piecework_api::{kinds, status::Status};
-use piecework_content::{Collection, Repository, Tag};
+use piecework_content::{Collection, Repository, Tag, api::SHARED_NAMESPACE};
 use piecework_history::Archive;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -15,8 +15,6 @@ use crate::{error::ApiResult, history::HistoryMode, storage::keys, strategy::Kin
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Lets nodes report the files that they stored before the server stopped.
 const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
-/// Jobs of all namespaces can refer to its images.
-const SHARED_NAMESPACE: &str = "kube-public";
 const PAGE_OBJECTS: usize = 500;
 /// An empty object whose age tells runs when the last of them collected garbage.
 const STAMP: &str = "collected";
