@@ -10,6 +10,7 @@ mod difference;
 mod job_controller;
 mod kubeadm;
 mod kubelet;
+mod shared_bucket;
 mod updates;
 mod variants;
 mod workload_controllers;
@@ -43,6 +44,7 @@ pub fn list_trials() -> Vec<Trial> {
     ]);
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
+    trials.push(shared_bucket::trial());
     let requirements = [
         Requirement::Tool("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),
         Requirement::Program("etcd"),
