@@ -2,6 +2,7 @@
 //! installs. Every accepted difference is listed with its reason.
 
 mod agent;
+mod bucket_files;
 mod client_tools;
 mod control_plane;
 mod creates;
@@ -10,6 +11,8 @@ mod difference;
 mod job_controller;
 mod kubeadm;
 mod kubelet;
+mod portable_jobs;
+mod same_command;
 mod shared_bucket;
 mod updates;
 mod variants;
@@ -18,7 +21,7 @@ mod workload_controllers;
 use std::path::Path;
 
 use libtest_mimic::Trial;
-use piecework_fixture::{etcd::Etcd, has_kubernetes, kubernetes::Kubernetes};
+use piecework_fixture::{Bucket, etcd::Etcd, has_kubernetes, kubernetes::Kubernetes};
 use piecework_harness::{Requirement, guard};
 
 pub fn list_trials() -> Vec<Trial> {
@@ -39,9 +42,12 @@ pub fn list_trials() -> Vec<Trial> {
     ];
     let mut trials = Vec::from(trials);
     trials.push(guard(agent::trial(), &[Requirement::Root]));
-    trials.extend([
-        kubelet_trial("smoke", |c| { println!("{}", c.check("piecework run --attach --image busybox --array 0-1 -- sh -c 'sleep 2; nslookup kubernetes.default.svc.cluster.local'")); }),
-    ]);
+    trials.push(kubelet_trial("commands run with nothing installed", portable_jobs::check));
+    let with_bucket = [
+        kubelet_trial("files travel through a bucket", bucket_files::check),
+        guard(same_command::trial(), kubelet::REQUIREMENTS),
+    ];
+    trials.extend(with_bucket.map(|trial| guard(trial, &[Bucket::REQUIREMENT])));
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
     trials.push(shared_bucket::trial());
