@@ -134,13 +134,22 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
             Some(namespace) => NamespaceImages::new(&client, namespace),
             None => NamespaceImages::choose(&client).await?,
         };
-        if matches!(options.command, ImageCommand::Import { .. }) {
-            let (url, scope) = (url.unwrap_or_default(), describe_scope(&images.namespace));
-            let hint =
-                if options.is_remote { " (`run` without --attach needs --local)" } else { "" };
+        // A directory's administrator is refused only by a server on etcd that has no bucket.
+        let stores_images = options.is_remote || images.namespace == SHARED_NAMESPACE;
+        let (url, scope) = (url.unwrap_or_default(), describe_scope(&images.namespace));
+        if !stores_images {
+            print_note(&format!(
+                "Warning: using only this host's images: {url} has no --content-store"
+            ));
+        } else if matches!(options.command, ImageCommand::Import { .. }) {
+            let hint = if options.is_remote {
+                "; for `run` without --attach, import with --local"
+            } else {
+                ""
+            };
             print_note(&format!("Importing into {url} for {scope}{hint}"));
         }
-        target.server = Some((client, images));
+        target.server = stores_images.then_some((client, images));
     }
     if !options.is_remote {
         let store = ImageStore::open(&data_dir::prepare(options.data_dir)?.join("images"))?;
