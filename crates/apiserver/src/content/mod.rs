@@ -69,6 +69,10 @@ impl Content {
         })
     }
 
+    pub(crate) fn has_history(&self) -> bool {
+        self.history.is_some()
+    }
+
     pub(crate) fn is_offline(&self) -> bool {
         self.options.mode == HistoryMode::Offline
     }
