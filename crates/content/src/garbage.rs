@@ -58,9 +58,10 @@ impl Repository {
         }
         let blobs = self.bucket.list(BLOBS).await?;
         let is_busy = self.is_receiving() || blobs.iter().any(|blob| blob.modified > now - GRACE);
+        let needs_room = self.quota.was_exceeded(GRACE.unsigned_abs());
         let mut collection = Collection {
             repository: self.clone(),
-            cutoff: now - if is_busy { BUSY_GRACE } else { GRACE },
+            cutoff: now - if is_busy && !needs_room { BUSY_GRACE } else { GRACE },
             stored: BTreeSet::new(),
             roots: BTreeSet::new(),
             garbage: BTreeSet::new(),

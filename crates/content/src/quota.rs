@@ -26,6 +26,7 @@ pub(crate) struct Quota {
 struct Usage {
     stored: u64,
     reserved: u64,
+    refused_at: Option<Instant>,
 }
 
 /// Room for a write in progress, released on drop.
@@ -55,6 +56,11 @@ impl Quota {
         Ok(Limits { quota_bytes: self.limit, used_bytes: usage.stored + usage.reserved })
     }
 
+    /// Returns whether a write was refused within the last `period`.
+    pub(crate) fn was_exceeded(&self, period: Duration) -> bool {
+        self.usage.lock().refused_at.is_some_and(|time| time.elapsed() < period)
+    }
+
     /// Makes the next request list the bucket again.
     pub(crate) async fn invalidate(&self) {
         *self.listed_at.lock().await = None;
@@ -69,11 +75,12 @@ impl Quota {
         let (bytes, mut usage) = (bytes.max(MIN_CHARGE_BYTES), self.usage.lock());
         let used = usage.stored + usage.reserved;
         if bytes > limit.saturating_add(overdraft).saturating_sub(used) {
+            usage.refused_at = Some(Instant::now());
             let [used, limit, bytes] = [used, limit, bytes].map(|bytes| bytes.div_ceil(1 << 20));
             return Err(Error::Full(format!(
                 "the namespace uses {used} MiB of its {limit} MiB quota for files and images, and \
-                 {bytes} MiB more do not fit; remove images, delete Jobs and purge their history, \
-                 or raise the server's --content-quota"
+                 {bytes} MiB more do not fit; remove images, delete Jobs and purge their history \
+                 (content stays for an hour after its last use), or raise --content-quota"
             )));
         }
         usage.reserved += bytes;

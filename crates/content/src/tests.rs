@@ -101,13 +101,15 @@ async fn collection_keeps_what_is_marked_tagged_or_claimed_meanwhile() {
 }
 
 #[tokio::test]
-async fn a_slow_upload_keeps_its_first_blobs() {
-    let (directory, store) = open(None);
+async fn a_slow_upload_keeps_its_first_blobs_unless_the_quota_is_full() {
+    let (directory, store) = open(Some(10_000));
     store.put_bytes("first".into()).await.unwrap();
     let now = backdate(&directory);
     store.put_bytes("second".into()).await.unwrap();
     assert!(store.start_collection(now).await.unwrap().is_none());
     assert!(store.start_collection(now + SignedDuration::from_hours(2)).await.unwrap().is_some());
+    store.put_bytes("third".into()).await.unwrap_err();
+    assert!(store.start_collection(now).await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]
