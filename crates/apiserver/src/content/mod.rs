@@ -4,12 +4,13 @@
 //! namespace nor another cluster shares it. All runs of a data directory share `local/NAME`.
 
 mod collector;
+mod tag_cache;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use piecework_api::{kinds, meta, status::Status};
-use piecework_content::{Bucket, Error, Repository, api};
+use piecework_content::{Bucket, Digest, Error, Repository, Tag, api};
 use piecework_history::Archive;
 use tokio::sync::Notify;
 
@@ -47,6 +48,7 @@ pub(crate) struct Content {
     /// By directory in `own`.
     repositories: Mutex<BTreeMap<String, Repository>>,
     collection_requests: Arc<Notify>,
+    pub(crate) tags: tag_cache::TagCache,
 }
 
 impl Content {
@@ -66,6 +68,7 @@ impl Content {
             history,
             repositories: Mutex::default(),
             collection_requests: Arc::default(),
+            tags: tag_cache::TagCache::default(),
         })
     }
 
@@ -102,6 +105,18 @@ impl Content {
         }
         let uid = get_namespace_uid(&self.storage, namespace).await?;
         Ok(self.open_repository(&format!("{namespace}.{uid}")).with_sources(sources))
+    }
+
+    /// Reads a tag from the repository of `namespace`, or repeats the last answer if that fails.
+    pub(crate) async fn find_tag(
+        &self,
+        repository: &Repository,
+        namespace: &str,
+        id: Digest,
+    ) -> ApiResult<Option<Tag>> {
+        let uid = find_namespace_uid(&self.storage, namespace).await?;
+        let key = (uid.unwrap_or_else(|| namespace.to_owned()), id);
+        Ok(self.tags.get(key, repository.get_tag(&id)).await?)
     }
 
     fn open_repository(&self, directory: &str) -> Repository {

@@ -47,19 +47,22 @@ pub(super) async fn route(
             build_json(StatusCode::OK, &List { items: repository.list_tags().await? })
         }
         (Verb::Get, Some(id)) if is_tag => {
-            build_json(StatusCode::OK, &repository.get_tag(&id).await?.ok_or_else(no_such_tag)?)
+            let tag = content.find_tag(&repository, namespace, id).await?;
+            build_json(StatusCode::OK, &tag.ok_or_else(no_such_tag)?)
         }
         (Verb::Create, None) if is_tag => {
             let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
             let TagRequest { name, root } = parse(&bytes)?;
             let tag = Tag { name, root, created: exchange.state.storage.now() };
             repository.set_tag(&tag).await?;
+            content.tags.forget(&Digest::of(tag.name.as_bytes()));
             build_json(StatusCode::CREATED, &tag)
         }
         (Verb::Delete, Some(id)) if is_tag => {
             if !repository.delete_tag(&id).await? {
                 return Err(no_such_tag());
             }
+            content.tags.forget(&id);
             content.request_collection().await;
             Response::new(Body::empty())
         }
