@@ -1,14 +1,17 @@
 //! The patterns of `--collect`.
 
 use std::{
-    collections::BTreeSet,
-    path::{Path, PathBuf},
+    collections::{BTreeMap, BTreeSet},
+    path::{Component, Path, PathBuf},
 };
 
 use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 use rustix::fs::FileType;
 
-use crate::{Error, Result, Selection, Stamp, limits::MAX_PATTERN_BYTES, selection::Decision};
+use crate::{
+    Error, Kind, Result, Selection, SkipReason, Skipped, Stamp, limits::MAX_PATTERN_BYTES,
+    selection::Decision,
+};
 
 /// Globs for relative paths, with `*`, `?`, `[a-z]`, `{a,b}` and `**`. Only `**` crosses a `/`.
 /// A pattern that matches a directory matches everything in it.
@@ -98,7 +101,7 @@ impl Patterns {
         is_wanted: &mut dyn FnMut(&Path, &Stamp) -> bool,
     ) -> Result<Matches> {
         let mut matched = BTreeSet::<usize>::new();
-        let selection = Selection::walk(directory, &mut |path, stamp| {
+        let mut selection = Selection::walk(directory, &mut |path, stamp| {
             let matching = self.list_matching(path);
             if stamp.file_type() == FileType::Directory {
                 if !matching.is_empty() || self.may_match_beneath(path) {
@@ -110,10 +113,56 @@ impl Patterns {
             }
             Ok(Decision::Leave)
         })?;
+        let broken = self.find_broken_links(directory, &selection, is_wanted)?;
+        selection.skipped.extend(broken);
         let unmatched = (0..self.patterns.len()).filter(|index| !matched.contains(index));
         let unmatched = unmatched.map(|index| self.patterns[index].text.clone()).collect();
         Ok(Matches { selection, unmatched })
     }
+
+    /// Finds the selected links that lead to or through wanted files which no pattern matches.
+    fn find_broken_links(
+        &self,
+        directory: &Path,
+        selection: &Selection,
+        is_wanted: &mut dyn FnMut(&Path, &Stamp) -> bool,
+    ) -> Result<Vec<Skipped>> {
+        let mut links = BTreeMap::<PathBuf, PathBuf>::new();
+        for entry in selection.entries() {
+            if let Kind::Link(target) = &entry.kind {
+                links.insert(resolve_target(&entry.path, target), entry.path.clone());
+            }
+        }
+        let mut broken = Vec::new();
+        Selection::walk(directory, &mut |path, stamp| {
+            // A path sorts directly before those beneath it.
+            let next = links.range(path.to_owned()..).next().map(|(target, _)| target.as_path());
+            let beneath = next.filter(|target| target.starts_with(path));
+            let related = beneath.or(path.ancestors().find(|above| links.contains_key(*above)));
+            let Some(target) = related.filter(|_| !self.matches(path)).map(Path::to_owned) else {
+                return Ok(Decision::Leave);
+            };
+            if stamp.file_type() == FileType::Directory {
+                return Ok(Decision::Search);
+            }
+            if is_wanted(path, stamp)
+                && let Some(link) = links.remove(&target)
+            {
+                let reason = SkipReason::UncollectedTarget(path.to_owned());
+                broken.push(Skipped { path: link, reason });
+            }
+            Ok(Decision::Leave)
+        })?;
+        Ok(broken)
+    }
+}
+
+/// Returns the relative path that a link names. A selected link has `..` only at the start.
+fn resolve_target(link: &Path, target: &Path) -> PathBuf {
+    let ascents = target.components().filter(|part| *part == Component::ParentDir).count();
+    let mut path = link.ancestors().nth(ascents + 1).unwrap_or(Path::new("")).to_owned();
+    path.extend(target.components().filter(|part| matches!(part, Component::Normal(_))));
+    path
 }
 
 /// Returns the components of a pattern, or what is wrong with it.

@@ -82,6 +82,8 @@ pub enum SkipReason {
     Special,
     #[error("is a link to {0:?}, which leaves the directory")]
     Link(PathBuf),
+    #[error("is a link, but no pattern matches {0:?}, to which it leads")]
+    UncollectedTarget(PathBuf),
     #[error("cannot be read: {0}")]
     Unreadable(Errno),
     #[error("has too long or too deep a path")]

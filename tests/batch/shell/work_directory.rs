@@ -48,6 +48,7 @@ fn item_fails_unless_all_its_files_are_stored() {
             grep -F "'r/*'" err
             fails_as FilesNotStored 'mkfifo r/pipe; ln -s /etc/shadow r/link'
         done
+        fails_as FilesNotStored 'mkdir .work; touch .work/a; ln -s ../.work r/link'
         fails_as DeadlineExceeded 'trap "exit 0" TERM; sleep 99 & wait'
         "#,
     );
