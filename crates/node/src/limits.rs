@@ -72,6 +72,8 @@ pub const WRITE_RETRY_CAP: Duration = Duration::from_secs(30);
 pub const TRANSFER_RETRY_CAP: Duration = Duration::from_secs(5);
 /// An item's time for copying and storing its files, beyond its timeout and grace period.
 pub const TRANSFER_ALLOWANCE_SECONDS: i64 = 600;
+/// The items of one namespace whose files are stored at once. No Pod's cgroup limits that work.
+pub const CONCURRENT_OUTBOXES_PER_NAMESPACE: usize = 4;
 /// The total size of the unused uploads that remain cached when another one is fetched.
 pub const MAX_UNUSED_UPLOAD_BYTES: u64 = 10 << 30;
 /// The number of such uploads.

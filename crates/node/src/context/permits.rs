@@ -1,4 +1,4 @@
-//! Concurrency limits for sandbox starts, container starts and image pulls.
+//! Concurrency limits for sandbox starts, container starts, image pulls and collected files.
 //!
 //! The limits are arranged so that one unresponsive filesystem or registry cannot tie up all
 //! permits.
@@ -17,8 +17,9 @@ use piecework_images::reference::Reference;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits::{
-    CONCURRENT_PULLS, CONCURRENT_PULLS_PER_ACCOUNT, CONCURRENT_PULLS_PER_IMAGE,
-    CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS, START_PERMIT_TIMEOUT,
+    CONCURRENT_OUTBOXES_PER_NAMESPACE, CONCURRENT_PULLS, CONCURRENT_PULLS_PER_ACCOUNT,
+    CONCURRENT_PULLS_PER_IMAGE, CONCURRENT_PULLS_PER_REGISTRY, CONCURRENT_STARTS,
+    START_PERMIT_TIMEOUT,
 };
 
 /// The kind of object being started.
@@ -28,25 +29,27 @@ pub enum StartKind {
     Container,
 }
 
-/// The scope of a pull concurrency limit.
+/// The scope of a transfer's concurrency limit.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum PullScope {
+enum TransferScope {
     Account(String),
     Image(String),
     Registry(String),
-    All,
+    AllPulls,
+    /// The collected files of a namespace.
+    Outbox(String),
 }
 
 /// The node's start and pull permits.
 pub struct Permits {
     starts: Seats,
-    /// Each semaphore lives only while a pull holds it or waits for it.
-    pulls: Mutex<BTreeMap<PullScope, Weak<Semaphore>>>,
+    /// Each semaphore lives only while a transfer holds it or waits for it.
+    transfers: Mutex<BTreeMap<TransferScope, Weak<Semaphore>>>,
 }
 
 impl Default for Permits {
     fn default() -> Self {
-        Permits { starts: Seats::new(CONCURRENT_STARTS), pulls: Mutex::default() }
+        Permits { starts: Seats::new(CONCURRENT_STARTS), transfers: Mutex::default() }
     }
 }
 
@@ -86,13 +89,13 @@ impl Permits {
         // Acquire the narrowest scope first, so that a waiter holds no permit that unrelated pulls
         // need.
         let limits = [
-            (PullScope::Image(image.to_owned()), CONCURRENT_PULLS_PER_IMAGE),
-            (PullScope::Registry(registry), CONCURRENT_PULLS_PER_REGISTRY),
-            (PullScope::All, CONCURRENT_PULLS),
+            (TransferScope::Image(image.to_owned()), CONCURRENT_PULLS_PER_IMAGE),
+            (TransferScope::Registry(registry), CONCURRENT_PULLS_PER_REGISTRY),
+            (TransferScope::AllPulls, CONCURRENT_PULLS),
         ];
         let mut permits = Vec::new();
-        let own =
-            account.map(|name| (PullScope::Account(name.to_owned()), CONCURRENT_PULLS_PER_ACCOUNT));
+        let own = account
+            .map(|name| (TransferScope::Account(name.to_owned()), CONCURRENT_PULLS_PER_ACCOUNT));
         for (scope, limit) in own.into_iter().chain(limits) {
             // The semaphores are never closed.
             permits.extend(self.get_or_create_semaphore(scope, limit).acquire_owned().await);
@@ -100,8 +103,17 @@ impl Permits {
         permits
     }
 
-    fn get_or_create_semaphore(&self, scope: PullScope, permits: usize) -> Arc<Semaphore> {
-        let mut semaphores = self.pulls.lock();
+    /// Acquires the permit to hold while storing the Pod's collected files.
+    pub async fn acquire_outbox(&self, pod: &Pod) -> Option<OwnedSemaphorePermit> {
+        let scope = TransferScope::Outbox(pod.metadata.namespace.clone().unwrap_or_default());
+        self.get_or_create_semaphore(scope, CONCURRENT_OUTBOXES_PER_NAMESPACE)
+            .acquire_owned()
+            .await
+            .ok()
+    }
+
+    fn get_or_create_semaphore(&self, scope: TransferScope, permits: usize) -> Arc<Semaphore> {
+        let mut semaphores = self.transfers.lock();
         semaphores.get(&scope).and_then(Weak::upgrade).unwrap_or_else(|| {
             semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
             let new = Arc::new(Semaphore::new(permits));
@@ -188,6 +200,6 @@ mod tests {
         }
         drop(held);
         let _last = permits.acquire_pull("other", None).now_or_never();
-        assert_eq!(permits.pulls.lock().len(), 3);
+        assert_eq!(permits.transfers.lock().len(), 3);
     }
 }

@@ -59,6 +59,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
 }
 
 async fn store(context: &Context, pod: &Pod, outbox: File) -> Receipt {
+    let _permit = context.permits.acquire_outbox(pod).await;
     let bundle = disk::run_blocking(move || Bundle::open(outbox)).await?;
     let bundle = Arc::new(bundle.map_err(|error| error.to_string())?);
     let blobs = open_store(context, pod);

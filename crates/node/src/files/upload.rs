@@ -4,7 +4,7 @@ use std::{fs, io, path::PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::files::UPLOAD_ANNOTATION;
-use piecework_content::Digest;
+use piecework_content::{BlobStore, Digest};
 use piecework_snapshot::{Error, Result};
 
 use super::{open_store, retry, upload_cache::CachedUpload};
@@ -16,7 +16,9 @@ use crate::{
 
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
 pub async fn prefetch(context: &Context, pod: &Pod) {
-    if let Err(error) = retry(context, pod, "fetch the upload", || fetch(context, pod)).await {
+    if let Err(error) =
+        retry(context, pod, "fetch the upload", || check_and_fetch(context, pod)).await
+    {
         let eviction = PodEviction { message: describe(context, &error), by_pressure: false };
         context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
         std::future::pending().await
@@ -39,6 +41,15 @@ pub async fn link(context: &Context, pod: &Pod, path: PathBuf) -> Result<bool, S
         _ => Ok(true),
     };
     disk::run_blocking(create).await.flatten()
+}
+
+/// Asks the server first, because a cached upload may be from an earlier namespace of this name.
+async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<()> {
+    if let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) {
+        let root: Digest = text.parse()?;
+        drop(open_store(context, pod).get(&root).await?);
+    }
+    fetch(context, pod).await.map(drop)
 }
 
 async fn fetch(context: &Context, pod: &Pod) -> Result<Option<CachedUpload>> {

@@ -15,6 +15,7 @@ use std::{
 
 use piecework_content::{BlobStore, Digest};
 use piecework_snapshot::{Error, Result, Snapshot};
+use rustix::fs::{FallocateFlags, fallocate};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::{
@@ -30,6 +31,8 @@ const INCOMPLETE: &str = "incomplete";
 pub struct UploadCache {
     directory: PathBuf,
     locks: Arc<parking_lot::Mutex<BTreeMap<PathBuf, Weak<Mutex<PathBuf>>>>>,
+    /// Held from a check for free space until that space is allocated.
+    allocation: Arc<parking_lot::Mutex<()>>,
 }
 
 /// A locked bundle.
@@ -46,7 +49,7 @@ impl UploadCache {
     /// Removes what an earlier agent was fetching into `directory`, which need not exist.
     pub fn open(directory: PathBuf) -> Self {
         let _ = fs::remove_dir_all(directory.join(INCOMPLETE));
-        Self { directory, locks: Arc::default() }
+        Self { directory, locks: Arc::default(), allocation: Arc::default() }
     }
 
     /// Returns the snapshot `root` of `namespace`. Concurrent calls share one download.
@@ -70,8 +73,11 @@ impl UploadCache {
         let create = move || -> io::Result<_> {
             let incomplete = cache.directory.join(INCOMPLETE);
             fs::create_dir_all(&incomplete)?;
+            let _allocating = cache.allocation.lock();
             cache.make_room(size)?;
             let temporary = tempfile::NamedTempFile::new_in(incomplete)?;
+            // Not every filesystem can allocate in advance.
+            let _ = fallocate(temporary.as_file(), FallocateFlags::empty(), 0, size);
             Ok((temporary.as_file().try_clone()?, temporary))
         };
         let (file, temporary) = self.run_blocking(create).await?;
@@ -83,7 +89,7 @@ impl UploadCache {
             Ok(upload)
         };
         let upload = self.run_blocking(publish).await?;
-        tracing::info!(namespace, %root, size, "fetched an upload");
+        tracing::debug!(namespace, %root, size, "fetched an upload");
         Ok(upload)
     }
 
