@@ -48,6 +48,29 @@ const STOPS_AND_RERUNS_A_WHOLE_GANG: &str = r#"
     [ "$(sort out | xargs)" = '0 gang-rerun-1-0.gang-rerun-1 1 gang-rerun-1-0.gang-rerun-1' ]
 "#;
 
+const READS_SEVERAL_CONFIG_MAPS: &str = r#"
+    for n in 1 2; do printf '%020000d\n' $n; done | tr 0 '\1' > lines
+    attach 0 chunks -k --each-line lines -- echo {}
+    cmp out lines
+    [ "$(kubectl get configmaps -o name | grep -c /chunks-)" = 2 ]
+"#;
+
+const NAMES_A_MISSING_SHELL: &str = r#"
+    attach 2 bare --env PATH=/none --array 1 -- /bin/true
+    grep 'has no `sh`' err
+"#;
+
+const REPORTS_A_ROTATED_LOG: &str = r#"
+    exits 0 piecework submit --name big --image busybox --shell -- \
+        'head -c 11000000 /dev/zero; touch /full; until [ -e /end ]; do sleep 1; done'
+    exits 0 bash -c 'until kubectl exec job/big -- test -e /full &&
+        kubectl logs job/big --limit-bytes=1 > first && ! grep -q " " first; do sleep 1; done'
+    kubectl exec job/big -- touch /end || true
+    exits 0 piecework wait job/big
+    exits 1 piecework results big
+    grep 'is truncated' err
+"#;
+
 /// Runs each case in the cluster.
 pub fn check(cluster: &Cluster) {
     for script in [
@@ -55,6 +78,9 @@ pub fn check(cluster: &Cluster) {
         EXPORTS_THE_SAME_ITEMS,
         CANCELS_A_JOB_THAT_CAN_RUN_AGAIN,
         STOPS_AND_RERUNS_A_WHOLE_GANG,
+        READS_SEVERAL_CONFIG_MAPS,
+        NAMES_A_MISSING_SHELL,
+        REPORTS_A_ROTATED_LOG,
     ] {
         cluster.check(&format!("{FUNCTIONS}{script}"));
     }
