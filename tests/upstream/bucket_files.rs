@@ -15,6 +15,8 @@ cat > sim <<'EOF'
 #!/bin/sh
 env | grep -e AWS_ -e ITEM_TRANSFER -e SSL_CERT && exit 8
 grep -qs AWS_ /proc/1/environ && exit 9
+# A launcher that stayed would repeat the runner's SIGTERM.
+[ "$(cat /proc/$PPID/comm)" = sh ] && exit 10
 echo "item $1"
 case $1$FIXED in 2) exit 0 ;; 3) exit 7 ;; esac
 echo "result $1" > out/$1.txt

@@ -1,4 +1,4 @@
-# Runs one item of a piecework Job, with builtins only. Values are never evaluated.
+# Runs one item of a piecework Job, and needs only builtins. Values are never evaluated.
 # Arguments: item indexes, lines per input file, VARIABLE:COLUMN:MODIFIER list, command.
 # Functions that print text end it with a dot, which protects trailing newlines.
 [ -z "$PIECEWORK_LOG_START" ] || { exec 2>&1; printf '%s\n' "$PIECEWORK_LOG_START"; }
@@ -101,9 +101,16 @@ for pw_rest do
 done
 case $pw_locale in unset) unset LC_ALL ;; *) LC_ALL=$pw_locale ;; esac
 unset PIECEWORK_LOG_START PIECEWORK_POSITION
+# With --upload or --collect, the runner supervises and signals every process itself.
+[ ! -e /dev/piecework/loader ] || exec "$@"
+# A background command ignores SIGINT and SIGQUIT. Bash can undo that, and dash needs GNU env.
+case $1 in *=* | -*) ;; *)
+  pw_word=--default-signal=INT,QUIT
+  /usr/bin/env $pw_word sh -c : 2>/dev/null && set -- /usr/bin/env $pw_word "$@"
+esac
 # A program that is stopped has not succeeded, even if it exits with 0.
 exec 3<&0
-exec "$@" <&3 3<&- &
+(trap - INT QUIT; exec "$@") <&3 3<&- &
 [ $$ = 1 ] && pw_target=-1 || pw_target=$!
 trap 'kill -TERM $pw_target; while kill -0 $!; do wait $!; done; exit 143' TERM INT QUIT
 exec 2>/dev/null

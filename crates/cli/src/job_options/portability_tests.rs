@@ -93,3 +93,15 @@ fn launcher_computes_the_same_arguments_as_the_controller() {
         }
     }
 }
+
+#[test]
+fn launched_program_can_be_interrupted() {
+    let (_, mut job) = build_objects("--image i --array 1 -- sh -s {}", "").unwrap();
+    translate(&mut job, &Silent).unwrap();
+    let script = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&script, "trap 'exit 7' INT; kill -INT $$").unwrap();
+    let words = main_container(&job).command.iter().flatten().map(|word| unescape(word).unwrap());
+    let mut command = Command::new("env");
+    command.arg("PIECEWORK_POSITION=0").args(words).stdin(script.reopen().unwrap());
+    assert_eq!(command.status().unwrap().code(), Some(7));
+}
