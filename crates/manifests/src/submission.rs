@@ -76,7 +76,7 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
-        let Workload { documents, is_generated, upload, .. } = workload;
+        let Workload { documents, is_generated, sources, upload, .. } = workload;
         let mut submission = Self {
             client,
             request,
@@ -115,6 +115,7 @@ impl<'a> Submission<'a> {
                     caller,
                     request.is_ephemeral_server,
                     *is_generated,
+                    sources,
                 )
                 .await?
                 {

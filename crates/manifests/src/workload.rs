@@ -14,7 +14,7 @@ use piecework_jobs::{
     build::{
         command::{build, draw_name_suffix},
         gang, host, portability, preview,
-        sources::{Grid, read_file},
+        sources::{Grid, Source, read_file},
         spec::CommandSpec,
     },
     caller::{Caller, StdinKind},
@@ -40,6 +40,8 @@ pub struct Workload {
     pub(crate) cron_jobs: Vec<Document>,
     /// Set if the Job was built from this process's command line.
     pub(crate) is_generated: bool,
+    /// The options of that command line that gave its items.
+    pub(crate) sources: Vec<Source>,
     /// The files to store for the only Job.
     pub upload: Option<Upload>,
 }
@@ -48,7 +50,7 @@ impl Workload {
     /// Wraps objects that come from no file.
     pub(crate) fn from_objects(objects: Vec<Value>, is_generated: bool) -> Self {
         let documents = objects.into_iter().map(Document::from).collect();
-        Self { documents, cron_jobs: Vec::new(), is_generated, upload: None }
+        Self { documents, cron_jobs: Vec::new(), is_generated, sources: Vec::new(), upload: None }
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
@@ -90,7 +92,11 @@ impl Workload {
             spec.upload.as_ref().map(|path| Upload::scan(path, &job, &chunks)).transpose()?;
         let objects =
             chunks.into_iter().map(|chunk| fields::encode(&chunk)).chain([fields::encode(&job)]);
-        Ok(Some(Self { upload, ..Self::from_objects(objects.collect::<Result<_, _>>()?, true) }))
+        Ok(Some(Self {
+            sources: spec.sources.clone(),
+            upload,
+            ..Self::from_objects(objects.collect::<Result<_, _>>()?, true)
+        }))
     }
 
     /// Passes the command of each item to `print`, quoted for a shell.
@@ -142,7 +148,7 @@ impl Workload {
         }
         // Reports invalid ordering annotations before a server is started.
         stages::plan(&documents)?;
-        Ok(Self { documents, cron_jobs, is_generated: false, upload: None })
+        Ok(Self { documents, cron_jobs, is_generated: false, sources: Vec::new(), upload: None })
     }
 
     /// Returns the Job if it has a name and is the only object apart from its inputs.
@@ -269,7 +275,7 @@ impl Workload {
                 && (fields::is_command_job(job)
                     || find_annotation(job, RERUN_OF_ANNOTATION).is_some())
             {
-                prepare_export(job, reporter);
+                prepare_export(job, &self.sources, reporter);
                 write_job(object, job)?;
             }
             if let Some(namespace) = namespace
@@ -283,8 +289,8 @@ impl Workload {
 }
 
 /// Makes a generated Job safe to use elsewhere, and reports what it depends on.
-fn prepare_export(job: &mut Job, reporter: &dyn Reporter) {
-    portability::export(job, reporter);
+fn prepare_export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
+    portability::export(job, sources, reporter);
     if fields::uses_host(job) {
         host::set_secret(job, None);
         reporter.report(

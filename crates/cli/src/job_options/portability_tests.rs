@@ -13,6 +13,7 @@ use piecework_jobs::{
     access::main_container,
     build::{
         portability::{restore, translate},
+        sources::Source,
         targets::OPTIONS,
     },
     fields::unescape,
@@ -37,8 +38,8 @@ fn translation_is_repeatable_and_reversible() {
     for options in ["--array 1-9:2 -- a $$ {}", "--each-line f --shell -- a {/}", "--gang 2 -- a"] {
         let (_, original) = build_objects(&format!("--image i {options}"), "x\n").unwrap();
         let mut job = original.clone();
-        translate(&mut job, &Silent).unwrap();
-        translate(&mut job, &Silent).unwrap();
+        translate(&mut job, &[], &Silent).unwrap();
+        translate(&mut job, &[], &Silent).unwrap();
         assert_ne!(job, original);
         restore(&mut job);
         assert_eq!(job, original);
@@ -51,12 +52,13 @@ fn names_options_that_kubernetes_cannot_honour() {
     for (options, expected) in [
         ("--array 1-9 --batch 2 --after b -- a", "support --after, --batch;"),
         ("--gang 2 --retries 1 -- a", "--retries with --gang"),
-        ("--array 1-2", "--array without a command"),
+        ("--each-line f", "support --each-line without a command"),
         ("--array 1-2 --env a.b=c -- a", "--env a.b"),
         ("--each-line f -- a", "more than 12 MiB"),
     ] {
         let (_, mut job) = build_objects(&format!("--image i {options}"), &input).unwrap();
-        let error = translate(&mut job, &Silent).unwrap_err().to_string();
+        let sources = [Source::Lines { file: "f".into(), is_null_separated: false }];
+        let error = translate(&mut job, &sources, &Silent).unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
 }
@@ -72,7 +74,7 @@ fn launcher_computes_the_same_arguments_as_the_controller() {
         let values = [&values[..], &[last]].concat();
         let line = "--image i -0 --each-line f -- printf %s| $(HOME) {#} {} {.} {/} {//} {/.}";
         let (chunks, mut job) = build_objects(line, &values.join("\0")).unwrap();
-        translate(&mut job, &Silent).unwrap();
+        translate(&mut job, &[], &Silent).unwrap();
         let lines = &chunks[0].data.as_ref().unwrap()[LINES_KEY];
         std::fs::write(directory.path().join("0"), lines).unwrap();
         let words = main_container(&job).command.iter().flatten();
@@ -97,7 +99,7 @@ fn launcher_computes_the_same_arguments_as_the_controller() {
 #[test]
 fn launched_program_can_be_interrupted() {
     let (_, mut job) = build_objects("--image i --array 1 -- sh -s {}", "").unwrap();
-    translate(&mut job, &Silent).unwrap();
+    translate(&mut job, &[], &Silent).unwrap();
     let script = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&script, "trap 'exit 7' INT; kill -INT $$").unwrap();
     let words = main_container(&job).command.iter().flatten().map(|word| unescape(word).unwrap());

@@ -22,7 +22,7 @@ use piecework_client::untyped::Failure;
 
 use super::{
     arguments, execution, files, gang,
-    sources::{Grid, Source},
+    sources::{Grid, Source, format_flags},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
 };
@@ -116,9 +116,10 @@ pub fn build(
     execution::apply(&mut job, &execution)?;
     if options.interactive || options.tty {
         if !is_single_command(&job) || options.sources.iter().any(Source::reads_stdin) {
-            return Err(Failure::usage(
-                "--interactive and --tty need a single item; remove --array and the --each options",
-            ));
+            return Err(Failure::usage(format!(
+                "--interactive and --tty need a single item; remove {}",
+                format_flags(&options.sources)
+            )));
         }
         open_stdin(&mut job, options.tty);
     }

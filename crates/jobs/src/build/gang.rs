@@ -9,7 +9,10 @@ use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
-use super::spec::{CommandSpec, ExecutionSpec};
+use super::{
+    sources::format_flags,
+    spec::{CommandSpec, ExecutionSpec},
+};
 use crate::{
     access::{
         add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
@@ -39,7 +42,7 @@ pub fn check_options(options: &CommandSpec) -> Result<(), Failure> {
         return Ok(());
     }
     reject_any(&[
-        ("--array, --each, --each-line or --each-row", !options.sources.is_empty()),
+        (format_flags(&options.sources).as_str(), !options.sources.is_empty()),
         ("--interactive", options.interactive),
         ("--tty", options.tty),
     ])?;

@@ -20,7 +20,13 @@ use piecework_api::{
 };
 use piecework_client::untyped::{Failure, Reporter};
 
-use super::{command::find_flag, gang, targets::Target, transfer};
+use super::{
+    command::find_flag,
+    gang,
+    sources::{Source, format_flags},
+    targets::Target,
+    transfer,
+};
 use crate::{
     access::{
         find_annotation, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
@@ -48,13 +54,18 @@ const ADVISORY: &[&str] = &[
 /// The launcher implements these for a command.
 const ITEM_ANNOTATIONS: [&str; 2] = [INDEXES_ANNOTATION, INPUTS_ANNOTATION];
 
-/// Makes `job` run on Kubernetes. Repeating this changes nothing.
+/// Makes `job` run on Kubernetes. Repeating this changes nothing. `sources` are the options that
+/// gave its items, if they are known.
 ///
 /// # Errors
 ///
 /// Fails with the options or annotations that cannot work there.
-pub fn translate(job: &mut Job, reporter: &dyn Reporter) -> Result<(), Failure> {
-    try_translate(job, Vec::new(), reporter).map_err(|obstacles| {
+pub fn translate(
+    job: &mut Job,
+    sources: &[Source],
+    reporter: &dyn Reporter,
+) -> Result<(), Failure> {
+    try_translate(job, sources, Vec::new(), reporter).map_err(|obstacles| {
         Failure::usage(format!(
             "this is not a piecework server, so it does not support {obstacles}; change that, or \
              choose another server with --kubeconfig"
@@ -63,13 +74,13 @@ pub fn translate(job: &mut Job, reporter: &dyn Reporter) -> Result<(), Failure> 
 }
 
 /// Translates a Job for a manifest, or else warns and makes it fail on Kubernetes.
-pub fn export(job: &mut Job, reporter: &dyn Reporter) {
+pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     // Only a submission can connect these to a bucket.
     let transfers = [(UPLOAD_ANNOTATION, "--upload"), (COLLECT_ANNOTATION, "--collect")]
         .into_iter()
         .filter_map(|(key, flag)| find_annotation(job, key).map(|_| flag.to_owned()))
         .collect();
-    if let Err(obstacles) = try_translate(job, transfers, reporter) {
+    if let Err(obstacles) = try_translate(job, sources, transfers, reporter) {
         add_guard(job);
         reporter.report(&format!(
             "Warning: this Job needs piecework for {obstacles}, and fails on Kubernetes"
@@ -101,6 +112,7 @@ pub fn mark_log_start(job: &mut Job) {
 /// Translates the Job, or returns `obstacles` together with those that it finds.
 fn try_translate(
     job: &mut Job,
+    sources: &[Source],
     mut obstacles: Vec<String>,
     reporter: &dyn Reporter,
 ) -> Result<(), String> {
@@ -110,7 +122,9 @@ fn try_translate(
     restore(job);
     let launcher = plan_launcher(job);
     obstacles.extend(list_refused(job).into_iter().map(String::from));
-    obstacles.extend(launcher.as_ref().and_then(|launcher| find_launcher_obstacle(job, launcher)));
+    obstacles.extend(
+        launcher.as_ref().and_then(|launcher| find_launcher_obstacle(job, sources, launcher)),
+    );
     if !obstacles.is_empty() {
         return Err(obstacles.join(", "));
     }
@@ -158,11 +172,11 @@ fn list_refused(job: &Job) -> Vec<&str> {
         .collect()
 }
 
-fn find_launcher_obstacle(job: &Job, launcher: &Launcher) -> Option<String> {
-    let source = match (find_annotation(job, RERUN_OF_ANNOTATION), &launcher.inputs) {
-        (Some(_), _) => "--failed",
-        (_, Some(_)) => "--each, --each-line or --each-row",
-        _ => "--array",
+fn find_launcher_obstacle(job: &Job, sources: &[Source], launcher: &Launcher) -> Option<String> {
+    let source = match find_annotation(job, RERUN_OF_ANNOTATION) {
+        Some(_) => "--failed".to_owned(),
+        None if sources.is_empty() => "the items of this Job".to_owned(),
+        None => format_flags(sources),
     };
     let problem = if main_container(job).command.is_none() {
         "without a command after --".to_owned()

@@ -2,7 +2,7 @@
 //!
 //! A value that cannot be passed as an argument rejects the whole input.
 
-use std::{fs::File, io::Read};
+use std::{collections::BTreeSet, fs::File, io::Read};
 
 use piecework_api::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
@@ -26,6 +26,17 @@ impl Source {
     pub fn reads_stdin(&self) -> bool {
         matches!(self, Self::Lines { file, .. } | Self::Rows { file } if file == "-")
     }
+}
+
+/// Names the options that gave `sources`, such as `--array and --each-row`.
+pub(super) fn format_flags(sources: &[Source]) -> String {
+    let flags = sources.iter().map(|source| match source {
+        Source::Array(_) => "--array",
+        Source::Values { .. } => "--each",
+        Source::Lines { .. } => "--each-line",
+        Source::Rows { .. } => "--each-row",
+    });
+    Vec::from_iter(BTreeSet::from_iter(flags)).join(" and ")
 }
 
 /// The narrowest class that holds all values of a column. It decides where they may stand in code.

@@ -15,7 +15,7 @@ use super::{host_nodes, namespace_policy::NamespacePolicy};
 use crate::{
     access::{find_limit, main_container, pod_spec},
     batch::decode,
-    build::{command, portability},
+    build::{command, portability, sources::Source},
     caller::{Caller, UnixUser},
     fields,
 };
@@ -25,7 +25,7 @@ pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use
 
 /// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
 /// on this machine's node whatever its template says. `is_generated` is set if it comes directly
-/// from options.
+/// from options, of which `sources` gave its items.
 ///
 /// # Errors
 ///
@@ -36,6 +36,7 @@ pub async fn check(
     caller: Option<&Caller>,
     is_ephemeral_server: bool,
     is_generated: bool,
+    sources: &[Source],
 ) -> Result<Option<String>, Failure> {
     let is_piecework = is_piecework(client).await?;
     if is_piecework {
@@ -44,7 +45,7 @@ pub async fn check(
         if is_generated {
             portability::mark_log_start(job);
         }
-        portability::translate(job, client.reporter())?;
+        portability::translate(job, sources, client.reporter())?;
         if fields::is_command_job(job) {
             client.report(portability::MERGED_STREAMS_NOTE);
         }
