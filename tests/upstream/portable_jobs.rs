@@ -71,6 +71,13 @@ const REPORTS_A_ROTATED_LOG: &str = r#"
     grep 'is truncated' err
 "#;
 
+const RUNS_WITHOUT_A_SHELL: &str = r#"
+    attach 0 plain -k --env PATH=/none --array 0-1 -- /bin/echo {}
+    [ "$(xargs < out)" = '0 1' ]
+    exits 0 kubectl get jobs -o name
+    [ "$(grep -c probe out)" = 0 ]
+"#;
+
 /// Runs each case in the cluster.
 pub fn check(cluster: &Cluster) {
     for script in [
@@ -81,6 +88,7 @@ pub fn check(cluster: &Cluster) {
         READS_SEVERAL_CONFIG_MAPS,
         NAMES_A_MISSING_SHELL,
         REPORTS_A_ROTATED_LOG,
+        RUNS_WITHOUT_A_SHELL,
     ] {
         cluster.check(&format!("{FUNCTIONS}{script}"));
     }

@@ -74,6 +74,12 @@ pub const WHY_LOG_TIMEOUT: Duration = Duration::from_secs(5);
 /// The largest `--gang`. The names of all members must fit into one environment variable.
 pub const MAX_GANG_SIZE: i64 = 1000;
 
+/// How long a submission to Kubernetes waits to learn whether its image has `sh`.
+pub const SHELL_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How often it asks.
+pub const SHELL_PROBE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The most input ConfigMaps of a Job on Kubernetes, where every Pod mounts all of them.
 pub const MAX_LAUNCHER_CHUNKS: usize = 64;
 

@@ -109,6 +109,19 @@ pub fn mark_log_start(job: &mut Job) {
     }
 }
 
+/// Returns a translated Job without its launcher, if it has one and nothing else needs `sh`.
+pub(crate) fn build_without_shell(job: &Job) -> Option<Job> {
+    if !is_command_job(job) || !launcher::marks_log_start(main_container(job)) {
+        return None;
+    }
+    let mut plain = job.clone();
+    launcher::remove(pod_spec_mut(&mut plain));
+    let container = main_container_mut(&mut plain);
+    container.env.as_mut()?.retain(|variable| variable.name != LOG_START_VARIABLE);
+    let runs_shell = container.command.as_ref()?.first()? == "sh";
+    (!runs_shell && plan_launcher(&plain).is_none()).then_some(plain)
+}
+
 /// Translates the Job, or returns `obstacles` together with those that it finds.
 fn try_translate(
     job: &mut Job,

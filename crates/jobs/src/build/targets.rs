@@ -25,7 +25,7 @@ const PIECEWORK_ONLY: [Support; 3] = [Full, Full, Refused];
 const SERVER_ONLY: [Support; 3] = [Refused, Full, Refused];
 const LOCAL_NODE: Support = Limited("Needs a piecework node on your machine");
 const NODE_PATH: Support = Limited("The path is the node's");
-const INPUTS: [Support; 3] = differs("Needs a command; at most 12 MiB of input");
+const INPUTS: [Support; 3] = differs("Needs a command and `sh`; at most 12 MiB of input");
 const BUCKET: [Support; 3] = differs("Needs a [bucket](../how-to/files-on-kubernetes.md)");
 
 const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
@@ -35,7 +35,7 @@ const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
 /// Every option that describes a Job or its output, with its support on each [`Target`].
 pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--name", EVERYWHERE),
-    ("--image", differs("Needs `sh` in the image")),
+    ("--image", EVERYWHERE),
     ("--host", [Full, LOCAL_NODE, Refused]),
     ("--here", [Full, LOCAL_NODE, LOCAL_NODE]),
     ("--mount", [Full, NODE_PATH, NODE_PATH]),
@@ -48,7 +48,7 @@ pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--each", INPUTS),
     ("--each-line", INPUTS),
     ("--each-row", INPUTS),
-    ("--array", differs("Needs a command, except for `0-N`")),
+    ("--array", differs("Needs a command and `sh`, except for `0-N`")),
     ("--null", EVERYWHERE),
     ("--shell", EVERYWHERE),
     ("--replace", EVERYWHERE),

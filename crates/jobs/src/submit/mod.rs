@@ -8,6 +8,7 @@ pub mod inputs;
 mod namespace_policy;
 pub mod preflight;
 pub mod request;
+mod shell_probe;
 pub mod stop;
 pub mod transfer;
 pub mod ttl;

@@ -11,7 +11,7 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, watcher::list};
 
-use super::{host_nodes, namespace_policy::NamespacePolicy};
+use super::{host_nodes, namespace_policy::NamespacePolicy, shell_probe};
 use crate::{
     access::{find_limit, main_container, pod_spec},
     batch::decode,
@@ -59,6 +59,11 @@ pub async fn check(
         NamespacePolicy::UNRESTRICTED
     };
     policy.apply(job, client.reporter())?;
+    if let Some(plain) = portability::build_without_shell(job)
+        && shell_probe::lacks_shell(client, job).await
+    {
+        *job = plain;
+    }
     let flag = [(fields::uses_host(job), "--host"), (fields::uses_here(job), "--here")]
         .into_iter()
         .find_map(|(is_used, flag)| is_used.then_some(flag));

@@ -1,0 +1,75 @@
+//! Finds out whether an image has `sh` by starting it, because only the cluster may be able to
+//! pull it (ADR 0062).
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use kube::ResourceExt;
+use piecework_api::{launcher, pod::has_terminated};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, watcher::list},
+};
+use serde_json::{Value, json};
+
+use crate::{
+    access::{main_container_mut, pod_spec},
+    batch::{decode, jobs_path},
+    fields::encode,
+    limits::{SHELL_PROBE_INTERVAL, SHELL_PROBE_TIMEOUT},
+    status::{find_main_state, find_startup_problems},
+};
+
+/// Returns whether the launcher of a translated Job is known to be unable to start.
+pub(super) async fn lacks_shell(client: &ApiClient, job: &Job) -> bool {
+    let namespace = job.namespace().unwrap_or_default();
+    let path = jobs_path(&namespace);
+    let Ok(probe) = build_probe(job.clone()) else { return false };
+    // Creating the real Job reports what is wrong.
+    let Ok(created) = client.post(&path, &probe).await else { return false };
+    let name = created["metadata"]["name"].as_str().unwrap_or_default();
+    let pod =
+        tokio::time::timeout(SHELL_PROBE_TIMEOUT, wait_for_pod(client, &namespace, name)).await;
+    let options = json!({"propagationPolicy": "Background"});
+    let _ = client.delete(&format!("{path}/{}", escape(name)), &options).await;
+    matches!(pod, Ok(Ok(pod)) if launcher::lacks_shell(&pod))
+}
+
+/// Returns a Job whose launcher has an empty script. It removes itself if this process is killed.
+fn build_probe(mut job: Job) -> Result<Value, Failure> {
+    let container = main_container_mut(&mut job);
+    if let Some([_, _, script, ..]) = container.command.as_deref_mut() {
+        script.clear();
+    }
+    // Quotas can require the other resources, but there is no need to wait for a device.
+    if let Some(resources) = &mut container.resources {
+        for amounts in resources.requests.iter_mut().chain(&mut resources.limits) {
+            amounts.retain(|name, _| !name.contains('/'));
+        }
+    }
+    Ok(json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"generateName": "piecework-shell-probe-"},
+        "spec": {
+            "backoffLimit": 0,
+            "activeDeadlineSeconds": SHELL_PROBE_TIMEOUT.as_secs(),
+            "ttlSecondsAfterFinished": SHELL_PROBE_TIMEOUT.as_secs(),
+            "template": {"spec": encode(pod_spec(&job))?},
+        },
+    }))
+}
+
+/// Returns the Pod of the Job `name` once it has ended or cannot start.
+async fn wait_for_pod(client: &ApiClient, namespace: &str, name: &str) -> Result<Pod, Failure> {
+    let path = format!("/api/v1/namespaces/{}/pods", escape(namespace));
+    let path = append_query(&path, &[("labelSelector", format!("job-name={name}").as_str())]);
+    loop {
+        tokio::time::sleep(SHELL_PROBE_INTERVAL).await;
+        for pod in list(client, &path).await?.0 {
+            let pod: Pod = decode(&pod)?;
+            let has_run = find_main_state(&pod).is_some_and(|state| state.terminated.is_some());
+            if has_run || has_terminated(&pod) || !find_startup_problems(&pod).is_empty() {
+                return Ok(pod);
+            }
+        }
+    }
+}
