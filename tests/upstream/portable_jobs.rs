@@ -61,14 +61,20 @@ const NAMES_A_MISSING_SHELL: &str = r#"
 "#;
 
 const REPORTS_A_ROTATED_LOG: &str = r#"
-    exits 0 piecework submit --name big --image busybox --shell -- \
-        'head -c 11000000 /dev/zero; touch /full; until [ -e /end ]; do sleep 1; done'
-    exits 0 bash -c 'until kubectl exec job/big -- test -e /full &&
-        kubectl logs job/big --limit-bytes=1 > first && ! grep -q " " first; do sleep 1; done'
-    kubectl exec job/big -- touch /end || true
-    exits 0 piecework wait job/big
-    exits 1 piecework results big
-    grep 'is truncated' err
+    script='echo " "; sleep 5; head -c 11000000 /dev/zero; touch /full
+        until [ -e /end ]; do sleep 1; done'
+    exits 0 piecework submit --name big --image busybox -- sh -c "$script"
+    kubectl create job unmarked --image busybox --dry-run=client -o json -- sh -c "$script" |
+        sed 's/"image":/"imagePullPolicy": "Never", &/' | kubectl create -f -
+    for name in big unmarked; do
+        exits 0 bash -c 'until kubectl exec $0 -- test -e /full &&
+            kubectl logs $0 --limit-bytes=1 > first && ! grep -q " " first
+            do sleep 1; done' job/$name
+        kubectl exec job/$name -- touch /end || true
+        exits 0 piecework wait job/$name
+        exits 1 piecework results $name
+        grep truncated err
+    done
 "#;
 
 const RUNS_WITHOUT_A_SHELL: &str = r#"
@@ -76,6 +82,14 @@ const RUNS_WITHOUT_A_SHELL: &str = r#"
     [ "$(xargs < out)" = '0 1' ]
     exits 0 kubectl get jobs -o name
     [ "$(grep -c probe out)" = 0 ]
+"#;
+
+const FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER: &str = r#"
+    attach 1 stopped --env PATH=/none -- /bin/sh -c 'trap "exit 0" TERM; echo up; /bin/sleep 999 & wait' &
+    timeout 90 sh -c 'until kubectl logs -l job-name=stopped | grep -q up; do sleep 1; done'
+    kubectl delete pods -l job-name=stopped
+    wait $!
+    grep 'stopped before it finished' err
 "#;
 
 /// Runs each case in the cluster.
@@ -89,6 +103,7 @@ pub fn check(cluster: &Cluster) {
         NAMES_A_MISSING_SHELL,
         REPORTS_A_ROTATED_LOG,
         RUNS_WITHOUT_A_SHELL,
+        FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER,
     ] {
         cluster.check(&format!("{FUNCTIONS}{script}"));
     }

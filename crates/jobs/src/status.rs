@@ -5,13 +5,15 @@ use k8s_openapi::api::{
     core::v1::{ContainerState, Pod},
 };
 use piecework_api::{
+    attempts::is_command,
     history::JobOutcome,
     items::ItemIndexes,
-    pod::{condition, container_statuses},
+    launcher::marks_log_start,
+    pod::{condition, container_statuses, phase},
 };
 use piecework_explain::startup::find_scheduling_holds;
 
-use crate::access::{job_spec, job_status};
+use crate::access::{job_spec, job_status, main_container};
 
 /// Returns the Job's outcome with its condition, or `None` if it has not finished.
 pub fn determine_outcome(job: &Job) -> Option<(JobOutcome, &JobCondition)> {
@@ -60,6 +62,17 @@ pub fn is_parallel(job: &Job) -> bool {
 /// Returns the state of the container that runs a command Job's program.
 pub fn find_main_state(pod: &Pod) -> Option<&ContainerState> {
     pod.status.as_ref()?.container_statuses.as_ref()?.first()?.state.as_ref()
+}
+
+/// Returns whether a kubelet reports a command as successful although it was told to stop, and no
+/// launcher or piecework node was there to fail it.
+pub fn is_false_success(job: &Job, pod: &Pod) -> bool {
+    // A Pod that has already ended is deleted without a grace period.
+    pod.metadata.deletion_grace_period_seconds > Some(0)
+        && phase(pod) == "Succeeded"
+        && is_command(&job.metadata)
+        && !is_command(&pod.metadata)
+        && !marks_log_start(main_container(job))
 }
 
 /// Waiting reasons that are unlikely to resolve soon, unlike `ContainerCreating` or

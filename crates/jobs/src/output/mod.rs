@@ -13,5 +13,6 @@ pub mod readers;
 pub mod sources;
 mod spool;
 pub mod stream;
+mod unmarked_log;
 
 pub use spool::list_spool_directories;

@@ -21,6 +21,7 @@ use piecework_client::{
 };
 use piecework_logs::{RecordSplitter, Stream, TextDecoder, TextOptions};
 
+use super::unmarked_log::UnmarkedLog;
 use crate::{history::HistoryClient, limits::MAX_LOG_LINE_BYTES};
 
 /// The output of one attempt. Stop reading at the first error.
@@ -35,12 +36,14 @@ pub enum Chunk {
     Gap(Gap),
 }
 
-/// Why output is missing. All but `Rotated` mirror the archive's [`OutputState`] and come first,
-/// except that `Lost` comes last in a live log.
+/// Why output is missing. All but the first two mirror the archive's [`OutputState`] and come
+/// first, except that `Lost` comes last in a live log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
     /// The node deleted this part of the log before it was read.
     Rotated,
+    /// A kubelet may have done so. It comes last.
+    Unverified,
     Truncated,
     Unreported,
     Dropped,
@@ -77,9 +80,17 @@ pub async fn open_live(
     is_previous: bool,
     options: ReadOptions,
 ) -> Result<OutputStream, Failure> {
-    let output = request_log(client, namespace, attempt, is_previous, options).await?;
+    #[allow(clippy::disallowed_methods)] // It matters only for the log of a real kubelet.
+    let opened_at = Timestamp::now();
+    let (output, is_cri) = request_log(client, namespace, attempt, is_previous, options).await?;
     if !attempt.marks_log_start || attempt.reason == "StartError" {
-        return Ok(output);
+        if is_cri || !options.separate_streams || attempt.failed {
+            return Ok(output);
+        }
+        let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
+        return Ok(
+            UnmarkedLog { client, namespace, attempt, is_previous, opened_at }.verify(output)
+        );
     }
     let (start, rest) = split_log_start(output).await?;
     let is_rotated = match start {
@@ -98,7 +109,8 @@ pub async fn open_live(
     let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
     let check = async move {
         let options = ReadOptions { limit_bytes: Some(LOG_START.len() + 1), ..Default::default() };
-        let head = request_log(&client, &namespace, &attempt, is_previous, options).await.ok()?;
+        let (head, _) =
+            request_log(&client, &namespace, &attempt, is_previous, options).await.ok()?;
         let (start, _) = split_log_start(head).await.ok()?;
         (start != LogStart::Marked).then_some(Ok::<_, Failure>(Chunk::Gap(Gap::Rotated)))
     };
@@ -135,13 +147,14 @@ async fn split_log_start(output: OutputStream) -> Result<(LogStart, OutputStream
     Ok((start, stream::iter(head.into_iter().chain(other)).map(Ok).chain(output).boxed()))
 }
 
-async fn request_log(
+/// Returns a log, and whether it came in the CRI format, in which a piecework node marks gaps.
+pub(super) async fn request_log(
     client: &ApiClient,
     namespace: &str,
     attempt: &Attempt,
     is_previous: bool,
     options: ReadOptions,
-) -> Result<OutputStream, Failure> {
+) -> Result<(OutputStream, bool), Failure> {
     let flag = |is_set| if is_set { "true" } else { "" };
     let number = |value: Option<usize>| value.map(|value| value.to_string()).unwrap_or_default();
     let path = append_query(
@@ -176,14 +189,15 @@ async fn request_log(
         source.consume_unpin(bytes.len());
         Ok((!bytes.is_empty()).then_some((bytes, source)))
     });
-    Ok(if is_cri {
+    let output = if is_cri {
         split_records(bytes.boxed())
     } else if options.separate_streams {
         // A kubelet marks no gaps.
         bytes.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed()
     } else {
         split_text(bytes.boxed())
-    })
+    };
+    Ok((output, is_cri))
 }
 
 /// Opens the output that the history has of an attempt.

@@ -30,6 +30,7 @@ use crate::{
         sources::JobSources,
         stream::{OutputStream, ReadOptions, open_archived, open_live},
     },
+    status::is_false_success,
 };
 
 /// An attempt of a Job's first container, and where its output is.
@@ -158,6 +159,7 @@ async fn list_live(
                 {
                     // A container can exit with 0 after its Pod's deadline.
                     live.attempt.failed |= phase(&pod) == "Failed" && !live.attempt.interrupted;
+                    live.attempt.failed |= is_false_success(&sources.job, &pod);
                     attempts.entry(live.attempt.index).or_default().push(live);
                 }
             }

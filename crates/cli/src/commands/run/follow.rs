@@ -27,7 +27,7 @@ use piecework_jobs::{
     rerun::add_archived_successes,
     status::{
         ProblemKey, count_items, determine_outcome, find_main_state, find_startup_problems,
-        format_summary, to_count,
+        format_summary, is_false_success, to_count,
     },
     submit::{
         created::CreatedJob,
@@ -351,7 +351,10 @@ impl JobFollower {
     ) {
         pods.retain(|pod| owns(&self.jobs[index].job, pod));
         self.logs.observe_all(index, &pods, final_count);
-        pods.iter().for_each(|pod| self.report_startup_problems(index, pod, progress));
+        for pod in &pods {
+            self.report_startup_problems(index, pod, progress);
+            self.report_false_success(index, pod, progress);
+        }
     }
 
     fn observe_pod(&mut self, index: usize, pod: &Pod, progress: &Progress) {
@@ -361,6 +364,19 @@ impl JobFollower {
                 files.follower.observe_pod(pod);
             }
             self.report_startup_problems(index, pod, progress);
+            self.report_false_success(index, pod, progress);
+        }
+    }
+
+    fn report_false_success(&mut self, index: usize, pod: &Pod, progress: &Progress) {
+        if is_false_success(&self.jobs[index].job, pod) {
+            self.is_output_incomplete = true;
+            let note = format!(
+                "pod/{} was stopped before it finished, but exited with 0, so Kubernetes does not \
+                 retry it",
+                pod.metadata.name.as_deref().unwrap_or_default()
+            );
+            self.report_once(index, ProblemKey::Other(note.clone()), &note, progress);
         }
     }
 
