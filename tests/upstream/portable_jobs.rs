@@ -92,6 +92,19 @@ const FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER: &str = r#"
     grep 'stopped before it finished' err
 "#;
 
+const EXPLAINS_A_PARTLY_PLACED_GANG: &str = r#"
+    memory=$(awk '/MemTotal/ { print int($2 * 0.6 / 1024) }' /proc/meminfo)Mi
+    : > err
+    attach 1 part --gang 2 --memory $memory --shell -- 'sleep 999' &
+    timeout 60 sh -c 'until grep -q "gang is incomplete" err; do sleep 1; done'
+    piecework why part > why || true
+    piecework cancel part
+    wait $!
+    grep 'Insufficient memory' err
+    cat why
+    grep -i memory why
+"#;
+
 /// Runs each case in the cluster.
 pub fn check(cluster: &Cluster) {
     for script in [
@@ -104,6 +117,7 @@ pub fn check(cluster: &Cluster) {
         REPORTS_A_ROTATED_LOG,
         RUNS_WITHOUT_A_SHELL,
         FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER,
+        EXPLAINS_A_PARTLY_PLACED_GANG,
     ] {
         cluster.check(&format!("{FUNCTIONS}{script}"));
     }

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::{
     batch::v1::Job,
-    core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector},
+    core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
 use kube::ResourceExt;
-use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
+use piecework_api::{items::COMPLETION_INDEX_ANNOTATION, pod::condition};
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
@@ -30,6 +30,18 @@ pub(super) const SLOTS_VARIABLE: &str = "PIECEWORK_GANG_SLOTS";
 /// Returns whether the Job was built with `--gang`.
 pub fn uses_gang(job: &Job) -> bool {
     is_command_job(job) && find_variable(main_container(job), PORT_VARIABLE).is_some()
+}
+
+/// Explains what it means for a gang on Kubernetes if `pod` does not fit on any node.
+pub fn explain_unplaced_member(job: &Job, pod: &Pod) -> Option<String> {
+    condition(pod, "PodScheduled").filter(|scheduled| scheduled.status == "False")?;
+    (uses_gang(job) && job_spec(job).scheduling.is_none()).then(|| {
+        format!(
+            "the gang is incomplete, and members that have started hold their resources while they \
+             wait; free some capacity, or `piecework cancel {}` and ask for fewer or smaller members",
+            job.name_any()
+        )
+    })
 }
 
 /// Rejects the options that contradict `--gang`, if that is set.

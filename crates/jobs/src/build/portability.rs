@@ -39,7 +39,8 @@ use crate::{
 /// Tells the reader of a Job's output what a kubelet does to it.
 pub const MERGED_STREAMS_NOTE: &str = "on Kubernetes, each item's stderr is part of its stdout";
 const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are scheduled \
-    separately, so some may wait for others that do not fit; --timeout limits that";
+    separately, so some may wait for others that do not fit; `piecework why` shows that, and \
+    --timeout limits it";
 
 /// Ignoring these does not change what runs.
 const ADVISORY: &[&str] = &[

@@ -18,6 +18,7 @@ use piecework_explain::text::{neutralize, quote};
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
+    build::gang::explain_unplaced_member,
     fields::{
         find_program, has_retries, is_command_job, is_single_command, owns, reads_stdin, uses_host,
     },
@@ -407,6 +408,9 @@ impl JobFollower {
             if is_image && !self.request.submit.is_ephemeral_server {
                 self.report_once(index, ProblemKey::Other(IMAGE_HINT.into()), IMAGE_HINT, progress);
             }
+        }
+        if let Some(note) = explain_unplaced_member(&self.jobs[index].job, pod) {
+            self.report_once(index, ProblemKey::Other(note.clone()), &note, progress);
         }
     }
 
