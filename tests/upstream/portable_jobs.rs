@@ -105,6 +105,24 @@ const EXPLAINS_A_PARTLY_PLACED_GANG: &str = r#"
     grep -i memory why
 "#;
 
+const PASSES_STANDARD_INPUT: &str = r#"
+    [ "$(echo hello | timeout 120 piecework run --attach --image busybox -i -- cat)" = hello ]
+"#;
+
+const CONNECTS_THE_MEMBERS_OF_A_GANG: &str = r#"
+    attach 0 pair --gang 2 -- sh -c '[ $RANK = 0 ] && exec nc -l -p $MASTER_PORT -e echo hello
+        until sleep 1 | nc $MASTER_ADDR $MASTER_PORT; do :; done'
+    grep -x hello out
+"#;
+
+const CANCELS_A_SUSPENDED_JOB: &str = r#"
+    exits 0 piecework submit --dry-run --name held --image busybox -- sleep 999
+    kubectl patch --local -f out -p '{"spec": {"suspend": true}}' -o json | kubectl create -f -
+    kubectl wait --for=condition=Suspended job/held
+    exits 0 piecework cancel held
+    exits 1 piecework wait job/held
+"#;
+
 /// Runs each case in the cluster.
 pub fn check(cluster: &Cluster) {
     for script in [
@@ -118,6 +136,9 @@ pub fn check(cluster: &Cluster) {
         RUNS_WITHOUT_A_SHELL,
         FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER,
         EXPLAINS_A_PARTLY_PLACED_GANG,
+        PASSES_STANDARD_INPUT,
+        CONNECTS_THE_MEMBERS_OF_A_GANG,
+        CANCELS_A_SUSPENDED_JOB,
     ] {
         cluster.check(&format!("{FUNCTIONS}{script}"));
     }
