@@ -1,7 +1,10 @@
 //! Tests items, dependencies and cancellation with kubectl and plain manifests.
 
+use std::{fs, process::Command};
+
 use piecework_fixture::{
-    Kubectl, Server, import_busybox, job, newest_kubectl, objects::wait_for_record, text,
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
+    text,
 };
 use piecework_harness::host_test;
 use serde_json::json;
@@ -126,4 +129,22 @@ fn dependency_removed_by_ttl_counts_after_a_restart() {
     k.wait("condition=Complete", "job/train");
     assert_fails(&k, "alert", "DependencyFailed", "prepare");
     assert_fails(&k, "lost", "DependencyMissing", "nothing");
+}
+
+#[host_test(Root)]
+fn kubectl_creates_an_exported_command_that_runs_without_its_launcher() {
+    let server = Server::start();
+    let k = connect(&server);
+    let line = "run --dry-run --name export --image busybox --env PATH=/none --each a=$(HOME) \
+        --array 7,10 -- /bin/echo $$ {}";
+    let export = Command::new(binary_path()).args(line.split(' ')).output().unwrap();
+    assert!(text(&export).contains("piecework-launcher"), "{}", text(&export));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, export.stdout).unwrap();
+    k.ok(&["create", "-f", file.path().to_str().unwrap()]);
+    k.wait("condition=Complete", "job/export");
+    let logs = k.ok(&["logs", "-l", "job-name=export"]);
+    let mut lines: Vec<_> = logs.lines().collect();
+    lines.sort_unstable();
+    assert_eq!(lines, ["$$ $(HOME) 10", "$$ $(HOME) 7"]);
 }
