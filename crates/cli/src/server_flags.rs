@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use piecework_client::untyped::ApiClient;
+use piecework_explain::text::quote;
 
 /// `--kubeconfig` and `--data-dir`.
 #[derive(Debug, Clone, Default, Args)]
@@ -29,6 +31,14 @@ impl ServerFlags {
         .filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
         .flatten()
         .collect()
+    }
+
+    /// Returns the `results` command for a Job on this server.
+    pub(crate) fn suggest_results(&self, client: &ApiClient, namespace: &str, job: &str) -> String {
+        let flags =
+            self.to_arguments((namespace != client.default_namespace()).then_some(namespace));
+        let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
+        format!("piecework results {job}{flags}")
     }
 }
 

@@ -166,7 +166,7 @@ impl Verb {
             Self::Delete(verb) => delete::delete(context, verb.options).await?,
             Self::Wait(verb) => match &verb.options.condition {
                 Some(condition) => wait::wait(context, condition, &verb.options).await?,
-                None => return wait_outcome::wait(context, &verb.options).await,
+                None => return wait_outcome::wait(context, &verb.options, &verb.server).await,
             },
             Self::Results(verb) => results::results(context, verb.options).await?,
             Self::History(verb) => history::history(context, verb.options).await?,

@@ -32,7 +32,7 @@ use super::{
     wait::parse_timeout,
 };
 use crate::{
-    Context,
+    Context, ServerFlags,
     exit_code::EXIT_FAILED,
     limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
     options::WaitOptions,
@@ -92,7 +92,11 @@ impl JobResult {
 /// # Errors
 ///
 /// Fails if the options are invalid, a Job's outcome cannot be determined, or the timeout expires.
-pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failure> {
+pub async fn wait(
+    context: &Context,
+    options: &WaitOptions,
+    server: &ServerFlags,
+) -> Result<u8, Failure> {
     let limit = options.timeout.as_deref().map(parse_timeout).transpose()?;
     let start = Instant::now();
     // Look up every Job first, so that a mistyped name is reported at once.
@@ -121,13 +125,9 @@ pub async fn wait(context: &Context, options: &WaitOptions) -> Result<u8, Failur
                     None => job.format_line(),
                 })?;
                 if job.collects_files {
-                    let is_default = job.namespace == context.client.default_namespace();
-                    let flag =
-                        if is_default { String::new() } else { format!(" -n {}", job.namespace) };
-                    context.terminal.write_stderr_line(&format!(
-                        "to download its files: piecework results {}{flag} --dir DIR",
-                        job.name
-                    ));
+                    let reader = server.suggest_results(&context.client, &job.namespace, &job.name);
+                    let hint = format!("to download its files: {reader} --dir DIR");
+                    context.terminal.write_stderr_line(&hint);
                 }
             }
             Err(failure) => failures.push(failure),

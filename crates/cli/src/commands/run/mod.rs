@@ -20,7 +20,6 @@ use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, object::SelectedObject};
-use piecework_explain::text::quote;
 use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
     error::{FAILED, INTERRUPTED},
@@ -88,10 +87,7 @@ pub struct RunRequest {
 impl RunRequest {
     /// Returns the `results` command for `job`.
     fn suggest_results(&self, client: &ApiClient, job: &SelectedObject) -> String {
-        let namespace = Some(&*job.namespace).filter(|name| *name != client.default_namespace());
-        let flags = self.server_flags.to_arguments(namespace);
-        let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
-        format!("piecework results {}{flags}", job.name)
+        self.server_flags.suggest_results(client, &job.namespace, &job.name)
     }
 }
 
