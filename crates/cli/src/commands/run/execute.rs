@@ -143,6 +143,14 @@ async fn follow_jobs(
     }
     let mut follower = follow::JobFollower::new(context, request, jobs);
     let mut stdin = StdinForwarder::start(context, request, jobs);
+    let broken_dependency = async {
+        let services = submission.services.monitor(&context.client, &*context.clock, jobs);
+        tokio::select! {
+            biased;
+            failure = stdin.wait_for_failure() => failure,
+            failure = services => failure,
+        }
+    };
     let followed = tokio::select! {
         biased;
         signal = interrupts.next() => {
@@ -150,14 +158,11 @@ async fn follow_jobs(
             return Ok(interrupt::stop(context, jobs, follower, signal, interrupts, progress).await);
         }
         result = follower.follow_until_finished(progress) => result,
-        failure = stdin.wait_for_failure() => {
+        failure = broken_dependency => {
             let code = report_failure(progress, &failure);
             submission.roll_back(progress).await;
-            return Ok(code);
-        }
-        failure = submission.services.monitor(&context.client, &*context.clock, jobs) => {
-            let code = report_failure(progress, &failure);
-            submission.roll_back(progress).await;
+            follower.salvage_files(interrupts.next(), progress).await;
+            follower.report_files(progress);
             return Ok(code);
         }
         report = blocker, if request.submit.is_ephemeral_server => {
