@@ -7,7 +7,7 @@
 use std::{
     path::{Path, PathBuf},
     process::ExitCode,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
@@ -16,7 +16,7 @@ use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,
     job_options::CommandOptions,
-    run::{self, ManifestSources, OutputOptions, RunRequest},
+    run::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory},
     terminal::Terminal,
 };
 use piecework_client::untyped::ApiClient;
@@ -337,8 +337,10 @@ async fn run_on_temporary_server(
         // Only an archive names collected files and tells the items of a batch apart. This one is
         // removed with the server.
         config.history = Some(HistoryConfig::new(ephemeral.path(), HistoryMode::Temporary));
-        request.discards_history = true;
+        let history = ScratchHistory { is_needed: false.into(), kept_path: ephemeral.kept_path() };
+        request.scratch_history = Some(Arc::new(history));
     }
+    let scratch_history = request.scratch_history.clone();
     let jobs = request.submit.original_uids.clone();
     let mut control_plane = ControlPlane::start(config).await?;
     let mut client = control_plane.admin_client();
@@ -362,7 +364,11 @@ async fn run_on_temporary_server(
     let owners = ClaimOwners::read(client, jobs.get().cloned().unwrap_or_default()).await;
     control_plane.stop(true).await?;
     claims::keep(ephemeral.path(), &owners)?.iter().for_each(|note| print_note(note));
-    ephemeral.remove()?;
+    if scratch_history.is_some_and(|history| history.is_needed.load(Relaxed)) {
+        ephemeral.keep_results()?;
+    } else {
+        ephemeral.remove()?;
+    }
     Ok(code)
 }
 
@@ -404,7 +410,7 @@ fn build_request(
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
         stdin_client: connection.map(|connection| connection.client.clone()),
         output,
-        discards_history: false,
+        scratch_history: None,
         upload: None,
     }
 }

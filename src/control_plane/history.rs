@@ -9,6 +9,9 @@ use std::{
 use piecework_apiserver::{ApiServer, HistoryMode};
 use piecework_history::{Archive, Retention, RetentionOverrides};
 
+/// The archive's directory in a data directory.
+pub const DIRECTORY: &str = "history";
+
 /// The location and retention of the history archive.
 #[derive(Debug, Clone)]
 pub struct HistoryConfig {
@@ -21,7 +24,7 @@ pub struct HistoryConfig {
 impl HistoryConfig {
     /// Selects the archive of `data_dir`, with no limit set.
     pub fn new(data_dir: &Path, mode: HistoryMode) -> Self {
-        let directory = data_dir.join("history");
+        let directory = data_dir.join(DIRECTORY);
         Self { directory, mode, limits: RetentionOverrides::default() }
     }
 

@@ -17,7 +17,10 @@ use super::{
     claims::{self, ClaimOwners},
     recovery,
 };
-use crate::control_plane::history::HistoryConfig;
+use crate::control_plane::{
+    content,
+    history::{self, HistoryConfig},
+};
 
 /// The name prefix of ephemeral directories.
 const PREFIX: &str = "run-";
@@ -91,6 +94,25 @@ impl EphemeralDir {
     /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// Returns where [`Self::keep_results`] moves the directory.
+    pub fn kept_path(&self) -> PathBuf {
+        let name = self.path().file_name().unwrap_or_default();
+        self.path().with_file_name(format!("kept-{}", name.display()))
+    }
+
+    /// Turns the directory into a data directory with only its history and content. Copies
+    /// nothing, because the disk may be full.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it cannot be renamed, or if another file cannot be removed.
+    pub fn keep_results(self) -> anyhow::Result<()> {
+        let kept = self.kept_path();
+        fs::rename(self.path(), &kept)
+            .and_then(|()| remove_all_except(&kept, &[history::DIRECTORY, content::DIRECTORY]))
+            .with_context(|| format!("failed to move the results to {}", kept.display()))
     }
 
     /// Removes the directory.
@@ -192,14 +214,19 @@ async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()>
 
 /// Removes the lock file last, so that an interrupted removal is retried by a later run.
 fn remove_files(directory: &Path) -> std::io::Result<()> {
+    remove_all_except(directory, &[LOCK_FILE])?;
+    piecework_fs::remove_tree(directory)
+}
+
+fn remove_all_except(directory: &Path, names: &[&str]) -> std::io::Result<()> {
     for entry in fs::read_dir(directory)?
         .collect::<std::io::Result<Vec<_>>>()?
         .iter()
-        .filter(|entry| entry.file_name() != LOCK_FILE)
+        .filter(|entry| names.iter().all(|name| entry.file_name() != *name))
     {
         piecework_fs::remove_tree(&entry.path())?;
     }
-    piecework_fs::remove_tree(directory)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -55,6 +55,23 @@ fn two_items_with_one_path_keep_both_versions() {
     let line =
         "run --no-history --host --upload . --collect x --array 0-1 --shell -- 'echo {} > x'";
     let (_, err) = workspace.expect(1, line);
-    assert!(err.contains("differs from that of item"), "{err}");
+    assert!(err.contains("differs from that of item") && !err.contains("are kept"), "{err}");
     assert_eq!(read_all(&workspace, "x piecework-conflicts/*/x"), "0\n1\n");
+}
+
+#[host_test(Root)]
+fn a_run_without_history_keeps_files_that_it_cannot_write() {
+    let workspace = Workspace::new();
+    workspace.write("x", "old");
+    workspace.write("piecework-conflicts", "not a directory");
+    let line = "run --no-history --host --upload . --collect x --shell -- 'echo new > x'";
+    let (_, err) = workspace.expect(1, line);
+    // A later run must not take them for the leftovers of a killed one.
+    workspace.expect(0, "run --host -- true");
+    let hint = err.lines().find_map(|line| line.split_once("again: piecework ")).expect(&err).1;
+    let mut command = std::process::Command::new(piecework_fixture::binary_path());
+    let output =
+        command.args(hint.split(' ')).current_dir(workspace.path("work")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(read_all(&workspace, "DIR/x"), "new\n");
 }

@@ -166,6 +166,11 @@ impl Downloader {
         self.report.lock().summarize(&self.directory)
     }
 
+    /// Returns whether a file is nowhere in the directory, not even under another path.
+    pub fn lacks_files(&self) -> bool {
+        self.report.lock().lacks_files()
+    }
+
     /// Checks the items that were downloaded.
     ///
     /// # Errors

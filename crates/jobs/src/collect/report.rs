@@ -74,6 +74,10 @@ impl Report {
         self.missing.entry(cause).or_default().push(index);
     }
 
+    pub fn lacks_files(&self) -> bool {
+        !self.missing.is_empty() || !self.unwritten.is_empty()
+    }
+
     pub fn summarize(&self, directory: &Path) -> String {
         let (files, bytes) = (count(self.owners.len() as u64, "file"), format_bytes(self.bytes));
         let mut summary = format!("collected {files} ({bytes}) in {}", directory.display());

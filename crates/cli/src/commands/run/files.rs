@@ -1,10 +1,13 @@
 //! Brings the collected files of a run's Job back, and reports on them.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use k8s_openapi::api::batch::v1::Job;
-use piecework_client::untyped::{ApiClient, Reporter};
+use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
 use piecework_jobs::collect::{Downloader, FileFollower, choose_directory, collects_files};
 
 use super::{RunRequest, bar::TICK, progress::Progress};
+use crate::ServerFlags;
 
 /// The downloads of one Job.
 pub struct RunFiles {
@@ -33,19 +36,35 @@ impl RunFiles {
         self.checked = result.map_err(|failure| failure.to_string());
     }
 
-    /// Prints the summary and the problems, and returns whether all files are in place. `reader` is
-    /// the `results` command of the Job, if that will work.
-    pub fn report(&self, reader: Option<&str>, progress: &Progress) -> bool {
+    /// Prints the summary and the problems, and returns whether all files are in place.
+    /// Asks to keep a scratch history that has files which have not arrived.
+    pub fn report(
+        &self,
+        client: &ApiClient,
+        request: &RunRequest,
+        job: &SelectedObject,
+        progress: &Progress,
+    ) -> bool {
         let downloader = &self.follower.downloader;
         progress.print_note(&downloader.summarize());
         let whole = downloader.ensure_whole().map_err(|failure| failure.to_string());
         let problems = Vec::from_iter(whole.err().into_iter().chain(self.checked.clone().err()));
         problems.iter().for_each(|problem| progress.print_note(problem));
-        if !problems.is_empty() {
-            progress.print_note(&match reader {
-                Some(reader) => format!("to download the files again: {reader} --dir DIR"),
-                None => "with --no-history, any file that has not arrived is discarded".to_owned(),
-            });
+        match &request.scratch_history {
+            None if !problems.is_empty() => {
+                let reader = request.suggest_results(client, job);
+                progress.print_note(&format!("to download the files again: {reader} --dir DIR"));
+            }
+            Some(history) if self.checked.is_err() || downloader.lacks_files() => {
+                history.is_needed.store(true, Relaxed);
+                let flags =
+                    ServerFlags { kubeconfig: None, data_dir: Some(history.kept_path.clone()) };
+                let reader = flags.suggest_results(client, &job.namespace, &job.name);
+                let path = history.kept_path.display();
+                progress.print_note(&format!("the results are kept until you delete {path}"));
+                progress.print_note(&format!("to download the files again: {reader} --dir DIR"));
+            }
+            _ => {}
         }
         problems.is_empty()
     }

@@ -470,7 +470,7 @@ impl JobFollower {
     /// Like [`Self::download_files`] for a run that ends early. Gives up at `interrupt`, and after
     /// a moment if the files can still be downloaded later.
     pub async fn salvage_files(&mut self, interrupt: impl Future, progress: &Progress) {
-        let are_kept = !self.request.discards_history;
+        let are_kept = self.request.scratch_history.is_none();
         tokio::select! {
             biased;
             () = self.download_files(progress) => {}
@@ -483,9 +483,10 @@ impl JobFollower {
     pub fn report_files(&self, progress: &Progress) -> bool {
         let mut are_whole = true;
         for job in &self.jobs {
-            let reader = self.request.suggest_results(&self.client, &job.created.object);
-            let reader = (!self.request.discards_history).then_some(&*reader);
-            are_whole &= job.files.as_ref().is_none_or(|files| files.report(reader, progress));
+            if let Some(files) = &job.files {
+                are_whole &=
+                    files.report(&self.client, &self.request, &job.created.object, progress);
+            }
         }
         are_whole
     }
@@ -538,7 +539,7 @@ impl JobFollower {
 
     /// Prints how far each interrupted Job has come, and the command that continues it.
     pub async fn suggest_reruns(&self, progress: &Progress) {
-        if self.request.discards_history {
+        if self.request.scratch_history.is_some() {
             return;
         }
         let discovering = timeout(CLEANUP_TIMEOUT, HistoryClient::discover(&self.client));

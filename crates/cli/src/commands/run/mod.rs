@@ -14,7 +14,11 @@ mod rerun;
 mod stdin;
 mod workload;
 
-use std::{path::PathBuf, pin::pin};
+use std::{
+    path::PathBuf,
+    pin::pin,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
@@ -76,12 +80,20 @@ pub struct RunRequest {
     pub not_found_hint: Option<String>,
     pub output: OutputOptions,
     /// Set if the server's history ends with the run, so that nothing can be rerun.
-    pub discards_history: bool,
+    pub scratch_history: Option<Arc<ScratchHistory>>,
     /// The directory of `--upload`, to which collected files return.
     pub upload: Option<PathBuf>,
     /// A client that can upgrade its connection, to forward standard input. Unset if the Job reads
     /// that directly.
     pub stdin_client: Option<kube::Client>,
+}
+
+/// The history and content of `run --no-history`.
+pub struct ScratchHistory {
+    /// Set by the run if they have the only copy of a collected file.
+    pub is_needed: AtomicBool,
+    /// The data directory in which the caller must then keep them.
+    pub kept_path: PathBuf,
 }
 
 impl RunRequest {
