@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, env, fs::File, io, path::Path, sync::Arc, time::Duration};
 
 use piecework_api::transfer::{DIRECTORY, Transfer};
-use piecework_content::{Bucket, Digest};
+use piecework_content::{Bucket, Digest, RetryingStore};
+use piecework_jobs::limits::MAX_STORE_OUTAGE;
 use piecework_runner::{
     handover::{
         OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, lengthen_pause, read_number, write_receipt,
@@ -13,8 +14,7 @@ use piecework_runner::{
 use piecework_snapshot::{Bundle, Snapshot, store_bundle};
 
 /// A short outage of the bucket must not cost an item its work.
-const STORE_RETRIES: u32 = 20;
-const RETRY_DELAY: Duration = Duration::from_secs(5);
+const MAX_OUTAGE_AFTER_WORK: Duration = Duration::from_secs(300);
 
 /// Opens the bucket with the transfer's keys, or else with the Pod's own identity.
 #[allow(clippy::disallowed_methods)] // Objects expire in real time.
@@ -29,9 +29,10 @@ pub fn open_bucket(transfer: &Transfer) -> piecework_content::Result<Bucket> {
 
 /// Puts the snapshot `root` where the runner expects it.
 pub async fn fetch_upload(bucket: &Bucket, root: &str) -> anyhow::Result<()> {
-    let snapshot = Snapshot::load(bucket, &root.parse::<Digest>()?).await?;
+    let store = RetryingStore::new(Arc::new(bucket.clone()), MAX_STORE_OUTAGE);
+    let snapshot = Snapshot::load(&store, &root.parse::<Digest>()?).await?;
     let bundle = File::create(Path::new(DIRECTORY).join(UPLOAD_FILE))?;
-    Ok(snapshot.write_bundle(bucket, bundle).await?)
+    Ok(snapshot.write_bundle(&store, bundle).await?)
 }
 
 /// Waits for the runner's only request, and returns the root of the files if they were stored.
@@ -44,15 +45,8 @@ pub async fn answer_request(bucket: &Bucket) -> io::Result<Option<Digest>> {
         tokio::time::sleep(pause).await;
     }
     let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
-    let mut retries = 0..STORE_RETRIES;
-    let stored = loop {
-        match store_bundle(bundle.clone(), bucket).await {
-            Err(error) if error.is_transient() && retries.next().is_some() => {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            result => break result,
-        }
-    };
+    let store = RetryingStore::new(Arc::new(bucket.clone()), MAX_OUTAGE_AFTER_WORK);
+    let stored = store_bundle(bundle, &store).await;
     let receipt = stored.map(|stored| stored.root).map_err(|error| error.to_string());
     write_receipt(&open(RECEIPT_FILE)?, read_number(&requests)?, receipt.clone())?;
     Ok(receipt.ok())

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_content::{ApiBlobs, BlobStore, Bucket};
+use piecework_content::{ApiBlobs, BlobStore, Bucket, RetryingStore};
 
-use crate::submit::preflight::is_piecework;
+use crate::{limits::MAX_STORE_OUTAGE, submit::preflight::is_piecework};
 
 /// Names the bucket that takes the place of the server's store on Kubernetes.
 pub(crate) const BUCKET_VARIABLE: &str = "PIECEWORK_BUCKET";
@@ -29,6 +29,14 @@ pub async fn open_store(
              {BUCKET_VARIABLE}=s3://BUCKET/PREFIX and its AWS_* variables"
         ))),
     }
+}
+
+/// Like [`open_store`], for transfers that should outlast a short outage.
+pub(crate) async fn open_retrying_store(
+    client: &ApiClient,
+    namespace: &str,
+) -> Result<Arc<dyn BlobStore>, Failure> {
+    Ok(Arc::new(RetryingStore::new(open_store(client, namespace).await?, MAX_STORE_OUTAGE)))
 }
 
 /// Opens a bucket with the `AWS_*` variables of this process.

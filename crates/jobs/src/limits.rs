@@ -85,3 +85,6 @@ pub const MAX_LAUNCHER_CHUNKS: usize = 64;
 
 /// The longest list of item indexes on Kubernetes. Linux limits one argument to 128 KiB.
 pub const MAX_LAUNCHER_INDEXES_BYTES: usize = 120 << 10;
+
+/// How long an upload or download retries while the content store fails.
+pub const MAX_STORE_OUTAGE: Duration = Duration::from_secs(30);

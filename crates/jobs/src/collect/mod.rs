@@ -1,6 +1,6 @@
 //! Brings the files of `--collect` back to a local directory (docs/running-jobs.md).
 //!
-//! The inputs are [`open_store`] and each attempt's `files`. What they supply is untrusted.
+//! The inputs are the content store and each attempt's `files`. What they supply is untrusted.
 
 mod follow;
 mod report;
@@ -36,7 +36,7 @@ use self::{
 };
 use crate::{
     access::find_annotation,
-    content::open_store,
+    content::open_retrying_store,
     results::{ItemOutcome, ItemResult},
 };
 
@@ -139,7 +139,8 @@ impl Downloader {
 
     async fn fetch(&self, root: &Digest) -> Result<(Snapshot, Staging), BoxError> {
         let namespace = self.job.namespace().unwrap_or_default();
-        let store = self.store.get_or_try_init(|| open_store(&self.client, &namespace)).await?;
+        let store =
+            self.store.get_or_try_init(|| open_retrying_store(&self.client, &namespace)).await?;
         let snapshot = Snapshot::load(&**store, root).await?;
         let (directory, bytes) = (self.directory.clone(), snapshot.size());
         let staging = spawn_blocking(move || Staging::create(&directory, bytes)).await?;

@@ -24,7 +24,7 @@ use crate::{
     access::{find_annotation, set_annotation},
     build::{files::PENDING_DIGEST, preview::print_commands},
     caller::Caller,
-    content::open_store,
+    content::open_retrying_store,
     fields::find_program,
 };
 
@@ -118,7 +118,7 @@ impl Upload {
         caller: Option<&Caller>,
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
-        let store = open_store(client, &job.namespace().unwrap_or_default()).await?;
+        let store = open_retrying_store(client, &job.namespace().unwrap_or_default()).await?;
         self.summarize("uploading", reporter);
         let cache = caller.and_then(|caller| self.find_cache_file(caller));
         let latest = Mutex::new(None);
@@ -187,7 +187,7 @@ pub async fn check_stored(client: &ApiClient, job: &Job) -> Result<(), Failure> 
              with --upload and without --dry-run",
         ));
     }
-    let store = open_store(client, &job.namespace().unwrap_or_default()).await?;
+    let store = open_retrying_store(client, &job.namespace().unwrap_or_default()).await?;
     check_root(&*store, &root).await.map_err(|error| {
         let message = format!("cannot use snapshot {}: {error}", abbreviate(text));
         if error.is_transient() {
