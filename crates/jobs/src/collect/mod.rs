@@ -3,12 +3,14 @@
 //! The inputs are the content store and each attempt's `files`. What they supply is untrusted.
 
 mod follow;
+mod partial;
 mod report;
 mod staging;
 #[cfg(test)]
 mod tests;
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -29,7 +31,7 @@ use piecework_explain::text::{count, format_bytes};
 use piecework_snapshot::{Entry, Kind, Patterns, Snapshot};
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
-pub use self::{follow::FileFollower, staging::have_same_bytes};
+pub use self::{follow::FileFollower, partial::PartialDirectory, staging::have_same_bytes};
 use self::{
     report::{Placement, Report},
     staging::{Staging, enters_git},
@@ -70,6 +72,8 @@ pub struct Downloader {
     /// See [`Self::reserve_outputs`].
     outputs: Arc<ItemIndexes>,
     store: OnceCell<Arc<dyn BlobStore>>,
+    /// The directories that were searched for abandoned downloads.
+    swept: Mutex<BTreeSet<PathBuf>>,
     received_bytes: AtomicU64,
     report: Mutex<Report>,
 }
@@ -83,6 +87,7 @@ impl Downloader {
             directory,
             outputs: Arc::default(),
             store: OnceCell::new(),
+            swept: Mutex::default(),
             received_bytes: AtomicU64::new(0),
             report: Mutex::default(),
         }
@@ -142,6 +147,7 @@ impl Downloader {
         let store =
             self.store.get_or_try_init(|| open_retrying_store(&self.client, &namespace)).await?;
         let snapshot = Snapshot::load(&**store, root).await?;
+        self.sweep(&snapshot).await?;
         let (directory, bytes) = (self.directory.clone(), snapshot.size());
         let staging = spawn_blocking(move || Staging::create(&directory, bytes)).await?;
         let staging = staging
@@ -153,6 +159,17 @@ impl Downloader {
         };
         snapshot.restore(&**store, &staging.files, &progress).await?;
         Ok((snapshot, staging))
+    }
+
+    /// Removes abandoned downloads. A subdirectory can have some if it is on another filesystem.
+    async fn sweep(&self, snapshot: &Snapshot) -> Result<(), BoxError> {
+        let mut paths = vec![self.directory.clone()];
+        for entry in snapshot.entries().iter().filter(|entry| entry.kind == Kind::Directory) {
+            paths.push(self.directory.join(&entry.path));
+        }
+        paths.retain(|path| self.swept.lock().insert(path.clone()));
+        let remove = move || paths.iter().for_each(|path| PartialDirectory::remove_abandoned(path));
+        Ok(spawn_blocking(remove).await?)
     }
 
     /// Returns a line for a spinner.

@@ -20,9 +20,9 @@ use rustix::{
     fs::{CWD, Mode, OFlags, RenameFlags, mkdirat, openat, renameat_with, statvfs},
     io::Errno,
 };
-use tempfile::TempDir;
+use tempfile::NamedTempFile;
 
-const PARTIAL_PREFIX: &str = ".partial-";
+use super::PartialDirectory;
 
 /// A temporary directory within the destination. Dropping it removes it.
 pub(super) struct Staging {
@@ -31,7 +31,7 @@ pub(super) struct Staging {
     destination: OwnedFd,
     /// The permission bits that the umask leaves.
     allowed_mode: u32,
-    _directory: TempDir,
+    _directory: PartialDirectory,
 }
 
 impl Staging {
@@ -43,11 +43,7 @@ impl Staging {
         }) {
             return Err(io::Error::other(format!("no room for {}", format_bytes(bytes))));
         }
-        let directory = tempfile::Builder::new()
-            .prefix(PARTIAL_PREFIX)
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(destination)?;
-        ignore_contents(directory.path())?;
+        let directory = PartialDirectory::create(destination)?;
         let files = directory.path().join("incomplete");
         fs::create_dir(&files)?;
         Ok(Self {
@@ -115,7 +111,7 @@ fn locate(directory: &OwnedFd) -> PathBuf {
 }
 
 /// Keeps a directory out of commits and uploads.
-fn ignore_contents(directory: &Path) -> io::Result<()> {
+pub(super) fn ignore_contents(directory: &Path) -> io::Result<()> {
     match File::create_new(directory.join(".gitignore")) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
         file => file?.write_all(b"*\n"),
@@ -133,8 +129,8 @@ fn move_file(source: &Path, target: &Path) -> io::Result<()> {
         // NFS does not support the flag.
         Err(Errno::INVAL) => fs::hard_link(source, target),
         Err(Errno::XDEV) => {
-            let parent = target.parent().unwrap_or(target);
-            let mut copy = tempfile::Builder::new().prefix(PARTIAL_PREFIX).tempfile_in(parent)?;
+            let directory = PartialDirectory::create(target.parent().unwrap_or(target))?;
+            let mut copy = NamedTempFile::new_in(directory.path())?;
             io::copy(&mut File::open(source)?, copy.as_file_mut())?;
             copy.as_file().set_permissions(source.metadata()?.permissions())?;
             copy.as_file().sync_data()?;

@@ -65,3 +65,15 @@ fn only_the_paths_of_outputs_are_reserved() {
     assert_eq!(["1", "1/stdout", "0/stderr/a"].map(blocks), [true; 3]);
     assert_eq!(["2", "01", "1/a", "a/stdout"].map(blocks), [false; 4]);
 }
+
+#[tokio::test]
+async fn removes_only_abandoned_partial_directories() {
+    let home = tempfile::tempdir().unwrap();
+    let live = PartialDirectory::create(home.path()).unwrap();
+    let script = "mkdir out; cp -a .partial-* out; cp -a .partial-* .partial-x; mkdir .partial-own";
+    run_script(home.path(), script);
+    assert_eq!(download(home.path(), "mkdir out; touch out/a").await, "");
+    assert!(live.path().exists());
+    drop(live);
+    assert_eq!(run_script(home.path(), "find . -name '.partial-*'"), "./.partial-own\n");
+}

@@ -12,14 +12,15 @@ use std::{
 use piecework_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    collect::have_same_bytes,
+    collect::{PartialDirectory, have_same_bytes},
     results::{ItemOutcome, ItemResult},
 };
 use piecework_logs::Stream;
 use tempfile::NamedTempFile;
 
-/// Creates the directory. Fails if it has items other than `indexes`, which would pass for results.
-pub(super) fn prepare(root: &Path, indexes: &ItemIndexes) -> Result<(), Failure> {
+/// Creates the directory, and one for unfinished files. Fails if it has items other than `indexes`,
+/// which would pass for results.
+pub(super) fn prepare(root: &Path, indexes: &ItemIndexes) -> Result<PartialDirectory, Failure> {
     let describe = |error| describe_error(root, error);
     fs::create_dir_all(root).map_err(describe)?;
     for entry in fs::read_dir(root).map_err(describe)? {
@@ -30,7 +31,8 @@ pub(super) fn prepare(root: &Path, indexes: &ItemIndexes) -> Result<(), Failure>
             return Err(describe_conflict(&entry.path()));
         }
     }
-    Ok(())
+    PartialDirectory::remove_abandoned(root);
+    PartialDirectory::create(root).map_err(describe)
 }
 
 /// The unfinished files of one item. Dropping them removes them.
@@ -42,7 +44,11 @@ pub(super) struct ItemFiles {
 
 impl ItemFiles {
     /// Returns `None` if the item has not succeeded. Fails if a file suggests otherwise.
-    pub fn create(root: &Path, item: &ItemResult) -> Result<Option<Self>, Failure> {
+    pub fn create(
+        root: &Path,
+        partial: &PartialDirectory,
+        item: &ItemResult,
+    ) -> Result<Option<Self>, Failure> {
         let directory = root.join(item.index.to_string());
         if item.outcome != ItemOutcome::Succeeded {
             let stale = directory.join("stdout");
@@ -50,9 +56,8 @@ impl ItemFiles {
         }
         let create = || {
             tempfile::Builder::new()
-                .prefix(".partial-")
                 .permissions(Permissions::from_mode(0o666))
-                .tempfile_in(root)
+                .tempfile_in(partial.path())
                 .map_err(|error| describe_error(root, error))
         };
         Ok(Some(Self { directory, stdout: create()?, stderr: create()? }))

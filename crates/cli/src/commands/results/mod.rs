@@ -52,9 +52,8 @@ pub struct ResultsOptions {
 pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
     let (terminal, namespace) = (&context.terminal, resolve_namespace(context, &options.scope));
     let mut reader = ResultReader::open(&context.client, namespace, &options.job).await?;
-    if let Some(path) = &options.dir {
-        directory::prepare(path, &reader.indexes)?;
-    }
+    let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
+    let partial = partial.transpose()?;
     let has_files = collects_files(&reader.job);
     let downloader = (options.dir.clone().filter(|_| has_files))
         .map(|directory| Downloader::new(&context.client, &reader.job, directory))
@@ -66,8 +65,8 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     let mut table = options.output.map(start).transpose()?;
     let prints_bytes = options.dir.is_none() && table.is_none();
     while let Some(item) = reader.next_item().await? {
-        let mut files = match &options.dir {
-            Some(path) => ItemFiles::create(path, &item)?,
+        let mut files = match options.dir.as_ref().zip(partial.as_ref()) {
+            Some((path, partial)) => ItemFiles::create(path, partial, &item)?,
             None => None,
         };
         let write = |stream: Stream, bytes: &[u8]| -> Result<(), Failure> {

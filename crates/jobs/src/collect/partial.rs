@@ -1,0 +1,68 @@
+//! Temporary directories for unfinished downloads. Everything here blocks.
+//!
+//! Each is locked while in use, so that a later download can remove those of a killed one.
+
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::Path,
+};
+
+use tempfile::TempDir;
+
+use super::staging::ignore_contents;
+
+const PREFIX: &str = ".partial-";
+const LOCK_FILE: &str = "piecework.lock";
+
+/// A private directory that is kept out of commits and uploads. Dropping it removes it.
+pub struct PartialDirectory {
+    /// Closed first, because NFS cannot remove a directory with an open file.
+    _lock: File,
+    directory: TempDir,
+}
+
+impl PartialDirectory {
+    /// Creates one in `parent`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `parent` is not writable.
+    pub fn create(parent: &Path) -> io::Result<Self> {
+        let directory = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(parent)?;
+        // The file gets its name only if it is locked, which not every filesystem supports.
+        let unlocked = directory.path().join("unlocked");
+        let lock = File::create(&unlocked)?;
+        if lock.try_lock().is_ok() {
+            fs::rename(unlocked, directory.path().join(LOCK_FILE))?;
+        }
+        ignore_contents(directory.path())?;
+        Ok(Self { _lock: lock, directory })
+    }
+
+    /// Returns the directory's path.
+    pub fn path(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Removes those that this user's killed downloads have left in `parent`, as far as possible.
+    pub fn remove_abandoned(parent: &Path) {
+        let user = rustix::process::geteuid().as_raw();
+        let is_unlocked = |directory: &Path| {
+            let lock = File::options().read(true).write(true).open(directory.join(LOCK_FILE));
+            lock.is_ok_and(|lock| lock.try_lock().is_ok())
+        };
+        for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(PREFIX)
+                && entry.metadata().is_ok_and(|found| found.is_dir() && found.uid() == user)
+                && is_unlocked(&entry.path())
+            {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
+    }
+}
