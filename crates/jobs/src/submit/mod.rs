@@ -14,4 +14,5 @@ pub mod transfer;
 pub mod ttl;
 pub mod updates;
 pub mod upload;
+mod upload_cache;
 pub mod webhooks;

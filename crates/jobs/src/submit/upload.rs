@@ -2,8 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    ffi::OsStr,
-    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     pin::pin,
     time::Duration,
@@ -20,6 +19,7 @@ use piecework_snapshot::{
     Entry, Error, IGNORE_FILE, Kind, Scan, SkipReason, limits::MAX_SNAPSHOT_BYTES,
 };
 
+use super::upload_cache;
 use crate::{
     access::{find_annotation, set_annotation},
     build::{files::PENDING_DIGEST, preview::print_commands},
@@ -120,7 +120,7 @@ impl Upload {
     ) -> Result<(), Failure> {
         let store = open_retrying_store(client, &job.namespace().unwrap_or_default()).await?;
         self.summarize("uploading", reporter);
-        let cache = caller.and_then(|caller| self.find_cache_file(caller));
+        let cache = caller.and_then(|caller| upload_cache::prepare(&self.directory, caller));
         let latest = Mutex::new(None);
         let record = |done: u64, total: u64| *latest.lock() = Some([done, total]);
         let selection = &self.scan.selection;
@@ -135,22 +135,14 @@ impl Upload {
             }
         };
         let stored = result.map_err(|error| self.explain(&error))?;
+        if let Some(path) = &cache {
+            // The next upload tries again.
+            let _ = upload_cache::prune(path);
+        }
         let (root, sent) = (stored.root.to_string(), format_bytes(stored.sent_bytes));
         reporter.report(&format!("snapshot {} stored, {sent} sent", abbreviate(&root)));
         set_annotation(job, UPLOAD_ANNOTATION, root);
         Ok(())
-    }
-
-    fn find_cache_file(&self, caller: &Caller) -> Option<PathBuf> {
-        let read = |name: &str| {
-            caller.variables.get(OsStr::new(name)).map(PathBuf::from).filter(|p| p.is_absolute())
-        };
-        let base = read("XDG_CACHE_HOME").or_else(|| Some(read("HOME")?.join(".cache")))?;
-        // Under sudo, it can belong to another user, who must not decide what is uploaded.
-        let owner = base.ancestors().find_map(|path| path.metadata().ok())?.uid();
-        let name = Digest::of(self.directory.as_os_str().as_bytes()).hex();
-        (owner == rustix::process::geteuid().as_raw())
-            .then(|| base.join("piecework/uploads").join(name))
     }
 
     fn explain(&self, error: &Error) -> Failure {
