@@ -102,7 +102,7 @@ struct Root<E> {
 /// A validated list of stored files. Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
-    entries: Arc<Vec<Entry>>,
+    pub(crate) entries: Arc<Vec<Entry>>,
 }
 
 impl Snapshot {

@@ -1,11 +1,14 @@
 //! Reads the files of a snapshot. Every blob is verified before any of it is used.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, DirBuilder, File, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt, symlink},
-    path::Path,
+    os::{
+        fd::OwnedFd,
+        unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt, symlink},
+    },
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -19,7 +22,7 @@ use crate::{
     error::run_blocking,
     format::Extent,
     limits::{BLOB_BYTES, CONCURRENT_BLOBS},
-    selection::NANOS_PER_SECOND,
+    selection::{NANOS_PER_SECOND, open_beneath},
 };
 
 /// Writes a part of a file, given the index of its entry and the offset in it. May block.
@@ -67,19 +70,64 @@ impl Snapshot {
         self.apply_to_entries(directory, set_attributes).await
     }
 
-    pub(crate) async fn fetch_contents(
+    /// Returns the snapshot without the files that `directory` is known to have. `locate` gives the
+    /// relative path at which to look for an entry, if any. Follows no links, and blocks.
+    ///
+    /// Only blobs have digests, so a file stays if another one in its blob is missing or differs.
+    pub fn omit_present(
         &self,
-        store: &dyn BlobStore,
-        sink: Sink,
-        progress: Progress<'_>,
-    ) -> Result<()> {
+        directory: &Path,
+        locate: impl Fn(&Entry) -> Option<PathBuf>,
+    ) -> Self {
+        let Ok(root) = File::open(directory).map(OwnedFd::from) else { return self.clone() };
+        let rebuild = |mut extents: Vec<(usize, Extent)>| {
+            extents.sort_by_key(|(_, extent)| extent.blob_offset);
+            let mut blob = Vec::<u8>::new();
+            for (index, extent) in extents {
+                let entry = &self.entries[index];
+                let file = open_beneath(&root, &locate(entry)?).ok()?;
+                file.metadata()
+                    .ok()
+                    .filter(|found| found.is_file() && found.len() == entry.size())?;
+                let mut bytes = vec![0; extent.length as usize];
+                file.read_exact_at(&mut bytes, extent.file_offset).ok()?;
+                // Equal parts of large files share an extent.
+                match blob.get(extent.blob_offset as usize..)? {
+                    [] => blob.extend(bytes),
+                    known if known.starts_with(&bytes) => {}
+                    _ => return None,
+                }
+            }
+            Some(Digest::of(&blob))
+        };
+        let present: BTreeSet<Digest> = (self.group_extents().into_iter())
+            .filter_map(|(digest, extents)| rebuild(extents).filter(|found| *found == digest))
+            .collect();
+        let is_present = |content: &Content| {
+            content.size > 0 && content.blobs.iter().all(|digest| present.contains(digest))
+        };
+        let rest = self.entries.iter().filter(|entry| !entry.content().is_some_and(is_present));
+        Self { entries: Arc::new(rest.cloned().collect()) }
+    }
+
+    /// Returns the extents in each blob, with the indexes of their entries.
+    fn group_extents(&self) -> BTreeMap<Digest, Vec<(usize, Extent)>> {
         let mut blobs = BTreeMap::<Digest, Vec<(usize, Extent)>>::new();
         for (index, entry) in self.entries().iter().enumerate() {
             for (digest, extent) in entry.content().map(Content::list_extents).unwrap_or_default() {
                 blobs.entry(digest).or_default().push((index, extent));
             }
         }
-        let mut fetches = stream::iter(blobs)
+        blobs
+    }
+
+    pub(crate) async fn fetch_contents(
+        &self,
+        store: &dyn BlobStore,
+        sink: Sink,
+        progress: Progress<'_>,
+    ) -> Result<()> {
+        let mut fetches = stream::iter(self.group_extents())
             .map(move |(digest, extents)| async move {
                 store.get_bytes(&digest, BLOB_BYTES).await.map(|blob| (blob, extents))
             })

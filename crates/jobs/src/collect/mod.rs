@@ -126,14 +126,29 @@ impl Downloader {
         let patterns = find_annotation(&self.job, COLLECT_ANNOTATION).unwrap_or_default();
         let patterns = Patterns::new(&parse_patterns(patterns)?)?;
         let root: Digest = root.parse()?;
-        let (snapshot, staging) = self.fetch(&root).await?;
         let job_name = self.job.name_any().replace('/', "-");
         let name = format!("{job_name}-{index}-{}", &root.hex()[..8]);
-        let outputs = self.outputs.clone();
+        let layout = ItemLayout { patterns, outputs: self.outputs.clone(), name, has_succeeded };
+        let namespace = self.job.namespace().unwrap_or_default();
+        let open = || open_retrying_store(&self.client, &namespace);
+        let store = self.store.get_or_try_init(open).await?;
+        let snapshot = Snapshot::load(&**store, &root).await?;
+        self.sweep(&snapshot).await?;
+        let (all, directory) = (snapshot.clone(), self.directory.clone());
+        let compare = move || {
+            let needed = all.omit_present(&directory, |entry| layout.locate(entry));
+            (needed, layout)
+        };
+        let (needed, layout) = spawn_blocking(compare).await?;
+        let staging = self.fetch(&**store, &needed).await?;
         let placements = spawn_blocking(move || {
             let entries = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
             Vec::from_iter(entries.map(|entry| {
-                let placement = place(&staging, &patterns, &outputs, entry, &name, has_succeeded);
+                let placement = match needed.find(&entry.path) {
+                    Some(_) => layout.place(&staging, entry),
+                    None if has_succeeded => Ok(Placement::InPlace { bytes: entry.size() }),
+                    None => Ok(Placement::OfFailedItem),
+                };
                 (entry.path.clone(), placement.unwrap_or_else(Placement::Unwritten))
             }))
         })
@@ -142,12 +157,7 @@ impl Downloader {
         Ok(())
     }
 
-    async fn fetch(&self, root: &Digest) -> Result<(Snapshot, Staging), BoxError> {
-        let namespace = self.job.namespace().unwrap_or_default();
-        let store =
-            self.store.get_or_try_init(|| open_retrying_store(&self.client, &namespace)).await?;
-        let snapshot = Snapshot::load(&**store, root).await?;
-        self.sweep(&snapshot).await?;
+    async fn fetch(&self, store: &dyn BlobStore, snapshot: &Snapshot) -> Result<Staging, BoxError> {
         let (directory, bytes) = (self.directory.clone(), snapshot.size());
         let staging = spawn_blocking(move || Staging::create(&directory, bytes)).await?;
         let staging = staging
@@ -157,8 +167,8 @@ impl Downloader {
             self.received_bytes
                 .fetch_add(done.saturating_sub(counted.swap(done, Relaxed)), Relaxed);
         };
-        snapshot.restore(&**store, &staging.files, &progress).await?;
-        Ok((snapshot, staging))
+        snapshot.restore(store, &staging.files, &progress).await?;
+        Ok(staging)
     }
 
     /// Removes abandoned downloads. A subdirectory can have some if it is on another filesystem.
@@ -207,25 +217,45 @@ fn blocks_output(path: &Path, items: &ItemIndexes) -> bool {
         && matches!(names.next(), None | Some("stdout" | "stderr"))
 }
 
-fn place(
-    staging: &Staging,
-    patterns: &Patterns,
-    outputs: &ItemIndexes,
-    entry: &Entry,
-    item_name: &str,
+/// Decides where the files of one item go.
+struct ItemLayout {
+    patterns: Patterns,
+    outputs: Arc<ItemIndexes>,
+    /// Names the item's directory for files that are set aside.
+    name: String,
     has_succeeded: bool,
-) -> std::io::Result<Placement> {
-    let links_to_git = matches!(&entry.kind, Kind::Link(target) if enters_git(target));
-    Ok(if !patterns.matches(&entry.path) {
-        Placement::Refused("it matches no pattern of --collect")
-    } else if enters_git(&entry.path) || links_to_git {
-        Placement::Refused("it leads into .git")
-    } else if !has_succeeded {
-        staging.set_aside(entry, FAILED_DIRECTORY, item_name)?;
-        Placement::OfFailedItem
-    } else if !blocks_output(&entry.path, outputs) && staging.place(entry, &entry.path)? {
-        Placement::InPlace { bytes: entry.size() }
-    } else {
-        Placement::Conflict(staging.set_aside(entry, CONFLICTS_DIRECTORY, item_name)?)
-    })
+}
+
+impl ItemLayout {
+    fn find_refusal(&self, entry: &Entry) -> Option<&'static str> {
+        if !self.patterns.matches(&entry.path) {
+            return Some("it matches no pattern of --collect");
+        }
+        let links_to_git = matches!(&entry.kind, Kind::Link(target) if enters_git(target));
+        (enters_git(&entry.path) || links_to_git).then_some("it leads into .git")
+    }
+
+    /// Returns the relative path that [`Self::place`] gives a file unless it has a conflict.
+    fn locate(&self, entry: &Entry) -> Option<PathBuf> {
+        if self.find_refusal(entry).is_some() {
+            None
+        } else if self.has_succeeded {
+            (!blocks_output(&entry.path, &self.outputs)).then(|| entry.path.clone())
+        } else {
+            Some(Path::new(FAILED_DIRECTORY).join(&self.name).join(&entry.path))
+        }
+    }
+
+    fn place(&self, staging: &Staging, entry: &Entry) -> std::io::Result<Placement> {
+        Ok(if let Some(reason) = self.find_refusal(entry) {
+            Placement::Refused(reason)
+        } else if !self.has_succeeded {
+            staging.set_aside(entry, FAILED_DIRECTORY, &self.name)?;
+            Placement::OfFailedItem
+        } else if !blocks_output(&entry.path, &self.outputs) && staging.place(entry, &entry.path)? {
+            Placement::InPlace { bytes: entry.size() }
+        } else {
+            Placement::Conflict(staging.set_aside(entry, CONFLICTS_DIRECTORY, &self.name)?)
+        })
+    }
 }

@@ -15,8 +15,8 @@ fn run_script(directory: &Path, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Downloads what `script` creates, for a Job that collects `out`. Returns the problems.
-async fn download(directory: &Path, script: &str) -> String {
+/// Downloads what `script` creates, for a Job that collects `out`.
+async fn run_downloader(directory: &Path, script: &str) -> Downloader {
     let (item, bucket) = (tempfile::tempdir().unwrap(), Bucket::in_memory());
     run_script(item.path(), script);
     let selection = Selection::all(item.path()).unwrap();
@@ -27,6 +27,12 @@ async fn download(directory: &Path, script: &str) -> String {
     let downloader = Downloader::new(&client, &job, directory.to_owned());
     assert!(downloader.store.set(Arc::new(bucket)).is_ok());
     downloader.download(0, &stored.root.to_string(), true).await.unwrap();
+    downloader
+}
+
+/// Returns the problems of [`run_downloader`].
+async fn download(directory: &Path, script: &str) -> String {
+    let downloader = run_downloader(directory, script).await;
     downloader.ensure_whole().err().map(|failure| failure.to_string()).unwrap_or_default()
 }
 
@@ -76,4 +82,21 @@ async fn removes_only_abandoned_partial_directories() {
     assert!(live.path().exists());
     drop(live);
     assert_eq!(run_script(home.path(), "find . -name '.partial-*'"), "./.partial-own\n");
+}
+
+#[tokio::test]
+async fn a_repeated_download_fetches_only_missing_and_changed_blobs() {
+    let home = tempfile::tempdir().unwrap();
+    let script = "mkdir out; cd out; echo 1 > a; echo 2 > b; truncate -s 2000000 large twin";
+    for (change, bytes, is_whole) in [
+        ("true", 4_000_004, true),
+        ("true", 0, true),
+        ("rm out/b", 4, true),
+        ("echo x 1<> out/twin", 4_000_000, false),
+    ] {
+        run_script(home.path(), change);
+        let downloader = run_downloader(home.path(), script).await;
+        assert_eq!(downloader.received_bytes.load(Relaxed), bytes, "{change}");
+        assert_eq!(downloader.ensure_whole().is_ok(), is_whole, "{change}");
+    }
 }
