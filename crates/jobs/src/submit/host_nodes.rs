@@ -6,12 +6,15 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
 };
-use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL};
+use piecework_api::{
+    node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL},
+    quantity::Quantity,
+};
 use piecework_client::untyped::{Failure, Reporter};
 
 use super::preflight::{HOST_REFUSED, find_boot_id, read_label};
 use crate::{
-    access::pod_spec_mut,
+    access::{job_spec, main_container, pod_spec_mut},
     build::{command, gang::uses_gang, host},
     caller::{Caller, UnixUser},
     fields::HOSTNAME_LABEL,
@@ -46,14 +49,22 @@ pub(super) fn place(
         pod_spec_mut(job).security_context = None;
     }
     nodes.retain(|node| owners.contains(&read_owner(node)));
-    let node = nodes.into_iter().max_by_key(|node| (is_available(node), is_local(node)));
+    let node = nodes
+        .into_iter()
+        .max_by_key(|node| (fits_all_pods(job, node), is_available(node), is_local(node)));
     let node = node.ok_or_else(|| Failure::usage(HOST_REFUSED))?;
     requirements.push(require(ROOT_UID_LABEL, Vec::from_iter(owners)));
-    let term = NodeSelectorTerm { match_expressions: Some(requirements), match_fields: None };
     let pod = pod_spec_mut(job);
     let affinity = pod.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
-    affinity.required_during_scheduling_ignored_during_execution =
-        Some(NodeSelector { node_selector_terms: vec![term] });
+    let required = affinity
+        .required_during_scheduling_ignored_during_execution
+        .get_or_insert(NodeSelector { node_selector_terms: vec![NodeSelectorTerm::default()] });
+    // A manifest keeps its own requirements. Those of an earlier placement are replaced.
+    for term in &mut required.node_selector_terms {
+        let expressions = term.match_expressions.get_or_insert_default();
+        expressions.retain(|each| ![HOST_PROCESSES_LABEL, ROOT_UID_LABEL].contains(&&*each.key));
+        expressions.extend_from_slice(&requirements);
+    }
     if uses_gang(job) {
         // Its members meet on the loopback address.
         command::select_node(job, read_label(&node, HOSTNAME_LABEL));
@@ -69,6 +80,21 @@ pub(super) fn place(
 
 fn require(label: &str, values: Vec<String>) -> NodeSelectorRequirement {
     NodeSelectorRequirement { key: label.into(), operator: "In".into(), values: Some(values) }
+}
+
+/// Returns whether the idle node could run the Job's Pods at once, as a gang needs.
+fn fits_all_pods(job: &Job, node: &Node) -> bool {
+    let Some(resources) = &main_container(job).resources else { return true };
+    let pods = i128::from(job_spec(job).parallelism.unwrap_or(1));
+    let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
+    let parse = |text: &str| Quantity::parse(text).map_or(0, |amount| amount.nano);
+    // A request defaults to its limit.
+    let mut requests = resources.limits.clone().unwrap_or_default();
+    requests.extend(resources.requests.clone().unwrap_or_default());
+    requests.iter().all(|(name, wanted)| {
+        let available = allocatable.and_then(|all| all.get(name));
+        parse(&wanted.0).saturating_mul(pods) <= available.map_or(0, |amount| parse(&amount.0))
+    })
 }
 
 /// A node that is cordoned or not ready has a taint.
@@ -103,6 +129,30 @@ mod tests {
             let required =
                 &pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
             assert_eq!(required["nodeSelectorTerms"][0]["matchExpressions"][1]["values"], owners);
+        }
+    }
+
+    #[test]
+    fn chooses_a_node_that_fits_and_keeps_other_requirements() {
+        let nodes = ["4", "3"].map(|cpus| {
+            let labels = json!({ROOT_UID_LABEL: "0", HOST_PROCESSES_LABEL: "true", "cpus": cpus});
+            let status = json!({"allocatable": {"cpu": cpus}});
+            decode::<Node>(&json!({"metadata": {"labels": labels}, "status": status})).unwrap()
+        });
+        let term = json!({"matchExpressions": [{"key": "cpus", "operator": "Exists"}]});
+        let required = "requiredDuringSchedulingIgnoredDuringExecution";
+        let pod = json!({
+            "containers": [{"name": "main", "resources": {"requests": {"cpu": "2"}}}],
+            "affinity": {"nodeAffinity": {required: {"nodeSelectorTerms": [term]}}},
+        });
+        let job = json!({"spec": {"parallelism": 2, "template": {"spec": pod}}});
+        let mut job: Job = decode(&job).unwrap();
+        for _ in 0..2 {
+            let node = place(&mut job, nodes.to_vec(), &Caller::default(), false, &Silent).unwrap();
+            assert_eq!(read_label(&node, "cpus"), "4");
+            let pod = encode(pod_spec(&job)).unwrap();
+            let term = &pod["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"][0];
+            assert_eq!(term["matchExpressions"].as_array().unwrap().len(), 3);
         }
     }
 }
