@@ -71,6 +71,7 @@ pub struct Downloader {
     directory: PathBuf,
     /// See [`Self::reserve_outputs`].
     outputs: Arc<ItemIndexes>,
+    umask: u32,
     store: OnceCell<Arc<dyn BlobStore>>,
     /// The directories that were searched for abandoned downloads.
     swept: Mutex<BTreeSet<PathBuf>>,
@@ -86,11 +87,17 @@ impl Downloader {
             job: job.clone(),
             directory,
             outputs: Arc::default(),
+            umask: 0,
             store: OnceCell::new(),
             swept: Mutex::default(),
             received_bytes: AtomicU64::new(0),
             report: Mutex::default(),
         }
+    }
+
+    /// Applies the user's umask in a process that has reset its own.
+    pub fn with_umask(self, umask: u32) -> Self {
+        Self { umask, ..self }
     }
 
     /// Treats `INDEX/stdout` and `INDEX/stderr` of these items as taken.
@@ -158,8 +165,8 @@ impl Downloader {
     }
 
     async fn fetch(&self, store: &dyn BlobStore, snapshot: &Snapshot) -> Result<Staging, BoxError> {
-        let (directory, bytes) = (self.directory.clone(), snapshot.size());
-        let staging = spawn_blocking(move || Staging::create(&directory, bytes)).await?;
+        let (directory, bytes, umask) = (self.directory.clone(), snapshot.size(), self.umask);
+        let staging = spawn_blocking(move || Staging::create(&directory, bytes, umask)).await?;
         let staging = staging
             .map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
         let counted = AtomicU64::new(0);

@@ -35,8 +35,9 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Fails if `destination` is not writable or has no room for `bytes`.
-    pub fn create(destination: &Path, bytes: u64) -> io::Result<Self> {
+    /// Fails if `destination` is not writable or has no room for `bytes`. `umask` applies in
+    /// addition to that of the process.
+    pub fn create(destination: &Path, bytes: u64, umask: u32) -> io::Result<Self> {
         // Some network filesystems report no size.
         if statvfs(destination).is_ok_and(|disk| {
             disk.f_blocks > 0 && disk.f_bfree.saturating_mul(disk.f_frsize) < bytes
@@ -47,7 +48,7 @@ impl Staging {
         let files = directory.path().join("incomplete");
         fs::create_dir(&files)?;
         Ok(Self {
-            allowed_mode: files.metadata()?.permissions().mode() & 0o777,
+            allowed_mode: files.metadata()?.permissions().mode() & 0o777 & !umask,
             destination: File::open(destination)?.into(),
             files,
             _directory: directory,
@@ -95,7 +96,7 @@ impl Staging {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut directory = self.destination.try_clone()?;
         for name in path {
-            match mkdirat(&directory, name, Mode::from_raw_mode(0o777)) {
+            match mkdirat(&directory, name, Mode::from_raw_mode(self.allowed_mode)) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
