@@ -109,12 +109,18 @@ pub async fn open_live(
     let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
     let check = async move {
         let options = ReadOptions { limit_bytes: Some(LOG_START.len() + 1), ..Default::default() };
-        let (head, _) =
-            request_log(&client, &namespace, &attempt, is_previous, options).await.ok()?;
-        let (start, _) = split_log_start(head).await.ok()?;
-        (start != LogStart::Marked).then_some(Ok::<_, Failure>(Chunk::Gap(Gap::Rotated)))
+        let (head, _) = request_log(&client, &namespace, &attempt, is_previous, options).await?;
+        Ok::<_, Failure>(split_log_start(head).await?.0)
     };
-    Ok(rest.chain(stream::once(check).filter_map(ready)).boxed())
+    let verdict = stream::once(check).filter_map(|start| {
+        ready(match start {
+            Ok(LogStart::Marked) => None,
+            Ok(_) => Some(Ok(Chunk::Gap(Gap::Rotated))),
+            // Any other failure means that the container was removed, as in an interrupted run.
+            Err(failure) => failure.is_retryable().then_some(Err(failure)),
+        })
+    });
+    Ok(rest.chain(verdict).boxed())
 }
 
 /// Whether a log begins with the line [`LOG_START`].
@@ -385,6 +391,21 @@ mod tests {
             });
             assert_eq!(shown.try_concat().await.unwrap(), expected.as_bytes());
         }
+    }
+
+    #[tokio::test]
+    async fn a_log_whose_mark_cannot_be_checked_again_is_not_whole() {
+        use axum::http::{StatusCode, Uri};
+        let respond = |uri: Uri| {
+            let log = uri.to_string().contains("follow=true").then(|| format!("{LOG_START}\n"));
+            ready(log.ok_or(StatusCode::INTERNAL_SERVER_ERROR))
+        };
+        let router: axum::Router = axum::Router::new().fallback(respond);
+        let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
+        let attempt = Attempt { pod: "p".into(), marks_log_start: true, ..Attempt::default() };
+        let options = ReadOptions { follow: true, ..ReadOptions::default() };
+        let mut output = open_live(&client, "default", &attempt, false, options).await.unwrap();
+        assert!(output.try_next().await.is_err());
     }
 
     #[tokio::test]
