@@ -40,8 +40,11 @@ export function CollectedFiles({ job, snapshot }: { job: JobRow; snapshot: strin
       </ul>
       {data.total > data.files.length && (
         <p class="small muted">
-          This list is cut short. <code>piecework results {job.name} --dir DIR</code> downloads all
-          files.
+          This list is cut short.{" "}
+          <code>
+            piecework results {job.uid} -n {job.namespace} --dir DIR
+          </code>{" "}
+          downloads all files.
         </p>
       )}
     </details>
