@@ -36,10 +36,12 @@ pub struct Limits {
     pub quota_bytes: Option<u64>,
     /// What counts against the quota.
     pub used_bytes: u64,
+    /// How much more the store's disk takes from all namespaces together, if that is known.
+    pub free_disk_bytes: Option<u64>,
 }
 
 impl Limits {
-    /// Returns how many more bytes fit, which is `u64::MAX` without a quota.
+    /// Returns how many more bytes fit in the quota, which is `u64::MAX` without one.
     pub fn available_bytes(&self) -> u64 {
         self.quota_bytes.map_or(u64::MAX, |quota| quota.saturating_sub(self.used_bytes))
     }

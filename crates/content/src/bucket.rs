@@ -222,13 +222,19 @@ impl Bucket {
         Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)))
     }
 
-    fn check_disk_space(&self, bytes: u64) -> Result<()> {
-        let Backend::Directory(root) = &self.backend else { return Ok(()) };
-        let disk = rustix::fs::statvfs(root.as_path()).map_err(io::Error::from)?;
+    /// Returns how many more bytes of blobs fit on the disk, if that is known.
+    pub(crate) fn measure_free_space(&self) -> Option<u64> {
+        let Backend::Directory(root) = &self.backend else { return None };
+        let disk = root.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
         let reserve = disk.f_blocks.saturating_mul(disk.f_frsize) / 20;
         let available = disk.f_bavail.saturating_mul(disk.f_frsize);
         // Filesystems without a size report zeros.
-        if reserve > 0 && available.saturating_sub(reserve.min(MAX_DISK_RESERVE_BYTES)) < bytes {
+        (reserve > 0).then_some(available.saturating_sub(reserve.min(MAX_DISK_RESERVE_BYTES)))
+    }
+
+    fn check_disk_space(&self, bytes: u64) -> Result<()> {
+        let Backend::Directory(root) = &self.backend else { return Ok(()) };
+        if self.measure_free_space().is_some_and(|free| free < bytes) {
             return Err(Error::Full(format!(
                 "the disk of the content store {} has no room for {bytes} more bytes; free some \
                  space there",

@@ -53,7 +53,8 @@ impl Quota {
             *listed_at = Some(Instant::now());
         }
         let usage = self.usage.lock();
-        Ok(Limits { quota_bytes: self.limit, used_bytes: usage.stored + usage.reserved })
+        let used_bytes = usage.stored + usage.reserved;
+        Ok(Limits { quota_bytes: self.limit, used_bytes, free_disk_bytes: None })
     }
 
     /// Returns whether a write was refused within the last `period`.

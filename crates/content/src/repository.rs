@@ -114,7 +114,8 @@ impl BlobStore for Repository {
     }
 
     async fn limits(&self) -> Result<Limits> {
-        self.quota.measure().await
+        let quota = self.quota.measure().await?;
+        Ok(Limits { free_disk_bytes: self.bucket.measure_free_space(), ..quota })
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use piecework_content::{BlobStore, Digest, stream_bytes};
+use piecework_content::{BlobStore, Digest, Limits, stream_bytes};
 use rustix::fs::fstat;
 
 use crate::{
@@ -48,7 +48,7 @@ pub async fn store(
     Plan::new(selection, selection.entries.clone())?.send(store, progress).await
 }
 
-/// Like [`store`], but checks the quota first, and reads only the files that have changed since the
+/// Like [`store`], but checks for room first, and reads only the files that have changed since the
 /// last call with the same `cache_file`.
 ///
 /// # Errors
@@ -60,7 +60,7 @@ pub async fn upload(
     cache_file: Option<&Path>,
     progress: Progress<'_>,
 ) -> Result<Stored> {
-    let available_bytes = store.limits().await?.available_bytes();
+    let limits = store.limits().await?;
     let cache = cache_file.map(Cache::read).unwrap_or_default();
     let known = Vec::from_iter(cache.sizes.keys().copied());
     let missing = store.find_missing(&known).await?;
@@ -71,7 +71,7 @@ pub async fn upload(
     }
     let mut plan = Plan::new(selection, entries)?;
     let stamps = settle(&selection.stamps).await;
-    plan.check_quota(store, available_bytes).await?;
+    plan.check_room(store, limits).await?;
     let stored = plan.send(store, progress).await?;
     if let Some(path) = cache_file {
         sizes.extend(plan.sizes);
@@ -90,9 +90,9 @@ pub async fn store_bundle(bundle: Arc<Bundle>, store: &dyn BlobStore) -> Result<
     let entries = bundle.entries().to_vec();
     let mut plan = Plan::assign_packs(Source::Bundle(bundle), entries);
     if plan.packs.len() > 1 {
-        // Storing only a part would use up the quota for nothing.
-        let available_bytes = store.limits().await?.available_bytes();
-        plan.check_quota(store, available_bytes).await?;
+        // Storing only a part would use up the room for nothing.
+        let limits = store.limits().await?;
+        plan.check_room(store, limits).await?;
     }
     plan.send(store, &|_, _| {}).await
 }
@@ -168,8 +168,10 @@ impl Plan {
         Self { source: Arc::new(source), entries, packs, total, sizes: BTreeMap::new() }
     }
 
-    async fn check_quota(&self, store: &dyn BlobStore, available_bytes: u64) -> Result<()> {
-        if self.total <= available_bytes {
+    async fn check_room(&self, store: &dyn BlobStore, limits: Limits) -> Result<()> {
+        let available_bytes = limits.available_bytes();
+        let free_disk_bytes = limits.free_disk_bytes.unwrap_or(u64::MAX);
+        if self.total <= available_bytes.min(free_disk_bytes) {
             return Ok(());
         }
         // They may still fit, if the store has some of them.
@@ -181,6 +183,13 @@ impl Plan {
             }
             if needed > available_bytes {
                 return Err(Error::OverQuota { available_bytes });
+            }
+            if needed > free_disk_bytes {
+                return Err(Error::Store(piecework_content::Error::Full(format!(
+                    "the disk of the server's content store has room for only {} MiB more; free \
+                     some space there",
+                    free_disk_bytes >> 20
+                ))));
             }
         }
         Ok(())
