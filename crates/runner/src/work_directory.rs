@@ -11,6 +11,7 @@ use std::{
 };
 
 use piecework_fs::remove_own_tree;
+use piecework_runtime::full_disk;
 use piecework_snapshot::{Bundle, Matches, Patterns, Stamp};
 use rustix::{
     process::geteuid,
@@ -148,6 +149,14 @@ impl<'a> WorkDirectory<'a> {
             };
         let mut incidents = Vec::new();
         if !selection.entries().is_empty() {
+            // Many programs ignore failed writes.
+            if exit.has_succeeded() && full_disk::is_full(self.path) {
+                let message = format!(
+                    "the item's files may be cut short, because the node's disk for {} is full",
+                    self.path.display()
+                );
+                incidents.push(fail(ExitCause::FilesNotStored, message));
+            }
             match outbox.send(&selection, self.request)? {
                 Ok(root) => exit.files = Some(root),
                 Err(reason) => incidents.push(refuse(reason)),
