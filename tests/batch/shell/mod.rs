@@ -9,6 +9,7 @@ mod input;
 mod node_faults;
 mod process_tree;
 mod sources;
+mod transfer_faults;
 mod usage;
 mod work_directory;
 

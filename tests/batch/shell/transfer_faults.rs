@@ -1,0 +1,156 @@
+//! Limits, full disks and killed processes leave no partial file that looks whole.
+
+use std::{fs, thread};
+
+use nix::sched::{CloneFlags, unshare};
+use piecework_fixture::network::enter_own_network;
+use piecework_harness::host_test;
+
+use super::{Account, Shell};
+
+/// Runs `test` in a mount namespace in which `directory` is a disk of 16 MiB.
+fn run_with_small_disk(account: Account, directory: &str, test: fn(&Shell)) {
+    let shell = Shell::new(account);
+    shell.check(&format!("umask 077; mkdir -p source {directory}; touch source/input"));
+    let mount = format!("mount --make-rprivate /; mount -t tmpfs -o size=16m tmpfs {directory}");
+    // Only a thread outside the namespace can remove the mount point.
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            shell.check_as(Account::Root, &mount);
+            test(&shell);
+        });
+    });
+}
+
+#[host_test(Root)]
+fn files_that_exceed_the_store_leave_no_job_or_blob() {
+    run_with_small_disk(Account::Root, "../data/content", |shell| {
+        let options = ["--allow-host-processes", "--content-quota=10Mi"];
+        let mut server = shell.start_server(Account::Root, &options);
+        shell.check(
+            r#"
+            refuses() { exits 2 piecework submit --host --upload source -- true; grep "$1" err; }
+            truncate -s 257G source/input
+            refuses 'limit of 256 GiB'
+            head -c 12M /dev/urandom > source/input
+            refuses quota
+            fallocate -l 10M ../data/content/filler
+            truncate -s 8M source/input
+            refuses 'content store has room for only'
+            [ -z "$(piecework get jobs -o name; find ../data/content -path '*/blobs/*')" ]
+
+            mv source/input original; touch source/input
+            run="timeout 60 piecework run --attach --host --upload source --collect copy"
+            exits 1 $run -- cp $PWD/original copy
+            grep FilesNotStored err
+            [ -z "$(find . -name copy; find ../data/content -path '*/blobs/*' -size +1M)" ]
+            rm ../data/content/filler
+            $run -- cp $PWD/original copy
+            cmp original source/copy
+            "#,
+        );
+        server.stop();
+    });
+}
+
+#[host_test(Root)]
+fn full_working_directory_truncates_no_input_or_result() {
+    run_with_small_disk(Account::Rootless, "disk", |shell| {
+        shell.check(
+            r#"
+            run() { TMPDIR=$PWD/disk timeout 60 piecework run --host --upload source "$@"; }
+            head -c 8M /dev/urandom > source/input
+            fallocate -l 12M disk/filler
+            run -- cmp input $PWD/source/input 2> log &
+            eventually 'grep "No space left" log'
+            rm disk/filler
+            wait $!
+
+            for batch in '' '--batch 2'; do
+                exits 1 run --array 0-0 $batch --collect copy -- \
+                    sh -c 'cat input input > copy; true'
+                grep 'may be cut short' err
+                [ ! -e source/copy ]
+            done
+            "#,
+        );
+    });
+}
+
+#[host_test(Root)]
+fn files_that_do_not_fit_on_the_client_can_be_downloaded_later() {
+    run_with_small_disk(Account::Rootless, "disk", |shell| {
+        shell.check(
+            r#"
+            head -c 17M /dev/urandom > original
+            touch disk/input
+            exits 1 timeout 60 piecework run --name a --host --upload disk --collect copy -- \
+                cp $PWD/original copy
+            grep 'piecework results a --dir' err
+            [ "$(ls -A disk)" = input ]
+            piecework results a --dir saved
+            cmp original saved/copy
+            "#,
+        );
+    });
+}
+
+#[host_test(Root, Program("/usr/bin/python3"))]
+fn transfers_can_be_repeated_after_the_client_or_agent_is_killed() {
+    enter_own_network();
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--no-agent"]);
+    fs::write(shell.path("home/work/proxy.py"), include_str!("stalling_proxy.py")).unwrap();
+    shell.check(
+        r#"
+        trap 'kill $(jobs -p) || true; wait' EXIT
+        port=$(grep -oP 'https://127.0.0.1:\K\d+' ../data/kubeconfig)
+        python3 proxy.py $port > port &
+        eventually test -s port
+        sed "s/:$port/:$(cat port)/" ../data/kubeconfig > kubeconfig
+        piecework token create > token
+        unset PIECEWORK_DATA_DIR
+        export KUBECONFIG=$PWD/kubeconfig
+        kill_in_transfer() {
+            eventually test -e stalled
+            kill -KILL $1
+            wait $1 || rm stall stalled
+        }
+        start_agent() {
+            piecework agent --data-dir ../agent --server https://127.0.0.1:$(cat port) --port 0 \
+                --token-file token --allow-host-processes &> agent.log &
+            agent=$!
+        }
+        start_agent
+        eventually 'piecework get nodes | grep -w Ready'
+        mkdir source
+        head -c 40M /dev/urandom > source/input
+
+        submit='piecework submit --name a --host --upload source --collect copy -- cp input copy'
+        touch stall
+        $submit &
+        kill_in_transfer $!
+        [ -z "$(piecework get jobs -o name)" ]
+        eventually '! find ../data/content -name "*#*" | grep .'
+
+        touch stall
+        KUBECONFIG=../data/kubeconfig $submit
+        kill_in_transfer $agent
+        partial=$(find ../agent/node/uploads/incomplete -type f | grep .)
+        start_agent
+        timeout 60 piecework wait a
+        [ ! -e $partial ]
+
+        touch stall
+        piecework results a --dir saved &
+        kill_in_transfer $!
+        [ ! -e saved/copy ]
+        piecework results a --dir saved
+        cmp source/input saved/copy
+        [ "$(ls -A saved | xargs)" = '0 copy' ]
+        timeout 60 piecework delete job a --cascade=foreground
+        "#,
+    );
+    server.stop();
+}
