@@ -54,7 +54,7 @@ impl ServerImage {
     ///
     /// # Errors
     ///
-    /// Fails if the server does not answer.
+    /// Fails if the server does not answer, or refuses to.
     pub async fn resolve(
         client: &kube::Client,
         namespace: &str,
@@ -68,7 +68,8 @@ impl ServerImage {
             let blobs = ApiBlobs::new(client.clone(), &namespace);
             match blobs.get_tag(&name.to_string()).await {
                 Ok(Some(tag)) => return Ok(Some(Self { namespace, root: tag.root })),
-                Ok(None) | Err(ContentError::Refused(_)) => {}
+                Ok(None) => {}
+                Err(ContentError::Refused(_)) if is_kubernetes(client).await => break,
                 Err(ContentError::Unsupported) => break,
                 Err(error) => return Err(error.into()),
             }
@@ -97,6 +98,12 @@ impl ServerImage {
         let size = manifest.iter_blobs().map(|blob| blob.size).fold(0, u64::saturating_add);
         Ok((manifest.config.digest, size))
     }
+}
+
+/// Returns whether the server is known not to be piecework. Only then does a refusal mean that it
+/// lacks an API, because Kubernetes authorizes a request before it looks for the resource.
+pub async fn is_kubernetes(client: &kube::Client) -> bool {
+    client.apiserver_version().await.is_ok_and(|version| !version.git_version.contains("piecework"))
 }
 
 pub(crate) fn parse_root(bytes: &[u8]) -> Result<Manifest, Error> {

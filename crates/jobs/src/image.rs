@@ -3,7 +3,7 @@
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::image_pin::{IMAGE_ANNOTATION, ImagePin};
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_images::{host::is_reserved, reference::Reference, server::ServerImage};
+use piecework_images::{Error, host::is_reserved, reference::Reference, server::ServerImage};
 
 use crate::{
     access::{
@@ -25,9 +25,13 @@ fn find_pin(job: &Job) -> Option<&str> {
 pub(crate) async fn pin_import(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
     let (Some(reference), None) = (find_reference(job), find_pin(job)) else { return Ok(()) };
     let namespace = job.metadata.namespace.as_deref().unwrap_or(client.default_namespace());
-    let image = ServerImage::resolve(&client.kube_client(), namespace, reference)
-        .await
-        .map_err(|error| Failure::usage(format!("cannot look up image {reference}: {error}")))?;
+    let image = match ServerImage::resolve(&client.kube_client(), namespace, reference).await {
+        // The first node does the lookup for a user who may create Jobs but not read tags.
+        Err(Error::Server(piecework_content::Error::Refused(_))) => None,
+        found => found.map_err(|error| {
+            Failure::usage(format!("cannot look up image {reference}: {error}"))
+        })?,
+    };
     if let Some(image) = image {
         let pin = ImagePin { reference, exact: &image.to_string() }.to_string();
         set_annotation(job, IMAGE_ANNOTATION, pin);

@@ -85,7 +85,7 @@ impl Content {
         if self.options.has_peers && self.options.bucket.is_none() {
             let message = "servers on etcd need a shared bucket to store files and images; start \
                 each with --content-store s3://BUCKET/PREFIX";
-            return Err(Error::Refused(message.to_owned()).into());
+            return Err(Status::failure(403, "Forbidden", message.to_owned()).into());
         }
         Ok(())
     }
@@ -175,9 +175,9 @@ impl From<Error> for ApiError {
             Error::Mismatch(_) => (400, api::MISMATCH_REASON),
             Error::Invalid(_) => (400, "BadRequest"),
             Error::Full(_) => (507, "InsufficientStorage"),
-            Error::Refused(_) => (403, "Forbidden"),
             Error::Unsupported => (404, "NotFound"),
-            Error::Unavailable(_) | Error::Io(_) => (503, "ServiceUnavailable"),
+            // A bucket refuses the server, not the user.
+            Error::Refused(_) | Error::Unavailable(_) | Error::Io(_) => (503, "ServiceUnavailable"),
         };
         Status::failure(code, reason, error.to_string()).into()
     }

@@ -80,3 +80,23 @@ async fn a_replaced_import_stays_usable_by_digest() {
     let image = store.get(&format!("a@{old}")).await.unwrap().unwrap();
     assert!(image.pulled && image.layers[0].join("old").exists());
 }
+
+#[tokio::test]
+async fn a_refused_lookup_means_no_tag_only_on_kubernetes() {
+    for (version, code, is_answer) in [
+        ("v1.34.3", 403_u16, true),
+        ("v1.34.3+piecework", 403, false),
+        ("v1.34.3+piecework", 401, false),
+    ] {
+        let respond = move |request: http::Request<kube::client::Body>| {
+            let code = if request.uri().path().starts_with("/version") { 200 } else { code };
+            let body = json!({"gitVersion": version}).to_string().into_bytes();
+            std::future::ready(
+                http::Response::builder().status(code).body(kube::client::Body::from(body)),
+            )
+        };
+        let client = kube::Client::new(tower::service_fn(respond), "a");
+        let found = ServerImage::resolve(&client, "a", "sim:1").await;
+        assert_eq!(found.ok(), is_answer.then_some(None), "{version} {code}");
+    }
+}

@@ -10,7 +10,10 @@ use piecework_api::{
     image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal, SUBRESOURCE},
 };
 use piecework_client::path::escape;
-use piecework_images::{Error, host, server::ServerImage};
+use piecework_images::{
+    Error, host,
+    server::{ServerImage, is_kubernetes},
+};
 
 use super::{Images, access};
 use crate::{context::Context, pod::spec::find_annotation};
@@ -149,7 +152,12 @@ async fn propose(
     match context.client.request::<PinProposal>(request).await {
         Ok(response) => Ok(response.exact),
         // The Job is gone, or the server is not piecework.
-        Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => Ok(None),
+        Err(kube::Error::Api(status))
+            if status.code == 404
+                || (status.code == 403 && is_kubernetes(&context.client).await) =>
+        {
+            Ok(None)
+        }
         Err(error) => Err(fail(error.to_string())),
     }
 }
