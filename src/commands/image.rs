@@ -158,6 +158,19 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     Ok(piecework_cli::image::run(&target, options.command).await?)
 }
 
+/// Returns whether a record has `digest`, or there may be Jobs that the history does not show.
+fn may_be_pinned(data_dir: &Path, digest: &str) -> bool {
+    let history = HistoryConfig::new(data_dir, HistoryMode::Offline).directory;
+    let mut is_pinned = has_live_server(data_dir);
+    if is_pinned || !history.exists() {
+        return is_pinned;
+    }
+    let visited = Archive::open(history, Default::default()).visit_documents(None, |_, text| {
+        is_pinned = is_pinned || String::from_utf8_lossy(text).contains(digest);
+    });
+    is_pinned || visited.is_err()
+}
+
 /// Gives all nodes the images that were imported into `directory` while its server was stopped.
 /// Failures are logged, and retried at the next start.
 pub async fn publish_imports(client: kube::Client, directory: PathBuf) {

@@ -207,6 +207,10 @@ const NAMESPACE: Section = Section {
             "The Unix account that the namespace's Pods run as, such as `alice:1001`. See \
              [Team servers](../spec/team.md).",
         ),
+        (
+            "piecework.dev/tag-filter",
+            "Which image names may have been imported. Set by the server.",
+        ),
     ],
 };
 

@@ -4,13 +4,12 @@
 //! namespace nor another cluster shares it. All runs of a data directory share `local/NAME`.
 
 mod collector;
-mod tag_cache;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use piecework_api::{kinds, meta, status::Status};
-use piecework_content::{Bucket, Digest, Error, Repository, Tag, api};
+use piecework_content::{Bucket, Error, Repository, api};
 use piecework_history::Archive;
 use tokio::sync::Notify;
 
@@ -48,7 +47,6 @@ pub(crate) struct Content {
     /// By directory in `own`.
     repositories: Mutex<BTreeMap<String, Repository>>,
     collection_requests: Arc<Notify>,
-    pub(crate) tags: tag_cache::TagCache,
 }
 
 impl Content {
@@ -68,7 +66,6 @@ impl Content {
             history,
             repositories: Mutex::default(),
             collection_requests: Arc::default(),
-            tags: tag_cache::TagCache::default(),
         })
     }
 
@@ -107,16 +104,9 @@ impl Content {
         Ok(self.open_repository(&format!("{namespace}.{uid}")).with_sources(sources))
     }
 
-    /// Reads a tag from the repository of `namespace`, or repeats the last answer if that fails.
-    pub(crate) async fn find_tag(
-        &self,
-        repository: &Repository,
-        namespace: &str,
-        id: Digest,
-    ) -> ApiResult<Option<Tag>> {
-        let uid = find_namespace_uid(&self.storage, namespace).await?;
-        let key = (uid.unwrap_or_else(|| namespace.to_owned()), id);
-        Ok(self.tags.get(key, repository.get_tag(&id)).await?)
+    /// Returns whether the content is in a bucket, which can fail while the server works.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.options.mode == HistoryMode::Server && self.options.bucket.is_some()
     }
 
     fn open_repository(&self, directory: &str) -> Repository {

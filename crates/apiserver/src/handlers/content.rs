@@ -15,7 +15,7 @@ use piecework_content::{
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::Exchange;
+use super::{Exchange, tag_filter};
 use crate::{
     codec::response::{self, build_json},
     content::build_not_found_error,
@@ -47,22 +47,26 @@ pub(super) async fn route(
             build_json(StatusCode::OK, &List { items: repository.list_tags().await? })
         }
         (Verb::Get, Some(id)) if is_tag => {
-            let tag = content.find_tag(&repository, namespace, id).await?;
+            let tag = if content.is_remote() {
+                Box::pin(tag_filter::find_tag(exchange, &repository, namespace, &id)).await?
+            } else {
+                repository.get_tag(&id).await?
+            };
             build_json(StatusCode::OK, &tag.ok_or_else(no_such_tag)?)
         }
         (Verb::Create, None) if is_tag => {
             let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
             let TagRequest { name, root } = parse(&bytes)?;
             let tag = Tag { name, root, created: exchange.state.storage.now() };
+            // Also without a bucket, because the content may move to one.
+            Box::pin(tag_filter::insert(exchange, namespace, &Tag::compute_id(&tag.name))).await?;
             repository.set_tag(&tag).await?;
-            content.tags.forget(&Digest::of(tag.name.as_bytes()));
             build_json(StatusCode::CREATED, &tag)
         }
         (Verb::Delete, Some(id)) if is_tag => {
             if !repository.delete_tag(&id).await? {
                 return Err(no_such_tag());
             }
-            content.tags.forget(&id);
             content.request_collection().await;
             Response::new(Body::empty())
         }

@@ -17,6 +17,7 @@ mod queue;
 mod reviews;
 pub(crate) mod router;
 pub(crate) mod subresources;
+mod tag_filter;
 mod update;
 mod usage;
 mod watch;

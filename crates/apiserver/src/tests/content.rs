@@ -86,6 +86,27 @@ async fn other_and_later_namespaces_see_nothing() {
 }
 
 #[tokio::test]
+async fn a_failing_bucket_fails_only_the_lookups_of_its_tags() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("bucket");
+    let options = build_options(&Bucket::in_memory(), HistoryMode::Server);
+    let server =
+        start_with(ContentOptions { bucket: Some(Bucket::directory(&path)), ..options }).await;
+    let blobs = connect(&server, "default");
+    blobs.put_bytes("a".into()).await.unwrap();
+    blobs.set_tag("imported", &put_root(&blobs, "a").await).await.unwrap();
+    assert!(blobs.get_tag("imported").await.unwrap().is_some());
+
+    // A link to itself makes every read fail.
+    std::fs::remove_dir_all(&path).unwrap();
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    assert_eq!(blobs.get_tag("other").await.unwrap(), None);
+    assert_eq!(connect(&server, "kube-public").get_tag("imported").await.unwrap(), None);
+    let error = blobs.get_tag("imported").await.unwrap_err();
+    assert!(error.is_transient() && error.to_string().contains("--content-store"), "{error}");
+}
+
+#[tokio::test]
 async fn a_node_reaches_only_the_namespaces_of_its_pods() {
     let server = start().await;
     let mut pod = pod("p");

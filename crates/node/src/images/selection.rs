@@ -20,7 +20,8 @@ use crate::{context::Context, pod::spec::find_annotation};
 
 /// Retrying here spares a Pod the long backoff of a failed pull when its server restarts.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-const RETRIES: usize = 20;
+/// After this time, the Pod's status says why it waits.
+const RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// How long a container's restart waits for the server before it uses the same image again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -66,14 +67,14 @@ pub async fn select(
         let current = tokio::time::timeout(RESTART_TIMEOUT, query(context, pod, reference)).await;
         return Ok(current.ok().and_then(Result::ok).unwrap_or_else(|| settle(previous)));
     }
-    for _ in 0..RETRIES {
+    let started = tokio::time::Instant::now();
+    loop {
         match query(context, pod, reference).await {
-            Err(Error::Server(_) | Error::Pull { .. }) => {}
+            Err(Error::Server(_) | Error::Pull { .. }) if started.elapsed() < RETRY_PERIOD => {}
             result => return result,
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    query(context, pod, reference).await
 }
 
 async fn query(context: &Context, pod: &Pod, reference: &str) -> Result<SelectedImage, Error> {
