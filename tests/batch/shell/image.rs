@@ -162,3 +162,23 @@ fn the_first_node_pins_an_image_that_the_server_does_not_have() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn a_recreated_namespace_cannot_use_the_cached_import_of_its_predecessor() {
+    let shell = Shell::with_busybox(Account::Root);
+    let mut server = shell.start_server(Account::Root, &[]);
+    shell.check(
+        r#"
+        echo '{"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "lab"}}' > lab.json
+        piecework apply -f lab.json
+        piecework image import ../../layout --name secret -n lab
+        timeout 60 piecework run --attach -n lab --name own --image secret -- true
+        exact=$(piecework image ls -q --local | grep imported/lab)
+        timeout 60 piecework delete namespace lab
+        piecework apply -f lab.json
+        piecework submit -n lab --name heir --image $exact -- true
+        eventually 'piecework why -n lab heir | grep "content is missing"'
+        "#,
+    );
+    server.stop();
+}

@@ -174,6 +174,8 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         ("", "services", "") | ("discovery.k8s.io", "endpointslices", "") => allow_if(is_read),
         ("node.k8s.io", "runtimeclasses", "") => allow_if(is_read),
         ("networking.k8s.io", "networkpolicies", "") => allow_if(is_read),
+        // Its UID tells whose cached images a Pod may use.
+        ("", "namespaces", "") if verb == "get" => NodeDecision::IfActiveInNamespace,
         ("", "namespaces", "") if matches!(verb, "list" | "watch") => NodeDecision::IfPoliciesExist,
         ("authentication.k8s.io", "tokenreviews", "") => allow_if(verb == "create"),
         ("authorization.k8s.io", "subjectaccessreviews" | "localsubjectaccessreviews", "") => {

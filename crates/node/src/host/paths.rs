@@ -97,9 +97,9 @@ impl Paths {
         self.data.join("pulls").join(sanitize(id))
     }
 
-    /// The file of a Pod's namespace under [`Self::image_pulls`].
-    pub fn image_pull(&self, id: &str, pod: &Pod) -> PathBuf {
-        self.image_pulls(id).join(sanitize(pod.metadata.namespace.as_deref().unwrap_or_default()))
+    /// The file of a namespace under [`Self::image_pulls`].
+    pub fn image_pull(&self, id: &str, namespace_uid: &str) -> PathBuf {
+        self.image_pulls(id).join(sanitize(namespace_uid))
     }
 
     /// Directory of the device allocations.

@@ -2,78 +2,118 @@
 //! took another namespace's credentials to pull.
 //!
 //! A pulled image has a file for each namespace that has pulled it, or one for all if that took no
-//! Secret. Any other member has to pull it too, which transfers only the manifest. The functions
-//! block briefly.
+//! Secret. Any other has to pull it too, which proves its access. The files are named by UID, so a
+//! namespace inherits nothing from an earlier one of its name. The functions block briefly.
 
-use std::{collections::BTreeSet, fs, io};
+use std::{collections::BTreeSet, fs};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::team::ACCOUNT_ANNOTATION;
-use piecework_images::{Error, Image, host, server::ServerImage};
+use piecework_images::{
+    Error, Image, host,
+    server::{SHARED_NAMESPACE, ServerImage},
+};
 
+use super::selection::PodImages;
 use crate::{context::Context, host::paths::Paths, pod::spec::find_annotation};
 
-/// Marks an image that was pulled without Secrets. The name of a namespace has no dot.
+/// Marks an image that was pulled without Secrets. A UID has no dot.
 const PUBLIC: &str = "all.namespaces";
 
 /// Looks up an image, leaving out one that the Pod may not use yet.
 ///
 /// # Errors
 ///
-/// Fails if the reference is invalid or the backend cannot be queried.
-pub async fn find(context: &Context, pod: &Pod, reference: &str) -> Result<Option<Image>, Error> {
+/// Fails if the reference is invalid, or the backend or the server cannot be queried.
+pub async fn find(
+    context: &Context,
+    pod: &Pod,
+    images: &PodImages,
+    reference: &str,
+) -> Result<Option<Image>, Error> {
     let is_member = find_annotation(pod, ACCOUNT_ANNOTATION).is_some();
     if is_member && reference == host::PROCESS_NAME {
         // It runs as the member, so the node does not have to allow host processes.
         return Ok(Some(host::build_process_image()));
     }
-    let image = context.images.get(reference).await?;
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    Ok(image.filter(|image| {
-        if let Some(imported) = ServerImage::parse(reference) {
-            return imported.is_visible_in(namespace);
-        }
+    let Some(image) = context.images.get(reference).await? else { return Ok(None) };
+    let imports: Option<Vec<ServerImage>> = match ServerImage::parse(reference) {
+        Some(imported) => Some(vec![imported]),
         // A lookup by ID finds the images of all namespaces.
-        let imports: Vec<_> =
-            image.references.iter().filter_map(|name| ServerImage::parse(name)).collect();
-        if !imports.is_empty() && imports.len() == image.references.len() {
-            return imports.iter().any(|imported| imported.is_visible_in(namespace));
-        }
-        !is_member || !image.pulled || may_use(&context.paths, pod, &image.id)
-    }))
+        None => image.references.iter().map(|name| ServerImage::parse(name)).collect(),
+    };
+    let needs_pull = match imports.filter(|imports| !imports.is_empty()) {
+        Some(imports) => imports.iter().all(|imported| imported.namespace != SHARED_NAMESPACE),
+        None => is_member && image.pulled,
+    };
+    let is_usable = !needs_pull
+        || may_use(&context.paths, images.fetch_namespace_uid(context, pod).await?, &image.id);
+    Ok(is_usable.then_some(image))
 }
 
 /// Returns the IDs of the images whose blobs a member's pull can skip, or `None` for other Pods.
 ///
 /// # Errors
 ///
-/// Fails if the images cannot be listed.
-pub async fn list_usable(context: &Context, pod: &Pod) -> Result<Option<BTreeSet<String>>, Error> {
+/// Fails if the images cannot be listed, or the server does not answer.
+pub async fn list_usable(
+    context: &Context,
+    pod: &Pod,
+    images: &PodImages,
+) -> Result<Option<BTreeSet<String>>, Error> {
     if find_annotation(pod, ACCOUNT_ANNOTATION).is_none() {
         return Ok(None);
     }
+    let namespace_uid = images.fetch_namespace_uid(context, pod).await?;
     let mut images = context.images.list().await?;
-    images.retain(|image| !image.pulled || may_use(&context.paths, pod, &image.id));
+    images.retain(|image| !image.pulled || may_use(&context.paths, namespace_uid, &image.id));
     Ok(Some(images.into_iter().map(|image| image.id).collect()))
 }
 
-fn may_use(paths: &Paths, pod: &Pod, id: &str) -> bool {
-    paths.image_pulls(id).join(PUBLIC).exists() || paths.image_pull(id, pod).exists()
+fn may_use(paths: &Paths, namespace_uid: &str, id: &str) -> bool {
+    paths.image_pulls(id).join(PUBLIC).exists() || paths.image_pull(id, namespace_uid).exists()
 }
 
-/// Notes that the Pod has pulled the image `id`.
+/// Notes that the Pod has pulled the image `id` as `reference`.
 ///
 /// # Errors
 ///
-/// Fails if the record cannot be written.
-pub fn record_pull(paths: &Paths, pod: &Pod, id: &str) -> io::Result<()> {
-    let secrets = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref());
-    let marker = match secrets.unwrap_or_default() {
-        [] => paths.image_pulls(id).join(PUBLIC),
-        _ => paths.image_pull(id, pod),
+/// Fails if the record cannot be written, or the server does not answer.
+pub async fn record_pull(
+    context: &Context,
+    pod: &Pod,
+    images: &PodImages,
+    reference: &str,
+    id: &str,
+) -> Result<(), Error> {
+    let paths = &context.paths;
+    let marker = match choose_audience(pod, reference) {
+        Some(Audience::Everyone) => paths.image_pulls(id).join(PUBLIC),
+        Some(Audience::Namespace) => {
+            paths.image_pull(id, images.fetch_namespace_uid(context, pod).await?)
+        }
+        None => return Ok(()),
     };
-    fs::create_dir_all(paths.image_pulls(id))?;
-    fs::write(marker, "")
+    let written = fs::create_dir_all(paths.image_pulls(id)).and_then(|()| fs::write(marker, ""));
+    written
+        .map_err(|source| Error::Io { context: format!("record the pull of {reference}"), source })
+}
+
+/// Who may use an image after a pull.
+#[derive(Debug, PartialEq)]
+enum Audience {
+    Everyone,
+    Namespace,
+}
+
+/// Returns `None` if [`find`] needs no record of the pull.
+fn choose_audience(pod: &Pod, reference: &str) -> Option<Audience> {
+    let secrets = pod.spec.as_ref().and_then(|spec| spec.image_pull_secrets.as_deref());
+    match (ServerImage::parse(reference), secrets.unwrap_or_default()) {
+        (Some(image), _) => (image.namespace != SHARED_NAMESPACE).then_some(Audience::Namespace),
+        (None, []) => Some(Audience::Everyone),
+        (None, _) => find_annotation(pod, ACCOUNT_ANNOTATION).map(|_| Audience::Namespace),
+    }
 }
 
 #[cfg(test)]
@@ -84,24 +124,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn image_pulled_with_a_secret_needs_a_pull_by_each_namespace() {
-        let directory = tempfile::tempdir().unwrap();
-        let paths = Paths::new(directory.path().to_owned());
-        let [alice, bob] = [("alice", json!([{"name": "key"}])), ("bob", json!([]))].map(
-            |(namespace, secrets)| {
-                let spec = json!({"containers": [], "imagePullSecrets": secrets});
-                let pod = json!({"metadata": {"namespace": namespace}, "spec": spec});
-                serde_json::from_value::<Pod>(pod).unwrap()
-            },
-        );
-        assert!(!may_use(&paths, &bob, "private"), "an interrupted pull leaves no record");
-        record_pull(&paths, &bob, "public").unwrap();
-        assert!(may_use(&paths, &alice, "public"));
-        record_pull(&paths, &alice, "public").unwrap();
-        record_pull(&paths, &alice, "private").unwrap();
-        assert!(may_use(&paths, &bob, "public") && may_use(&paths, &alice, "private"));
-        assert!(!may_use(&paths, &bob, "private"));
-        record_pull(&paths, &bob, "private").unwrap();
-        assert!(may_use(&paths, &bob, "private"));
+    fn imports_and_images_pulled_with_a_secret_need_a_pull_by_each_namespace() {
+        let imported = format!("piecework.dev/imported/alice@sha256:{}", "0".repeat(64));
+        for (reference, secrets, expected) in [
+            ("sim:1", json!([]), Audience::Everyone),
+            ("sim:1", json!([{"name": "key"}]), Audience::Namespace),
+            (imported.as_str(), json!([]), Audience::Namespace),
+        ] {
+            let pod = json!({
+                "metadata": {"annotations": {ACCOUNT_ANNOTATION: "alice"}},
+                "spec": {"containers": [], "imagePullSecrets": secrets},
+            });
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            assert_eq!(choose_audience(&pod, reference), Some(expected));
+        }
     }
 }

@@ -3,17 +3,18 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Namespace, Pod};
 use parking_lot::Mutex;
 use piecework_api::{
     extensions::COMMAND_ANNOTATION,
     image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal, SUBRESOURCE},
 };
-use piecework_client::path::escape;
+use piecework_client::{Api, path::escape};
 use piecework_images::{
     Error, host,
     server::{ServerImage, is_kubernetes},
 };
+use tokio::sync::OnceCell;
 
 use super::{Images, access};
 use crate::{context::Context, pod::spec::find_annotation};
@@ -25,19 +26,40 @@ const RETRY_PERIOD: Duration = Duration::from_secs(10);
 /// How long a container's restart waits for the server before it uses the same image again.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The names under which the node has a Pod's images, by the names in its spec.
+/// What a Pod has learned about its images.
 #[derive(Default)]
-pub struct PodImages(Mutex<BTreeMap<String, String>>);
+pub struct PodImages {
+    /// The names under which the node has them, by the names in the Pod's spec.
+    names: Mutex<BTreeMap<String, String>>,
+    namespace_uid: OnceCell<String>,
+}
 
 impl PodImages {
+    /// Returns the UID of the Pod's namespace, for which it asks the server once.
+    pub(super) async fn fetch_namespace_uid(
+        &self,
+        context: &Context,
+        pod: &Pod,
+    ) -> Result<&str, Error> {
+        let name = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let fetch = || async move {
+            let found = Api::<Namespace>::all(context.client.clone()).get(name).await;
+            found.map(|namespace| namespace.metadata.uid.unwrap_or_default())
+        };
+        let uid = self.namespace_uid.get_or_try_init(fetch).await.map_err(|error| {
+            piecework_content::Error::Unavailable(format!("cannot read namespace {name}: {error}"))
+        })?;
+        Ok(uid.as_str())
+    }
+
     /// Returns the version of `reference` that was last made available.
     pub fn get(&self, reference: &str) -> Option<String> {
-        self.0.lock().get(reference).cloned()
+        self.names.lock().get(reference).cloned()
     }
 
     /// Records that the Pod's next containers run `reference` as `name`.
     pub fn set(&self, reference: &str, name: String) {
-        self.0.lock().insert(reference.to_owned(), name);
+        self.names.lock().insert(reference.to_owned(), name);
     }
 }
 
@@ -48,7 +70,7 @@ pub struct SelectedImage {
     pub needs_pin: bool,
 }
 
-/// Chooses the version of `reference`. `previous` is the one that the Pod has run before.
+/// Chooses the version of `reference`.
 ///
 /// # Errors
 ///
@@ -56,20 +78,21 @@ pub struct SelectedImage {
 pub async fn select(
     context: &Context,
     pod: &Pod,
+    images: &PodImages,
     reference: &str,
-    previous: Option<String>,
 ) -> Result<SelectedImage, Error> {
     let settle = |name| SelectedImage { name, needs_pin: false };
     if host::is_reserved(reference) {
         return Ok(settle(reference.to_owned()));
     }
-    if let Some(previous) = previous {
-        let current = tokio::time::timeout(RESTART_TIMEOUT, query(context, pod, reference)).await;
+    if let Some(previous) = images.get(reference) {
+        let current =
+            tokio::time::timeout(RESTART_TIMEOUT, query(context, pod, images, reference)).await;
         return Ok(current.ok().and_then(Result::ok).unwrap_or_else(|| settle(previous)));
     }
     let started = tokio::time::Instant::now();
     loop {
-        match query(context, pod, reference).await {
+        match query(context, pod, images, reference).await {
             Err(Error::Server(_) | Error::Pull { .. }) if started.elapsed() < RETRY_PERIOD => {}
             result => return result,
         }
@@ -77,7 +100,12 @@ pub async fn select(
     }
 }
 
-async fn query(context: &Context, pod: &Pod, reference: &str) -> Result<SelectedImage, Error> {
+async fn query(
+    context: &Context,
+    pod: &Pod,
+    images: &PodImages,
+    reference: &str,
+) -> Result<SelectedImage, Error> {
     let is_command = find_annotation(pod, COMMAND_ANNOTATION) == Some("true");
     let mut exact =
         ImagePin::find(find_annotation(pod, IMAGE_ANNOTATION), reference).map(str::to_owned);
@@ -96,7 +124,7 @@ async fn query(context: &Context, pod: &Pod, reference: &str) -> Result<Selected
     }
     Ok(match exact {
         Some(exact) => {
-            SelectedImage { name: localize(context, pod, exact).await?, needs_pin: false }
+            SelectedImage { name: localize(context, pod, images, exact).await?, needs_pin: false }
         }
         None => SelectedImage { name: reference.to_owned(), needs_pin: is_command },
     })
@@ -108,20 +136,30 @@ async fn query(context: &Context, pod: &Pod, reference: &str) -> Result<Selected
 /// # Errors
 ///
 /// Fails like [`select`], or if the image is no longer present.
-pub async fn pin(context: &Context, pod: &Pod, reference: &str) -> Result<String, Error> {
+pub async fn pin(
+    context: &Context,
+    pod: &Pod,
+    images: &PodImages,
+    reference: &str,
+) -> Result<String, Error> {
     let own = context.images.find_exact_name(reference).await?;
     let pinned = propose(context, pod, reference, Some(own.clone())).await?;
-    localize(context, pod, pinned.unwrap_or(own)).await
+    localize(context, pod, images, pinned.unwrap_or(own)).await
 }
 
 /// Checks that an image of the server is usable here, and returns its name on this node.
-async fn localize(context: &Context, pod: &Pod, name: String) -> Result<String, Error> {
+async fn localize(
+    context: &Context,
+    pod: &Pod,
+    images: &PodImages,
+    name: String,
+) -> Result<String, Error> {
     let Some(image) = ServerImage::parse(&name) else { return Ok(name) };
     let reason = if !image.is_visible_in(pod.metadata.namespace.as_deref().unwrap_or_default()) {
         "it belongs to another namespace"
     } else if matches!(context.images, Images::Runtime(_)) {
         let (id, _) = image.inspect(&context.client).await?;
-        if access::find(context, pod, &id).await?.is_some() {
+        if access::find(context, pod, images, &id).await?.is_some() {
             return Ok(id);
         }
         "this node uses a CRI runtime; load the same archive with `ctr -n k8s.io images import`, \

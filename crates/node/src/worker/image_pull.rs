@@ -45,12 +45,12 @@ pub async fn ensure(
     let is_ready = |result: &Observation| matches!(result, Observation::ImageReady { .. });
     let attempt = async {
         let SelectedImage { mut name, needs_pin } =
-            selection::select(context, pod, reference, images.get(reference)).await?;
-        let mut result = find_or_pull(context, pod, container, &name, times).await;
+            selection::select(context, pod, images, reference).await?;
+        let mut result = find_or_pull(context, pod, container, images, &name, times).await;
         if needs_pin && is_ready(&result) {
-            name = selection::pin(context, pod, reference).await?;
-            if access::find(context, pod, &name).await?.is_none() {
-                result = find_or_pull(context, pod, container, &name, times).await;
+            name = selection::pin(context, pod, images, reference).await?;
+            if access::find(context, pod, images, &name).await?.is_none() {
+                result = find_or_pull(context, pod, container, images, &name, times).await;
             }
         }
         if is_ready(&result) {
@@ -74,6 +74,7 @@ async fn find_or_pull(
     context: &Context,
     pod: &Pod,
     container: &Container,
+    images: &PodImages,
     selected: &str,
     times: &PullTimes,
 ) -> Observation {
@@ -89,7 +90,7 @@ async fn find_or_pull(
         || (selected != reference && selected.starts_with("sha256:"));
     let policy = container.image_pull_policy.as_deref().filter(|_| !is_imported);
     let always = policy == Some("Always");
-    match access::find(context, pod, selected).await {
+    match access::find(context, pod, images, selected).await {
         Ok(Some(image)) if !always || !image.pulled => {
             // The image can arrive by other means after a failed pull.
             if times.started_at.get().is_some() {
@@ -141,7 +142,7 @@ async fn find_or_pull(
     }
     let start = context.clock.now();
     times.started_at.get_or_init(|| start);
-    match pull(context, pod, container, selected, always).await {
+    match pull(context, pod, container, images, selected, always).await {
         Ok(image) => {
             times.finished_at.get_or_init(|| context.clock.now());
             let elapsed = go_duration::format_millis(
@@ -198,6 +199,7 @@ async fn pull(
     context: &Context,
     pod: &Pod,
     container: &Container,
+    images: &PodImages,
     reference: &str,
     always: bool,
 ) -> Result<Image, Error> {
@@ -212,19 +214,18 @@ async fn pull(
     let account = find_annotation(pod, ACCOUNT_ANNOTATION);
     let _permits = context.permits.acquire_pull(reference, account).await;
     // Another Pod may have pulled the image in the meantime.
-    if !always && let Some(image) = access::find(context, pod, reference).await? {
+    if !always && let Some(image) = access::find(context, pod, images, reference).await? {
         return Ok(image);
     }
-    if let Some(imported) = ServerImage::parse(reference) {
-        return context.images.pull(reference, imported.to_source(&context.client)).await;
-    }
-    let usable_images = access::list_usable(context, pod).await?;
-    let source = PullSource::Registry { keyring: load_keyring(context, pod).await, usable_images };
+    let source = match ServerImage::parse(reference) {
+        Some(imported) => imported.to_source(&context.client),
+        None => {
+            let usable_images = access::list_usable(context, pod, images).await?;
+            PullSource::Registry { keyring: load_keyring(context, pod).await, usable_images }
+        }
+    };
     let image = context.images.pull(reference, source).await?;
-    access::record_pull(&context.paths, pod, &image.id).map_err(|error| Error::Pull {
-        reference: reference.to_owned(),
-        message: format!("failed to record the pull: {error}"),
-    })?;
+    access::record_pull(context, pod, images, reference, &image.id).await?;
     Ok(image)
 }
 

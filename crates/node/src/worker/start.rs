@@ -224,7 +224,7 @@ async fn try_start(
     let selected = images
         .get(&reference)
         .ok_or_else(|| create_error(format!("image {reference:?} has not been pulled")))?;
-    let mut image = access::find(context, pod, &selected)
+    let mut image = access::find(context, pod, &images, &selected)
         .await
         .map_err(|error| create_error(error.to_string()))?
         .ok_or_else(|| {
