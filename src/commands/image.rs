@@ -9,11 +9,12 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use piecework_apiserver::SignInError;
+use piecework_apiserver::{HistoryMode, SignInError};
 use piecework_cli::{
     ServerFlags,
     image::{ImageCommand, ImageTarget, describe_scope},
 };
+use piecework_history::Archive;
 use piecework_images::{
     ImageStore,
     server::{NamespaceImages, Progress, SHARED_NAMESPACE},
@@ -25,7 +26,11 @@ use crate::{
         print_note,
         selection::{Connection, Selection, Source, reject_override, select},
     },
-    data_dir::{self, ephemeral::find_enclosing_data_dir},
+    control_plane::history::HistoryConfig,
+    data_dir::{
+        self,
+        ephemeral::{find_enclosing_data_dir, has_live_server},
+    },
 };
 
 /// How long to wait for a server's version.
@@ -152,7 +157,9 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
         target.server = stores_images.then_some((client, images));
     }
     if !options.is_remote {
-        let store = ImageStore::open(&data_dir::prepare(options.data_dir)?.join("images"))?;
+        let directory = data_dir::prepare(options.data_dir)?;
+        let store = ImageStore::open(&directory.join("images"))?;
+        target.is_pinned = Some(Arc::new(move |digest: &str| may_be_pinned(&directory, digest)));
         target.store = Some(store.with_registries(options.registries.to_config()));
     }
     Ok(piecework_cli::image::run(&target, options.command).await?)
@@ -165,7 +172,7 @@ fn may_be_pinned(data_dir: &Path, digest: &str) -> bool {
     if is_pinned || !history.exists() {
         return is_pinned;
     }
-    let visited = Archive::open(history, Default::default()).visit_documents(None, |_, text| {
+    let visited = Archive::open(history, Default::default()).visit_documents(None, |text| {
         is_pinned = is_pinned || String::from_utf8_lossy(text).contains(digest);
     });
     is_pinned || visited.is_err()

@@ -151,6 +151,11 @@ pub fn has_live_run(base: &Path) -> bool {
     open_locks(base).any(|(path, lock)| !is_disposable(&path) && lock.try_lock_shared().is_err())
 }
 
+/// Like [`has_live_run`], but also counts `piecework with`.
+pub fn has_live_server(base: &Path) -> bool {
+    open_locks(base).any(|(_, lock)| lock.try_lock_shared().is_err())
+}
+
 /// Returns the working directory of the `piecework with` server that `$KUBECONFIG` selects.
 pub fn find_enclosing_server() -> Option<PathBuf> {
     let kubeconfig = fs::canonicalize(std::env::var_os("KUBECONFIG")?).ok()?;

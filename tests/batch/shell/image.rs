@@ -182,3 +182,21 @@ fn a_recreated_namespace_cannot_use_the_cached_import_of_its_predecessor() {
     );
     server.stop();
 }
+
+#[host_test(Root)]
+fn removing_an_image_keeps_only_a_pinned_version() {
+    let shell = Shell::with_busybox(Account::Root);
+    piecework_images::write_empty_layout(&shell.path("empty")).unwrap();
+    shell.check(
+        r#"
+        piecework image import ../../empty --name unused
+        timeout 60 piecework run --name pinned --image busybox -- true
+        exits 0 piecework image rm busybox unused
+        kept=$(piecework image ls -q)
+        grep "image rm $kept" err
+        timeout 60 piecework rerun pinned
+        piecework image rm "$kept"
+        [ -z "$(piecework image ls -q)" ]
+        "#,
+    );
+}

@@ -9,7 +9,7 @@ use std::{
 
 use clap::Subcommand;
 use piecework_images::{
-    ImageStore, Naming,
+    ImageStore, Naming, PinCheck,
     server::{NamespaceImages, Progress, SHARED_NAMESPACE},
 };
 
@@ -87,11 +87,13 @@ pub enum Error {
     Output(#[from] std::io::Error),
 }
 
-/// Where a command acts. Both are set for a data directory whose server is running.
+/// Where a command acts. A data directory whose server is running has a store and a server.
 #[derive(Default)]
 pub struct ImageTarget {
     /// The store of a data directory on this host.
     pub store: Option<ImageStore>,
+    /// Tells which images of `store` its Jobs need.
+    pub is_pinned: Option<PinCheck>,
     /// A server, and the namespace on it that the command changes.
     pub server: Option<(kube::Client, NamespaceImages)>,
 }
@@ -237,10 +239,30 @@ async fn remove(target: &ImageTarget, reference: &str) -> Result<(), Error> {
         }
     }
     let Some(store) = &target.store else { return Ok(()) };
-    match store.remove(reference).await {
-        Err(piecework_images::Error::NotFound(_)) if is_removed => Ok(()),
-        result => Ok(result?),
+    let is_pinned: PinCheck = match &target.is_pinned {
+        Some(check) => check.clone(),
+        None => Arc::new(|_: &str| false),
+    };
+    let removal = match store.remove_unpinned(reference, is_pinned).await {
+        Err(piecework_images::Error::NotFound(_)) if is_removed => return Ok(()),
+        result => result?,
+    };
+    let mut stderr = std::io::stderr();
+    for name in removal.kept {
+        writeln!(
+            stderr,
+            "A Job or its rerun may need this version, so it stays until the disk fills up; to \
+             delete it now: piecework image rm {name}"
+        )?;
     }
+    if removal.was_published && target.server.is_none() {
+        writeln!(
+            stderr,
+            "Warning: this directory's server keeps its copy of {reference}; to remove that, \
+             repeat the command while the server runs, without --local"
+        )?;
+    }
+    Ok(())
 }
 
 fn format_short_id(id: &str) -> String {
@@ -281,7 +303,7 @@ mod tests {
     async fn handles_empty_store() {
         let directory = tempfile::tempdir().unwrap();
         let store = Some(ImageStore::open(directory.path()).unwrap());
-        let target = ImageTarget { store, server: None };
+        let target = ImageTarget { store, ..ImageTarget::default() };
         let mut out = Vec::new();
         run_to(&target, ImageCommand::Ls { quiet: false }, &mut out).await.unwrap();
         assert_eq!(String::from_utf8(out).unwrap(), "REFERENCE  IMAGE ID  SIZE  AVAILABLE TO\n");

@@ -41,6 +41,18 @@ use crate::{
 type PullResult = Result<Image, Arc<Error>>;
 type SharedPull = Shared<BoxFuture<'static, PullResult>>;
 
+/// Returns whether a Job may be pinned to the image with this digest. It may block.
+pub type PinCheck = Arc<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// What is left of a removed image.
+#[derive(Debug)]
+pub struct Removal {
+    /// The names under which it stays until the disk fills up, because it is pinned.
+    pub kept: Vec<String>,
+    /// Whether it had been sent to the directory's server.
+    pub was_published: bool,
+}
+
 /// In-flight pulls, keyed by reference and keyring.
 #[derive(Default, Clone)]
 struct Pulls(Arc<Mutex<BTreeMap<String, WeakShared<BoxFuture<'static, PullResult>>>>>);
@@ -254,9 +266,25 @@ impl ImageStore {
     /// Returns [`Error::NotFound`] if nothing matches, or [`Error::Io`] if the store cannot be
     /// updated.
     pub async fn remove(&self, reference: &str) -> Result<(), Error> {
+        self.remove_unpinned(reference, Arc::new(|_: &str| false)).await.map(drop)
+    }
+
+    /// Like [`Self::remove`], but a pinned image stays as `REPOSITORY@DIGEST` unless `reference`
+    /// has that form.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::remove`].
+    pub async fn remove_unpinned(
+        &self,
+        reference: &str,
+        is_pinned: PinCheck,
+    ) -> Result<Removal, Error> {
         let (content, query) = (self.content.clone(), reference.to_string());
         pull::run_blocking(move || {
-            remove_references(&content, &query).and_then(|()| content.collect_garbage())
+            let keeps = |digest: &str| !query.contains('@') && is_pinned(digest);
+            let removal = remove_references(&content, &query, &keeps)?;
+            content.collect_garbage().map(|()| removal)
         })
         .await
     }
@@ -272,7 +300,7 @@ impl ImageStore {
         // threads.
         pull::run_blocking(move || {
             let Some(guard) = content.try_lock_exclusive()? else { return Ok(false) };
-            remove_references(&content, &query)?;
+            remove_references(&content, &query, &|_| false)?;
             content.remove_unreachable(&guard).map(|_| true)
         })
         .await
@@ -355,16 +383,31 @@ impl ImageStore {
 }
 
 /// Removes a reference, or all references to an ID, from the index.
-fn remove_references(content: &ContentStore, query: &str) -> Result<(), Error> {
+fn remove_references(
+    content: &ContentStore,
+    query: &str,
+    keeps: &dyn Fn(&str) -> bool,
+) -> Result<Removal, Error> {
     let index = content.read_references()?;
     let manifests = find_manifests(content, &index, query)?;
     if manifests.is_empty() {
         return Err(Error::NotFound(query.to_owned()));
     }
     let name = Reference::parse(query).map(|r| r.to_string()).unwrap_or_default();
+    let mut removed = index.references;
+    let is_name = removed.contains_key(&name);
+    removed.retain(
+        |key, entry| if is_name { *key == name } else { manifests.contains(&entry.manifest) },
+    );
+    let mut kept = BTreeMap::new();
+    for (name, entry) in removed.iter().filter(|(_, entry)| keeps(&entry.digest)) {
+        let exact = format!("{}@{}", Reference::parse(name)?.name(), entry.digest);
+        kept.insert(exact, content::ReferenceEntry { pulled: true, ..entry.clone() });
+    }
     let change = |index: &mut content::ReferenceIndex| {
-        if index.references.remove(&name).is_none() {
-            index.references.retain(|_, entry| !manifests.contains(&entry.manifest));
+        index.references.retain(|name, _| !removed.contains_key(name));
+        for (name, entry) in &kept {
+            index.references.entry(name.clone()).or_insert_with(|| entry.clone());
         }
         true
     };
@@ -372,10 +415,12 @@ fn remove_references(content: &ContentStore, query: &str) -> Result<(), Error> {
         // Rewriting the index needs free space.
         Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::StorageFull => {
             manifests.iter().for_each(|manifest| content.remove_packed_layers(manifest));
-            content.update_references(change)
+            content.update_references(change)?;
         }
-        result => result,
+        result => result?,
     }
+    let was_published = removed.values().any(|entry| !entry.pulled && entry.published.is_some());
+    Ok(Removal { kept: kept.into_keys().collect(), was_published })
 }
 
 /// Resolves a reference, ID or ID prefix (at least 12 digits) to manifest digests. An ID has

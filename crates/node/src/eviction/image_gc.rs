@@ -12,6 +12,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::image_pin::IMAGE_ANNOTATION;
 use piecework_client::informer::Cache;
 use piecework_images::Image;
 use tokio::sync::Mutex;
@@ -184,6 +185,9 @@ async fn list_images_in_use(
     }
     for pod in pods.list() {
         if let Some(pod_spec) = pod.spec.as_ref().filter(|_| !spec::has_terminated(&pod)) {
+            let pin = spec::find_annotation(&pod, IMAGE_ANNOTATION);
+            names
+                .extend(pin.and_then(|pin| pin.split_once('=')).map(|(_, exact)| exact.to_owned()));
             names.extend(
                 spec::all_containers(pod_spec).filter_map(|container| container.image.clone()),
             );
