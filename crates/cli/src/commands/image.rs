@@ -129,13 +129,13 @@ async fn run_to(
             }
         }
         ImageCommand::Ls { quiet: true } => {
-            for reference in list(target).await?.keys() {
+            for reference in list(target, false).await?.keys() {
                 writeln!(out, "{reference}")?;
             }
         }
         ImageCommand::Ls { quiet: false } => {
             let mut text = String::from("REFERENCE\tIMAGE ID\tSIZE\tAVAILABLE TO\n");
-            for (reference, ListedImage { details, scope }) in list(target).await? {
+            for (reference, ListedImage { details, scope }) in list(target, true).await? {
                 let details = details.map(|(id, size)| (format_short_id(&id), format_size(size)));
                 let (id, size) = details.unwrap_or_else(|| ("-".into(), "-".into()));
                 text.push_str(&format!("{reference}\t{id}\t{size}\t{scope}\n"));
@@ -191,7 +191,10 @@ struct ListedImage {
 }
 
 /// Returns the image that a Pod would get for each name.
-async fn list(target: &ImageTarget) -> Result<BTreeMap<String, ListedImage>, Error> {
+async fn list(
+    target: &ImageTarget,
+    needs_details: bool,
+) -> Result<BTreeMap<String, ListedImage>, Error> {
     let mut rows = BTreeMap::new();
     if let Some(store) = &target.store {
         for image in store.list().await? {
@@ -205,7 +208,7 @@ async fn list(target: &ImageTarget) -> Result<BTreeMap<String, ListedImage>, Err
         let mut tags = NamespaceImages::new(client, SHARED_NAMESPACE).list().await?;
         tags.extend(server.list().await?);
         for (name, image) in tags {
-            let details = image.inspect(client).await.ok();
+            let details = if needs_details { image.inspect(client).await.ok() } else { None };
             rows.insert(name, ListedImage { details, scope: describe_scope(&image.namespace) });
         }
     }
@@ -225,11 +228,17 @@ async fn remove(target: &ImageTarget, reference: &str) -> Result<(), Error> {
     if let Some((client, server)) = &target.server {
         is_removed = server.remove(reference).await?;
         let digits = reference.trim_start_matches("sha256:");
-        if !is_removed && digits.len() >= 12 {
+        if !is_removed && digits.len() >= 12 && digits.chars().all(|c| c.is_ascii_hexdigit()) {
             let prefix = format!("sha256:{digits}");
             for (name, image) in server.list().await? {
-                if image.inspect(client).await.is_ok_and(|(id, _)| id.starts_with(&prefix)) {
-                    is_removed |= server.remove(&name).await?;
+                match image.inspect(client).await {
+                    Ok((id, _)) if id.starts_with(&prefix) => {
+                        is_removed |= server.remove(&name).await?
+                    }
+                    Err(piecework_images::Error::Server(error)) if error.is_transient() => {
+                        return Err(Error::Store(error.into()));
+                    }
+                    _ => {}
                 }
             }
         }
@@ -266,7 +275,8 @@ async fn remove(target: &ImageTarget, reference: &str) -> Result<(), Error> {
 }
 
 fn format_short_id(id: &str) -> String {
-    id.trim_start_matches("sha256:").chars().take(12).collect()
+    // Another user may have written the manifest, and this goes to a terminal.
+    id.rsplit(':').next().unwrap_or(id).chars().filter(char::is_ascii_hexdigit).take(12).collect()
 }
 
 /// Formats a size in decimal units, as Docker does.

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     Error,
+    host::is_reserved,
     layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{self, UnpackLimits},
     oci::{
@@ -23,6 +24,7 @@ use crate::{
         go_json,
         reference::Reference,
     },
+    server::ServerImage,
 };
 
 /// How imported images are named.
@@ -71,9 +73,19 @@ pub fn import<T>(
     // `docker save` may take minutes to start writing, so wait for it without the lock.
     let archive = (!metadata.is_dir()).then(|| ArchiveReader::open(file, &name)).transpose()?;
     let guard = content.lock_for_adding()?;
+    // An archive must not be able to replace what a node has fetched for some namespace.
+    let checked = |guard: &AddGuard, manifest: &str, digest: &str, names: &[String]| match names
+        .iter()
+        .find(|name| is_reserved(name) || ServerImage::parse(name).is_some())
+    {
+        Some(name) => Err(Error::Invalid(format!(
+            "the image name {name} is reserved; choose another with --name"
+        ))),
+        None => commit(guard, manifest, digest, names),
+    };
     let import_directory = |directory: &Path| {
         let root = ConfinedDir::open(directory)?;
-        Importer { content, guard: &guard, root, path, naming, commit }.run()
+        Importer { content, guard: &guard, root, path, naming, commit: &checked }.run()
     };
     let Some(archive) = archive else { return import_directory(path) };
     let spool = content.create_temporary_directory()?;

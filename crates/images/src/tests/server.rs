@@ -100,3 +100,14 @@ async fn a_refused_lookup_means_no_tag_only_on_kubernetes() {
         assert_eq!(found.ok(), is_answer.then_some(None), "{version} {code}");
     }
 }
+
+#[tokio::test]
+async fn an_import_cannot_take_the_name_of_a_fetched_image() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = ImageStore::open(&directory.path().join("store")).unwrap();
+    let layout = directory.path().join("layout");
+    let manifest = write_layout(&layout, None, &[layer(&[file("a", "")])], Compression::Plain);
+    let name = format!("piecework.dev/imported/a@{manifest}");
+    let error = store.import(&layout, Some(&name)).await.unwrap_err();
+    assert!(error.to_string().contains("is reserved"), "{error}");
+}
