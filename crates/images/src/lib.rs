@@ -48,4 +48,8 @@ pub use error::Error;
 pub use image::{Image, ImageConfig};
 pub use oci::{document::architecture, empty_image::write_empty_layout, reference};
 pub use problem::ImageProblem;
-pub use store::{ImageStore, PinCheck, Removal, import::Naming, pull::PullSource};
+pub use store::{
+    ImageStore, PinCheck, Removal,
+    import::Naming,
+    pull::{PullSource, resolve_digest},
+};

@@ -1,16 +1,32 @@
 //! Fixes the version of the image of a Job made from options (docs/images.md).
 
+use std::{collections::BTreeMap, time::Duration};
+
+use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::image_pin::{IMAGE_ANNOTATION, ImagePin};
+use kube::ResourceExt;
+use piecework_api::{
+    history::{Attempt, ContainerRole},
+    image_pin::{IMAGE_ANNOTATION, ImagePin},
+    items::ItemIndexes,
+};
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_images::{Error, host::is_reserved, reference::Reference, server::ServerImage};
+use piecework_explain::text::{neutralize, shorten};
+use piecework_images::{
+    Error, host::is_reserved, reference::Reference, resolve_digest, server::ServerImage,
+};
 
 use crate::{
     access::{
         find_annotation, main_container, main_container_mut, remove_annotations, set_annotation,
     },
-    fields::is_command_job,
+    fields::{is_command_job, is_single_command},
 };
+
+/// How long a submission to Kubernetes waits for the image's registry.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A longer list of indexes is cut.
+const MAX_LIST_BYTES: usize = 200;
 
 /// Returns the `--image` of a Job made from options.
 fn find_reference(job: &Job) -> Option<&str> {
@@ -39,6 +55,71 @@ pub(crate) async fn pin_import(client: &ApiClient, job: &mut Job) -> Result<(), 
     Ok(())
 }
 
+/// Returns the `--image` if each node decides by itself what it means.
+fn find_unpinned_tag(job: &Job) -> Option<&str> {
+    find_reference(job).filter(|reference| !reference.contains('@') && find_pin(job).is_none())
+}
+
+/// Appends the registry's digest to the image of a Job for Kubernetes, and returns a note.
+pub(crate) async fn pin_registry_tag(job: &mut Job) -> Option<String> {
+    let tag = find_unpinned_tag(job)?.to_owned();
+    let reference = Reference::parse(&tag).ok()?;
+    let cause =
+        match tokio::time::timeout(RESOLVE_TIMEOUT, resolve_digest(&reference).boxed()).await {
+            Ok(Ok(digest)) => {
+                main_container_mut(job).image = Some(format!("{tag}@{digest}"));
+                return Some(format!("Using the registry's version of {tag} ({digest})"));
+            }
+            Ok(Err(Error::Denied { .. })) => "denied you access",
+            Ok(Err(_)) => "cannot be reached from here or does not have it",
+            Err(_) => "did not respond",
+        };
+    (!is_single_command(job)).then(|| {
+        format!(
+            "Warning: each node chooses its own version of {tag}, because its registry {cause}; \
+             to fix one, use --image {tag}@DIGEST"
+        )
+    })
+}
+
+/// The image with which each item of an unpinned Job succeeded.
+#[derive(Default)]
+pub struct ImageVersions(BTreeMap<u32, String>);
+
+impl ImageVersions {
+    /// Notes the image of an attempt of `job` or of one of its reruns.
+    pub fn add(&mut self, job: &Job, attempt: &Attempt) {
+        if let (Some(index), Some(image)) = (attempt.index, &attempt.image)
+            && attempt.container_role == ContainerRole::Main
+            && attempt.container == main_container(job).name
+            && attempt.exit_code == Some(0)
+            && find_unpinned_tag(job).is_some()
+        {
+            // Nodes can know one digest under different repositories.
+            self.0.insert(index, image.rsplit('@').next().unwrap_or_default().to_owned());
+        }
+    }
+
+    /// Returns a warning that lists the items by version, if there are several.
+    pub fn describe_mixture(&self, job: &Job) -> Option<String> {
+        let (name, tag) = (job.name_any(), find_unpinned_tag(job)?);
+        let mut versions = BTreeMap::<&str, Vec<u32>>::new();
+        for (index, version) in &self.0 {
+            versions.entry(version.as_str()).or_default().push(*index);
+        }
+        let mut text = format!(
+            "Warning: the items of job/{name} ran different versions of {}:",
+            neutralize(tag)
+        );
+        for (version, indexes) in &versions {
+            let indexes: ItemIndexes = indexes.iter().copied().collect();
+            let list = shorten(&indexes.to_string(), MAX_LIST_BYTES);
+            text.push_str(&format!("\n  {}: {list}", neutralize(version)));
+        }
+        (versions.len() > 1).then_some(text)
+    }
+}
+
 /// Gives a rerun the current version of `image`, if set, and reports which version it runs.
 pub(crate) fn choose_for_rerun(
     client: &ApiClient,
@@ -53,7 +134,12 @@ pub(crate) fn choose_for_rerun(
         main_container_mut(job).image = Some(image.to_owned());
         remove_annotations(job, &[IMAGE_ANNOTATION]);
     }
-    match (find_reference(job), find_pin(job)) {
+    let version = match find_reference(job).and_then(|reference| reference.split_once('@')) {
+        Some(_) if image.is_some() => return Ok(()),
+        Some((tag, digest)) => (Some(tag), Some(digest)),
+        None => (find_reference(job), find_pin(job)),
+    };
+    match version {
         (Some(reference), Some(exact)) => client.report(&format!(
             "Using the same version of {reference} as before ({exact}); for the current one, add \
              --image {reference}"
@@ -64,4 +150,47 @@ pub(crate) fn choose_for_rerun(
         (None, _) => {}
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::fields::{MANAGED_BY_LABEL, MANAGER};
+
+    fn build_job(image: &str) -> Job {
+        let mut job = Job::default();
+        job.labels_mut().insert(MANAGED_BY_LABEL.into(), MANAGER.into());
+        main_container_mut(&mut job).image = Some(image.to_owned());
+        job
+    }
+
+    #[tokio::test]
+    async fn a_tag_gets_its_digest_only_if_the_registry_has_it() {
+        let digest = format!("sha256:{}", "1".repeat(64));
+        let headers = [("docker-content-digest", digest.clone())];
+        let manifest = axum::routing::get(move || std::future::ready(headers.clone()));
+        let registry = axum::Router::new().route("/v2/sim/manifests/1", manifest);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let name = format!("{}/sim", listener.local_addr().unwrap());
+        tokio::spawn(async move { axum::serve(listener, registry).await });
+        for (tag, expected) in [(1, format!("{name}:1@{digest}")), (2, format!("{name}:2"))] {
+            let mut job = build_job(&format!("{name}:{tag}"));
+            pin_registry_tag(&mut job).await;
+            assert_eq!(main_container(&job).image, Some(expected));
+        }
+    }
+
+    #[test]
+    fn names_the_items_of_each_version() {
+        let (job, mut versions) = (build_job("sim:1"), ImageVersions::default());
+        for (index, image) in [(1, "sim@sha256:a"), (3, "alias@sha256:a"), (2, "sim@sha256:b")] {
+            assert_eq!(versions.describe_mixture(&job), None);
+            let (index, image) = (Some(index), Some(image.to_owned()));
+            versions.add(&job, &Attempt { index, image, exit_code: Some(0), ..Attempt::default() });
+        }
+        let warning = versions.describe_mixture(&job).unwrap();
+        assert!(warning.ends_with("sim:1:\n  sha256:a: 1,3\n  sha256:b: 2"), "{warning}");
+    }
 }

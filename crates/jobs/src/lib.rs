@@ -16,7 +16,7 @@ pub mod content;
 pub mod control;
 pub mod fields;
 pub mod history;
-mod image;
+pub mod image;
 pub mod limits;
 pub mod manifest;
 pub mod output;

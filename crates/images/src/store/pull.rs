@@ -73,6 +73,20 @@ pub async fn pull(
     }
 }
 
+/// Returns the digest that `reference` has in its registry, using this host's `hosts.toml` files
+/// and the user's credentials. That of an index covers all platforms.
+///
+/// # Errors
+///
+/// Fails if no endpoint serves the image.
+pub async fn resolve_digest(reference: &Reference) -> Result<String, Error> {
+    let (name, keyring) = (reference.registry.clone(), Keyring::default());
+    let endpoints = run_read(move || RegistryConfig::default().find_endpoints(&name)).await?;
+    let endpoints = Failover::new(reference, &keyring, endpoints);
+    let puller = ImagePuller { endpoints, reference, usable_blobs: None };
+    puller.resolve().await
+}
+
 async fn pull_from_server(
     content: &ContentStore,
     reference: &Reference,

@@ -23,6 +23,7 @@ use crate::{
     batch::decode,
     build::portability::MERGED_STREAMS_NOTE,
     fields::{find_inputs, uses_batches},
+    image::ImageVersions,
     output::{
         missing::{MissingOutput, NOT_RECORDED, UNREADABLE, describe_gap},
         stream::Chunk,
@@ -81,6 +82,7 @@ pub struct ResultReader<'a> {
     /// The number of the input chunk that was read last, and its lines unless that failed.
     chunk: Option<(usize, Option<InputChunk>)>,
     missing: MissingOutput,
+    images: ImageVersions,
 }
 
 impl<'a> ResultReader<'a> {
@@ -137,6 +139,7 @@ impl<'a> ResultReader<'a> {
             completions: VecDeque::new(),
             chunk: None,
             missing,
+            images: ImageVersions::default(),
         };
         reader.indexes = match ItemIndexes::from_job(&reader.job) {
             Some(indexes) => indexes,
@@ -157,6 +160,9 @@ impl<'a> ResultReader<'a> {
             Some(item) => ItemResult { index, ..item },
             None => self.read_item(index).await?,
         };
+        if let Some(attempt) = item.attempt() {
+            self.images.add(&self.job, attempt);
+        }
         self.has_remaining |= item.outcome != ItemOutcome::Succeeded;
         let problem = match item.outcome {
             ItemOutcome::Succeeded if item.chosen.is_some() => return Ok(Some(item)),
@@ -304,6 +310,9 @@ impl<'a> ResultReader<'a> {
     /// Returns [`Failure::Incomplete`] if a Job is unfinished or an item has no whole result.
     pub fn finish(mut self) -> Result<(), Failure> {
         let name = self.job.name_any();
+        if let Some(warning) = self.images.describe_mixture(&self.job) {
+            self.client.report(&warning);
+        }
         if self.has_remaining && !self.is_active {
             self.missing.notes.push(format!(
                 "try `piecework why {name}`, then `piecework rerun {name} --failed`"

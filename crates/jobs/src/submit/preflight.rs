@@ -52,6 +52,8 @@ pub async fn check(
     }
     if is_piecework {
         crate::image::pin_import(client, job).await?;
+    } else if let Some(note) = crate::image::pin_registry_tag(job).await {
+        client.report(&note);
     }
     let policy = if fields::is_command_job(job) && !is_ephemeral_server {
         NamespacePolicy::fetch(client, job, is_piecework).await?

@@ -10,8 +10,8 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod},
 };
 use piecework_api::{
-    duration::format_human, extensions::DEPENDENCIES_MET_CONDITION, history::JobOutcome,
-    items::ItemIndexes, launcher,
+    attempts::derive_attempts, duration::format_human, extensions::DEPENDENCIES_MET_CONDITION,
+    history::JobOutcome, items::ItemIndexes, launcher,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{neutralize, quote};
@@ -23,6 +23,7 @@ use piecework_jobs::{
         find_program, has_retries, is_command_job, is_single_command, owns, reads_stdin, uses_host,
     },
     history::{HistoryClient, identify_record},
+    image::ImageVersions,
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
     output::{line_writer::LogItem, missing::MissingOutput, readers::LogReaders},
     rerun::add_archived_successes,
@@ -63,10 +64,15 @@ struct FollowedJob {
     outcome: Option<JobOutcome>,
     /// The items whose output is missing or not whole.
     missing: Vec<u32>,
+    images: ImageVersions,
     files: Option<RunFiles>,
 }
 
 impl FollowedJob {
+    fn note_image(&mut self, pod: &Pod) {
+        derive_attempts(pod).iter().for_each(|found| self.images.add(&self.job, &found.attempt));
+    }
+
     fn ensure_whole(&self) -> Result<(), Failure> {
         let is_indexed = ItemIndexes::from_job(&self.job).is_some();
         let mut missing = MissingOutput::default();
@@ -105,6 +111,7 @@ impl JobFollower {
                     last_status_line: String::new(),
                     outcome: None,
                     missing: Vec::new(),
+                    images: ImageVersions::default(),
                     files: RunFiles::start(&context.client, request, &created.job),
                 })
                 .collect(),
@@ -351,6 +358,7 @@ impl JobFollower {
         progress: &Progress,
     ) {
         pods.retain(|pod| owns(&self.jobs[index].job, pod));
+        pods.iter().for_each(|pod| self.jobs[index].note_image(pod));
         self.logs.observe_all(index, &pods, final_count);
         for pod in &pods {
             self.report_startup_problems(index, pod, progress);
@@ -360,6 +368,7 @@ impl JobFollower {
 
     fn observe_pod(&mut self, index: usize, pod: &Pod, progress: &Progress) {
         if owns(&self.jobs[index].job, pod) {
+            self.jobs[index].note_image(pod);
             self.logs.observe(index, pod);
             if let Some(files) = &self.jobs[index].files {
                 files.follower.observe_pod(pod);
@@ -504,6 +513,9 @@ impl JobFollower {
         }
         for job in &self.jobs {
             progress.print_note(self.summarize(context, job).await.trim_end());
+            if let Some(warning) = job.images.describe_mixture(&job.job) {
+                progress.print_note(&warning);
+            }
             if let Err(failure) = job.ensure_whole() {
                 progress.print_note(&failure.to_string());
             }
