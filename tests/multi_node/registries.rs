@@ -43,6 +43,22 @@ manifest=$(grep -oE '[0-9a-f]{64}' ../../index.json)
 send -X PUT -H 'Content-Type: application/vnd.oci.image.manifest.v1+json' --data-binary @$manifest $api/manifests/1
 "#;
 
+/// Moves `tool:1` to an image without a shell, in the registry and on the node, during a Job.
+const MOVE_TAG: &str = r#"
+image=$HOST:5000/tool:1
+flags="--data-dir $DATA --insecure-registry $HOST:5000"
+cd "$WORK"
+mkdir gate
+timeout 120 "$PIECEWORK" run $flags --image $image --mount "$PWD/gate:/gate" --array 1-3 -j 1 -- \
+    sh -c 'touch /gate/started; until [ -e /gate/moved ]; do sleep 0.05; done' &
+timeout 60 sh -c 'until [ -e gate/started ]; do sleep 0.05; done'
+LAYOUT=empty sh -ec "$PUSH"
+"$PIECEWORK" image pull $flags $image
+touch gate/moved
+wait $!
+timeout 60 "$PIECEWORK" run $flags --image $image -- sh -c true 2>&1 | grep 'sh.*not found'
+"#;
+
 /// Debian's `docker-registry`. All that are started in one directory share their images.
 struct Registry(Child);
 
@@ -103,6 +119,7 @@ pub fn private_registries() {
         check_image_pull(directory);
         check_run_and_server(directory);
         check_agent(directory);
+        check_job_keeps_its_version(directory);
     });
     trial.join().unwrap();
 }
@@ -252,4 +269,17 @@ fn check_agent(directory: &Path) {
     kubectl.wait("condition=complete", "job/tls");
     server.delete_workloads();
     node.stop_agent();
+}
+
+fn check_job_keeps_its_version(directory: &Path) {
+    piecework_images::write_empty_layout(&directory.join("empty")).unwrap();
+    let node = TestHost::bare(directory, "pinned", 3);
+    let output = configure(node.command("sh"), directory)
+        .args(["-exc", MOVE_TAG])
+        .envs([("HOST", SWITCH), ("PIECEWORK", binary_path()), ("PUSH", PUSH)])
+        .env("WORK", directory)
+        .env("DATA", &node.data)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", text(&output));
 }
