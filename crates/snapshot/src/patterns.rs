@@ -9,9 +9,16 @@ use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
 use rustix::fs::FileType;
 
 use crate::{
-    Error, Kind, Result, Selection, SkipReason, Skipped, Stamp, limits::MAX_PATTERN_BYTES,
+    Error, Kind, Result, Selection, SkipReason, Skipped, Stamp,
+    limits::{MAX_PATH_BYTES, MAX_PATTERN_BYTES},
     selection::Decision,
 };
+
+/// The longest chain of links that Linux follows.
+const MAX_LINK_HOPS: usize = 40;
+
+/// The paths of selected links, by the relative paths that they lead to.
+type LinksByTarget = BTreeMap<PathBuf, PathBuf>;
 
 /// Globs for relative paths, with `*`, `?`, `[a-z]`, `{a,b}` and `**`. Only `**` crosses a `/`.
 /// A pattern that matches a directory matches everything in it.
@@ -127,34 +134,65 @@ impl Patterns {
         selection: &Selection,
         is_wanted: &mut dyn FnMut(&Path, &Stamp) -> bool,
     ) -> Result<Vec<Skipped>> {
-        let mut links = BTreeMap::<PathBuf, PathBuf>::new();
+        let mut links = LinksByTarget::new();
         for entry in selection.entries() {
             if let Kind::Link(target) = &entry.kind {
                 links.insert(resolve_target(&entry.path, target), entry.path.clone());
             }
         }
-        let mut broken = Vec::new();
-        Selection::walk(directory, &mut |path, stamp| {
-            // A path sorts directly before those beneath it.
-            let next = links.range(path.to_owned()..).next().map(|(target, _)| target.as_path());
-            let beneath = next.filter(|target| target.starts_with(path));
-            let related = beneath.or(path.ancestors().find(|above| links.contains_key(*above)));
-            let Some(target) = related.filter(|_| !self.matches(path)).map(Path::to_owned) else {
-                return Ok(Decision::Leave);
-            };
-            if stamp.file_type() == FileType::Directory {
-                return Ok(Decision::Search);
+        let (mut broken, mut seen) = (BTreeMap::new(), BTreeSet::new());
+        for _ in 0..MAX_LINK_HOPS {
+            links.retain(|target, _| seen.insert(target.clone()));
+            if links.is_empty() {
+                break;
             }
-            if is_wanted(path, stamp)
-                && let Some(link) = links.remove(&target)
-            {
-                let reason = SkipReason::UncollectedTarget(path.to_owned());
-                broken.push(Skipped { path: link, reason });
-            }
-            Ok(Decision::Leave)
-        })?;
-        Ok(broken)
+            let hops = Selection::walk(directory, &mut |path, stamp| {
+                let Some((_, link)) = list_related(&links, path).next() else {
+                    return Ok(Decision::Leave);
+                };
+                if stamp.file_type() == FileType::Directory {
+                    return Ok(Decision::Search);
+                }
+                if !is_wanted(path, stamp) {
+                    let is_link = stamp.file_type() == FileType::Symlink;
+                    return Ok(if is_link { Decision::Take } else { Decision::Leave });
+                }
+                if !self.matches(path) {
+                    broken.insert(link.clone(), SkipReason::UncollectedTarget(path.to_owned()));
+                }
+                Ok(Decision::Leave)
+            })?;
+            links = follow_links(&links, &hops);
+        }
+        Ok(broken.into_iter().map(|(path, reason)| Skipped { path, reason }).collect())
     }
+}
+
+/// Lists the targets that are beneath, at or above `path`, with their links.
+fn list_related<'a>(
+    links: &'a LinksByTarget,
+    path: &'a Path,
+) -> impl Iterator<Item = (&'a PathBuf, &'a PathBuf)> {
+    // A path sorts directly before those beneath it.
+    let beneath =
+        links.range(path.to_owned()..).take_while(move |(target, _)| target.starts_with(path));
+    beneath.chain(path.ancestors().skip(1).filter_map(move |above| links.get_key_value(above)))
+}
+
+/// Returns where `links` lead after one more of the links in `hops`.
+fn follow_links(links: &LinksByTarget, hops: &Selection) -> LinksByTarget {
+    let mut followed = LinksByTarget::new();
+    for hop in hops.entries() {
+        let Kind::Link(next) = &hop.kind else { continue };
+        for (target, link) in list_related(links, &hop.path) {
+            let mut path = resolve_target(&hop.path, next);
+            path.extend(target.iter().skip(hop.path.iter().count()));
+            if path.as_os_str().len() <= MAX_PATH_BYTES {
+                followed.insert(path, link.clone());
+            }
+        }
+    }
+    followed
 }
 
 /// Returns the relative path that a link names. A selected link has `..` only at the start.

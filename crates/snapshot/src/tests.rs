@@ -192,3 +192,30 @@ fn patterns_select_wanted_files_and_whole_directories() {
         assert!(Patterns::new(&[pattern.into()]).is_err(), "{pattern}");
     }
 }
+
+#[test]
+fn collected_link_is_followed_through_unchanged_links() {
+    for (target, is_broken) in [
+        ("../alias/new", true),
+        ("hop", true),
+        ("../nest", true),
+        ("hop/old", false),
+        ("loop", false),
+    ] {
+        let root = create_tree("data/new data/old nest/old out/old");
+        for (link, to) in [
+            ("alias", "data"),
+            ("nest/hop", "../alias"),
+            ("out/hop", "../alias"),
+            ("out/loop", "loop/x"),
+            ("out/new", target),
+        ] {
+            symlink(to, root.path().join(link)).unwrap();
+        }
+        let patterns = Patterns::new(&["out".into()]).unwrap();
+        let found = patterns.select(root.path(), &mut |path, _| path.ends_with("new")).unwrap();
+        let reason = SkipReason::UncollectedTarget("data/new".into());
+        let expected = is_broken.then_some(Skipped { path: "out/new".into(), reason });
+        assert_eq!(found.selection.skipped, expected.as_slice(), "{target}");
+    }
+}
