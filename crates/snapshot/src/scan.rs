@@ -4,6 +4,7 @@ use std::{
     collections::BTreeSet,
     fs, io,
     ops::Bound,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -36,7 +37,13 @@ pub struct Scan {
 ///
 /// Fails if `directory` or an ignore file cannot be read, or with [`Error::TooManyEntries`].
 pub fn scan(directory: &Path, named: &BTreeSet<PathBuf>) -> Result<Scan> {
-    let repository = directory.ancestors().position(|path| path.join(".git").exists());
+    // Anybody could put a repository and rules into a directory such as `/tmp`.
+    let is_public =
+        |path: &Path| path.metadata().is_ok_and(|found| found.mode() & 0o1002 == 0o1002);
+    let repository = directory
+        .ancestors()
+        .take_while(|path| !is_public(path))
+        .position(|path| path.join(".git").exists());
     let ancestors = directory.ancestors().take(repository.unwrap_or(0) + 1);
     let mut scopes = ancestors.map(Scope::read).collect::<Result<Vec<_>>>()?;
     scopes.reverse();
@@ -60,7 +67,9 @@ enum Scope {
     Rules(Box<[Gitignore; 2]>),
     /// It is ignored, but leads to a named path.
     Ignored,
-    /// It is ignored, but it or a parent is named.
+    /// Only git ignores it, and it or a parent is named. This is its [`IGNORE_FILE`].
+    WithoutGit(Box<Gitignore>),
+    /// An [`IGNORE_FILE`] excludes it, but it or a parent is named.
     Forced,
 }
 
@@ -77,20 +86,35 @@ fn is_environment(directory: &Path) -> bool {
 
 fn read_rules(directory: &Path, name: &str) -> Result<Gitignore> {
     let path = directory.join(name);
-    if !path.is_file() {
+    // Overlooking a broken link would upload what its target excludes.
+    let is_broken = name == IGNORE_FILE && path.is_symlink() && !path.exists();
+    if !path.is_file() && !is_broken {
         return Ok(Gitignore::empty());
     }
     let bytes = fs::read(&path).map_err(|error| Error::read(&path, error))?;
     let mut builder = GitignoreBuilder::new(directory);
     for line in String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines() {
         // For git, a malformed pattern matches nothing.
-        if let Err(error) = builder.add_line(None, line)
+        if let Err(error) = builder.add_line(None, &escape_braces(line))
             && name == IGNORE_FILE
         {
             return Err(Error::read(&path, io::Error::other(error)));
         }
     }
     builder.build().map_err(|error| Error::read(&path, io::Error::other(error)))
+}
+
+/// Git takes braces literally, whereas the `ignore` crate reads them as alternatives.
+fn escape_braces(line: &str) -> String {
+    let (mut escaped, mut is_quoted) = (String::new(), false);
+    for character in line.chars() {
+        if matches!(character, '{' | '}') && !is_quoted {
+            escaped.push('\\');
+        }
+        escaped.push(character);
+        is_quoted = character == '\\' && !is_quoted;
+    }
+    escaped
 }
 
 struct Scanner<'a> {
@@ -132,26 +156,38 @@ impl Scanner<'_> {
             }
         }
         if is_directory {
-            let is_forced = is_ignored || matches!(self.scopes.last(), Some(Scope::Forced));
-            self.scopes.push(if is_forced { Scope::Forced } else { Scope::read(&absolute)? });
+            let scope = match self.scopes.last() {
+                Some(Scope::Rules(_)) if !is_ignored => Scope::read(&absolute)?,
+                Some(Scope::Forced) => Scope::Forced,
+                _ if self.apply_rules(0, &absolute, true) == Some(true) => Scope::Forced,
+                _ => Scope::WithoutGit(Box::new(read_rules(&absolute, IGNORE_FILE)?)),
+            };
+            self.scopes.push(scope);
         } else if stamp.file_type() == FileType::Symlink {
             return Ok(self.find_direct_target(path).map_or(Decision::Take, Decision::Retarget));
         }
         Ok(Decision::Take)
     }
 
+    /// Returns whether the nearest matching rule ignores `path`. `file` indexes [`Scope::Rules`].
+    fn apply_rules(&self, file: usize, path: &Path, is_directory: bool) -> Option<bool> {
+        self.scopes.iter().rev().find_map(|scope| {
+            let verdict = match scope {
+                Scope::Rules(rules) => rules[file].matched(path, is_directory),
+                Scope::WithoutGit(rules) if file == 0 => rules.matched(path, is_directory),
+                _ => return None,
+            };
+            (!verdict.is_none()).then(|| verdict.is_ignore())
+        })
+    }
+
     fn is_ignored(&self, path: &Path, is_directory: bool) -> bool {
-        let apply = |file: usize| {
-            self.scopes.iter().rev().find_map(|scope| {
-                let Scope::Rules(rules) = scope else { return None };
-                let verdict = rules[file].matched(path, is_directory);
-                (!verdict.is_none()).then(|| verdict.is_ignore())
-            })
-        };
+        let apply = |file: usize| self.apply_rules(file, path, is_directory);
         let by_default = path.ends_with(".git") || (is_directory && is_environment(path));
         match self.scopes.last() {
             Some(Scope::Ignored) => true,
             Some(Scope::Forced) => by_default,
+            Some(Scope::WithoutGit(_)) => apply(0).unwrap_or(by_default),
             _ => apply(0).unwrap_or_else(|| by_default || apply(1) == Some(true)),
         }
     }

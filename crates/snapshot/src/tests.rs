@@ -219,3 +219,17 @@ fn collected_link_is_followed_through_unchanged_links() {
         assert_eq!(found.selection.skipped, expected.as_slice(), "{target}");
     }
 }
+
+#[test]
+fn excluded_files_stay_out_of_an_upload() {
+    let tree = create_tree(".git p/.env p/a p/{a,b} p/data/in/a.key p/data/in/b");
+    let root = tree.path().canonicalize().unwrap().join("p");
+    fs::set_permissions(tree.path(), Permissions::from_mode(0o1777)).unwrap();
+    fs::write(tree.path().join(IGNORE_FILE), "!.env").unwrap();
+    fs::write(root.join(".gitignore"), ".*\n{a,b}\ndata").unwrap();
+    symlink(".rules", root.join(IGNORE_FILE)).unwrap();
+    let named = BTreeSet::from([PathBuf::from("data")]);
+    assert!(matches!(scan(&root, &named), Err(Error::Read(..))));
+    fs::write(root.join(".rules"), "*.key").unwrap();
+    assert_eq!(list_files(&scan(&root, &named).unwrap().selection), "a data/in/b");
+}
