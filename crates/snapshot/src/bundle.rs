@@ -12,11 +12,18 @@ use std::{
 };
 
 use piecework_content::{BlobStore, MAX_ROOT_BYTES};
+use rustix::{
+    fs::{
+        SeekFrom::{Data, Hole},
+        seek,
+    },
+    io::Errno,
+};
 
 use crate::{
     Entry, Error, Result, Selection, Snapshot,
     error::run_blocking,
-    limits::{MAX_ENTRIES, MAX_SNAPSHOT_BYTES},
+    limits::{MAX_ENTRIES, MAX_HOLE_BYTES, MAX_SNAPSHOT_BYTES},
     restore::{create, set_attributes},
     selection::open_beneath,
 };
@@ -58,6 +65,13 @@ impl Bundle {
         &self.entries
     }
 
+    /// Fails with [`Error::TooSparse`] unless nearly all contents have been written. Blocks.
+    pub(crate) fn check_holes(&self) -> Result<()> {
+        let last = self.entries.last().zip(self.offsets.last());
+        let end = last.map_or(0, |(entry, offset)| offset + entry.size());
+        if measure_holes(&self.file, end) > MAX_HOLE_BYTES { Err(Error::TooSparse) } else { Ok(()) }
+    }
+
     /// Creates the entry with this `index` at `path`. Blocks.
     ///
     /// # Errors
@@ -79,12 +93,19 @@ impl Selection {
     ///
     /// # Errors
     ///
-    /// Fails if the files are too large or cannot be copied.
+    /// Fails if the files are too large or too sparse, or cannot be copied.
     pub fn write_bundle(&self, mut bundle: &File) -> io::Result<()> {
+        let mut holes = 0;
         for (entry, offset) in self.entries.iter().zip(write_index(bundle, &self.entries)?) {
             if entry.size() > 0 {
+                let mut source = open_beneath(&self.root, &entry.path)?;
+                holes += measure_holes(&source, entry.size());
+                if holes > MAX_HOLE_BYTES {
+                    return Err(io::Error::other(Error::TooSparse));
+                }
+                source.rewind()?;
                 bundle.seek(SeekFrom::Start(offset))?;
-                copy_exact(&open_beneath(&self.root, &entry.path)?, bundle, entry.size())?;
+                copy_exact(&source, bundle, entry.size())?;
             }
         }
         Ok(())
@@ -132,6 +153,21 @@ fn compute_offsets(entries: &[Entry], index_bytes: u64) -> io::Result<Vec<u64>> 
         start
     };
     Ok(entries.iter().map(Entry::size).map(place).collect())
+}
+
+/// Returns how many of the first `size` bytes are in holes or missing. Moves the file's position.
+fn measure_holes(file: &File, size: u64) -> u64 {
+    let (mut position, mut holes) = (0, 0);
+    while position < size {
+        let data = match seek(file, Data(position)) {
+            Ok(data) => data.clamp(position, size),
+            Err(Errno::NXIO) => size,
+            Err(_) => break,
+        };
+        holes += data - position;
+        position = seek(file, Hole(data)).ok().filter(|hole| *hole > data).unwrap_or(size);
+    }
+    holes
 }
 
 fn copy_exact(source: &File, mut target: &File, size: u64) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::limits::{MAX_ENTRIES, MAX_SNAPSHOT_BYTES};
+use crate::limits::{MAX_ENTRIES, MAX_HOLE_BYTES, MAX_SNAPSHOT_BYTES};
 
 /// The result of an operation on a snapshot.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -24,6 +24,8 @@ pub enum Error {
     TooManyEntries { largest: Vec<(PathBuf, u64)> },
     #[error("the files exceed the limit of {} GiB", MAX_SNAPSHOT_BYTES >> 30)]
     TooLarge,
+    #[error("sparse files have over {} GiB of holes; pack them with tar -S", MAX_HOLE_BYTES >> 30)]
+    TooSparse,
     #[error("the files exceed the {available_bytes} bytes that are left of the quota")]
     OverQuota { available_bytes: u64 },
     #[error("invalid pattern {pattern:?}: {reason}")]

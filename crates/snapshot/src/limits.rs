@@ -4,6 +4,8 @@
 pub const MAX_ENTRIES: usize = 200_000;
 /// The most bytes in all files. A sparse file could otherwise keep a node busy for days.
 pub const MAX_SNAPSHOT_BYTES: u64 = 256 << 30;
+/// The most bytes in the holes of collected files, which cost an item nothing and its node much.
+pub const MAX_HOLE_BYTES: u64 = 4 << 30;
 /// The most components in a path. A scan keeps a directory open for each.
 pub const MAX_DEPTH: usize = 128;
 /// The longest path. The rest of `PATH_MAX` is for the directory that it is restored in.

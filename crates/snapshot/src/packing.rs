@@ -85,8 +85,9 @@ pub async fn upload(
 ///
 /// # Errors
 ///
-/// Fails with [`Error::OverQuota`], if the bundle is too short, or if the store fails.
+/// Fails with [`Error::OverQuota`], if the bundle is too short or sparse, or if the store fails.
 pub async fn store_bundle(bundle: Arc<Bundle>, store: &dyn BlobStore) -> Result<Stored> {
+    let bundle = run_blocking(move || bundle.check_holes().map(|()| bundle)).await?;
     let entries = bundle.entries().to_vec();
     let mut plan = Plan::assign_packs(Source::Bundle(bundle), entries);
     if plan.packs.len() > 1 {

@@ -233,3 +233,17 @@ fn excluded_files_stay_out_of_an_upload() {
     fs::write(root.join(".rules"), "*.key").unwrap();
     assert_eq!(list_files(&scan(&root, &named).unwrap().selection), "a data/in/b");
 }
+
+#[tokio::test]
+async fn refuses_huge_holes_without_reading_them() {
+    let (root, size) = (create_tree("sparse"), limits::MAX_HOLE_BYTES + BLOB_BYTES);
+    File::options().write(true).open(root.path().join("sparse")).unwrap().set_len(size).unwrap();
+    let file = tempfile::tempfile().unwrap();
+    let error = Selection::all(root.path()).unwrap().write_bundle(&file).unwrap_err();
+    assert_eq!(error.to_string(), Error::TooSparse.to_string());
+
+    // A container can forge the rest of the bundle.
+    file.set_len(2 * size).unwrap();
+    let stored = store_bundle(Arc::new(Bundle::open(file).unwrap()), &Bucket::in_memory()).await;
+    assert!(matches!(stored, Err(Error::TooSparse)));
+}
