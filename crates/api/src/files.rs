@@ -8,6 +8,8 @@ pub const UPLOAD_DIRECTORY_ANNOTATION: &str = "piecework.dev/upload-directory";
 pub const COLLECT_ANNOTATION: &str = "piecework.dev/collect";
 /// The working directory of an item in an image, if its Job has either annotation.
 pub const WORK_DIRECTORY: &str = "/piecework-item/work";
+/// An item's time for copying and storing its files, beyond its timeout and grace period.
+pub const TRANSFER_ALLOWANCE_SECONDS: i64 = 600;
 /// The maximum length of [`COLLECT_ANNOTATION`].
 pub const MAX_PATTERNS_BYTES: usize = 4096;
 

@@ -70,8 +70,6 @@ pub const WRITE_RETRY_BASE: Duration = Duration::from_millis(200);
 pub const WRITE_RETRY_CAP: Duration = Duration::from_secs(30);
 /// The longest pause before an upload is fetched again, or collected files are sent again.
 pub const TRANSFER_RETRY_CAP: Duration = Duration::from_secs(5);
-/// An item's time for copying and storing its files, beyond its timeout and grace period.
-pub const TRANSFER_ALLOWANCE_SECONDS: i64 = 600;
 /// The items of one namespace whose files are stored at once. No Pod's cgroup limits that work.
 pub const CONCURRENT_OUTBOXES_PER_NAMESPACE: usize = 4;
 /// The total size of the unused uploads that remain cached when another one is fetched.

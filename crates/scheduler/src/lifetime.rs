@@ -3,6 +3,7 @@
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    files::{COLLECT_ANNOTATION, TRANSFER_ALLOWANCE_SECONDS, UPLOAD_ANNOTATION},
     index_set::CompletionIndexes,
     items::batch::{BATCH_INDEXES_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
 };
@@ -18,7 +19,8 @@ pub(crate) fn is_service(pod: &Pod) -> bool {
         && time_limit(pod).is_none()
 }
 
-/// Returns the Pod's timeout plus its grace period. In a batch, each item has both.
+/// Returns the Pod's timeout plus its grace period. In a batch, each item has both. A Pod that
+/// moves files also has an allowance for that.
 pub fn time_limit(pod: &Pod) -> Option<SignedDuration> {
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(DEFAULT_GRACE_SECONDS);
@@ -29,5 +31,10 @@ pub fn time_limit(pod: &Pod) -> Option<SignedDuration> {
         let items = CompletionIndexes::parse_valid_items(indexes, i32::MAX.into()).len();
         (items > 0).then_some((timeout.into(), items))
     })?;
-    Some(SignedDuration::from_secs(timeout.saturating_add(grace).saturating_mul(items)))
+    let moves_files = pod.metadata.annotations.as_ref().is_some_and(|annotations| {
+        annotations.contains_key(UPLOAD_ANNOTATION) || annotations.contains_key(COLLECT_ANNOTATION)
+    });
+    let allowance = if moves_files { TRANSFER_ALLOWANCE_SECONDS } else { 0 };
+    let seconds = timeout.saturating_add(grace).saturating_mul(items);
+    Some(SignedDuration::from_secs(seconds.saturating_add(allowance)))
 }

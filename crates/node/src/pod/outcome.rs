@@ -5,6 +5,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_api::{
     extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+    files::TRANSFER_ALLOWANCE_SECONDS,
     messages::kubelet::POD_REJECTED,
 };
 use piecework_runtime::Exit;
@@ -21,7 +22,7 @@ use super::{
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS,
     MISSING_RETRY_SECONDS, MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS,
-    PULL_ERROR_SECONDS, TRANSFER_ALLOWANCE_SECONDS,
+    PULL_ERROR_SECONDS,
 };
 
 /// Upstream's message, which clients match on.

@@ -4,6 +4,7 @@
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use piecework_api::{
+    files::COLLECT_ANNOTATION,
     items::batch::{BATCH_INDEXES_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
     share_weight,
     usage::{UsageReport, UsageRow},
@@ -323,6 +324,18 @@ fn batch_is_backfilled_if_all_its_items_are_short_together() {
         let metadata = json!({"namespace": "a", "annotations": annotations});
         cluster.queue.insert(&pod("batch", "1", "0", json!({"metadata": metadata})));
         assert_eq!(cluster.settle().len(), expected, "{indexes}");
+    }
+}
+
+#[test]
+fn backfill_allows_for_file_transfers() {
+    for (annotation, expected) in [("other", 1), (COLLECT_ANNOTATION, 0)] {
+        let mut cluster = build_reserved_node();
+        let annotations =
+            json!({BATCH_INDEXES_ANNOTATION: "0", ITEM_TIMEOUT_ANNOTATION: "7000", annotation: ""});
+        let metadata = json!({"namespace": "a", "annotations": annotations});
+        cluster.queue.insert(&pod("batch", "1", "0", json!({"metadata": metadata})));
+        assert_eq!(cluster.settle().len(), expected, "{annotation}");
     }
 }
 
