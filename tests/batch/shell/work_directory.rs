@@ -97,3 +97,24 @@ fn transfer_resumes_after_the_server_is_killed() {
     );
     server.stop();
 }
+
+#[host_test(Root)]
+fn working_directory_counts_as_ephemeral_storage() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(
+        r#"
+        echo '{"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "disk"}, "spec":
+            {"limits": [{"type": "Container", "default": {"ephemeral-storage": "1Mi"}}]}}' |
+            piecework apply -f -
+        mkdir source; touch source/input
+        run='timeout 50 piecework run --attach --host --upload source'
+        exits 1 $run -- sh -c 'head -c 2000000 /dev/urandom > large; sleep 99'
+        grep 'ephemeral local storage' err
+        head -c 2000000 /dev/urandom > source/input
+        exits 1 $run -- true
+        grep 'upload alone has 2000000 bytes' err
+        "#,
+    );
+    server.stop();
+}

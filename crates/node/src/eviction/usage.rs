@@ -20,6 +20,7 @@ use crate::{
     pod::{observed::PodEviction, spec},
     pressure::storage_limits::{self, StorageUsage},
     resolve::container::build_container_id,
+    volumes::host_directory,
 };
 
 /// Periodically evicts Pods that exceed their storage limits.
@@ -95,7 +96,8 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
         };
         let has_files = spec::has_work_directory(pod, &container);
         if has_files {
-            let work = measure_path(context.paths.work(uid)).await;
+            let on_host = host_directory::find_path(&context.paths.volumes(uid));
+            let work = measure_path(on_host.unwrap_or_else(|| context.paths.work(uid))).await;
             writable_layer.bytes = writable_layer.bytes.saturating_add(work.bytes);
             writable_layer.inodes = writable_layer.inodes.saturating_add(work.inodes);
         }

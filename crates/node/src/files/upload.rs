@@ -5,24 +5,27 @@ use std::{fs, io, path::PathBuf};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::files::UPLOAD_ANNOTATION;
 use piecework_content::{BlobStore, Digest};
-use piecework_snapshot::{Error, Result};
+use piecework_snapshot::{Error, Result, Snapshot};
 
 use super::{open_store, retry, upload_cache::CachedUpload};
 use crate::{
     context::Context,
     host::disk,
     pod::{observed::PodEviction, spec::find_annotation},
+    pressure::storage_limits::{self, StorageUsage},
 };
 
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
 pub async fn prefetch(context: &Context, pod: &Pod) {
-    if let Err(error) =
-        retry(context, pod, "fetch the upload", || check_and_fetch(context, pod)).await
-    {
-        let eviction = PodEviction { message: describe(context, &error), by_pressure: false };
-        context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
-        std::future::pending().await
-    }
+    let message =
+        match retry(context, pod, "fetch the upload", || check_and_fetch(context, pod)).await {
+            Ok(None) => return,
+            Ok(Some(excess)) => excess,
+            Err(error) => describe(context, &error),
+        };
+    let eviction = PodEviction { message, by_pressure: false };
+    context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
+    std::future::pending().await
 }
 
 /// Makes `path` a hard link to the Pod's upload, which keeps that in the cache. Returns `false` if
@@ -43,13 +46,23 @@ pub async fn link(context: &Context, pod: &Pod, path: PathBuf) -> Result<bool, S
     disk::run_blocking(create).await.flatten()
 }
 
-/// Asks the server first, because a cached upload may be from an earlier namespace of this name.
-async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<()> {
-    if let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) {
-        let root: Digest = text.parse()?;
-        drop(open_store(context, pod).get(&root).await?);
+/// Fetches the upload, or else describes the Pod's storage limit that it exceeds.
+async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>> {
+    let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) else { return Ok(None) };
+    let root: Digest = text.parse()?;
+    let store = open_store(context, pod);
+    // A cached upload may be from an earlier namespace of this name.
+    drop(store.get(&root).await?);
+    if storage_limits::is_limited(pod) {
+        let size = Snapshot::load(&store, &root).await?.size();
+        let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+        let mut usage = StorageUsage::default();
+        usage.containers.extend(first.map(|container| (container.name.clone(), size)));
+        if let Some(excess) = storage_limits::check(pod, &usage) {
+            return Ok(Some(format!("{excess}The upload alone has {size} bytes.")));
+        }
     }
-    fetch(context, pod).await.map(drop)
+    fetch(context, pod).await.map(|_| None)
 }
 
 async fn fetch(context: &Context, pod: &Pod) -> Result<Option<CachedUpload>> {

@@ -40,6 +40,11 @@ pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBu
     Ok(record.path)
 }
 
+/// Returns the path that [`reserve`] has chosen, if it was called.
+pub fn find_path(volumes: &Path) -> Option<PathBuf> {
+    load(volumes).map(|record| record.path)
+}
+
 /// Removes the directory, if there is one, with no more than its user's permissions. A failure is
 /// only logged, because that user could otherwise keep the Pod from ending.
 pub fn remove(volumes: &Path) {
