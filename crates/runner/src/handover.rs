@@ -2,7 +2,7 @@
 //!
 //! The runner writes a bundle to [`OUTBOX_FILE`] and a new number to [`REQUEST_FILE`], and waits
 //! until [`RECEIPT_FILE`] has that number. The item ends only then, and a restarted agent finds the
-//! request again.
+//! request again. While an item runs, the request file also has its [`PendingItem`].
 
 use std::{
     fs::{File, Permissions},
@@ -43,6 +43,29 @@ const MAX_PAUSE: Duration = Duration::from_millis(200);
 /// The root of the stored files, or why they were not stored.
 pub type Receipt = Result<Digest, String>;
 
+/// What the agent needs to collect an item's files itself if the runner is killed.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PendingItem {
+    /// The number that its request would have, or 0 between items.
+    pub number: u32,
+    /// The latest ctime of an uploaded file, in nanoseconds since 1970.
+    pub pristine_ctime: i64,
+}
+
+impl PendingItem {
+    /// Reads it from the request file.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is too short or unreadable.
+    pub fn read(file: &File) -> io::Result<Self> {
+        let (mut number, mut ctime) = ([0; NUMBER_BYTES], [0; size_of::<i64>()]);
+        file.read_exact_at(&mut number, NUMBER_BYTES as u64)?;
+        file.read_exact_at(&mut ctime, 2 * NUMBER_BYTES as u64)?;
+        Ok(Self { number: u32::from_le_bytes(number), pristine_ctime: i64::from_le_bytes(ctime) })
+    }
+}
+
 /// Creates the files for any container user, unless they exist. Blocking.
 ///
 /// # Errors
@@ -71,6 +94,15 @@ pub fn read_number(file: &File) -> io::Result<u32> {
     Ok(u32::from_le_bytes(bytes))
 }
 
+/// Sets the number in a request or receipt file.
+///
+/// # Errors
+///
+/// Fails if the file cannot be written.
+pub fn write_number(file: &File, number: u32) -> io::Result<()> {
+    file.write_all_at(&number.to_le_bytes(), 0)
+}
+
 /// Returns the receipt for request `number`, if the file has it.
 ///
 /// # Errors
@@ -96,7 +128,7 @@ pub fn write_receipt(file: &File, number: u32, receipt: Receipt) -> io::Result<(
     json.resize(SLOT_BYTES - NUMBER_BYTES, b' ');
     file.write_all_at(&json, NUMBER_BYTES as u64)?;
     // Writing the number last keeps the runner from reading a partial receipt.
-    file.write_all_at(&number.to_le_bytes(), 0)
+    write_number(file, number)
 }
 
 /// Returns the next pause between two reads of a file, which is about a tenth of the wait so far.
@@ -125,6 +157,12 @@ impl Outbox {
         })
     }
 
+    pub fn set_pending(&self, item: PendingItem) -> io::Result<()> {
+        let bytes =
+            [&item.number.to_le_bytes()[..], &item.pristine_ctime.to_le_bytes()[..]].concat();
+        self.request.write_all_at(&bytes, NUMBER_BYTES as u64)
+    }
+
     /// Waits until the agent has stored or refused the files.
     pub fn send(&self, selection: &Selection, number: u32) -> io::Result<Receipt> {
         let receipt = match selection.write_bundle(&self.bundle) {
@@ -137,7 +175,7 @@ impl Outbox {
 
     /// A stop signal stays pending, so that the grace period can be used for the transfer.
     fn request_receipt(&self, number: u32) -> io::Result<Receipt> {
-        self.request.write_all_at(&number.to_le_bytes(), 0)?;
+        write_number(&self.request, number)?;
         let orphaned = SignalFd::new(&SigSet::from_iter([HostProcess::ORPHANED_SIGNAL]))?;
         let mut pause = Duration::ZERO;
         loop {

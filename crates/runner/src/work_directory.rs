@@ -22,7 +22,7 @@ use walkdir::{DirEntry, WalkDir};
 use crate::{
     add_path,
     container_files::PassedFiles,
-    handover::Outbox,
+    handover::{Outbox, PendingItem},
     journal::{ExitCause, Incident, ItemExit},
     plan::{PlannedFiles, UPLOAD_FILE},
     stray_files,
@@ -98,6 +98,12 @@ impl<'a> WorkDirectory<'a> {
             // If an uploaded file is in the way, the item may replace it.
             let _ = fs::create_dir_all(self.path.join(directory));
         }
+        if let Some(outbox) = &self.outbox {
+            let files =
+                self.pristine.values().filter(|old| old.mode & libc::S_IFMT != libc::S_IFDIR);
+            let pristine_ctime = files.map(|old| old.ctime).max().unwrap_or(i64::MIN);
+            outbox.set_pending(PendingItem { number: self.request, pristine_ctime })?;
+        }
         std::env::set_current_dir(self.path).map_err(add_path(self.path))
     }
 
@@ -127,10 +133,11 @@ impl<'a> WorkDirectory<'a> {
     ///
     /// Fails if the agent cannot be asked.
     pub fn collect(&self, exit: &mut ItemExit) -> io::Result<Vec<Incident>> {
-        let mut incidents = match &self.outbox {
-            Some(outbox) => self.store(outbox, exit)?,
-            None => Vec::new(),
-        };
+        let mut incidents = Vec::new();
+        if let Some(outbox) = &self.outbox {
+            incidents = self.store(outbox, exit)?;
+            outbox.set_pending(PendingItem::default())?;
+        }
         incidents.extend(stray_files::describe_uncollected(self.list_uncollected()));
         Ok(incidents)
     }

@@ -99,6 +99,9 @@ impl Selection {
         for (entry, offset) in self.entries.iter().zip(write_index(bundle, &self.entries)?) {
             if entry.size() > 0 {
                 let mut source = open_beneath(&self.root, &entry.path)?;
+                if !source.metadata()?.is_file() {
+                    return Err(io::Error::other(Error::Changed(entry.path.clone())));
+                }
                 holes += measure_holes(&source, entry.size());
                 if holes > MAX_HOLE_BYTES {
                     return Err(io::Error::other(Error::TooSparse));

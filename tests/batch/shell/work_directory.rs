@@ -70,9 +70,10 @@ fn transfer_resumes_after_the_server_is_killed() {
                 "cp $PWD/original copy; pwd >> $PWD/ran; until [ -e $PWD/go ]; do sleep 0.01; done"
         done
         eventually '[ $(wc -l < ran) = 2 ]'
+        trap '[ $? = 0 ] || kill -CONT $(cat pid)' EXIT
         kill -STOP $(cat pid)
         touch go
-        count() { cat ../data/node/volumes/*/batch.d/$1 | tr -d '\0' | wc -c; }
+        count() { head -qc4 ../data/node/volumes/*/batch.d/$1 | tr -d '\0' | wc -c; }
         export -f count
         eventually '[ $(count request) = 2 ]'
         # The server runs in short steps until it has stored a part of the file.
@@ -117,4 +118,22 @@ fn working_directory_counts_as_ephemeral_storage() {
         "#,
     );
     server.stop();
+}
+
+#[host_test(Root)]
+fn files_of_a_killed_container_are_stored() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        mkdir -p source/r; echo old > source/r/old
+        for mode in {--host,'--image busybox'}\ {,'--batch 2'}; do
+            exits 1 timeout 60 piecework run --name a $mode --upload source --collect r \
+                --array 0-0 --memory 64Mi -- sh -c \
+                'echo text > r/new; dd if=/dev/zero of=/dev/null bs=200M count=1'
+            piecework history a | grep OOMKilled
+            piecework results a --dir saved || true
+            [ "$(find saved -path '*/r/*' -exec cat {} +)" = text ]
+            rm -rf saved source/r/new
+        done
+        "#,
+    );
 }

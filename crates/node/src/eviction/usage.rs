@@ -96,7 +96,7 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
         };
         let has_files = spec::has_work_directory(pod, &container);
         if has_files {
-            let on_host = host_directory::find_path(&context.paths.volumes(uid));
+            let on_host = host_directory::load(&context.paths.volumes(uid)).map(|found| found.path);
             let work = measure_path(on_host.unwrap_or_else(|| context.paths.work(uid))).await;
             writable_layer.bytes = writable_layer.bytes.saturating_add(work.bytes);
             writable_layer.inodes = writable_layer.inodes.saturating_add(work.inodes);

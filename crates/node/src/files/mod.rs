@@ -1,8 +1,9 @@
 //! Fetches uploads and stores collected files (spec/extensions.md, "Working directories").
 //!
-//! The agent never opens a file in an item's directory. It exchanges bundles with the runner.
+//! The agent exchanges bundles with the runner. Only [`salvage`] opens an item's own files.
 
 pub mod outbox;
+pub mod salvage;
 pub mod upload;
 pub mod upload_cache;
 

@@ -48,6 +48,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
         number =
             disk::run_blocking(move || read_number(&file)).await.map_err(io::Error::other)??;
     }
+    let _permit = context.permits.acquire_outbox(pod).await;
     let receipt = store(context, pod, open(directory, OUTBOX_FILE)?).await;
     // The journal of a batch has each root in the same record as the exit.
     let needs_sync = batch::find_container(pod).is_none();
@@ -58,8 +59,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
     disk::run_blocking(write).await.map_err(io::Error::other)?
 }
 
-async fn store(context: &Context, pod: &Pod, outbox: File) -> Receipt {
-    let _permit = context.permits.acquire_outbox(pod).await;
+pub(super) async fn store(context: &Context, pod: &Pod, outbox: File) -> Receipt {
     let bundle = disk::run_blocking(move || Bundle::open(outbox)).await?;
     let bundle = Arc::new(bundle.map_err(|error| error.to_string())?);
     let blobs = open_store(context, pod);
@@ -68,7 +68,7 @@ async fn store(context: &Context, pod: &Pod, outbox: File) -> Receipt {
     stored.map(|stored| stored.root).map_err(|error| error.to_string())
 }
 
-fn open(directory: &Path, name: &str) -> io::Result<File> {
+pub(super) fn open(directory: &Path, name: &str) -> io::Result<File> {
     // A lease on the file would otherwise block the call.
     File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(directory.join(name))
 }

@@ -17,10 +17,11 @@ use serde::{Deserialize, Serialize};
 /// The names of volumes have no dots.
 const RECORD_FILE: &str = "host-directory.json";
 
+/// A reserved directory.
 #[derive(Serialize, Deserialize)]
-struct DirectoryRecord {
-    path: PathBuf,
-    account: Option<PodAccount>,
+pub struct DirectoryRecord {
+    pub path: PathBuf,
+    pub account: Option<PodAccount>,
 }
 
 /// Returns a path that other users cannot predict, for the Pod whose directory is `volumes`.
@@ -40,21 +41,22 @@ pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBu
     Ok(record.path)
 }
 
-/// Returns the path that [`reserve`] has chosen, if it was called.
-pub fn find_path(volumes: &Path) -> Option<PathBuf> {
-    load(volumes).map(|record| record.path)
+/// Returns the owner of a file, unless that is the agent's user.
+pub fn find_owner(file: &fs::Metadata) -> Option<PodAccount> {
+    let (uid, gid) = (file.uid(), file.gid());
+    (uid != geteuid().as_raw()).then(|| PodAccount {
+        name: String::new(),
+        uid,
+        gid,
+        groups: Vec::new(),
+    })
 }
 
 /// Removes the directory, if there is one, with no more than its user's permissions. A failure is
 /// only logged, because that user could otherwise keep the Pod from ending.
 pub fn remove(volumes: &Path) {
     let Some(DirectoryRecord { path, account }) = load(volumes) else { return };
-    let user = account.or_else(|| {
-        let found =
-            path.symlink_metadata().ok().filter(|found| found.uid() != geteuid().as_raw())?;
-        let (uid, gid) = (found.uid(), found.gid());
-        Some(PodAccount { name: String::new(), uid, gid, groups: Vec::new() })
-    });
+    let user = account.or_else(|| find_owner(&path.symlink_metadata().ok()?));
     if let Err(error) = run_as(user.as_ref(), || remove_own_tree(&path)).flatten()
         && error.kind() != io::ErrorKind::NotFound
     {
@@ -76,6 +78,7 @@ fn find_parent() -> PathBuf {
         .unwrap_or_else(|| "/tmp".into())
 }
 
-fn load(volumes: &Path) -> Option<DirectoryRecord> {
+/// Returns what [`reserve`] has recorded, if it was called.
+pub fn load(volumes: &Path) -> Option<DirectoryRecord> {
     serde_json::from_slice(&fs::read(volumes.join(RECORD_FILE)).ok()?).ok()
 }

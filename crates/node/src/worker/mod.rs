@@ -76,6 +76,8 @@ pub struct Worker {
     critical: JoinSet<Completion>,
     /// Cancels the `critical` tasks that are still waiting for a permit.
     cancellation: Cancellation,
+    /// Set once the agent is stopping and waits only for the `critical` tasks.
+    is_exiting: watch::Sender<bool>,
     /// Waits, probes, hooks and API writes, which are aborted when the agent stops.
     abortable: JoinSet<Completion>,
     /// Image pulls. They are also aborted when the Pod finishes, to free their permits for other
@@ -184,6 +186,7 @@ impl Worker {
             observed,
             critical: JoinSet::new(),
             cancellation: Cancellation::default(),
+            is_exiting: watch::Sender::default(),
             abortable: JoinSet::new(),
             pulling: JoinSet::new(),
             ready: Vec::new(),
@@ -307,6 +310,7 @@ impl Worker {
             }
         }
         self.cancellation.set(true);
+        self.is_exiting.send_replace(true);
         self.catch_up();
         self.save_record(Instant::now());
         self.start_reports(self.context.clock.now(), true);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Worker, batch::BatchRead, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
-    files::outbox,
+    files::{outbox, salvage},
     history::{
         attempt::{self, ReportedCounts},
         job_pod::{JobPod, find_job_uid},
@@ -24,7 +24,7 @@ use crate::{
     limits::REMOVED_POD_EXIT_TIMEOUT,
     pod::{
         devices,
-        observed::{ObservedPod, SandboxState},
+        observed::{ObservedPod, SandboxState, VolumeState},
         spec,
         step::PodAction,
         termination::running_attempts,
@@ -147,6 +147,10 @@ impl Worker {
         }
         let should_save =
             should_save && !reports.is_saved && running_attempts(observed).next().is_some();
+        let collects = |name: &str| pod.is_some_and(|pod| spec::collects_files(pod, name));
+        let should_salvage = attempts.iter().any(|attempt| collects(&attempt.container))
+            && !observed.live_attempts().any(|(name, ..)| collects(name))
+            && observed.volumes == VolumeState::Kept;
         let batch = self.take_batch_read(&job_pod, &mut attempts);
         let has_reports = !attempts.is_empty() || should_save;
         if batch.is_none() && (!has_reports || self.context.history.is_disabled()) {
@@ -156,10 +160,14 @@ impl Worker {
         self.reports.is_in_flight = true;
         let context = Arc::clone(&self.context);
         let last_seen = self.desired.last_seen().cloned();
+        let is_exiting = self.is_exiting.subscribe();
         self.critical.spawn(async move {
             let saved = Arc::clone(&job_pod);
             if should_save && let Ok(Err(error)) = disk::run_blocking(move || saved.save()).await {
                 tracing::warn!(pod = job_pod.name, %error, "failed to save the Pod's Job");
+            }
+            if should_salvage && let Some(pod) = &last_seen {
+                Box::pin(salvage::store_remains(&context, pod, is_exiting)).await;
             }
             let find_log = |attempt: &Attempt| {
                 build_log_path(&job_pod.log_directory, &attempt.container, attempt.restart)
