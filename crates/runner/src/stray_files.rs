@@ -14,6 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use piecework_snapshot::uncollected;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::journal::{ExitCause, Incident};
@@ -106,16 +107,8 @@ impl<'a> ParentSnapshot<'a> {
 
 /// Warns about files in an item's own working directory that no pattern collects.
 pub fn describe_uncollected(mut paths: impl Iterator<Item = PathBuf>) -> Option<Incident> {
-    let first = paths.next()?;
-    let others = if paths.next().is_some() { ", among others," } else { "" };
-    Some(Incident {
-        cause: ExitCause::StrayFiles,
-        fails_item: false,
-        message: format!(
-            "{first:?}{others} was not collected and is discarded; to keep a file, write it in the \
-             working directory and name it with --collect"
-        ),
-    })
+    let message = uncollected::describe(&paths.next()?, paths.next().is_some());
+    Some(Incident { cause: ExitCause::StrayFiles, fails_item: false, message })
 }
 
 /// Returns whether `entry` is hidden, or is otherwise unlikely to hold results.

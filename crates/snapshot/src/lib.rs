@@ -15,6 +15,7 @@ mod scan;
 mod selection;
 #[cfg(test)]
 mod tests;
+pub mod uncollected;
 
 pub use bundle::Bundle;
 pub use error::{Error, Result};

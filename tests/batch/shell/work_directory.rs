@@ -22,7 +22,8 @@ fn every_item_starts_with_the_unchanged_upload() {
             for mode in {--host,'--image busybox'}\ {,'--batch 2'}; do
                 exits 0 env -C source timeout 60 piecework run $mode --upload . --collect 'out/*' \
                     --array 0-1 -j1 -- sh -e item {}
-                [ $(grep -c '"data/changed" was not collected' err) = 2 ]
+                [ $(grep -c '"data/changed" was not collected' err) = 1 ]
+                grep 'more items have discarded' err
                 [ "$(ls source/out | xargs)" = '0 1' ]
                 [ ! -e "$(dirname $(cat source/out/1))" ]
                 rm -r source/out

@@ -28,6 +28,7 @@ use piecework_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_content::{BlobStore, Digest};
 use piecework_explain::text::{count, format_bytes};
+pub use piecework_snapshot::uncollected::WarningFilter;
 use piecework_snapshot::{Entry, Kind, Patterns, Snapshot};
 use tokio::{sync::OnceCell, task::spawn_blocking};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use piecework_client::untyped::{Failure, Reporter};
-use piecework_jobs::status::ItemCounts;
+use piecework_jobs::{collect::WarningFilter, status::ItemCounts};
 use tokio::time::Instant;
 
 use super::printer::{Printer, PrinterMessage};
@@ -20,6 +20,7 @@ pub struct Progress {
     last_status: String,
     is_interactive: bool,
     last_report: Mutex<Instant>,
+    warnings: Mutex<WarningFilter>,
 }
 
 impl Progress {
@@ -37,6 +38,7 @@ impl Progress {
             last_status: String::new(),
             is_interactive: terminal.interactive,
             last_report: Mutex::new(Instant::now()),
+            warnings: Mutex::default(),
         })
     }
 
@@ -60,7 +62,10 @@ impl Progress {
 
     /// Writes log output to stderr.
     pub fn write_error_output(&self, bytes: Vec<u8>) {
-        self.printer.send(PrinterMessage::ErrorOutput(bytes));
+        let bytes = self.warnings.lock().apply(&bytes);
+        if !bytes.is_empty() {
+            self.printer.send(PrinterMessage::ErrorOutput(bytes));
+        }
     }
 
     /// Writes log output to stdout.
