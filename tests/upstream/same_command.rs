@@ -81,7 +81,7 @@ fn run_on_two_hosts() -> String {
         assert!(
             hide.arg(path).arg(fs::read_to_string(&token).unwrap()).status().unwrap().success()
         );
-        host.start_agent(&["--token-file", token.to_str().unwrap()]);
+        host.start_agent(&["--token-file", token.to_str().unwrap(), "--allow-host-processes"]);
         k.wait("condition=Ready", &format!("node/{}", host.name));
     }
 
@@ -94,6 +94,12 @@ fn run_on_two_hosts() -> String {
     let attempts = list_attempts(&k, "default", "sim");
     let nodes: BTreeSet<_> = attempts.iter().filter_map(|run| run["node"].as_str()).collect();
     assert_eq!(nodes, BTreeSet::from(["one", "two"]));
+    let on_host = format!(
+        "export KUBECONFIG=~/server/kubeconfig; piecework run --attach {}",
+        OPTIONS.replace("--image sim:1", "--host")
+    );
+    let script = format!("mkdir again; cd again{}", build_script(&on_host));
+    assert_eq!(run_script(path, &script), files, "with --host");
     server.delete_workloads();
     hosts.iter_mut().for_each(TestHost::stop_agent);
     files
