@@ -177,6 +177,17 @@ impl Bucket {
         allow_missing(self.connect()?.delete(&self.locate(key)).await).map(drop)
     }
 
+    /// Describes those of `digests` that are stored, and possibly other blobs.
+    pub(crate) async fn find_blobs(&self, digests: &[Digest]) -> Result<Vec<Entry>> {
+        let keys: BTreeSet<String> = digests.iter().map(build_blob_key).collect();
+        if keys.len() > MAX_SINGLE_LOOKUPS {
+            return self.list(BLOBS).await;
+        }
+        let lookups = stream::iter(keys).map(|key| async move { self.find(&key).await });
+        let found: Vec<Option<Entry>> = lookups.buffered(CONCURRENCY).try_collect().await?;
+        Ok(found.into_iter().flatten().collect())
+    }
+
     /// Removes the partial files in `directory` that nobody has written since `cutoff`.
     pub(crate) async fn remove_partial(&self, directory: &str, cutoff: Timestamp) -> Result<()> {
         let Backend::Directory(root) = &self.backend else { return Ok(()) };
@@ -248,14 +259,7 @@ impl Bucket {
 #[async_trait]
 impl BlobStore for Bucket {
     async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
-        let keys: BTreeSet<String> = digests.iter().map(build_blob_key).collect();
-        let entries = if keys.len() > MAX_SINGLE_LOOKUPS {
-            self.list(BLOBS).await?
-        } else {
-            let lookups = stream::iter(keys).map(|key| async move { self.find(&key).await });
-            let found: Vec<Option<Entry>> = lookups.buffered(CONCURRENCY).try_collect().await?;
-            found.into_iter().flatten().collect()
-        };
+        let entries = self.find_blobs(digests).await?;
         for entry in &entries {
             if Some(entry.modified) < self.renew_before
                 && let Some(digest) = Digest::from_hex(&entry.name)

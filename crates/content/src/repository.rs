@@ -1,9 +1,14 @@
 //! A server's view of the content of one namespace.
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt};
+use jiff::{SignedDuration, Timestamp};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
@@ -13,6 +18,8 @@ use crate::{
 
 /// Further uploads to the namespace wait.
 const MAX_CONCURRENT_UPLOADS: usize = 16;
+/// A younger blob has nearly all the protection that a lease would give it.
+const FRESH_AGE: SignedDuration = SignedDuration::from_mins(5);
 
 /// The blobs and tags of a namespace. Clones share the quota, and several processes can use one
 /// bucket at once.
@@ -24,6 +31,7 @@ pub struct Repository {
     /// Held while a root, which can be large, is in memory.
     root_check: Arc<Mutex<()>>,
     sources: Vec<Bucket>,
+    fresh_since: Timestamp,
 }
 
 impl Repository {
@@ -35,6 +43,7 @@ impl Repository {
             uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
             root_check: Arc::default(),
             sources: Vec::new(),
+            fresh_since: Timestamp::MAX,
         }
     }
 
@@ -42,6 +51,12 @@ impl Repository {
     #[must_use]
     pub fn with_sources(self, sources: Vec<Bucket>) -> Self {
         Self { sources, ..self }
+    }
+
+    /// Lets a short-lived handle omit the leases on blobs that were written just before `now`.
+    #[must_use]
+    pub fn with_time(self, now: Timestamp) -> Self {
+        Self { fresh_since: now - FRESH_AGE, ..self }
     }
 
     /// Calls [`crate::check_root`], for one root at a time.
@@ -72,12 +87,20 @@ impl Repository {
 #[async_trait]
 impl BlobStore for Repository {
     async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
-        let mut absent = self.bucket.find_missing(digests).await?;
-        let mut seen: BTreeSet<Digest> = absent.iter().copied().collect();
-        let present: Vec<Digest> =
-            digests.iter().copied().filter(|digest| seen.insert(*digest)).collect();
-        if !present.is_empty() {
+        let mut written = BTreeMap::new();
+        for entry in self.bucket.find_blobs(digests).await? {
+            written.extend(Digest::from_hex(&entry.name).map(|digest| (digest, entry.modified)));
+        }
+        let mut seen = BTreeSet::new();
+        let (present, mut absent): (Vec<Digest>, Vec<Digest>) = digests
+            .iter()
+            .copied()
+            .filter(|digest| seen.insert(*digest))
+            .partition(|digest| written.contains_key(digest));
+        if present.iter().any(|digest| written[digest] < self.fresh_since) {
             self.lease(&present).await?;
+        }
+        if !present.is_empty() {
             absent.extend(self.find_swept(&present).await?);
         }
         let mut missing = Vec::new();

@@ -123,3 +123,15 @@ async fn a_check_waits_for_a_sweep_even_if_its_collector_dies() {
     bucket.delete(&format!("blobs/{}", digests[0].hex())).await.unwrap();
     assert_eq!(check.await.unwrap(), digests);
 }
+
+#[tokio::test]
+async fn only_a_blob_that_is_not_fresh_gets_a_lease() {
+    let (directory, store) = open(None);
+    let old = store.put_bytes("old".into()).await.unwrap();
+    let store = store.with_time(backdate(&directory));
+    let fresh = store.put_bytes("fresh".into()).await.unwrap();
+    for (digest, is_leased) in [(fresh, false), (old, true)] {
+        assert!(store.find_missing(&[digest]).await.unwrap().is_empty());
+        assert_eq!(directory.path().join("leases").exists(), is_leased);
+    }
+}

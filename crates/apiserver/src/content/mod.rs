@@ -97,11 +97,13 @@ impl Content {
         if is_superuser(caller) {
             sources = self.list_sources(namespace).await?;
         }
-        if self.options.mode != HistoryMode::Server {
-            return Ok(self.open_repository(namespace).with_sources(sources));
-        }
-        let uid = get_namespace_uid(&self.storage, namespace).await?;
-        Ok(self.open_repository(&format!("{namespace}.{uid}")).with_sources(sources))
+        let directory = if self.options.mode == HistoryMode::Server {
+            let uid = get_namespace_uid(&self.storage, namespace).await?;
+            format!("{namespace}.{uid}")
+        } else {
+            namespace.to_owned()
+        };
+        Ok(self.open_repository(&directory).with_sources(sources).with_time(self.storage.now()))
     }
 
     /// Returns whether the content is in a bucket, which can fail while the server works.
