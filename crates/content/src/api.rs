@@ -110,6 +110,18 @@ impl ApiBlobs {
         Ok(self.find(Method::DELETE, "tags", Tag::compute_id(name)).await?.is_some())
     }
 
+    /// Keeps a root that was just stored until the record of a Job names it or is gone. Fails with
+    /// [`Error::Unavailable`] if the root has to be stored again.
+    pub async fn hold(&self, job_uid: &str, root: &Digest) -> Result<()> {
+        let (path, body) =
+            (format!("blobs?holdFor={job_uid}"), encode(&List { items: vec![*root] })?);
+        let response = self.send(Method::POST, &path, body).await??;
+        if !decode::<List<Digest>>(response).await?.items.is_empty() {
+            return Err(Error::Unavailable(format!("{root} has expired; store it again")));
+        }
+        Ok(())
+    }
+
     async fn find(
         &self,
         method: Method,

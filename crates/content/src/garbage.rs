@@ -15,6 +15,7 @@ use uuid::Uuid;
 use crate::{
     BlobStore, Digest, Error, Repository, Result,
     bucket::{BLOBS, CONCURRENCY, build_blob_key},
+    hold::{HOLDS, Holds},
     read_root,
     tag::TAGS,
 };
@@ -43,17 +44,18 @@ pub struct Collection {
     roots: BTreeSet<Digest>,
     garbage: BTreeSet<Digest>,
     applied_leases: BTreeSet<String>,
+    holds: Holds,
 }
 
 impl Repository {
     /// Removes expired leases and partial uploads, and starts a collection if any blob has lost its
-    /// protection.
+    /// protection or there are holds.
     ///
     /// # Errors
     ///
     /// Fails if the bucket does.
     pub async fn start_collection(&self, now: Timestamp) -> Result<Option<Collection>> {
-        for directory in [BLOBS, LEASES, SWEEPS, TAGS] {
+        for directory in [BLOBS, HOLDS, LEASES, SWEEPS, TAGS] {
             self.bucket.remove_partial(directory, now - GRACE).await?;
         }
         let blobs = self.bucket.list(BLOBS).await?;
@@ -66,6 +68,7 @@ impl Repository {
             roots: BTreeSet::new(),
             garbage: BTreeSet::new(),
             applied_leases: BTreeSet::new(),
+            holds: Holds::list(&self.bucket, now - GRACE).await?,
         };
         for blob in blobs {
             let Some(digest) = Digest::from_hex(&blob.name) else { continue };
@@ -75,14 +78,20 @@ impl Repository {
             }
         }
         collection.apply_leases().await?;
-        Ok((!collection.garbage.is_empty()).then_some(collection))
+        let has_work = !collection.garbage.is_empty() || !collection.holds.is_empty();
+        Ok(has_work.then_some(collection))
     }
 
     pub(crate) async fn lease(&self, digests: &[Digest]) -> Result<()> {
         let json = serde_json::to_vec(digests).map_err(std::io::Error::from)?;
-        let reservation = self.quota.reserve(json.len() as u64, LEASE_OVERDRAFT_BYTES).await?;
         let key = format!("{LEASES}/{}", Uuid::new_v4());
-        self.bucket.write(&key, json.into()).await?;
+        self.write_protection(&key, json.into()).await
+    }
+
+    /// Writes a lease or a hold.
+    pub(crate) async fn write_protection(&self, key: &str, bytes: Bytes) -> Result<()> {
+        let reservation = self.quota.reserve(bytes.len() as u64, LEASE_OVERDRAFT_BYTES).await?;
+        self.bucket.write(key, bytes).await?;
         reservation.commit();
         Ok(())
     }
@@ -112,12 +121,24 @@ impl Collection {
         self.roots.extend(find_digests(text).filter(|digest| self.stored.contains(digest)));
     }
 
-    /// Deletes the blobs that are not marked, tagged or protected.
+    /// Like [`Self::mark`], for a part of a Job's record. Also keeps what is
+    /// [held](Repository::hold) for the Job.
+    pub fn mark_record(&mut self, job_uid: &str, text: &[u8]) {
+        self.mark(text);
+        self.holds.mark_record(job_uid, text);
+    }
+
+    /// Deletes the blobs that are not marked, tagged, held or protected.
     ///
     /// # Errors
     ///
-    /// Fails if the bucket does. Nothing is deleted unless every tag, root and lease was read.
+    /// Fails if the bucket does. No blob is deleted unless every tag, root and lease was read.
     pub async fn sweep(mut self) -> Result<()> {
+        let held = std::mem::take(&mut self.holds).release(&self.repository.bucket).await?;
+        if self.garbage.is_empty() {
+            return Ok(());
+        }
+        self.roots.extend(held);
         self.apply_roots().await?;
         while !self.garbage.is_empty() {
             let (count, deadline) = (self.garbage.len(), Instant::now() + SWEEP_DURATION);
@@ -198,7 +219,8 @@ async fn list_needed(repository: &Repository, root: Digest) -> Result<Vec<Digest
     Ok(needed)
 }
 
-fn find_digests(text: &[u8]) -> impl Iterator<Item = Digest> {
+/// Returns the digests that occur anywhere in `text`.
+pub fn find_digests(text: &[u8]) -> impl Iterator<Item = Digest> {
     const PREFIX: &str = "sha256:";
     memchr::memmem::find_iter(text, PREFIX).filter_map(move |start| {
         Digest::from_hex(std::str::from_utf8(text[start + PREFIX.len()..].get(..64)?).ok()?)

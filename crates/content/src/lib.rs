@@ -11,6 +11,7 @@ mod bucket;
 mod digest;
 mod error;
 mod garbage;
+mod hold;
 mod quota;
 mod repository;
 mod retry;
@@ -25,7 +26,7 @@ pub use blobs::{Blob, BlobStore, BlobStream, IDLE_TIMEOUT, Limits, stream_bytes,
 pub use bucket::{Bucket, Entry};
 pub use digest::{Digest, Hasher};
 pub use error::{Error, Result};
-pub use garbage::Collection;
+pub use garbage::{Collection, find_digests};
 pub use repository::Repository;
 pub use retry::RetryingStore;
 pub use root::{MAX_ROOT_BYTES, check_root, read_root};

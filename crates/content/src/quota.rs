@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{Bucket, Error, Limits, Result, bucket::BLOBS, garbage::LEASES};
+use crate::{Bucket, Error, Limits, Result, bucket::BLOBS, garbage::LEASES, hold::HOLDS};
 
 const MAX_LISTING_AGE: Duration = Duration::from_secs(60);
 /// The least that an object counts, since a small file still takes a block.
@@ -46,6 +46,7 @@ impl Quota {
             let before = self.usage.lock().stored;
             let mut entries = self.bucket.list(BLOBS).await?;
             entries.extend(self.bucket.list(LEASES).await?);
+            entries.extend(self.bucket.list(HOLDS).await?);
             let listed: u64 = entries.iter().map(|entry| entry.size.max(MIN_CHARGE_BYTES)).sum();
             // The listing may have missed the writes that ended meanwhile.
             let mut usage = self.usage.lock();

@@ -135,3 +135,19 @@ async fn only_a_blob_that_is_not_fresh_gets_a_lease() {
         assert_eq!(directory.path().join("leases").exists(), is_leased);
     }
 }
+
+#[tokio::test]
+async fn a_hold_ends_when_its_own_job_reports_the_root() {
+    let (directory, store) = open(None);
+    let [root, _] = put_root(&store, "a").await;
+    assert!(matches!(store.hold("../a", &root).await, Err(Error::Invalid(_))));
+    store.hold("own", &root).await.unwrap();
+    let now = backdate(&directory);
+    for (reporter, holds) in [("other", 1), ("own", 0)] {
+        let mut collection = store.start_collection(now).await.unwrap().unwrap();
+        collection.mark_record("own", b"");
+        collection.mark_record(reporter, root.to_string().as_bytes());
+        collection.sweep().await.unwrap();
+        assert_eq!(store.bucket.list("holds").await.unwrap().len(), holds);
+    }
+}

@@ -242,13 +242,13 @@ impl Archive {
         self.database.read(|db| inputs::read(db, job_uid, chunk))
     }
 
-    /// Passes the JSON of every manifest and attempt to `visit`, even if this version cannot decode
-    /// it. `namespace` selects by name and UID, which the records of runs lack. Fails while a
-    /// damaged copy may hold more.
+    /// Passes the JSON of every manifest and attempt to `visit` with its Job's UID, even if this
+    /// version cannot decode it. A missing manifest is empty. `namespace` selects by name and UID,
+    /// which the records of runs lack. Fails while a damaged copy may hold more.
     pub fn visit_documents(
         &self,
         namespace: Option<(&str, Option<&str>)>,
-        visit: impl FnMut(&[u8]),
+        visit: impl FnMut(&str, &[u8]),
     ) -> Result<()> {
         let visit = RefCell::new(visit);
         self.database

@@ -67,16 +67,19 @@ pub(crate) fn read_manifest(db: &Connection, id: i64) -> Result<Option<Vec<u8>>>
 pub(crate) fn visit_documents(
     db: &Connection,
     namespace: Option<(&str, Option<&str>)>,
-    visit: &mut dyn FnMut(&[u8]),
+    visit: &mut dyn FnMut(&str, &[u8]),
 ) -> Result<()> {
-    let sql = "SELECT id FROM jobs WHERE NOT removed
+    let sql = "SELECT id, uid FROM jobs WHERE NOT removed
         AND (?1 IS NULL OR (namespace = ?1 AND namespace_uid IS ?2))";
-    for id in db.query_all(sql, namespace.unzip(), |row| row.get::<_, i64>(0))? {
-        if let Some(manifest) = read_manifest(db, id)? {
-            visit(&zstd::decode_all(manifest.as_slice())?);
+    let jobs: Vec<(i64, String)> =
+        db.query_all(sql, namespace.unzip(), |row| Ok((row.get(0)?, row.get(1)?)))?;
+    for (id, uid) in jobs {
+        match read_manifest(db, id)? {
+            Some(manifest) => visit(&uid, &zstd::decode_all(manifest.as_slice())?),
+            None => visit(&uid, &[]),
         }
         db.query_all("SELECT attempt FROM attempts WHERE job = ?", [id], |row| {
-            visit(row.get_ref(0)?.as_bytes()?);
+            visit(&uid, row.get_ref(0)?.as_bytes()?);
             Ok(())
         })?;
     }

@@ -13,7 +13,7 @@ use super::{Content, LOCAL, find_namespace_uid, split_directory};
 use crate::{error::ApiResult, history::HistoryMode, storage::keys, strategy::KindStrategy};
 
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
-/// Lets nodes report the files that they stored before the server stopped.
+/// Lets interrupted uploads resume after the server was stopped.
 const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
 const PAGE_OBJECTS: usize = 500;
 /// An empty object whose age tells runs when the last of them collected garbage.
@@ -145,7 +145,8 @@ impl Content {
         let mark = move |archive: &Archive, mut collection: Collection| {
             let (namespace, uid) = split_directory(&directory);
             let owner = (namespace != SHARED_NAMESPACE).then_some((namespace, uid));
-            let visited = archive.visit_documents(owner, |text| collection.mark(text));
+            let visited =
+                archive.visit_documents(owner, |uid, text| collection.mark_record(uid, text));
             visited.map(|()| collection)
         };
         let archive = match (&self.history, &self.options.unserved_archive) {

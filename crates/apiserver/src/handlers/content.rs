@@ -76,6 +76,14 @@ pub(super) async fn route(
             let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
             let digests: List<Digest> = parse(&bytes)?;
             let items = repository.find_missing(&digests.items).await?;
+            if let Some(job_uid) = exchange.request.query.get_non_empty("holdFor") {
+                let [root] = digests.items.as_slice() else {
+                    return Err(Status::bad_request("holdFor needs exactly one root").into());
+                };
+                if items.is_empty() {
+                    repository.hold(job_uid, root).await?;
+                }
+            }
             build_json(StatusCode::OK, &List { items })
         }
         (Verb::Update, Some(digest)) if !is_tag => {

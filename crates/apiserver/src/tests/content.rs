@@ -7,6 +7,8 @@ use piecework_history::{Archive, Retention};
 use super::*;
 use crate::{ContentOptions, HistoryMode, codec::body::MAX_BODY_BYTES};
 
+const RECORD: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords/a";
+
 fn build_options(directory: &Bucket, mode: HistoryMode) -> ContentOptions {
     ContentOptions {
         directory: directory.clone(),
@@ -133,9 +135,8 @@ async fn a_job_needs_its_whole_upload_and_keeps_it_until_it_is_purged() {
     let all = [root, blobs.put_bytes("a".into()).await.unwrap()];
     server.post(JOBS, &build_job(root)).await.expect(201);
 
-    let content = server.api.registry.admission.content.get().unwrap();
-    let options = json!({"propagationPolicy": "Background"});
-    server.delete(&format!("{JOBS}/a"), Some(options)).await.expect(200);
+    let content = get_content(&server);
+    delete_job(&server).await;
     content.collect_garbage().await;
     let archive = server._dir.path().join("history");
     std::fs::rename(&archive, archive.with_extension("saved")).unwrap();
@@ -145,7 +146,7 @@ async fn a_job_needs_its_whole_upload_and_keeps_it_until_it_is_purged() {
 
     std::fs::remove_file(&archive).unwrap();
     std::fs::rename(archive.with_extension("saved"), &archive).unwrap();
-    server.delete("/apis/piecework.dev/v1/namespaces/default/jobrecords/a", None).await.expect(200);
+    server.delete(RECORD, None).await.expect(200);
     content.collect_garbage().await;
     assert_eq!(blobs.find_missing(&all).await.unwrap(), all);
 }
@@ -176,4 +177,57 @@ async fn servers_with_peers_store_nothing_without_a_bucket() {
     let error = connect(&server, "default").put_bytes("a".into()).await.unwrap_err();
     assert!(error.to_string().contains("--content-store"), "{error}");
     assert!(server.post(JOBS, &build_job(Digest::of(b""))).await.text.contains("--content-store"));
+}
+
+/// Stores a root and its blob, and makes them old by the server's clock.
+async fn put_old_root(server: &TestServer, blobs: &ApiBlobs, text: &'static str) -> [Digest; 2] {
+    *server.now.lock() = "2200-01-01T00:00:00Z".parse().unwrap();
+    [put_root(blobs, text).await, blobs.put_bytes(text.into()).await.unwrap()]
+}
+
+fn get_content(server: &TestServer) -> &crate::content::Content {
+    server.api.registry.admission.content.get().unwrap()
+}
+
+async fn delete_job(server: &TestServer) {
+    let options = json!({"propagationPolicy": "Background"});
+    server.delete(&format!("{JOBS}/a"), Some(options)).await.expect(200);
+}
+
+#[tokio::test]
+async fn unreported_files_stay_until_their_job_is_purged() {
+    let server = start().await;
+    let blobs = connect(&server, "default");
+    let files = put_old_root(&server, &blobs, "a").await;
+    let job = server.post(JOBS, &job("a")).await.expect(201);
+    let uid = job["metadata"]["uid"].as_str().unwrap();
+    blobs.hold(uid, &files[0]).await.unwrap();
+    assert!(blobs.hold(uid, &Digest::of(b"gone")).await.unwrap_err().is_transient());
+    delete_job(&server).await;
+    get_content(&server).collect_garbage().await;
+    assert!(blobs.find_missing(&files).await.unwrap().is_empty());
+
+    server.delete(RECORD, None).await.expect(200);
+    get_content(&server).collect_garbage().await;
+    assert_eq!(blobs.find_missing(&files).await.unwrap(), files);
+}
+
+#[tokio::test]
+async fn a_shared_image_stays_while_it_has_a_tag_or_a_user_in_any_namespace() {
+    let server = start().await;
+    let blobs = connect(&server, "kube-public");
+    let mut images = Vec::new();
+    for text in ["tagged", "of a Pod", "of a record", "unused"] {
+        images.push(put_old_root(&server, &blobs, text).await);
+    }
+    blobs.set_tag("sim:1", &images[0][0]).await.unwrap();
+    let name = |index: usize| format!("piecework.dev/imported/kube-public@{}", images[index][0]);
+    let (mut pod, mut job) = (pod("p"), job("a"));
+    pod["spec"]["containers"][0]["image"] = json!(name(1));
+    job["spec"]["template"]["spec"]["containers"][0]["image"] = json!(name(2));
+    server.post(PODS, &pod).await.expect(201);
+    server.post(JOBS, &job).await.expect(201);
+    delete_job(&server).await;
+    get_content(&server).collect_garbage().await;
+    assert_eq!(blobs.find_missing(&images.concat()).await.unwrap(), images[3]);
 }

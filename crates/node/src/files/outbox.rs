@@ -16,7 +16,9 @@ use piecework_runner::handover::{
 use piecework_snapshot::{Bundle, store_bundle};
 
 use super::{open_store, retry};
-use crate::{batch, context::Context, host::disk, limits::TRANSFER_RETRY_CAP};
+use crate::{
+    batch, context::Context, history::job_pod::find_job_uid, host::disk, limits::TRANSFER_RETRY_CAP,
+};
 
 /// Returns the root of an item's files if they are the last that were stored. `position` is its
 /// place in the batch, or else its container's restart count. Blocking.
@@ -63,7 +65,14 @@ pub(super) async fn store(context: &Context, pod: &Pod, outbox: File) -> Receipt
     let bundle = disk::run_blocking(move || Bundle::open(outbox)).await?;
     let bundle = Arc::new(bundle.map_err(|error| error.to_string())?);
     let blobs = open_store(context, pod);
-    let transfer = || store_bundle(Arc::clone(&bundle), &blobs);
+    let transfer = || async {
+        let stored = store_bundle(Arc::clone(&bundle), &blobs).await?;
+        // The report that names the root can be delayed for any length of time.
+        if let Some(job_uid) = find_job_uid(pod) {
+            blobs.hold(job_uid, &stored.root).await?;
+        }
+        Ok::<_, piecework_snapshot::Error>(stored)
+    };
     let stored = retry(context, pod, "store the collected files", transfer).await;
     stored.map(|stored| stored.root).map_err(|error| error.to_string())
 }
