@@ -144,6 +144,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
                 Plugin::ServiceAccount,
                 Plugin::TopologyLabels,
                 Plugin::ParentJob,
+                Plugin::BarePodUpload,
                 Plugin::Membership,
                 Plugin::LimitRanger,
                 Plugin::MountableSecrets,
@@ -329,6 +330,8 @@ pub(crate) enum Plugin {
     JobWebhook(&'static str),
     /// Checks the upload of the Job or Job template at this JSON pointer.
     Upload(&'static str),
+    /// Checks the upload of a Pod that has no controller.
+    BarePodUpload,
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
     /// Rejects a NetworkPolicy that a node cannot enforce.

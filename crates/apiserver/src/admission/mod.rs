@@ -312,6 +312,9 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
                 limit_ranges::check(review, object).await?
             }
             Plugin::JobWebhook(path) => job_webhooks::check(review, object, path)?,
+            Plugin::BarePodUpload if piecework_api::meta::controller(object).is_none() => {
+                Box::pin(uploads::check(review, object, "")).await?
+            }
             Plugin::Upload(path) => Box::pin(uploads::check(review, object, path)).await?,
             Plugin::Membership if review.old.is_none() => membership::check(review).await?,
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,

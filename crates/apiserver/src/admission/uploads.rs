@@ -1,4 +1,4 @@
-//! Rejects a Job or CronJob whose upload is not stored, or whose files could not be.
+//! Rejects a Job, CronJob or bare Pod whose upload is not stored, or whose files could not be.
 
 use piecework_api::files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION};
 use piecework_content::{Digest, Error};

@@ -2,14 +2,15 @@
 //!
 //! Nothing is removed from a repository unless all that can refer to it was read.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use jiff::SignedDuration;
 use piecework_api::{kinds, status::Status};
-use piecework_content::{Collection, Repository, Tag, api::SHARED_NAMESPACE};
+use piecework_content::{Collection, Repository, Tag, api::SHARED_NAMESPACE, find_digests};
 use piecework_history::Archive;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Content, LOCAL, find_namespace_uid, split_directory};
+use super::{Content, LOCAL, find_namespace_uid, get_namespace_uid, split_directory};
 use crate::{error::ApiResult, history::HistoryMode, storage::keys, strategy::KindStrategy};
 
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
@@ -18,6 +19,12 @@ const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
 const PAGE_OBJECTS: usize = 500;
 /// An empty object whose age tells runs when the last of them collected garbage.
 const STAMP: &str = "collected";
+/// Starts the name of the object that lists the digests in a temporary server's workloads.
+const REFERENCES_PREFIX: &str = "references.";
+/// Far less than the time for which admission protects an upload.
+const REFERENCES_INTERVAL: Duration = Duration::from_secs(60);
+/// An older list belongs to a run that was killed and never recovered, not to a suspended one.
+const REFERENCES_MAX_AGE: SignedDuration = SignedDuration::from_hours(30 * 24);
 
 impl Content {
     /// Collects garbage in the background until `self` is dropped.
@@ -34,6 +41,51 @@ impl Content {
                 let _ = timeout(COLLECTION_INTERVAL, requests.notified()).await;
             }
         });
+        if self.options.mode == HistoryMode::Temporary {
+            let content = Arc::downgrade(self);
+            tokio::spawn(async move {
+                loop {
+                    sleep(REFERENCES_INTERVAL).await;
+                    let Some(content) = content.upgrade() else { return };
+                    if let Err(error) = content.publish_references().await {
+                        tracing::warn!(%error, "failed to protect the files and images in use");
+                    }
+                }
+            });
+        }
+    }
+
+    /// Tells the other collectors of the data directory, which cannot read this temporary server's
+    /// objects, what they refer to.
+    pub(crate) async fn publish_references(&self) -> ApiResult<()> {
+        if self.own.list_children().await?.is_empty() {
+            return Ok(());
+        }
+        let mut digests = BTreeSet::new();
+        self.visit_objects(None, &mut |text| digests.extend(find_digests(text))).await?;
+        let lines: Vec<String> = digests.into_iter().map(String::from).collect();
+        let key = self.build_references_key().await?;
+        Ok(self.own.write(&key, lines.join("\n").into()).await?)
+    }
+
+    async fn build_references_key(&self) -> ApiResult<String> {
+        let cluster = get_namespace_uid(&self.storage, "kube-system").await?;
+        Ok(format!("{REFERENCES_PREFIX}{cluster}"))
+    }
+
+    async fn mark_published(&self, collection: &mut Collection) -> ApiResult<()> {
+        let local = self.options.directory.child(LOCAL);
+        for entry in local.list("").await? {
+            if !entry.name.starts_with(REFERENCES_PREFIX) {
+                continue;
+            }
+            if self.storage.now().duration_since(entry.modified) > REFERENCES_MAX_AGE {
+                local.delete(&entry.name).await?;
+            } else if let Some(text) = local.read(&entry.name).await? {
+                collection.mark(&text);
+            }
+        }
+        Ok(())
     }
 
     /// Starts a collection soon. An offline server is about to exit, and so collects at once.
@@ -51,6 +103,9 @@ impl Content {
             || self.own.list_children().await.unwrap_or_default().is_empty()
         {
             return;
+        }
+        if let Ok(key) = self.build_references_key().await {
+            let _ = self.own.delete(&key).await;
         }
         let last = self.own.find(STAMP).await.ok().flatten();
         let age = last.map(|stamp| self.storage.now().duration_since(stamp.modified));
@@ -104,19 +159,25 @@ impl Content {
         };
         // In this order, because a Job is recorded before it is removed.
         if !is_removed {
-            self.mark_objects(namespace, &mut collection).await?;
+            let scope = (namespace != SHARED_NAMESPACE).then_some(namespace);
+            self.visit_objects(scope, &mut |text| collection.mark(text)).await?;
+        }
+        if uid.is_none() {
+            self.mark_published(&mut collection).await?;
         }
         let collection = self.mark_records(directory.to_owned(), collection).await?;
         Ok(collection.sweep().await?)
     }
 
-    /// Marks what Pods and the objects that create them refer to.
-    async fn mark_objects(&self, namespace: &str, collection: &mut Collection) -> ApiResult<()> {
+    /// Passes the stored text of Pods, and of the objects that create them, to `visit`.
+    async fn visit_objects(
+        &self,
+        namespace: Option<&str>,
+        visit: &mut (dyn FnMut(&[u8]) + Send),
+    ) -> ApiResult<()> {
         let prefixes: Vec<String> = kinds::served_kinds()
             .filter(|kind| KindStrategy::for_kind(kind).has_submitter)
-            .map(|kind| {
-                keys::build_prefix(kind, (namespace != SHARED_NAMESPACE).then_some(namespace))
-            })
+            .map(|kind| keys::build_prefix(kind, namespace))
             .collect();
         // At one revision, because references pass from owners to the objects that they create.
         let (store, mut revision) = (&self.storage.store, None);
@@ -125,7 +186,7 @@ impl Content {
             loop {
                 let page = store.list(&prefix, start.as_deref(), PAGE_OBJECTS, revision).await?;
                 for entry in &page.entries {
-                    collection.mark(&entry.value);
+                    visit(&entry.value);
                 }
                 (start, revision) = (page.next, Some(page.revision));
                 if start.is_none() {

@@ -231,3 +231,25 @@ async fn a_shared_image_stays_while_it_has_a_tag_or_a_user_in_any_namespace() {
     get_content(&server).collect_garbage().await;
     assert_eq!(blobs.find_missing(&images.concat()).await.unwrap(), images[3]);
 }
+
+#[tokio::test]
+async fn the_upload_of_a_bare_pod_survives_other_runs_until_its_own_ends() {
+    let directory = Bucket::in_memory();
+    let run = start_with(build_options(&directory, HistoryMode::Temporary)).await;
+    let other = start_with(build_options(&directory, HistoryMode::Temporary)).await;
+    let (blobs, mut pod) = (connect(&run, "default"), pod("p"));
+    let root = put_root(&blobs, "a").await;
+    pod["metadata"]["annotations"] = json!({(UPLOAD_ANNOTATION): root.to_string()});
+    run.post(PODS, &pod).await.expect(403);
+    let upload = [root, blobs.put_bytes("a".into()).await.unwrap()];
+    run.post(PODS, &pod).await.expect(201);
+
+    get_content(&run).publish_references().await.unwrap();
+    let written = directory.list("local/default/blobs").await.unwrap()[0].modified;
+    *other.now.lock() = written + jiff::SignedDuration::from_hours(48);
+    get_content(&other).collect_garbage().await;
+    assert!(blobs.find_missing(&upload).await.unwrap().is_empty());
+    get_content(&run).close().await;
+    get_content(&other).collect_garbage().await;
+    assert_eq!(blobs.find_missing(&upload).await.unwrap(), upload);
+}
