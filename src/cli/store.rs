@@ -64,8 +64,8 @@ pub enum StoreCommand {
     /// first.
     #[command(after_help = super::help::examples::STORE_COPY)]
     Copy(CopyOptions),
-    /// Back up an embedded store, its CA, the Job history and the data directory's content store
-    /// to a file. The server can keep running.
+    /// Back up an embedded store, its CA, the Job history and the content store to a file. The
+    /// server can keep running.
     #[command(after_help = super::help::examples::STORE_BACKUP)]
     Backup(BackupOptions),
     /// Restore a backup into a new data directory.

@@ -41,7 +41,9 @@ const CA_FILES: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
 pub async fn execute(command: StoreCommand) -> anyhow::Result<()> {
     match command {
         StoreCommand::Copy(options) => copy_store(options).await,
-        StoreCommand::Backup(options) => backup(&options),
+        StoreCommand::Backup(options) => {
+            tokio::task::spawn_blocking(move || backup(&options)).await?
+        }
         StoreCommand::Restore(options) => restore(options),
     }
 }
@@ -149,16 +151,20 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
                 .with_context(|| format!("failed to read {}", path.display()))?,
         ));
     }
-    let mut records = Ok(None);
+    let (mut records, mut bucket) = (Ok(None), Ok(()));
     // The history is copied later, so it has the result of every item that the store counts.
     embedded::backup(&directory.join("store"), &options.file, &attachments, |file| {
         records = piecework_history::backup(&directory.join("history"), file);
+        bucket = content::backup_bucket(&directory, file);
         piecework_history::backup_content(&content, file).map_err(|error| {
             piecework_store::Error::Backend(format!("back up {}: {error}", content.display()))
         })
     })?;
     let records = records.with_context(|| {
         format!("saved the store and CA to {}, but not the history", options.file.display())
+    })?;
+    bucket.with_context(|| {
+        format!("saved {}, but without the files and images in the bucket", options.file.display())
     })?;
     let history = match records {
         None => "which has no history".to_owned(),
@@ -199,6 +205,7 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
                 .and_then(|()| {
                     history = piecework_history::restore(&options.file, &directory.join("history"))
                         .context("failed to restore the history")?;
+                    content::mark_restored(&directory)?;
                     restore_content()
                 })
                 .map_err(|error| piecework_store::Error::Backend(format!("{error:#}")))

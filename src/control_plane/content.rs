@@ -1,16 +1,24 @@
-//! Opens the content store and attaches it to an API server.
+//! Attaches the content store to an API server, and moves content to and from its bucket.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::Context;
 use piecework_apiserver::{ApiServer, ContentOptions, HistoryMode};
-use piecework_content::Bucket;
+use piecework_content::{Bucket, copy_repositories};
+use piecework_fs::private;
 use piecework_history::Archive;
 
-use super::history::HistoryConfig;
+use super::{history::HistoryConfig, read_cluster_uid};
 
 /// The content store's directory in a data directory.
 pub const DIRECTORY: &str = "content";
+/// Contains `s3://BUCKET/PREFIX/CLUSTER_UID` if the last server of a data directory had a bucket.
+const BUCKET_FILE: &str = "content-bucket";
+/// Exists from a restore until the server has a bucket's prefix to itself.
+const RESTORED_FILE: &str = "content-restored";
 
 /// The location and quota of the content store.
 #[derive(Debug, Clone)]
@@ -45,16 +53,25 @@ impl ContentConfig {
     /// # Errors
     ///
     /// Fails if the bucket's settings are invalid. One that does not respond is only logged, since
-    /// most Jobs run without it.
+    /// most Jobs run without it, unless the data directory was restored or has content to move.
     pub async fn attach(&self, apiserver: &ApiServer, has_peers: bool) -> anyhow::Result<()> {
         let bucket = match &self.location {
-            ContentLocation::DataDir => None,
+            ContentLocation::DataDir => {
+                if self.mode == HistoryMode::Server {
+                    let _ = fs::remove_file(self.data_dir.join(BUCKET_FILE));
+                }
+                None
+            }
             ContentLocation::Scratch(path) => Some(Bucket::directory(&path.join(DIRECTORY))),
             ContentLocation::Bucket(url) => {
                 let bucket = Bucket::open(url).context("--content-store")?;
                 if let Err(error) = bucket.list_children().await {
                     tracing::warn!(%error, "cannot read {url}; check the AWS_* variables");
                 }
+                let cluster = read_cluster_uid(apiserver).await?;
+                Box::pin(adopt_bucket(&self.data_dir, &bucket, url, &cluster))
+                    .await
+                    .with_context(|| format!("cannot use --content-store {url}"))?;
                 Some(bucket)
             }
         };
@@ -69,4 +86,69 @@ impl ContentConfig {
         };
         Ok(apiserver.set_content(options).await?)
     }
+}
+
+/// Moves the cluster's content from the data directory to the bucket at `url`, and records where
+/// it is for backups.
+async fn adopt_bucket(
+    data_dir: &Path,
+    bucket: &Bucket,
+    url: &str,
+    cluster: &str,
+) -> anyhow::Result<()> {
+    let (own, marker) = (bucket.child(cluster), data_dir.join(RESTORED_FILE));
+    if marker.try_exists()? {
+        anyhow::ensure!(
+            own.list_children().await?.is_empty(),
+            "it holds the content of the server that was backed up, and this restored server \
+             would delete whatever is newer than its backup; choose a new prefix, or remove {} if \
+             the old server is gone for good",
+            marker.display()
+        );
+        fs::remove_file(marker)?;
+    }
+    let (file, location) =
+        (data_dir.join(BUCKET_FILE), format!("{}/{cluster}", url.trim_end_matches('/')));
+    // A server must be able to restart on a full disk.
+    if private::read(&file)?.as_ref() != Some(&location) {
+        private::write(&file, &location)?;
+    }
+    let local = data_dir.join(DIRECTORY).join(cluster);
+    if local.try_exists()? {
+        tracing::info!("moving {} to {url}", local.display());
+        copy_repositories(&Bucket::directory(&local), &own)
+            .await
+            .with_context(|| format!("failed to move {} there", local.display()))?;
+        fs::remove_dir_all(local)?;
+    }
+    Ok(())
+}
+
+/// Keeps the server of a restored `data_dir` from sharing a bucket's prefix with its original.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be written.
+pub fn mark_restored(data_dir: &Path) -> anyhow::Result<()> {
+    let marker = data_dir.join(RESTORED_FILE);
+    private::write(&marker, "").with_context(|| format!("failed to write {}", marker.display()))
+}
+
+/// Adds what the server of `data_dir` keeps in a bucket, if it has one, to the backup `file`.
+/// Blocks, and needs the context of a runtime.
+///
+/// # Errors
+///
+/// Fails if the bucket cannot be read, or `file` and its directory cannot be written.
+pub fn backup_bucket(data_dir: &Path, file: &Path) -> anyhow::Result<()> {
+    let Some(url) = private::read(&data_dir.join(BUCKET_FILE))? else { return Ok(()) };
+    let staging = tempfile::tempdir_in(std::path::absolute(file)?.with_file_name(""))?;
+    // The bucket creates this for its owner only.
+    let copy = staging.path().join(DIRECTORY);
+    let cluster = url.rsplit('/').next().unwrap_or_default();
+    let (from, to) = (Bucket::open(&url)?, Bucket::directory(&copy).child(cluster));
+    tokio::runtime::Handle::current().block_on(copy_repositories(&from, &to)).with_context(
+        || format!("failed to copy {url}, which needs the server's AWS_* variables"),
+    )?;
+    Ok(piecework_history::backup_content(&copy, file)?)
 }

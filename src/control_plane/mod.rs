@@ -455,22 +455,19 @@ fn collect_reserved_names(
 /// Claims the data directory for this node and cluster. Must run before serving and before the
 /// controllers start.
 async fn claim_directory(config: &ControlPlaneConfig, apiserver: &ApiServer) -> anyhow::Result<()> {
-    // The UID of `kube-system` identifies the cluster, and survives backups and copies.
-    let namespaces = piecework_client::Api::<Namespace>::all(build_privileged_client(
-        apiserver,
-        "system:piecework:server",
-    ));
-    let cluster = namespaces
-        .get("kube-system")
-        .await
-        .context("failed to read the namespace kube-system")?
-        .metadata
-        .uid
-        .unwrap_or_default();
+    let cluster = read_cluster_uid(apiserver).await?;
     ownership::claim(
         &config.state_dir,
         &DataDirOwner { node: &config.node_name, cluster: &cluster, runtime: &config.runtime },
     )
+}
+
+/// The UID of `kube-system` identifies the cluster, and survives backups and copies.
+async fn read_cluster_uid(apiserver: &ApiServer) -> anyhow::Result<String> {
+    let client = build_privileged_client(apiserver, "system:piecework:server");
+    let namespace = piecework_client::Api::<Namespace>::all(client).get("kube-system").await;
+    let namespace = namespace.context("failed to read the namespace kube-system")?;
+    Ok(namespace.metadata.uid.unwrap_or_default())
 }
 
 async fn start_apiserver(

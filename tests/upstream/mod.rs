@@ -50,7 +50,7 @@ pub fn list_trials() -> Vec<Trial> {
     trials.extend(with_bucket.map(|trial| guard(trial, &[Bucket::REQUIREMENT])));
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
-    trials.push(shared_bucket::trial());
+    trials.extend(shared_bucket::list_trials());
     let requirements = [
         Requirement::Tool("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),
         Requirement::Program("etcd"),

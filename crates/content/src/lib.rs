@@ -8,6 +8,7 @@
 pub mod api;
 mod blobs;
 mod bucket;
+mod copy;
 mod digest;
 mod error;
 mod garbage;
@@ -24,6 +25,7 @@ mod tests;
 pub use api::ApiBlobs;
 pub use blobs::{Blob, BlobStore, BlobStream, IDLE_TIMEOUT, Limits, stream_bytes, stream_file};
 pub use bucket::{Bucket, Entry};
+pub use copy::copy_repositories;
 pub use digest::{Digest, Hasher};
 pub use error::{Error, Result};
 pub use garbage::{Collection, find_digests};

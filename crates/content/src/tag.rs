@@ -73,8 +73,12 @@ impl Repository {
                 "the namespace already has {MAX_TAGS} tags; remove some images"
             )));
         }
+        self.write_tag(tag).await
+    }
+
+    pub(crate) async fn write_tag(&self, tag: &Tag) -> Result<()> {
         let json = serde_json::to_vec(tag).map_err(std::io::Error::from)?;
-        self.bucket.write(&build_key(&id), json.into()).await
+        self.bucket.write(&build_key(&Tag::compute_id(&tag.name)), json.into()).await
     }
 
     /// Removes the tag with this ID, and returns whether it existed.

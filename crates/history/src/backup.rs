@@ -80,7 +80,7 @@ pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
 }
 
 /// Adds the content store in `root`, which may be in use, to the SQLite database `file`. Call it
-/// after everything that refers to content has been copied.
+/// after everything that refers to content has been copied. Files of an earlier call are kept.
 ///
 /// # Errors
 ///
@@ -91,7 +91,7 @@ pub fn backup_content(root: &Path, file: &Path) -> Result<()> {
     }
     let target = begin_table(file, CONTENT)?;
     // In this order, so that no tag is newer than the copy of the blobs.
-    for kind in ["tags", "blobs"] {
+    for kind in ["tags", "holds", "blobs"] {
         for entry in walkdir::WalkDir::new(root) {
             let entry = entry.map_err(io::Error::from)?;
             let path = entry.path();
@@ -158,11 +158,11 @@ pub fn is_standalone_backup(file: &Path) -> bool {
         .is_ok_and(|tables| tables == HISTORY)
 }
 
-/// Starts a transaction that creates a table of files.
+/// Starts a transaction that adds to a table of files.
 fn begin_table(file: &Path, table: &str) -> Result<Connection> {
     let target = Connection::open(file)?;
     target.execute_batch(&format!(
-        "BEGIN; CREATE TABLE {table} (name TEXT NOT NULL, chunk INTEGER NOT NULL,
+        "BEGIN; CREATE TABLE IF NOT EXISTS {table} (name TEXT NOT NULL, chunk INTEGER NOT NULL,
             data BLOB NOT NULL, PRIMARY KEY (name, chunk))"
     ))?;
     Ok(target)
@@ -176,7 +176,8 @@ fn add_file(target: &Connection, table: &str, name: &str, mut content: impl Read
     for chunk in 0_i64.. {
         let mut data = Vec::new();
         let length = content.by_ref().take(CHUNK_BYTES).read_to_end(&mut data)?;
-        target.execute(&format!("INSERT INTO {table} VALUES (?, ?, ?)"), (name, chunk, data))?;
+        let sql = format!("INSERT OR IGNORE INTO {table} VALUES (?, ?, ?)");
+        target.execute(&sql, (name, chunk, data))?;
         if (length as u64) < CHUNK_BYTES {
             break;
         }
