@@ -30,6 +30,8 @@ pub struct Repository {
     uploads: Arc<Semaphore>,
     /// Held while a root, which can be large, is in memory.
     root_check: Arc<Mutex<()>>,
+    /// Held from counting the tags until a new one is written.
+    pub(crate) tag_write: Arc<Mutex<()>>,
     sources: Vec<Bucket>,
     fresh_since: Timestamp,
 }
@@ -42,6 +44,7 @@ impl Repository {
             bucket,
             uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
             root_check: Arc::default(),
+            tag_write: Arc::default(),
             sources: Vec::new(),
             fresh_since: Timestamp::MAX,
         }
@@ -87,7 +90,7 @@ impl Repository {
 #[async_trait]
 impl BlobStore for Repository {
     async fn find_missing(&self, digests: &[Digest]) -> Result<Vec<Digest>> {
-        let mut written = BTreeMap::new();
+        let mut written = BTreeMap::<Digest, Timestamp>::new();
         for entry in self.bucket.find_blobs(digests).await? {
             written.extend(Digest::from_hex(&entry.name).map(|digest| (digest, entry.modified)));
         }

@@ -50,7 +50,9 @@ impl Repository {
         let key = build_key(id);
         let Some(bytes) = self.bucket.read(&key).await? else { return Ok(None) };
         serde_json::from_slice(&bytes).map_err(|error| {
-            Error::Unavailable(format!("{key} in the content store is damaged: {error}"))
+            Error::Unavailable(format!(
+                "{key} in the content store is damaged ({error}); remove it"
+            ))
         })
     }
 
@@ -64,10 +66,16 @@ impl Repository {
             )));
         }
         self.check_root(&tag.root).await?;
-        let id = Tag::compute_id(&tag.name);
-        if let Ok(Some(old)) = self.get_tag(&id).await {
+        let _turn = self.tag_write.lock().await;
+        if let Some(bytes) = self.bucket.read(&build_key(&Tag::compute_id(&tag.name))).await? {
             // Protects the old root for a Job that has resolved the tag but does not exist yet.
-            let _ = self.check_root(&old.root).await;
+            // Damage does not keep a tag from being replaced.
+            if let Ok(old) = serde_json::from_slice::<Tag>(&bytes)
+                && let Err(error) = self.check_root(&old.root).await
+                && error.is_transient()
+            {
+                return Err(error);
+            }
         } else if self.bucket.list(TAGS).await?.len() >= MAX_TAGS {
             return Err(Error::Full(format!(
                 "the namespace already has {MAX_TAGS} tags; remove some images"

@@ -151,3 +151,18 @@ async fn a_hold_ends_when_its_own_job_reports_the_root() {
         assert_eq!(store.bucket.list("holds").await.unwrap().len(), holds);
     }
 }
+
+#[tokio::test]
+async fn concurrent_tags_respect_the_limit_and_a_damaged_one_can_be_replaced() {
+    let (directory, store) = open(None);
+    let ([root, _], tags) = (put_root(&store, "a").await, directory.path().join("tags"));
+    fs::create_dir(&tags).unwrap();
+    for number in 1..1000 {
+        fs::write(tags.join(Tag::compute_id(&number.to_string()).hex()), "damaged").unwrap();
+    }
+    let [first, second, damaged] =
+        ["a", "b", "1"].map(|name| Tag { name: name.into(), root, created: Timestamp::UNIX_EPOCH });
+    let (first, second) = futures::join!(store.set_tag(&first), store.set_tag(&second));
+    assert_ne!(first.is_ok(), second.is_ok());
+    store.set_tag(&damaged).await.unwrap();
+}
