@@ -17,13 +17,14 @@ use crate::{
 
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
 pub async fn prefetch(context: &Context, pod: &Pod) {
-    let message =
+    let (message, by_pressure) =
         match retry(context, pod, "fetch the upload", || check_and_fetch(context, pod)).await {
             Ok(None) => return,
-            Ok(Some(excess)) => excess,
-            Err(error) => describe(context, &error),
+            Ok(Some(excess)) => (excess, false),
+            // Another node may have room, so the item keeps its retries.
+            Err(error) => (describe(context, &error), matches!(error, Error::Write(..))),
         };
-    let eviction = PodEviction { message, by_pressure: false };
+    let eviction = PodEviction { message, by_pressure };
     context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
     std::future::pending().await
 }

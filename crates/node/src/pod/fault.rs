@@ -39,7 +39,7 @@ pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
     let error = exit.start_error.as_deref().unwrap_or(text);
     let (reason, message) = match (exit.fault, cause) {
         (Some(NodeFault::DiskFull), _) | (_, ExitCause::DiskFull) => {
-            ("DiskFull", format!("The command needs space in the node's data directory: {error}"))
+            ("DiskFull", format!("The command needs disk space on the node: {error}"))
         }
         (Some(NodeFault::OutputLost), _) => {
             ("DiskFull", "Output was lost because the node's disk is full or failing".to_owned())
