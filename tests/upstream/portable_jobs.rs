@@ -61,20 +61,23 @@ const NAMES_A_MISSING_SHELL: &str = r#"
 "#;
 
 const REPORTS_A_ROTATED_LOG: &str = r#"
-    script='echo " "; sleep 5; head -c 11000000 /dev/zero; touch /full
-        until [ -e /end ]; do sleep 1; done'
-    exits 0 piecework submit --name big --image busybox -- sh -c "$script"
-    kubectl create job unmarked --image busybox --dry-run=client -o json -- sh -c "$script" |
-        sed 's/"image":/"imagePullPolicy": "Never", &/' | kubectl create -f -
-    for name in big unmarked; do
-        exits 0 bash -c 'until kubectl exec $0 -- test -e /full &&
-            kubectl logs $0 --limit-bytes=1 > first && ! grep -q " " first
-            do sleep 1; done' job/$name
-        kubectl exec job/$name -- touch /end || true
-        exits 0 piecework wait job/$name
-        exits 1 piecework results $name
-        grep truncated err
+    script='echo " "; until [ -e /go ]; do sleep 1; done
+        yes $(seq -s: 99) | head -c 11000000; touch /full; until [ -e /end ]; do sleep 1; done'
+    piecework submit --name big --image busybox -- sh -c "$script"
+    : > out
+    attach 1 unmarked --env PATH=/none -- /bin/sh -c "PATH=/bin:/usr/bin; $script" &
+    timeout 90 sh -c 'until [ -s out ] && kubectl exec job/big -- touch /go; do sleep 1; done'
+    kubectl exec job/unmarked -- /bin/touch /go
+    for job in job/big job/unmarked; do
+        timeout 90 sh -c 'until kubectl exec $0 -- /bin/ls /full &&
+            kubectl logs $0 --limit-bytes=1 > first && ! grep -q " " first; do sleep 1; done' $job
+        kubectl exec $job -- /bin/touch /end || true
     done
+    wait $!
+    grep 'is truncated' err
+    exits 0 piecework wait job/big
+    exits 1 piecework results big
+    grep 'is truncated' err
 "#;
 
 const RUNS_WITHOUT_A_SHELL: &str = r#"
@@ -85,7 +88,8 @@ const RUNS_WITHOUT_A_SHELL: &str = r#"
 "#;
 
 const FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER: &str = r#"
-    attach 1 stopped --env PATH=/none -- /bin/sh -c 'trap "exit 0" TERM; echo up; /bin/sleep 999 & wait' &
+    attach 1 stopped --env PATH=/none -- \
+        /bin/sh -c 'trap "exit 0" TERM; echo up; /bin/sleep 999 & wait' &
     timeout 90 sh -c 'until kubectl logs -l job-name=stopped | grep -q up; do sleep 1; done'
     kubectl delete pods -l job-name=stopped
     wait $!

@@ -80,6 +80,9 @@ pub const SHELL_PROBE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often it asks.
 pub const SHELL_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
+/// Less output does not fill a kubelet's log file of 10 MiB, even as empty lines with timestamps.
+pub const MIN_ROTATED_OUTPUT_BYTES: usize = 200 << 10;
+
 /// The most input ConfigMaps of a Job on Kubernetes, where every Pod mounts all of them.
 pub const MAX_LAUNCHER_CHUNKS: usize = 64;
 

@@ -38,7 +38,7 @@ pub fn explain_unplaced_member(job: &Job, pod: &Pod) -> Option<String> {
     (uses_gang(job) && job_spec(job).scheduling.is_none()).then(|| {
         format!(
             "the gang is incomplete, and members that have started hold their resources while they \
-             wait; free some capacity, or `piecework cancel {}` and ask for fewer or smaller members",
+             wait; free some capacity, or `piecework cancel {}` and ask for less",
             job.name_any()
         )
     })

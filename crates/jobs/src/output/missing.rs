@@ -31,10 +31,6 @@ pub fn describe_gap(gap: Gap) -> &'static str {
         Gap::Rotated | Gap::Truncated => {
             "is truncated: its node deleted older lines to save disk space"
         }
-        Gap::Unverified => {
-            "may be truncated: Kubernetes does not say whether it has rotated the log; submit a \
-             command in an image with `sh`, or print a line as soon as the program starts"
-        }
         Gap::Unreported => "was not reported by its node",
         Gap::Dropped => "was dropped by history retention",
         Gap::Lost => "was lost to a full disk or a damaged file",

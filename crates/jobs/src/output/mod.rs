@@ -13,6 +13,5 @@ pub mod readers;
 pub mod sources;
 mod spool;
 pub mod stream;
-mod unmarked_log;
 
 pub use spool::list_spool_directories;

@@ -21,8 +21,10 @@ use piecework_client::{
 };
 use piecework_logs::{RecordSplitter, Stream, TextDecoder, TextOptions};
 
-use super::unmarked_log::UnmarkedLog;
-use crate::{history::HistoryClient, limits::MAX_LOG_LINE_BYTES};
+use crate::{
+    history::HistoryClient,
+    limits::{MAX_LOG_LINE_BYTES, MIN_ROTATED_OUTPUT_BYTES},
+};
 
 /// The output of one attempt. Stop reading at the first error.
 pub type OutputStream = BoxStream<'static, Result<Chunk, Failure>>;
@@ -36,14 +38,12 @@ pub enum Chunk {
     Gap(Gap),
 }
 
-/// Why output is missing. All but the first two mirror the archive's [`OutputState`] and come
-/// first, except that `Lost` comes last in a live log.
+/// Why output is missing. All but `Rotated` mirror the archive's [`OutputState`] and come first,
+/// except that `Lost` comes last in a live log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
     /// The node deleted this part of the log before it was read.
     Rotated,
-    /// A kubelet may have done so. It comes last.
-    Unverified,
     Truncated,
     Unreported,
     Dropped,
@@ -80,17 +80,18 @@ pub async fn open_live(
     is_previous: bool,
     options: ReadOptions,
 ) -> Result<OutputStream, Failure> {
-    #[allow(clippy::disallowed_methods)] // It matters only for the log of a real kubelet.
-    let opened_at = Timestamp::now();
     let (output, is_cri) = request_log(client, namespace, attempt, is_previous, options).await?;
     if !attempt.marks_log_start || attempt.reason == "StartError" {
-        if is_cri || !options.separate_streams || attempt.failed {
+        if is_cri || !options.separate_streams || !options.follow {
             return Ok(output);
         }
         let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
-        return Ok(
-            UnmarkedLog { client, namespace, attempt, is_previous, opened_at }.verify(output)
-        );
+        let reopen = async move {
+            let options = ReadOptions { follow: false, ..options };
+            let log = request_log(&client, &namespace, &attempt, is_previous, options).await;
+            log.map(|(output, _)| output)
+        };
+        return Ok(detect_shrinking(output, stream::once(reopen).try_flatten().boxed()));
     }
     let (start, rest) = split_log_start(output).await?;
     let is_rotated = match start {
@@ -121,6 +122,33 @@ pub async fn open_live(
         })
     });
     Ok(rest.chain(verdict).boxed())
+}
+
+/// Ends a followed log with a gap if it is shorter when it is read `again`, which proves a rotation.
+fn detect_shrinking(followed: OutputStream, again: OutputStream) -> OutputStream {
+    fn measure(chunk: &Chunk) -> usize {
+        if let Chunk::Data(_, bytes) = chunk { bytes.len() } else { 0 }
+    }
+    stream::try_unfold(Some((followed, again, 0_usize)), |state| async move {
+        let Some((mut followed, mut again, mut size)) = state else {
+            return Ok::<_, Failure>(None);
+        };
+        if let Some(chunk) = followed.try_next().await? {
+            size += measure(&chunk);
+            return Ok(Some((chunk, Some((followed, again, size)))));
+        }
+        if size < MIN_ROTATED_OUTPUT_BYTES {
+            return Ok(None);
+        }
+        let mut kept = 0;
+        while let Some(chunk) = again.next().await {
+            // A TTL may have removed the Pod, which says nothing about its log.
+            let Ok(chunk) = chunk else { return Ok(None) };
+            kept += measure(&chunk);
+        }
+        Ok((kept < size).then_some((Chunk::Gap(Gap::Rotated), None)))
+    })
+    .boxed()
 }
 
 /// Whether a log begins with the line [`LOG_START`].
@@ -154,7 +182,7 @@ async fn split_log_start(output: OutputStream) -> Result<(LogStart, OutputStream
 }
 
 /// Returns a log, and whether it came in the CRI format, in which a piecework node marks gaps.
-pub(super) async fn request_log(
+async fn request_log(
     client: &ApiClient,
     namespace: &str,
     attempt: &Attempt,
@@ -406,6 +434,19 @@ mod tests {
         let options = ReadOptions { follow: true, ..ReadOptions::default() };
         let mut output = open_live(&client, "default", &attempt, false, options).await.unwrap();
         assert!(output.try_next().await.is_err());
+    }
+
+    #[tokio::test]
+    async fn an_unmarked_log_has_a_gap_only_if_it_has_shrunk() {
+        let open = |size: usize| -> OutputStream {
+            stream::iter([Ok(Chunk::Data(Stream::Stdout, vec![0; size]))]).boxed()
+        };
+        let large = MIN_ROTATED_OUTPUT_BYTES;
+        for (followed, kept, has_gap) in [(0, 0, false), (large, large, false), (large, 9, true)] {
+            let output = detect_shrinking(open(followed), open(kept));
+            let chunks: Vec<Chunk> = output.try_collect().await.unwrap();
+            assert_eq!(chunks.contains(&Chunk::Gap(Gap::Rotated)), has_gap, "{followed} {kept}");
+        }
     }
 
     #[tokio::test]

@@ -13,13 +13,14 @@ use piecework_api::{
     history::Attempt,
     index_set::Position,
     items::{InputChunk, ItemIndexes},
+    launcher::marks_log_start,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_logs::Stream;
 
 use self::attempts::{AttemptCursor, FoundAttempt};
 use crate::{
-    access::{job_spec, job_status, pod_spec},
+    access::{job_spec, job_status, main_container, pod_spec},
     batch::decode,
     build::portability::MERGED_STREAMS_NOTE,
     fields::{find_inputs, uses_batches},
@@ -122,6 +123,12 @@ impl<'a> ResultReader<'a> {
         }
         if !source.has_history() {
             client.report(MERGED_STREAMS_NOTE);
+            if !marks_log_start(main_container(&job)) {
+                client.report(
+                    "Warning: this Job does not mark the start of its logs, so a log that its \
+                     node has rotated looks whole",
+                );
+            }
         }
         if let [first, _, ..] = &pod_spec(&job).containers[..] {
             client.report(&format!("Using the output of the first container, {:?}.", first.name));
