@@ -11,7 +11,7 @@ use piecework_client::{
 use serde_json::{Value, json};
 
 use crate::{
-    access::{main_container_mut, pod_spec},
+    access::{main_container_mut, pod_spec, pod_spec_mut},
     batch::{decode, jobs_path},
     fields::encode,
     limits::{SHELL_PROBE_INTERVAL, SHELL_PROBE_TIMEOUT},
@@ -25,6 +25,7 @@ pub(super) async fn lacks_shell(client: &ApiClient, job: &Job) -> bool {
     let Ok(probe) = build_probe(job.clone()) else { return false };
     // Creating the real Job reports what is wrong.
     let Ok(created) = client.post(&path, &probe).await else { return false };
+    client.report("checking whether the image has `sh`");
     let name = created["metadata"]["name"].as_str().unwrap_or_default();
     let pod =
         tokio::time::timeout(SHELL_PROBE_TIMEOUT, wait_for_pod(client, &namespace, name)).await;
@@ -35,6 +36,7 @@ pub(super) async fn lacks_shell(client: &ApiClient, job: &Job) -> bool {
 
 /// Returns a Job whose launcher has an empty script. It removes itself if this process is killed.
 fn build_probe(mut job: Job) -> Result<Value, Failure> {
+    pod_spec_mut(&mut job).init_containers = None;
     let container = main_container_mut(&mut job);
     if let Some([_, _, script, ..]) = container.command.as_deref_mut() {
         script.clear();
