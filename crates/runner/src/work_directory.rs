@@ -8,6 +8,7 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use piecework_fs::remove_own_tree;
@@ -15,7 +16,7 @@ use piecework_runtime::full_disk;
 use piecework_snapshot::{Bundle, Matches, Patterns, Stamp};
 use rustix::{
     process::geteuid,
-    time::{ClockId, clock_getres},
+    time::{ClockId, clock_gettime},
 };
 use walkdir::{DirEntry, WalkDir};
 
@@ -88,10 +89,7 @@ impl<'a> WorkDirectory<'a> {
                 }
             }
             if self.pristine.len() > kept {
-                // A change within the same tick of the clock could go unnoticed.
-                let tick = clock_getres(ClockId::RealtimeCoarse);
-                #[allow(clippy::disallowed_methods)] // No event announces the tick.
-                std::thread::sleep(tick.try_into().unwrap_or_default());
+                wait_for_next_tick();
             }
         }
         for directory in self.patterns.list_parents() {
@@ -198,6 +196,20 @@ impl<'a> WorkDirectory<'a> {
                 Err(_) => Some(Path::new("..").join(entry.path().strip_prefix(self.parent).ok()?)),
             }
         })
+    }
+}
+
+/// Waits until a change gets a later ctime than all earlier ones. File times come from the coarse
+/// clock, which can lag by more than its resolution.
+fn wait_for_next_tick() {
+    let read = |clock: ClockId| {
+        let now = clock_gettime(clock);
+        (now.tv_sec, now.tv_nsec)
+    };
+    let start = read(ClockId::Monotonic);
+    while read(ClockId::MonotonicCoarse) <= start {
+        #[allow(clippy::disallowed_methods)] // No event announces the tick.
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 
