@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use ignore::gitignore::{Gitignore, GitignoreBuilder, gitconfig_excludes_path};
 use rustix::fs::{FileType, fstat};
 
 use crate::{Error, Result, Selection, Stamp, format::stays_inside, selection::Decision};
@@ -75,7 +75,14 @@ enum Scope {
 
 impl Scope {
     fn read(directory: &Path) -> Result<Self> {
-        let rules = [read_rules(directory, IGNORE_FILE)?, read_rules(directory, ".gitignore")?];
+        let mut git_files = Vec::new();
+        if directory.join(".git").exists() {
+            git_files.extend(gitconfig_excludes_path());
+            git_files.push(".git/info/exclude".into());
+        }
+        git_files.push(".gitignore".into());
+        let rules =
+            [read_rules(directory, &[IGNORE_FILE.into()])?, read_rules(directory, &git_files)?];
         Ok(Self::Rules(Box::new(rules)))
     }
 }
@@ -84,24 +91,27 @@ fn is_environment(directory: &Path) -> bool {
     ENVIRONMENT_MARKERS.iter().any(|name| directory.join(name).exists())
 }
 
-fn read_rules(directory: &Path, name: &str) -> Result<Gitignore> {
-    let path = directory.join(name);
-    // Overlooking a broken link would upload what its target excludes.
-    let is_broken = name == IGNORE_FILE && path.is_symlink() && !path.exists();
-    if !path.is_file() && !is_broken {
-        return Ok(Gitignore::empty());
-    }
-    let bytes = fs::read(&path).map_err(|error| Error::read(&path, error))?;
+/// Reads the ignore files that apply to `directory`. Later ones take precedence.
+fn read_rules(directory: &Path, files: &[PathBuf]) -> Result<Gitignore> {
     let mut builder = GitignoreBuilder::new(directory);
-    for line in String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines() {
-        // For git, a malformed pattern matches nothing.
-        if let Err(error) = builder.add_line(None, &escape_braces(line))
-            && name == IGNORE_FILE
-        {
-            return Err(Error::read(&path, io::Error::other(error)));
+    for path in files.iter().map(|file| directory.join(file)) {
+        let is_strict = path.ends_with(IGNORE_FILE);
+        // Overlooking a broken link would upload what its target excludes.
+        let is_broken = is_strict && path.is_symlink() && !path.exists();
+        if !path.is_file() && !is_broken {
+            continue;
+        }
+        let bytes = fs::read(&path).map_err(|error| Error::read(&path, error))?;
+        for line in String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').lines() {
+            // For git, a malformed pattern matches nothing.
+            if let Err(error) = builder.add_line(None, &escape_braces(line))
+                && is_strict
+            {
+                return Err(Error::read(&path, io::Error::other(error)));
+            }
         }
     }
-    builder.build().map_err(|error| Error::read(&path, io::Error::other(error)))
+    builder.build().map_err(|error| Error::read(directory, io::Error::other(error)))
 }
 
 /// Git takes braces literally, whereas the `ignore` crate reads them as alternatives.
@@ -160,7 +170,7 @@ impl Scanner<'_> {
                 Some(Scope::Rules(_)) if !is_ignored => Scope::read(&absolute)?,
                 Some(Scope::Forced) => Scope::Forced,
                 _ if self.apply_rules(0, &absolute, true) == Some(true) => Scope::Forced,
-                _ => Scope::WithoutGit(Box::new(read_rules(&absolute, IGNORE_FILE)?)),
+                _ => Scope::WithoutGit(Box::new(read_rules(&absolute, &[IGNORE_FILE.into()])?)),
             };
             self.scopes.push(scope);
         } else if stamp.file_type() == FileType::Symlink {

@@ -161,6 +161,16 @@ fn ignore_files_apply_unless_a_path_is_named() {
 }
 
 #[test]
+fn private_excludes_of_a_repository_rank_below_gitignore() {
+    let tree = create_tree(".git/info/exclude sub/own.token sub/test.token");
+    let root = tree.path().canonicalize().unwrap();
+    fs::write(root.join(".git/info/exclude"), "*.token").unwrap();
+    fs::write(root.join(".gitignore"), "!test.token").unwrap();
+    let found = scan(&root.join("sub"), &BTreeSet::new()).unwrap();
+    assert_eq!(list_files(&found.selection), "test.token");
+}
+
+#[test]
 fn reports_special_files_and_links_that_leave() {
     let tree = create_tree("a/file");
     let root = tree.path().canonicalize().unwrap();
