@@ -172,7 +172,7 @@ fn may_be_pinned(data_dir: &Path, digest: &str) -> bool {
     if is_pinned || !history.exists() {
         return is_pinned;
     }
-    let visited = Archive::open(history, Default::default()).visit_documents(None, |text| {
+    let visited = Archive::open(history, Default::default()).visit_documents(None, |_, text| {
         is_pinned = is_pinned || String::from_utf8_lossy(text).contains(digest);
     });
     is_pinned || visited.is_err()
