@@ -6,6 +6,8 @@ use piecework_api::{
     status::Status,
 };
 
+use crate::{Argument, Remedy};
+
 /// Something that keeps an object from being created or its Pods from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Blocker {
@@ -16,6 +18,8 @@ pub struct Blocker {
     pub field: String,
     /// Describes the cause without naming the blocked object.
     pub message: String,
+    /// Replaces the usual remedy of the cause.
+    pub remedy: Option<Box<Remedy>>,
 }
 
 /// The class of a [`Blocker`], with the data needed to remove it.
@@ -97,7 +101,19 @@ pub enum Cause {
 impl Blocker {
     /// Creates a blocker from its parts.
     pub fn new(cause: Cause, field: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { cause, field: field.into(), message: message.into() }
+        Self { cause, field: field.into(), message: message.into(), remedy: None }
+    }
+
+    /// Sets the advice, and the arguments that the report adds to its command line.
+    #[must_use]
+    pub fn with_remedy(
+        mut self,
+        help: impl Into<String>,
+        arguments: impl IntoIterator<Item = Argument>,
+    ) -> Self {
+        let arguments = Vec::from_iter(arguments);
+        self.remedy = Some(Box::new(Remedy { help: help.into(), arguments }));
+        self
     }
 
     /// Creates the blocker for a reference to an object that does not exist.
@@ -122,6 +138,9 @@ impl Blocker {
 
     /// Says how a user of `piecework run` can remove the blocker.
     pub fn suggest_remedy(&self) -> String {
+        if let Some(remedy) = &self.remedy {
+            return remedy.help.clone();
+        }
         match &self.cause {
             Cause::UnsupportedKind => "remove the object, or skip it with --adapt".into(),
             Cause::Misspelled { suggestion: Some(name) } => format!("did you mean {name:?}?"),

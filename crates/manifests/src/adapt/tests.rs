@@ -17,7 +17,7 @@ fn get_pod(document: &Document) -> &Value {
 }
 
 fn adapt_first(documents: &mut Vec<Document>, cause: Cause) -> Vec<String> {
-    let blocker = Blocker { cause, field: String::new(), message: String::new() };
+    let blocker = Blocker::new(cause, "", "");
     adapt(documents, &[Finding { document: 0, blocker }], "default")
 }
 
