@@ -9,10 +9,10 @@ use piecework_harness::host_test;
 
 use super::cases::{Case, assert_blocked, assert_prints};
 
-const NEEDS_SECRET: &str = "envFrom: [{secretRef: {name: made}}]";
+pub const NEEDS_SECRET: &str = "envFrom: [{secretRef: {name: made}}]";
 
 /// Lets the ServiceAccount `maker` create Secrets.
-const MAKER: &str = "---
+pub const MAKER: &str = "---
 {apiVersion: v1, kind: ServiceAccount, metadata: {name: maker}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -23,7 +23,7 @@ subjects: [{kind: ServiceAccount, name: maker, namespace: default}]
 ";
 
 /// Builds a workload from extra fields of its spec, Pod and container, one per line.
-fn build(kind: &str, name: &str, [spec, pod, container]: [&str; 3]) -> String {
+pub fn build(kind: &str, name: &str, [spec, pod, container]: [&str; 3]) -> String {
     let (group, policy, own) = match kind {
         "Job" => ("batch", "Never", "backoffLimit: 0".to_owned()),
         _ => ("apps", "Always", format!("selector: {{matchLabels: {{app: {name}}}}}")),
@@ -52,7 +52,7 @@ spec:
     )
 }
 
-fn check(parts: &[&str], expected: &[&str]) {
+pub fn check(parts: &[&str], expected: &[&str]) {
     assert_blocked(&Case::new(&parts.concat()).invoke("--check"), expected);
 }
 

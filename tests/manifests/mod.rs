@@ -9,4 +9,5 @@ mod inputs;
 mod kinds;
 mod network_policy;
 mod stateful_sets;
+mod verdict;
 mod workload_commands;

@@ -27,6 +27,8 @@ pub struct Blocker {
 pub enum Cause {
     /// The API does not serve the object's kind.
     UnsupportedKind,
+    /// The same for an object that may be work, and is therefore only skipped on request.
+    UnsupportedWork,
     /// The kind or a field is unknown and is probably misspelled.
     Misspelled {
         /// The most similar valid name.
@@ -144,6 +146,7 @@ impl Blocker {
         match &self.cause {
             Cause::UnsupportedKind => "remove the object, or skip it with --adapt".into(),
             Cause::Misspelled { suggestion: Some(name) } => format!("did you mean {name:?}?"),
+            Cause::UnsupportedWork => "rewrite it as a batch/v1 Job".into(),
             Cause::Misspelled { suggestion: None } => "check its indentation, or remove it".into(),
             Cause::Rejected => suggest_correction(&self.message).into(),
             Cause::UnusableVolume { name } => {

@@ -14,6 +14,7 @@ pub mod document;
 pub mod error;
 mod fields;
 mod finding;
+mod foreign;
 pub mod gpus;
 pub mod json;
 pub mod limits;

@@ -6,13 +6,14 @@ use piecework_api::{
     messages::rejection::RejectionReason,
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, discovery::Resources};
-use piecework_explain::{Blocker, Cause, spelling};
+use piecework_explain::{Argument, Blocker, Cause, spelling};
 use piecework_jobs::fields::is_job;
 use serde_json::Value;
 
 use crate::{
     apply::{apply_one, remove_resource_version},
     document::Document,
+    foreign::may_be_work,
 };
 
 /// Sends objects to a server in the way that `run` does.
@@ -103,6 +104,13 @@ fn describe_kind(document: &Document) -> Blocker {
         .unwrap_or_else(|| (format!("the server has no kind {kind} in {version}"), None));
     match suggestion.map(str::to_owned) {
         suggestion @ Some(_) => Blocker::new(Cause::Misspelled { suggestion }, "kind", message),
+        None if may_be_work(&document.object) => {
+            let title = document.title();
+            let message = format!("its work cannot run here: {message}");
+            let blocker = Blocker::new(Cause::UnsupportedWork, "kind", message);
+            let help = format!("{}, or leave it out with --skip {title}", blocker.suggest_remedy());
+            blocker.with_remedy(help, [Argument::Value("--skip", title)])
+        }
         // The work itself cannot be skipped.
         None if matches!(kind, "Job" | "CronJob") => {
             Blocker::new(Cause::Rejected, "apiVersion", message)

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::{
     document::Document,
+    foreign::is_tool_configuration,
     origin::{Location, Origin},
 };
 
@@ -24,11 +25,17 @@ pub struct ParsedFile {
 pub struct ParseError {
     pub location: Location,
     pub message: String,
+    /// Set if the document is not meant to be an object.
+    pub is_tool_configuration: bool,
 }
 
 impl ParseError {
     fn new(file: &str, line: usize, message: String) -> Self {
-        Self { location: Location { file: file.into(), line, template: None }, message }
+        Self {
+            location: Location { file: file.into(), line, template: None },
+            message,
+            is_tool_configuration: false,
+        }
     }
 }
 
@@ -137,9 +144,11 @@ impl ParsedFile {
         } else if !object.is_null() {
             match check_identity(&object) {
                 Ok(()) => self.documents.push(Document { object, origin }),
-                Err(message) => self
-                    .errors
-                    .push(ParseError { location: origin.locate("").unwrap_or_default(), message }),
+                Err(message) => self.errors.push(ParseError {
+                    location: origin.locate("").unwrap_or_default(),
+                    message,
+                    is_tool_configuration: is_tool_configuration(&object),
+                }),
             }
         }
     }

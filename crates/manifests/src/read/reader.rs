@@ -70,7 +70,7 @@ impl ManifestReader {
                 Ok(text) if !resembles_manifest(&text) => {
                     self.notes.push(format!("{name}: skipped: not a Kubernetes manifest"));
                 }
-                text => self.add(&name, text),
+                text => self.add_documents(&name, text, true),
             }
         } else if path.is_dir() && !is_hidden {
             if !self.recursive {
@@ -92,11 +92,18 @@ impl ManifestReader {
     }
 
     fn add(&mut self, name: &str, text: Result<String, String>) {
+        self.add_documents(name, text, false);
+    }
+
+    fn add_documents(&mut self, name: &str, text: Result<String, String>, is_in_directory: bool) {
         let text = match text {
             Ok(text) => text,
             Err(e) => return self.errors.push(format!("failed to read manifest {name}: {e}")),
         };
         let mut parsed = parse(name, &text);
+        for error in parsed.errors.extract_if(.., |e| is_in_directory && e.is_tool_configuration) {
+            self.notes.push(format!("{}: skipped: not a Kubernetes object", error.location));
+        }
         if let Some(error) = parsed.errors.last_mut().filter(|_| text.contains("{{")) {
             error.message.push_str(
                 "\n  if this is a template, render it first, as in `helm template CHART | \
@@ -175,6 +182,12 @@ mod tests {
             assert_eq!(String::from_iter(reader.documents.iter().map(Document::name)), names);
             assert_eq!((reader.notes.len(), reader.errors.len()), (notes, 0), "{reader:?}");
         }
+    }
+
+    #[test]
+    fn skips_the_configuration_of_a_tool_in_a_directory() {
+        let reader = read(&[("a.yaml", "apiVersion: example.com/v1\nkind: Cluster\n")], false);
+        assert_eq!((reader.notes.len(), reader.errors.len()), (1, 0), "{reader:?}");
     }
 
     #[test]
