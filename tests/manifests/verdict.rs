@@ -3,7 +3,7 @@
 use piecework_harness::host_test;
 
 use super::{
-    blockers::build,
+    blockers::{build, check},
     cases::{Case, assert_blocked, assert_prints},
 };
 
@@ -16,4 +16,47 @@ fn work_of_an_unknown_kind_is_not_adapted_away() {
     assert_blocked(&beside("TrainJob"), &["--skip trainjob/fit"]);
     assert_blocked(&beside("Job"), &["--skip job/fit"]);
     assert_prints(&beside("Dashboard"), "no blockers");
+}
+
+/// Requests so much that one Pod fits on this machine, but two do not.
+fn request_all_cpus() -> String {
+    format!("resources: {{requests: {{cpu: {}}}}}", std::thread::available_parallelism().unwrap())
+}
+
+fn build_service(app: &str) -> String {
+    format!(
+        "---\napiVersion: v1\nkind: Service\nmetadata: {{name: {app}}}
+spec: {{clusterIP: None, selector: {{app: {app}}}}}\n"
+    )
+}
+
+#[host_test(Root)]
+fn pods_that_address_each_other_share_the_machine() {
+    let spec = "completionMode: Indexed\ncompletions: 2\nparallelism: 2\nactiveDeadlineSeconds: 60";
+    let independent = build("Job", "ring", [spec, "", &request_all_cpus()]);
+    assert_prints(&Case::new(&independent).invoke("--check"), "no blockers");
+    check(&[&build("Job", "ring", [spec, "subdomain: ring", &request_all_cpus()])], &["together"]);
+
+    let pod = "subdomain: ring\nvolumes: [{name: v, emptyDir: {}}]";
+    let container = "resources: {requests: {cpu: 900, memory: 90Ti}}
+volumeMounts: [{name: v, mountPath: /v}]";
+    let meet = "[sh, -c, 'touch /v/$JOB_COMPLETION_INDEX; until cat /v/0 /v/1; do sleep 1; done']";
+    let job = build("Job", "ring", [spec, pod, container]).replace("[echo, ran]", meet);
+    assert_prints(&Case::new(&job).run("--adapt --volume v=local"), "capped the memory");
+}
+
+#[host_test]
+fn jobs_that_a_service_connects_must_fit_together() {
+    let build_case = |address: &str| {
+        let settings = format!(
+            "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: c}}\ndata: {{A: {address}}}\n"
+        );
+        let container = "resources: {requests: {cpu: 10m}}\nenvFrom: [{configMapRef: {name: c}}]";
+        let leader = build("Job", "leader", ["", "", &request_all_cpus()]);
+        let worker = build("Job", "worker", ["parallelism: 2", "", container]);
+        Case::new(&[settings, build_service("leader"), leader, worker].concat())
+    };
+    assert_prints(&build_case("leader.py").invoke("--check"), "no blockers");
+    assert_blocked(&build_case("leader:80").invoke("--check"), &["with 2 other Pods"]);
+    assert_prints(&build_case("leader:80").invoke("--check --adapt"), "job/leader: capped");
 }

@@ -17,7 +17,9 @@ use piecework_scheduler::{
     schedule,
 };
 
-use crate::{Blocker, Cause, scheduling::format_amount, startup::find_scheduling_holds};
+use crate::{
+    Blocker, Cause, scheduling::format_amount, startup::find_scheduling_holds, text::count,
+};
 
 /// A Pod template and its surroundings on a cluster of one node.
 pub struct Placement<'a> {
@@ -28,6 +30,8 @@ pub struct Placement<'a> {
     pub replicas: usize,
     /// The Pods that are already on the node and never end, one entry per replica.
     pub residents: &'a [&'a Pod],
+    /// The Pods of other templates that must run at the same time, one entry per replica.
+    pub partners: &'a [&'a Pod],
     /// The Pods that start later and must run beside this one.
     pub successors: &'a [&'a Pod],
     /// All other Pods that may run at some time.
@@ -91,7 +95,7 @@ impl Placement<'_> {
             check(
                 "affinity.podAntiAffinity",
                 only,
-                &[self.residents, self.successors].concat(),
+                &[self.residents, self.partners, self.successors].concat(),
                 message,
             );
         }
@@ -134,9 +138,10 @@ impl Placement<'_> {
         self.residents.iter().for_each(|pod| before.reserve(&Demand::from_pod(pod)));
         let (demand, mut info) = (Demand::from_pod(self.pod), before.clone());
         (1..self.replicas).for_each(|_| info.reserve(&demand));
+        self.partners.iter().for_each(|pod| info.reserve(&Demand::from_pod(pod)));
         let ports = Demand { ports: demand.ports, ..Demand::default() };
         let mut blockers: Vec<Blocker> = (filter::check_resources(&ports, &info).into_iter())
-            .map(|reason| match self.replicas {
+            .map(|reason| match self.replicas + self.partners.len() {
                 1 => format!("the Pod does not fit beside this run's services: {reason}"),
                 count => format!("{count} Pods do not fit together on this machine: {reason}"),
             })
@@ -148,20 +153,21 @@ impl Placement<'_> {
         let reasons = filter::check_resources(&demand, &info);
         for (resource, request) in &demand.requests {
             if reasons.contains(&Rejection::Insufficient(resource.clone())) {
-                blockers.push(self.describe_shortage(resource, request.milli(), &before));
+                blockers.extend(self.describe_shortage(resource, request.milli(), &before));
             }
         }
         blockers
     }
 
-    fn describe_shortage(&self, resource: &str, milli: i64, info: &NodeInfo) -> Blocker {
+    /// Returns `None` if the Pod is within an equal share, so that its partners are to blame.
+    fn describe_shortage(&self, resource: &str, milli: i64, info: &NodeInfo) -> Option<Blocker> {
         let read = |amounts: &Amounts| amounts.get(resource).map_or(0, Quantity::milli);
         let (size, used) = (read(&info.allocatable), read(&info.used));
         let format =
             |milli| if milli == 0 { "none".into() } else { format_amount(resource, milli) };
         let subject = match self.replicas {
             1 => "the Pod".to_owned(),
-            replicas => format!("each of {replicas} Pods"),
+            replicas => format!("each of {replicas} Pods that must run together"),
         };
         let mut message = format!(
             "{subject} requests {} {resource}, but this machine has {}",
@@ -172,14 +178,21 @@ impl Placement<'_> {
             message += &format!(", of which services hold {}", format(used));
         }
         let needs_share = |pod: &&&Pod| read(&Demand::from_pod(pod).requests) > 0;
-        let shares = (self.replicas + self.successors.iter().filter(needs_share).count()).max(1);
+        let partners = self.partners.iter().filter(needs_share).count();
+        let shares = self.replicas + partners + self.successors.iter().filter(needs_share).count();
+        let share = size.saturating_sub(used).max(0) / shares.max(1) as i64;
+        if partners > 0 {
+            let others = count(partners as u64, "other Pod");
+            message += &format!(", to be shared with {others} connected through a Service");
+        }
         let unit = if resource == "cpu" { 1 } else { 1000 };
         let cause = Cause::InsufficientResource {
             resource: resource.into(),
             requested: milli / unit,
-            available: size.saturating_sub(used).max(0) / shares as i64 / unit,
+            available: share / unit,
         };
-        Blocker::new(cause, locate_request(self.pod, resource), message)
+        (partners == 0 || milli > share)
+            .then(|| Blocker::new(cause, locate_request(self.pod, resource), message))
     }
 }
 

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, mem::discriminant, time::Duration};
 
 use piecework_api::extensions::START_DEADLINE_ANNOTATION;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
-use piecework_explain::{Blocker, Cause};
+use piecework_explain::{Blocker, Cause, text::neutralize};
 use piecework_images::ImageProblem;
 use tokio::time::{Instant, sleep};
 
@@ -40,6 +40,7 @@ struct Wait {
     started: Instant,
     /// When a Pod was last seen that could remove the blocker.
     last_hope: Instant,
+    is_reported: bool,
 }
 
 impl BlockerMonitor {
@@ -87,9 +88,16 @@ impl BlockerMonitor {
                     cause: blocker.cause.clone(),
                     started: now,
                     last_hope: now,
+                    is_reported: false,
                 });
             if self.may_clear(&observation, owner, blocker, now - wait.started).await? {
                 wait.last_hope = now;
+                if observation.finished_pods == 0
+                    && now - wait.started >= BLOCKER_TIMEOUT
+                    && !std::mem::replace(&mut wait.is_reported, true)
+                {
+                    self.report_wait_for_room(&self.documents[document], blocker);
+                }
             } else if now - wait.last_hope >= self.choose_timeout(blocker, &wait) {
                 findings.push(Finding { document, blocker: blocker.clone() });
             }
@@ -97,6 +105,20 @@ impl BlockerMonitor {
         }
         (self.waits, self.finished_pods) = (waits, observation.finished_pods);
         Ok(findings)
+    }
+
+    /// Pods can need each other in ways that their manifest does not show.
+    fn report_wait_for_room(&self, document: &Document, blocker: &Blocker) {
+        if document.origin.has_source()
+            && matches!(blocker.cause, Cause::Unschedulable { has_taint: false } | Cause::Quota)
+        {
+            let note = format!(
+                "a Pod waits for others to end ({}); if they need it, press Ctrl-C and lower the \
+                 requests",
+                blocker.message
+            );
+            self.client.report(&neutralize(&document.format_message(&blocker.field, &note)));
+        }
     }
 
     fn defines(&self, document: &Document, owner: &Owner) -> bool {

@@ -7,6 +7,7 @@ mod admission;
 pub mod host;
 mod late;
 mod observation;
+mod partners;
 mod providers;
 mod rehearsal;
 pub(super) mod rejection;

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::{
     admission::{admit, encode},
     host::{CheckHost, PodReferences},
+    partners,
     providers::{can_provide, find_kind},
     rejection::{Creator, find_volume_name, read_message},
     template::{Template, has_pods},
@@ -147,17 +148,16 @@ impl Rehearsal<'_> {
                 let (original, stored) =
                     (&self.documents[index].object, self.stored[index].as_ref());
                 let object = stored.filter(|_| original["kind"] != "Pod").unwrap_or(original);
-                if has_pods(object)
-                    && let Some(mut template) =
-                        Template::new(index, number, object, self.namespace(index))
-                {
-                    let is_valid = self.findings.iter().all(|found| found.document != index);
-                    let blockers = admit(self.client, &mut template, is_valid).await?;
-                    self.findings
-                        .extend(blockers.into_iter().map(|found| template.to_finding(found)));
-                    templates.push(template);
+                if has_pods(object) {
+                    templates.extend(Template::new(index, number, object, self.namespace(index)));
                 }
             }
+        }
+        partners::link(&mut templates, &Vec::from_iter(self.stored.iter().flatten()));
+        for template in &mut templates {
+            let is_valid = self.findings.iter().all(|found| found.document != template.document);
+            let blockers = admit(self.client, template, is_valid).await?;
+            self.findings.extend(blockers.into_iter().map(|found| template.to_finding(found)));
         }
         Ok(templates)
     }
@@ -203,12 +203,18 @@ impl Rehearsal<'_> {
             // The others can be preempted.
             let staying =
                 residents.iter().copied().filter(|other| priority(other) >= priority(pod));
+            let partners = (templates.iter())
+                .filter(|other| {
+                    other.group == template.group && other.document != template.document
+                })
+                .flat_map(|other| std::iter::repeat_n(&other.pod, other.replicas));
             let placement = Placement {
                 node: self.host.node(),
                 namespaces: &namespaces,
                 pod,
                 replicas: *replicas,
                 residents: &Vec::from_iter(staying),
+                partners: &Vec::from_iter(partners),
                 successors: if *is_resident { &pods[index + 1..] } else { &[] },
                 peers: &[&pods[..index], &pods[index + 1..]].concat(),
             };

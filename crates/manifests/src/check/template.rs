@@ -21,6 +21,8 @@ pub struct Template {
     pub pod: Pod,
     /// How many Pods must run at once.
     pub replicas: usize,
+    /// Equal for templates whose Pods must run at the same time.
+    pub group: usize,
     /// Set if the Pods keep their resources until the run ends.
     pub is_resident: bool,
 }
@@ -78,7 +80,15 @@ impl Template {
         let replicas = owner["spec"]["replicas"].as_u64().unwrap_or(quorum as u64);
         let replicas = replicas.min(MAX_CHECKED_REPLICAS) as usize;
         let needs_pods = replicas > 0 && owner["spec"]["completions"] != 0;
-        needs_pods.then_some(Self { document, stage, owner, pod, replicas, is_resident })
+        needs_pods.then_some(Self {
+            document,
+            stage,
+            owner,
+            pod,
+            replicas,
+            group: document,
+            is_resident,
+        })
     }
 
     /// Returns the namespace of the Pods.

@@ -31,6 +31,25 @@ pub async fn is_any_host_used(client: &ApiClient, jobs: &[CreatedJob], hosts: &[
     false
 }
 
+/// Returns a Job's arguments and variables, and the values that it references among `objects`.
+pub fn list_settings(job: &Value, namespace: &str, objects: &[&Value]) -> Vec<String> {
+    let mut values = Vec::new();
+    for container in list_containers(job) {
+        values.extend(items(&container["command"]).chain(items(&container["args"])).cloned());
+        values.extend(items(&container["env"]).map(|variable| variable["value"].clone()));
+    }
+    for reference in list_references(job) {
+        let kind = if reference.resource == "secrets" { "Secret" } else { "ConfigMap" };
+        for object in objects.iter().filter(|object| object["kind"] == kind) {
+            let metadata = &object["metadata"];
+            if metadata["name"] == *reference.name && metadata["namespace"] == namespace {
+                values.extend(reference.read(object).into_iter().map(|(_, value)| value));
+            }
+        }
+    }
+    values.iter().filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
 /// A Job's use of a ConfigMap or Secret.
 struct Reference<'a> {
     resource: &'static str,
@@ -43,15 +62,26 @@ struct Reference<'a> {
 
 impl Reference<'_> {
     fn names_host(&self, object: &Value, host: &str) -> bool {
-        object["data"].as_object().into_iter().flatten().any(|(key, value)| {
-            let (key, mut value) = (Value::from(key.as_str()), value.clone());
-            if self.resource == "secrets" {
-                let bytes = STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
-                value = String::from_utf8_lossy(&bytes).into();
-            }
-            (self.keys.is_empty() || self.keys.contains(&&key))
-                && contains_address([self.variable.unwrap_or(&key), &value], host)
-        })
+        let entries = self.read(object);
+        entries
+            .iter()
+            .any(|(key, value)| contains_address([self.variable.unwrap_or(key), value], host))
+    }
+
+    /// Returns the keys in use with their decoded values.
+    fn read(&self, object: &Value) -> Vec<(Value, Value)> {
+        let entries =
+            object["data"].as_object().into_iter().flatten().filter_map(|(key, value)| {
+                let (key, mut value) = (Value::from(key.as_str()), value.clone());
+                if self.resource == "secrets" {
+                    let bytes =
+                        STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
+                    value = String::from_utf8_lossy(&bytes).into();
+                }
+                let is_used = self.keys.is_empty() || self.keys.contains(&&key);
+                is_used.then_some((key, value))
+            });
+        entries.collect()
     }
 }
 

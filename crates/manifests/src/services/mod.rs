@@ -2,7 +2,7 @@
 //!
 //! A service may need a Job in order to start, so no wait for readiness is unbounded.
 
-mod hosts;
+pub(crate) mod hosts;
 mod remove;
 mod state;
 
