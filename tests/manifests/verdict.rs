@@ -60,3 +60,12 @@ fn jobs_that_a_service_connects_must_fit_together() {
     assert_blocked(&build_case("leader:80").invoke("--check"), &["with 2 other Pods"]);
     assert_prints(&build_case("leader:80").invoke("--check --adapt"), "job/leader: capped");
 }
+
+#[host_test]
+fn different_pods_need_different_names() {
+    let pod = "---\napiVersion: v1\nkind: Pod\nmetadata: {name: p}
+spec: {containers: [{name: one, image: busybox}]}\n";
+    let job = build("Job", "a", [""; 3]);
+    check(&[pod, &pod.replace("one", "two"), &job], &["has the same name (m.yaml:2)"]);
+    assert_prints(&Case::new(&[pod, pod, &job].concat()).invoke("--check"), "no blockers");
+}

@@ -9,6 +9,7 @@ mod late;
 mod observation;
 mod partners;
 mod providers;
+mod redefinitions;
 mod rehearsal;
 pub(super) mod rejection;
 mod storage;
@@ -70,6 +71,11 @@ impl Check<'_> {
                 return Ok(());
             }
             let documents = &mut workload.documents;
+            let advisor = Advisor::new(documents, self.namespace);
+            if !self.is_standalone {
+                // The rehearsal is silent then, and the run would not repeat these warnings.
+                redefinitions::find(documents, self.namespace, false, &*self.reporter);
+            }
             let mut round = 1;
             loop {
                 let client = host.start_server(rehearsal::has_dependencies(documents)).await?;
@@ -109,7 +115,8 @@ impl Check<'_> {
             let api = self.connect(client.clone(), self.is_standalone);
             let resources = Resources::discover(&api).await?;
             let creator = rejection::Creator { client: &api, resources, namespace: self.namespace };
-            let mut findings = Vec::new();
+            let mut findings =
+                redefinitions::find(&workload.documents, self.namespace, true, &*self.reporter);
             for (index, document) in workload.documents.iter().enumerate() {
                 if !inputs::is_chunk(&document.object) {
                     let (_, blockers) = creator.create(document, true).await?;

@@ -19,6 +19,7 @@ use super::{
     host::{CheckHost, PodReferences},
     partners,
     providers::{can_provide, find_kind},
+    redefinitions,
     rejection::{Creator, find_volume_name, read_message},
     template::{Template, has_pods},
 };
@@ -70,7 +71,7 @@ pub async fn rehearse(
         host,
         documents,
         stored,
-        findings: Vec::new(),
+        findings: redefinitions::find(documents, default_namespace, false, client.reporter()),
         bound_volumes: BTreeMap::new(),
         default_namespace,
         adapts,
