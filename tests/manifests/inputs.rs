@@ -89,23 +89,25 @@ fn check(output: &Output, code: i32, notes: &[&str]) -> String {
 
 #[host_test(Root)]
 fn hooks_run_in_order_around_a_cron_job_until_one_fails() {
-    let spec = |word| format!("containers: [{{name: c, image: busybox, command: [echo, {word}]}}]");
+    let spec =
+        |script| format!("containers: [{{name: c, image: busybox, command: [sh, -c, {script}]}}]");
     let output = Project::new().run_from_stdin(&[
         "# Source: c/wipe.yaml\n".to_owned()
             + &annotated_job("wipe", "helm.sh/hook: pre-delete", "echo wiped"),
         annotated_job("test", "helm.sh/hook: test", "echo tested"),
-        annotated_job("fill", "helm.sh/hook: post-install", "echo third; exit 1"),
+        annotated_job("fill", "helm.sh/hook: post-install", "echo second"),
         format!(
             "apiVersion: batch/v1\nkind: CronJob\nmetadata: {{name: nightly}}\nspec:\n  \
              schedule: '* * * * *'\n  suspend: true\n  \
-             jobTemplate: {{spec: {{template: {{spec: {{restartPolicy: Never, {}}}}}}}}}\n",
-            spec("second")
+             jobTemplate: {{spec: {{backoffLimit: 0, \
+             template: {{spec: {{restartPolicy: Never, {}}}}}}}}}\n",
+            spec("echo third; exit 1")
         ),
         format!(
             "apiVersion: v1\nkind: Pod\n\
              metadata: {{name: prepare, annotations: {{helm.sh/hook: pre-install}}}}\n\
              spec: {{{}}}\n",
-            spec("first")
+            spec("echo first")
         ),
     ]);
     let notes = [

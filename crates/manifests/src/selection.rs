@@ -39,6 +39,9 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
     let jobs = || selected.iter().filter(|(document, _)| is_job(&document.object));
     let has_ordinary_job = jobs().any(|(_, order)| order.rank.phase == Phase::Install);
     let job_names = Vec::from_iter(jobs().map(|(job, _)| job.name().to_owned()));
+    let is_ordered = selected
+        .iter()
+        .any(|(_, order)| order.is_hook || order.has_weight || !order.rules.is_empty());
     let mut cron_jobs = Vec::new();
     for (document, order) in &mut selected {
         let (mut job, note) = match (document.object["apiVersion"].as_str(), document.kind()) {
@@ -51,6 +54,10 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
             }
             _ => continue,
         };
+        // A CronJob's annotations say when it is created, not when it fires.
+        if is_ordered && document.kind() == "CronJob" {
+            annotations::order_after_installation(&mut job.object);
+        }
         if let Some(Value::String(name)) = job.object.pointer_mut("/metadata/name") {
             let suffix = if job_names.contains(name) { "-once" } else { "" };
             let start = String::from_iter(name.chars().take(MAX_JOB_NAME_LENGTH - suffix.len()));

@@ -111,6 +111,16 @@ pub fn is_order_annotation(key: &str) -> bool {
         .any(|prefix| key.starts_with(prefix))
 }
 
+/// Orders a generated Job after everything that an installation creates, but before its tests.
+pub fn order_after_installation(job: &mut Value) {
+    let annotations = &mut job["metadata"]["annotations"];
+    if let Some(annotations) = annotations.as_object_mut() {
+        annotations.retain(|key, _| !is_order_annotation(key));
+    }
+    annotations[ARGO_HOOK] = "PostSync".into();
+    annotations[ARGO_WAVE] = i32::MAX.to_string().into();
+}
+
 /// Parses the annotations of each document.
 ///
 /// # Errors

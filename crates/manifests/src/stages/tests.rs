@@ -48,7 +48,18 @@ fn helm_hooks_run_by_phase_weight_and_name() {
         "Job skipped helm.sh/hook: 'pre-delete,pre-upgrade,post-rollback'",
         "Deployment db",
     ];
-    assert_eq!(describe(&objects), "key db z | b | c | main | post | test");
+    assert_eq!(describe(&objects), "key db z | b | c | post | main | test");
+}
+
+#[test]
+fn a_cron_job_fires_after_everything_is_installed() {
+    let objects = [
+        "CronJob report argocd.argoproj.io/sync-wave: '1', kapp.k14s.io/change-group: cron",
+        "Deployment db argocd.argoproj.io/sync-wave: '2'",
+        "ConfigMap late argocd.argoproj.io/sync-wave: '3'",
+        "Secret key kapp.k14s.io/change-rule: upsert after upserting cron",
+    ];
+    assert_eq!(describe(&objects), "key db | late report");
 }
 
 #[test]
