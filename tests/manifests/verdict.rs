@@ -69,3 +69,14 @@ spec: {containers: [{name: one, image: busybox}]}\n";
     check(&[pod, &pod.replace("one", "two"), &job], &["has the same name (m.yaml:2)"]);
     assert_prints(&Case::new(&[pod, pod, &job].concat()).invoke("--check"), "no blockers");
 }
+
+#[host_test]
+fn a_config_map_may_exceed_the_size_of_annotations() {
+    let map = |key: &str| {
+        let head = "---\napiVersion: v1\nkind: ConfigMap\nmetadata: {name: big}";
+        format!("{head}\ndata: {{{key}: {}}}\n", "x".repeat(600_000))
+    };
+    // Both keys together are too large, so the second definition has to remove the first key.
+    let manifest = [map("old"), map("new"), build("Job", "a", [""; 3])].concat();
+    assert_prints(&Case::new(&manifest).invoke("--check"), "no blockers");
+}

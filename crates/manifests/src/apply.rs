@@ -3,6 +3,7 @@
 //! The last-applied annotation records which fields the manifest owns. Fields set by other clients
 //! are preserved.
 
+use piecework_api::validation::MAX_ANNOTATIONS_BYTES;
 use piecework_client::untyped::{
     ApiClient, Failure, append_query,
     discovery::{Resource, Resources},
@@ -18,6 +19,9 @@ use crate::{
 
 /// The field manager of kubectl's client-side apply.
 const FIELD_MANAGER: &str = "kubectl-client-side-apply";
+
+/// Longer strings are taken to be data, and not the names by which list items are merged.
+const MAX_MERGE_KEY_BYTES: usize = 512;
 
 /// The result of applying one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +89,7 @@ pub async fn apply_object(
     if resource.namespaced {
         desired["metadata"]["namespace"] = serde_json::json!(namespace);
     }
-    add_last_applied(&mut desired)?;
+    add_last_applied(client, &mut desired)?;
     // A resource version in the manifest is a precondition.
     let manifest_version = desired["metadata"]["resourceVersion"]
         .as_str()
@@ -164,8 +168,14 @@ pub async fn apply_object(
 }
 
 /// Records the manifest in its own last-applied annotation.
-fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
-    let text = serialize_last_applied(desired);
+fn add_last_applied(client: &ApiClient, desired: &mut Value) -> Result<(), Failure> {
+    let text = fit_last_applied(desired).unwrap_or_else(|| {
+        client.report(&format!(
+            "Warning: {} has too many fields to record, so a later apply removes none of them",
+            desired["metadata"]["name"]
+        ));
+        "{}".to_owned()
+    });
     let metadata = &mut desired["metadata"];
     if !(metadata["annotations"].is_object() || metadata["annotations"].is_null()) {
         return Err(Failure::usage(format!(
@@ -175,6 +185,31 @@ fn add_last_applied(desired: &mut Value) -> Result<(), Failure> {
     }
     metadata["annotations"][LAST_APPLIED] = serde_json::json!(text);
     Ok(())
+}
+
+/// Serializes a manifest within the size limit of annotations. A large one loses its long values,
+/// because the merge needs only the keys.
+fn fit_last_applied(manifest: &Value) -> Option<String> {
+    let others = manifest["metadata"]["annotations"].as_object().into_iter().flatten();
+    let used: usize = others
+        .filter(|(key, _)| *key != LAST_APPLIED)
+        .map(|(key, value)| key.len() + value.as_str().map_or(0, str::len))
+        .sum();
+    let fits = |text: &String| used + LAST_APPLIED.len() + text.len() <= MAX_ANNOTATIONS_BYTES;
+    Some(serialize_last_applied(manifest)).filter(fits).or_else(|| {
+        let mut outline = manifest.clone();
+        clear_long_strings(&mut outline);
+        Some(serialize_last_applied(&outline)).filter(fits)
+    })
+}
+
+fn clear_long_strings(value: &mut Value) {
+    match value {
+        Value::String(text) if text.len() > MAX_MERGE_KEY_BYTES => text.clear(),
+        Value::Array(items) => items.iter_mut().for_each(clear_long_strings),
+        Value::Object(fields) => fields.values_mut().for_each(clear_long_strings),
+        _ => {}
+    }
 }
 
 /// Returns the last applied manifest. Warns and returns an empty object if the annotation is
