@@ -3,7 +3,7 @@
 use piecework_harness::host_test;
 
 use super::{
-    blockers::{build, check},
+    blockers::{MAKER, build, check},
     cases::{Case, assert_blocked, assert_prints},
 };
 
@@ -79,4 +79,16 @@ fn a_config_map_may_exceed_the_size_of_annotations() {
     // Both keys together are too large, so the second definition has to remove the first key.
     let manifest = [map("old"), map("new"), build("Job", "a", [""; 3])].concat();
     assert_prints(&Case::new(&manifest).invoke("--check"), "no blockers");
+}
+
+#[host_test(Root)]
+fn a_job_does_not_wait_for_the_service_that_needs_its_secret() {
+    let volume = "volumes: [{name: v, secret: {secretName: made}}]";
+    let web = build("Deployment", "web", ["", volume, "volumeMounts: [{name: v, mountPath: /v}]"]);
+    let job = build("Job", "a", ["", "serviceAccountName: maker", ""]);
+    let hook = job.replace("{name: a}", "{name: a, annotations: {helm.sh/hook: pre-install}}");
+    for maker in [job, hook] {
+        let output = Case::new(&[MAKER, &web, &maker].concat()).run("");
+        assert_prints(&output, "(Secret \"made\" not found); continuing");
+    }
 }

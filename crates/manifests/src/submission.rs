@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 
 use crate::{
     apply::{ApplyOutcome, apply_one, remove_resource_version},
+    check::providers::list_job_pods,
     document::Document,
     error::{INTERRUPTED, RunError},
     fields::get_namespace,
@@ -162,7 +163,12 @@ impl<'a> Submission<'a> {
             let applying = self.apply(&documents[index], reporter);
             finish_creation(applying, interrupt.as_mut()).await?;
         }
-        let waiting = self.services.wait_until_ready(self.client, stage.is_pre_install, reporter);
+        let job_pods = match self.services.list_names().next() {
+            Some(_) => list_job_pods(documents, &self.request.namespace),
+            None => Vec::new(),
+        };
+        let waiting =
+            self.services.wait_until_ready(self.client, stage.is_pre_install, &job_pods, reporter);
         unless_interrupted(waiting, interrupt.as_mut()).await?;
         for &index in &stage.jobs {
             let creating = self.create_job(documents[index].object.clone(), reporter);

@@ -8,7 +8,7 @@ pub mod host;
 mod late;
 mod observation;
 mod partners;
-mod providers;
+pub(crate) mod providers;
 mod redefinitions;
 mod rehearsal;
 pub(super) mod rejection;

@@ -8,7 +8,11 @@ use piecework_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{Blocker, Cause};
 use piecework_images::ImageProblem;
+use piecework_jobs::fields::is_job;
 use serde_json::json;
+
+use super::template::Template;
+use crate::document::Document;
 
 const CREATE: &[&str] = &["create"];
 const MODIFY: &[&str] = &["patch", "update"];
@@ -16,6 +20,14 @@ const MODIFY: &[&str] = &["patch", "update"];
 /// Looks up a stored kind by its name alone.
 pub fn find_kind(name: &str) -> Option<&'static Kind> {
     kinds::kinds().iter().find(|kind| kind.kind == name)
+}
+
+/// Returns one Pod of each Job. `namespace` is that of the documents which specify none.
+pub fn list_job_pods(documents: &[Document], namespace: &str) -> Vec<Pod> {
+    let jobs = documents.iter().filter(|document| is_job(&document.object));
+    jobs.filter_map(|job| Template::new(0, 0, &job.object, job.namespace().unwrap_or(namespace)))
+        .map(|template| template.pod)
+        .collect()
 }
 
 /// Returns whether `provider` has the access needed to remove a blocker of the object `name` in

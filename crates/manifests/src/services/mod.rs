@@ -9,6 +9,7 @@ mod state;
 use std::time::Duration;
 
 use hosts::is_any_host_used;
+use k8s_openapi::api::core::v1::Pod;
 use piecework_client::{
     clock::Clock,
     untyped::{ApiClient, Failure, Reporter, object::SelectedObject},
@@ -19,6 +20,7 @@ use state::{Crash, ServiceState};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    check::providers::can_provide,
     fields::list_containers,
     limits::{
         MAX_SERVICE_RESTARTS, SERVICE_MONITOR_INTERVAL, SERVICE_POLL_INTERVAL,
@@ -84,6 +86,7 @@ impl Services {
     }
 
     /// Waits until each service is ready and routable, or explains why the run goes on without it.
+    /// It does not wait for an object that a pre-install hook or one of `job_pods` may create.
     ///
     /// # Errors
     ///
@@ -92,6 +95,7 @@ impl Services {
         &mut self,
         client: &ApiClient,
         is_pre_install: bool,
+        job_pods: &[Pod],
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
         let waits = self.workloads.iter_mut().filter_map(|workload| {
@@ -101,7 +105,7 @@ impl Services {
                 Readiness::Ready => false,
                 Readiness::NotReady => !is_pre_install,
             };
-            is_due.then(|| workload.wait_until_ready(client, is_pre_install, reporter))
+            is_due.then(|| workload.wait_until_ready(client, is_pre_install, job_pods, reporter))
         });
         futures::future::try_join_all(waits).await.map(drop)
     }
@@ -130,6 +134,7 @@ impl ServiceWorkload {
         &mut self,
         client: &ApiClient,
         is_pre_install: bool,
+        job_pods: &[Pod],
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
         let name = self.object.qualified_name();
@@ -164,7 +169,21 @@ impl ServiceWorkload {
             }
             let is_late =
                 advanced.elapsed() >= timeout || started.elapsed() >= SERVICE_START_TIMEOUT;
-            if !is_ready && (is_late || state.lacks_configuration()) {
+            // After a Job, the status may be older than the configuration that the Job has made.
+            let is_first = self.readiness == Readiness::Unknown;
+            if let Some(blocker) = state.find_missing_object(client, is_first).await {
+                let mut needs_job = is_pre_install || state.lacks_configuration();
+                for pod in job_pods {
+                    let target = (&*self.object.namespace, &*self.object.name);
+                    // On a shared server, the user may not be allowed to ask.
+                    needs_job = needs_job
+                        || can_provide(client, pod, &blocker, target).await.unwrap_or(false);
+                }
+                if needs_job {
+                    break blocker.message;
+                }
+            }
+            if !is_ready && (is_late || (is_first && state.lacks_configuration())) {
                 break state.describe();
             }
             sleep(if is_ready { SERVICE_SETTLE_DELAY } else { SERVICE_POLL_INTERVAL }).await;

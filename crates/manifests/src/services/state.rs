@@ -2,9 +2,11 @@
 
 use futures::AsyncReadExt;
 use jiff::Timestamp;
+use piecework_client::path::escape;
 use piecework_client::untyped::{
     ApiClient, Failure, append_query, object::SelectedObject, watcher::list,
 };
+use piecework_explain::{Blocker, Cause, startup};
 use piecework_jobs::{
     batch::decode,
     fields::format_selector,
@@ -14,6 +16,7 @@ use piecework_jobs::{
 use serde_json::{Value, json};
 
 use crate::{
+    check::providers::find_kind,
     fields::items,
     limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME},
 };
@@ -130,6 +133,35 @@ impl ServiceState {
         self.containers().any(|c| c["state"]["waiting"]["reason"] == "CreateContainerConfigError")
     }
 
+    /// Finds an object that a pending Pod needs and that is still absent. With `includes_keys`, a
+    /// key that was reported as missing counts too.
+    pub async fn find_missing_object(
+        &self,
+        client: &ApiClient,
+        includes_keys: bool,
+    ) -> Option<Blocker> {
+        let pod = self.pods.iter().find(|pod| pod["status"]["phase"] == "Pending")?;
+        let mut blockers = Vec::from_iter(startup::find_pod_blocker(&decode(pod).ok()?));
+        for event in list_events(client, pod).await {
+            blockers.extend(startup::find_event_blocker(&decode(&event).ok()?));
+        }
+        for blocker in blockers {
+            let is_missing = match &blocker.cause {
+                Cause::MissingObject { kind, name } => {
+                    let plural = find_kind(kind)?.plural;
+                    let path = core_path(pod, &format!("{plural}/{}", escape(name)));
+                    client.get(&path).await.is_err_and(|failure| failure.is_not_found())
+                }
+                Cause::MissingKey { .. } => includes_keys,
+                _ => false,
+            };
+            if is_missing {
+                return Some(blocker);
+            }
+        }
+        None
+    }
+
     /// Returns a container that waits for its restart.
     pub fn find_crash(&self) -> Option<Crash<'_>> {
         let find =
@@ -197,9 +229,7 @@ impl ServiceState {
     /// Returns whether the Events of a Pod show an unfinished image pull.
     pub async fn is_pulling(&self, client: &ApiClient) -> bool {
         for pod in self.pods.iter().filter(|pod| pod["status"]["phase"] == "Pending") {
-            let selector = format!("involvedObject.uid={}", text(&pod["metadata"]["uid"]));
-            let path = append_query(&core_path(pod, "events"), &[("fieldSelector", &selector)]);
-            let (events, _) = list(client, &path).await.unwrap_or_default();
+            let events = list_events(client, pod).await;
             let containers = |reason: &'static str| {
                 let matching = events.iter().filter(move |event| event["reason"] == reason);
                 matching.map(|event| &event["involvedObject"]["fieldPath"])
@@ -248,6 +278,13 @@ impl Crash<'_> {
         }
         report
     }
+}
+
+/// Returns the Events of a Pod, or none if the user may not list them.
+async fn list_events(client: &ApiClient, pod: &Value) -> Vec<Value> {
+    let selector = format!("involvedObject.uid={}", text(&pod["metadata"]["uid"]));
+    let path = append_query(&core_path(pod, "events"), &[("fieldSelector", &selector)]);
+    list(client, &path).await.unwrap_or_default().0
 }
 
 fn text(value: &Value) -> &str {
