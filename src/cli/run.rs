@@ -63,6 +63,9 @@ pub struct RunOptions {
     /// List what would keep the Job from running, and start nothing. Needs no privileges.
     #[arg(long, conflicts_with = "dry_run")]
     pub check: bool,
+    /// Fail if something is missing, even if a Pod of the run is allowed to create it.
+    #[arg(long, conflicts_with_all = ["attach", "dry_run"])]
+    pub strict: bool,
     #[command(flatten)]
     pub changes: AdaptOptions,
     #[command(flatten)]

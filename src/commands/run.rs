@@ -85,6 +85,7 @@ pub async fn run(
         files,
         attach,
         check,
+        strict,
         changes,
         printing,
         ui,
@@ -123,13 +124,16 @@ pub async fn run(
         options: &changes,
         namespace: &request.submit.namespace,
         is_standalone: check,
+        is_strict: strict,
         reporter: Arc::new(Terminal::standard()),
     };
     check.supply(&mut workload)?;
     let checking = async {
         match &connection {
-            Some(connection) => check.validate(&workload, connection.client.clone()).await,
-            None if target.dry_run && !changes.adapt => Ok(()),
+            Some(connection) => {
+                check.validate(&workload, connection.client.clone()).await.map(|()| 0)
+            }
+            None if target.dry_run && !changes.adapt => Ok(0),
             None => {
                 let host = LocalHost::new(&temporary);
                 let verdict = check.rehearse(&mut workload, &host).await;
@@ -147,11 +151,19 @@ pub async fn run(
     if target.dry_run {
         // A partly adapted manifest is still a starting point for editing.
         print_manifest(workload, &target)?;
-        return Ok(verdict.map(|()| COMPLETE)?);
+        return Ok(verdict.map(|_| COMPLETE)?);
     }
-    verdict?;
+    let deferred = verdict?;
     if check.is_standalone {
-        print_note(if attach { "no invalid objects found" } else { "no blockers found" });
+        match deferred {
+            0 if attach => print_note("no invalid objects found"),
+            0 => print_note("no blockers found"),
+            _ => print_note(&format!(
+                "found {deferred} blocker{} that a Pod of the run has to remove; --strict makes \
+                 this an error",
+                if deferred == 1 { "" } else { "s" }
+            )),
+        }
         return Ok(COMPLETE);
     }
     let keeps_history = !temporary.history.no_history;
@@ -201,6 +213,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         options,
         namespace: &request.submit.namespace,
         is_standalone: false,
+        is_strict: false,
         reporter: Arc::new(Terminal::standard()),
     };
     unless_interrupted(check.validate(&workload, connection.client.clone()), &mut interrupts)

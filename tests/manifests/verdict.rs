@@ -3,7 +3,7 @@
 use piecework_harness::host_test;
 
 use super::{
-    blockers::{MAKER, build, check},
+    blockers::{MAKER, NEEDS_SECRET, build, check},
     cases::{Case, assert_blocked, assert_prints},
 };
 
@@ -91,4 +91,15 @@ fn a_job_does_not_wait_for_the_service_that_needs_its_secret() {
         let output = Case::new(&[MAKER, &web, &maker].concat()).run("");
         assert_prints(&output, "(Secret \"made\" not found); continuing");
     }
+}
+
+#[host_test]
+fn the_verdict_counts_what_a_service_might_provide() {
+    let service = build("Deployment", "web", ["", "serviceAccountName: maker", ""]);
+    let case = Case::new(&[MAKER, &service, &build("Job", "a", ["", "", NEEDS_SECRET])].concat());
+    let output = case.invoke("--check");
+    for part in ["found 1 blocker", "up to 120 seconds", "--secret made="] {
+        assert_prints(&output, part);
+    }
+    assert_blocked(&case.invoke("--check --strict"), &["\"made\" not found"]);
 }

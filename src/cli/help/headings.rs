@@ -76,7 +76,7 @@ const SERVER_AND_AGENT: &[Heading] = &[
 ];
 
 const RUN: &[Heading] = &[
-    ("Manifests", &["recursive", "check", "adapt", "volume", "secret"]),
+    ("Manifests", &["recursive", "check", "strict", "adapt", "volume", "secret"]),
     ("Dashboard", &["ui", "print-url", "port"]),
 ];
 

@@ -41,6 +41,8 @@ pub struct Check<'a> {
     /// Set for `--check`. Otherwise server warnings are left to the run that follows, and a Job
     /// built from the command line is not rehearsed.
     pub is_standalone: bool,
+    /// Set for `--strict`: a blocker counts even if a Pod of the run may remove it.
+    pub is_strict: bool,
     pub reporter: Arc<dyn Reporter + Send + Sync>,
 }
 
@@ -55,7 +57,8 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Rehearses the workload, and with `--adapt` edits it until nothing changes.
+    /// Rehearses the workload, and with `--adapt` edits it until nothing changes. Returns the
+    /// number of blockers that are left for Pods of the run to remove.
     ///
     /// # Errors
     ///
@@ -64,11 +67,11 @@ impl Check<'_> {
         &'a self,
         workload: &'a mut Workload,
         host: &'a dyn CheckHost,
-    ) -> LocalBoxFuture<'a, Result<(), RunError>> {
+    ) -> LocalBoxFuture<'a, Result<usize, RunError>> {
         // Boxed so that the future is compiled in this crate instead of in each caller.
         Box::pin(async move {
             if self.can_skip(workload) {
-                return Ok(());
+                return Ok(0);
             }
             let documents = &mut workload.documents;
             let advisor = Advisor::new(documents, self.namespace);
@@ -80,16 +83,23 @@ impl Check<'_> {
             loop {
                 let client = host.start_server(rehearsal::has_dependencies(documents)).await?;
                 let api = self.connect(client.clone(), self.is_standalone && round == 1);
-                let verdict =
-                    rehearsal::rehearse(&api, host, documents, self.namespace, self.options.adapt)
-                        .await?;
+                let verdict = rehearsal::rehearse(
+                    &api,
+                    host,
+                    documents,
+                    self.namespace,
+                    self.options.adapt,
+                    self.is_strict,
+                )
+                .await?;
                 let changes = match self.options.adapt && round < MAX_ADAPT_ROUNDS {
                     true => adapt::adapt(documents, &verdict.findings, self.namespace),
                     false => Vec::new(),
                 };
                 if changes.is_empty() {
                     self.report_notes(&verdict.notes);
-                    return self.conclude(client, workload, verdict.findings).await;
+                    self.conclude(client, workload, verdict.findings).await?;
+                    return Ok(verdict.notes.len());
                 }
                 self.report_notes(&changes);
                 round += 1;

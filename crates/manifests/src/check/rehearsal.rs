@@ -23,7 +23,7 @@ use super::{
     rejection::{Creator, find_volume_name, read_message},
     template::{Template, has_pods},
 };
-use crate::{document::Document, finding::Finding, stages};
+use crate::{document::Document, finding::Finding, limits::SERVICE_PROVIDER_TIMEOUT, stages};
 
 /// The result of a rehearsal.
 pub struct Verdict {
@@ -53,7 +53,8 @@ pub fn has_dependencies(documents: &[Document]) -> bool {
         .any(|job| !JobExtensions::from_job(&job).dependencies.is_empty())
 }
 
-/// Finds the blockers of `documents`. The server of `client` must be empty.
+/// Finds the blockers of `documents`. The server of `client` must be empty. Unless
+/// `is_strict`, those that a Pod of the run may remove become notes.
 ///
 /// # Errors
 ///
@@ -64,6 +65,7 @@ pub async fn rehearse(
     documents: &[Document],
     default_namespace: &str,
     adapts: bool,
+    is_strict: bool,
 ) -> Result<Verdict, Failure> {
     let stored = vec![None; documents.len()];
     let mut rehearsal = Rehearsal {
@@ -84,7 +86,8 @@ pub async fn rehearse(
     rehearsal.check_startup(&templates).await?;
     rehearsal.drop_references_to_rejected();
     rehearsal.check_order(&templates)?;
-    let notes = rehearsal.defer_to_providers(&templates).await?;
+    let notes =
+        if is_strict { Vec::new() } else { rehearsal.defer_to_providers(&templates).await? };
     rehearsal.explain_order();
     Ok(Verdict { findings: rehearsal.findings, notes })
 }
@@ -328,26 +331,38 @@ impl Rehearsal<'_> {
     /// Replaces the findings that a Pod of the run may resolve with notes. A Pod that is unblocked
     /// in this way may in turn unblock others.
     async fn defer_to_providers(&mut self, templates: &[Template]) -> Result<Vec<String>, Failure> {
-        let (mut notes, mut position) = (Vec::new(), 0);
+        let (mut notes, mut seen, mut position) = (Vec::new(), BTreeSet::new(), 0);
         while let Some(finding) = self.findings.get(position) {
             let Some(provider) = self.find_provider(finding, templates).await? else {
                 position += 1;
                 continue;
             };
             let Finding { document, blocker } = self.findings.remove(position);
-            let note = format!("{}; {provider} can change that, so the run waits", blocker.message);
-            notes.push(self.documents[document].format_message(&blocker.field, &note));
+            let duration = match provider.is_resident {
+                true => format!("for up to {} seconds", SERVICE_PROVIDER_TIMEOUT.as_secs()),
+                false => "until that has ended".to_owned(),
+            };
+            let note = format!(
+                "{}; {} is allowed to change that, so the run waits {duration}; if it is not \
+                 meant to, {}",
+                blocker.message,
+                self.documents[provider.document].title(),
+                blocker.suggest_remedy()
+            );
+            if seen.insert((document, blocker.message)) {
+                notes.push(self.documents[document].format_message(&blocker.field, &note));
+            }
             position = 0;
         }
         Ok(notes)
     }
 
-    /// Returns the title of a document whose Pods start in time and can remove the blocker.
-    async fn find_provider(
+    /// Returns a template whose Pods start in time and can remove the blocker.
+    async fn find_provider<'t>(
         &self,
         finding: &Finding,
-        templates: &[Template],
-    ) -> Result<Option<String>, Failure> {
+        templates: &'t [Template],
+    ) -> Result<Option<&'t Template>, Failure> {
         let Finding { document, blocker } = finding;
         // A provider may never act, so `--adapt` removes whatever it can.
         let is_adaptable = match &blocker.cause {
@@ -363,14 +378,17 @@ impl Rehearsal<'_> {
         }
         let blocked = templates.iter().find(|template| template.document == *document);
         let target = (self.namespace(*document), self.documents[*document].name());
-        for provider in templates {
+        // A Job is the more likely provider.
+        let mut providers = Vec::from_iter(templates);
+        providers.sort_by_key(|provider| provider.is_resident);
+        for provider in providers {
             let mut own = self.findings.iter().filter(|other| other.document == provider.document);
             let can_start = own.all(|other| allows_start(provider, &other.blocker))
                 && !uses_claim(provider, blocker)
                 && blocked
                     .is_none_or(|blocked| blocked.is_resident || provider.stage <= blocked.stage);
             if can_start && can_provide(self.client, &provider.pod, blocker, target).await? {
-                return Ok(Some(self.documents[provider.document].title()));
+                return Ok(Some(provider));
             }
         }
         Ok(None)
