@@ -19,7 +19,11 @@ use crate::{
     error::{ApiError, ApiResult},
     offload,
     request::RequestInfo,
-    storage::{list_item::ListItem, object_json, scan::ScanResult},
+    storage::{
+        list_item::ListItem,
+        object_json::{self, TypeMeta},
+        scan::ScanResult,
+    },
 };
 
 pub(crate) struct ListWriter {
@@ -67,7 +71,9 @@ impl ListWriter {
             let is_json = self.encoding != Encoding::Protobuf;
             out.extend(Some(b',').filter(|_| is_json && !first));
             let item = match self.representation {
-                Representation::Object if is_json => return list_item.write_json(out),
+                Representation::Object if is_json => {
+                    return list_item.write_json(out, TypeMeta::Omit);
+                }
                 Representation::Object => list_item.into_object()?,
                 Representation::Metadata { version } => {
                     render::to_partial_metadata(&list_item.into_object()?, version)

@@ -31,7 +31,9 @@ use crate::{
     storage::{
         Storage, keys,
         list_options::{self, ListMode},
-        lookup, scan,
+        lookup,
+        object_json::TypeMeta,
+        scan,
     },
 };
 
@@ -123,7 +125,7 @@ async fn visit<T: Codec + Resource>(
     let options = list_options::parse(&query, kind, ListMode::List)?;
     scan::visit(storage, kind, namespace, &options, &mut |item| {
         text.clear();
-        item.write_json(&mut text)?;
+        item.write_json(&mut text, TypeMeta::Include)?;
         // The decoder's error could quote another user's object.
         let object = T::from_json(&String::from_utf8_lossy(&text))
             .map_err(|_| Status::internal(format!("failed to decode a stored {}", T::KIND)))?;

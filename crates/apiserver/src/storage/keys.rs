@@ -8,7 +8,7 @@ use piecework_api::{autoscaler, defaults, events, kinds::Kind, managed_fields, s
 use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
 
-use super::object_json::{PreviousVersion, encode_unversioned};
+use super::object_json::{PreviousVersion, TypeMeta, encode_unversioned};
 use crate::{error::ApiResult, strategy::KindStrategy};
 
 /// Returns the prefix of all keys of a kind, in one namespace or in all. It ends with a slash.
@@ -73,8 +73,16 @@ pub(crate) fn splice_version(stored: &[u8], revision: Revision) -> Option<Bytes>
 }
 
 /// Like `splice_version`, but appends to `out` without a newline.
-pub(crate) fn write_versioned(out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> Option<()> {
-    let (before, after) = split_at_metadata(stored)?;
+pub(crate) fn write_versioned(
+    out: &mut Vec<u8>,
+    stored: &[u8],
+    revision: Revision,
+    type_meta: TypeMeta,
+) -> Option<()> {
+    let (mut before, after) = split_at_metadata(stored)?;
+    if type_meta == TypeMeta::Omit {
+        before = b"{\"metadata\":{";
+    }
     [before, VERSION_FIELD, revision.to_string().as_bytes(), b"\",", after]
         .iter()
         .for_each(|part| out.extend_from_slice(part));

@@ -7,7 +7,13 @@ use piecework_api::kinds::Kind;
 use piecework_json::Value;
 use piecework_store::Entry;
 
-use super::{Storage, cache::DEBUG_CHECK_INTERVAL, keys, list_options::ListOptions, object_json};
+use super::{
+    Storage,
+    cache::DEBUG_CHECK_INTERVAL,
+    keys,
+    list_options::ListOptions,
+    object_json::{self, TypeMeta},
+};
 use crate::{error::ApiResult, strategy::KindStrategy};
 
 pub(crate) struct ListItem<'a> {
@@ -61,20 +67,24 @@ impl<'a> ListItem<'a> {
     }
 
     /// Appends the object as compact JSON without a newline.
-    pub(crate) fn write_json(self, out: &mut Vec<u8>) -> ApiResult<()> {
+    pub(crate) fn write_json(self, out: &mut Vec<u8>, type_meta: TypeMeta) -> ApiResult<()> {
         let (kind, entry, start) = (self.kind, self.entry, out.len());
         if self.is_current()
-            && keys::write_versioned(out, &entry.value, entry.mod_revision).is_some()
+            && keys::write_versioned(out, &entry.value, entry.mod_revision, type_meta).is_some()
         {
             debug_assert!(
                 !entry.mod_revision.is_multiple_of(DEBUG_CHECK_INTERVAL)
                     || serde_json::from_slice::<Value>(&out[start..]).ok()
-                        == keys::decode(kind, entry).ok(),
+                        == keys::decode(kind, entry).ok().and_then(|object| {
+                            let mut json = Vec::new();
+                            object_json::write_as(&mut json, &object, type_meta);
+                            serde_json::from_slice::<Value>(&json).ok()
+                        }),
                 "stored bytes of {} differ from the decoded object",
                 entry.key
             );
             return Ok(());
         }
-        self.into_object().map(|object| object_json::write(out, &object))
+        self.into_object().map(|object| object_json::write_as(out, &object, type_meta))
     }
 }

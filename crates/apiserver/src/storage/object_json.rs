@@ -10,9 +10,21 @@ use piecework_json::{Map, Value, iter_raw_fields, write_object};
 /// Capacity retained by each thread's serialization buffer.
 const SCRATCH_CAPACITY_BYTES: usize = 64 << 10;
 
+/// Whether an object is written with `kind` and `apiVersion`. The items of a list have neither.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TypeMeta {
+    Include,
+    Omit,
+}
+
 /// Appends `object` as it is sent to clients.
 pub(crate) fn write(out: &mut Vec<u8>, object: &Value) {
-    write_ordered(out, object, |out, _, value| value.write(out));
+    write_as(out, object, TypeMeta::Include);
+}
+
+/// Like `write`, with or without `kind` and `apiVersion`.
+pub(crate) fn write_as(out: &mut Vec<u8>, object: &Value, type_meta: TypeMeta) {
+    write_ordered(out, object, type_meta, |out, _, value| value.write(out));
 }
 
 /// Returns `object` as newline-terminated JSON.
@@ -50,7 +62,7 @@ pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersio
         raw_fields.find(|(key, _)| *key == name).map(|(_, text)| text)
     };
     with_scratch_buffer(|out| {
-        write_ordered(out, object, |out, name, value| match (name, value) {
+        write_ordered(out, object, TypeMeta::Include, |out, name, value| match (name, value) {
             ("metadata", Value::Object(metadata)) => {
                 write_object(out, omit_fields(metadata, &["resourceVersion"]), |out, _, value| {
                     value.write(out)
@@ -67,11 +79,13 @@ pub(crate) fn encode_unversioned(object: &Value, previous: Option<PreviousVersio
 fn write_ordered(
     out: &mut Vec<u8>,
     object: &Value,
+    type_meta: TypeMeta,
     write_field: impl FnMut(&mut Vec<u8>, &str, &Value),
 ) {
     const FIRST: &[&str] = &["kind", "apiVersion", "metadata"];
     let Some(fields) = object.as_object() else { return object.write(out) };
-    let first = FIRST.iter().filter_map(|name| Some((*name, fields.get(name)?)));
+    let first: &[&str] = if type_meta == TypeMeta::Omit { &["metadata"] } else { FIRST };
+    let first = first.iter().filter_map(|name| Some((*name, fields.get(name)?)));
     write_object(out, first.chain(omit_fields(fields, FIRST)), write_field);
 }
 

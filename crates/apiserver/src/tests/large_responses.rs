@@ -41,6 +41,13 @@ async fn a_long_list_has_the_same_objects_in_every_form() {
         ("includeObject=Object", table, "rows", "/object", ""),
     ];
     for (query, accept, field, item_pointer, object_pointer) in rows {
+        let mut objects = objects.clone();
+        if field == "items" {
+            for object in objects.iter_mut().filter_map(Value::as_object_mut) {
+                object.remove("kind");
+                object.remove("apiVersion");
+            }
+        }
         for router in [&server.admin, &restarted] {
             let reply = call(
                 router,

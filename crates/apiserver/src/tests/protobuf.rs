@@ -118,17 +118,10 @@ async fn serves_protobuf_when_preferred() {
             (PROTOBUF, object.clone()),
             "{accept}"
         );
-        let mut items = list["items"].clone();
-        // List items carry their kind only in JSON.
-        for item in items.as_array_mut().unwrap() {
-            let item = item.as_object_mut().unwrap();
-            item.remove("kind");
-            item.remove("apiVersion");
-        }
         let decoded = server.get_as(CONFIGMAPS, accept).await.expect(200);
         assert_eq!(
             (&decoded["kind"], &decoded["items"]),
-            (&json!("ConfigMapList"), &items),
+            (&json!("ConfigMapList"), &list["items"]),
             "{accept}"
         );
         let missing = server.get_as(&format!("{CONFIGMAPS}/none"), accept).await;

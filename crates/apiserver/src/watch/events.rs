@@ -219,7 +219,7 @@ fn write_line(event: &str, item: ListItem<'_>, out: &mut Vec<u8>) -> ApiResult<(
     [r#"{"type":""#, event, r#"","object":"#]
         .iter()
         .for_each(|part| out.extend_from_slice(part.as_bytes()));
-    item.write_json(out)?;
+    item.write_json(out, object_json::TypeMeta::Include)?;
     out.extend_from_slice(b"}\n");
     Ok(())
 }
