@@ -2,13 +2,16 @@
 //!
 //! The last value of a duplicate key wins. Nesting is limited by the underlying parser.
 
-use std::fmt::Write;
+use std::{collections::BTreeSet, fmt::Write};
 
 use piecework_json::{Map, Number, Text, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 use super::MAX_REPORTED_FIELDS;
 use crate::status::abbreviate;
+
+/// Longer paths are not looked up, because every key below them would cost a long comparison.
+const MAX_LOCATED_PATH_BYTES: usize = 512;
 
 pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
@@ -20,54 +23,54 @@ pub(super) fn parse(bytes: &[u8]) -> Result<(Value, Vec<String>), serde_json::Er
 pub(super) fn read<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<(Value, Vec<String>), D::Error> {
-    let mut tracker = DuplicateTracker { path: Vec::new(), duplicates: Vec::new(), repeats: 0 };
+    let mut tracker = FieldTracker::default();
     let value = ValueVisitor(&mut tracker).deserialize(deserializer)?;
-    Ok((value, tracker.duplicates))
+    Ok((value, tracker.found))
 }
 
-enum PathSegment {
-    Key(Text),
-    Index(usize),
+/// Returns the paths of the duplicate keys and the `unknown` fields in the order of `json`.
+pub(super) fn list_in_order(json: &[u8], unknown: &[String]) -> Vec<String> {
+    let mut tracker =
+        FieldTracker { wanted: unknown.iter().cloned().collect(), ..FieldTracker::default() };
+    // Invalid Unicode ends the list early, which affects only the order of the reports.
+    let _ = ValueVisitor(&mut tracker).deserialize(&mut serde_json::Deserializer::from_slice(json));
+    tracker.found
 }
 
-struct DuplicateTracker {
-    path: Vec<PathSegment>,
-    duplicates: Vec<String>,
+#[derive(Default)]
+struct FieldTracker {
+    /// Path of the current value, such as `spec.containers[0].name`.
+    path: String,
+    /// Paths to record although they are not duplicates.
+    wanted: BTreeSet<String>,
+    found: Vec<String>,
     /// Number of duplicates seen. Repeats of one key count too, because each costs time
     /// proportional to its path length.
     repeats: usize,
 }
 
-impl DuplicateTracker {
-    fn report(&mut self, key: &str) {
-        self.repeats += 1;
-        if self.repeats > MAX_REPORTED_FIELDS {
-            return;
+impl FieldTracker {
+    /// Appends a key to the path and returns the previous length.
+    fn enter(&mut self, key: &str, is_duplicate: bool) -> usize {
+        let length = self.path.len();
+        if length > 0 {
+            self.path.push('.');
         }
-        let mut text = String::new();
-        for step in &self.path {
-            match step {
-                PathSegment::Key(key) if text.is_empty() => text.push_str(&abbreviate(key)),
-                PathSegment::Key(key) => {
-                    text.push('.');
-                    text.push_str(&abbreviate(key));
-                }
-                PathSegment::Index(index) => {
-                    let _ = write!(text, "[{index}]");
-                }
-            }
+        self.path.push_str(&abbreviate(key));
+        let is_recorded = if is_duplicate {
+            self.repeats += 1;
+            self.repeats <= MAX_REPORTED_FIELDS
+        } else {
+            self.path.len() <= MAX_LOCATED_PATH_BYTES && self.wanted.remove(&self.path)
+        };
+        if is_recorded && !self.found.contains(&self.path) {
+            self.found.push(self.path.clone());
         }
-        if !text.is_empty() {
-            text.push('.');
-        }
-        text.push_str(key);
-        if !self.duplicates.contains(&text) {
-            self.duplicates.push(text);
-        }
+        length
     }
 }
 
-struct ValueVisitor<'c>(&'c mut DuplicateTracker);
+struct ValueVisitor<'c>(&'c mut FieldTracker);
 
 impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
     type Value = Value;
@@ -107,9 +110,10 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut list = Vec::new();
         loop {
-            self.0.path.push(PathSegment::Index(list.len()));
+            let length = self.0.path.len();
+            let _ = write!(self.0.path, "[{}]", list.len());
             let element = access.next_element_seed(ValueVisitor(self.0))?;
-            self.0.path.pop();
+            self.0.path.truncate(length);
             match element {
                 Some(value) => list.push(value),
                 None => return Ok(Value::Array(list)),
@@ -120,14 +124,9 @@ impl<'de> Visitor<'de> for ValueVisitor<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<Text>()? {
-            if map.contains_key(&key) {
-                self.0.report(&key);
-            }
-            self.0.path.push(PathSegment::Key(key));
-            let value = access.next_value_seed(ValueVisitor(self.0))?;
-            if let Some(PathSegment::Key(key)) = self.0.path.pop() {
-                map.insert(key, value);
-            }
+            let length = self.0.enter(&key, map.contains_key(&key));
+            map.insert(key, access.next_value_seed(ValueVisitor(self.0))?);
+            self.0.path.truncate(length);
         }
         Ok(Value::Object(map))
     }

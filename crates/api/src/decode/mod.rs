@@ -94,7 +94,23 @@ pub fn decode_object(
     duplicates: Vec<String>,
     mode: FieldValidation,
 ) -> Result<DecodedObject, Status> {
-    decode_kind(kind, value, duplicates, mode, EmptyValues::Drop)
+    decode_body(kind, value, duplicates, mode, None)
+}
+
+/// Like [`decode_object`]. If `value` was parsed from `json`, unknown and duplicate fields are
+/// reported in the order of that text. Otherwise duplicates come first, as upstream.
+///
+/// # Errors
+///
+/// Fails in the same cases as [`decode_object`].
+pub fn decode_body(
+    kind: &Kind,
+    value: Value,
+    duplicates: Vec<String>,
+    mode: FieldValidation,
+    json: Option<&[u8]>,
+) -> Result<DecodedObject, Status> {
+    decode_kind(kind, value, duplicates, mode, EmptyValues::Drop, json)
 }
 
 /// Decodes an apply configuration. Empty lists and maps are kept because the applier takes
@@ -109,7 +125,7 @@ pub fn decode_apply_configuration(
     duplicates: Vec<String>,
     mode: FieldValidation,
 ) -> Result<DecodedObject, Status> {
-    decode_kind(kind, value, duplicates, mode, EmptyValues::Keep)
+    decode_kind(kind, value, duplicates, mode, EmptyValues::Keep, None)
 }
 
 /// Handling of empty optional lists and maps.
@@ -125,6 +141,7 @@ fn decode_kind(
     duplicates: Vec<String>,
     mode: FieldValidation,
     empty: EmptyValues,
+    json: Option<&[u8]>,
 ) -> Result<DecodedObject, Status> {
     let Some(definition) = schema::definition(kind.definition) else {
         return Err(Status::failure(
@@ -161,7 +178,7 @@ fn decode_kind(
             kind.version, kind.kind, kind.kind
         )));
     }
-    check_schema(definition, (kind.kind, kind.version), value, duplicates, mode, empty)
+    check_schema(definition, (kind.kind, kind.version), value, duplicates, mode, empty, json)
 }
 
 /// Decodes a type that is not a registered kind, such as `DeleteOptions` or `Eviction`.
@@ -190,6 +207,7 @@ pub fn decode_by_definition(
         Vec::new(),
         mode,
         EmptyValues::Drop,
+        None,
     )
     .map(|decoded| decoded.object)
 }
@@ -201,6 +219,7 @@ fn check_schema(
     duplicates: Vec<String>,
     mode: FieldValidation,
     empty: EmptyValues,
+    json: Option<&[u8]>,
 ) -> Result<DecodedObject, Status> {
     let prefix = || format!("{kind} in version \"{version}\" cannot be handled as a {kind}");
     let mut checker = check::Checker::new(definition, empty == EmptyValues::Keep);
@@ -214,9 +233,19 @@ fn check_schema(
     // Skip duplicates inside unknown fields, which are dropped entirely.
     let known_duplicates =
         duplicates.iter().filter(|path| !unknown.iter().any(|field| is_at_or_below(path, field)));
-    let reports: Vec<String> = known_duplicates
-        .map(|path| format!("duplicate field \"{path}\""))
-        .chain(unknown.iter().map(|path| format!("unknown field \"{path}\"")))
+    let mut fields: Vec<_> = known_duplicates
+        .map(|path| ("duplicate", path))
+        .chain(unknown.iter().map(|path| ("unknown", path)))
+        .collect();
+    if let Some(json) = json.filter(|_| fields.len() > 1) {
+        let order = duplicates::list_in_order(json, &unknown);
+        fields.sort_by_cached_key(|&(_, path)| {
+            order.iter().take_while(|&other| other != path).count()
+        });
+    }
+    let reports: Vec<String> = fields
+        .into_iter()
+        .map(|(problem, path)| format!("{problem} field \"{path}\""))
         .take(MAX_REPORTED_FIELDS)
         .collect();
     if mode == FieldValidation::Strict && !reports.is_empty() {

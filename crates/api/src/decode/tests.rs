@@ -15,7 +15,7 @@ fn job() -> &'static Kind {
 
 fn decode(text: &str, mode: FieldValidation) -> Result<DecodedObject, Status> {
     let (value, duplicates) = parse_json(text.as_bytes())?;
-    decode_object(job(), value, duplicates, mode)
+    decode_body(job(), value, duplicates, mode, Some(text.as_bytes()))
 }
 
 #[test]
@@ -31,6 +31,15 @@ fn unknown_and_duplicate_fields_by_mode() {
         (
             r#"{"metadata":{"labels":{"a":"1","a":"2"}}}"#,
             &["duplicate field \"metadata.labels.a\""],
+        ),
+        (
+            r#"{"z":1,"spec":{"suspend":true,"y":1,"suspend":false,"b":1,"b":2}}"#,
+            &[
+                "unknown field \"z\"",
+                "unknown field \"spec.y\"",
+                "duplicate field \"spec.suspend\"",
+                "unknown field \"spec.b\"",
+            ],
         ),
         (r#"{"Spec":{}}"#, &["unknown field \"Spec\""]),
     ];

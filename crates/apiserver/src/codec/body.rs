@@ -111,19 +111,19 @@ pub(crate) fn parse(headers: &HeaderMap, bytes: &[u8]) -> ApiResult<(Value, Vec<
     }
 }
 
-/// Like `parse`, but reports JSON syntax errors for `kind` in upstream's wording.
-pub(crate) fn parse_object(
+/// Parses and decodes an object of `kind`. Reports JSON syntax errors in upstream's wording.
+pub(crate) fn decode_object(
     kind: &Kind,
     headers: &HeaderMap,
     bytes: &[u8],
-) -> ApiResult<(Value, Vec<String>)> {
-    let is_json = matches!(parse_media_type(headers).as_str(), "" | "application/json");
-    parse(headers, bytes).map_err(|failure| {
-        match json_error::to_status(kind, bytes).filter(|_| is_json) {
-            Some(status) => status.into(),
-            None => failure,
-        }
-    })
+    mode: decode::FieldValidation,
+) -> ApiResult<decode::DecodedObject> {
+    let json =
+        matches!(parse_media_type(headers).as_str(), "" | "application/json").then_some(bytes);
+    let (value, duplicates) = parse(headers, bytes).map_err(|failure| {
+        json.and_then(|json| json_error::to_status(kind, json)).map_or(failure, Into::into)
+    })?;
+    Ok(decode::decode_body(kind, value, duplicates, mode, json)?)
 }
 
 pub(crate) fn parse_yaml_body(bytes: &[u8]) -> ApiResult<(Value, Vec<String>)> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use piecework_api::{decode, kinds::Kind, managed_fields, meta, status::Status};
+use piecework_api::{kinds::Kind, managed_fields, meta, status::Status};
 use piecework_json::Value;
 
 use super::{
@@ -43,8 +43,7 @@ pub(crate) async fn create(
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     exchange.throttle.pace_create(namespace, bytes.len()).await;
-    let (value, duplicates) = body::parse_object(kind, &exchange.request.headers, &bytes)?;
-    let decoded = decode::decode_object(kind, value, duplicates, options.validation)?;
+    let decoded = body::decode_object(kind, &exchange.request.headers, &bytes, options.validation)?;
     let (object, warnings) = create_object(
         exchange,
         kind,

@@ -1,7 +1,7 @@
 //! PUT of an object or of one of its subresources (spec/api.md 6.2).
 
 use axum::body::Body;
-use piecework_api::{decode, meta};
+use piecework_api::meta;
 
 use super::{Exchange, create, object_view, write_options};
 use crate::{
@@ -28,8 +28,8 @@ pub(crate) async fn put(
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let body_kind = part.body_kind(kind);
-    let (value, duplicates) = body::parse_object(body_kind, &exchange.request.headers, &bytes)?;
-    let decoded = decode::decode_object(body_kind, value, duplicates, options.validation)?;
+    let decoded =
+        body::decode_object(body_kind, &exchange.request.headers, &bytes, options.validation)?;
     let write = WriteRequest {
         kind,
         namespace: path.namespace.as_deref(),
