@@ -12,6 +12,7 @@ mod job_controller;
 mod kubeadm;
 mod kubelet;
 mod portable_jobs;
+mod responses;
 mod same_command;
 mod shared_bucket;
 mod updates;
@@ -28,6 +29,11 @@ pub fn list_trials() -> Vec<Trial> {
     let trials = [
         trial("create responses match upstream", Kubernetes::start, creates::compare),
         trial("update responses match upstream", Kubernetes::without_controllers, updates::compare),
+        trial(
+            "lists and errors match upstream",
+            Kubernetes::without_controllers,
+            responses::compare,
+        ),
         trial(
             "an edited schedule counts from the edit",
             Kubernetes::without_controllers,

@@ -117,11 +117,6 @@ pub const POD: &[Restriction] = &[
     row("containers[].resources.claims", Set, "does not allocate devices by claims"),
     row("containers[].volumeMounts[].bindMountOptions", Present, "does not support mount options"),
     row(
-        "containers[].securityContext.windowsOptions.hostProcess",
-        Set,
-        "runs Linux containers only",
-    ),
-    row(
         "containers[].securityContext.appArmorProfile.type",
         NotIn(&["RuntimeDefault", "Unconfined"]),
         NO_APP_ARMOR,
@@ -213,7 +208,6 @@ pub const POD: &[Restriction] = &[
     row("resources.requests", ResourceNotIn(&["cpu", "memory"]), "does not support this resource"),
     row("resources.claims", Set, "does not allocate devices by claims"),
     row("evictionResponders", Set, "does not support eviction responders"),
-    row("securityContext.windowsOptions.hostProcess", Set, "runs Linux containers only"),
     row(
         "securityContext.appArmorProfile.type",
         NotIn(&["RuntimeDefault", "Unconfined"]),
@@ -327,13 +321,9 @@ pub const SUPPORTED_POD_FIELDS: &[&str] = &[
     // No effect, as on a Linux node without SELinux.
     "securityContext.seLinuxChangePolicy",
     "securityContext.seLinuxOptions.**",
-    "securityContext.windowsOptions.gmsaCredentialSpec",
-    "securityContext.windowsOptions.gmsaCredentialSpecName",
-    "securityContext.windowsOptions.runAsUserName",
+    "securityContext.windowsOptions.**",
     "containers[].securityContext.seLinuxOptions.**",
-    "containers[].securityContext.windowsOptions.gmsaCredentialSpec",
-    "containers[].securityContext.windowsOptions.gmsaCredentialSpecName",
-    "containers[].securityContext.windowsOptions.runAsUserName",
+    "containers[].securityContext.windowsOptions.**",
     // Containers.
     "containers[].args",
     "containers[].command",

@@ -143,6 +143,7 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         &format!("{path}.topologySpreadConstraints"),
         errors,
     );
+    security::validate_windows_host_process(spec, path, errors);
     security::validate_host_users(spec, path, errors);
     dns::validate_hostname_override(spec, path, errors);
     check_format(spec, path, "serviceAccountName", names::validate_dns_subdomain, errors);

@@ -73,6 +73,38 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     );
 }
 
+/// Validates `windowsOptions.hostProcess`, which has no effect on Linux.
+pub fn validate_windows_host_process(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let read = |owner: &Value| owner["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
+    let (default, mut any, mut all) = (read(spec), false, true);
+    for field in ["initContainers", "containers", "ephemeralContainers"] {
+        for (index, container) in list(spec, field).iter().enumerate() {
+            let is_set = read(container).or(default).unwrap_or(false);
+            if let Some(default) = default.filter(|default| *default != is_set) {
+                errors.push(FieldError::invalid(
+                    format!("{path}.{field}[{index}].securityContext.windowsOptions.hostProcess"),
+                    is_set,
+                    format!(
+                        "pod hostProcess value must be identical if both are specified, was \
+                         {default}"
+                    ),
+                ));
+            }
+            any |= is_set;
+            all &= is_set;
+        }
+    }
+    if any && !all {
+        let message = "If pod contains any hostProcess containers then all containers must be \
+                       HostProcess containers";
+        errors.push(FieldError::invalid(path, "", message));
+    }
+    if any && spec["hostNetwork"] != true {
+        let message = "hostNetwork must be true if pod contains any hostProcess containers";
+        errors.push(FieldError::invalid(format!("{path}.hostNetwork"), false, message));
+    }
+}
+
 /// Rejects host namespaces in a Pod with its own user namespace.
 pub fn validate_host_users(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     // Upstream capitalizes two of the paths.
