@@ -99,7 +99,7 @@ pub(crate) async fn proxy(
         .get(header::UPGRADE)
         .is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(WEBSOCKET.as_bytes()));
     let query = uri.query().map_or_else(String::new, |query| format!("?{query}"));
-    if suffix.is_empty() && !is_upgrade {
+    if suffix.is_empty() && !is_upgrade && (method == Method::GET || method == Method::HEAD) {
         // Relative links need the trailing slash to resolve correctly.
         return Ok(redirect(&format!("{prefix}/{query}")));
     }
