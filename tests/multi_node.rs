@@ -340,6 +340,9 @@ fn check_proxy(k: &Kubectl) {
             "{target}"
         );
     }
+    // The Pod's own answer: httpd does not implement DELETE.
+    let stderr = k.fails(&["delete", &raw("pods/web:8080/proxy")]);
+    assert!(stderr.contains("Not Implemented"), "{stderr}");
     let stderr = k.fails(&["get", &raw("pods/web:9/proxy/")]);
     assert!(stderr.contains("error trying to reach service"), "{stderr}");
     assert_eq!(k.ok(&["get", "--raw=/api/v1/nodes/two/proxy/healthz"]), "ok");

@@ -43,6 +43,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "store",
             "streaming",
             "telemetry",
+            "tls",
         ],
     ),
     ("client", &["api", "codec", "fairness", "json", "telemetry"]),

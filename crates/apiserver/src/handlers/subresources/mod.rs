@@ -6,5 +6,6 @@ pub(crate) mod image_pin;
 pub(crate) mod log;
 pub(crate) mod node_client;
 pub(crate) mod proxy;
+mod proxy_links;
 pub(crate) mod streams;
 pub(crate) mod token_request;

@@ -4,7 +4,12 @@
 //! agent. The caller's credentials are stripped from the request, and headers that would affect
 //! more than that Pod are stripped from the response.
 
-use std::sync::Arc;
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::body::Body;
 use http::{
@@ -21,8 +26,11 @@ use piecework_api::{
 use piecework_json::Value;
 use piecework_streaming::{Incoming, connect_port, negotiation::build_port_forward_headers};
 use piecework_telemetry::format_error_chain;
+use tokio::{io::DuplexStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+use tokio_util::either::Either;
 
-use super::{log::percent_encode, node_client::find_pod_node, streams};
+use super::{log::percent_encode, node_client::find_pod_node, proxy_links::LinkRewriter, streams};
 use crate::{
     error::{ApiError, ApiResult},
     flow_control::long_running::{LongRunningPermit, hold_during_response},
@@ -37,6 +45,9 @@ use crate::{
 
 /// The port to use if the Pod declares none.
 const DEFAULT_PORT: u16 = 80;
+const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for the node agent to explain a failed connection.
+const AGENT_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Hop-by-hop headers (RFC 9110, 7.6.1) and headers addressed to the API server.
 static STRIPPED_HEADERS: [HeaderName; 9] = [
     header::AUTHORIZATION,
@@ -61,6 +72,7 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// The name segment of a proxy path: `NAME`, `NAME:PORT` or `SCHEME:NAME:PORT`.
 #[derive(Debug, PartialEq)]
 struct Destination<'a> {
+    is_tls: bool,
     name: &'a str,
     port: Option<&'a str>,
 }
@@ -68,12 +80,10 @@ struct Destination<'a> {
 impl<'a> Destination<'a> {
     fn parse(kind: &Kind, text: &'a str) -> ApiResult<Self> {
         let parts: Vec<&str> = text.split(':').collect();
-        let (name, port) = match parts[..] {
-            [name] => (name, ""),
-            [name, port] | ["" | "http", name, port] => (name, port),
-            ["https", ..] => {
-                return Err(Status::bad_request("the proxy supports only http, not https").into());
-            }
+        let (is_tls, name, port) = match parts[..] {
+            [name] => (false, name, ""),
+            [name, port] | ["" | "http", name, port] => (false, name, port),
+            ["https", name, port] => (true, name, port),
             _ => {
                 return Err(Status::bad_request(format!(
                     "invalid {} request {text:?}",
@@ -82,7 +92,7 @@ impl<'a> Destination<'a> {
                 .into());
             }
         };
-        Ok(Destination { name, port: Some(port).filter(|port| !port.is_empty()) })
+        Ok(Destination { is_tls, name, port: Some(port).filter(|port| !port.is_empty()) })
     }
 }
 
@@ -131,6 +141,19 @@ pub(crate) async fn proxy(
     let address =
         format!("{}:{port}", pod.object["status"]["podIP"].as_str().unwrap_or(destination.name));
     let (socket, errors) = connect(state, &pod.object, namespace, port).await?;
+    let socket = if destination.is_tls {
+        match start_tls(socket).await {
+            Ok(socket) => Either::Left(socket),
+            Err(error) => {
+                let reason = read_agent_error(errors)
+                    .await
+                    .unwrap_or_else(|| format!("TLS handshake failed: {error}"));
+                return Err(unreachable_error(&address, &reason));
+            }
+        }
+    } else {
+        Either::Right(socket)
+    };
     let (mut sender, connection) = http1::handshake(TokioIo::new(socket))
         .await
         .map_err(|error| unreachable_error(&address, &format_error_chain(&error)))?;
@@ -160,6 +183,15 @@ pub(crate) async fn proxy(
     }
 }
 
+/// Starts TLS without a client certificate. As upstream, the Pod's certificate is not verified.
+async fn start_tls(socket: DuplexStream) -> io::Result<TlsStream<DuplexStream>> {
+    let config = piecework_tls::build_insecure_config().map_err(io::Error::other)?;
+    // With an address, no server name is sent.
+    let name = IpAddr::V4(Ipv4Addr::UNSPECIFIED).into();
+    timeout(TLS_HANDSHAKE_TIMEOUT, TlsConnector::from(Arc::new(config)).connect(name, socket))
+        .await?
+}
+
 fn redirect(location: &str) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
@@ -175,7 +207,7 @@ fn unreachable_error(address: &str, reason: &str) -> ApiError {
 
 /// Reads the node agent's explanation of a failed connection.
 async fn read_agent_error(mut errors: Incoming) -> Option<String> {
-    let bytes = errors.recv().await?;
+    let bytes = timeout(AGENT_ERROR_TIMEOUT, errors.recv()).await.ok()??;
     Some(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
@@ -280,7 +312,7 @@ async fn connect(
     pod: &Value,
     namespace: &str,
     port: u16,
-) -> ApiResult<(tokio::io::DuplexStream, Incoming)> {
+) -> ApiResult<(DuplexStream, Incoming)> {
     let name = meta::name(pod);
     let node = find_pod_node(&state.storage, pod)
         .await?
@@ -320,6 +352,8 @@ fn forward_headers(
             headers.append(name.clone(), value.clone());
         }
     }
+    // Links cannot be rewritten in a compressed page.
+    headers.remove(header::ACCEPT_ENCODING);
     if let Ok(host) = HeaderValue::from_str(address) {
         headers.insert(header::HOST, host);
     }
@@ -355,11 +389,11 @@ fn relay_response(
         parts.headers.remove(KEEP_ALIVE);
     }
     ORIGIN_WIDE_HEADERS.iter().for_each(|name| drop(parts.headers.remove(*name)));
-    rewrite_location(&mut parts.headers, prefix, address);
+    let body = LinkRewriter::new(prefix, address).rewrite_response(&mut parts, Body::new(body));
     scope_cookies(&mut parts.headers, prefix);
     hold_during_response(
         stream,
-        Response::from_parts(parts, exchange.request.abort_on_shutdown(Body::new(body))),
+        Response::from_parts(parts, exchange.request.abort_on_shutdown(body)),
     )
 }
 
@@ -374,26 +408,6 @@ fn scope_cookies(headers: &mut HeaderMap, prefix: &str) {
         if let Ok(cookie) = HeaderValue::from_str(&format!("{}; Path={prefix}/", parts.join(";"))) {
             headers.append(header::SET_COOKIE, cookie);
         }
-    }
-}
-
-/// Rewrites a redirect to the Pod itself so that it stays under `…/proxy`.
-fn rewrite_location(headers: &mut HeaderMap, prefix: &str, address: &str) {
-    let Some(location) = headers.get(header::LOCATION).and_then(|location| location.to_str().ok())
-    else {
-        return;
-    };
-    // URLs usually omit the default port.
-    let host = address.strip_suffix(":80").unwrap_or(address);
-    let path = location
-        .strip_prefix("http://")
-        .and_then(|rest| rest.strip_prefix(address).or_else(|| rest.strip_prefix(host)))
-        .unwrap_or(location);
-    if path.starts_with('/')
-        && !path.starts_with("//")
-        && let Ok(location) = HeaderValue::from_str(&format!("{prefix}{path}"))
-    {
-        headers.insert(header::LOCATION, location);
     }
 }
 
@@ -441,7 +455,8 @@ mod tests {
             ("web:8080", Some(("web", Some("8080")))),
             ("http:web:8080", Some(("web", Some("8080")))),
             (":web:http", Some(("web", Some("http")))),
-            ("https:web:8080", None),
+            ("https:web:", Some(("web", None))),
+            ("ftp:web:21", None),
             ("a:b:c:d", None),
         ];
         for (text, expected) in cases {
@@ -450,7 +465,7 @@ mod tests {
                 .map(|destination| (destination.name, destination.port));
             assert_eq!(actual, expected, "{text}");
         }
-        let destination = |port| Destination { name: "p", port };
+        let destination = |port| Destination { is_tls: false, name: "p", port };
         let pod = json!({"spec": {"containers": [{}, {"ports": [{"containerPort": 8000}]}]}});
         assert_eq!(resolve_pod_port(&pod, &destination(None)).ok(), Some(8000));
         assert_eq!(resolve_pod_port(&json!({}), &destination(None)).ok(), Some(80));
@@ -467,7 +482,9 @@ mod tests {
             "metadata": {"name": "s"},
             "spec": {"ports": [{"name": "a", "port": 80}, {"name": "b", "port": 90}]},
         });
-        let port = |port| resolve_port_name(&service, &Destination { name: "s", port }).ok();
+        let port = |port| {
+            resolve_port_name(&service, &Destination { is_tls: false, name: "s", port }).ok()
+        };
         assert_eq!(
             [port(Some("90")), port(Some("a")), port(None), port(Some("7"))],
             [Some("b"), Some("a"), Some(""), None]
@@ -495,27 +512,11 @@ mod tests {
     }
 
     #[test]
-    fn rewrites_redirects_and_cookies() {
-        let prefix = "/api/v1/namespaces/n/pods/p:8080/proxy";
-        for (sent, expected) in [
-            ("/login", "/api/v1/namespaces/n/pods/p:8080/proxy/login"),
-            ("http://10.0.0.1:8080/x?y", "/api/v1/namespaces/n/pods/p:8080/proxy/x?y"),
-            ("next", "next"),
-            ("//elsewhere/", "//elsewhere/"),
-            ("https://example.com/", "https://example.com/"),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(header::LOCATION, HeaderValue::from_static(sent));
-            rewrite_location(&mut headers, prefix, "10.0.0.1:8080");
-            assert_eq!(headers[header::LOCATION], expected);
-        }
+    fn scopes_cookies() {
         let mut headers = HeaderMap::new();
-        headers.insert(header::LOCATION, HeaderValue::from_static("http://10.0.0.1/x"));
         headers.append(header::SET_COOKIE, HeaderValue::from_static("a=b; Path=/; HttpOnly"));
         headers.append(header::SET_COOKIE, HeaderValue::from_static("c=d"));
-        rewrite_location(&mut headers, "/p", "10.0.0.1:80");
         scope_cookies(&mut headers, "/p");
-        assert_eq!(headers[header::LOCATION], "/p/x");
         let cookies: Vec<&HeaderValue> = headers.get_all(header::SET_COOKIE).iter().collect();
         assert_eq!(cookies, ["a=b; HttpOnly; Path=/p/", "c=d; Path=/p/"]);
     }
