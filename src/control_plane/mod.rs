@@ -143,11 +143,13 @@ impl ControlPlane {
                  address; set one with --node-ip"
             );
         }
+        let ip = if address.ip().is_unspecified() { node_ip } else { address.ip() };
+        let endpoint = SocketAddr::new(ip, address.port());
+        apiserver.publish_endpoint(endpoint, is_store_shared).await;
         if is_store_shared {
-            let ip = if address.ip().is_unspecified() { node_ip } else { address.ip() };
             let options = piecework_apiserver::ReplicationOptions {
                 server_id: data_dir::load_or_create_id(&config.state_dir)?,
-                address: SocketAddr::new(ip, address.port()),
+                address: endpoint,
                 tls: pki.build_client_config("system:piecework:history", &["system:masters"])?,
             };
             apiserver.replicate_history(options).await;

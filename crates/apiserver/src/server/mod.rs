@@ -150,6 +150,12 @@ impl ApiServer {
         bootstrap::publish_cluster_info(&self.registry, ca_pem).await.map_err(to_error)
     }
 
+    /// Keeps `address` among the endpoints of `default/kubernetes` until the server is dropped
+    /// (spec/api.md 10). Failed writes are retried.
+    pub async fn publish_endpoint(&self, address: std::net::SocketAddr, is_store_shared: bool) {
+        bootstrap::endpoints::start(&self.registry, address, is_store_shared).await;
+    }
+
     /// Appends the output of `render` to `/metrics`, for other components in this process. Only the
     /// first call has an effect.
     pub fn set_extra_metrics(&self, render: impl Fn() -> String + Send + Sync + 'static) {

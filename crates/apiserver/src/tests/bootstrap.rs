@@ -122,3 +122,31 @@ async fn namespace_writers_cannot_block_startup() {
         server.get("/api/v1/namespaces/kube-public/configmaps/kube-root-ca.crt").await.expect(200);
     assert_eq!(unaffected["data"]["ca.crt"], "PEM");
 }
+
+#[tokio::test]
+async fn publishes_the_live_servers_as_endpoints() {
+    let server = server().await;
+    let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+    for (elapsed, address, ips, port) in [
+        (0, "127.0.0.1:6443", vec!["10.96.0.1"], 443),
+        (0, "192.0.2.2:6443", vec!["192.0.2.2"], 6443),
+        (20, "192.0.2.1:6443", vec!["192.0.2.1", "192.0.2.2"], 6443),
+        (20, "192.0.2.3:6443", vec!["192.0.2.1", "192.0.2.3"], 6443),
+    ] {
+        *server.now.lock() += jiff::SignedDuration::from_secs(elapsed);
+        server.api.publish_endpoint(address.parse().unwrap(), true).await;
+        let ports = json!([{"name": "https", "port": port, "protocol": "TCP"}]);
+        let addresses = Vec::from_iter(ips.iter().map(|ip| json!({"ip": ip})));
+        let endpoints = server.get("/api/v1/namespaces/default/endpoints/kubernetes").await;
+        assert_eq!(
+            endpoints.expect(200)["subsets"],
+            json!([{"addresses": addresses, "ports": ports}])
+        );
+        let ready = ips.iter().map(|ip| json!({"addresses": [ip], "conditions": {"ready": true}}));
+        let slice = server.get(&format!("{slices}/kubernetes")).await.expect(200);
+        assert_eq!(
+            (&slice["endpoints"], &slice["ports"]),
+            (&Value::Array(ready.collect()), &ports)
+        );
+    }
+}

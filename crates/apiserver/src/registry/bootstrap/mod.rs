@@ -5,6 +5,7 @@
 //! certificate. A rejected write, for example due to a full quota or an immutable ConfigMap, does
 //! not fail startup and is retried later.
 
+pub(crate) mod endpoints;
 pub(crate) mod restore;
 pub(crate) mod roles;
 
@@ -79,8 +80,7 @@ async fn ensure_priority_classes(registry: &Registry) -> ApiResult<()> {
 /// The port assumed if the advertised address has none.
 const DEFAULT_PORT: u16 = 6443;
 
-/// Creates the `default/kubernetes` Service, through which Pods reach the API server. Its endpoints
-/// are maintained elsewhere, where the Pod-facing address is known.
+/// Creates the `default/kubernetes` Service, through which Pods reach the API server.
 pub(crate) async fn ensure_api_service(registry: &Registry) -> ApiResult<()> {
     let Some(kind) = kinds::by_kind("v1", "Service") else { return Ok(()) };
     let port = registry
