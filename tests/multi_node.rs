@@ -46,6 +46,8 @@ fn main() {
                 &[
                     Requirement::Root,
                     Requirement::Program("docker-registry"),
+                    Requirement::Program("tinyproxy"),
+                    Requirement::Program("microsocks"),
                     Requirement::Program("openssl"),
                     Requirement::Program("curl"),
                 ],

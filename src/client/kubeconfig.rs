@@ -28,12 +28,18 @@ pub fn to_external_url(server: &str) -> String {
 pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
     let kubeconfig = Kubeconfig::read_from(path)
         .with_context(|| format!("failed to load {}", path.display()))?;
+    convert_kubeconfig(kubeconfig).await.with_context(|| format!("kubeconfig {}", path.display()))
+}
+
+/// Returns the configuration of the current context.
+///
+/// # Errors
+///
+/// Fails if the context is missing or invalid.
+pub async fn convert_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<kube::Config> {
     let explicit_proxy = has_proxy_url(&kubeconfig);
-    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await;
-    Ok(strip_env_proxy(
-        config.with_context(|| format!("kubeconfig {}", path.display()))?,
-        explicit_proxy,
-    ))
+    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
+    Ok(strip_env_proxy(config, explicit_proxy))
 }
 
 /// Loads the configuration from `$KUBECONFIG`, `~/.kube/config` or the in-cluster environment.
@@ -59,16 +65,11 @@ pub async fn infer_config() -> anyhow::Result<kube::Config> {
     let merged = files.iter().try_fold(Kubeconfig::default(), |merged, file| {
         merged.merge(Kubeconfig::read_from(file)?)
     })?;
-    let explicit_proxy = has_proxy_url(&merged);
-    Ok(strip_env_proxy(
-        kube::Config::from_custom_kubeconfig(merged, &Default::default()).await?,
-        explicit_proxy,
-    ))
+    convert_kubeconfig(merged).await
 }
 
-/// Ignores `$HTTPS_PROXY`, which `kube` would apply even to 127.0.0.1 and then reject as
-/// unsupported. A proxy set in the kubeconfig is kept, and so reported as an error, because it may
-/// be the only route.
+/// Keeps only a proxy that the kubeconfig sets. `kube` also takes `$HTTPS_PROXY`, even for
+/// 127.0.0.1; the transport applies that variable with its exceptions.
 fn strip_env_proxy(mut config: kube::Config, has_proxy_url: bool) -> kube::Config {
     if !has_proxy_url {
         config.proxy_url = None;
@@ -88,7 +89,7 @@ fn has_proxy_url(kubeconfig: &Kubeconfig) -> bool {
         .iter()
         .find(|entry| Some(&entry.name) == cluster)
         .and_then(|entry| entry.cluster.as_ref());
-    cluster.is_some_and(|cluster| cluster.proxy_url.is_some())
+    cluster.is_some_and(|cluster| cluster.proxy_url.as_ref().is_some_and(|url| !url.is_empty()))
 }
 
 /// Builds a client with its own connection pool from a kubeconfig file.

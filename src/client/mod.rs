@@ -8,6 +8,7 @@ pub(crate) mod offline;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod selection;
+mod transport;
 
 use std::io::Write;
 

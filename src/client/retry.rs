@@ -4,28 +4,26 @@
 //! a second Pod or Job.
 
 use http::{Method, Request, Response, StatusCode};
-use kube::client::{Body, ClientBuilder, retry::RetryPolicy};
+use kube::client::{Body, retry::RetryPolicy};
 use tower::{
     BoxError,
-    buffer::BufferLayer,
-    retry::{Policy, RetryLayer},
+    retry::{Policy, Retry},
 };
-
-/// The capacity of a client's request buffer. Further requests wait.
-const MAX_QUEUED_REQUESTS: usize = 1024;
 
 /// Builds a client that retries according to `policy`, but retries a POST only after a 429.
 ///
 /// # Errors
 ///
-/// Fails if the TLS, proxy or authentication settings are invalid.
-pub fn build_client(mut config: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
-    config.default_retry = false;
-    let retries = RetryLayer::new(SafeRetryPolicy(policy));
-    Ok(ClientBuilder::try_from(config)?
-        .with_layer(&BufferLayer::new(MAX_QUEUED_REQUESTS))
-        .with_layer(&retries)
-        .build())
+/// Fails if the TLS or authentication settings are invalid.
+pub fn build_client(config: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
+    let client = super::transport::build_client(config)?;
+    let namespace = client.default_namespace().to_owned();
+    let service = tower::service_fn(move |request: Request<Body>| {
+        let client = client.clone();
+        // The outer client unwraps a boxed `kube::Error`.
+        async move { client.send(request).await.map_err(BoxError::from) }
+    });
+    Ok(kube::Client::new(Retry::new(SafeRetryPolicy(policy), service), namespace))
 }
 
 #[derive(Clone)]

@@ -13,7 +13,11 @@ use serde_json::json;
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 
 use super::{Login, Reply, find_socket_path};
-use crate::{client::interactive::connect, data_dir, host::default_node_name};
+use crate::{
+    client::{interactive::connect, kubeconfig::convert_kubeconfig},
+    data_dir,
+    host::default_node_name,
+};
 
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(20);
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -87,10 +91,6 @@ impl Login {
     ///
     /// Fails if the URL or the CA certificate is invalid.
     pub async fn connect(&self) -> anyhow::Result<kube::Client> {
-        let mut config =
-            kube::Config::from_custom_kubeconfig(self.to_kubeconfig(), &Default::default()).await?;
-        // The server is on this host, whatever `$HTTPS_PROXY` says.
-        config.proxy_url = None;
-        connect(config)
+        connect(convert_kubeconfig(self.to_kubeconfig()).await?)
     }
 }

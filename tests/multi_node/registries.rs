@@ -1,5 +1,5 @@
-//! Private registries on another host: plain HTTP, a self-signed certificate and a credential
-//! helper.
+//! Private registries on another host: plain HTTP, a self-signed certificate, a credential helper
+//! and proxies.
 
 use std::{
     fs,
@@ -120,6 +120,7 @@ pub fn private_registries() {
         check_run_and_server(directory);
         check_agent(directory);
         check_job_keeps_its_version(directory);
+        check_proxies(directory);
     });
     trial.join().unwrap();
 }
@@ -279,6 +280,22 @@ fn check_job_keeps_its_version(directory: &Path) {
         .envs([("HOST", SWITCH), ("PIECEWORK", binary_path()), ("PUSH", PUSH)])
         .env("WORK", directory)
         .env("DATA", &node.data)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+fn check_proxies(directory: &Path) {
+    let node = TestHost::bare(directory, "proxied", 4);
+    let server =
+        Server::start_at(&directory.join("remote"), &format!("{SWITCH}:6444"), &["--no-agent"]);
+    let (token, _) = create_token(directory, &server.data);
+    let output = configure(node.command("timeout"), directory)
+        .args(["180", "sh", "-exc", include_str!("proxies.sh")])
+        .envs([("HOST", SWITCH), ("PIECEWORK", binary_path())])
+        .env("WORK", directory)
+        .env("DATA", &node.data)
+        .env("TOKEN", token)
         .output()
         .unwrap();
     assert!(output.status.success(), "{}", text(&output));

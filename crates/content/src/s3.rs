@@ -28,7 +28,7 @@ pub(crate) fn connect(
             builder = builder.with_config(key, value);
         }
     }
-    let client = reqwest::Client::builder()
+    let client = piecework_proxy::create_client_builder()
         .tls_backend_preconfigured(piecework_tls::load_host_config()?)
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)

@@ -14,6 +14,7 @@ use kube::{Client, client::Body};
 use parking_lot::Mutex;
 use piecework_api::bootstrap_token::Token;
 use piecework_client::throttle::is_watch;
+use piecework_proxy::{Proxy, ProxyConnector};
 use piecework_telemetry::format_error_chain;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -131,7 +132,6 @@ pub(crate) fn build_client(
     authorization: Option<HeaderValue>,
 ) -> Client {
     let mut connector = HttpConnector::new();
-    connector.enforce_http(false);
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
     connector.set_keepalive(Some(limits::KEEPALIVE_IDLE));
@@ -142,7 +142,7 @@ pub(crate) fn build_client(
         .with_tls_config(tls)
         .https_only()
         .enable_http1()
-        .wrap_connector(connector);
+        .wrap_connector(ProxyConnector::new(connector, Proxy::find_for_api_server(&server.url())));
     let mut builder = HttpClient::builder(TokioExecutor::new());
     builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::POOL_IDLE_TIMEOUT);
     let new_pool = Arc::new(move || builder.build::<_, Body>(https.clone()));

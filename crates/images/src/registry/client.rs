@@ -84,6 +84,18 @@ impl RepositoryClient {
         &self.endpoint.host
     }
 
+    /// Formats a failure of this client for users.
+    pub fn explain(&self, failure: &RegistryError) -> String {
+        let message = failure.explain(self.host());
+        match (failure, self.transport.find_proxy()) {
+            // The response may be the proxy's own.
+            (RegistryError::Status { reason: None, .. }, Some(proxy)) => {
+                format!("{message}; the request went through {proxy}")
+            }
+            _ => message,
+        }
+    }
+
     /// Returns whether any request has succeeded, which makes later failures worth a retry.
     pub fn has_succeeded(&self) -> bool {
         self.has_succeeded.load(Ordering::Relaxed)

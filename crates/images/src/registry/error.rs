@@ -1,5 +1,6 @@
 //! Registry errors, their retry classification and their user-facing messages.
 
+use piecework_proxy::Proxy;
 use piecework_telemetry::format_error_chain;
 use reqwest::StatusCode;
 use serde::Deserialize;
@@ -87,7 +88,7 @@ impl RegistryError {
     /// as Airflow match to decide whether to keep waiting for a Pod.
     pub fn explain(&self, registry: &str) -> String {
         if let RegistryError::Request(error) = self
-            && let Some(explanation) = explain_certificate_error(error, registry)
+            && let Some(explanation) = explain_connection_error(error, registry)
         {
             return explanation;
         }
@@ -99,9 +100,14 @@ impl RegistryError {
             ),
             RegistryError::Request(error) if error.is_connect() => format!(
                 "the registry {registry} cannot be reached ({}); \
-                 check the address, pass --insecure-registry if it serves only plain HTTP, or \
-                 import the image instead",
-                format_error_chain(error)
+                 check the address, {}or import the image instead",
+                format_error_chain(error),
+                // Plain HTTP would use another port only if the name has none.
+                match error.url().is_some_and(|url| url.scheme() == "https" && url.port().is_none())
+                {
+                    true => "allow plain HTTP with --insecure-registry if it has no TLS, ",
+                    false => "",
+                }
             ),
             RegistryError::Request(error) if error.is_timeout() => {
                 format!("the registry {registry} did not respond in time (timeout)")
@@ -136,6 +142,22 @@ impl RegistryError {
                 }
             }
         }
+    }
+}
+
+/// Describes a failure that involves a certificate or a proxy.
+fn explain_connection_error(error: &reqwest::Error, registry: &str) -> Option<String> {
+    let certificate = explain_certificate_error(error, registry);
+    let Some(proxy) = error.url().and_then(Proxy::find) else { return certificate };
+    match certificate {
+        Some(message) => Some(format!("{message}; the request went through {proxy}")),
+        None if is_plain_http(error) => None,
+        None => Some(format!(
+            "the registry {registry} cannot be reached through {proxy} ({}); check the proxy and \
+             the address, or add {} to NO_PROXY",
+            format_error_chain(error),
+            error.url()?.host_str()?
+        )),
     }
 }
 

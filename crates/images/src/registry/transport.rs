@@ -2,8 +2,9 @@
 
 use std::sync::OnceLock;
 
+use piecework_proxy::Proxy;
 use piecework_telemetry::format_error_chain;
-use reqwest::{Client, ClientBuilder, Request, Response, StatusCode, Url, redirect::Policy};
+use reqwest::{Client, Request, Response, StatusCode, Url, redirect::Policy};
 
 use super::{config::Endpoint, error::is_plain_http, tls::TlsSettings};
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
 /// Sends single requests; redirects and authentication are the caller's job.
 pub struct Transport {
     client: Client,
-    /// For an endpoint on loopback, which a proxy from the environment cannot reach.
+    /// For an endpoint on loopback, whose certificate may go unverified.
     loopback_client: Option<Client>,
     root: Url,
     fallback_root: Option<Url>,
@@ -30,8 +31,8 @@ impl Transport {
     ///
     /// Fails if the endpoint's certificate or key files cannot be loaded.
     pub fn new(endpoint: &Endpoint) -> Result<Self, Error> {
-        let build = |builder: ClientBuilder, tls: &TlsSettings| -> Result<Client, Error> {
-            builder
+        let build = |tls: &TlsSettings| -> Result<Client, Error> {
+            piecework_proxy::create_client_builder()
                 .tls_backend_preconfigured(tls.load()?)
                 .connect_timeout(endpoint.settings.dial_timeout.unwrap_or(CONNECT_TIMEOUT))
                 .read_timeout(READ_TIMEOUT)
@@ -52,9 +53,9 @@ impl Transport {
             ..tls.clone()
         };
         Ok(Self {
-            client: build(Client::builder(), tls)?,
+            client: build(tls)?,
             loopback_client: is_loopback(&endpoint.host)
-                .then(|| build(Client::builder().no_proxy(), &loopback_tls))
+                .then(|| build(&loopback_tls))
                 .transpose()?,
             root: endpoint.root.clone(),
             fallback_root: endpoint.fallback_root.clone(),
@@ -68,6 +69,11 @@ impl Transport {
             .as_ref()
             .filter(|_| url.host_str().is_some_and(is_loopback))
             .unwrap_or(&self.client)
+    }
+
+    /// Returns the proxy on the way to the API root.
+    pub fn find_proxy(&self) -> Option<Proxy> {
+        Proxy::find(self.detected_root.get().unwrap_or(&self.root))
     }
 
     /// Returns the API root. A host that may use either scheme is probed, without credentials.

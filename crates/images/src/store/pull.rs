@@ -254,7 +254,7 @@ fn split_version(version: &Version) -> (&str, Capability) {
 
 impl ImagePuller<'_> {
     fn to_pull_error(&self, repository: &RepositoryClient, failure: &RegistryError) -> Error {
-        let (reference, message) = (self.reference.to_string(), failure.explain(repository.host()));
+        let (reference, message) = (self.reference.to_string(), repository.explain(failure));
         if failure.is_denied() {
             Error::Denied { reference, message }
         } else {

@@ -18,6 +18,7 @@ pub fn redact(url: &Url) -> String {
 ///
 /// Returns the cause if the request fails or the response cannot be a manifest.
 pub fn download(url: Url) -> Result<String, String> {
+    let route = piecework_proxy::Proxy::find(&url).map(|proxy| format!(" (through {proxy})"));
     // The calling thread may belong to a runtime, and runtimes cannot be nested.
     let thread = std::thread::spawn(move || -> Result<String, BoxError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -27,7 +28,7 @@ pub fn download(url: Url) -> Result<String, String> {
         result
     });
     let result = thread.join().map_err(|_| "the download thread panicked")?;
-    result.map_err(|error| format_error_chain(&*error))
+    result.map_err(|error| format!("{}{}", format_error_chain(&*error), route.unwrap_or_default()))
 }
 
 async fn fetch(url: Url) -> Result<String, BoxError> {
@@ -51,7 +52,7 @@ async fn fetch(url: Url) -> Result<String, BoxError> {
 
 /// With `https_only`, a redirect cannot downgrade the connection.
 fn build_client(https_only: bool) -> Result<Client, BoxError> {
-    Ok(Client::builder()
+    Ok(piecework_proxy::create_client_builder()
         .tls_backend_preconfigured(piecework_tls::load_host_config()?)
         .https_only(https_only)
         .redirect(Policy::limited(MAX_DOWNLOAD_REDIRECTS))
