@@ -16,7 +16,7 @@ pub struct RegistryOptions {
     #[arg(long, global = true, value_name = "HOST[:PORT]|CIDR", value_delimiter = ',')]
     insecure_registry: Vec<InsecureRegistry>,
     /// Try this mirror before the registry, such as docker.io=127.0.0.1:5000; may be repeated.
-    #[arg(long, global = true, value_name = "REGISTRY=[http://]HOST[:PORT]")]
+    #[arg(long, global = true, value_name = "REGISTRY=[http://]HOST[:PORT][/PATH]")]
     registry_mirror: Vec<Mirror>,
 }
 

@@ -116,6 +116,7 @@ pub fn private_registries() {
             Registry::start(directory, 5003, "auth: {htpasswd: {realm: r, path: htpasswd}}"),
         ];
         run_script(directory, PUSH);
+        run_script(directory, &PUSH.replace("v2/tool", "v2/cache/team/tool"));
         check_image_pull(directory);
         check_run_and_server(directory);
         check_agent(directory);
@@ -186,6 +187,8 @@ fn check_image_pull(directory: &Path) {
         ("HOST:5001/tool:1 --insecure-registry HOST/24", PULLED),
         ("HOST:5001/tool:1 --hosts-dir certs.d", PULLED),
         ("127.0.0.1:5001/tool:1", PULLED),
+        ("r.invalid/team/tool:1 --registry-mirror r.invalid=http://HOST:5000/cache", PULLED),
+        ("r.invalid/team/tool:1 --registry-mirror r.invalid=http://HOST:5000/v2/cache/", PULLED),
         ("r.invalid/tool:1 --registry-mirror r.invalid=http://HOST:5000", PULLED),
         ("r.invalid/tool:1 --registry-mirror r.invalid=HOST:5001 --hosts-dir certs.d", PULLED),
     ] {

@@ -29,6 +29,9 @@ pub struct RegistryConfig {
 }
 
 /// A mirror of one registry, parsed from `REGISTRY=[SCHEME://]HOST[:PORT][/PATH]`.
+///
+/// `PATH` precedes the repository, as in an image name. If it has a segment `v2`, that ends the API
+/// root and only the rest does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mirror {
     registry: String,
@@ -42,7 +45,8 @@ impl FromStr for Mirror {
         let pair = text.split_once('=').filter(|(registry, _)| is_valid_registry(registry));
         let (registry, address) = pair.ok_or_else(|| {
             Error::Invalid(
-                "expected REGISTRY=[http://]HOST[:PORT], such as docker.io=127.0.0.1:5000".into(),
+                "expected REGISTRY=[http://]HOST[:PORT][/PATH], such as docker.io=127.0.0.1:5000"
+                    .into(),
             )
         })?;
         RegistryAddress::parse(address)?;
@@ -114,6 +118,8 @@ pub(crate) struct Endpoint {
     pub fallback_root: Option<Url>,
     /// The registry's name if this is another host; sent as the `ns` query parameter.
     pub namespace: Option<String>,
+    /// Precedes repository names here. Empty, or with a trailing slash.
+    pub repository_prefix: String,
     pub settings: HostSettings,
 }
 
@@ -133,17 +139,18 @@ impl RegistryConfig {
         let mut endpoints = Vec::new();
         for mirror in self.mirrors.iter().filter(|mirror| mirror.registry == registry) {
             let address = RegistryAddress::parse(&mirror.address)?;
+            let path = format!("/{}/", address.path);
+            let (root, prefix) = path.split_once("/v2/").unwrap_or(("", &path));
+            let repository_prefix = prefix.trim_start_matches('/').to_owned();
+            let address = RegistryAddress { path: root.trim_matches('/'), ..address };
             // The flag cannot name a CA, so it comes from the mirror's own directory.
             let settings = HostSettings {
                 tls: HostsFile::load(roots, address.host)?.server_settings.tls,
                 ..HostSettings::default()
             };
-            endpoints.push(self.build_endpoint(
-                registry,
-                &address,
-                EndpointRole::FlagMirror,
-                settings,
-            )?);
+            let endpoint =
+                self.build_endpoint(registry, &address, EndpointRole::FlagMirror, settings)?;
+            endpoints.push(Endpoint { repository_prefix, ..endpoint });
         }
         for (address, settings) in file.mirrors {
             endpoints.push(self.build_endpoint(
@@ -191,6 +198,7 @@ impl RegistryConfig {
             role,
             root,
             fallback_root,
+            repository_prefix: String::new(),
             settings,
         })
     }

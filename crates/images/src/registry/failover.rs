@@ -132,6 +132,7 @@ impl<'a> Failover<'a> {
 
     async fn create_clients(&self, endpoint: &Arc<Endpoint>) -> Result<EndpointClients, Error> {
         let Reference { registry, repository, .. } = self.reference;
+        let repository = &format!("{}{repository}", endpoint.repository_prefix);
         let transport = Arc::new(Transport::new(endpoint)?);
         let host_credentials = self.pull_secrets.resolve(&endpoint.host, repository).await;
         let mut warning = host_credentials.warning;
