@@ -179,6 +179,8 @@ fn imports_from_a_pipe_without_root() {
         ("head -c 100000 busybox.tar", "standard input is truncated"),
         ("gzip -1 <busybox.tar | head -c -4", "standard input is truncated"),
         (r"printf '\3757zXZ\0'", "xz -d"),
+        ("printf %32sSIF_MAGIC01 run-singularity", "skopeo copy sif:"),
+        ("printf hsqs", "SquashFS"),
     ] {
         home.assert_fails(&format!("{source} | piecework image import -"), expected);
     }

@@ -14,8 +14,8 @@ use crate::{
     limits::UnpackLimits,
 };
 
-/// The length of the longest magic number, that of xz.
-const MAGIC_BYTES: u64 = 6;
+/// The latest magic number, that of SIF, ends here. It follows a `#!` line of 32 bytes.
+const MAGIC_BYTES: u64 = 41;
 
 /// An archive that is not empty and has a supported compression.
 pub struct ArchiveReader<'a, R> {
@@ -29,16 +29,30 @@ impl<'a, R: Read + Send> ArchiveReader<'a, R> {
     ///
     /// # Errors
     ///
-    /// Fails if `source` is unreadable, empty, or compressed with xz or bzip2.
+    /// Fails if `source` is unreadable, empty, or in a known format that needs converting.
     pub fn open(mut source: R, name: &'a str) -> Result<Self, Error> {
         let mut magic = Vec::new();
         let read = source.by_ref().take(MAGIC_BYTES).read_to_end(&mut magic);
         read.map_err(|error| Error::io(format!("read {name}"), error))?;
         let problem = match magic[..] {
             [] => "is empty; check the command that wrote it",
-            [0xfd, b'7', b'z', b'X', b'Z', 0] => "is compressed with xz; pipe it through `xz -d`",
-            [b'B', b'Z', b'h', _, b'1', b'A'] => {
+            [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => {
+                "is compressed with xz; pipe it through `xz -d`"
+            }
+            [b'B', b'Z', b'h', _, b'1', b'A', ..] => {
                 "is compressed with bzip2; pipe it through `bzip2 -d`"
+            }
+            [b'P', b'K', 3, 4, ..] => {
+                "is a ZIP file; unpack it with `unzip` and import its content"
+            }
+            [b'h', b's', b'q', b's', ..] => {
+                "is a SquashFS filesystem; make an image of it with `sqfs2tar FILE | podman import \
+                 - NAME`, and import the output of `podman save NAME`"
+            }
+            _ if magic.ends_with(b"SIF_MAGIC") => {
+                "is a SIF image of Apptainer or Singularity; convert it with `skopeo copy sif:FILE \
+                 oci:DIR:TAG` and import DIR, then give its variables, working directory and \
+                 command yourself, because the conversion loses them"
             }
             _ => {
                 let stream = Cursor::new(magic).chain(source);

@@ -116,7 +116,13 @@ struct Importer<'a, T> {
 impl<T> Importer<'_, T> {
     fn run(&self) -> Result<Vec<T>, Error> {
         let path = describe_source(self.path);
-        let docker = self.read_optional("manifest.json")?.map(|bytes| {
+        let manifest = self.read_optional("manifest.json")?;
+        if let Some(manifest) = &manifest
+            && self.read_optional("version")?.is_some_and(|text| text.starts_with(b"Directory"))
+        {
+            return self.import_layout(&layout::build_directory_index(manifest), &[]);
+        }
+        let docker = manifest.map(|bytes| {
             go_json::decode::<Vec<DockerImage>>(&bytes, &["Config", "RepoTags", "Layers"])
         });
         match (self.read_optional("index.json")?, docker) {
@@ -134,7 +140,8 @@ impl<T> Importer<'_, T> {
             }
             (None, None) => Err(Error::Invalid(format!(
                 "{path} is neither an OCI layout (no index.json) nor a docker archive (no \
-                 manifest.json), or it is truncated"
+                 manifest.json), or it is truncated; if it is a root filesystem, as from `docker \
+                 export`, make an image of it with `docker import` and save that"
             ))),
         }
     }

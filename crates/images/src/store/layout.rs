@@ -10,6 +10,7 @@ use std::{
     path::Path,
 };
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use oci_spec::image::ANNOTATION_REF_NAME;
 use rustix::io::Errno;
 
@@ -18,8 +19,8 @@ use crate::{
     layers::confined_dir::{ConfinedDir, build_path_error},
     limits::{MAX_INDEX_DEPTH, MAX_MANIFEST_BYTES},
     oci::document::{
-        ANNOTATION_NAME, Descriptor, Index, Manifest, ManifestOrIndex, architecture,
-        choose_platform, parse_document,
+        ANNOTATION_NAME, Descriptor, Index, MEDIA_MANIFEST, Manifest, ManifestOrIndex,
+        architecture, choose_platform, parse_document,
     },
 };
 
@@ -88,6 +89,21 @@ pub fn find_images(layout: &ConfinedDir, index: &Index) -> Result<Vec<LayoutImag
     }
     images.reverse();
     Ok(images)
+}
+
+/// Returns an index for the output of `skopeo copy dir:` or `podman save --format docker-dir`,
+/// given its `manifest.json`. That format records no name, so the entry has the tag `latest`.
+pub fn build_directory_index(manifest: &[u8]) -> Index {
+    let entry = Descriptor {
+        // The content decides whether it is a manifest or an index.
+        media_type: MEDIA_MANIFEST.into(),
+        digest: crate::oci::digest::compute(manifest, None),
+        size: manifest.len() as u64,
+        data: Some(BASE64_STANDARD.encode(manifest)),
+        annotations: [(ANNOTATION_REF_NAME.to_owned(), "latest".to_owned())].into(),
+        ..Descriptor::default()
+    };
+    Index { manifests: vec![entry] }
 }
 
 fn parse_entry_name(entry: &Descriptor) -> Option<EntryName> {
@@ -162,10 +178,16 @@ pub fn blob_path(digest: &str) -> String {
 ///
 /// Fails if the blob is missing or cannot be opened.
 pub fn open_blob(layout: &ConfinedDir, descriptor: &Descriptor) -> Result<Box<dyn Read>, Error> {
-    match descriptor.decode_data() {
-        Some(bytes) => Ok(Box::new(Cursor::new(bytes))),
-        None => Ok(Box::new(open_file(layout, &blob_path(&descriptor.digest))?)),
+    if let Some(bytes) = descriptor.decode_data() {
+        return Ok(Box::new(Cursor::new(bytes)));
     }
+    let file = open_file(layout, &blob_path(&descriptor.digest)).or_else(|error| {
+        // skopeo's `dir:` format keeps blobs at the top.
+        let hex = descriptor.digest.trim_start_matches("sha256:");
+        let suffix = if descriptor.is_manifest_or_index() { ".manifest.json" } else { "" };
+        open_file(layout, &format!("{hex}{suffix}")).map_err(|_| error)
+    })?;
+    Ok(Box::new(file))
 }
 
 /// Opens a file that the layout or archive must have.
