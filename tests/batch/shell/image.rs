@@ -205,3 +205,24 @@ fn removing_an_image_keeps_only_a_pinned_version() {
         "#,
     );
 }
+
+#[host_test(Root, Program("podman"))]
+fn images_from_podman_run_with_their_entrypoint() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        state=$(mktemp -d /tmp/podman.XXXXXX)
+        podman="podman --root $state/root --runroot $state/run --tmpdir $state/tmp
+            --storage-driver vfs --events-backend none --cgroup-manager cgroupfs"
+        tar -chC /bin busybox | $podman import -c 'ENTRYPOINT ["/busybox", "echo"]' - localhost/app:1
+        $podman save app:1 | piecework image import -
+        $podman save --format docker-dir -o tool app:1
+        rm -r "$state"
+        piecework image import tool
+        exits 0 piecework run --image tool --keep-entrypoint --each word=b -- '-a {word}'
+        grep -x -e '-a b' out
+        piecework run --dry-run --image app:1 | sed s/IfNotPresent/Never/ > job.yaml
+        exits 2 piecework run job.yaml
+        grep 'localhost/app:1 is available' err
+        "#,
+    );
+}

@@ -40,6 +40,9 @@ pub struct CommandOptions {
     /// Container image to run the command in. Files are kept by --here, --mount or --collect.
     #[arg(long, conflicts_with = "host", value_parser = check_image)]
     pub image: Option<String>,
+    /// Pass the words after -- to the image's entrypoint, as `docker run` does.
+    #[arg(long, requires = "image", conflicts_with_all = ["host", "shell"])]
+    pub keep_entrypoint: bool,
     /// Run on this machine as your shell would: with your user, directory, variables and files.
     #[arg(long)]
     pub host: bool,
@@ -229,6 +232,7 @@ impl From<CommandOptions> for CommandSpec {
             command: options.command,
             name: options.name,
             image: options.image,
+            keep_entrypoint: options.keep_entrypoint,
             host: options.host,
             gang: options.gang,
             sources: options.items.sources,

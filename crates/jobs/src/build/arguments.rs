@@ -64,6 +64,16 @@ pub fn translate(
     if let (Some(_), [Token::Value(only, _)]) = (grid, &all_values[..]) {
         variables.insert(input_variable, *only);
     }
+    if let Some(program) = texts.first().filter(|_| !options.shell && !options.keep_entrypoint) {
+        if program.starts_with('-') && options.image.is_some() {
+            return Err(format!(
+                "{program:?} is not a program's name; to pass it to the image's entrypoint, add \
+                 --keep-entrypoint"
+            ));
+        } else if is_command_line(&words[0]) {
+            return Err(format!("{program:?} is not a program's name; add --shell"));
+        }
+    }
     let arguments = if options.shell { format_script(&words) } else { format_words(&words, texts) };
     Ok((arguments?, variables))
 }
@@ -168,8 +178,6 @@ fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, S
                  --shell -- '{}'",
                 texts[number].replace('\'', r"'\''")
             ));
-        } else if number == 0 && is_command_line(word) {
-            return Err(format!("{:?} is not a program's name; add --shell", texts[0]));
         } else {
             arguments.push(format_word(word));
         }

@@ -189,7 +189,8 @@ pub(super) fn list_policies(
 }
 
 fn generate_name(options: &CommandSpec, random: [u8; 5]) -> String {
-    let program = options.command.first().or(options.image.as_ref());
+    let program =
+        options.command.first().filter(|_| !options.keep_entrypoint).or(options.image.as_ref());
     let program = program.and_then(|script| script.split_whitespace().next());
     let program = program.and_then(|path| path.rsplit('/').next()).unwrap_or_default();
     let base: String = program
@@ -300,8 +301,8 @@ fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Contain
     };
     let (words, variables) = arguments::translate(options, grid).map_err(Failure::usage)?;
     if !words.is_empty() {
-        let field =
-            if options.command.is_empty() { &mut container.args } else { &mut container.command };
+        let uses_entrypoint = options.keep_entrypoint || options.command.is_empty();
+        let field = if uses_entrypoint { &mut container.args } else { &mut container.command };
         *field = Some(words);
     }
     for (variable, placeholder) in variables {

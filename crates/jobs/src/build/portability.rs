@@ -193,7 +193,7 @@ fn find_launcher_obstacle(job: &Job, sources: &[Source], launcher: &Launcher) ->
         None => format_flags(sources),
     };
     let problem = if main_container(job).command.is_none() {
-        "without a command after --".to_owned()
+        "without a command after -- that replaces the entrypoint".to_owned()
     } else if pod_spec(job).containers.len() > 1 {
         "with several containers".to_owned()
     } else if launcher.list_chunks().len() > MAX_LAUNCHER_CHUNKS {

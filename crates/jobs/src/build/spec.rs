@@ -15,6 +15,7 @@ pub struct CommandSpec {
     pub command: Vec<String>,
     pub name: Option<String>,
     pub image: Option<String>,
+    pub keep_entrypoint: bool,
     pub host: bool,
     pub gang: Option<u16>,
     pub sources: Vec<Source>,

@@ -36,6 +36,7 @@ const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
 pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--name", EVERYWHERE),
     ("--image", EVERYWHERE),
+    ("--keep-entrypoint", differs("Not with options that need a command")),
     ("--host", [Full, LOCAL_NODE, Refused]),
     ("--here", [Full, LOCAL_NODE, LOCAL_NODE]),
     ("--mount", [Full, NODE_PATH, NODE_PATH]),

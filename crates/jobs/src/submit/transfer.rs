@@ -72,7 +72,7 @@ impl<'a> TransferSettings<'a> {
             ));
         };
         if main_container(job).command.is_none() {
-            return Err(require("a command; add one after --"));
+            return Err(require("a command; add one after --, without --keep-entrypoint"));
         }
         let settings = Self::read(caller)?;
         // Otherwise, a Job without an upload would find out only after its work.
