@@ -615,3 +615,18 @@ fn termination_resumes_after_agent_restart() {
     );
     assert_eq!(plan(&pod, &restarted(&state, 30), 30), ["kill a"]);
 }
+
+#[test]
+fn a_new_image_resets_the_restart_backoff() {
+    let pod = pod("Always", &["a"], json!({}));
+    let crash = |attempt| exited("a", attempt, 1, 0, 1);
+    let mut state = with_images(&["a"], (0..4).map(crash).collect());
+    assert_eq!(plan(&pod, &state, 2), ["wake 41"]);
+    let mut before_restart = state.clone();
+    before_restart.apply(Observation::ImageChanged { container: "a".into() });
+    PodRecord::from_observed(&before_restart).restore(&mut state);
+    assert_eq!(plan(&pod, &state, 2), ["restart a 4"]);
+    state.apply(crash(4));
+    state.apply(crash(5));
+    assert_eq!(plan(&pod, &state, 2), ["wake 11"]);
+}

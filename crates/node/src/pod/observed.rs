@@ -124,6 +124,8 @@ pub struct ObservedContainer {
     pub attempts: BTreeMap<u32, Attempt>,
     /// The error that prevented the next attempt from being created.
     pub start_failure: Option<StartFailure>,
+    /// The first attempt since the image was changed. Earlier ones add nothing to the backoff.
+    pub first_attempt_of_image: u32,
 }
 
 /// The image of the next attempt.
@@ -367,6 +369,8 @@ impl ObservedPod {
             Observation::ImageChanged { container } => {
                 if let Some(container) = self.containers.get_mut(&container) {
                     // Earlier failures applied to the old image.
+                    container.first_attempt_of_image =
+                        container.attempts.last_key_value().map_or(0, |(number, _)| number + 1);
                     container.start_failure = None;
                     container.image = match container.image {
                         ImageState::Pulling { .. } => {

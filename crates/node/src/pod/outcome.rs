@@ -306,11 +306,11 @@ pub fn decide_next(
     }
 }
 
-/// Returns the restart backoff in seconds: 0, then 10 doubling up to 300. A long run resets it
-/// (spec/jobs.md 9.3).
+/// Returns the restart backoff in seconds: 0, then 10 doubling up to 300. A long run or a new
+/// image resets it (spec/jobs.md 9.3).
 fn compute_restart_delay(container: &ObservedContainer) -> i64 {
     let mut restarts: u32 = 0;
-    for attempt in container.attempts.values() {
+    for (_, attempt) in container.attempts.range(container.first_attempt_of_image..) {
         if let AttemptState::Exited(exit) = &attempt.state {
             let run_seconds = exit
                 .started_at

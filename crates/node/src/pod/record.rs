@@ -31,6 +31,9 @@ pub struct PodRecord {
     /// disruption.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     over_own_limit: bool,
+    /// By container, for those whose image was changed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    first_attempts_of_images: BTreeMap<String, u32>,
     /// By container and attempt.
     #[serde(default)]
     attempts: BTreeMap<String, BTreeMap<u32, AttemptRecord>>,
@@ -118,9 +121,13 @@ impl PodRecord {
             deadline_exceeded: observed.deadline_exceeded,
             evicted: evicted.map(|evicted| evicted.message.clone()),
             over_own_limit: evicted.is_some_and(|evicted| !evicted.by_pressure),
+            first_attempts_of_images: BTreeMap::new(),
             attempts: BTreeMap::new(),
         };
         for (name, container) in &observed.containers {
+            if let first @ 1.. = container.first_attempt_of_image {
+                record.first_attempts_of_images.insert(name.clone(), first);
+            }
             for (number, attempt) in &container.attempts {
                 let checkpoint = Checkpoint::from_attempt(attempt);
                 if attempt.post_start.is_finished()
@@ -157,6 +164,9 @@ impl PodRecord {
     /// Restores the record into `observed`. Hooks that were running are run again, since their
     /// result is unknown.
     pub fn restore(&self, observed: &mut ObservedPod) {
+        for (name, first) in &self.first_attempts_of_images {
+            observed.containers.entry(name.clone()).or_default().first_attempt_of_image = *first;
+        }
         observed.stopping_since = self.stopping_since;
         observed.grace_ends_at = self.grace_ends_at;
         observed.deadline_exceeded = self.deadline_exceeded;
