@@ -38,14 +38,15 @@ const MAX_EARLIER_REVISIONS: usize = 100;
 /// Maximum length of a ReplicaSet's name, which is a DNS subdomain.
 const NAME_LIMIT: usize = 253;
 
-/// Parses a numeric annotation. The 32-bit limit keeps arithmetic on the result from overflowing.
-pub fn parse_annotation(meta: &ObjectMeta, key: &str) -> Option<i64> {
+/// Parses a replica count. The 32-bit limit keeps arithmetic on the result from overflowing.
+pub fn parse_count(meta: &ObjectMeta, key: &str) -> Option<i64> {
     meta.annotations.as_ref()?.get(key)?.parse::<u32>().ok().map(i64::from)
 }
 
 /// Returns the revision number, or zero if there is none.
 pub fn parse_revision(meta: &ObjectMeta) -> i64 {
-    parse_annotation(meta, REVISION).unwrap_or(0)
+    let text = meta.annotations.as_ref().and_then(|annotations| annotations.get(REVISION));
+    text.and_then(|text| text.parse::<i64>().ok()).unwrap_or(0).max(0)
 }
 
 /// Adds or replaces an annotation.
@@ -116,10 +117,11 @@ impl Rollout<'_> {
         }
         let current = parse_revision(&new.metadata);
         let highest = self.old.last().map_or(0, |set| parse_revision(&set.metadata));
-        if current > highest {
+        let next = highest.saturating_add(1);
+        if current >= next {
             return;
         }
-        annotate(&mut new.metadata, REVISION, highest + 1);
+        annotate(&mut new.metadata, REVISION, next);
         if current > 0 {
             let history = new.metadata.annotations.as_ref().and_then(|a| a.get(REVISION_HISTORY));
             let mut earlier: Vec<String> =

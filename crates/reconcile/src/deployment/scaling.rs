@@ -4,7 +4,7 @@ use k8s_openapi::{api::apps::v1::ReplicaSet, apimachinery::pkg::util::intstr::In
 
 use super::{
     Rollout, count_available, count_possible, is_drained, is_observed,
-    revision::{DESIRED_REPLICAS, MAX_REPLICAS, annotate, build_replica_set, parse_annotation},
+    revision::{DESIRED_REPLICAS, MAX_REPLICAS, annotate, build_replica_set, parse_count},
     size,
 };
 
@@ -67,7 +67,7 @@ impl Rollout<'_> {
     pub(super) fn scale(&mut self) {
         let bounds = self.compute_bounds();
         let was_resized = self.sets().filter(|set| size(set) > 0).any(|set| {
-            parse_annotation(&set.metadata, DESIRED_REPLICAS).is_some_and(|n| n != bounds.desired)
+            parse_count(&set.metadata, DESIRED_REPLICAS).is_some_and(|n| n != bounds.desired)
         });
         if self.uses_recreate() && !self.is_paused() {
             self.recreate(bounds);
@@ -136,7 +136,7 @@ impl Rollout<'_> {
         for set in active {
             // Using the recorded total keeps the shares right after a partly applied plan.
             let before =
-                parse_annotation(&set.metadata, MAX_REPLICAS).filter(|n| *n > 0).unwrap_or(total);
+                parse_count(&set.metadata, MAX_REPLICAS).filter(|n| *n > 0).unwrap_or(total);
             let share = ((size(set) * target + before / 2) / before).min(remaining);
             bounds.resize(set, share);
             remaining -= share;

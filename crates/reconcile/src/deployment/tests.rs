@@ -192,3 +192,14 @@ fn selector_may_name_the_hash_label() {
     cluster.settle();
     assert_eq!(cluster.sizes(), [1]);
 }
+
+#[test]
+fn revisions_have_64_bits() {
+    for (adopted, next) in [(1 << 62, (1 << 62) + 1), (i64::MAX, i64::MAX), (-5, 2)] {
+        let mut cluster = Cluster::new(1, rolling(1, 0));
+        revision::annotate(&mut Arc::make_mut(&mut cluster.sets[0]).metadata, REVISION, adopted);
+        cluster.settle();
+        cluster.deploy("second");
+        assert_eq!(revision::parse_revision(&cluster.deployment.metadata), next);
+    }
+}
