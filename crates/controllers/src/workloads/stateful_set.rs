@@ -136,6 +136,10 @@ impl StatefulSetController {
         let now = self.context.clock.now();
         let plan = stateful_set::reconcile(&set, &cached, now);
         if plan.actions.is_empty() && plan.status.is_none() {
+            if let Some(message) = plan.warning {
+                let set: &StatefulSet = &set;
+                self.context.publish(set, EventType::Warning, "BlockedByUnreadyPod", message);
+            }
             return Ok(Requeue::deadline(plan.requeue_at, now));
         }
         if let Some((set, snapshot)) = self.refresh(&set, cached).await? {

@@ -64,6 +64,8 @@ pub struct Plan {
     pub actions: Vec<Action>,
     /// The new status, if it has changed. It describes the snapshot, not the actions' results.
     pub status: Option<StatefulSetStatus>,
+    /// Names an unready Pod that holds up an update or a scale-down.
+    pub warning: Option<String>,
     /// When to sync again if nothing changes.
     pub requeue_at: Option<Timestamp>,
 }
@@ -108,7 +110,9 @@ pub fn reconcile(set: &StatefulSet, snapshot: &Snapshot, now: Timestamp) -> Plan
     // A claim must have its final owner before its Pod is deleted.
     plan.actions.extend(claims.plan_owners(&pods));
     let replicas = Replicas { set, pods: &pods, claims: &claims, history: &history, now };
-    plan.actions.extend(replicas.plan());
+    let (actions, warning) = replicas.plan();
+    plan.actions.extend(actions);
+    plan.warning = warning;
     plan.actions.extend(history.plan_pruning(set, &pods));
     plan.requeue_at = replicas.find_next_deadline();
     plan

@@ -191,7 +191,7 @@ fn updates_follow_the_strategy() {
 #[test]
 fn an_unready_pod_is_updated_first_and_uses_up_the_budget() {
     let mut cluster = Cluster::start(json!({"replicas": 2, "podManagementPolicy": "Parallel"}));
-    cluster.pod("db-0").status = None;
+    cluster.pod("db-0").status.as_mut().unwrap().conditions = None;
     cluster.set_image("b");
     assert_eq!(cluster.roll_out(), ["-db-0", "+db-0", "-db-1", "+db-1"]);
 }
@@ -310,4 +310,46 @@ fn a_new_pod_never_gets_a_claim_that_awaits_deletion() {
     assert_eq!(cluster.sync(), "+data-db-1 +db-1");
     cluster.snapshot.claims.pop();
     assert_eq!(cluster.sync(), "+data-db-1");
+}
+
+#[test]
+fn an_unready_surplus_pod_waits_for_lower_ordinals() {
+    for (unready, deleted) in
+        [(&["db-2"][..], "-db-2"), (&["db-0", "db-1"], "-db-2"), (&["db-0", "db-2"], "")]
+    {
+        let mut cluster = Cluster::start(json!({"replicas": 3}));
+        for name in unready {
+            cluster.pod(name).status.as_mut().unwrap().conditions = None;
+        }
+        cluster.set.spec.replicas = Some(0);
+        assert_eq!(cluster.sync(), deleted, "{unready:?}");
+        assert_eq!(cluster.plan().warning.is_some(), deleted.is_empty());
+    }
+}
+
+#[test]
+fn an_outdated_unready_pod_is_replaced_if_it_never_started_and_else_named() {
+    let exit = |reason: &str| json!({"terminated": {"exitCode": 1, "reason": reason}});
+    for (init, last_state, deleted) in [
+        (exit("Completed"), json!({}), "-db-0"),
+        (exit("Error"), json!({}), "-db-0"),
+        (exit("Completed"), exit("StartError"), "-db-0"),
+        (exit("Completed"), exit("Error"), ""),
+        (json!({"running": {}}), json!({}), ""),
+    ] {
+        let mut cluster = Cluster::start(json!({"replicas": 2}));
+        let stuck = json!({
+            "metadata": cluster.pod("db-0").metadata.clone(),
+            "spec": {"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]},
+            "status": {
+                "initContainerStatuses": [{"name": "i", "state": init}],
+                "containerStatuses": [{"name": "c", "lastState": last_state}],
+            },
+        });
+        *cluster.pod("db-0") = piecework_codec::from_value(stuck).unwrap();
+        assert_eq!((cluster.sync(), cluster.plan().warning), (String::new(), None));
+        cluster.set_image("b");
+        assert_eq!(cluster.sync(), deleted, "{init} {last_state}");
+        assert_eq!(cluster.plan().warning.is_some(), deleted.is_empty());
+    }
 }
