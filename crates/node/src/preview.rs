@@ -25,6 +25,7 @@ use crate::{
     resolve::{
         downward::NodeFacts,
         environment::build_environment,
+        host_process::inherit_environment,
         projected::VolumeInputs,
         sources::Sources,
         volumes::{HostPathKind, VolumePreparation, build_api_files, parse_host_path_kind},
@@ -117,6 +118,9 @@ fn inspect_container(pod: &Pod, container: &Container, sources: &Sources) -> Vec
     if let Some(Err(error)) = name.map(Reference::parse) {
         errors.push(("image".to_owned(), error.to_string()));
     }
+    // The caller's environment is a list of variables, not the value of one.
+    let mut container = container.clone();
+    inherit_environment(&mut container, &mut Default::default(), sources);
     let mut resolve = |field, only: Container| {
         let result = build_environment(pod, &only, &[], sources, &NodeFacts::default(), &[]);
         errors.extend(result.err().map(|error| (field, error.0)));

@@ -35,7 +35,7 @@ pub struct Environment {
 ///
 /// # Errors
 ///
-/// Fails if a required reference is missing or unsupported, or if the total size exceeds
+/// Fails if a required reference is missing, unsupported or not text, or if the total size exceeds
 /// `MAX_ARGUMENTS_BYTES`.
 pub fn build_environment(
     pod: &Pod,
@@ -55,23 +55,18 @@ pub fn build_environment(
     let mut defined = BTreeSet::new();
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
-        let data = if let Some(reference) = &source.config_map_ref {
-            get_object(&sources.config_maps, ConfigMap, &reference.name, reference.optional)?
-        } else if let Some(reference) = &source.secret_ref {
-            get_object(&sources.secrets, Secret, &reference.name, reference.optional)?
-        } else {
-            None
+        let (objects, kind, object, optional) = match (&source.config_map_ref, &source.secret_ref) {
+            (Some(map), _) => (&sources.config_maps, ConfigMap, &map.name, map.optional),
+            (_, Some(secret)) => (&sources.secrets, Secret, &secret.name, secret.optional),
+            _ => continue,
         };
+        let data = get_object(objects, kind, object, optional)?;
         for (key, value) in data.into_iter().flatten() {
             let name = format!("{prefix}{key}");
-            let binary = source
-                .config_map_ref
-                .as_ref()
-                .is_some_and(|map| sources.binary.contains(&(map.name.clone(), key.clone())));
-            if binary || !is_environment_name(&name) {
+            if is_binary_data(sources, kind, object, key) || !is_environment_name(&name) {
                 continue;
             }
-            let value = decode_lossy(value);
+            let value = decode_value(kind, object, key, value)?;
             expandable.insert(name.clone(), value.clone());
             defined.insert(name.clone());
             list.set(&name, value)?;
@@ -105,8 +100,16 @@ fn resolve_value_from(
     facts: &NodeFacts,
 ) -> Result<Option<String>, ConfigError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let missing = |kind, name: &str, key: &str| {
-        ConfigError(MissingKey { kind, key, object: Some((namespace, name)) }.to_string())
+    let read_key = |objects: &DataByObject, kind, name: &str, key: &str, optional: Option<bool>| {
+        let value = get_object(objects, kind, name, optional)?.and_then(|data| data.get(key));
+        match value.filter(|_| !is_binary_data(sources, kind, name, key)) {
+            Some(value) => decode_value(kind, name, key, value).map(Some),
+            None if optional == Some(true) => Ok(None),
+            None => {
+                let missing = MissingKey { kind, key, object: Some((namespace, name)) };
+                Err(ConfigError(missing.to_string()))
+            }
+        }
     };
     if let Some(selector) = &from.field_ref {
         return downward::resolve_field(pod, facts, &selector.field_path).map(Some);
@@ -114,23 +117,11 @@ fn resolve_value_from(
     if let Some(selector) = &from.resource_field_ref {
         return downward::resolve_resource(pod, container, facts, selector).map(Some);
     }
-    if let Some(selector) = &from.config_map_key_ref {
-        // `binaryData` is for files.
-        let binary = sources.binary.contains(&(selector.name.clone(), selector.key.clone()));
-        let found = get_object(&sources.config_maps, ConfigMap, &selector.name, selector.optional)?
-            .map(|data| data.get(&selector.key));
-        return decode_key_value(
-            found.map(|value| value.filter(|_| !binary)),
-            selector.optional,
-            || missing(ConfigMap, &selector.name, &selector.key),
-        );
+    if let Some(map) = &from.config_map_key_ref {
+        return read_key(&sources.config_maps, ConfigMap, &map.name, &map.key, map.optional);
     }
-    if let Some(selector) = &from.secret_key_ref {
-        let found = get_object(&sources.secrets, Secret, &selector.name, selector.optional)?
-            .map(|data| data.get(&selector.key));
-        return decode_key_value(found, selector.optional, || {
-            missing(Secret, &selector.name, &selector.key)
-        });
+    if let Some(secret) = &from.secret_key_ref {
+        return read_key(&sources.secrets, Secret, &secret.name, &secret.key, secret.optional);
     }
     if let Some(selector) = &from.file_key_ref {
         let found = sources.file_values.get(&FileKey::from(selector));
@@ -143,6 +134,11 @@ fn resolve_value_from(
         return Ok(found.cloned());
     }
     Err(ConfigError("env[].valueFrom has no supported source".into()))
+}
+
+/// Returns whether the key is in a ConfigMap's `binaryData`, which is only for files.
+fn is_binary_data(sources: &Sources, kind: ReferenceKind, name: &str, key: &str) -> bool {
+    kind == ConfigMap && sources.binary.contains(&(name.to_owned(), key.to_owned()))
 }
 
 fn get_object<'a>(
@@ -158,24 +154,23 @@ fn get_object<'a>(
     }
 }
 
-/// Converts a key lookup. `found` is `None` if the object is missing and `Some(None)` if the key
-/// is.
-fn decode_key_value(
-    found: Option<Option<&Vec<u8>>>,
-    optional: Option<bool>,
-    missing: impl FnOnce() -> ConfigError,
-) -> Result<Option<String>, ConfigError> {
-    match found {
-        Some(Some(value)) => Ok(Some(decode_lossy(value))),
-        Some(None) if optional != Some(true) => Err(missing()),
-        _ => Ok(None),
-    }
-}
-
-/// Invalid UTF-8 becomes U+FFFD, as in the JSON of an OCI runtime spec: a binary key that comes
-/// along with `envFrom` must not keep the container from starting.
-fn decode_lossy(value: &[u8]) -> String {
-    String::from_utf8_lossy(value).into_owned()
+/// Converts the value of `key` in the object `name`. CRI and the OCI runtime spec carry variables
+/// as UTF-8, and the kernel ends them at a NUL. The error does not quote the value.
+fn decode_value(
+    kind: ReferenceKind,
+    name: &str,
+    key: &str,
+    value: &[u8],
+) -> Result<String, ConfigError> {
+    let problem = match str::from_utf8(value) {
+        Ok(text) if !text.contains('\0') => return Ok(text.to_owned()),
+        Ok(_) => "contains a NUL byte",
+        Err(_) => "is not valid UTF-8",
+    };
+    Err(ConfigError(format!(
+        "key {key} of {} {name} {problem}, so it cannot be a variable; mount it as a file",
+        kind.as_str()
+    )))
 }
 
 /// Returns `true` for a valid variable name. The API specifies that other keys are skipped.
@@ -250,6 +245,7 @@ mod tests {
             config_maps: [("cm".to_owned(), data("from-map"))].into(),
             secrets: [
                 ("sec".to_owned(), data("from-secret")),
+                ("nul".to_owned(), data("a\0b")),
                 ("latin".to_owned(), [("k".to_owned(), b"p\xe4".to_vec())].into()),
             ]
             .into(),
@@ -288,7 +284,6 @@ mod tests {
         let cases: Vec<(Value, &str)> = vec![
             (json!({"env": [{"name": "V", "value": "x"}]}), "V=x"),
             (json!({"env": [{"name": "V"}]}), "V="),
-            (json!({"envFrom": [{"secretRef": {"name": "latin"}}]}), "k=p\u{fffd}"),
             (
                 json!({
                     "env": [
@@ -379,6 +374,20 @@ mod tests {
             let actual: Vec<String> =
                 actual.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
             assert_eq!(actual.join(" "), expected, "{container}");
+        }
+    }
+
+    #[test]
+    fn rejects_bytes_that_a_variable_cannot_hold() {
+        for (name, problem) in [("latin", "is not valid UTF-8"), ("nul", "contains a NUL byte")] {
+            let from = json!({"secretKeyRef": {"name": name, "key": "k", "optional": true}});
+            for container in [
+                json!({"envFrom": [{"secretRef": {"name": name}}]}),
+                json!({"env": [{"name": "V", "valueFrom": from}]}),
+            ] {
+                let error = run(container, &[]).unwrap_err().0;
+                assert!(error.starts_with(&format!("key k of Secret {name} {problem}")), "{error}");
+            }
         }
     }
 

@@ -54,8 +54,8 @@ fn read_selected(
             result => result.map_err(|error| describe(error.to_string()))?,
         };
         budget -= bytes.len();
-        let text = String::from_utf8_lossy(&bytes);
-        let mut variables = parse(&text).map_err(|reason| describe(reason.to_owned()))?;
+        let text = str::from_utf8(&bytes).map_err(|_| describe("it is not valid UTF-8".into()))?;
+        let mut variables = parse(text).map_err(|reason| describe(reason.to_owned()))?;
         for selector in selectors {
             values.extend(
                 variables
@@ -133,6 +133,15 @@ mod tests {
         for malformed in ["A", "A='open", "A='a'b"] {
             assert!(parse(malformed).is_err(), "{malformed}");
         }
+    }
+
+    #[test]
+    fn invalid_utf8_is_an_error() {
+        let volumes = tempfile::tempdir().unwrap();
+        std::fs::write(volumes.path().join("env"), b"A='\xe4'").unwrap();
+        let selector = FileKeySelector { path: "env".into(), ..Default::default() };
+        let error = read_selected(&[selector], volumes.path()).err().unwrap();
+        assert!(error.ends_with("not valid UTF-8"), "{error}");
     }
 
     #[test]
