@@ -223,6 +223,10 @@ impl PlanRun<'_> {
                 // Job has the name.
                 let existing = self.jobs.get(&name).await?;
                 if !child::is_controlled(&self.cron_job, &existing) {
+                    self.publish_event(Event::warning(
+                        "FailedCreate",
+                        format!("Error creating job: an unrelated Job is named {name}"),
+                    ));
                     self.applier.write_cache.set_unconfirmed_job(&uid, None);
                     return Ok(());
                 }

@@ -104,7 +104,7 @@ pub fn reconcile(
         settings,
         &mut plan.events,
     )
-    .and_then(|times| select_run(cron_job, &status, &times, now, &mut plan));
+    .and_then(|times| select_run(cron_job, &children, &status, &times, now, &mut plan));
     status.active = status.active.filter(|active| !active.is_empty());
     if status != stored {
         plan.stages.push(Stage::WriteStatus { status: status.clone(), events: status_events });
@@ -308,6 +308,7 @@ fn annotation<'a>(cron_job: &'a CronJob, name: &str) -> Option<&'a str> {
 /// Returns the scheduled time and Job to start, if any (7.3, steps 5 to 8).
 fn select_run(
     cron_job: &CronJob,
+    children: &[&Arc<Job>],
     status: &CronJobStatus,
     times: &RunTimes,
     now: Timestamp,
@@ -359,10 +360,28 @@ fn select_run(
         let message =
             "Not starting job because prior execution is running and concurrency policy is Forbid";
         plan.events.push(Event::normal("JobAlreadyActive", message));
+        let listed = collect_active_uids(Some(status));
+        let holders = children.iter().filter(|job| listed.contains(ownership::uid(&job.metadata)));
+        plan.events.extend(holders.filter_map(|job| warn_if_stalled(job)).take(1));
         return None;
     }
     plan.events.extend(daylight_saving::report_started(times, planned));
     Some((planned, child::build_job(cron_job, times, planned)))
+}
+
+/// Warns about a Job that holds up the next run although none of its Pods is ready or has
+/// succeeded.
+fn warn_if_stalled(job: &Job) -> Option<Event> {
+    let (status, name) = (job.status.as_ref()?, job.metadata.name.as_deref()?);
+    let mut uncounted = status.uncounted_terminated_pods.iter().flat_map(|pods| &pods.succeeded);
+    let has_success = status.succeeded > Some(0) || uncounted.any(|uids| !uids.is_empty());
+    (status.ready == Some(0) && !has_success).then(|| {
+        let message = format!(
+            "Job {name} has no ready Pod, and concurrency policy Forbid skips every run until it \
+             ends. If it is stuck, delete it"
+        );
+        Event::warning("BlockedByUnreadyJob", message)
+    })
 }
 
 fn build_job_ref(cron_job: &CronJob, entry: &ObjectReference) -> ObjectRef {

@@ -677,3 +677,16 @@ fn names_of_frequent_indexed_jobs_fit_hostnames() {
         );
     }
 }
+
+#[test]
+fn warns_if_a_job_without_progress_holds_up_a_run() {
+    let forbid = json!({"concurrencyPolicy": "Forbid"});
+    let cron = cron_job("*/5 * * * *", forbid, status_with_active(&["hello-1"]));
+    for (ready, succeeded, warns) in [(0, None, true), (1, None, false), (0, Some(1), false)] {
+        let mut active = job("hello-1", Some("12:00:00"), None);
+        let status = Arc::make_mut(&mut active).status.as_mut().unwrap();
+        (status.ready, status.succeeded) = (Some(ready), succeeded);
+        let reasons = collect_reasons(&plan(&cron, &[active], "12:06:00"));
+        assert_eq!(reasons.contains(&"BlockedByUnreadyJob"), warns);
+    }
+}
