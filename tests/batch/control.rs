@@ -142,6 +142,8 @@ fn trigger_respects_the_concurrency_policy() {
     patch("{schedule: '@every 1s'}");
     w.k.watch_until(&["events"], "{.reason}", |line| line == "JobAlreadyActive").unwrap();
     assert_eq!(list_jobs(), "c-run-1");
+    w.k.watch_until(&["events"], "{.reason}", |line| line == "BlockedByUnreadyJob").unwrap();
+    w.expect("why cronjob/c", 0, &["Forbid", "delete job/c-run-1", "c-run-1 is waiting"]);
 
     w.expect("suspend cronjob/c", 0, &[]);
     patch("{concurrencyPolicy: Replace}");

@@ -43,7 +43,7 @@ pub enum Verb {
     Results(WithServer<ResultsOptions>),
     /// List past Jobs, or the attempts of one Job.
     History(WithServer<HistoryOptions>),
-    /// Explain why a Job is waiting or has failed.
+    /// Explain why a Job or CronJob is waiting or has failed.
     Why(WithServer<WhyOptions>),
     /// Show the share of each namespace, waiting Jobs and device use.
     Queue(WithServer<QueueOptions>),
@@ -113,7 +113,7 @@ impl Verb {
                 &options.job,
             ),
             Self::Results(verb) => JobQuery::new(Read, &verb.options.scope, [&verb.options.job]),
-            Self::Why(verb) => JobQuery::new(Read, &verb.options.scope, [&verb.options.job]),
+            Self::Why(verb) => verb.options.build_job_query(),
             Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
             Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),
             Self::Top(verb) => verb.options.build_job_query(),
@@ -128,10 +128,10 @@ impl Verb {
     pub fn works_offline(&self) -> bool {
         match self {
             Self::Wait(verb) => verb.options.condition.is_none(),
-            _ => matches!(
-                self,
-                Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Why(_) | Self::Usage(_)
-            ),
+            Self::Why(verb) => verb.options.names_job(),
+            _ => {
+                matches!(self, Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Usage(_))
+            }
         }
     }
 

@@ -137,10 +137,20 @@ impl fmt::Display for Explanation {
             let attempts = count(rest.sum(), "failed attempt");
             lines.push(format!("  and {attempts} with {}", count(omitted as u64, "other cause")));
         }
-        lines.extend(self.notes.iter().map(|note| format!("  {note}")));
-        for (position, command) in self.commands.iter().enumerate() {
-            lines.push(format!("{:5}{command}", if position == 0 { "Try:" } else { "" }));
-        }
-        lines.iter().try_for_each(|line| writeln!(formatter, "{}", neutralize(line)))
+        write_lines(formatter, lines, &self.notes, &self.commands)
     }
+}
+
+/// Writes `lines`, the notes and the commands, without control characters.
+pub(crate) fn write_lines(
+    formatter: &mut fmt::Formatter<'_>,
+    mut lines: Vec<String>,
+    notes: &[String],
+    commands: &[String],
+) -> fmt::Result {
+    lines.extend(notes.iter().map(|note| format!("  {note}")));
+    for (position, command) in commands.iter().enumerate() {
+        lines.push(format!("{:5}{command}", if position == 0 { "Try:" } else { "" }));
+    }
+    lines.iter().try_for_each(|line| writeln!(formatter, "{}", neutralize(line)))
 }

@@ -1,7 +1,7 @@
 //! Explains why a Job is waiting or has failed.
 //!
 //! [`explain`] is a pure function from a [`JobSnapshot`] to an [`Explanation`], which can be
-//! printed or serialized.
+//! printed or serialized. [`CronJobSnapshot::explain`] does the same for a CronJob.
 //!
 //! A [`Blocker`] is a reason for waiting that does not go away by itself. [`Placement`] and
 //! [`predict_bindings`] predict blockers, and [`startup`] reads them from live objects.
@@ -23,6 +23,7 @@
 //! ```
 
 mod blocker;
+mod cron_job;
 mod explanation;
 mod failures;
 mod lost_nodes;
@@ -44,6 +45,7 @@ pub mod text;
 mod waiting;
 
 pub use blocker::{Blocker, Cause};
+pub use cron_job::{CronJobExplanation, CronJobSnapshot};
 pub use explanation::{Explanation, FailedItem, FailureSummary, JobState, RerunHint, StateReason};
 pub use failures::MAX_LOG_LINES;
 pub use outcome::determine_state;

@@ -14,7 +14,7 @@ use piecework_api::{
 };
 use piecework_reconcile::job::conditions;
 
-use crate::{queue::QueueView, scheduling, text::quote};
+use crate::{queue::QueueView, scheduling, text};
 
 /// What is known about a Job. Only `job` and `now` are required.
 #[derive(Debug, Clone, Default)]
@@ -109,8 +109,6 @@ impl JobSnapshot {
 
     /// Formats a `piecework` command line for a shell.
     pub(crate) fn format_command(&self, arguments: &[&str]) -> String {
-        let common = self.command_arguments.iter().map(String::as_str);
-        let words: Vec<String> = arguments.iter().copied().chain(common).map(quote).collect();
-        format!("piecework {}", words.join(" "))
+        text::format_command(arguments, &self.command_arguments)
     }
 }

@@ -267,3 +267,31 @@ fn names_a_lost_node_and_its_items() {
         (json!({"pods": [batch]}), "holds 2 items: 3, 4"),
     ]);
 }
+
+#[test]
+fn names_what_keeps_a_cron_job_from_running() {
+    let rejected =
+        |time: &str| json!([{"reason": "FailedCreate", "message": "quota", "lastTimestamp": time}]);
+    for (spec, events, reasons) in [
+        (json!({"schedule": "@daily"}), json!([]), ""),
+        (json!({"schedule": "@hourly", "suspend": true}), json!([]), "Suspended"),
+        (json!({"schedule": "0 0 30 2 *"}), json!([]), "InvalidSchedule"),
+        (json!({"schedule": "0 1 * * *"}), json!([]), ""),
+        (json!({"schedule": "0 1 * * *", "timeZone": "UTC"}), json!([]), "Overdue"),
+        (json!({"schedule": "often"}), json!([]), "UnparseableSchedule"),
+        (json!({"schedule": "@daily", "timeZone": "Mars"}), json!([]), "UnknownTimeZone"),
+        (json!({"schedule": "@hourly", "startingDeadlineSeconds": 9}), json!([]), "MissSchedule"),
+        (json!({"schedule": "@hourly"}), rejected("2026-01-01T01:00:00Z"), "FailedCreate"),
+        (json!({"schedule": "@hourly"}), rejected(EARLIER), "Overdue"),
+    ] {
+        let cron_job = json!({"metadata": {"creationTimestamp": EARLIER}, "spec": spec});
+        let snapshot = CronJobSnapshot {
+            cron_job: from_value(cron_job).unwrap(),
+            events: decode_list(&events).unwrap(),
+            now: "2026-01-01T01:30:00Z".parse().unwrap(),
+            ..CronJobSnapshot::default()
+        };
+        let causes = snapshot.explain(jiff::tz::TimeZone::UTC, None).causes;
+        assert_eq!(String::from_iter(causes.into_iter().map(|cause| cause.reason)), reasons);
+    }
+}

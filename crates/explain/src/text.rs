@@ -52,6 +52,12 @@ pub fn quote(word: &str) -> String {
     format!("'{}'", word.replace('\'', r"'\''"))
 }
 
+/// Formats a `piecework` command line for a shell.
+pub(crate) fn format_command(arguments: &[&str], common: &[String]) -> String {
+    let words = arguments.iter().copied().chain(common.iter().map(String::as_str));
+    format!("piecework {}", Vec::from_iter(words.map(quote)).join(" "))
+}
+
 /// Formats `1 item` or `2 items`.
 pub fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })

@@ -1,9 +1,9 @@
-//! Reads what the explanation of a Job needs, with a bounded number of requests.
+//! Reads what the explanation of a Job or CronJob needs. For a Job, the requests are bounded.
 
 use std::sync::Arc;
 
 use futures::{AsyncReadExt, StreamExt};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{batch::v1::CronJob, core::v1::Pod};
 use piecework_api::{
     extensions::JobExtensions,
     history::{Attempt, JobRecord},
@@ -17,7 +17,7 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::{
-    JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods,
+    CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods,
     queue::{PLACED_PODS, QueueBuilder, QueueView},
 };
 use piecework_reconcile::{job::conditions::is_finished, ownership};
@@ -47,6 +47,29 @@ pub async fn gather(
     let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
     reader.read_job(history.as_ref(), name).await?;
     Ok(read_details(client, clock, history, reader.snapshot).await)
+}
+
+/// Builds the snapshot of a CronJob.
+///
+/// # Errors
+///
+/// Fails if the CronJob or the Jobs of its namespace cannot be read.
+pub async fn gather_cron_job(
+    client: &ApiClient,
+    clock: &dyn Clock,
+    namespace: &str,
+    name: &str,
+) -> Result<CronJobSnapshot, Failure> {
+    // A run that becomes due during the requests must not look overdue.
+    let now = clock.now();
+    let object = client.get(&batch::cron_job_path(namespace, name)).await?;
+    let cron_job: CronJob = batch::decode(&object)?;
+    let jobs = batch::list_typed(client, &batch::jobs_path(namespace)).await?;
+    let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
+    let fields = format!("involvedObject.uid={}", ownership::uid(&cron_job.metadata));
+    let page = reader.list("Events", &reader.path("events"), &fields, WHY_MAX_OBJECTS).await;
+    let (events, unreadable) = (page.unwrap_or_default().0, reader.snapshot.unreadable);
+    Ok(CronJobSnapshot { cron_job, jobs, events, unreadable, command_arguments: Vec::new(), now })
 }
 
 /// Completes a snapshot whose `job`, `is_archived` and `record` are set. Failed requests are listed

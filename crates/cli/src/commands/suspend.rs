@@ -35,13 +35,14 @@ impl SuspendOptions {
     }
 }
 
+/// A Job or CronJob on a command line.
 #[derive(Debug, Clone)]
-enum Workload {
+pub(super) enum Workload {
     Job(String),
     CronJob(String),
 }
 
-fn parse_workload(argument: &str) -> Result<Workload, &'static str> {
+pub(super) fn parse_workload(argument: &str) -> Result<Workload, &'static str> {
     parse_job(argument)
         .map(Workload::Job)
         .or_else(|_| batch::parse_cron_job(argument).map(Workload::CronJob))
