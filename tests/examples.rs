@@ -2,10 +2,10 @@
 //! Manifests are read from the repository, and each example has its own namespace. The Helm chart
 //! is tested in `tests/manifests/helm.rs`.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command};
 
 use libtest_mimic::Trial;
-use piecework_fixture::{Kubectl, Server, repository, suite};
+use piecework_fixture::{Kubectl, Server, binary_path, repository, suite};
 
 type Check = fn(&Kubectl);
 
@@ -17,13 +17,16 @@ const CHECKS: &[(&str, Check)] = &[
     ("pod-to-pod", pod_to_pod),
     ("adoption", adoption),
     ("controller-pod", controller_pod),
+    ("build-image", build_image),
 ];
 
 const ITEMS: [&str; 8] = ["apple", "banana", "cherry", "date", "fig", "grape", "lemon", "melon"];
 
 pub fn list_trials() -> Vec<Trial> {
     let start = |example: &str| {
-        let server = Server::start();
+        let mut command = Command::new(binary_path());
+        command.arg("server").args((example == "build-image").then_some("--allow-host-image"));
+        let server = Server::start_with(command);
         match example {
             "queue-pod-per-item" | "queue-variable-pods" => server.import("redis-image"),
             "controller-pod" => server.import("curl-image"),
@@ -170,4 +173,9 @@ fn adoption(k: &Kubectl) {
         "the same Pods, with another owner"
     );
     k.ok(&["delete", "jobs/new"]);
+}
+
+fn build_image(k: &Kubectl) {
+    apply_file(k, "build-image", "job.yaml");
+    k.wait("condition=complete", "job/build-image");
 }

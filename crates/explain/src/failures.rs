@@ -8,7 +8,7 @@ use piecework_api::{
 };
 
 use crate::{
-    Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, RerunHint, scheduling,
+    Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, RerunHint, scheduling, seccomp,
     text::{count, format_bytes, format_list, neutralize, shorten, strip_styles},
 };
 
@@ -38,6 +38,8 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if matches!(explanation.state, JobState::Failed | JobState::Cancelled | JobState::Interrupted) {
         suggest_rerun(snapshot, explanation);
     }
+    let describe_denial = |group| seccomp::describe_denial(&snapshot.job, group);
+    explanation.notes.extend(snapshot.failures.iter().find_map(describe_denial));
     for note in snapshot.failures.iter().filter_map(describe_device_remedy) {
         if !explanation.notes.contains(&note) {
             explanation.notes.push(note);

@@ -34,6 +34,7 @@ pub mod queue;
 mod remedy;
 mod retry;
 mod scheduling;
+mod seccomp;
 mod sharing;
 mod snapshot;
 pub mod spelling;

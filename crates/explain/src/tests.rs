@@ -295,3 +295,22 @@ fn names_what_keeps_a_cron_job_from_running() {
         assert_eq!(String::from_iter(causes.into_iter().map(|cause| cause.reason)), reasons);
     }
 }
+
+#[test]
+fn names_the_seccomp_filter_only_for_calls_that_it_denies() {
+    let fail = |line: &str, context: Value| {
+        let container = json!({"name": "c", "securityContext": context});
+        json!({
+            "spec": {"template": {"spec": {"containers": [container]}}},
+            "failures": [{"example": {"container": "c"}, "lastLines": [line]}],
+        })
+    };
+    let denied = "unshare(0x10000000): Operation not permitted";
+    check(&[
+        (fail(denied, json!({})), "seccomp"),
+        (fail(denied, json!({"privileged": true})), "!seccomp"),
+        (fail(denied, json!({"seccompProfile": {"type": "Unconfined"}})), "!seccomp"),
+        (fail("chown: /data: Operation not permitted", json!({})), "!seccomp"),
+        (fail("unshare: not found", json!({})), "!seccomp"),
+    ]);
+}
