@@ -86,12 +86,12 @@ impl CommandTemplate {
         let mut arguments: Vec<_> =
             self.arguments.iter().map(substitute).collect::<Result<_, _>>()?;
         let variables: Vec<_> = self.variables.iter().map(substitute).collect::<Result<_, _>>()?;
-        let name = arguments.first().and_then(|name| name.to_str().ok());
+        let name = arguments.first().map(|name| OsStr::from_bytes(name.as_bytes()));
         let path = variables.iter().find_map(|text| text.as_bytes().strip_prefix(b"PATH="));
-        let path = path.map_or(DEFAULT_PATH.into(), String::from_utf8_lossy);
+        let path = path.map_or(OsStr::new(DEFAULT_PATH), OsStr::from_bytes);
         let cause =
             if plan.is_command { ExitCause::ProgramNotFound } else { ExitCause::StartError };
-        let program = find_executable(name.unwrap_or_default(), &path)
+        let program = find_executable(name.unwrap_or_default(), path)
             .map_err(|message| StartError { cause, message })?;
         let program = to_c_string(program.as_os_str().as_bytes())?;
         let spawn = |program, arguments: &[CString]| {

@@ -3,6 +3,7 @@
 //! The report socket is close-on-exec, so EOF means that the exec succeeded.
 
 use std::{
+    ffi::OsStr,
     fs::File,
     io::{self, Read, Write},
     os::{
@@ -92,15 +93,22 @@ pub fn report_error(mut socket: &File, text: &str) {
 /// # Errors
 ///
 /// Fails if it is empty, missing or not executable.
-pub fn find_executable(program: &str, path: &str) -> Result<PathBuf, String> {
+pub fn find_executable(
+    program: impl AsRef<OsStr>,
+    path: impl AsRef<OsStr>,
+) -> Result<PathBuf, String> {
+    let program = program.as_ref();
     if program.is_empty() {
         return Err("exec: no command: neither the Pod nor the image names a program".into());
     }
-    if program.contains('/') {
+    if program.as_encoded_bytes().contains(&b'/') {
         return check_executable(Path::new(program)).map(|()| PathBuf::from(program)).map_err(
             |error| {
                 if error.kind() == io::ErrorKind::NotFound {
-                    format!("exec: {program:?}: stat {program}: no such file or directory")
+                    format!(
+                        "exec: {program:?}: stat {}: no such file or directory",
+                        program.display()
+                    )
                 } else {
                     format!("exec: {program:?}: {}", format_errno(&error))
                 }
@@ -108,8 +116,12 @@ pub fn find_executable(program: &str, path: &str) -> Result<PathBuf, String> {
         );
     }
     let mut denied = None;
-    for directory in path.split(':') {
-        let candidate = Path::new(if directory.is_empty() { "." } else { directory }).join(program);
+    for directory in std::env::split_paths(&path) {
+        let candidate = if directory.as_os_str().is_empty() {
+            Path::new(".").join(program)
+        } else {
+            directory.join(program)
+        };
         match check_executable(&candidate) {
             Ok(()) => return Ok(candidate),
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => denied = Some(error),
@@ -147,6 +159,15 @@ mod tests {
     use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;
+
+    #[test]
+    fn finds_programs_whose_paths_are_not_utf8() {
+        let name = <OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(b"\xe4");
+        let directory = tempfile::Builder::new().prefix(name).tempdir().unwrap();
+        let program = directory.path().join(name);
+        std::os::unix::fs::symlink("/bin/sh", &program).unwrap();
+        assert_eq!(find_executable(name, directory.path()), Ok(program));
+    }
 
     #[test]
     fn finds_executables_or_reports_why_not() {
