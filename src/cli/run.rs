@@ -58,7 +58,7 @@ pub struct RunOptions {
     #[command(flatten)]
     pub files: ManifestSources,
     /// Run the Job on a running server instead of a temporary one.
-    #[arg(long, conflicts_with_all = ["adapt", "volumes", "secrets"])]
+    #[arg(long, conflicts_with_all = ["adapt", "volumes", "secrets", "config_maps"])]
     pub attach: bool,
     /// List what would keep the Job from running, and start nothing. Needs no privileges.
     #[arg(long, conflicts_with = "dry_run")]

@@ -12,6 +12,7 @@ use std::{
 
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::Signal;
+use piecework_api::items::raw_bytes;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,
@@ -120,8 +121,11 @@ pub async fn run(
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     let request = RunRequest { upload, ..request };
     let changes = Adaptations::from(changes);
+    let words = std::env::args_os().skip(1);
+    let command_line = Vec::from_iter(words.map(|word| raw_bytes::encode(word.as_encoded_bytes())));
     let check = Check {
         options: &changes,
+        command_line: &command_line,
         namespace: &request.submit.namespace,
         is_standalone: check,
         is_strict: strict,
@@ -211,6 +215,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let options = &Adaptations::default();
     let check = Check {
         options,
+        command_line: &[],
         namespace: &request.submit.namespace,
         is_standalone: false,
         is_strict: false,

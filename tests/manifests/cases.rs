@@ -27,7 +27,7 @@ impl Case {
         Self::new(&fs::read_to_string(repository().join(file)).unwrap())
     }
 
-    fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         self.0.path()
     }
 

@@ -8,6 +8,7 @@ mod helm;
 mod inputs;
 mod kinds;
 mod network_policy;
+mod remedies;
 mod stateful_sets;
 mod verdict;
 mod workload_commands;

@@ -204,7 +204,8 @@ fn suggest_correction(message: &str) -> &'static str {
 
 fn suggest_source(kind: &str, name: &str) -> String {
     let alternative = match kind {
-        "Secret" => format!(", or supply it with --secret {name}=ENVFILE"),
+        "Secret" => format!(", or supply it with --secret {name}=SOURCE"),
+        "ConfigMap" => format!(", or supply it with --configmap {name}=SOURCE"),
         "PersistentVolumeClaim" => {
             format!(", or use a local directory with --adapt or --volume {name}=DIR")
         }

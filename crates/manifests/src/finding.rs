@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 
 use piecework_explain::{
-    Blocker, Cause,
+    Argument, Blocker, Cause,
     text::{count, neutralize},
 };
 
-use crate::document::Document;
+use crate::{
+    document::Document,
+    remedy::{command::format_command, skips},
+};
 
 /// A blocker of one document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -17,25 +20,135 @@ pub struct Finding {
     pub blocker: Blocker,
 }
 
-/// Lists the findings in the order of the manifest, each with its remedy.
-pub fn format_report(
-    documents: &[Document],
-    mut findings: Vec<Finding>,
-    consequence: &str,
-) -> String {
-    findings.sort_by_cached_key(|Finding { document, blocker }| {
-        (*document, documents[*document].origin.locate(&blocker.field))
-    });
-    let mut seen = BTreeSet::new();
-    let mut report = String::new();
-    for Finding { document, blocker } in &findings {
-        // The replicas of a StatefulSet have claims of the same template.
-        let is_claim = matches!(blocker.cause, Cause::UnboundClaim { .. });
-        if seen.insert((document, if is_claim { &blocker.field } else { &blocker.message })) {
-            let cause = documents[*document].format_message(&blocker.field, &blocker.message);
-            let remedy = blocker.suggest_remedy();
-            report += &format!("{}\n  help: {}\n", neutralize(&cause), neutralize(&remedy));
+/// The findings of one or more rehearsals.
+#[derive(Default)]
+pub struct Report {
+    entries: Vec<Entry>,
+}
+
+struct Entry {
+    title: String,
+    field: String,
+    cause: String,
+    help: String,
+    arguments: Vec<Argument>,
+}
+
+impl Report {
+    /// Adds findings in the order of the manifest. After the first call, it leaves out those that
+    /// are listed already or that the `known` arguments remove.
+    pub fn add(&mut self, documents: &[Document], findings: &[Finding], known: &[Argument]) {
+        let mut findings = Vec::from_iter(findings);
+        findings.sort_by_cached_key(|Finding { document, blocker }| {
+            (*document, documents[*document].origin.locate(&blocker.field))
+        });
+        let (earlier, mut seen) = (self.entries.len(), BTreeSet::new());
+        for Finding { document: index, blocker } in findings {
+            let (document, Blocker { field, message, .. }) = (&documents[*index], blocker);
+            // The replicas of a StatefulSet have claims of the same template.
+            let is_claim = matches!(blocker.cause, Cause::UnboundClaim { .. });
+            if !seen.insert((index, if is_claim { field } else { message })) {
+                continue;
+            }
+            let mut new = Entry {
+                title: document.title(),
+                field: field.clone(),
+                cause: document.format_message(field, message),
+                help: blocker.suggest_remedy(),
+                arguments: blocker.remedy.iter().flat_map(|each| each.arguments.clone()).collect(),
+            };
+            let mut old = self.entries[..earlier].iter_mut();
+            let is_known = new.arguments.iter().all(|argument| known.contains(argument));
+            if let Some(old) =
+                old.find(|old| old.cause == new.cause && old.arguments == new.arguments)
+            {
+                // An added file may need further keys.
+                old.help = new.help;
+            } else if earlier == 0 {
+                self.entries.push(new);
+            } else if !is_known || (new.arguments.is_empty() && !self.has_unsolved(&new)) {
+                new.cause += " (with the suggested arguments)";
+                self.entries.push(new);
+            }
         }
     }
-    format!("{report}error: found {}; {consequence}", count(seen.len() as u64, "blocker"))
+
+    /// Adds the report of other documents.
+    pub fn append(&mut self, other: Self) {
+        self.entries.extend(other.entries);
+    }
+
+    fn has_unsolved(&self, new: &Entry) -> bool {
+        let mut unsolved = self.entries.iter().filter(|old| old.arguments.is_empty());
+        unsolved.any(|old| old.title == new.title && old.field == new.field)
+    }
+
+    fn is_skipped(&self, entry: &Entry) -> bool {
+        self.entries.iter().flat_map(|each| &each.arguments).any(|each| skips(each, &entry.title))
+    }
+
+    /// Returns each suggested argument once, without those for objects that another one skips.
+    pub fn list_arguments(&self) -> Vec<Argument> {
+        let mut arguments = Vec::new();
+        for entry in &self.entries {
+            let is_skipped = self.is_skipped(entry);
+            for new in &entry.arguments {
+                let is_moot = is_skipped
+                    && matches!(new, Argument::Input { .. } | Argument::Value("--set", _));
+                match arguments.iter().position(|old| is_same_argument(old, new)) {
+                    _ if is_moot => {}
+                    Some(index) => arguments[index] = new.clone(),
+                    None => arguments.push(new.clone()),
+                }
+            }
+        }
+        arguments
+    }
+
+    /// Lists the findings with their remedies. Unless `words` is empty, the last line is that
+    /// command line with the suggested arguments.
+    pub fn format(&self, consequence: &str, words: &[String]) -> String {
+        let mut text = String::new();
+        for Entry { cause, help, .. } in &self.entries {
+            text += &format!("{}\n  help: {}\n", neutralize(cause), neutralize(help));
+        }
+        let total = count(self.entries.len() as u64, "blocker");
+        text += &format!("error: found {total}; {consequence}");
+        let mut arguments = self.list_arguments();
+        arguments.retain(
+            |each| !matches!(each, Argument::Flag(flag) if words.iter().any(|word| word == flag)),
+        );
+        if words.is_empty() || arguments.is_empty() {
+            return text;
+        }
+        let is_unsolved = |entry: &&Entry| entry.arguments.is_empty() && !self.is_skipped(entry);
+        let goal = match self.entries.iter().filter(is_unsolved).count() {
+            0 => "To continue".to_owned(),
+            rest => format!("No option removes {rest} of them. For the others"),
+        };
+        let has_input = arguments.iter().any(|each| matches!(each, Argument::Input { .. }));
+        let fill = if has_input { "fill in each <...> and " } else { "" };
+        let verb =
+            if words.iter().any(|word| word == "-") { "pipe the manifest to" } else { "run" };
+        format!("{text}\n{goal}, {fill}{verb}:\n  {}", format_command(words, &arguments))
+    }
+}
+
+/// Ignores placeholders, since a further use of a Secret can change the form that fits.
+fn is_same_argument(left: &Argument, right: &Argument) -> bool {
+    match (left, right) {
+        (
+            Argument::Input { option, name, .. },
+            Argument::Input { option: other, name: other_name, .. },
+        ) => (option, name) == (other, other_name),
+        (Argument::Value("--namespace", _), Argument::Value("--namespace", _)) => true,
+        _ => left == right,
+    }
+}
+
+/// Lists the findings in the order of the manifest, without a command line.
+pub fn format_report(documents: &[Document], findings: Vec<Finding>, consequence: &str) -> String {
+    let mut report = Report::default();
+    report.add(documents, &findings, &[]);
+    report.format(consequence, &[])
 }

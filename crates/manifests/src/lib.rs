@@ -9,6 +9,7 @@
 pub mod adapt;
 pub mod apply;
 pub mod check;
+mod data_usage;
 pub mod detached;
 pub mod document;
 pub mod error;
@@ -21,6 +22,7 @@ pub mod limits;
 pub mod origin;
 pub mod read;
 pub mod recreate;
+mod remedy;
 pub mod rerun;
 mod selection;
 pub mod services;

@@ -8,6 +8,12 @@ pub const APPLY_ATTEMPTS: u32 = 5;
 /// Maximum size of a manifest.
 pub const MAX_MANIFEST_BYTES: u64 = 32 << 20;
 
+/// Files beside a manifest that are searched for a missing object.
+pub const MAX_SIBLING_FILES: usize = 500;
+
+/// Maximum size of such a file.
+pub const MAX_SIBLING_BYTES: u64 = 1 << 20;
+
 /// Timeout for downloading a manifest, including redirects.
 pub const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -76,7 +76,10 @@ const SERVER_AND_AGENT: &[Heading] = &[
 ];
 
 const RUN: &[Heading] = &[
-    ("Manifests", &["recursive", "check", "strict", "adapt", "volume", "secret"]),
+    (
+        "Manifests",
+        &["recursive", "check", "strict", "adapt", "volume", "secret", "configmap", "set"],
+    ),
     ("Dashboard", &["ui", "print-url", "port"]),
 ];
 

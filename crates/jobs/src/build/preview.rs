@@ -83,7 +83,7 @@ fn replace_all(mut text: &str, replacements: &[(String, String)]) -> String {
 }
 
 /// Quotes a word. Unlike shlex, this keeps it on one line and free of control characters.
-fn quote(word: &str) -> String {
+pub fn quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || "%+,-./:=@_".contains(c)) {
         return word.to_owned();
     }

@@ -1,22 +1,25 @@
-//! Edits a manifest that was written for another cluster: `--adapt`, `--volume` and `--secret`.
+//! Edits a manifest that was written for another cluster, as the options of a run ask.
 //!
 //! Every edit is returned as a line for the user. Files are never changed.
 
+mod data;
+mod data_source;
 mod fixes;
-mod objects;
+pub(crate) mod objects;
+pub(crate) mod overrides;
 mod requests;
-mod secrets;
 #[cfg(test)]
 mod tests;
-mod volumes;
+pub(crate) mod volumes;
 
 use std::{collections::BTreeSet, path::PathBuf};
 
 use piecework_client::untyped::Failure;
 
-use crate::document::Document;
+use crate::{data_usage::DataKind, document::Document};
 
 pub(crate) use fixes::adapt;
+pub use overrides::FieldOverride;
 
 /// The options that change a manifest before it runs.
 ///
@@ -26,10 +29,12 @@ pub struct Adaptations {
     pub adapt: bool,
     pub volumes: Vec<(String, PathBuf)>,
     pub secrets: Vec<(String, PathBuf)>,
+    pub config_maps: Vec<(String, PathBuf)>,
+    pub overrides: Vec<FieldOverride>,
 }
 
-/// Applies `--volume` and `--secret`, and describes each change. `namespace` is that of objects
-/// which specify none.
+/// Applies `--volume`, `--secret` and `--configmap`, and describes each change. `namespace` is
+/// that of objects which specify none.
 ///
 /// # Errors
 ///
@@ -40,22 +45,16 @@ pub fn supply(
     namespace: &str,
 ) -> Result<Vec<String>, Failure> {
     let mut changes = Vec::new();
-    for (flag, arguments, apply) in [
-        ("--volume", &options.volumes, volumes::replace as Supplier),
-        ("--secret", &options.secrets, secrets::add),
-    ] {
-        let mut seen = BTreeSet::new();
-        for (name, path) in arguments {
-            if !seen.insert(name) {
-                return Err(Failure::usage(format!("{flag} {name} is given twice; remove one")));
-            }
-            changes.extend(apply(documents, name, path, namespace).map_err(|error| {
-                Failure::usage(format!("{flag} {name}={}: {error}", path.display()))
-            })?);
+    let mut seen = BTreeSet::new();
+    for (name, path) in &options.volumes {
+        if !seen.insert(name) {
+            return Err(Failure::usage(format!("--volume {name} is given twice; remove one")));
         }
+        changes.extend(volumes::replace(documents, name, path, namespace).map_err(|error| {
+            Failure::usage(format!("--volume {name}={}: {error}", path.display()))
+        })?);
     }
+    changes.extend(data::supply(documents, DataKind::Secret, &options.secrets, namespace)?);
+    changes.extend(data::supply(documents, DataKind::ConfigMap, &options.config_maps, namespace)?);
     Ok(changes)
 }
-
-/// Applies one `NAME=PATH` argument, given the default namespace.
-type Supplier = fn(&mut Vec<Document>, &str, &std::path::Path, &str) -> Result<Vec<String>, String>;

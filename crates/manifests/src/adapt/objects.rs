@@ -16,7 +16,7 @@ pub(super) fn find_pod_spec_pointer(object: &Value) -> Option<&'static str> {
     object.pointer(pointer)?.is_object().then_some(pointer)
 }
 
-pub(super) fn find_pod_spec(object: &Value) -> Option<&Value> {
+pub(crate) fn find_pod_spec(object: &Value) -> Option<&Value> {
     object.pointer(find_pod_spec_pointer(object)?)
 }
 

@@ -110,21 +110,59 @@ fn replicas_of_a_stateful_set_get_separate_directories() {
 
 #[test]
 fn a_secret_is_created_only_where_it_is_used() {
-    let file = tempfile::NamedTempFile::new().unwrap();
+    let file = tempfile::Builder::new().suffix(".env").tempfile().unwrap();
     std::fs::write(&file, "# login\r\n\r\nPASSWORD=a=\"b\" #c\r\n").unwrap();
     let mut user = build_job("user", json!({"volumes": [{"secret": {"secretName": "db"}}]}));
     user["metadata"]["namespace"] = "team".into();
     let mut documents = wrap([user, build_job("db", json!({}))]);
-    secrets::add(&mut documents, "db", file.path(), "default").unwrap();
+    data::supply(&mut documents, DataKind::Secret, &[("db".into(), file.path().into())], "default")
+        .unwrap();
     assert_eq!(documents.len(), 3);
     assert_eq!(documents[2].object["metadata"]["namespace"], "team");
     assert_eq!(documents[2].object["stringData"], json!({"PASSWORD": "a=\"b\" #c"}));
 }
 
 #[test]
+fn a_file_is_read_in_the_way_that_its_object_is_used() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("file");
+    let mount =
+        |items: Value| json!({"volumes": [{"secret": {"secretName": "s", "items": items}}]});
+    let variables = json!({"containers": [{"envFrom": [{"secretRef": {"name": "s"}}]}]});
+    let pull = json!({"imagePullSecrets": [{"name": "s"}]});
+    let cases: [(Value, &[u8], &str, &str); 6] = [
+        (variables, b"a=b", "/stringData/a", "b"),
+        (mount(Value::Null), b"a=b", "/stringData/file", "a=b"),
+        (mount(Value::Null), b"\xff", "/data/file", "/w=="),
+        (mount(json!([{"key": "k"}])), b"a=b", "/stringData/k", "a=b"),
+        (mount(json!([{"key": "a"}])), b"a=b", "/stringData/a", "b"),
+        (pull, br#"{"auths": {}}"#, "/type", "kubernetes.io/dockerconfigjson"),
+    ];
+    for (pod, content, pointer, expected) in cases {
+        std::fs::write(&path, content).unwrap();
+        let mut documents = wrap([build_job("a", pod)]);
+        data::supply(&mut documents, DataKind::Secret, &[("s".into(), path.clone())], "default")
+            .unwrap();
+        assert_eq!(documents[1].object.pointer(pointer), Some(&json!(expected)), "{pointer}");
+    }
+}
+
+#[test]
+fn overrides_follow_paths_and_reject_those_that_do_not_fit() {
+    let mut documents = wrap([build_job("a", json!({"list": [{"x.y": 1}]}))]);
+    let mut set = |change: &str| {
+        let argument = format!("Job/a:spec.template.spec.{change}");
+        overrides::apply(&mut documents, &[argument.parse().unwrap()]).is_ok()
+    };
+    assert!(set("list[0].x.y=null") && set("list[0].n=2") && set("map[a.b/c]=x:y=z"));
+    assert!(!set("list[1]=1") && !set("absent=null") && !set("list[0].n.deeper=1"));
+    assert_eq!(*get_pod(&documents[0]), json!({"list": [{"n": 2}], "map": {"a.b/c": "x:y=z"}}));
+}
+
+#[test]
 fn env_file_errors_do_not_reveal_values() {
     for text in ["A=1\nhunter2", "A=1\nA=hunter2", "A=1\nexport B=hunter2"] {
-        let error = secrets::parse_env_file(text).unwrap_err();
+        let error = data_source::parse_env_file(text).unwrap_err();
         assert!(error.starts_with("line 2: ") && !error.contains("hunter2"), "{error}");
     }
 }

@@ -22,13 +22,15 @@ const MAX_REPLICAS: u64 = 1000;
 
 /// Replaces the volumes, claims and claim templates called `name`. Pods that share a claim share
 /// the directory, whatever they call their volumes.
-pub(super) fn replace(
+pub(crate) fn replace(
     documents: &mut Vec<Document>,
     name: &str,
     directory: &Path,
     namespace: &str,
 ) -> Result<Vec<String>, String> {
-    let directory = resolve_directory(directory)?;
+    let is_file = !directory.is_dir() && is_host_file(documents, name);
+    let path_type = if is_file { "" } else { "Directory" };
+    let directory = resolve_path(directory, is_file)?;
     let claim = select_claim(documents, name)?;
     let restricted = find_restricted_namespaces(documents);
     let is_selected = |volume: &Value| match find_claim_name(volume) {
@@ -44,7 +46,7 @@ pub(super) fn replace(
         let source = if needs_claim {
             json!({"persistentVolumeClaim": {"claimName": claim}})
         } else {
-            json!({"hostPath": {"path": directory, "type": "Directory"}})
+            json!({"hostPath": {"path": directory, "type": path_type}})
         };
         let pod = find_pod_spec_mut(&mut document.object);
         for volume in pod.map(|pod| replace_in_pod(pod, is_selected, &source)).unwrap_or_default() {
@@ -72,11 +74,18 @@ pub(super) fn replace(
     Ok(changes)
 }
 
-fn resolve_directory(path: &Path) -> Result<String, String> {
-    let absolute = path.canonicalize().map_err(|error| {
-        format!("failed to open the directory: {error}; create it or correct the path")
-    })?;
-    if !absolute.is_dir() {
+/// Returns whether the volume `name` is a single file, socket or device of the host.
+pub(crate) fn is_host_file(documents: &[Document], name: &str) -> bool {
+    let volumes = iter_volumes(documents).filter(|volume| volume["name"] == name);
+    let mut types = volumes.filter_map(|volume| volume["hostPath"]["type"].as_str());
+    types.any(|path_type| !path_type.is_empty() && !path_type.starts_with("Directory"))
+}
+
+fn resolve_path(path: &Path, is_file: bool) -> Result<String, String> {
+    let absolute = path
+        .canonicalize()
+        .map_err(|error| format!("failed to open it: {error}; create it or correct the path"))?;
+    if !is_file && !absolute.is_dir() {
         return Err("this is not a directory".into());
     }
     absolute.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".into())

@@ -22,6 +22,7 @@ use crate::{
         BLOCKER_POLL_IDLE_FACTOR, BLOCKER_POLL_INTERVAL, BLOCKER_TIMEOUT,
         CONFIRMED_BLOCKER_TIMEOUT, MAX_RECOVERY_TIME, SERVICE_PROVIDER_TIMEOUT,
     },
+    remedy::data::suggest_pull_secret,
 };
 
 /// Watches the Jobs, services and bare Pods of a run.
@@ -99,7 +100,8 @@ impl BlockerMonitor {
                     self.report_wait_for_room(&self.documents[document], blocker);
                 }
             } else if now - wait.last_hope >= self.choose_timeout(blocker, &wait) {
-                findings.push(Finding { document, blocker: blocker.clone() });
+                let blocker = suggest_pull_secret(&self.documents[document], blocker.clone());
+                findings.push(Finding { document, blocker });
             }
             waits.insert(uid.clone(), wait);
         }

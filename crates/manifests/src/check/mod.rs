@@ -14,6 +14,7 @@ mod rehearsal;
 pub(super) mod rejection;
 mod storage;
 mod template;
+mod trial;
 
 use std::sync::Arc;
 
@@ -26,8 +27,9 @@ use piecework_jobs::submit::inputs;
 use crate::{
     adapt::{self, Adaptations},
     error::{REJECTED, RunError},
-    finding::{Finding, format_report},
+    finding::{Finding, Report},
     limits::MAX_ADAPT_ROUNDS,
+    remedy::Advisor,
     workload::Workload,
 };
 
@@ -36,6 +38,8 @@ pub use late::BlockerMonitor;
 /// Checks and adapts a workload. Changes are reported.
 pub struct Check<'a> {
     pub options: &'a Adaptations,
+    /// The user's arguments without the program's name, which a report extends with remedies.
+    pub command_line: &'a [String],
     /// The namespace for objects that do not specify one.
     pub namespace: &'a str,
     /// Set for `--check`. Otherwise server warnings are left to the run that follows, and a Job
@@ -47,12 +51,14 @@ pub struct Check<'a> {
 }
 
 impl Check<'_> {
-    /// Applies `--volume` and `--secret`.
+    /// Applies `--set`, `--volume`, `--secret` and `--configmap`.
     ///
     /// # Errors
     ///
     /// Fails if one of their arguments is invalid.
     pub fn supply(&self, workload: &mut Workload) -> Result<(), RunError> {
+        let all = workload.documents.iter_mut().chain(&mut workload.cron_jobs);
+        self.report_notes(&adapt::overrides::apply(all, &self.options.overrides)?);
         self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);
         Ok(())
     }
@@ -75,10 +81,6 @@ impl Check<'_> {
             }
             let documents = &mut workload.documents;
             let advisor = Advisor::new(documents, self.namespace);
-            if !self.is_standalone {
-                // The rehearsal is silent then, and the run would not repeat these warnings.
-                redefinitions::find(documents, self.namespace, false, &*self.reporter);
-            }
             let mut round = 1;
             loop {
                 let client = host.start_server(rehearsal::has_dependencies(documents)).await?;
@@ -92,13 +94,21 @@ impl Check<'_> {
                     self.is_strict,
                 )
                 .await?;
+                if self.options.adapt {
+                    self.report_notes(&advisor.describe_definitions(
+                        documents,
+                        &verdict.findings,
+                        self.command_line,
+                    ));
+                }
                 let changes = match self.options.adapt && round < MAX_ADAPT_ROUNDS {
                     true => adapt::adapt(documents, &verdict.findings, self.namespace),
                     false => Vec::new(),
                 };
                 if changes.is_empty() {
                     self.report_notes(&verdict.notes);
-                    self.conclude(client, workload, verdict.findings).await?;
+                    self.conclude(client, workload, verdict.findings, Some((host, &advisor)))
+                        .await?;
                     return Ok(verdict.notes.len());
                 }
                 self.report_notes(&changes);
@@ -135,36 +145,56 @@ impl Check<'_> {
                     );
                 }
             }
-            self.conclude(client, workload, findings).await
+            self.conclude(client, workload, findings, None).await
         })
     }
 
     /// Adds the findings of the replaced CronJobs, and fails with a report unless there are none.
+    /// Only a temporary server has a `trial`, because the options that edit a manifest need one.
     async fn conclude(
         &self,
         client: kube::Client,
         workload: &Workload,
-        mut findings: Vec<Finding>,
+        findings: Vec<Finding>,
+        trial: Option<(&dyn CheckHost, &Advisor<'_>)>,
     ) -> Result<(), RunError> {
         let Workload { documents, cron_jobs, .. } = workload;
+        let mut cron_findings = Vec::new();
         if !cron_jobs.is_empty() {
             let client = &self.connect(client, false);
             let resources = Resources::discover(client).await?;
             let creator = rejection::Creator { client, resources, namespace: self.namespace };
-            for (document, cron_job) in (documents.len()..).zip(cron_jobs) {
+            for (document, cron_job) in cron_jobs.iter().enumerate() {
                 let (_, mut blockers) = creator.create(cron_job, true).await?;
                 // The template has been checked as a Job, and may have been adapted.
                 blockers.retain(|Blocker { field, .. }| {
                     !field.is_empty() && !field.starts_with("spec.jobTemplate.spec.")
                 });
-                findings.extend(blockers.into_iter().map(|blocker| Finding { document, blocker }));
+                cron_findings
+                    .extend(blockers.into_iter().map(|blocker| Finding { document, blocker }));
             }
         }
-        if findings.is_empty() {
+        if findings.is_empty() && cron_findings.is_empty() {
             return Ok(());
         }
-        let documents = [&documents[..], &cron_jobs[..]].concat();
-        let message = format_report(&documents, findings, "nothing was started");
+        let (mut report, mut cron_report) = (Report::default(), Report::default());
+        let words: &[String] = match trial.filter(|_| !workload.is_generated) {
+            Some((host, advisor)) => {
+                // If the trial fails, the blockers that are known by then still stand.
+                let _ = self
+                    .try_remedies(host, advisor, documents.clone(), findings, &mut report)
+                    .await;
+                advisor.advise(cron_jobs, &mut cron_findings);
+                self.command_line
+            }
+            None => {
+                report.add(documents, &findings, &[]);
+                &[]
+            }
+        };
+        cron_report.add(cron_jobs, &cron_findings, &[]);
+        report.append(cron_report);
+        let message = report.format("nothing was started", words);
         Err(RunError { message, exit_code: REJECTED })
     }
 

@@ -23,7 +23,10 @@ use super::{
     rejection::{Creator, find_volume_name, read_message},
     template::{Template, has_pods},
 };
-use crate::{document::Document, finding::Finding, limits::SERVICE_PROVIDER_TIMEOUT, stages};
+use crate::{
+    data_usage::DataKind, document::Document, finding::Finding, limits::SERVICE_PROVIDER_TIMEOUT,
+    remedy::data::suggest_source, stages,
+};
 
 /// The result of a rehearsal.
 pub struct Verdict {
@@ -310,6 +313,8 @@ impl Rehearsal<'_> {
                 blocker.message = format!(
                     "hook or ordering annotations create {kind} {name:?} only after this Job"
                 );
+                blocker.remedy = DataKind::parse(kind)
+                    .map(|kind| Box::new(suggest_source(self.documents, kind, name)));
                 blocker.cause = Cause::Rejected;
             }
         }

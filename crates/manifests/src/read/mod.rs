@@ -4,6 +4,7 @@ mod download;
 mod kustomize;
 mod parse;
 mod reader;
+pub(crate) mod siblings;
 
 pub(crate) use parse::parse;
 use piecework_client::untyped::{Failure, Reporter};

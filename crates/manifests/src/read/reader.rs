@@ -124,12 +124,12 @@ fn resembles_manifest(text: &str) -> bool {
     }
 }
 
-fn is_data_file(path: &Path) -> bool {
+pub(super) fn is_data_file(path: &Path) -> bool {
     path.extension().is_some_and(|found| EXTENSIONS.iter().any(|known| found == *known))
         && path.is_file()
 }
 
-fn list_directory(directory: &Path) -> io::Result<Vec<PathBuf>> {
+pub(super) fn list_directory(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.path()));
     let mut paths = entries.collect::<io::Result<Vec<_>>>()?;
     paths.sort();

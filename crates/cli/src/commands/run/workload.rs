@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use piecework_client::untyped::Failure;
 use piecework_jobs::caller::Caller;
 use piecework_manifests::{
-    adapt::Adaptations,
+    adapt::{Adaptations, FieldOverride},
     error::{COMPLETE, RunError},
     json::format_pretty,
     read::read_on_thread,
@@ -45,9 +45,17 @@ pub struct AdaptOptions {
     /// Use a local directory for the volume or claim NAME (repeatable)
     #[arg(long = "volume", value_name = "NAME=DIR", value_parser = parse_named_path)]
     pub volumes: Vec<(String, PathBuf)>,
-    /// Create the Secret NAME from a file of KEY=VALUE lines (repeatable)
-    #[arg(long = "secret", value_name = "NAME=ENVFILE", value_parser = parse_named_path)]
+    /// Create the Secret NAME from an env file, a file or a directory (repeatable)
+    ///
+    /// NAME/KEY=FILE sets one key, and keeps the others that the manifest defines.
+    #[arg(long = "secret", value_name = "NAME=SOURCE", value_parser = parse_named_path)]
     pub secrets: Vec<(String, PathBuf)>,
+    /// Create the ConfigMap NAME, in the same way as --secret (repeatable)
+    #[arg(long = "configmap", value_name = "NAME=SOURCE", value_parser = parse_named_path)]
+    pub config_maps: Vec<(String, PathBuf)>,
+    /// Set a field, as in job/pi:spec.parallelism=2, or remove it with null (repeatable)
+    #[arg(long = "set", value_name = "OBJECT:FIELD=VALUE")]
+    pub overrides: Vec<FieldOverride>,
 }
 
 fn parse_named_path(text: &str) -> Result<(String, PathBuf), &'static str> {
@@ -57,7 +65,13 @@ fn parse_named_path(text: &str) -> Result<(String, PathBuf), &'static str> {
 
 impl From<AdaptOptions> for Adaptations {
     fn from(options: AdaptOptions) -> Self {
-        Self { adapt: options.adapt, volumes: options.volumes, secrets: options.secrets }
+        Self {
+            adapt: options.adapt,
+            volumes: options.volumes,
+            secrets: options.secrets,
+            config_maps: options.config_maps,
+            overrides: options.overrides,
+        }
     }
 }
 

@@ -1,0 +1,96 @@
+//! `--set KIND/NAME:FIELD=VALUE`: sets or removes one field of an object.
+
+use std::str::FromStr;
+
+use piecework_client::untyped::Failure;
+use serde_json::{Value, json};
+
+use crate::document::Document;
+
+/// An argument of `--set`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FieldOverride {
+    /// Such as `job/pi`.
+    title: String,
+    /// Such as `spec.containers[0].image` or `metadata.labels[a.b/c]`.
+    field: String,
+    /// Null removes the field.
+    value: Value,
+}
+
+impl FromStr for FieldOverride {
+    type Err = &'static str;
+
+    /// A value that is not JSON is a string.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const USAGE: &str = "expected KIND/NAME:FIELD=VALUE, as in job/pi:spec.parallelism=2";
+        let (target, value) = text.split_once('=').ok_or(USAGE)?;
+        let (title, field) = target.rsplit_once(':').ok_or(USAGE)?;
+        let (kind, name) = title.split_once('/').filter(|_| !field.is_empty()).ok_or(USAGE)?;
+        Ok(Self {
+            title: format!("{}/{name}", kind.to_lowercase()),
+            field: field.to_owned(),
+            value: serde_json::from_str(value).unwrap_or_else(|_| value.into()),
+        })
+    }
+}
+
+/// Applies `overrides` in order, and describes each change without its value.
+///
+/// # Errors
+///
+/// Fails if an object does not exist, or if a path does not fit it.
+pub fn apply<'a>(
+    documents: impl IntoIterator<Item = &'a mut Document>,
+    overrides: &[FieldOverride],
+) -> Result<Vec<String>, Failure> {
+    // An override may rename its object.
+    let mut documents = Vec::from_iter(documents.into_iter().map(|each| (each.title(), each)));
+    let mut changes = Vec::new();
+    for FieldOverride { title, field, value } in overrides {
+        let fail = |error: &str| Failure::usage(format!("--set {title}:{field}: {error}"));
+        if documents.iter().all(|(each, _)| each != title) {
+            let titles = Vec::from_iter(documents.iter().map(|(each, _)| each.as_str()));
+            return Err(fail(&format!("no such object; choose from {}", titles.join(", "))));
+        }
+        for (_, document) in documents.iter_mut().filter(|(each, _)| each == title) {
+            replace_field(&mut document.object, field, value.clone())
+                .ok_or_else(|| fail("no such field; --dry-run prints the object"))?;
+            let verb = if value.is_null() { "removed" } else { "set" };
+            changes.push(document.format_message(field, &format!("{verb} {field}")));
+        }
+    }
+    Ok(changes)
+}
+
+/// Sets a field, or removes it if `value` is null, and returns its old value. Returns `None` if
+/// the path does not fit, or if there is nothing to remove.
+pub fn replace_field(parent: &mut Value, path: &str, value: Value) -> Option<Value> {
+    let (key, rest) = match path.strip_prefix('[') {
+        Some(inner) => inner.split_once(']')?,
+        // The API does not bracket the dots of an unknown field.
+        None if parent.get(path).is_some() => (path, ""),
+        None => path.split_at(path.find(['.', '[']).unwrap_or(path.len())),
+    };
+    let rest = rest.trim_start_matches('.');
+    let removes = rest.is_empty() && value.is_null();
+    if parent.is_null() {
+        *parent = json!({});
+    }
+    let child = match parent {
+        Value::Array(items) => {
+            let index = key.parse::<usize>().ok().filter(|index| *index < items.len())?;
+            if removes {
+                return Some(items.remove(index));
+            }
+            &mut items[index]
+        }
+        Value::Object(fields) if removes => return fields.remove(key),
+        Value::Object(fields) if !key.is_empty() => fields.entry(key).or_insert(Value::Null),
+        _ => return None,
+    };
+    match rest {
+        "" => Some(std::mem::replace(child, value)),
+        _ => replace_field(child, rest, value),
+    }
+}

@@ -1,0 +1,61 @@
+//! Suggests `--set` for a field that is unknown, invalid or unsupported.
+
+use piecework_api::messages::rejection::RejectionReason;
+use piecework_explain::{Argument, Blocker, Cause, Remedy};
+use serde_json::Value;
+
+use crate::{adapt::overrides::replace_field, document::Document};
+
+/// The longest value that a suggestion repeats, in bytes of JSON.
+const MAX_VALUE_BYTES: usize = 400;
+
+/// Returns `None` if no change of a single field is likely to help.
+pub fn suggest(document: &Document, blocker: &Blocker) -> Option<Remedy> {
+    let field = blocker.field.as_str();
+    // These decide what runs, before any field is set.
+    if matches!(field, "" | "kind" | "apiVersion") {
+        return None;
+    }
+    let read = |field: &str| replace_field(&mut document.object.clone(), field, true.into());
+    let old = read(field)?;
+    let target = |field: &str| format!("{}:{field}", document.title());
+    let set =
+        |field: &str, value: &str| Argument::Value("--set", format!("{}={value}", target(field)));
+    let ask = |placeholder| vec![Argument::input("--set", target(field), placeholder)];
+    let mut help = blocker.suggest_remedy();
+    let arguments = match (&blocker.cause, RejectionReason::parse(&blocker.message)) {
+        (Cause::Misspelled { suggestion: Some(name) }, _) => {
+            let intended = match field.rsplit_once('.') {
+                Some((parent, _)) if !name.contains('.') => format!("{parent}.{name}"),
+                _ => name.clone(),
+            };
+            let value = old.to_string();
+            if old.is_null() || !read(&intended)?.is_null() {
+                vec![set(field, "null")]
+            } else if value.len() <= MAX_VALUE_BYTES {
+                vec![set(field, "null"), set(&intended, &value)]
+            } else {
+                return None;
+            }
+        }
+        (Cause::Misspelled { .. }, _) => vec![set(field, "null")],
+        // Removing an item would shift the paths of the other suggestions.
+        (Cause::Rejected, Some(RejectionReason::Unimplemented)) if !field.ends_with(']') => {
+            vec![set(field, "null")]
+        }
+        (Cause::MissingObject { kind, .. }, _) if kind == "RuntimeClass" => {
+            help += ", or remove the field to use the default runtime, which may isolate less";
+            vec![set(field, "null")]
+        }
+        (Cause::ZeroParallelism, _) => vec![set(field, "1")],
+        (Cause::Image, _) => ask("IMAGE"),
+        (Cause::Rejected, _)
+            if document.kind() == "Job" && field == "spec.template.spec.restartPolicy" =>
+        {
+            vec![set(field, "Never")]
+        }
+        (Cause::Rejected, _) if !matches!(old, Value::Object(_) | Value::Array(_)) => ask("VALUE"),
+        _ => return None,
+    };
+    Some(Remedy { help, arguments })
+}

@@ -1,0 +1,78 @@
+//! Tests that the command at the end of a report removes all of its blockers.
+
+use std::{fs, process::Output};
+
+use piecework_harness::host_test;
+
+use super::{
+    blockers::build,
+    cases::{Case, assert_blocked, assert_prints},
+};
+
+const SETTINGS: &str =
+    "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {a: b}}\n";
+
+/// Returns the arguments that the report adds after `--check`, with the placeholders filled in.
+fn read_suggestion(output: &Output) -> String {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let (_, added) = stderr.lines().last().unwrap().split_once(" --check ").expect(&stderr);
+    let added =
+        added.replace("<ENVFILE>", "env").replace("<FILE>", "env").replace("<DIR>", "local");
+    shlex::split(&added).unwrap().join(" ")
+}
+
+fn assert_converges(case: &Case) -> String {
+    let added = read_suggestion(&case.invoke("--check"));
+    assert_prints(&case.invoke(&format!("--check {added}")), "no blockers found");
+    added
+}
+
+#[host_test(Root)]
+fn mounted_objects_come_from_files_and_directories() {
+    let pod = "volumes: [{name: s, secret: {secretName: s}}, {name: c, configMap: {name: c}}]";
+    let mounts = "volumeMounts: [{name: s, mountPath: /s}, {name: c, mountPath: /c}]";
+    let job = build("Job", "a", ["", pod, mounts]);
+    let case = Case::new(&job.replace("echo, ran", "od, -An, -tx1, /s/key.bin, /c/key.bin"));
+    fs::write(case.path().join("local/key.bin"), b"\xff\0\n").unwrap();
+    assert_blocked(&case.invoke(""), &["--secret s=DIR", "--configmap c=DIR"]);
+    assert_prints(&case.run("--secret s=local/key.bin --configmap c=local"), "ff 00 0a ff 00 0a");
+}
+
+#[host_test]
+fn a_secret_of_an_operator_is_reported_with_its_source_and_keys() {
+    let source = "apiVersion: external-secrets.io/v1\nkind: ExternalSecret
+metadata: {name: vault}\nspec: {target: {name: db}}\n";
+    let env = "env:\n- {name: A, valueFrom: {secretKeyRef: {name: db, key: word}}}
+- {name: B, valueFrom: {secretKeyRef: {name: db, key: port, optional: true}}}";
+    let case = Case::new(&[source, &build("Job", "a", ["", "", env])].concat());
+    let output = case.invoke("--check --adapt");
+    assert_blocked(&output, &["externalsecret/vault would create it"]);
+    assert_blocked(&output, &[r#"needed keys: "word"; optional keys: "port""#]);
+    assert_eq!(assert_converges(&case), "--adapt --secret db=env");
+}
+
+#[host_test]
+fn a_file_beside_the_manifest_is_suggested_with_what_it_lacks() {
+    let env = "env:\n- {name: A, valueFrom: {configMapKeyRef: {name: settings, key: a}}}
+- {name: B, valueFrom: {configMapKeyRef: {name: settings, key: more}}}";
+    let case = Case::new(&build("Job", "a", ["", "serviceAccountName: robot", env]));
+    let account = "---\n{apiVersion: v1, kind: ServiceAccount, metadata: {name: robot}}\n";
+    let rest = [SETTINGS, account, &build("Job", "wipe", [""; 3])].concat();
+    fs::write(case.path().join("rest.yaml"), rest).unwrap();
+    assert_eq!(assert_converges(&case), "rest.yaml --skip job/wipe --configmap settings/more=env");
+    let adapted =
+        case.invoke("--check --adapt --configmap settings/a=env --configmap settings/more=env");
+    assert_prints(&adapted, "\"robot\" not found; add rest.yaml");
+}
+
+#[host_test]
+fn one_command_removes_blockers_of_many_kinds() {
+    let pod = "runtimeClassName: sandbox\nnodeSelector: {a: b}
+volumes: [{name: h, hostPath: {path: /no/such/path, type: File}}]";
+    let container = "volumeMounts: [{name: h, mountPath: /h}]\nzzzzzz: 1";
+    let job = build("Job", "a", ["completons: 2\nparallelism: 0", pod, container]);
+    let quota = "---\napiVersion: v1\nkind: ResourceQuota\nmetadata: {name: q}
+spec: {hard: {pods: '0'}}\n";
+    let added = assert_converges(&Case::new(&(job.replace("Never", "Always") + quota)));
+    assert!(added.contains("--set job/a:spec.completions=2"), "{added}");
+}
