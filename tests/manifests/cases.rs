@@ -91,6 +91,7 @@ blocked_cases! {
     csi_persistent_volume: ["--volume data=DIR"], ["--volume data=local"];
     csi_volume: ["--volume data=DIR"], ["--volume data=local"];
     device_claim: ["device", "resourceClaims", "resources.claims"], [];
+    exported_job: ["job/report-1: it was exported", "service/db: it was exported"], ["--adapt"];
     gpu: ["1 nvidia.com/gpu"], [];
     missing_claim: ["\"data\" not found"], ["--adapt", "--volume data=local"];
     missing_priority_class: ["spare-time"], ["--adapt"];
@@ -98,6 +99,7 @@ blocked_cases! {
     missing_service_account: ["migrator"], ["--adapt"];
     node_name: ["m.yaml:10: job/node-name: there is no node worker-7"], ["--adapt"];
     node_selector: ["example.com/pool=batch"], ["--adapt"];
+    old_cronjob: ["use apiVersion batch/v1"], ["--adapt"];
     other_scheduler: ["gang-scheduler"], ["--adapt"];
     pod_affinity: ["app=store"], ["--adapt"];
     queue_suspended: ["--adapt"], ["--adapt"];

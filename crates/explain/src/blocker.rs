@@ -34,6 +34,8 @@ pub enum Cause {
         /// The most similar valid name.
         suggestion: Option<String>,
     },
+    /// The object has a removed API version, or fields that another cluster generated.
+    NeedsConversion,
     /// The API rejects the field, or the Pods made from the template.
     Rejected,
     /// The source of a volume cannot be mounted here.
@@ -148,6 +150,7 @@ impl Blocker {
             Cause::Misspelled { suggestion: Some(name) } => format!("did you mean {name:?}?"),
             Cause::UnsupportedWork => "rewrite it as a batch/v1 Job".into(),
             Cause::Misspelled { suggestion: None } => "check its indentation, or remove it".into(),
+            Cause::NeedsConversion => "convert the object with --adapt".into(),
             Cause::Rejected => suggest_correction(&self.message).into(),
             Cause::UnusableVolume { name } => {
                 format!("use a local directory with --volume {name}=DIR")

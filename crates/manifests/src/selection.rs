@@ -1,10 +1,10 @@
 //! Decides which objects of a manifest take part in a run, and which of them become Jobs.
 
 use piecework_client::untyped::Failure;
-use piecework_jobs::fields::is_job;
 use serde_json::{Map, Value, json};
 
 use crate::{
+    adapt::versions::is_built_in,
     document::Document,
     stages::annotations::{self, OrderAnnotations, Phase, Target, is_order_annotation},
 };
@@ -36,7 +36,7 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
             None => selected.push((document, order)),
         }
     }
-    let jobs = || selected.iter().filter(|(document, _)| is_job(&document.object));
+    let jobs = || selected.iter().filter(|(document, _)| is_built_in(&document.object, "Job"));
     let has_ordinary_job = jobs().any(|(_, order)| order.rank.phase == Phase::Install);
     let job_names = Vec::from_iter(jobs().map(|(job, _)| job.name().to_owned()));
     let is_ordered = selected
@@ -45,7 +45,7 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
     let mut cron_jobs = Vec::new();
     for (document, order) in &mut selected {
         let (mut job, note) = match (document.object["apiVersion"].as_str(), document.kind()) {
-            (Some("batch/v1"), "CronJob") if !has_ordinary_job => {
+            _ if is_built_in(&document.object, "CronJob") && !has_ordinary_job => {
                 cron_jobs.push(document.clone());
                 (convert_cron_job(document), "running its Job template once, without the schedule")
             }

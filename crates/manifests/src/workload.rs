@@ -25,6 +25,7 @@ use piecework_jobs::{
 use serde_json::Value;
 
 use crate::{
+    adapt::versions::is_built_in,
     document::Document,
     error::RunError,
     read::read,
@@ -129,8 +130,8 @@ impl Workload {
         let Selection { documents, cron_jobs, notes } =
             selection::select(read(files, recursive, reporter)?)?;
         notes.iter().for_each(|note| reporter.report(note));
-        if !documents.iter().any(|document| fields::is_job(&document.object)) {
-            // The Job may be misspelled, or be a CronJob of a removed version.
+        if !documents.iter().any(|document| is_built_in(&document.object, "Job")) {
+            // The Job may be misspelled, or be a custom resource.
             for document in &documents {
                 let version = document.object["apiVersion"].as_str().unwrap_or_default();
                 if let Some(reason) = explain_unsupported(version, document.kind()) {

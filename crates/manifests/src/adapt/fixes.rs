@@ -8,16 +8,34 @@ use piecework_reconcile::volumes::DEFAULT_CLASS;
 use serde_json::{Value, json};
 
 use super::{
+    exported,
     objects::{
         CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, remove_field,
     },
-    requests,
+    requests, versions,
 };
 use crate::{document::Document, fields::get_namespace, finding::Finding};
+
+/// Converts removed API versions and exported objects, and describes each change.
+pub fn convert(documents: &mut Vec<Document>) -> Vec<String> {
+    let mut changes = exported::clean(documents);
+    for document in documents {
+        let change = versions::upgrade(&mut document.object);
+        changes.extend(change.map(|change| document.format_message("apiVersion", &change)));
+    }
+    changes
+}
 
 /// Removes the blockers that can be removed safely, and describes each change. An empty result
 /// means that `documents` is unchanged.
 pub fn adapt(documents: &mut Vec<Document>, findings: &[Finding], namespace: &str) -> Vec<String> {
+    if findings.iter().any(|finding| finding.blocker.cause == Cause::NeedsConversion) {
+        let changes = convert(documents);
+        // The indexes of the other findings may be stale now.
+        if !changes.is_empty() {
+            return changes;
+        }
+    }
     let mut changes = Vec::new();
     let mut skipped = BTreeSet::new();
     for Finding { document: index, blocker, .. } in findings {

@@ -4,12 +4,14 @@
 
 mod data;
 mod data_source;
+pub(crate) mod exported;
 mod fixes;
 pub(crate) mod objects;
 pub(crate) mod overrides;
 mod requests;
 #[cfg(test)]
 mod tests;
+pub(crate) mod versions;
 pub(crate) mod volumes;
 
 use std::{collections::BTreeSet, path::PathBuf};
@@ -18,7 +20,7 @@ use piecework_client::untyped::Failure;
 
 use crate::{data_usage::DataKind, document::Document};
 
-pub(crate) use fixes::adapt;
+pub(crate) use fixes::{adapt, convert};
 pub use overrides::FieldOverride;
 
 /// The options that change a manifest before it runs.

@@ -57,6 +57,10 @@ impl Check<'_> {
     ///
     /// Fails if one of their arguments is invalid.
     pub fn supply(&self, workload: &mut Workload) -> Result<(), RunError> {
+        if self.options.adapt {
+            self.report_notes(&adapt::convert(&mut workload.cron_jobs));
+            self.report_notes(&adapt::convert(&mut workload.documents));
+        }
         let all = workload.documents.iter_mut().chain(&mut workload.cron_jobs);
         self.report_notes(&adapt::overrides::apply(all, &self.options.overrides)?);
         self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);

@@ -24,8 +24,8 @@ use super::{
     template::{Template, has_pods},
 };
 use crate::{
-    data_usage::DataKind, document::Document, finding::Finding, limits::SERVICE_PROVIDER_TIMEOUT,
-    remedy::data::suggest_source, stages,
+    adapt::exported, data_usage::DataKind, document::Document, finding::Finding,
+    limits::SERVICE_PROVIDER_TIMEOUT, remedy::data::suggest_source, stages,
 };
 
 /// The result of a rehearsal.
@@ -92,6 +92,7 @@ pub async fn rehearse(
     let notes =
         if is_strict { Vec::new() } else { rehearsal.defer_to_providers(&templates).await? };
     rehearsal.explain_order();
+    exported::explain(documents, &mut rehearsal.findings);
     Ok(Verdict { findings: rehearsal.findings, notes })
 }
 

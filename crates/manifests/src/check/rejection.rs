@@ -11,6 +11,7 @@ use piecework_jobs::fields::is_job;
 use serde_json::Value;
 
 use crate::{
+    adapt::versions::find_current_version,
     apply::{apply_one, remove_resource_version},
     document::Document,
     foreign::may_be_work,
@@ -104,6 +105,10 @@ fn describe_kind(document: &Document) -> Blocker {
         .unwrap_or_else(|| (format!("the server has no kind {kind} in {version}"), None));
     match suggestion.map(str::to_owned) {
         suggestion @ Some(_) => Blocker::new(Cause::Misspelled { suggestion }, "kind", message),
+        None if find_current_version(&document.object).is_some() => {
+            Blocker::new(Cause::NeedsConversion, "apiVersion", message)
+                .with_remedy("change it, or convert the object with --adapt", [Argument::ADAPT])
+        }
         None if may_be_work(&document.object) => {
             let title = document.title();
             let message = format!("its work cannot run here: {message}");
