@@ -101,6 +101,8 @@ blocked_cases! {
     node_selector: ["example.com/pool=batch"], ["--adapt"];
     old_cronjob: ["use apiVersion batch/v1"], ["--adapt"];
     other_scheduler: ["gang-scheduler"], ["--adapt"];
+    placeholder: ["--var STAGE=", "--var retries=NUMBER", "--var TAG="],
+        ["--var STAGE=1 --var retries=0 --var TAG=latest"];
     pod_affinity: ["app=store"], ["--adapt"];
     queue_suspended: ["--adapt"], ["--adapt"];
     runtime_class_name: ["RuntimeClass \"nvidia\""], [];

@@ -29,5 +29,6 @@ pub mod services;
 pub mod stages;
 pub mod submission;
 pub mod three_way_merge;
+mod variables;
 pub mod workload;
 pub mod yaml;

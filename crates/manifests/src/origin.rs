@@ -55,6 +55,11 @@ impl Origin {
         self.source.is_some()
     }
 
+    /// Returns the text that was parsed, unless the object was generated.
+    pub(crate) fn text(&self) -> Option<&str> {
+        self.source.as_ref().map(|source| source.text.as_str())
+    }
+
     /// Returns the origin of a derived object whose `field` was copied from `original_field`.
     pub fn map_field(mut self, field: &str, original_field: &str) -> Self {
         self.moves.push((normalize(field), normalize(original_field)));

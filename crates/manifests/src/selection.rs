@@ -7,6 +7,7 @@ use crate::{
     adapt::versions::is_built_in,
     document::Document,
     stages::annotations::{self, OrderAnnotations, Phase, Target, is_order_annotation},
+    variables,
 };
 
 /// A Job's name is also a label value.
@@ -46,7 +47,8 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
     for (document, order) in &mut selected {
         let (mut job, note) = match (document.object["apiVersion"].as_str(), document.kind()) {
             _ if is_built_in(&document.object, "CronJob") && !has_ordinary_job => {
-                cron_jobs.push(document.clone());
+                // The Job reports the variables that matter.
+                cron_jobs.push(variables::stand_in(document));
                 (convert_cron_job(document), "running its Job template once, without the schedule")
             }
             (Some("v1"), "Pod") if order.is_hook => {

@@ -30,8 +30,15 @@ use crate::{
     error::RunError,
     read::read,
     selection::{self, Selection},
-    stages,
+    stages, variables,
 };
+
+/// How to read manifests. Each field has the meaning of the corresponding flag of `piecework run`.
+#[derive(Debug, Clone, Default)]
+pub struct ReadOptions {
+    pub recursive: bool,
+    pub variables: Vec<(String, String)>,
+}
 
 /// At least one Job, and the objects to create before it.
 #[derive(Debug, Clone)]
@@ -124,12 +131,16 @@ impl Workload {
     /// Fails if they are unreadable or invalid, or contain no Job.
     pub fn read_manifests(
         files: &[String],
-        recursive: bool,
+        options: &ReadOptions,
         reporter: &dyn Reporter,
     ) -> Result<Self, Failure> {
-        let Selection { documents, cron_jobs, notes } =
-            selection::select(read(files, recursive, reporter)?)?;
-        notes.iter().for_each(|note| reporter.report(note));
+        let report =
+            |notes: Vec<String>| notes.iter().for_each(|note| reporter.report(&neutralize(note)));
+        let mut documents = read(files, options.recursive, reporter)?;
+        report(variables::fill(&mut documents, &options.variables)?);
+        let Selection { documents, cron_jobs, notes } = selection::select(documents)?;
+        report(notes);
+        report(variables::warn_about_literals(&documents));
         if !documents.iter().any(|document| is_built_in(&document.object, "Job")) {
             // The Job may be misspelled, or be a custom resource.
             for document in &documents {

@@ -78,7 +78,7 @@ const SERVER_AND_AGENT: &[Heading] = &[
 const RUN: &[Heading] = &[
     (
         "Manifests",
-        &["recursive", "check", "strict", "adapt", "volume", "secret", "configmap", "set"],
+        &["recursive", "var", "check", "strict", "adapt", "volume", "secret", "configmap", "set"],
     ),
     ("Dashboard", &["ui", "print-url", "port"]),
 ];

@@ -16,7 +16,7 @@ use crate::{
 };
 
 async fn load(file: String) -> Result<Workload, RunError> {
-    let sources = ManifestSources { files: vec![file], recursive: false };
+    let sources = ManifestSources { files: vec![file], ..Default::default() };
     load_workload(sources, Default::default(), Default::default()).await
 }
 

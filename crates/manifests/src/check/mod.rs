@@ -30,6 +30,7 @@ use crate::{
     finding::{Finding, Report},
     limits::MAX_ADAPT_ROUNDS,
     remedy::Advisor,
+    variables,
     workload::Workload,
 };
 
@@ -143,12 +144,14 @@ impl Check<'_> {
                 redefinitions::find(&workload.documents, self.namespace, true, &*self.reporter);
             for (index, document) in workload.documents.iter().enumerate() {
                 if !inputs::is_chunk(&document.object) {
-                    let (_, blockers) = creator.create(document, true).await?;
+                    let (_, blockers) =
+                        creator.create(&variables::stand_in(document), true).await?;
                     findings.extend(
                         blockers.into_iter().map(|blocker| Finding { document: index, blocker }),
                     );
                 }
             }
+            variables::explain(&workload.documents, &mut findings);
             self.conclude(client, workload, findings, None).await
         })
     }

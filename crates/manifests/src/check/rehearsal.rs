@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     adapt::exported, data_usage::DataKind, document::Document, finding::Finding,
-    limits::SERVICE_PROVIDER_TIMEOUT, remedy::data::suggest_source, stages,
+    limits::SERVICE_PROVIDER_TIMEOUT, remedy::data::suggest_source, stages, variables,
 };
 
 /// The result of a rehearsal.
@@ -70,11 +70,12 @@ pub async fn rehearse(
     adapts: bool,
     is_strict: bool,
 ) -> Result<Verdict, Failure> {
+    let filled = Vec::from_iter(documents.iter().map(variables::stand_in));
     let stored = vec![None; documents.len()];
     let mut rehearsal = Rehearsal {
         client,
         host,
-        documents,
+        documents: &filled,
         stored,
         findings: redefinitions::find(documents, default_namespace, false, client.reporter()),
         bound_volumes: BTreeMap::new(),
@@ -92,6 +93,7 @@ pub async fn rehearse(
     let notes =
         if is_strict { Vec::new() } else { rehearsal.defer_to_providers(&templates).await? };
     rehearsal.explain_order();
+    variables::explain(documents, &mut rehearsal.findings);
     exported::explain(documents, &mut rehearsal.findings);
     Ok(Verdict { findings: rehearsal.findings, notes })
 }

@@ -7,6 +7,8 @@ mod reader;
 pub(crate) mod siblings;
 
 pub(crate) use parse::parse;
+#[cfg(test)]
+pub(crate) use parse::parse_template;
 use piecework_client::untyped::{Failure, Reporter};
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -14,7 +16,7 @@ use tokio::sync::oneshot;
 use crate::document::Document;
 
 /// Reads the documents of all sources in order, and reports skipped files. `-` means
-/// standard input.
+/// standard input. Unfilled variables are kept as strings.
 ///
 /// # Errors
 ///
@@ -24,7 +26,15 @@ pub fn read(
     recursive: bool,
     reporter: &dyn Reporter,
 ) -> Result<Vec<Document>, Failure> {
-    let mut reader = reader::ManifestReader { recursive, ..Default::default() };
+    let reader = reader::ManifestReader { recursive, allows_variables: true, ..Default::default() };
+    read_with(reader, sources, reporter)
+}
+
+fn read_with(
+    mut reader: reader::ManifestReader,
+    sources: &[String],
+    reporter: &dyn Reporter,
+) -> Result<Vec<Document>, Failure> {
     sources.iter().for_each(|source| reader.read_source(source));
     reader.notes.iter().for_each(|note| reporter.report(note));
     Failure::combine(reader.errors.into_iter().map(Failure::usage).collect())?;
@@ -34,13 +44,14 @@ pub fn read(
     Ok(reader.documents)
 }
 
-/// Like [`read`], without origins and subdirectories.
+/// Like [`read`], without origins, variables and subdirectories.
 ///
 /// # Errors
 ///
 /// See [`read`].
 pub fn read_all(sources: &[String], reporter: &dyn Reporter) -> Result<Vec<Value>, Failure> {
-    Ok(read(sources, false, reporter)?.into_iter().map(|document| document.object).collect())
+    let documents = read_with(reader::ManifestReader::default(), sources, reporter)?;
+    Ok(documents.into_iter().map(|document| document.object).collect())
 }
 
 /// Parses a valid manifest as the file `test.yaml`.

@@ -9,6 +9,7 @@ use crate::{
     document::Document,
     foreign::is_tool_configuration,
     origin::{Location, Origin},
+    variables::syntax,
 };
 
 /// The valid objects of a file, and an error for each of the others.
@@ -55,6 +56,14 @@ pub fn parse(file: &str, text: &str) -> ParsedFile {
         }
         parsed
     })
+}
+
+/// Like [`parse`], but takes placeholders such as `{{ name }}` for strings.
+pub fn parse_template(file: &str, text: &str) -> ParsedFile {
+    let Some(masked) = syntax::mask(text) else { return parse(file, text) };
+    let mut parsed = parse(file, &masked);
+    parsed.documents.iter_mut().for_each(|document| syntax::unmask(&mut document.object));
+    parsed
 }
 
 fn parse_json(file: &str, text: &str) -> serde_json::Result<ParsedFile> {

@@ -6,16 +6,28 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{download, kustomize, parse::parse};
-use crate::{document::Document, limits::MAX_MANIFEST_BYTES};
+use super::{
+    download, kustomize,
+    parse::{parse, parse_template},
+};
+use crate::{
+    document::Document,
+    limits::MAX_MANIFEST_BYTES,
+    variables::{has_template_logic, syntax::has_helm_action},
+};
 
 /// File extensions that are read from a directory.
 const EXTENSIONS: [&str; 3] = ["json", "yaml", "yml"];
+
+const UNRENDERED: &str =
+    "is an unrendered Helm template; run its chart with `helm template CHART | piecework run -`";
+const RENDER_FIRST: &str = "render it first, because `run --var` fills only plain variables";
 
 /// Accumulates what the sources contain.
 #[derive(Debug, Default)]
 pub struct ManifestReader {
     pub recursive: bool,
+    pub allows_variables: bool,
     pub documents: Vec<Document>,
     /// What was skipped, and why.
     pub notes: Vec<String>,
@@ -100,15 +112,25 @@ impl ManifestReader {
             Ok(text) => text,
             Err(e) => return self.errors.push(format!("failed to read manifest {name}: {e}")),
         };
-        let mut parsed = parse(name, &text);
+        let mut parsed =
+            if self.allows_variables { parse_template(name, &text) } else { parse(name, &text) };
         for error in parsed.errors.extract_if(.., |e| is_in_directory && e.is_tool_configuration) {
             self.notes.push(format!("{}: skipped: not a Kubernetes object", error.location));
         }
-        if let Some(error) = parsed.errors.last_mut().filter(|_| text.contains("{{")) {
-            error.message.push_str(
-                "\n  if this is a template, render it first, as in `helm template CHART | \
-                 piecework run -`",
-            );
+        // The ConfigMaps of a rendered chart can hold templates too.
+        if (text.contains("{{") || text.contains("{% ")) && !text.contains("# Source: ") {
+            let has_logic =
+                self.allows_variables && parsed.documents.iter().any(has_template_logic);
+            if has_helm_action(&text) && (has_logic || !parsed.errors.is_empty()) {
+                if !self.errors.iter().any(|error| error.ends_with(UNRENDERED)) {
+                    self.errors.push(format!("{name} {UNRENDERED}"));
+                }
+                return;
+            } else if has_logic {
+                return self.errors.push(format!("{name} is a template; {RENDER_FIRST}"));
+            } else if let Some(error) = parsed.errors.last_mut() {
+                error.message += &format!("\n  if this is a template, {RENDER_FIRST}");
+            }
         }
         self.documents.append(&mut parsed.documents);
         self.errors.extend(parsed.errors.iter().map(ToString::to_string));

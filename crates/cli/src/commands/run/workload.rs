@@ -9,7 +9,7 @@ use piecework_manifests::{
     error::{COMPLETE, RunError},
     json::format_pretty,
     read::read_on_thread,
-    workload::Workload,
+    workload::{ReadOptions, Workload},
     yaml,
 };
 use serde_json::json;
@@ -25,6 +25,19 @@ pub struct ManifestSources {
     /// Also read the subdirectories of a directory.
     #[arg(short = 'R', long, requires = "files")]
     pub recursive: bool,
+    /// Fill a variable of the manifest, from the environment if VALUE is omitted (repeatable).
+    #[arg(long = "var", value_name = "NAME[=VALUE]", requires = "files")]
+    #[arg(value_parser = parse_variable)]
+    pub variables: Vec<(String, String)>,
+}
+
+fn parse_variable(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) => Ok((name.into(), value.into())),
+        None => std::env::var(text)
+            .map(|value| (text.into(), value))
+            .map_err(|_| format!("{text} is unset or not UTF-8; export it, or use {text}=VALUE")),
+    }
 }
 
 /// The format in which `--dry-run` prints a [`Workload`].
@@ -87,11 +100,12 @@ pub async fn load_workload(
     options: CommandOptions,
     caller: Caller,
 ) -> Result<Workload, RunError> {
-    let ManifestSources { files, recursive } = sources;
+    let ManifestSources { files, recursive, variables } = sources;
+    let reading = ReadOptions { recursive, variables };
     let workload =
         read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
             (Some(_), true) => {
-                Workload::read_manifests(&files, recursive, &Terminal::standard()).map(Some)
+                Workload::read_manifests(&files, &reading, &Terminal::standard()).map(Some)
             }
             (None, false) => Workload::from_command(&options.into(), &caller),
             (Some(file), false) if options.upload.is_some() || !options.collect.is_empty() => {

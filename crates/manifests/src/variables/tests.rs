@@ -1,0 +1,62 @@
+use serde_json::json;
+
+use super::*;
+use crate::read::parse_template;
+
+fn parse_pod(container: &str) -> Vec<Document> {
+    let text = format!(
+        "apiVersion: v1\nkind: Pod\nmetadata: {{name: a}}\nspec:\n  containers:\n  - {}\n",
+        container.replace('\n', "\n    ")
+    );
+    let parsed = parse_template("f", &text);
+    assert!(parsed.errors.is_empty(), "{text}: {:?}", parsed.errors);
+    parsed.documents
+}
+
+fn count_unfilled(container: &str) -> usize {
+    let mut findings = Vec::new();
+    explain(&parse_pod(container), &mut findings);
+    findings.len()
+}
+
+fn fill_container(container: &str, value: &str) -> Value {
+    let mut documents = parse_pod(container);
+    fill(&mut documents, &[("VAR".into(), value.into())]).unwrap();
+    documents[0].object["spec"]["containers"][0].take()
+}
+
+#[test]
+fn each_syntax_is_reported_once_and_filled_with_the_type_of_its_field() {
+    let all = "$VAR,${VAR},${VAR:-1},$(VAR),{{ VAR }},{{.VAR}},${{ VAR }},{VAR},<VAR>,%VAR%,\
+               @VAR@,__VAR__,VAR";
+    for text in all.split(',') {
+        let container = format!("image: {text}\nports: [{{containerPort: {text}}}]");
+        assert_eq!(count_unfilled(&container), 1, "{text}");
+        let expected = json!({"image": "80", "ports": [{"containerPort": 80}]});
+        assert_eq!(fill_container(&container, "80"), expected, "{text}");
+    }
+}
+
+#[test]
+fn a_value_stays_within_its_field() {
+    let value = "a\"\n    securityContext: {privileged: true} # ${VAR}\n---";
+    assert_eq!(fill_container("image: ${VAR}", value), json!({"image": value}));
+}
+
+#[test]
+fn scripts_keep_their_own_variables() {
+    let script = "echo $VAR ${HOME} $(VAR) {{ other }} %Y%m";
+    assert_eq!(count_unfilled(&format!("image: a:RELEASE\nargs: ['{script}']")), 0);
+    let container = format!("image: <VAR>\nargs: ['{script}', <VAR>]");
+    assert_eq!(fill_container(&container, "x")["args"], json!([script, "x"]));
+}
+
+#[test]
+fn a_variable_that_breaks_the_yaml_blocks_in_any_field() {
+    assert_eq!(count_unfilled("args: [{{ a }}, '{{ b }}']"), 1);
+}
+
+#[test]
+fn an_unknown_name_is_an_error() {
+    assert!(fill(&mut parse_pod("image: $TAG"), &[("TGA".into(), "1".into())]).is_err());
+}
