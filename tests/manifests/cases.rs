@@ -100,6 +100,7 @@ blocked_cases! {
     node_name: ["m.yaml:10: job/node-name: there is no node worker-7"], ["--adapt"];
     node_selector: ["example.com/pool=batch"], ["--adapt"];
     old_cronjob: ["use apiVersion batch/v1"], ["--adapt"];
+    one_job_of_many: ["job/reset"], ["--only job/seed", "--skip job/reset"];
     other_scheduler: ["gang-scheduler"], ["--adapt"];
     placeholder: ["--var STAGE=", "--var retries=NUMBER", "--var TAG="],
         ["--var STAGE=1 --var retries=0 --var TAG=latest"];
@@ -139,6 +140,15 @@ fn hooks_helm() {
     let stdout = String::from_utf8_lossy(&output.stdout);
     let words = Vec::from_iter(stdout.lines().filter_map(|line| line.split_whitespace().last()));
     assert_eq!(words, ["first", "second"]);
+}
+
+#[host_test(Root)]
+fn upgrade_hook_only() {
+    let case = Case::load("upgrade_hook_only");
+    let output = case.invoke("--adapt");
+    assert_eq!(output.status.code(), Some(2));
+    assert!(text(&output).contains("--only job/reindex"), "{}", text(&output));
+    assert_prints(&case.run("--only job/reindex"), "ran\n");
 }
 
 #[host_test(Root)]

@@ -82,7 +82,7 @@ pub async fn submit_manifest(
     }
     let (cron_jobs, others): (Vec<_>, Vec<_>) =
         parsed.documents.into_iter().partition(|document| document.kind() == "CronJob");
-    let selection = selection::select(others)?;
+    let selection = selection::select(others, &Default::default())?;
     for note in &selection.notes {
         client.report(&format!("Warning: {note}"));
     }

@@ -14,6 +14,7 @@ pub mod detached;
 pub mod document;
 pub mod error;
 mod fields;
+pub mod filter;
 mod finding;
 mod foreign;
 pub mod gpus;

@@ -6,6 +6,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     adapt::versions::is_built_in,
     document::Document,
+    filter::ObjectFilter,
     stages::annotations::{self, OrderAnnotations, Phase, Target, is_order_annotation},
     variables,
 };
@@ -18,6 +19,8 @@ pub struct Selection {
     pub documents: Vec<Document>,
     /// The CronJobs that were replaced by Jobs.
     pub cron_jobs: Vec<Document>,
+    /// The titles of all that `--only` could run, including skipped hooks and bare Pods.
+    pub alternatives: Vec<String>,
     /// One for each document that was skipped or converted.
     pub notes: Vec<String>,
 }
@@ -26,19 +29,25 @@ pub struct Selection {
 ///
 /// # Errors
 ///
-/// Fails if an ordering annotation is invalid.
-pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
+/// Fails if an ordering annotation is invalid, or if a pattern of `filter` matches nothing.
+pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Selection, Failure> {
+    let mut notes = filter.apply(&mut documents)?;
     let orders = annotations::parse_all(&documents)?;
-    let mut notes = Vec::new();
+    let mut alternatives = Vec::new();
     let mut selected = Vec::new();
     for (document, order) in documents.into_iter().zip(orders) {
-        match &order.skip_reason {
+        if ["Job", "CronJob", "Pod"].iter().any(|kind| is_built_in(&document.object, kind)) {
+            alternatives.push(document.title());
+        }
+        // With `--only`, the remaining objects are all wanted.
+        match order.skip_reason.as_ref().filter(|_| filter.only.is_empty()) {
             Some(reason) => notes.push(document.format_message("", &format!("skipped: {reason}"))),
             None => selected.push((document, order)),
         }
     }
     let jobs = || selected.iter().filter(|(document, _)| is_built_in(&document.object, "Job"));
-    let has_ordinary_job = jobs().any(|(_, order)| order.rank.phase == Phase::Install);
+    let keeps_schedules =
+        filter.only.is_empty() && jobs().any(|(_, order)| order.rank.phase == Phase::Install);
     let job_names = Vec::from_iter(jobs().map(|(job, _)| job.name().to_owned()));
     let is_ordered = selected
         .iter()
@@ -46,13 +55,16 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
     let mut cron_jobs = Vec::new();
     for (document, order) in &mut selected {
         let (mut job, note) = match (document.object["apiVersion"].as_str(), document.kind()) {
-            _ if is_built_in(&document.object, "CronJob") && !has_ordinary_job => {
+            _ if is_built_in(&document.object, "CronJob") && !keeps_schedules => {
                 // The Job reports the variables that matter.
                 cron_jobs.push(variables::stand_in(document));
                 (convert_cron_job(document), "running its Job template once, without the schedule")
             }
             (Some("v1"), "Pod") if order.is_hook => {
                 (convert_pod(document), "running this hook as a Job")
+            }
+            (Some("v1"), "Pod") if job_names.is_empty() && filter.names(document) => {
+                (convert_pod(document), "running this Pod as a Job")
             }
             _ => continue,
         };
@@ -70,7 +82,7 @@ pub fn select(documents: Vec<Document>) -> Result<Selection, Failure> {
     }
     notes.extend(describe_external_dependencies(&selected));
     let documents = selected.into_iter().map(|(document, _)| document).collect();
-    Ok(Selection { documents, cron_jobs, notes })
+    Ok(Selection { documents, cron_jobs, alternatives, notes })
 }
 
 fn describe_external_dependencies(selected: &[(Document, OrderAnnotations)]) -> Vec<String> {

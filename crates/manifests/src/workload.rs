@@ -7,7 +7,7 @@ use piecework_api::{
     extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
 };
 use piecework_client::untyped::{Failure, Reporter};
-use piecework_explain::text::neutralize;
+use piecework_explain::text::{neutralize, quote};
 use piecework_jobs::{
     access::{find_annotation, job_spec},
     batch::decode,
@@ -28,6 +28,7 @@ use crate::{
     adapt::versions::is_built_in,
     document::Document,
     error::RunError,
+    filter::ObjectFilter,
     read::read,
     selection::{self, Selection},
     stages, variables,
@@ -38,6 +39,7 @@ use crate::{
 pub struct ReadOptions {
     pub recursive: bool,
     pub variables: Vec<(String, String)>,
+    pub filter: ObjectFilter,
 }
 
 /// At least one Job, and the objects to create before it.
@@ -138,7 +140,8 @@ impl Workload {
             |notes: Vec<String>| notes.iter().for_each(|note| reporter.report(&neutralize(note)));
         let mut documents = read(files, options.recursive, reporter)?;
         report(variables::fill(&mut documents, &options.variables)?);
-        let Selection { documents, cron_jobs, notes } = selection::select(documents)?;
+        let Selection { documents, cron_jobs, alternatives, notes } =
+            selection::select(documents, &options.filter)?;
         report(notes);
         report(variables::warn_about_literals(&documents));
         if !documents.iter().any(|document| is_built_in(&document.object, "Job")) {
@@ -152,8 +155,16 @@ impl Workload {
             }
             let kinds: BTreeSet<&str> = documents.iter().map(Document::kind).collect();
             let found = Vec::from_iter(kinds).join(", ");
+            let choices = Vec::from_iter(alternatives.iter().map(|title| quote(title)));
+            let advice = if !choices.is_empty() {
+                neutralize(&format!("select one with --only {}", choices.join(" or --only ")))
+            } else if options.filter.only.is_empty() && options.filter.skip.is_empty() {
+                "add one, or use `piecework apply`".to_owned()
+            } else {
+                "change --only or --skip so that one remains".to_owned()
+            };
             return Err(Failure::usage(format!(
-                "{}: the manifest contains no Job (found {}); add one, or use `piecework apply`",
+                "{}: the manifest contains no Job to run (found {}); {advice}",
                 files.join(", "),
                 if found.is_empty() { "only skipped objects" } else { &found }
             )));

@@ -78,7 +78,19 @@ const SERVER_AND_AGENT: &[Heading] = &[
 const RUN: &[Heading] = &[
     (
         "Manifests",
-        &["recursive", "var", "check", "strict", "adapt", "volume", "secret", "configmap", "set"],
+        &[
+            "recursive",
+            "var",
+            "only",
+            "skip",
+            "check",
+            "strict",
+            "adapt",
+            "volume",
+            "secret",
+            "configmap",
+            "set",
+        ],
     ),
     ("Dashboard", &["ui", "print-url", "port"]),
 ];

@@ -195,7 +195,12 @@ impl OrderAnnotations {
         }
         match phases.into_iter().min() {
             Some(phase) => self.rank.phase = phase,
-            None => self.skip_reason = Some(format!("a {text} hook does not run at installation")),
+            None => {
+                self.skip_reason = Some(format!("a {text} hook does not run at installation"));
+                // Its position if `--only` selects it.
+                let is_early = text.to_lowercase().contains("pre");
+                self.rank.phase = if is_early { Phase::PreInstall } else { Phase::PostInstall };
+            }
         }
         Ok(())
     }

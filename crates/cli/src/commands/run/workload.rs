@@ -7,6 +7,7 @@ use piecework_jobs::caller::Caller;
 use piecework_manifests::{
     adapt::{Adaptations, FieldOverride},
     error::{COMPLETE, RunError},
+    filter::{ObjectFilter, ObjectPattern},
     json::format_pretty,
     read::read_on_thread,
     workload::{ReadOptions, Workload},
@@ -29,6 +30,12 @@ pub struct ManifestSources {
     #[arg(long = "var", value_name = "NAME[=VALUE]", requires = "files")]
     #[arg(value_parser = parse_variable)]
     pub variables: Vec<(String, String)>,
+    /// Run only this object and what it needs, even if it is a skipped hook (repeatable).
+    #[arg(long, value_name = "KIND/NAME", requires = "files")]
+    pub only: Vec<ObjectPattern>,
+    /// Leave out this object, or all of this kind (repeatable).
+    #[arg(long, value_name = "KIND[/NAME]", requires = "files")]
+    pub skip: Vec<ObjectPattern>,
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), String> {
@@ -100,8 +107,8 @@ pub async fn load_workload(
     options: CommandOptions,
     caller: Caller,
 ) -> Result<Workload, RunError> {
-    let ManifestSources { files, recursive, variables } = sources;
-    let reading = ReadOptions { recursive, variables };
+    let ManifestSources { files, recursive, variables, only, skip } = sources;
+    let reading = ReadOptions { recursive, variables, filter: ObjectFilter { only, skip } };
     let workload =
         read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
             (Some(_), true) => {
