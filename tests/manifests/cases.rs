@@ -90,9 +90,9 @@ fn check_blocked_case(name: &str, blockers: &[&str], remedies: &[&str]) {
 blocked_cases! {
     csi_persistent_volume: ["--volume data=DIR"], ["--volume data=local"];
     csi_volume: ["--volume data=DIR"], ["--volume data=local"];
-    device_claim: ["device", "resourceClaims", "resources.claims"], [];
+    device_claim: ["device", "resourceClaims", "resources.claims"], ["--no-devices"];
     exported_job: ["job/report-1: it was exported", "service/db: it was exported"], ["--adapt"];
-    gpu: ["1 nvidia.com/gpu"], [];
+    gpu: ["1 nvidia.com/gpu"], ["--no-devices"];
     missing_claim: ["\"data\" not found"], ["--adapt", "--volume data=local"];
     missing_priority_class: ["spare-time"], ["--adapt"];
     missing_secret: ["--secret database="], ["--secret database=env"];
@@ -106,7 +106,7 @@ blocked_cases! {
         ["--var STAGE=1 --var retries=0 --var TAG=latest"];
     pod_affinity: ["app=store"], ["--adapt"];
     queue_suspended: ["--adapt"], ["--adapt"];
-    runtime_class_name: ["RuntimeClass \"nvidia\""], [];
+    runtime_class_name: ["RuntimeClass \"nvidia\""], ["--no-devices"];
     storage_class_ephemeral: ["\"scratch\""], ["--adapt"];
     storage_class_foreign: ["disks.example.com"], ["--adapt"];
     storage_class_unknown: ["\"standard\""], ["--adapt", "--volume data=local"];

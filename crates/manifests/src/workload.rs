@@ -25,7 +25,7 @@ use piecework_jobs::{
 use serde_json::Value;
 
 use crate::{
-    adapt::versions::is_built_in,
+    adapt::{devices, versions::is_built_in},
     document::Document,
     error::RunError,
     filter::ObjectFilter,
@@ -40,6 +40,7 @@ pub struct ReadOptions {
     pub recursive: bool,
     pub variables: Vec<(String, String)>,
     pub filter: ObjectFilter,
+    pub no_devices: bool,
 }
 
 /// At least one Job, and the objects to create before it.
@@ -140,9 +141,12 @@ impl Workload {
             |notes: Vec<String>| notes.iter().for_each(|note| reporter.report(&neutralize(note)));
         let mut documents = read(files, options.recursive, reporter)?;
         report(variables::fill(&mut documents, &options.variables)?);
-        let Selection { documents, cron_jobs, alternatives, notes } =
+        let Selection { mut documents, cron_jobs, alternatives, notes } =
             selection::select(documents, &options.filter)?;
         report(notes);
+        if options.no_devices {
+            report(devices::drop_all(&mut documents));
+        }
         report(variables::warn_about_literals(&documents));
         if !documents.iter().any(|document| is_built_in(&document.object, "Job")) {
             // The Job may be misspelled, or be a custom resource.

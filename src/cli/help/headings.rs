@@ -83,6 +83,7 @@ const RUN: &[Heading] = &[
             "var",
             "only",
             "skip",
+            "no-devices",
             "check",
             "strict",
             "adapt",

@@ -4,6 +4,7 @@
 
 mod data;
 mod data_source;
+pub(crate) mod devices;
 pub(crate) mod exported;
 mod fixes;
 pub(crate) mod objects;

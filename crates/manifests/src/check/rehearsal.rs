@@ -24,8 +24,13 @@ use super::{
     template::{Template, has_pods},
 };
 use crate::{
-    adapt::exported, data_usage::DataKind, document::Document, finding::Finding,
-    limits::SERVICE_PROVIDER_TIMEOUT, remedy::data::suggest_source, stages, variables,
+    adapt::{devices, exported},
+    data_usage::DataKind,
+    document::Document,
+    finding::Finding,
+    limits::SERVICE_PROVIDER_TIMEOUT,
+    remedy::data::suggest_source,
+    stages, variables,
 };
 
 /// The result of a rehearsal.
@@ -93,6 +98,7 @@ pub async fn rehearse(
     let notes =
         if is_strict { Vec::new() } else { rehearsal.defer_to_providers(&templates).await? };
     rehearsal.explain_order();
+    devices::explain(documents, &mut rehearsal.findings);
     variables::explain(documents, &mut rehearsal.findings);
     exported::explain(documents, &mut rehearsal.findings);
     Ok(Verdict { findings: rehearsal.findings, notes })

@@ -36,6 +36,9 @@ pub struct ManifestSources {
     /// Leave out this object, or all of this kind (repeatable).
     #[arg(long, value_name = "KIND[/NAME]", requires = "files")]
     pub skip: Vec<ObjectPattern>,
+    /// Drop the manifest's requests for GPUs, other devices and huge pages.
+    #[arg(long, requires = "files")]
+    pub no_devices: bool,
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), String> {
@@ -107,8 +110,9 @@ pub async fn load_workload(
     options: CommandOptions,
     caller: Caller,
 ) -> Result<Workload, RunError> {
-    let ManifestSources { files, recursive, variables, only, skip } = sources;
-    let reading = ReadOptions { recursive, variables, filter: ObjectFilter { only, skip } };
+    let ManifestSources { files, recursive, variables, only, skip, no_devices } = sources;
+    let reading =
+        ReadOptions { recursive, variables, filter: ObjectFilter { only, skip }, no_devices };
     let workload =
         read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
             (Some(_), true) => {
