@@ -308,7 +308,7 @@ fn volume_subpaths(k: &Kubectl) {
         &format!("pod/{name}"),
     );
     let pod = get_job_pod(k, "parts");
-    assert_eq!(k.ok(&["logs", &name, "-c", "first"]), "1\n2\n0 4711\n4711:2777\nfull\n");
+    assert_eq!(k.ok(&["logs", &name, "-c", "first"]), "1\n2\n0 4711\n4711:3777\nfull\n");
     let message =
         pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"].as_str().unwrap();
     assert!(message.contains("subPath escapes its volume"), "{message}");

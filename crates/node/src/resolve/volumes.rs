@@ -28,6 +28,8 @@ pub(super) const DEFAULT_FILE_MODE: i32 = 0o644;
 
 /// An `emptyDir` is world-writable, since containers may run as any user.
 const EMPTY_DIR_MODE: u32 = 0o777;
+/// A kubelet leaves the sticky bit of a new tmpfs set.
+const MEMORY_DIR_MODE: u32 = 0o1777;
 /// Per-file overhead counted in addition to the content.
 const FILE_OVERHEAD_BYTES: usize = 4096;
 /// Maximum `subPath` length: `PATH_MAX` minus the terminating NUL.
@@ -287,10 +289,12 @@ fn prepare_inline(
     if let Some(source) = &volume.empty_dir {
         let volume_dir = dirs.volumes.join(&volume.name);
         let path = volume_dir.clone();
+        let memory = compute_tmpfs_size(spec, source, inputs.facts.memory_bytes);
+        let default_mode = if memory.is_some() { MEMORY_DIR_MODE } else { EMPTY_DIR_MODE };
         let mode = source
             .mode
             .and_then(|mode| u32::try_from(mode).ok())
-            .map_or(EMPTY_DIR_MODE, |mode| mode & 0o7777);
+            .map_or(default_mode, |mode| mode & 0o7777);
         let preparation = match huge_pages::select_page_size(spec, source)? {
             Some(page_bytes) => {
                 let requested = resources::compute_pod_huge_pages(spec)[&page_bytes];
@@ -298,10 +302,7 @@ fn prepare_inline(
                     .map_or(requested, |limit| requested.min(limit.unsigned_abs()));
                 VolumePreparation::HugePages { path, group, mode, page_bytes, max_bytes }
             }
-            None => {
-                let memory = compute_tmpfs_size(spec, source, inputs.facts.memory_bytes);
-                VolumePreparation::EmptyDir { path, group, mode, memory }
-            }
+            None => VolumePreparation::EmptyDir { path, group, mode, memory },
         };
         return Ok((preparation, volume_dir, false));
     }
@@ -712,16 +713,16 @@ mod tests {
         let cases = [
             (json!({}), json!({}), 0o777, None),
             (json!({"mode": 0o1750, "sizeLimit": "1Mi"}), limited.clone(), 0o1750, None),
-            (json!({"medium": "Memory"}), json!({}), 0o777, Some(1 << 30)),
-            (json!({"medium": "Memory"}), limited.clone(), 0o777, Some(64 << 20)),
+            (json!({"medium": "Memory"}), json!({}), 0o1777, Some(1 << 30)),
+            (json!({"medium": "Memory"}), limited.clone(), 0o1777, Some(64 << 20)),
             (
                 json!({"medium": "Memory", "sizeLimit": "1Mi"}),
                 limited.clone(),
-                0o777,
+                0o1777,
                 Some(1 << 20),
             ),
-            (json!({"medium": "Memory", "sizeLimit": "100Gi"}), limited, 0o777, Some(64 << 20)),
-            (json!({"medium": "Memory", "sizeLimit": "0"}), json!({}), 0o777, Some(1 << 30)),
+            (json!({"medium": "Memory", "sizeLimit": "100Gi"}), limited, 0o1777, Some(64 << 20)),
+            (json!({"medium": "Memory", "sizeLimit": "0"}), json!({}), 0o1777, Some(1 << 30)),
         ];
         for (source, resources, mode, memory) in cases {
             let spec: PodSpec = piecework_codec::from_value(json!({
