@@ -11,4 +11,5 @@ mod network_policy;
 mod remedies;
 mod stateful_sets;
 mod verdict;
+mod volumes;
 mod workload_commands;

@@ -11,13 +11,14 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, Node, Pod, ProjectedVolumeSource, Secret, Volume,
 };
-use piecework_images::reference::Reference;
+use piecework_images::{host::is_reserved, reference::Reference};
 use piecework_runtime::packet_filter::find_unsupported_reason;
 use tokio::sync::SetOnce;
 
 use crate::{
     devices::discovery::{SpecSnapshot, withdraw_missing},
     host::info::HostInfo,
+    images::volumes::HOST_IMAGE_REFUSAL,
     limits::DEFAULT_MAX_PODS,
     node_status::node::{NodeInfo, add_devices},
     pod::spec::all_containers,
@@ -110,17 +111,16 @@ pub fn inspect_pod(
     errors
 }
 
+fn check_image_name(name: &str) -> Option<String> {
+    // The local store also finds images by their ID.
+    let is_id = name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    Reference::parse(name).err().filter(|_| !is_id).map(|error| error.to_string())
+}
+
 fn inspect_container(pod: &Pod, container: &Container, sources: &Sources) -> Vec<(String, String)> {
     let mut errors = Vec::new();
-    // The local store also finds images by their ID.
-    let name =
-        container.image.as_deref().filter(|name| !name.bytes().all(|b| b.is_ascii_hexdigit()));
-    if let Some(Err(error)) = name.map(Reference::parse) {
-        errors.push(("image".to_owned(), error.to_string()));
-    }
-    // The caller's environment is a list of variables, not the value of one.
-    let mut container = container.clone();
-    inherit_environment(&mut container, &mut Default::default(), sources);
+    let name = container.image.as_deref();
+    errors.extend(name.and_then(check_image_name).map(|error| ("image".to_owned(), error)));
     let mut resolve = |field, only: Container| {
         let result = build_environment(pod, &only, &[], sources, &NodeFacts::default(), &[]);
         errors.extend(result.err().map(|error| (field, error.0)));
@@ -143,6 +143,11 @@ fn inspect_container(pod: &Pod, container: &Container, sources: &Sources) -> Vec
 fn inspect_volume(pod: &Pod, volume: &Volume, sources: &Sources) -> Vec<(String, String)> {
     let mut errors =
         Vec::from_iter(check_host_path(volume).map(|error| ("hostPath".into(), error)));
+    if let Some(name) = volume.image.as_ref().and_then(|source| source.reference.as_deref()) {
+        let refusal = is_reserved(name).then(|| HOST_IMAGE_REFUSAL.to_owned());
+        let error = refusal.or_else(|| check_image_name(name));
+        errors.extend(error.map(|error| ("image.reference".to_owned(), error)));
+    }
     let mut resolve = |field: &str, only: &Volume| {
         let inputs =
             VolumeInputs { pod, facts: &NodeFacts::default(), sources, budget: Default::default() };

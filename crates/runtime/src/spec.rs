@@ -170,6 +170,15 @@ impl HostProcess {
 }
 
 impl ContainerSpec {
+    /// Returns the distinct layers of the container's image and of the images that it mounts.
+    pub(crate) fn list_all_layers(&self) -> Vec<PathBuf> {
+        let mounted = self.mounts.iter().flat_map(|mount| &mount.layers).flatten();
+        let mut layers = Vec::from_iter(self.layers.iter().chain(mounted).cloned());
+        layers.sort_unstable();
+        layers.dedup();
+        layers
+    }
+
     /// Where the built-in runtime shows the files that a container has added to its image,
     /// read-only, if it has a [caller's directory](Self::find_caller_directory).
     pub const WRITABLE_LAYER: &str = "/dev/piecework/writable-layer";
@@ -210,6 +219,10 @@ impl ContainerSpec {
 #[serde(default)]
 pub struct Mount {
     pub source: PathBuf,
+    /// Image layers, lowest first, to mount read-only instead of `source`. Only the built-in
+    /// runtime supports them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub layers: Option<Vec<PathBuf>>,
     /// Only this Pod can access the source.
     #[serde(rename = "of_pod")]
     pub pod_private: bool,

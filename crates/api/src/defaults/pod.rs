@@ -182,6 +182,10 @@ fn apply_to_volume(volume: &mut Value) {
             }
         }
     }
+    if let Some(image) = volume.get_mut("image").filter(|image| image.is_object()) {
+        let is_latest = image["reference"].as_str().is_some_and(image_is_latest);
+        set_default_string(image, "pullPolicy", if is_latest { "Always" } else { "IfNotPresent" });
+    }
     if let Some(host) = volume.get_mut("hostPath").filter(|h| h.is_object()) {
         set_default(host, "type", "");
     }

@@ -12,12 +12,13 @@ use crate::{
 };
 
 /// The volumes that the node creates for the Pod, or opens as its account.
-const VOLUME_SOURCES: [&str; 8] = [
+const VOLUME_SOURCES: [&str; 9] = [
     "configMap",
     "downwardAPI",
     "emptyDir",
     "ephemeral",
     "hostPath",
+    "image",
     "persistentVolumeClaim",
     "projected",
     "secret",

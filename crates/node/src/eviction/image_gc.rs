@@ -188,6 +188,8 @@ async fn list_images_in_use(
             let pin = spec::find_annotation(&pod, IMAGE_ANNOTATION);
             names
                 .extend(pin.and_then(|pin| pin.split_once('=')).map(|(_, exact)| exact.to_owned()));
+            let volumes = pod_spec.volumes.iter().flatten();
+            names.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()));
             names.extend(
                 spec::all_containers(pod_spec).filter_map(|container| container.image.clone()),
             );

@@ -4,6 +4,7 @@
 pub mod access;
 pub mod selection;
 pub mod stop_signal;
+pub mod volumes;
 
 use std::{path::Path, sync::Arc};
 

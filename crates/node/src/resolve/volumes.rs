@@ -48,6 +48,8 @@ pub enum VolumePreparation {
     Files { path: PathBuf, files: Vec<VolumeFile>, group: Option<u32> },
     /// Previously written files that are left as they are because their source is unavailable.
     Kept,
+    /// An image, whose layers the runtime mounts.
+    Image,
     /// A persistent directory whose group is set to `group`. With `on_mismatch`, only if the root
     /// does not match yet.
     Shared { path: PathBuf, kind: HostPathKind, group: Option<u32>, on_mismatch: bool },
@@ -305,6 +307,9 @@ fn prepare_inline(
             None => VolumePreparation::EmptyDir { path, group, mode, memory },
         };
         return Ok((preparation, volume_dir, false));
+    }
+    if volume.image.is_some() {
+        return Ok((VolumePreparation::Image, PathBuf::new(), true));
     }
     if let Some(source) = &volume.nfs {
         let export = NfsExport::new(spec, source, &[])?;

@@ -71,6 +71,9 @@ fn create_mount_point(
 /// Returns `true` if the mount's source is not a directory; a missing subpath becomes one.
 /// Resolution stays beneath the volume, so that symlinks cannot probe the host.
 fn is_file(mount: &Mount, account: Option<&PodAccount>) -> bool {
+    if mount.layers.is_some() {
+        return false;
+    }
     let account = account.filter(|_| mount.owner == MountOwner::Account);
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let volume = match account {

@@ -60,7 +60,9 @@ pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
                 .map_err(|error| format!("{}: {error}", path.display()))
         }
         // Exports are mounted beforehand, outside the blocking pool.
-        VolumePreparation::Kept | VolumePreparation::Nfs { .. } => Ok(()),
+        VolumePreparation::Kept | VolumePreparation::Image | VolumePreparation::Nfs { .. } => {
+            Ok(())
+        }
         VolumePreparation::HostPath { path, kind } => prepare_host_path(path, *kind, None),
         VolumePreparation::Shared { path, kind, group, on_mismatch } => {
             prepare_host_path(path, *kind, None)?;

@@ -18,6 +18,7 @@ use crate::{
     images::{
         access,
         selection::{self, PodImages, SelectedImage},
+        volumes::list_pulls,
     },
     pod::{
         observed::{FAILED_MOUNT, ImageFailure, Observation},
@@ -33,8 +34,26 @@ pub struct PullTimes {
     pub finished_at: OnceLock<Timestamp>,
 }
 
-/// Selects the image's version, pulls or finds it, and records it in `images`.
+/// Makes the container's image available, and then those of the volumes that it mounts.
 pub async fn ensure(
+    context: &Context,
+    pod: &Pod,
+    container: &Container,
+    images: &PodImages,
+    times: &PullTimes,
+) -> Observation {
+    let mut result = ensure_one(context, pod, container, images, times).await;
+    for volume in list_pulls(context, pod, container) {
+        if !matches!(result, Observation::ImageReady { .. }) {
+            break;
+        }
+        result = Box::pin(ensure_one(context, pod, &volume, images, times)).await;
+    }
+    result
+}
+
+/// Selects the image's version, pulls or finds it, and records it in `images`.
+async fn ensure_one(
     context: &Context,
     pod: &Pod,
     container: &Container,

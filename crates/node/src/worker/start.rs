@@ -11,7 +11,7 @@ use crate::{
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
-    images::{access, selection::PodImages},
+    images::{access, selection::PodImages, volumes::add_layers},
     launch,
     limits::MAX_PREVIOUS_LOGS,
     pod::{
@@ -276,6 +276,9 @@ async fn try_start(
         target => target.and_then(|target| target.id),
     };
     let (mut runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
+    add_layers(context, pod, container, &images, &mut runtime_spec.mounts)
+        .await
+        .map_err(to_start_failure)?;
     volumes
         .ensure_reachable(context, &plan.preparations, account.as_ref())
         .await

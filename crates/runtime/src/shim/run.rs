@@ -411,9 +411,10 @@ fn start_in_container(
         prepared,
         scratch: Scratch::new(intent, &private_etc, overlay_dirs)?,
         volumes: bind_mounts::open_volumes(
-            spec.mounts.iter().chain(&writable_layer),
+            spec.mounts.iter().filter(|mount| mount.layers.is_none()).chain(&writable_layer),
             sandbox.account.as_ref(),
         )?,
+        mounts_images: spec.mounts.iter().any(|mount| mount.layers.is_some()),
         image_volumes: ImageVolume::create_all(intent)?,
         etc,
         cgroups: bind_mounts::open_cgroups(intent, layout)?,

@@ -111,8 +111,7 @@ impl UserNamespace {
     /// Maps the IDs of the mounts in `root`, and hands the writable layer to the Pod's root user.
     /// Must run in a private copy of the host's mount namespace, since it mounts over the layers.
     pub(super) fn map_rootfs(&self, intent: &StartIntent, root: &Rootfs) -> Result<(), Error> {
-        let layers: BTreeSet<_> = intent.spec.layers.iter().chain([&intent.base]).collect();
-        for layer in layers {
+        for layer in intent.spec.list_all_layers().iter().chain([&intent.base]) {
             let step = || format!("mount image layer {}", layer.display());
             let tree = mount::open_private_tree(layer).context(step)?;
             self.map_mount(&tree, layer)?;

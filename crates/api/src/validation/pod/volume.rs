@@ -11,7 +11,7 @@ use crate::{
     quantity::Quantity,
     status::FieldError,
     validation::{
-        meta::fields::{int, is_present, list, text},
+        meta::fields::{check_one_of, check_required, int, is_present, list, text},
         volume_source::{validate_host_path, validate_key_to_path, validate_mode, validate_nfs},
     },
 };
@@ -124,6 +124,14 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ),
         "downwardAPI" => projected::validate_downward_api(source, &source_path, errors),
         "projected" => projected::validate(source, &source_path, errors),
+        "image" => {
+            // A template may leave the reference to whoever creates its Pods.
+            if path.starts_with("spec.volumes[") {
+                check_required(source, &source_path, &["reference"], errors);
+            }
+            let policies = ["Always", "IfNotPresent", "Never"];
+            check_one_of(source, &source_path, "pullPolicy", &policies, errors);
+        }
         _ => {}
     }
     for extra in specified {

@@ -12,6 +12,7 @@ pub(crate) mod device_nodes;
 pub(super) mod devices;
 pub(super) mod empty_namespace;
 pub(super) mod image_volumes;
+mod mounted_images;
 pub(crate) mod safe_path;
 pub(super) mod scratch;
 pub(crate) mod sub_path;
@@ -52,6 +53,8 @@ pub struct Rootfs {
     pub prepared: Option<OwnedFd>,
     pub scratch: Scratch,
     pub volumes: Vec<BindMount>,
+    /// Whether `enter` has to mount further images as volumes.
+    pub mounts_images: bool,
     pub image_volumes: Vec<ImageVolume>,
     /// The `/etc` files that the Pod shares.
     pub etc: Vec<BindMount>,
@@ -73,7 +76,8 @@ impl Rootfs {
     /// Returns the template namespace, or `None` to copy the host's. Mounting a new overlay needs
     /// the host paths of its layers, and hooks are host programs.
     fn template(&self) -> Option<&'static EmptyNamespace> {
-        self.prepared.as_ref().and(EmptyNamespace::get()).filter(|_| self.hook_root.is_none())
+        let needs_host = self.hook_root.is_some() || self.mounts_images;
+        self.prepared.as_ref().and(EmptyNamespace::get()).filter(|_| !needs_host)
     }
 
     /// Returns the clone flags for the process that calls `enter`.
@@ -134,6 +138,7 @@ impl Rootfs {
                 .or_else(|_| mount_overlay(overlay))
                 .context(overlay_step)?,
         }
+        let images = mounted_images::open_all(&intent.spec.mounts, self.users.as_ref())?;
         let empty_dir =
             mount::open_tree(None, Path::new(scratch::EMPTY), false).context(overlay_step)?;
         let cgroups =
@@ -192,7 +197,7 @@ impl Rootfs {
         let device_mounts = self.device_mounts.iter().filter(|_| confined.is_none());
         // (tree, target, whether it is a directory, whether it may be left out)
         let files = files.iter().map(|(tree, target)| (tree.as_fd(), target.as_str(), false, true));
-        let volumes = self.volumes.iter().chain(device_mounts).map(|volume| {
+        let volumes = self.volumes.iter().chain(&images).chain(device_mounts).map(|volume| {
             (volume.tree.as_fd(), volume.target.as_str(), volume.is_directory, false)
         });
         let etc =

@@ -95,7 +95,7 @@ impl Scratch {
             message = Some(file);
             files.push((PathBuf::from(TERMINATION_MESSAGE), target.clone()));
         }
-        let layers = overlay::lock_layers(&intent.spec.layers)?;
+        let layers = overlay::lock_layers(&intent.spec.list_all_layers())?;
         let overlay_options = overlay_dirs
             .map(|overlay_dirs| link_layers(&tree, intent, overlay_dirs))
             .transpose()?
