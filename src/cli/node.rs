@@ -74,6 +74,11 @@ pub struct NodeOptions {
     /// repeated [default: nofile=65536:1048576, or as much as the host allows].
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub default_ulimit: Vec<Rlimit>,
+    /// Mount a directory for the inline volumes of a CSI driver, or of a type such as azureFile;
+    /// may be repeated. A component of DIR may be `{namespace}` or an attribute of the volume, as
+    /// in `/srv/{bucketName}`.
+    #[arg(long, value_name = "DRIVER=DIR", value_parser = parse_volume_driver)]
+    pub volume_driver: Vec<(String, String)>,
     #[command(flatten)]
     pub devices: DeviceOptions,
     /// Evict Pods when available memory, disk, inodes or PIDs fall below these thresholds. Takes a
@@ -115,6 +120,7 @@ impl NodeOptions {
             image_high_percent: high,
             image_low_percent: low,
             max_log_bytes: self.container_log_max_size.map(|bytes| bytes as u64),
+            volume_drivers: self.volume_driver.iter().cloned().collect(),
             eviction: EvictionOptions {
                 thresholds: self.eviction_hard.clone(),
                 transition: self.eviction_pressure_transition_period,
@@ -140,6 +146,20 @@ fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
         "embedded" => Ok(RuntimeChoice::Embedded),
         _ => socket().ok_or_else(|| "expected embedded or cri=unix:///path/to/socket".into()),
     }
+}
+
+fn parse_volume_driver(text: &str) -> Result<(String, String), String> {
+    let (driver, directory) = text.split_once('=').unwrap_or_default();
+    if driver.is_empty() || driver.contains(',') || !directory.starts_with('/') {
+        return Err("expected one driver and an absolute path: files.example.com=/srv/files".into());
+    }
+    for part in directory.split('/') {
+        let key = part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
+        if key.unwrap_or(part).contains(['{', '}']) {
+            return Err(format!("a placeholder must be a whole path component, unlike in {part}"));
+        }
+    }
+    Ok((driver.into(), directory.into()))
 }
 
 fn parse_thresholds(text: &str) -> Result<threshold::Thresholds, threshold::ParseError> {

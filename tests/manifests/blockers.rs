@@ -63,7 +63,7 @@ schedulingGates: [{name: gate}]\nvolumes:\n- {name: c, csi: {driver: d}}
 - {name: h, hostPath: {path: /no/such/path, type: File}}
 - {name: p, projected: {sources: [{secret: {name: one}}, {configMap: {name: two}}]}}";
     let container = "env: [{name: A, valueFrom: {configMapKeyRef: {name: map, key: k}}}]
-volumeMounts: [{name: h, mountPath: /h}, {name: p, mountPath: /p}]";
+volumeMounts: [{name: c, mountPath: /c}, {name: h, mountPath: /h}, {name: p, mountPath: /p}]";
     let spec = "completons: 1\nparallelism: 0\nmanagedBy: example.com/other";
     check(
         &[

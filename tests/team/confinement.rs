@@ -236,3 +236,41 @@ fn killed_item_is_read_with_the_members_permissions() {
         piecework results a --dir saved || true
         [ "$(find saved -path '*/r/*' -printf %f)" = open ]"#);
 }
+
+#[host_test(Root)]
+fn a_driver_needs_a_mapping_and_grants_only_the_members_permissions() {
+    let shared = tempfile::tempdir_in("/dev/shm").unwrap();
+    let path = shared.path().display();
+    let team = Team::start(&["--volume-driver", &format!("mapped={path}/{{bucket}}")]);
+    prepare(&team, &format!("chmod 755 {path}; mkdir -m 1777 {path}/lab"));
+    team.bob.ok(&format!("umask 077; echo hidden > {path}/lab/bob"));
+    let create = |driver: &str| {
+        let source = json!({"driver": driver, "volumeAttributes": {"bucket": "lab"}});
+        let pod = json!({
+            "restartPolicy": "Never",
+            "volumes": [{"name": "data", "csi": source}],
+            "containers": [{
+                "name": "main",
+                "image": "busybox",
+                "command": ["sh", "-c", "cat /data/bob || touch /data/denied"],
+                "volumeMounts": [{"name": "data", "mountPath": "/data"}],
+            }],
+        });
+        let job = json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": driver},
+            "spec": {"activeDeadlineSeconds": 60, "template": {"spec": pod}},
+        });
+        team.alice.ok(&format!("kubectl create -f - 2>&1 <<'END'\n{job}\nEND"))
+    };
+    team.alice.ok("piecework kubeconfig");
+    assert!(!create("mapped").contains("--volume-driver"));
+    team.alice.ok(&format!("piecework wait mapped && test -O {path}/lab/denied"));
+    assert!(create("other").contains("--volume-driver other=DIR"));
+    team.alice.ok("for try in $(seq 100); do
+            piecework why other | grep 'no driver other' && exit
+            sleep 0.1
+        done
+        piecework why other; false");
+}

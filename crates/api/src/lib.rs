@@ -49,6 +49,7 @@ mod cluster;
 pub mod cron;
 pub mod decode;
 pub mod defaults;
+pub mod driver_volume;
 pub mod events;
 pub mod extensions;
 pub mod files;

@@ -316,6 +316,7 @@ fn build_heartbeat(
             labels: registration.labels,
             taints: registration.taints,
             identity,
+            volume_drivers: context.facts.volume_drivers.keys().cloned().collect(),
             policy_unsupported: SetOnce::new_with(
                 context.runtime.packet_filter_unsupported_reason().map(String::from),
             ),

@@ -1,6 +1,6 @@
 //! Configuration of the node agent.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -42,6 +42,9 @@ pub struct Housekeeping {
     pub files_in_memory: bool,
     /// Compressed bytes of output to keep for each container attempt. `None` selects the default.
     pub max_log_bytes: Option<u64>,
+    /// The absolute directories that stand in for storage drivers, by driver. A path component may
+    /// be `{namespace}`, or the name of a volume's attribute in braces.
+    pub volume_drivers: BTreeMap<String, String>,
     pub eviction: EvictionOptions,
 }
 
@@ -71,6 +74,7 @@ impl Default for Housekeeping {
             image_low_percent,
             files_in_memory: true,
             max_log_bytes: None,
+            volume_drivers: BTreeMap::new(),
             eviction: EvictionOptions::default(),
         }
     }

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, Node, Pod, ProjectedVolumeSource, Secret, Volume,
 };
+use piecework_api::driver_volume::DriverVolume;
 use piecework_images::{host::is_reserved, reference::Reference};
 use piecework_runtime::packet_filter::find_unsupported_reason;
 use tokio::sync::SetOnce;
@@ -26,7 +27,6 @@ use crate::{
     resolve::{
         downward::NodeFacts,
         environment::build_environment,
-        host_process::inherit_environment,
         projected::VolumeInputs,
         sources::Sources,
         volumes::{HostPathKind, VolumePreparation, build_api_files, parse_host_path_kind},
@@ -62,6 +62,7 @@ pub fn build_node(
         labels,
         taints,
         identity,
+        volume_drivers: Vec::new(),
         policy_unsupported,
     };
     let mut patch =
@@ -103,6 +104,10 @@ pub fn inspect_pod(
         let mut mounts =
             all_containers(spec).flat_map(|container| &container.volume_mounts).flatten();
         if mounts.any(|mount| mount.name == volume.name) {
+            if let Some(DriverVolume { driver, .. }) = DriverVolume::from_volume(volume) {
+                let message = format!("volume {:?} needs the storage driver {driver}", volume.name);
+                errors.push((format!("spec.volumes[{index}]"), message));
+            }
             for (field, message) in inspect_volume(pod, volume, &sources) {
                 errors.push((format!("spec.volumes[{index}].{field}"), message));
             }

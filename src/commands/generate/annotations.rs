@@ -5,7 +5,7 @@
 
 use piecework_api::{
     admission::{network_policy, quota},
-    backoff_curve, cron, extensions, files,
+    backoff_curve, cron, driver_volume, extensions, files,
     items::{self, PathPart, Placeholder, batch},
     node_labels, share_weight, team, volume_binding,
 };
@@ -217,10 +217,16 @@ const NAMESPACE: Section = Section {
 const NODE: Section = Section {
     title: "Node annotations",
     introduction: "See [Use GPUs and other devices](../how-to/gpus.md).",
-    rows: &[(
-        extensions::DISABLED_DEVICES_ANNOTATION,
-        "Comma-separated CDI names of devices that are out of service.",
-    )],
+    rows: &[
+        (
+            extensions::DISABLED_DEVICES_ANNOTATION,
+            "Comma-separated CDI names of devices that are out of service.",
+        ),
+        (
+            driver_volume::DRIVERS_ANNOTATION,
+            "Comma-separated names given to `--volume-driver`. Set by the agent.",
+        ),
+    ],
 };
 
 const LABELS: Section = Section {

@@ -122,7 +122,7 @@ pub const POD: &[Restriction] = &[
         NO_APP_ARMOR,
     ),
     row("containers[].securityContext.appArmorProfile.localhostProfile", Set, NO_APP_ARMOR),
-    // Volumes: options of supported sources, then unsupported sources.
+    // Volumes.
     row(
         "volumes[].emptyDir.medium",
         NotIn(&["Memory", "HugePages", "HugePages-*"]),
@@ -181,26 +181,6 @@ pub const POD: &[Restriction] = &[
         NotIn(&["Filesystem"]),
         "does not attach block devices",
     ),
-    row("volumes[].csi", Present, NO_VOLUME),
-    row("volumes[].awsElasticBlockStore", Present, NO_VOLUME),
-    row("volumes[].azureDisk", Present, NO_VOLUME),
-    row("volumes[].azureFile", Present, NO_VOLUME),
-    row("volumes[].cephfs", Present, NO_VOLUME),
-    row("volumes[].cinder", Present, NO_VOLUME),
-    row("volumes[].fc", Present, NO_VOLUME),
-    row("volumes[].flexVolume", Present, NO_VOLUME),
-    row("volumes[].flocker", Present, NO_VOLUME),
-    row("volumes[].gcePersistentDisk", Present, NO_VOLUME),
-    row("volumes[].gitRepo", Present, NO_VOLUME),
-    row("volumes[].glusterfs", Present, NO_VOLUME),
-    row("volumes[].iscsi", Present, NO_VOLUME),
-    row("volumes[].photonPersistentDisk", Present, NO_VOLUME),
-    row("volumes[].portworxVolume", Present, NO_VOLUME),
-    row("volumes[].quobyte", Present, NO_VOLUME),
-    row("volumes[].rbd", Present, NO_VOLUME),
-    row("volumes[].scaleIO", Present, NO_VOLUME),
-    row("volumes[].storageos", Present, NO_VOLUME),
-    row("volumes[].vsphereVolume", Present, NO_VOLUME),
     // Pod-level settings.
     row("os.name", NotIn(&["linux"]), "runs Linux containers only"),
     row("resources.limits", ResourceNotIn(&["cpu", "memory"]), "does not limit this resource yet"),
@@ -237,8 +217,6 @@ pub const SAFE_SYSCTLS: &[&str] = &[
 pub(super) const NO_APP_ARMOR: &str = "does not load AppArmor profiles";
 const HOOK_TCP: &str =
     "does not support tcpSocket lifecycle hooks, which Kubernetes does not run either";
-const NO_VOLUME: &str = "mounts emptyDir, hostPath, configMap, secret, projected, downwardAPI, \
-     nfs, ephemeral and persistentVolumeClaim volumes only";
 const NO_PERSISTENT: &str = "supports only hostPath, local and nfs PersistentVolumes";
 
 /// Supported fields of a Job's `spec`. `**` matches all nested fields.
@@ -457,4 +435,25 @@ pub const SUPPORTED_POD_FIELDS: &[&str] = &[
     "volumes[].secret.items[].path",
     "volumes[].secret.optional",
     "volumes[].secret.secretName",
+    // A node mounts a directory in place of these.
+    "volumes[].awsElasticBlockStore.**",
+    "volumes[].azureDisk.**",
+    "volumes[].azureFile.**",
+    "volumes[].cephfs.**",
+    "volumes[].cinder.**",
+    "volumes[].csi.**",
+    "volumes[].fc.**",
+    "volumes[].flexVolume.**",
+    "volumes[].flocker.**",
+    "volumes[].gcePersistentDisk.**",
+    "volumes[].gitRepo.**",
+    "volumes[].glusterfs.**",
+    "volumes[].iscsi.**",
+    "volumes[].photonPersistentDisk.**",
+    "volumes[].portworxVolume.**",
+    "volumes[].quobyte.**",
+    "volumes[].rbd.**",
+    "volumes[].scaleIO.**",
+    "volumes[].storageos.**",
+    "volumes[].vsphereVolume.**",
 ];

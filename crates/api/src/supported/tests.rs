@@ -151,7 +151,6 @@ fn defaults_and_empty_values_pass() {
 fn rejects_unsupported_values() {
     for (spec, path) in [
         (json!({"os": {"name": "windows"}}), "spec.os.name"),
-        (json!({"volumes": [{}, {"rbd": {}}]}), "spec.volumes[1].rbd"),
         (
             json!({"volumes": [{"projected": {"sources": [{"podCertificate": {}}]}}]}),
             "spec.volumes[0].projected.sources[0].podCertificate",

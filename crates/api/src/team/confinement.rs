@@ -8,6 +8,7 @@ use piecework_json::{Value, json};
 use super::{AccountId, enumerate, iter_containers};
 use crate::{
     admission::pod_security::{self, Level},
+    driver_volume::find_required_fields,
     host_process,
 };
 
@@ -62,7 +63,10 @@ pub fn check_confinement(pod: &Value, account: &AccountId) -> Vec<String> {
     for (index, volume) in enumerate(&spec["volumes"]) {
         for (source, value) in volume.as_object().into_iter().flatten() {
             let source = source.as_str();
-            if source != "name" && !value.is_null() && !VOLUME_SOURCES.contains(&source) {
+            // The directory of a mapped driver is opened like a host path.
+            let is_confined =
+                VOLUME_SOURCES.contains(&source) || find_required_fields(source).is_some();
+            if source != "name" && !value.is_null() && !is_confined {
                 violations.push(format!(
                     "volumes[{index}].{source} would be mounted as root (use a hostPath volume)"
                 ));

@@ -29,6 +29,7 @@ pub(crate) mod token_volume;
 mod tolerations;
 pub(crate) mod topology_labels;
 mod uploads;
+mod volume_drivers;
 
 use std::sync::{Arc, OnceLock};
 
@@ -339,5 +340,7 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
     .await?;
     accounts::check_template(review, object).await?;
     priorities::check_system_class(review, object).await?;
-    pod_security::check(review, object).await
+    let mut warnings = pod_security::check(review, object).await?;
+    warnings.extend(volume_drivers::warn(review, object).await?);
+    Ok(warnings)
 }

@@ -91,7 +91,13 @@ async fn rejects_templates_that_cannot_run() {
         for (field, value, path) in [
             ("restartPolicy", json!("Never"), "restartPolicy"),
             ("activeDeadlineSeconds", json!(5), "activeDeadlineSeconds"),
-            ("volumes", json!([{"name": "v", "csi": {"driver": "d"}}]), "volumes[0].csi"),
+            ("volumes", json!([{"name": "v", "csi": {"driver": "a b"}}]), "volumes[0].csi.driver"),
+            ("volumes", json!([{"name": "v", "cinder": {}}]), "volumes[0].cinder.volumeID"),
+            (
+                "volumes",
+                json!([{"name": "v", "emptyDir": {"medium": "Tape"}}]),
+                "volumes[0].emptyDir.medium",
+            ),
         ] {
             let mut workload = build_workload(kind);
             workload["spec"]["template"]["spec"][field] = value;

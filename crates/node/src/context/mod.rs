@@ -98,6 +98,11 @@ impl Context {
             cpu_millis: host_info.cpus.saturating_mul(1000),
             memory_bytes: host_info.memory_bytes,
             ephemeral_storage_bytes: host_info.storage_bytes,
+            volume_drivers: options
+                .housekeeping
+                .as_ref()
+                .map(|housekeeping| housekeeping.volume_drivers.clone())
+                .unwrap_or_default(),
         };
         Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),

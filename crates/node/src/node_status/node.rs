@@ -8,8 +8,8 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 use piecework_api::{
-    admission::network_policy::UNSUPPORTED_ANNOTATION, huge_pages, time::truncate_to_seconds,
-    version::GIT_VERSION,
+    admission::network_policy::UNSUPPORTED_ANNOTATION, driver_volume::DRIVERS_ANNOTATION,
+    huge_pages, time::truncate_to_seconds, version::GIT_VERSION,
 };
 use piecework_images::Image;
 use serde_json::{Value, json};
@@ -40,6 +40,8 @@ pub struct NodeInfo {
     pub taints: Vec<Taint>,
     /// See `name_claim::build_identity`.
     pub identity: String,
+    /// The storage drivers that are mapped to directories.
+    pub volume_drivers: Vec<String>,
     /// Why the node cannot enforce NetworkPolicies. May be set after registration.
     pub policy_unsupported: SetOnce<String>,
 }
@@ -112,8 +114,11 @@ impl NodeInfo {
     /// Builds a metadata patch for an existing Node, preserving other labels and all taints.
     pub fn build_metadata_patch(&self) -> Value {
         let mut metadata = self.build_metadata();
-        // Null removes the reason of a previous run.
+        // Null removes the value of a previous run.
         metadata["annotations"][UNSUPPORTED_ANNOTATION] = json!(self.policy_unsupported.get());
+        if self.volume_drivers.is_empty() {
+            metadata["annotations"][DRIVERS_ANNOTATION] = Value::Null;
+        }
         json!({"metadata": metadata})
     }
 
@@ -134,6 +139,9 @@ impl NodeInfo {
         }
         if let Some(reason) = self.policy_unsupported.get() {
             metadata["annotations"][UNSUPPORTED_ANNOTATION] = json!(reason);
+        }
+        if !self.volume_drivers.is_empty() {
+            metadata["annotations"][DRIVERS_ANNOTATION] = json!(self.volume_drivers.join(","));
         }
         metadata
     }
@@ -309,6 +317,7 @@ pub(super) mod tests {
         };
         NodeInfo {
             identity: "a".into(),
+            volume_drivers: Vec::new(),
             policy_unsupported: SetOnce::new(),
             name: "n".into(),
             host,

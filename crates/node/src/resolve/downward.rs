@@ -1,6 +1,6 @@
 //! Resolves downward API selectors (API reference, ObjectFieldSelector and ResourceFieldSelector).
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use piecework_api::quantity::Quantity;
@@ -8,7 +8,7 @@ use piecework_api::quantity::Quantity;
 use super::ConfigError;
 use crate::pod::{resources, spec::find_container};
 
-/// Downward API values that come from the node instead of the Pod object.
+/// Values for variables and volumes that come from the node instead of the Pod object.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeFacts {
     pub node_name: String,
@@ -18,6 +18,8 @@ pub struct NodeFacts {
     pub cpu_millis: i64,
     pub memory_bytes: i64,
     pub ephemeral_storage_bytes: i64,
+    /// See [`crate::Housekeeping::volume_drivers`].
+    pub volume_drivers: BTreeMap<String, String>,
 }
 
 /// Resolves a `fieldRef`.

@@ -258,6 +258,7 @@ mod tests {
             cpu_millis: 2000,
             memory_bytes: 1 << 30,
             ephemeral_storage_bytes: 1 << 40,
+            ..NodeFacts::default()
         };
         let image: Vec<String> = image.iter().map(|entry| (*entry).to_owned()).collect();
         let spec = pod.spec.clone().unwrap();

@@ -7,6 +7,7 @@ pub mod claims;
 pub mod container;
 pub mod dns;
 pub mod downward;
+pub mod drivers;
 pub mod environment;
 pub mod expand;
 pub mod host_process;

@@ -2,6 +2,7 @@
 //! VolumeMount).
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
+use piecework_api::driver_volume::DriverVolume;
 use piecework_runtime::{Mount, Propagation};
 
 use super::{ConfigError, volumes::to_absolute_path};
@@ -20,9 +21,10 @@ pub fn apply(
         container.security_context.as_ref().and_then(|security| security.privileged) == Some(true);
     for requested in container.volume_mounts.iter().flatten() {
         let volumes = spec.volumes.as_deref().unwrap_or_default();
-        let is_host_path = volumes
-            .iter()
-            .any(|volume| volume.name == requested.name && volume.host_path.is_some());
+        let is_host_path =
+            volumes.iter().filter(|volume| volume.name == requested.name).any(|volume| {
+                volume.host_path.is_some() || DriverVolume::from_volume(volume).is_some()
+            });
         let target = to_absolute_path(&requested.mount_path);
         for mount in mounts.iter_mut().filter(|mount| mount.target == target) {
             mount.propagation = parse_propagation(requested, privileged)?;

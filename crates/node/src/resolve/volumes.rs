@@ -11,13 +11,14 @@ use k8s_openapi::api::core::v1::{
     Container, EmptyDirVolumeSource, KeyToPath, PodSpec, Volume, VolumeMount,
 };
 use piecework_api::{
+    driver_volume::DriverVolume,
     messages::{MissingKey, MissingObject, ReferenceKind},
     quantity::Quantity,
 };
 use piecework_runtime::{Mount, linux::features::IDS_PER_POD};
 
 use super::{
-    ConfigError, ResolveError, claims, expand, huge_pages,
+    ConfigError, ResolveError, claims, drivers, expand, huge_pages,
     nfs::{self, NfsExport},
     projected::{VolumeInputs, build_downward_api_files, build_projected_files},
 };
@@ -328,6 +329,14 @@ fn prepare_inline(
             false,
         ));
     }
+    if let Some(source) = DriverVolume::from_volume(volume) {
+        let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
+        let path = drivers::resolve_directory(&inputs.facts.volume_drivers, &source, namespace)
+            .map_err(ConfigError)?;
+        let kind = HostPathKind::Directory;
+        let preparation = VolumePreparation::HostPath { path: path.clone(), kind };
+        return Ok((preparation, path, source.read_only));
+    }
     let volume_dir = dirs.files.join(&volume.name);
     let preparation = match build_api_files(volume, inputs) {
         Ok(files) => VolumePreparation::Files { path: volume_dir.clone(), files, group },
@@ -582,7 +591,7 @@ mod tests {
                 json!({"configMap": {"name": "cm", "items": [{"key": "a", "path": "/x"}]}}),
                 "outside",
             ),
-            (json!({"csi": {"driver": "x"}}), "unsupported type"),
+            (json!({"csi": {"driver": "x"}}), "--volume-driver x=DIR"),
             (json!({"hostPath": {"path": "/x", "type": "Odd"}}), "unknown hostPath.type"),
         ];
         for (volume, part) in invalid {

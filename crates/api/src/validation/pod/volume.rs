@@ -1,5 +1,5 @@
-//! Validates a Pod's volumes, in upstream's order and wording (spec/jobs.md 9.10). The contents of
-//! unsupported volume types are not checked.
+//! Validates a Pod's volumes, in upstream's order and wording (spec/jobs.md 9.10). Of the older
+//! cloud and network types, only the required fields are checked.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,7 @@ use piecework_json::Value;
 
 use super::projected;
 use crate::{
+    driver_volume::find_required_fields,
     names,
     quantity::Quantity,
     status::FieldError,
@@ -18,6 +19,8 @@ use crate::{
 
 /// All permission bits plus the sticky bit, which an emptyDir may have.
 const MAX_DIRECTORY_MODE: i64 = 0o1777;
+/// The CSI specification's limit on a driver's name.
+const MAX_DRIVER_NAME_BYTES: usize = 63;
 /// Volume types in validation order. The first one set is validated and any others are errors.
 const TYPES: &[&str] = &[
     "emptyDir",
@@ -132,7 +135,11 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
             let policies = ["Always", "IfNotPresent", "Never"];
             check_one_of(source, &source_path, "pullPolicy", &policies, errors);
         }
-        _ => {}
+        "csi" => validate_csi(source, &source_path, errors),
+        other => {
+            let fields = find_required_fields(other).unwrap_or_default();
+            check_required(source, &source_path, fields, errors);
+        }
     }
     for extra in specified {
         // Upstream's spelling of these two.
@@ -145,6 +152,26 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
             format!("{path}.{extra}"),
             "may not specify more than 1 volume type",
         ));
+    }
+}
+
+fn validate_csi(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let driver = text(source, "driver");
+    if driver.len() > MAX_DRIVER_NAME_BYTES {
+        errors.push(FieldError::too_long(format!("{path}.driver"), MAX_DRIVER_NAME_BYTES));
+    }
+    let mut validate_name = |field: &str, name: &str, normalized: &str| {
+        let path = format!("{path}.{field}");
+        if name.is_empty() {
+            return errors.push(FieldError::required(path, ""));
+        }
+        let messages = names::validate_dns_subdomain(normalized).into_iter();
+        errors.extend(messages.map(|message| FieldError::invalid(&path, name, message)));
+    };
+    validate_name("driver", driver, &driver.to_lowercase());
+    if is_present(source, "nodePublishSecretRef") {
+        let secret = text(&source["nodePublishSecretRef"], "name");
+        validate_name("nodePublishSecretRef.name", secret, secret);
     }
 }
 
