@@ -36,3 +36,32 @@ fn the_host_image_is_not_a_volume() {
     let job = build_job("a", json!({"image": {"reference": "piecework.dev/host"}}), "true");
     assert_blocked(&Case::new(&job.to_string()).invoke("--check"), &["cannot be a volume"]);
 }
+
+#[host_test(Root)]
+fn adapted_volumes_share_a_directory_only_if_they_share_a_bucket() {
+    let jobs = [
+        ("writer", "one", "touch /data/file"),
+        ("reader", "one", "test -e /data/file"),
+        ("other", "two", "test ! -e /data/file"),
+    ];
+    let mut manifest = String::new();
+    for (wave, (name, bucket, script)) in jobs.into_iter().enumerate() {
+        let attributes = json!({"bucketName": bucket, "mountOptions": name});
+        let source = json!({"csi": {"driver": "b.example.com", "volumeAttributes": attributes}});
+        let mut job = build_job(name, source, script);
+        job["metadata"]["annotations"] = json!({"argocd.argoproj.io/sync-wave": wave.to_string()});
+        manifest += &format!("---\n{job}\n");
+    }
+    assert_prints(&Case::new(&manifest).run("--adapt"), "empty local directory");
+}
+
+#[host_test]
+fn secrets_and_code_are_not_adapted_to_empty_directories() {
+    for source in [
+        json!({"csi": {"driver": "secrets-store.csi.k8s.io"}}),
+        json!({"gitRepo": {"repository": "https://example.com/code"}}),
+    ] {
+        let case = Case::new(&build_job("a", source, "true").to_string());
+        assert_blocked(&case.invoke("--check --adapt"), &["--volume data=DIR"]);
+    }
+}

@@ -8,7 +8,7 @@ use piecework_reconcile::volumes::DEFAULT_CLASS;
 use serde_json::{Value, json};
 
 use super::{
-    exported,
+    drivers, exported,
     objects::{
         CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, remove_field,
     },
@@ -46,6 +46,8 @@ pub fn adapt(documents: &mut Vec<Document>, findings: &[Finding], namespace: &st
             build_substitute(object, kind, name, namespace).and_then(|(substitute, detail)| {
                 add_object(documents, substitute).then(|| format!("created {kind} {name} {detail}"))
             })
+        } else if let Cause::UnusableVolume { name } = &blocker.cause {
+            drivers::replace(documents, *index, name, namespace)
         } else {
             edit(object, blocker)
         };
@@ -67,6 +69,7 @@ fn can_skip(object: &Value, cause: &Cause) -> bool {
         }
         // Its claims then get local directories.
         Cause::Rejected => kind == "StorageClass" && object["provisioner"] != PROVISIONER,
+        Cause::UnusableVolume { .. } => drivers::is_replaceable_volume(object),
         _ => false,
     }
 }

@@ -5,6 +5,7 @@
 mod data;
 mod data_source;
 pub(crate) mod devices;
+mod drivers;
 pub(crate) mod exported;
 mod fixes;
 pub(crate) mod objects;

@@ -91,12 +91,12 @@ fn resolve_path(path: &Path, is_file: bool) -> Result<String, String> {
     absolute.into_os_string().into_string().map_err(|_| "the path is not valid UTF-8".into())
 }
 
-fn iter_volumes(documents: &[Document]) -> impl Iterator<Item = &Value> {
+pub(super) fn iter_volumes(documents: &[Document]) -> impl Iterator<Item = &Value> {
     let pods = documents.iter().filter_map(|document| find_pod_spec(&document.object));
     pods.flat_map(|pod| items(&pod["volumes"]))
 }
 
-fn find_claim_name(volume: &Value) -> Option<&str> {
+pub(super) fn find_claim_name(volume: &Value) -> Option<&str> {
     volume["persistentVolumeClaim"]["claimName"].as_str()
 }
 
@@ -126,7 +126,7 @@ fn find_restricted_namespaces(documents: &[Document]) -> BTreeSet<String> {
 }
 
 /// Gives the selected volumes a new source and returns their names. Read-only ones stay so.
-fn replace_in_pod(
+pub(super) fn replace_in_pod(
     pod: &mut Value,
     is_selected: impl Fn(&Value) -> bool,
     source: &Value,
