@@ -241,6 +241,7 @@ fn check_networking(k: &Kubectl, node_one: &TestHost) {
         "apiVersion: v1\nkind: Pod\nmetadata: {name: web, labels: {app: web}}\nspec:\n  \
          nodeName: two\n  terminationGracePeriodSeconds: 1\n  containers:\n  - name: main\n    \
          image: busybox\n    command: [sh, -c, \"mkdir /www; echo hello > /www/index.html; \
+         nc -ll -p 8443 -e nc $KUBERNETES_SERVICE_HOST 443 & \
          exec httpd -f -vv -p 8080 -h /www\"]\n    readinessProbe: {httpGet: {port: 8080}, \
          periodSeconds: 1}\n---\napiVersion: v1\nkind: Service\nmetadata: {name: web}\n\
          spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080, \
@@ -342,6 +343,9 @@ fn check_proxy(k: &Kubectl) {
             "{target}"
         );
     }
+    // This port leads back to the API server, which must see no credentials.
+    assert_eq!(k.ok(&["get", &raw("pods/https:web:8443/proxy/healthz")]), "ok");
+    k.fails(&["get", &raw("pods/https:web:8443/proxy/api/v1/nodes")]);
     // The Pod's own answer: httpd does not implement DELETE.
     let stderr = k.fails(&["delete", &raw("pods/web:8080/proxy")]);
     assert!(stderr.contains("Not Implemented"), "{stderr}");
