@@ -110,6 +110,9 @@ pub async fn run(
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
     let upload = job.upload.clone();
+    let words = std::env::args_os().skip(1);
+    let command_line = Vec::from_iter(words.map(|word| raw_bytes::encode(word.as_encoded_bytes())));
+    let files = ManifestSources { command_line: command_line.clone(), ..files };
     let loading = load(files, job, &mut caller, &target, true);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connection =
@@ -121,8 +124,6 @@ pub async fn run(
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     let request = RunRequest { upload, ..request };
     let changes = Adaptations::from(changes);
-    let words = std::env::args_os().skip(1);
-    let command_line = Vec::from_iter(words.map(|word| raw_bytes::encode(word.as_encoded_bytes())));
     let check = Check {
         options: &changes,
         command_line: &command_line,

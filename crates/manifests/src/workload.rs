@@ -7,7 +7,10 @@ use piecework_api::{
     extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
 };
 use piecework_client::untyped::{Failure, Reporter};
-use piecework_explain::text::{neutralize, quote};
+use piecework_explain::{
+    Argument,
+    text::{neutralize, quote},
+};
 use piecework_jobs::{
     access::{find_annotation, job_spec},
     batch::decode,
@@ -30,6 +33,7 @@ use crate::{
     error::RunError,
     filter::ObjectFilter,
     read::read,
+    remedy::command::format_command,
     selection::{self, Selection},
     stages, variables,
 };
@@ -41,6 +45,28 @@ pub struct ReadOptions {
     pub variables: Vec<(String, String)>,
     pub filter: ObjectFilter,
     pub no_devices: bool,
+    /// The user's arguments, which an error extends with its remedy unless they are empty.
+    pub command_line: Vec<String>,
+}
+
+impl ReadOptions {
+    /// Says how to get a Job into a run that has none, given the titles that `--only` could run.
+    fn suggest_job(&self, alternatives: &[String]) -> String {
+        match alternatives {
+            [] if self.filter.only.is_empty() && self.filter.skip.is_empty() => {
+                "add one, or use `piecework apply`".into()
+            }
+            [] => "change --only or --skip so that one remains".into(),
+            [title] if !self.command_line.is_empty() => {
+                let only = [Argument::Value("--only", title.clone())];
+                format!("to select one, run:\n  {}", format_command(&self.command_line, &only))
+            }
+            titles => {
+                let choices = Vec::from_iter(titles.iter().map(|title| quote(title)));
+                neutralize(&format!("select one with --only {}", choices.join(" or --only ")))
+            }
+        }
+    }
 }
 
 /// At least one Job, and the objects to create before it.
@@ -142,7 +168,7 @@ impl Workload {
         let mut documents = read(files, options.recursive, reporter)?;
         report(variables::fill(&mut documents, &options.variables)?);
         let Selection { mut documents, cron_jobs, alternatives, notes } =
-            selection::select(documents, &options.filter)?;
+            selection::select(documents, &options.filter.fill(&options.variables))?;
         report(notes);
         if options.no_devices {
             report(devices::drop_all(&mut documents));
@@ -159,14 +185,7 @@ impl Workload {
             }
             let kinds: BTreeSet<&str> = documents.iter().map(Document::kind).collect();
             let found = Vec::from_iter(kinds).join(", ");
-            let choices = Vec::from_iter(alternatives.iter().map(|title| quote(title)));
-            let advice = if !choices.is_empty() {
-                neutralize(&format!("select one with --only {}", choices.join(" or --only ")))
-            } else if options.filter.only.is_empty() && options.filter.skip.is_empty() {
-                "add one, or use `piecework apply`".to_owned()
-            } else {
-                "change --only or --skip so that one remains".to_owned()
-            };
+            let advice = options.suggest_job(&alternatives);
             return Err(Failure::usage(format!(
                 "{}: the manifest contains no Job to run (found {}); {advice}",
                 files.join(", "),

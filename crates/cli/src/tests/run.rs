@@ -376,7 +376,7 @@ async fn rejected_manifest_exits_with_2_and_rolls_back() {
         (
             "no Job",
             "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\n".into(),
-            vec!["the manifest contains no Job (found ConfigMap)"],
+            vec!["the manifest contains no Job to run (found ConfigMap)"],
         ),
         ("not YAML", "a: [".into(), vec!["not valid YAML"]),
         (

@@ -10,7 +10,7 @@ use piecework_api::kinds::served_kinds;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 
-use crate::{document::Document, stages::annotations};
+use crate::{document::Document, stages::annotations, variables::syntax};
 
 /// `KIND` or `KIND/NAME`, with the kind spelled as for kubectl. It matches in every namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,6 +77,19 @@ pub struct ObjectFilter {
 }
 
 impl ObjectFilter {
+    /// Applies `--var` to the names, because a report shows them as the manifest has them.
+    pub(crate) fn fill(&self, values: &[(String, String)]) -> Self {
+        let mut filled = self.clone();
+        for name in filled.only.iter_mut().chain(&mut filled.skip).flat_map(|each| &mut each.name) {
+            let new = syntax::replace(name, |found| {
+                values.iter().find(|(key, _)| key == found.name).map(|(_, value)| value.clone())
+            })
+            .into_owned();
+            *name = new;
+        }
+        filled
+    }
+
     /// Returns whether `--only` gives the object's own name, which overrides its hook annotation.
     pub(crate) fn names(&self, document: &Document) -> bool {
         self.only.iter().any(|pattern| pattern.name.is_some() && pattern.matches(document))

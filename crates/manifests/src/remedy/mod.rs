@@ -92,6 +92,7 @@ impl<'a> Advisor<'a> {
                 }
                 true
             }
+            Argument::Flag("--no-devices") => !adapt::devices::drop_all(documents).is_empty(),
             Argument::Value("--skip", _) => {
                 documents.extract_if(.., |each| skips(argument, &each.title())).count() > 0
             }

@@ -39,6 +39,9 @@ pub struct ManifestSources {
     /// Drop the manifest's requests for GPUs, other devices and huge pages.
     #[arg(long, requires = "files")]
     pub no_devices: bool,
+    /// The user's arguments, which an error extends with its remedy.
+    #[arg(skip)]
+    pub command_line: Vec<String>,
 }
 
 fn parse_variable(text: &str) -> Result<(String, String), String> {
@@ -110,9 +113,10 @@ pub async fn load_workload(
     options: CommandOptions,
     caller: Caller,
 ) -> Result<Workload, RunError> {
-    let ManifestSources { files, recursive, variables, only, skip, no_devices } = sources;
-    let reading =
-        ReadOptions { recursive, variables, filter: ObjectFilter { only, skip }, no_devices };
+    let ManifestSources { files, recursive, variables, only, skip, no_devices, command_line } =
+        sources;
+    let filter = ObjectFilter { only, skip };
+    let reading = ReadOptions { recursive, variables, filter, no_devices, command_line };
     let workload =
         read_on_thread(move || match (files.first(), options == CommandOptions::default()) {
             (Some(_), true) => {
