@@ -5,13 +5,12 @@ use std::str::FromStr;
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
-use crate::document::Document;
+use crate::{document::Document, filter::ObjectPattern};
 
 /// An argument of `--set`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldOverride {
-    /// Such as `job/pi`.
-    title: String,
+    objects: ObjectPattern,
     /// Such as `spec.containers[0].image` or `metadata.labels[a.b/c]`.
     field: String,
     /// Null removes the field.
@@ -25,10 +24,10 @@ impl FromStr for FieldOverride {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         const USAGE: &str = "expected KIND/NAME:FIELD=VALUE, as in job/pi:spec.parallelism=2";
         let (target, value) = text.split_once('=').ok_or(USAGE)?;
-        let (title, field) = target.rsplit_once(':').ok_or(USAGE)?;
-        let (kind, name) = title.split_once('/').filter(|_| !field.is_empty()).ok_or(USAGE)?;
+        let (objects, field) =
+            target.rsplit_once(':').filter(|(_, field)| !field.is_empty()).ok_or(USAGE)?;
         Ok(Self {
-            title: format!("{}/{name}", kind.to_lowercase()),
+            objects: objects.parse()?,
             field: field.to_owned(),
             value: serde_json::from_str(value).unwrap_or_else(|_| value.into()),
         })
@@ -44,16 +43,18 @@ pub fn apply<'a>(
     documents: impl IntoIterator<Item = &'a mut Document>,
     overrides: &[FieldOverride],
 ) -> Result<Vec<String>, Failure> {
+    let mut documents = Vec::from_iter(documents);
     // An override may rename its object.
-    let mut documents = Vec::from_iter(documents.into_iter().map(|each| (each.title(), each)));
+    let originals = Vec::from_iter(
+        documents.iter().filter(|_| !overrides.is_empty()).map(|each| (**each).clone()),
+    );
     let mut changes = Vec::new();
-    for FieldOverride { title, field, value } in overrides {
-        let fail = |error: &str| Failure::usage(format!("--set {title}:{field}: {error}"));
-        if documents.iter().all(|(each, _)| each != title) {
-            let titles = Vec::from_iter(documents.iter().map(|(each, _)| each.as_str()));
-            return Err(fail(&format!("no such object; choose from {}", titles.join(", "))));
-        }
-        for (_, document) in documents.iter_mut().filter(|(each, _)| each == title) {
+    for FieldOverride { objects, field, value } in overrides {
+        objects.require_match("--set", &originals)?;
+        let fail = |error: &str| Failure::usage(format!("--set {objects}:{field}: {error}"));
+        for (document, _) in
+            documents.iter_mut().zip(&originals).filter(|(_, original)| objects.matches(original))
+        {
             replace_field(&mut document.object, field, value.clone())
                 .ok_or_else(|| fail("no such field; --dry-run prints the object"))?;
             let verb = if value.is_null() { "removed" } else { "set" };

@@ -49,11 +49,15 @@ impl ObjectPattern {
                 || rows.any(|row| row.plural == kind || row.short_names.contains(&kind)))
     }
 
-    fn matches(&self, document: &Document) -> bool {
+    pub(crate) fn matches(&self, document: &Document) -> bool {
         self.name.as_ref().is_none_or(|name| name == document.name()) && self.matches_kind(document)
     }
 
-    fn require_match(&self, option: &str, documents: &[Document]) -> Result<(), Failure> {
+    pub(crate) fn require_match(
+        &self,
+        option: &str,
+        documents: &[Document],
+    ) -> Result<(), Failure> {
         if documents.iter().any(|document| self.matches(document)) {
             return Ok(());
         }

@@ -9,8 +9,8 @@ use crate::{adapt::overrides::replace_field, document::Document};
 /// The longest value that a suggestion repeats, in bytes of JSON.
 const MAX_VALUE_BYTES: usize = 400;
 
-/// Returns `None` if no change of a single field is likely to help.
-pub fn suggest(document: &Document, blocker: &Blocker) -> Option<Remedy> {
+/// Returns `None` if no change of a single field is likely to help. `pattern` selects `document`.
+pub fn suggest(document: &Document, pattern: &str, blocker: &Blocker) -> Option<Remedy> {
     let field = blocker.field.as_str();
     // These decide what runs, before any field is set.
     if matches!(field, "" | "kind" | "apiVersion") {
@@ -18,7 +18,7 @@ pub fn suggest(document: &Document, blocker: &Blocker) -> Option<Remedy> {
     }
     let read = |field: &str| replace_field(&mut document.object.clone(), field, true.into());
     let old = read(field)?;
-    let target = |field: &str| format!("{}:{field}", document.title());
+    let target = |field: &str| format!("{pattern}:{field}");
     let set =
         |field: &str, value: &str| Argument::Value("--set", format!("{}={value}", target(field)));
     let ask = |placeholder| vec![Argument::input("--set", target(field), placeholder)];

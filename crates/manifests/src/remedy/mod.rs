@@ -17,6 +17,7 @@ use crate::{
     fields::get_namespace,
     finding::Finding,
     read::siblings::Sibling,
+    variables,
 };
 
 /// Chooses the remedies of one run.
@@ -168,20 +169,17 @@ impl<'a> Advisor<'a> {
             }
             _ => None,
         };
-        // The remaining options would apply to all objects of that name.
-        if documents.iter().filter(|each| each.title() == document.title()).count() > 1 {
-            return remedy;
-        }
+        let Some(pattern) = find_pattern(documents, document) else { return remedy };
         let fits = |remedy: &Remedy| {
             let mut copy = vec![document.clone()];
             let mut known =
                 remedy.arguments.iter().filter(|each| matches!(each, Argument::Value(..)));
             known.all(|argument| self.try_argument(&mut copy, argument))
         };
-        remedy.or_else(|| fields::suggest(document, blocker).filter(fits)).or_else(|| {
+        remedy.or_else(|| fields::suggest(document, &pattern, blocker).filter(fits)).or_else(|| {
             // A misspelled kind may be the work.
             let is_optional = !is_work(document) && blocker.field != "kind";
-            is_optional.then(|| skip(document.title(), "run without it"))
+            is_optional.then(|| skip(pattern.clone(), "run without it"))
         })
     }
 
@@ -263,6 +261,14 @@ pub fn skips(argument: &Argument, title: &str) -> bool {
     let Argument::Value("--skip", target) = argument else { return false };
     let kind = title.split('/').next().unwrap_or_default();
     target.eq_ignore_ascii_case(title) || target.eq_ignore_ascii_case(kind)
+}
+
+/// Returns a `KIND[/NAME]` that selects only `document`, even after `--var` has filled its name.
+fn find_pattern(documents: &[Document], document: &Document) -> Option<String> {
+    let is_final = variables::stand_in(document).name() == document.name();
+    let similar = documents.iter().filter(|each| each.kind() == document.kind());
+    let count = similar.filter(|each| !is_final || each.name() == document.name()).count();
+    (count == 1).then(|| if is_final { document.title() } else { document.kind().to_lowercase() })
 }
 
 fn is_work(document: &Document) -> bool {
