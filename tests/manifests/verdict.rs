@@ -14,7 +14,7 @@ fn work_of_an_unknown_kind_is_not_adapted_away() {
         Case::new(&(head + &build("Job", "a", [""; 3]))).invoke("--check --adapt")
     };
     assert_blocked(&beside("TrainJob"), &["--skip trainjob/fit"]);
-    assert_blocked(&beside("Job"), &["--skip job/fit"]);
+    assert_blocked(&beside("Job"), &["--skip job.example.com/fit"]);
     assert_prints(&beside("Dashboard"), "no blockers");
 }
 

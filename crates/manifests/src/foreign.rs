@@ -7,10 +7,15 @@ use serde_json::Value;
 
 /// The last words of kinds that run to completion, even if they only refer to their program.
 const WORK_SUFFIXES: &str = "Job JobSet Run Workflow Pipeline Task Batch Build Test Experiment \
-    Trial Training Execution Migration Backup Restore SparkApplication";
+    Trial Training Execution Migration Backup Restore BuildConfig";
 
 /// The last words of kinds whose fields only describe other objects or hold data.
 const PASSIVE_SUFFIXES: &str = "CustomResourceDefinition Policy Constraints Secret Rule Monitor";
+
+/// The last words of kinds that are settings, unless they name a program.
+const SETTING_SUFFIXES: &str = "Config Configuration Class Queue Flavor Cohort Group Quota Claim \
+    Route Ingress Gateway Service Entry Middleware Certificate Issuer Store Authentication Role \
+    Binding Account Autoscaler ScaledObject Monitoring Rules Probe Dashboard Definition Project";
 
 /// Fields that name a program or say how to run it to completion.
 const WORK_FIELDS: &str = "containers container image command entrypoint script steps tasks jobs \
@@ -19,12 +24,24 @@ const WORK_FIELDS: &str = "containers container image command entrypoint script 
 /// Returns whether an object of an unsupported kind may be work that the user expects to run.
 pub fn may_be_work(object: &Value) -> bool {
     let (version, kind) = get_type(object);
-    let ends_with = |suffixes: &str| suffixes.split(' ').any(|suffix| kind.ends_with(suffix));
+    let is_custom = version.contains('.') && !version.contains(".k8s.io/");
+    shows_work(object)
+        || (is_custom && !has_suffix(kind, PASSIVE_SUFFIXES) && !has_suffix(kind, SETTING_SUFFIXES))
+}
+
+fn has_suffix(kind: &str, suffixes: &str) -> bool {
+    suffixes.split(' ').any(|suffix| kind.ends_with(suffix))
+}
+
+fn shows_work(object: &Value) -> bool {
+    let (version, kind) = get_type(object);
     let is_built_in =
         !version.contains('.') && (is_stored(kind) || matches!(kind, "DaemonSet" | "PodTemplate"));
     // An OpenShift Template has `objects` instead of a spec.
     let has_program = || has_work_field(&object["spec"]) || has_work_field(&object["objects"]);
-    !is_built_in && !ends_with(PASSIVE_SUFFIXES) && (ends_with(WORK_SUFFIXES) || has_program())
+    !is_built_in
+        && !has_suffix(kind, PASSIVE_SUFFIXES)
+        && (has_suffix(kind, WORK_SUFFIXES) || has_program())
 }
 
 /// Returns whether a document configures a tool, such as kind or kubeadm, and is not an object.
@@ -34,7 +51,7 @@ pub fn is_tool_configuration(object: &Value) -> bool {
         && ["name", "generateName"].iter().all(|field| object["metadata"][field].is_null())
         && !is_stored(kind)
         && diagnose_unsupported(version, kind).is_some_and(|(_, similar)| similar.is_none())
-        && !may_be_work(object)
+        && !shows_work(object)
 }
 
 fn get_type(object: &Value) -> (&str, &str) {
@@ -63,13 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn recognizes_work_by_its_kind_or_its_program() {
+    fn a_custom_resource_is_work_unless_it_is_a_setting() {
         let pods = json!({"roles": [{"template": {"spec": {"containers": []}}}]});
         for (version, kind, spec, expected) in [
             ("example.com/v1", "Job", &Value::Null, true),
             ("example.com/v1", "PipelineRun", &Value::Null, true),
-            ("example.com/v1", "Render", &pods, true),
-            ("example.com/v1", "Render", &json!({"image": "a"}), true),
+            ("example.com/v1", "RenderGroup", &pods, true),
+            ("example.com/v1", "Render", &Value::Null, true),
             ("example.com/v1", "Certificate", &json!({"secretName": "a"}), false),
             ("example.com/v1", "ClusterPolicy", &pods, false),
             ("apiextensions.k8s.io/v1", "CustomResourceDefinition", &pods, false),

@@ -6,10 +6,11 @@ use piecework_api::{
     messages::rejection::RejectionReason,
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, discovery::Resources};
-use piecework_explain::{Argument, Blocker, Cause, spelling};
+use piecework_explain::{Argument, Blocker, Cause, spelling, text::quote};
 use piecework_jobs::fields::is_job;
 use serde_json::Value;
 
+use super::providers::find_kind;
 use crate::{
     adapt::versions::find_current_version,
     apply::{apply_one, remove_resource_version},
@@ -110,10 +111,18 @@ fn describe_kind(document: &Document) -> Blocker {
                 .with_remedy("change it, or convert the object with --adapt", [Argument::ADAPT])
         }
         None if may_be_work(&document.object) => {
-            let title = document.title();
+            // The group tells it from a built-in object of the same kind and name.
+            let title = match find_kind(kind).and(version.split_once('/')) {
+                Some((group, _)) => document.title().replacen('/', &format!(".{group}/"), 1),
+                None => document.title(),
+            };
             let message = format!("its work cannot run here: {message}");
             let blocker = Blocker::new(Cause::UnsupportedWork, "kind", message);
-            let help = format!("{}, or leave it out with --skip {title}", blocker.suggest_remedy());
+            let help = format!(
+                "{}, or leave it out with --skip {}",
+                blocker.suggest_remedy(),
+                quote(&title)
+            );
             blocker.with_remedy(help, [Argument::Value("--skip", title)])
         }
         // The work itself cannot be skipped.

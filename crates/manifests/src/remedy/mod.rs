@@ -15,6 +15,7 @@ use crate::{
     data_usage::DataKind,
     document::Document,
     fields::get_namespace,
+    filter::ObjectPattern,
     finding::Finding,
     read::siblings::Sibling,
     variables,
@@ -94,8 +95,10 @@ impl<'a> Advisor<'a> {
                 true
             }
             Argument::Flag("--no-devices") => !adapt::devices::drop_all(documents).is_empty(),
-            Argument::Value("--skip", _) => {
-                documents.extract_if(.., |each| skips(argument, &each.title())).count() > 0
+            Argument::Value("--skip", target) => {
+                target.parse::<ObjectPattern>().is_ok_and(|pattern| {
+                    documents.extract_if(.., |each| pattern.matches(each)).count() > 0
+                })
             }
             Argument::Value("--namespace", name) => {
                 // Supplied objects follow their users.
