@@ -103,3 +103,15 @@ fn the_verdict_counts_what_a_service_might_provide() {
     }
     assert_blocked(&case.invoke("--check --strict"), &["\"made\" not found"]);
 }
+
+#[host_test(Root)]
+fn the_result_of_a_bare_pod_counts() {
+    for code in [0, 1] {
+        let pod = format!(
+            "apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec:\n  restartPolicy: Never
+  containers: [{{name: c, image: busybox, command: [sh, -c, sleep 1; exit {code}]}}]\n"
+        );
+        let output = Case::new(&(pod + &build("Job", "a", [""; 3]))).run("");
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+}

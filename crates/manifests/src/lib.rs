@@ -8,6 +8,7 @@
 
 pub mod adapt;
 pub mod apply;
+mod bare_pods;
 pub mod check;
 mod data_usage;
 pub mod detached;

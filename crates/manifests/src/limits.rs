@@ -48,6 +48,9 @@ pub const SERVICE_GRACE_SECONDS: u64 = 3;
 /// How long `run` waits for a service to be deleted.
 pub const SERVICE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long `run` waits after its last Job for Pods that do work without a Job.
+pub const BARE_POD_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Log lines that `run` shows of a crashed service.
 pub const SERVICE_LOG_LINES: usize = 10;
 

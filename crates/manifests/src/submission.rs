@@ -30,6 +30,7 @@ use serde_json::{Value, json};
 
 use crate::{
     apply::{ApplyOutcome, apply_one, remove_resource_version},
+    bare_pods,
     check::providers::list_job_pods,
     document::Document,
     error::{INTERRUPTED, RunError},
@@ -54,6 +55,8 @@ pub struct Submission<'a> {
     /// The Jobs of the current stage that have been created.
     pub jobs: Vec<CreatedJob>,
     pub services: Services,
+    /// The Pods that do work without a Job.
+    bare_pods: Vec<SelectedObject>,
 }
 
 impl Drop for Submission<'_> {
@@ -87,6 +90,7 @@ impl<'a> Submission<'a> {
             all_jobs: Vec::new(),
             jobs: Vec::new(),
             services: Services::default(),
+            bare_pods: Vec::new(),
         };
         if request.is_ephemeral_server {
             create_namespaces(client, request, documents).await?;
@@ -160,7 +164,7 @@ impl<'a> Submission<'a> {
         let mut interrupt = pin!(interrupt);
         self.jobs.clear();
         for &index in &stage.objects {
-            let applying = self.apply(&documents[index], reporter);
+            let applying = self.apply(&documents[index], documents, reporter);
             finish_creation(applying, interrupt.as_mut()).await?;
         }
         let job_pods = match self.services.list_names().next() {
@@ -182,9 +186,19 @@ impl<'a> Submission<'a> {
         unless_interrupted(setting, interrupt).await
     }
 
+    /// Waits for the Pods that do work without a Job.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of them fails or does not end in time.
+    pub async fn wait_for_bare_pods(&self, reporter: &dyn Reporter) -> Result<(), Failure> {
+        bare_pods::wait(self.client, &self.bare_pods, reporter).await
+    }
+
     async fn apply(
         &mut self,
         document: &Document,
+        documents: &[Document],
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let Self { client, request, .. } = *self;
@@ -211,6 +225,8 @@ impl<'a> Submission<'a> {
         reporter.report(&format!("{} {verb}{remark}", applied.qualified_name()));
         if is_service(&stored) {
             self.services.add(applied, stored, outcome == ApplyOutcome::Created);
+        } else if bare_pods::is_work(&stored, documents) {
+            self.bare_pods.push(applied);
         }
         Ok(())
     }

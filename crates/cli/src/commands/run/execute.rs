@@ -110,6 +110,18 @@ pub async fn submit_and_follow(
         }
         return code;
     }
+    if code == COMPLETE {
+        let result = tokio::select! {
+            biased;
+            result = submission.wait_for_bare_pods(progress) => Some(result),
+            _ = interrupts.next() => None,
+        };
+        code = match result {
+            Some(Ok(())) => COMPLETE,
+            Some(Err(failure)) => report_failure(progress, &failure),
+            None => INTERRUPTED,
+        };
+    }
     tokio::select! {
         biased;
         () = submission.services.remove(&context.client, progress) => code,
