@@ -6,7 +6,7 @@ use piecework_api::{
     status::Status,
 };
 
-use crate::{Argument, Remedy};
+use crate::{Argument, Remedy, text::quote};
 
 /// Something that keeps an object from being created or its Pods from starting.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,14 +153,14 @@ impl Blocker {
             Cause::NeedsConversion => "convert the object with --adapt".into(),
             Cause::Rejected => suggest_correction(&self.message).into(),
             Cause::UnusableVolume { name } => {
-                format!("use a local directory with --volume {name}=DIR")
+                format!("use a local directory with --volume {}=DIR", quote(name))
             }
             Cause::MissingObject { kind, name } => suggest_source(kind, name),
             Cause::MissingKey { kind, .. } => {
                 format!("add the key to the {kind}, or mark the reference as optional")
             }
             Cause::UnboundClaim { claim, .. } => {
-                format!("use a local directory with --adapt or --volume {claim}=DIR")
+                format!("use a local directory with --adapt or --volume {}=DIR", quote(claim))
             }
             Cause::InsufficientResource { resource, .. } => match resource.as_str() {
                 "cpu" | "memory" => "lower the request, or cap it with --adapt".into(),
@@ -206,6 +206,7 @@ fn suggest_correction(message: &str) -> &'static str {
 }
 
 fn suggest_source(kind: &str, name: &str) -> String {
+    let name = quote(name);
     let alternative = match kind {
         "Secret" => format!(", or supply it with --secret {name}=SOURCE"),
         "ConfigMap" => format!(", or supply it with --configmap {name}=SOURCE"),

@@ -27,7 +27,15 @@ pub fn suggest_field(api_version: &str, kind: &str, path: &str) -> Option<String
     if let Some(similar) = find_similar(name, siblings) {
         return Some(similar.to_owned());
     }
-    let detours: [&[&str]; 4] = [&[], &["spec"], &["template", "spec"], &["containers[0]"]];
+    let detours: [&[&str]; 7] = [
+        &[],
+        &["spec"],
+        &["template", "spec"],
+        &["containers[0]"],
+        &["spec", "containers[0]"],
+        &["template", "spec", "containers[0]"],
+        &["spec", "template", "spec", "containers[0]"],
+    ];
     ancestors.iter().enumerate().rev().find_map(|(depth, ancestor)| {
         detours.iter().find_map(|detour| {
             detour.iter().copied().try_fold(*ancestor, descend)?.field(name)?;
@@ -58,6 +66,7 @@ mod tests {
             ("spec.template.spec.containers[1].comand", Some("command")),
             ("spec.template.spec.backoffLimit", Some("spec.backoffLimit")),
             ("spec.restartPolicy", Some("spec.template.spec.restartPolicy")),
+            ("spec.command", Some("spec.template.spec.containers[0].command")),
             ("spec.nonsense", None),
         ] {
             assert_eq!(suggest_field("batch/v1", "Job", path).as_deref(), expected, "{path}");

@@ -24,6 +24,8 @@ pub struct Finding {
 #[derive(Default)]
 pub struct Report {
     entries: Vec<Entry>,
+    /// Arguments that remove warnings. They only join a command that has others.
+    pub optional: Vec<Argument>,
 }
 
 struct Entry {
@@ -126,11 +128,16 @@ impl Report {
             0 => "To continue".to_owned(),
             rest => format!("No option removes {rest} of them. For the others"),
         };
-        let has_input = arguments.iter().any(|each| matches!(each, Argument::Input { .. }));
-        let fill = if has_input { "fill in each <...> and " } else { "" };
+        for extra in &self.optional {
+            if !arguments.iter().any(|each| is_same_argument(each, extra)) {
+                arguments.push(extra.clone());
+            }
+        }
+        let command = format_command(words, &arguments);
+        let fill = if command.contains('<') { "fill in each <...> and " } else { "" };
         let verb =
             if words.iter().any(|word| word == "-") { "pipe the manifest to" } else { "run" };
-        format!("{text}\n{goal}, {fill}{verb}:\n  {}", format_command(words, &arguments))
+        format!("{text}\n{goal}, {fill}{verb}:\n  {command}")
     }
 }
 

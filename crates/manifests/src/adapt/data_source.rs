@@ -38,13 +38,14 @@ pub(super) fn read_source(path: &Path, usage: &DataUsage) -> Result<Entries, Str
     let variables = text.and_then(parse_env_file);
     let sets_needed_key =
         variables.as_ref().is_ok_and(|all| all.keys().any(|key| usage.keys.contains(key)));
-    if !sets_needed_key && usage.keys.contains(&*file_name) {
+    let is_unused_file = usage.namespaces.is_empty() && variables.is_err();
+    if is_unused_file || (!sets_needed_key && usage.keys.contains(&*file_name)) {
         return build_entry(&file_name, bytes);
     }
     if !sets_needed_key && usage.is_mounted && !usage.is_environment {
         match Vec::from_iter(&usage.keys)[..] {
             [key] => return build_entry(key, bytes),
-            _ if path.extension().is_some_and(|extension| extension == "env") => {}
+            _ if file_name.ends_with(".env") => {}
             _ => return build_entry(&file_name, bytes),
         }
     }

@@ -2,10 +2,11 @@
 
 use std::str::FromStr;
 
+use piecework_api::schema::Type;
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
-use crate::{document::Document, filter::ObjectPattern};
+use crate::{document::Document, filter::ObjectPattern, variables::slots::rewrite};
 
 /// An argument of `--set`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,6 +16,8 @@ pub struct FieldOverride {
     field: String,
     /// Null removes the field.
     value: Value,
+    /// The value as it was written.
+    text: String,
 }
 
 impl FromStr for FieldOverride {
@@ -26,7 +29,11 @@ impl FromStr for FieldOverride {
         let (target, value) = text.split_once('=').ok_or(USAGE)?;
         let (objects, field) =
             target.rsplit_once(':').filter(|(_, field)| !field.is_empty()).ok_or(USAGE)?;
+        if matches!(field, "kind" | "apiVersion" | "metadata") {
+            return Err("kind, apiVersion and metadata as a whole cannot be set; edit the file");
+        }
         Ok(Self {
+            text: value.to_owned(),
             objects: objects.parse()?,
             field: field.to_owned(),
             value: serde_json::from_str(value).unwrap_or_else(|_| value.into()),
@@ -49,19 +56,55 @@ pub fn apply<'a>(
         documents.iter().filter(|_| !overrides.is_empty()).map(|each| (**each).clone()),
     );
     let mut changes = Vec::new();
-    for FieldOverride { objects, field, value } in overrides {
+    for FieldOverride { objects, field, value, text } in overrides {
         objects.require_match("--set", &originals)?;
         let fail = |error: &str| Failure::usage(format!("--set {objects}:{field}: {error}"));
         for (document, _) in
             documents.iter_mut().zip(&originals).filter(|(_, original)| objects.matches(original))
         {
-            replace_field(&mut document.object, field, value.clone())
+            let is_text = !value.is_null() && !value.is_string() && expects_text(document, field);
+            let new = if is_text { Value::from(text.as_str()) } else { value.clone() };
+            replace_field(&mut document.object, field, new)
                 .ok_or_else(|| fail("no such field; --dry-run prints the object"))?;
             let verb = if value.is_null() { "removed" } else { "set" };
             changes.push(document.format_message(field, &format!("{verb} {field}")));
         }
     }
     Ok(changes)
+}
+
+/// Guards the CronJobs that Jobs have replaced, where a change would not reach the Pods.
+///
+/// # Errors
+///
+/// Fails if an override is for the template or the namespace of one of them.
+pub fn reject_replaced(cron_jobs: &[Document], overrides: &[FieldOverride]) -> Result<(), Failure> {
+    for FieldOverride { objects, field, .. } in overrides {
+        let is_copied =
+            matches!(field.as_str(), "spec" | "spec.jobTemplate" | "metadata.namespace")
+                || ["spec.jobTemplate.spec", "spec.jobTemplate.metadata"]
+                    .iter()
+                    .any(|start| field.starts_with(*start));
+        if is_copied && let Some(cron_job) = cron_jobs.iter().find(|each| objects.matches(each)) {
+            let (name, inner) = (cron_job.name(), field.trim_start_matches("spec.jobTemplate."));
+            return Err(Failure::usage(format!(
+                "--set {objects}:{field}: this CronJob runs as a Job; use --set job/{name}:{inner}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the schema has a string at `field`, which need not be set.
+fn expects_text(document: &Document, field: &str) -> bool {
+    const MARKER: &str = "\0";
+    let (mut probe, mut is_text) = (document.clone(), false);
+    replace_field(&mut probe.object, field, MARKER.into());
+    rewrite(&probe, &mut |slot| {
+        is_text |= slot.text == MARKER && matches!(slot.expected, Some(Type::String));
+        None
+    });
+    is_text
 }
 
 /// Sets a field, or removes it if `value` is null, and returns its old value. Returns `None` if

@@ -160,6 +160,17 @@ fn overrides_follow_paths_and_reject_those_that_do_not_fit() {
 }
 
 #[test]
+fn overrides_keep_strings_and_refuse_a_replaced_template() {
+    let mut documents =
+        crate::read::parse_for_test("{apiVersion: batch/v1, kind: CronJob, metadata: {name: a}}");
+    overrides::apply(&mut documents, &["cronjob:metadata.labels.v=1.10".parse().unwrap()]).unwrap();
+    assert_eq!(documents[0].object["metadata"]["labels"]["v"], "1.10");
+    let change = "cronjob:spec.jobTemplate.spec.parallelism=2".parse().unwrap();
+    let error = overrides::reject_replaced(&documents, &[change]).unwrap_err().to_string();
+    assert!(error.ends_with("job/a:spec.parallelism"), "{error}");
+}
+
+#[test]
 fn env_file_errors_do_not_reveal_values() {
     for text in ["A=1\nhunter2", "A=1\nA=hunter2", "A=1\nexport B=hunter2"] {
         let error = data_source::parse_env_file(text).unwrap_err();

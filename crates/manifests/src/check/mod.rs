@@ -21,7 +21,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use host::CheckHost;
 use piecework_client::untyped::{ApiClient, Reporter, Silent, discovery::Resources};
-use piecework_explain::{Blocker, text::neutralize};
+use piecework_explain::{Argument, Blocker, text::neutralize};
 use piecework_jobs::submit::inputs;
 
 use crate::{
@@ -29,7 +29,7 @@ use crate::{
     error::{REJECTED, RunError},
     finding::{Finding, Report},
     limits::MAX_ADAPT_ROUNDS,
-    remedy::Advisor,
+    remedy::{Advisor, command::hide_values},
     variables,
     workload::Workload,
 };
@@ -62,6 +62,7 @@ impl Check<'_> {
             self.report_notes(&adapt::convert(&mut workload.cron_jobs));
             self.report_notes(&adapt::convert(&mut workload.documents));
         }
+        adapt::overrides::reject_replaced(&workload.cron_jobs, &self.options.overrides)?;
         let all = workload.documents.iter_mut().chain(&mut workload.cron_jobs);
         self.report_notes(&adapt::overrides::apply(all, &self.options.overrides)?);
         self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);
@@ -201,7 +202,9 @@ impl Check<'_> {
         };
         cron_report.add(cron_jobs, &cron_findings, &[]);
         report.append(cron_report);
-        let message = report.format("nothing was started", words);
+        let literals = variables::find_literals(documents).into_keys();
+        report.optional.extend(literals.map(|name| Argument::input("--var", name, "VALUE")));
+        let message = report.format("nothing was started", &hide_values(words, documents));
         Err(RunError { message, exit_code: REJECTED })
     }
 

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use piecework_client::untyped::Reporter;
-use piecework_explain::{Argument, Blocker, Cause, text::neutralize};
+use piecework_explain::{
+    Argument, Blocker, Cause,
+    text::{neutralize, quote},
+};
 use piecework_jobs::fields::is_job;
 
 use crate::{document::Document, finding::Finding};
@@ -29,7 +32,7 @@ pub fn find(
             || (kind == "Pod" && earlier.object["spec"] != object["spec"])
         {
             let title = document.title();
-            let help = format!("rename one, or leave both out with --skip {title}");
+            let help = format!("rename one, or leave both out with --skip {}", quote(&title));
             let blocker = Blocker::new(Cause::Rejected, "metadata.name", message);
             let blocker = match kind {
                 "Pod" => blocker.with_remedy(help, [Argument::Value("--skip", title)]),

@@ -1,9 +1,9 @@
 //! Searches the files beside a manifest. They are only ever suggested, and never applied.
 
-use std::{cell::OnceCell, collections::BTreeSet, fs, path::Path};
+use std::{cell::OnceCell, collections::BTreeSet, fs, os::unix::fs::MetadataExt, path::Path};
 
 use super::{
-    parse::parse,
+    parse::parse_template,
     reader::{is_data_file, list_directory},
 };
 use crate::{
@@ -28,11 +28,15 @@ impl Sibling {
         let mut seen =
             BTreeSet::from_iter(files.iter().filter_map(|file| file.canonicalize().ok()));
         let directories = BTreeSet::from_iter(files.iter().filter_map(|file| file.parent()));
+        // In a shared directory, somebody else could plant a definition or a link to one.
+        let read_owner = |path: &Path| Some(path.symlink_metadata().ok()?.uid());
+        let owners = BTreeSet::from_iter(files.iter().filter_map(|file| read_owner(file)));
         let paths = (directories.iter())
             .flat_map(|parent| list_directory(&Path::new(".").join(parent)).unwrap_or_default())
             .filter(|path| {
                 is_data_file(path) && path.canonicalize().is_ok_and(|path| seen.insert(path))
             })
+            .filter(|path| read_owner(path).is_some_and(|owner| owners.contains(&owner)))
             .filter(|path| path.metadata().is_ok_and(|file| file.len() <= MAX_SIBLING_BYTES));
         let mut siblings = Vec::from_iter(paths.take(MAX_SIBLING_FILES).filter_map(|path| {
             let text = fs::read_to_string(&path).ok()?;
@@ -52,7 +56,7 @@ impl Sibling {
     /// Returns the objects, or none if the file has errors.
     pub fn documents(&self) -> &[Document] {
         self.documents.get_or_init(|| {
-            let parsed = parse(&self.path, &self.text);
+            let parsed = parse_template(&self.path, &self.text);
             if parsed.errors.is_empty() { parsed.documents } else { Vec::new() }
         })
     }

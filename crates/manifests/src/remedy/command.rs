@@ -3,6 +3,37 @@
 use piecework_explain::{Argument, text::neutralize};
 use piecework_jobs::build::preview::quote;
 
+use crate::{document::Document, fields::list_containers};
+
+const HIDDEN_VALUE: &str = "=<VALUE>";
+
+/// Replaces the values of `--var` and `--set` that may be secret, since reports end up in logs.
+pub fn hide_values(words: &[String], documents: &[Document]) -> Vec<String> {
+    let names = documents.iter().flat_map(|each| {
+        let images = list_containers(&each.object).filter_map(|each| each["image"].as_str());
+        images.chain(each.namespace()).chain([each.name()])
+    });
+    let names = Vec::from_iter(names);
+    let hide = |previous: &str, word: &str| {
+        let (option, argument) = match word.starts_with("--") {
+            true => word.split_once('=')?,
+            false => (previous, word),
+        };
+        let (target, value) = argument.split_once('=')?;
+        let is_public = matches!(value, "null" | "true" | "false")
+            || value.parse::<u8>().is_ok()
+            || (option == "--set" && target.ends_with("Policy"))
+            || names.iter().any(|name| name.contains(value));
+        (matches!(option, "--var" | "--set") && !is_public)
+            .then(|| format!("{}{HIDDEN_VALUE}", &word[..word.len() - value.len() - 1]))
+    };
+    let previous = std::iter::once("").chain(words.iter().map(String::as_str));
+    previous
+        .zip(words)
+        .map(|(previous, word)| hide(previous, word).unwrap_or_else(|| word.clone()))
+        .collect()
+}
+
 /// Formats a command for a POSIX shell. `words` follow the program's name.
 ///
 /// Placeholders such as `<DIR>` are not quoted, so that a shell refuses an incomplete command.
@@ -23,9 +54,10 @@ pub fn format_command(words: &[String], arguments: &[Argument]) -> String {
             format!("{option} {}=<{placeholder}>", quote(name))
         }
     });
-    let mut line = Vec::from_iter(words.iter().map(|word| match may_hold_credentials(word) {
-        true => "<URL>".to_owned(),
-        false => quote(word),
+    let mut line = Vec::from_iter(words.iter().map(|word| match word.strip_suffix(HIDDEN_VALUE) {
+        _ if may_hold_credentials(word) => "<URL>".to_owned(),
+        Some(name) => quote(name) + HIDDEN_VALUE,
+        None => quote(word),
     }));
     line.splice(end..end, added);
     neutralize(&format!("piecework {}", line.join(" ")))
@@ -38,6 +70,15 @@ fn may_hold_credentials(word: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hides_values_that_may_be_secret() {
+        let words = ["--var", "A=x=y", "--set=secret:b=x", "--var", "N=2"].map(String::from);
+        assert_eq!(
+            format_command(&hide_values(&words, &[]), &[]),
+            "piecework --var A=<VALUE> --set=secret:b=<VALUE> --var N=2"
+        );
+    }
 
     #[test]
     fn quotes_everything_but_placeholders_and_hides_credentials() {

@@ -1,6 +1,6 @@
 //! Suggests the form of `--secret` or `--configmap` that fits how the object is used.
 
-use piecework_explain::{Argument, Blocker, Cause, Remedy};
+use piecework_explain::{Argument, Blocker, Cause, Remedy, text::quote};
 use piecework_images::ImageProblem;
 
 use crate::{
@@ -21,7 +21,8 @@ pub fn suggest_source(documents: &[Document], kind: DataKind, name: &str) -> Rem
         }
         _ => ("DIR", "one file per key"),
     };
-    let mut help = format!("supply it with {} {name}={placeholder} ({form})", kind.option());
+    let mut help =
+        format!("supply it with {} {}={placeholder} ({form})", kind.option(), quote(name));
     for (label, values) in [
         ("needed keys:", &usage.required_keys),
         ("optional keys:", &(&usage.keys - &usage.required_keys)),
@@ -54,7 +55,8 @@ pub fn suggest_keys(
         }
     }
     let option = kind.option();
-    let options = Vec::from_iter(targets.iter().map(|target| format!("{option} {target}=FILE")));
+    let options =
+        Vec::from_iter(targets.iter().map(|target| format!("{option} {}=FILE", quote(target))));
     let arguments =
         Vec::from_iter(targets.iter().map(|each| Argument::input(option, each, "FILE")));
     let help = format!("add what is missing with {}", options.join(" "));
@@ -70,7 +72,7 @@ pub fn suggest_pull_secret(document: &Document, blocker: Blocker) -> Blocker {
         return blocker;
     };
     let usual = blocker.suggest_remedy();
-    let help = format!("pass a Docker config.json with --secret {name}=FILE, or {usual}");
+    let help = format!("pass a Docker config.json with --secret {}=FILE, or {usual}", quote(name));
     blocker.with_remedy(help, [])
 }
 

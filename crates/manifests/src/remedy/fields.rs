@@ -18,6 +18,7 @@ pub fn suggest(document: &Document, pattern: &str, blocker: &Blocker) -> Option<
     }
     let read = |field: &str| replace_field(&mut document.object.clone(), field, true.into());
     let old = read(field)?;
+    let is_scalar = !matches!(old, Value::Object(_) | Value::Array(_));
     let target = |field: &str| format!("{pattern}:{field}");
     let set =
         |field: &str, value: &str| Argument::Value("--set", format!("{}={value}", target(field)));
@@ -30,15 +31,21 @@ pub fn suggest(document: &Document, pattern: &str, blocker: &Blocker) -> Option<
                 _ => name.clone(),
             };
             let value = old.to_string();
-            if old.is_null() || !read(&intended)?.is_null() {
+            let is_ambiguous = !field.contains("containers[0]")
+                && intended
+                    .split_once("containers[0]")
+                    .is_some_and(|(pod, _)| read(&format!("{pod}containers[1]")).is_some());
+            if old.is_null() {
                 vec![set(field, "null")]
-            } else if value.len() <= MAX_VALUE_BYTES {
+            } else if value.len() <= MAX_VALUE_BYTES && !is_ambiguous && read(&intended)?.is_null()
+            {
                 vec![set(field, "null"), set(&intended, &value)]
             } else {
                 return None;
             }
         }
-        (Cause::Misspelled { .. }, _) => vec![set(field, "null")],
+        // A list or an object may hold the command, without which the Job would still succeed.
+        (Cause::Misspelled { .. }, _) if is_scalar => vec![set(field, "null")],
         // Removing an item would shift the paths of the other suggestions.
         (Cause::Rejected, Some(RejectionReason::Unimplemented)) if !field.ends_with(']') => {
             vec![set(field, "null")]
@@ -54,7 +61,7 @@ pub fn suggest(document: &Document, pattern: &str, blocker: &Blocker) -> Option<
         {
             vec![set(field, "Never")]
         }
-        (Cause::Rejected, _) if !matches!(old, Value::Object(_) | Value::Array(_)) => ask("VALUE"),
+        (Cause::Rejected, _) if is_scalar => ask("VALUE"),
         _ => return None,
     };
     Some(Remedy { help, arguments })

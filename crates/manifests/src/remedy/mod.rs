@@ -7,7 +7,7 @@ mod fields;
 use std::{cell::OnceCell, path::Path, slice};
 
 use piecework_api::messages::rejection::RejectionReason;
-use piecework_explain::{Argument, Blocker, Cause, Remedy};
+use piecework_explain::{Argument, Blocker, Cause, Remedy, text::quote};
 
 use crate::{
     adapt::{self, overrides, volumes},
@@ -18,6 +18,7 @@ use crate::{
     filter::ObjectPattern,
     finding::Finding,
     read::siblings::Sibling,
+    services::is_service,
     variables,
 };
 
@@ -57,6 +58,12 @@ impl<'a> Advisor<'a> {
                 }
                 remedy = Some(file);
             }
+            if let Some(remedy) = &mut remedy
+                && is_service(&documents[finding.document].object)
+                && !remedy.arguments.contains(&Argument::ADAPT)
+            {
+                remedy.help += "; or run one Job and only what it needs with --only job/NAME";
+            }
             finding.blocker.remedy = remedy.map(Box::new);
         }
     }
@@ -68,6 +75,7 @@ impl<'a> Advisor<'a> {
         findings: &[Finding],
         words: &[String],
     ) -> Vec<String> {
+        let words = &command::hide_values(words, documents);
         let describe = |finding: &Finding| {
             let Remedy { help, arguments } = self.suggest_file(documents, finding)?;
             let Blocker { field, message, .. } = &finding.blocker;
@@ -142,7 +150,7 @@ impl<'a> Advisor<'a> {
             return Some(Remedy { help: format!("{help} (or {other})"), arguments });
         }
         let skip = |title: String, effect: &str| Remedy {
-            help: format!("{help}, or {effect} with --skip {title}"),
+            help: format!("{help}, or {effect} with --skip {}", quote(&title)),
             arguments: vec![Argument::Value("--skip", title)],
         };
         let remedy = match &blocker.cause {
@@ -157,14 +165,15 @@ impl<'a> Advisor<'a> {
                     true => ("file", "FILE"),
                     false => ("directory", "DIR"),
                 };
-                let help = format!("use a local {what} with --volume {name}={placeholder}");
+                let help =
+                    format!("use a local {what} with --volume {}={placeholder}", quote(name));
                 let argument = Argument::input("--volume", name, placeholder);
                 self.try_argument(&mut documents.to_vec(), &argument)
                     .then(|| Remedy { help, arguments: vec![argument] })
             }
             Cause::Quota => Some(skip("resourcequota".into(), "lift all quotas")),
             Cause::UnsupportedKind => Some(Remedy {
-                help: format!("run without its effect with --skip {}", document.title()),
+                help: format!("run without its effect with --skip {}", quote(&document.title())),
                 ..skip(document.title(), "")
             }),
             _ if RejectionReason::parse(&blocker.message) == Some(RejectionReason::PodSecurity) => {
@@ -238,7 +247,10 @@ impl<'a> Advisor<'a> {
                 arguments.extend(moves.then(|| Argument::Value("--namespace", home.to_owned())));
                 let work = objects.iter().filter(|each| is_work(each));
                 arguments.extend(work.map(|each| Argument::Value("--skip", each.title())));
-                format!("add {path}, which defines it")
+                let services = objects.iter().filter(|each| is_service(&each.object));
+                let started =
+                    String::from_iter(services.map(|each| format!(" and starts {}", each.title())));
+                format!("add {}, which defines it{started}", quote(path))
             };
             Some(Remedy { help, arguments })
         };

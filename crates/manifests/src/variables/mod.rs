@@ -2,7 +2,7 @@
 //!
 //! Values go into parsed objects, so they cannot change anything outside their own field.
 
-mod slots;
+pub(crate) mod slots;
 pub mod syntax;
 #[cfg(test)]
 mod tests;
@@ -119,6 +119,11 @@ fn find_syntaxes(documents: &[Document], name: &str) -> Result<Vec<Syntax>, Fail
 
 /// Warns about each variable in an `env` value, which is valid but seldom meant literally.
 pub fn warn_about_literals(documents: &[Document]) -> Vec<String> {
+    find_literals(documents).into_values().collect()
+}
+
+/// Returns those warnings by the name of the variable.
+pub fn find_literals(documents: &[Document]) -> BTreeMap<String, String> {
     let mut warnings = BTreeMap::new();
     for document in documents {
         for_each_placeholder(document, |slot, found| {
@@ -138,7 +143,7 @@ pub fn warn_about_literals(documents: &[Document]) -> Vec<String> {
             }
         });
     }
-    warnings.into_values().flatten().collect()
+    warnings.into_iter().filter_map(|(name, warning)| Some((name, warning?))).collect()
 }
 
 /// Returns a copy with a plausible value for each unfilled variable, so that one check also finds
