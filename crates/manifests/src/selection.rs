@@ -54,6 +54,8 @@ pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Sel
         .any(|(_, order)| order.is_hook || order.has_weight || !order.rules.is_empty());
     let mut cron_jobs = Vec::new();
     for (document, order) in &mut selected {
+        let policy = document.object["spec"]["restartPolicy"].as_str();
+        let can_end = matches!(policy, Some("Never" | "OnFailure"));
         let (mut job, note) = match (document.object["apiVersion"].as_str(), document.kind()) {
             _ if is_built_in(&document.object, "CronJob") && !keeps_schedules => {
                 // The Job reports the variables that matter.
@@ -63,7 +65,7 @@ pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Sel
             (Some("v1"), "Pod") if order.is_hook => {
                 (convert_pod(document), "running this hook as a Job")
             }
-            (Some("v1"), "Pod") if job_names.is_empty() && filter.names(document) => {
+            (Some("v1"), "Pod") if filter.names(document) && (can_end || job_names.is_empty()) => {
                 (convert_pod(document), "running this Pod as a Job")
             }
             _ => continue,

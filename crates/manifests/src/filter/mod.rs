@@ -61,7 +61,9 @@ impl ObjectPattern {
         if documents.iter().any(|document| self.matches(document)) {
             return Ok(());
         }
-        let similar = documents.iter().filter(|d| self.matches_kind(d) || d.name() == self.kind);
+        // Reports call a CronJob or hook Pod by the Job that it becomes.
+        let name = self.name.as_deref().unwrap_or(&self.kind);
+        let similar = documents.iter().filter(|d| self.matches_kind(d) || d.name() == name);
         let mut choices = BTreeSet::from_iter(similar.map(Document::title));
         if choices.is_empty() {
             choices.extend(documents.iter().map(|document| document.kind().to_lowercase()));
@@ -103,7 +105,8 @@ impl ObjectFilter {
     ///
     /// # Errors
     ///
-    /// Fails if a pattern matches nothing, or if an ordering annotation is invalid.
+    /// Fails if a pattern matches nothing, a needed Service would have no Pods, or an ordering
+    /// annotation is invalid.
     pub(crate) fn apply(&self, documents: &mut Vec<Document>) -> Result<Vec<String>, Failure> {
         self.skip.iter().try_for_each(|pattern| pattern.require_match("--skip", documents))?;
         self.only.iter().try_for_each(|pattern| pattern.require_match("--only", documents))?;
@@ -124,6 +127,17 @@ impl ObjectFilter {
                 && (orders[index].skip_reason.is_none() || self.names(&documents[index]))
         });
         let needed = needs::collect(documents, &orders, roots.collect());
+        for service in needed.iter().map(|&index| &documents[index]) {
+            // Its clients might retry forever.
+            if !needed.iter().any(|&index| needs::selects(service, &documents[index]))
+                && let Some(backend) = documents.iter().find(|each| needs::selects(service, each))
+            {
+                let (backend, own) = (backend.title(), service.title());
+                let message =
+                    format!("its Pods are not selected; add --only {backend} or --skip {own}");
+                return Err(Failure::usage(neutralize(&service.format_message("", &message))));
+            }
+        }
         let (mut added, mut omitted) = (Vec::new(), Vec::new());
         for (index, document) in std::mem::take(documents).into_iter().enumerate() {
             if needed.contains(&index) {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::extensions::JobExtensions;
+use piecework_api::{extensions::JobExtensions, strategy::JOB_NAME_LABELS};
 use piecework_jobs::batch;
 use serde_json::{Value, json};
 
@@ -46,6 +46,24 @@ pub fn collect(
         }
     }
     needed
+}
+
+/// Returns whether `service` is a Service for the Pods of `other`.
+pub fn selects(service: &Document, other: &Document) -> bool {
+    let pod = match other.kind() {
+        "Pod" => &other.object,
+        _ => &other.object["spec"]["template"],
+    };
+    let has_label = |(key, value): (&String, &Value)| {
+        pod["metadata"]["labels"][key] == *value
+            || other.kind() == "Job"
+                && JOB_NAME_LABELS.contains(&key.as_str())
+                && value == other.name()
+    };
+    let selector = service.object["spec"]["selector"].as_object();
+    service.kind() == "Service"
+        && service.namespace().zip(other.namespace()).is_none_or(|(a, b)| a == b)
+        && selector.is_some_and(|labels| !labels.is_empty() && labels.iter().all(has_label))
 }
 
 /// The names that occur in one object.
@@ -109,12 +127,6 @@ impl<'a> Mentions<'a> {
         let (user, name, spec) = (self.user, other.name(), &other.object["spec"]);
         let is_near = user.namespace().zip(other.namespace()).is_none_or(|(a, b)| a == b);
         let is_named = is_near && self.words.contains(name);
-        let selects = |labels: &Value| {
-            let selector = user.object["spec"]["selector"].as_object().filter(|s| !s.is_empty());
-            user.kind() == "Service"
-                && is_near
-                && selector.is_some_and(|all| all.iter().all(|(key, value)| labels[key] == *value))
-        };
         let has_claims = user.kind() == "PersistentVolumeClaim"
             || user.object["spec"]["volumeClaimTemplates"].is_array();
         match other.kind() {
@@ -138,12 +150,12 @@ impl<'a> Mentions<'a> {
                 user.kind() == "Service" && service == user.name()
             }
             "Deployment" | "StatefulSet" | "ReplicaSet" | "ReplicationController" | "DaemonSet" => {
-                selects(&spec["template"]["metadata"]["labels"])
+                selects(user, other)
             }
             "Pod" => {
                 spec["restartPolicy"].as_str().is_none_or(|policy| policy == "Always")
                     && other.object["metadata"]["ownerReferences"].is_null()
-                    && selects(&other.object["metadata"]["labels"])
+                    && selects(user, other)
             }
             "Job" => is_near && self.jobs.iter().any(|job| job == name),
             // Selecting a Job must not lift the restrictions on it.

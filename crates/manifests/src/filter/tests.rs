@@ -2,10 +2,12 @@ use super::*;
 use crate::read::parse_for_test;
 
 /// The kind, metadata and other fields of each object.
-const APPLICATION: [(&str, &str, &str); 13] = [
+const APPLICATION: [(&str, &str, &str); 15] = [
     ("Job", "name: migrate", "spec: {serviceAccountName: admin, secretRef: {name: web}}"),
     ("Job", "name: report, annotations: {piecework.dev/after-success: load}", ""),
     ("Job", "name: load", ""),
+    ("Service", "name: loader", "spec: {selector: {job-name: load}}"),
+    ("Pod", "name: client", "spec: {args: [loader]}"),
     ("Job", "name: wipe, annotations: {helm.sh/hook: pre-delete}", ""),
     // `db:5432`
     ("Secret", "name: web", "data: {address: ZGI6NTQzMg==}"),
@@ -44,6 +46,14 @@ fn a_deletion_hook_is_selected_only_by_name() {
 
 #[test]
 fn a_pattern_that_matches_nothing_lists_the_choices() {
-    assert!(choose("", "svc/typo").unwrap_err().ends_with("service/db, service/web"));
+    assert!(
+        choose("", "svc/typo").unwrap_err().ends_with("service/db, service/loader, service/web")
+    );
     assert!(choose("migrate", "").unwrap_err().ends_with(": job/migrate"));
+}
+
+#[test]
+fn the_job_behind_a_needed_service_must_be_selected() {
+    assert!(choose("pod/client", "").unwrap_err().contains("add --only job/load "));
+    assert_eq!(choose("pod/client job/load", "").unwrap(), "load loader client deny");
 }
