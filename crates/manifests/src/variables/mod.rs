@@ -58,16 +58,28 @@ pub fn fill(
         }
     }
     let mut notes = Vec::new();
-    for document in documents.iter_mut().filter(|_| !values.is_empty()) {
+    if values.is_empty() {
+        return Ok(notes);
+    }
+    let all_names = Vec::from_iter(documents.iter().flat_map(list_env_names));
+    for document in documents {
+        let own_names = list_env_names(document);
+        let env_names = if document.kind() == "ConfigMap" { &all_names } else { &own_names };
         let mut filled = BTreeSet::new();
         document.object = rewrite(document, &mut |slot| {
             let text = replace(slot.text, |found| {
                 let (value, syntaxes) = variables.get(found.name)?;
-                (syntaxes.contains(&found.syntax) && can_fill(slot, found)).then(|| {
-                    filled.insert(format!("{} in {}", found.name, name_field(slot.path)));
-                    let default = found.find_default().filter(|_| value.is_empty());
-                    default.unwrap_or(value.as_str()).to_owned()
-                })
+                if env_names.iter().any(|name| name == found.name) && reads_env(slot, found) {
+                    return None;
+                }
+                let is_distinct = matches!(found.syntax, Syntax::Delimited(start) if start != "{");
+                ((is_distinct || syntaxes.contains(&found.syntax)) && can_fill(slot, found)).then(
+                    || {
+                        filled.insert(format!("{} in {}", found.name, name_field(slot.path)));
+                        let default = found.find_default().filter(|_| value.is_empty());
+                        default.unwrap_or(value.as_str()).to_owned()
+                    },
+                )
             });
             (text != slot.text).then(|| slot.convert(&text))
         });
@@ -77,6 +89,30 @@ pub fn fill(
         }
     }
     Ok(notes)
+}
+
+fn list_env_names(document: &Document) -> Vec<String> {
+    let mut names = Vec::new();
+    rewrite(document, &mut |slot| {
+        names.extend(slot.is_env("name").then(|| slot.text.to_owned()));
+        None
+    });
+    names
+}
+
+/// Returns whether `found` would read an environment variable of its name when the Pod runs.
+fn reads_env(slot: &Slot, found: &Placeholder) -> bool {
+    let is_code = slot.text.contains([' ', '\n', '(', '[']) && !slot.is_env("value");
+    let is_script = matches!(name_field(slot.path), "command" | "args")
+        || slot.path.ends_with(".sh]")
+        || slot.text.starts_with("#!");
+    !slot.requires(found)
+        && is_code
+        && match found.syntax {
+            Syntax::Bare => true,
+            Syntax::Shell | Syntax::Parentheses => is_script,
+            Syntax::Delimited(_) => false,
+        }
 }
 
 /// Returns the last field of a path, without an index or key.
@@ -131,11 +167,9 @@ pub fn find_literals(documents: &[Document]) -> BTreeMap<String, String> {
                 Syntax::Bare | Syntax::Parentheses | Syntax::Delimited("{") => false,
                 _ => found.text == slot.text || found.text.starts_with("${"),
             };
-            // A value from `--var` may look like a placeholder, and may be secret.
-            let is_written = || document.origin.text().is_some_and(|all| all.contains(found.name));
             if slot.requires(found) {
                 warnings.insert(found.name.to_owned(), None);
-            } else if is_likely && slot.is_env("value") && is_written() {
+            } else if is_likely && slot.is_env("value") && slot.is_written(found) {
                 let (text, name) = (found.text, quote(found.name));
                 let note = format!("{text} is passed on as it is; fill it with --var {name}=VALUE");
                 let note = format!("Warning: {}", document.format_message(slot.path, &note));

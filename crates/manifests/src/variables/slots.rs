@@ -16,6 +16,7 @@ pub struct Slot<'a> {
     pub is_key: bool,
     /// Set if the file is not valid YAML with this text.
     is_unquoted: bool,
+    document: &'a Document,
 }
 
 impl Slot<'_> {
@@ -48,16 +49,36 @@ impl Slot<'_> {
         }
     }
 
+    /// Tells a placeholder of the file from part of a value of `--var`, which may be secret.
+    pub fn is_written(&self, found: &Placeholder) -> bool {
+        let text = syntax::mask(found.text).unwrap_or_else(|| found.text.to_owned());
+        self.document
+            .origin
+            .text()
+            .is_some_and(|all| all.contains(&text) || all.contains(found.text))
+    }
+
     /// Returns whether `found` cannot be meant literally.
     pub fn requires(&self, found: &Placeholder) -> bool {
-        match (found.syntax, self.expected) {
+        let is_invalid = match (found.syntax, self.expected) {
             (_, None) => false,
             (Syntax::Delimited("__"), _) if self.is_key => false,
             (Syntax::Bare, Some(Type::String)) => match self.field() {
-                // A tag can have capitals.
-                "image" => !self.text[..found.start].contains(':'),
+                // A tag and a host name can have capitals.
+                "image" => {
+                    let host = self.text.split_once('/').unwrap_or_default().0;
+                    if found.start < host.len() && host.contains(['.', ':']) {
+                        found.name.contains('_')
+                    } else {
+                        !self.text[..found.start]
+                            .rsplit('/')
+                            .next()
+                            .unwrap_or_default()
+                            .contains(':')
+                    }
+                }
                 "namespace" | "claimName" | "secretName" | "serviceAccountName" => true,
-                _ => self.path == "metadata.name" && found.name.contains('_'),
+                _ => self.path == "metadata.name" && !self.document.kind().contains("Role"),
             },
             (Syntax::Bare, Some(Type::Bytes)) => found.name.contains('_'),
             (Syntax::Bare, Some(kind)) => {
@@ -65,7 +86,8 @@ impl Slot<'_> {
             }
             (Syntax::Delimited(_), _) if self.is_unquoted => true,
             _ => self.is_restricted(),
-        }
+        };
+        is_invalid && self.is_written(found)
     }
 
     /// Converts `text` to the expected type. Otherwise it stays a string, for the server to reject.
@@ -88,13 +110,14 @@ pub fn rewrite(document: &Document, edit: &mut dyn FnMut(&Slot) -> Option<Value>
     let Some(source) = document.origin.text() else { return object.clone() };
     let current = find_current_version(object);
     let version = current.as_deref().or(object["apiVersion"].as_str()).unwrap_or_default();
-    let mut visitor = Visitor { edit, unquoted: syntax::list_unquoted(source) };
+    let mut visitor = Visitor { edit, document, unquoted: syntax::list_unquoted(source) };
     visitor.visit_fields(object, "", schema::by_kind(version, document.kind()))
 }
 
 struct Visitor<'a> {
     edit: &'a mut dyn FnMut(&Slot) -> Option<Value>,
     unquoted: Vec<String>,
+    document: &'a Document,
 }
 
 impl Visitor<'_> {
@@ -113,6 +136,7 @@ impl Visitor<'_> {
 
     fn visit(&mut self, value: &Value, path: &str, expected: Option<&'static Type>) -> Value {
         static KEY: Type = Type::String;
+        let document = self.document;
         let (element, definition) = match expected {
             Some(Type::List(element) | Type::Map(element)) => (Some(&**element), None),
             Some(Type::Object(id)) => (None, Some(id.get())),
@@ -121,7 +145,7 @@ impl Visitor<'_> {
         match value {
             Value::String(text) => {
                 let is_unquoted = self.unquoted.contains(text);
-                let slot = Slot { path, text, expected, is_key: false, is_unquoted };
+                let slot = Slot { path, text, expected, is_key: false, is_unquoted, document };
                 (self.edit)(&slot).unwrap_or_else(|| value.clone())
             }
             Value::Array(items) => (items.iter().enumerate())
@@ -130,7 +154,8 @@ impl Visitor<'_> {
             Value::Object(map) if element.is_some() => {
                 let entries = map.iter().map(|(text, item)| {
                     let (path, expected) = (&format!("{path}[{text}]"), Some(&KEY));
-                    let slot = Slot { path, text, expected, is_key: true, is_unquoted: false };
+                    let slot =
+                        Slot { path, text, expected, is_key: true, is_unquoted: false, document };
                     let key = match (self.edit)(&slot) {
                         Some(Value::String(key)) => key,
                         _ => text.clone(),

@@ -60,3 +60,21 @@ fn a_variable_that_breaks_the_yaml_blocks_in_any_field() {
 fn an_unknown_name_is_an_error() {
     assert!(fill(&mut parse_pod("image: $TAG"), &[("TGA".into(), "1".into())]).is_err());
 }
+
+#[test]
+fn a_script_keeps_reading_its_environment() {
+    for (text, script) in [("${VAR}", "echo $VAR"), ("VAR", "printenv VAR")] {
+        let env = format!("env: [{{name: VAR, value: {text}}}]");
+        let filled = fill_container(&format!("image: {text}\n{env}\nargs: [{script}, <VAR>]"), "x");
+        assert_eq!(filled["env"], json!([{"name": "VAR", "value": "x"}]));
+        assert_eq!(filled["args"], json!([script, "x"]));
+    }
+}
+
+#[test]
+fn a_value_is_not_searched_for_variables() {
+    let (mut documents, mut findings) = (parse_pod("image: $VAR"), Vec::new());
+    fill(&mut documents, &[("VAR".into(), "a$hunter2".into())]).unwrap();
+    explain(&documents, &mut findings);
+    assert!(findings.is_empty(), "{findings:?}");
+}
