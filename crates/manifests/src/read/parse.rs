@@ -145,9 +145,17 @@ fn split_documents(text: &str) -> Vec<(usize, String)> {
 
 impl ParsedFile {
     fn add(&mut self, mut object: Value, origin: Origin) {
-        let is_list = object["kind"].as_str().is_some_and(|kind| kind.ends_with("List"));
-        if is_list && let Some(Value::Array(items)) = object.get_mut("items") {
-            for (index, item) in items.drain(..).enumerate() {
+        let item_kind = object["kind"].as_str().and_then(|kind| kind.strip_suffix("List"));
+        let version = object["apiVersion"].clone();
+        if let Some(kind) = item_kind.map(str::to_owned)
+            && let Some(Value::Array(items)) = object.get_mut("items")
+        {
+            for (index, mut item) in items.drain(..).enumerate() {
+                // A server omits both from the items of a typed list.
+                if item.is_object() && item["kind"].is_null() && item["apiVersion"].is_null() {
+                    item["kind"] = kind.as_str().into();
+                    item["apiVersion"] = version.clone();
+                }
                 self.add(item, origin.clone().map_field("", &format!("items[{index}]")));
             }
         } else if !object.is_null() {
@@ -213,6 +221,11 @@ mod tests {
             (
                 "list",
                 r#"{"apiVersion":"v1","kind":"List","items":[{"apiVersion":"v1","kind":"Pod","metadata":{"name":"x"}}]}"#.into(),
+                vec!["x"],
+            ),
+            (
+                "typed list",
+                "{apiVersion: v1, kind: PodList, items: [{metadata: {name: x}}]}".into(),
                 vec!["x"],
             ),
             ("generateName", job.replace("name: a", "generateName: a-"), vec!["a-"]),
