@@ -64,7 +64,8 @@ pub fn explain(documents: &[Document], findings: &mut [Finding]) {
             _ => {
                 // Such as a request without a limit.
                 let invalid = blocker.field.split_once(".resources.").map(|(_, rest)| rest);
-                invalid.is_some_and(|rest| is_device(rest) || rest == "limits")
+                let has_devices = || !drop_all(&mut vec![documents[*document].clone()]).is_empty();
+                invalid.is_some_and(|rest| is_device(rest) || rest == "limits" && has_devices())
                     || CLAIM_KINDS.contains(&documents[*document].kind())
                     || blocker.field.contains(".resourceClaims")
                     || blocker.field.contains(".resources.claims")
