@@ -36,6 +36,8 @@ pub enum Cause {
     },
     /// The object has a removed API version, or fields that another cluster generated.
     NeedsConversion,
+    /// An earlier Job of the run has the same name.
+    RepeatedJobName,
     /// The API rejects the field, or the Pods made from the template.
     Rejected,
     /// The source of a volume cannot be mounted here.
@@ -150,6 +152,7 @@ impl Blocker {
             Cause::Misspelled { suggestion: Some(name) } => format!("did you mean {name:?}?"),
             Cause::UnsupportedWork => "rewrite it as a batch/v1 Job".into(),
             Cause::Misspelled { suggestion: None } => "check its indentation, or remove it".into(),
+            Cause::RepeatedJobName => "pass only one of them, or rename it with --adapt".into(),
             Cause::NeedsConversion => "convert the object with --adapt".into(),
             Cause::Rejected => suggest_correction(&self.message).into(),
             Cause::UnusableVolume { name } => {

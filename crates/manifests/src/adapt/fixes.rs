@@ -42,6 +42,12 @@ pub fn adapt(documents: &mut Vec<Document>, findings: &[Finding], namespace: &st
         let object = &mut documents[*index].object;
         let change = if can_skip(object, &blocker.cause) {
             skipped.insert(*index).then(|| "skipped, because it is not supported".to_owned())
+        } else if blocker.cause == Cause::RepeatedJobName {
+            if documents[..*index].iter().any(|other| other.object == documents[*index].object) {
+                skipped.insert(*index).then(|| "skipped, because it is an exact copy".to_owned())
+            } else {
+                rename(documents, *index)
+            }
         } else if let Cause::MissingObject { kind, name } = &blocker.cause {
             build_substitute(object, kind, name, namespace).and_then(|(substitute, detail)| {
                 add_object(documents, substitute).then(|| format!("created {kind} {name} {detail}"))
@@ -58,6 +64,14 @@ pub fn adapt(documents: &mut Vec<Document>, findings: &[Finding], namespace: &st
         documents.remove(index);
     }
     changes
+}
+
+fn rename(documents: &mut [Document], index: usize) -> Option<String> {
+    let old = documents[index].name().to_owned();
+    let mut names = (2..=documents.len() + 1).map(|number| format!("{old}-{number}"));
+    let new = names.find(|name| documents.iter().all(|other| other.name() != name))?;
+    documents[index].object["metadata"]["name"] = new.into();
+    Some(format!("renamed, because another Job is named {old}"))
 }
 
 fn can_skip(object: &Value, cause: &Cause) -> bool {

@@ -177,3 +177,12 @@ fn env_file_errors_do_not_reveal_values() {
         assert!(error.starts_with("line 2: ") && !error.contains("hunter2"), "{error}");
     }
 }
+
+#[test]
+fn a_repeated_job_is_renamed_unless_it_is_a_copy() {
+    let mut documents = wrap([1, 2, 1].map(|n| build_job("a", json!({"priority": n}))));
+    let blocker = Blocker::new(Cause::RepeatedJobName, "", "");
+    let findings = [1, 2].map(|document| Finding { document, blocker: blocker.clone() });
+    adapt(&mut documents, &findings, "default");
+    assert_eq!(Vec::from_iter(documents.iter().map(Document::name)), ["a", "a-2"]);
+}

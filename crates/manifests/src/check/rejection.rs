@@ -56,7 +56,7 @@ impl Creator<'_> {
             Err(failure) if is_dry_run && matches!(failure.code(), 403 | 404 | 409) => {}
             Err(failure) if failure.code() == 409 && is_job(&document.object) => {
                 let message = "another Job of this run has the same name";
-                blockers.push(Blocker::new(Cause::Rejected, "metadata.name", message));
+                blockers.push(Blocker::new(Cause::RepeatedJobName, "metadata.name", message));
             }
             Err(failure) => {
                 let mut others = describe_rejection(&document.object, &failure);
