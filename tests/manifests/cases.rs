@@ -90,7 +90,7 @@ fn check_blocked_case(name: &str, blockers: &[&str], remedies: &[&str]) {
 blocked_cases! {
     csi_persistent_volume: ["--volume data=DIR"], ["--adapt", "--volume data=local"];
     csi_volume: ["--volume data=DIR"], ["--adapt", "--volume data=local"];
-    device_claim: ["device", "resourceClaims", "resources.claims"], ["--no-devices"];
+    device_claim: ["resourceclaimtemplate/card", "m.yaml:20: job/device-claim"], ["--no-devices"];
     exported_job: ["job/report-1: it was exported", "service/db: it was exported"], ["--adapt"];
     gpu: ["1 nvidia.com/gpu"], ["--no-devices"];
     missing_claim: ["\"data\" not found"], ["--adapt", "--volume data=local"];

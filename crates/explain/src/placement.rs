@@ -48,6 +48,10 @@ impl Placement<'_> {
             let message = format!("there is no node {name}; this machine is {host}");
             blockers.push(Blocker::new(Cause::Placement, "spec.nodeName", message));
         }
+        if let Some(field) = filter::find_unsupported_field(self.pod) {
+            let message = "piecework does not allocate devices by claims".to_owned();
+            blockers.push(Blocker::new(Cause::Rejected, field, message));
+        }
         blockers.extend(self.check_constraints(spec));
         blockers.extend(self.check_capacity());
         blockers

@@ -41,7 +41,7 @@ fn kubelet_messages_round_trip() {
 fn rejections_are_classified() {
     use RejectionReason::*;
     let job = kinds::by_kind("batch/v1", "Job").unwrap();
-    let unimplemented = supported::check_pod_spec(&json!({"resourceClaims": [{"name": "a"}]}));
+    let unimplemented = supported::check_pod_spec(&json!({"os": {"name": "windows"}}));
     for (message, reason) in [
         (Status::already_exists(job, "a").message, Some(AlreadyExists)),
         (unimplemented[0].to_string(), Some(Unimplemented)),

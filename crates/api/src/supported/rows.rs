@@ -114,7 +114,6 @@ pub const POD: &[Restriction] = &[
         ResourceNotIn(&["cpu", "memory", "ephemeral-storage", "hugepages-*"]),
         "does not support this resource",
     ),
-    row("containers[].resources.claims", Set, "does not allocate devices by claims"),
     row("containers[].volumeMounts[].bindMountOptions", Present, "does not support mount options"),
     row(
         "containers[].securityContext.appArmorProfile.type",
@@ -196,7 +195,6 @@ pub const POD: &[Restriction] = &[
     row("securityContext.sysctls[].name", SysctlNotIn(SAFE_SYSCTLS), "supports only safe sysctls"),
     // Scheduling.
     row("schedulingGroup", Set, "has no PodGroups: use a Job's spec.scheduling"),
-    row("resourceClaims", Set, "does not allocate devices by claims"),
 ];
 
 /// Namespaced sysctls that the kubelet and the Pod Security Standards allow by default.
@@ -272,6 +270,9 @@ pub const SUPPORTED_POD_FIELDS: &[&str] = &[
     "priority",
     "priorityClassName",
     "readinessGates.**",
+    // The Pod stays unschedulable, as on a cluster that lacks its claims.
+    "resourceClaims.**",
+    "containers[].resources.claims.**",
     "restartPolicy",
     "runtimeClassName",
     // Pods of another scheduler wait until it binds them.

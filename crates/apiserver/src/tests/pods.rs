@@ -301,3 +301,17 @@ async fn defaults_node_loss_tolerations() {
     let explicit = server.post(PODS, &explicit).await.expect(201);
     assert_eq!(seconds(&explicit), [(unreachable, 1), (not_ready, 5)]);
 }
+
+#[tokio::test]
+async fn declared_device_claims_are_accepted_with_a_warning() {
+    let server = server().await;
+    let container = json!({"name": "c", "image": "i", "resources": {"claims": [{"name": "gpu"}]}});
+    let mut pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [container]}});
+    server.post(PODS, &pod).await.expect(422);
+    pod["spec"]["resourceClaims"] = json!([{"name": "gpu"}]);
+    server.post(PODS, &pod).await.expect(422);
+    pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "one"}]);
+    let reply = server.post(PODS, &pod).await;
+    reply.expect(201);
+    assert!(reply.warnings().concat().contains("spec.resourceClaims: piecework does not allocate"));
+}

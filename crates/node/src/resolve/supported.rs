@@ -14,6 +14,10 @@ pub fn find_unsupported_field(pod: &Pod) -> Option<String> {
     if let Some(index) = spec.volumes.iter().flatten().position(unknown) {
         return Some(format!("spec.volumes[{index}]"));
     }
+    // The API accepts claims, and a Pod with `nodeName` bypasses the scheduler.
+    if spec.resource_claims.iter().flatten().next().is_some() {
+        return Some("spec.resourceClaims".to_owned());
+    }
     let spec = piecework_codec::to_value(spec).unwrap_or_default();
     supported::check_pod_spec(&spec).into_iter().next().map(|field| field.path)
 }
@@ -29,6 +33,10 @@ mod tests {
     fn reports_unsupported_field_path() {
         let cases = [
             (json!({"containers": [{"name": "a"}], "hostPID": true}), None),
+            (
+                json!({"containers": [], "resourceClaims": [{"name": "a"}]}),
+                Some("spec.resourceClaims"),
+            ),
             (
                 json!({"containers": [{"name": "a"}], "os": {"name": "windows"}}),
                 Some("spec.os.name"),

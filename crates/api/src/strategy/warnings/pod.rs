@@ -76,6 +76,12 @@ pub fn check_template(template: &Value, prefix: &str) -> Vec<String> {
         (format!("{prefix}metadata.annotations"), format!("{prefix}spec"));
     let mut warnings = vec![];
     check_node_selection(spec, &path, &mut warnings);
+    if spec["resourceClaims"].as_array().is_some_and(|claims| !claims.is_empty()) {
+        warnings.push(format!(
+            "{path}.resourceClaims: piecework does not allocate devices by claims, so the Pod will \
+             not start; request a resource such as nvidia.com/gpu instead"
+        ));
+    }
     warnings.extend(security::collect(template, prefix));
     for (key, message) in
         DEPRECATED_ANNOTATIONS.iter().filter(|(key, _)| !annotations[*key].is_null())

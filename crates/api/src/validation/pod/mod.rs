@@ -10,6 +10,7 @@ mod lifecycle;
 pub mod placement;
 mod pod_affinity;
 mod projected;
+mod resource_claims;
 pub mod resources;
 mod security;
 pub mod update;
@@ -110,6 +111,7 @@ pub fn validate_template(template: &Value, path: &str, errors: &mut Vec<FieldErr
 /// Validates the Pod spec at `path`.
 pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let volumes = volume::validate(spec, path, errors);
+    resource_claims::validate(spec, path, errors);
     validate_containers(spec, &format!("{path}.containers"), &volumes, errors);
     validate_init_containers(spec, &format!("{path}.initContainers"), &volumes, errors);
     ephemeral::validate(spec, &format!("{path}.ephemeralContainers"), &volumes, errors);
