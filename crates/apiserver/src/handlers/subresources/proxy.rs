@@ -174,7 +174,9 @@ pub(crate) async fn proxy(
         response = sender.send_request(request) => response,
     };
     match response {
-        Ok(response) => Ok(relay_response(exchange, (response, stream), prefix, &address)),
+        Ok(response) => {
+            Ok(relay_response(exchange, (response, stream), prefix, &address, destination.is_tls))
+        }
         Err(error) => {
             let reason =
                 read_agent_error(errors).await.unwrap_or_else(|| format_error_chain(&error));
@@ -370,6 +372,7 @@ fn relay_response(
     (mut response, stream): (Response<hyper::body::Incoming>, Option<Arc<LongRunningPermit>>),
     prefix: &str,
     address: &str,
+    is_tls: bool,
 ) -> Response<Body> {
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     if let (true, Some(client)) = (is_upgrade, exchange.request.upgrade.clone()) {
@@ -389,7 +392,8 @@ fn relay_response(
         parts.headers.remove(KEEP_ALIVE);
     }
     ORIGIN_WIDE_HEADERS.iter().for_each(|name| drop(parts.headers.remove(*name)));
-    let body = LinkRewriter::new(prefix, address).rewrite_response(&mut parts, Body::new(body));
+    let body =
+        LinkRewriter::new(prefix, address, is_tls).rewrite_response(&mut parts, Body::new(body));
     scope_cookies(&mut parts.headers, prefix);
     hold_during_response(
         stream,

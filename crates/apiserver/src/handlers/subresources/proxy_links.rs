@@ -49,12 +49,12 @@ pub(super) struct LinkRewriter {
 
 impl LinkRewriter {
     /// `prefix` is the request's path up to `/proxy`, and `address` is the Pod's `IP:PORT`.
-    pub(super) fn new(prefix: &str, address: &str) -> Self {
+    pub(super) fn new(prefix: &str, address: &str, is_tls: bool) -> Self {
         let mut origins = vec![format!("//{address}")];
-        for (scheme, default_port) in [("http", ":80"), ("https", ":443")] {
-            let hosts = [Some(address), address.strip_suffix(default_port)];
-            origins.extend(hosts.into_iter().flatten().map(|host| format!("{scheme}://{host}")));
-        }
+        // Rewriting a redirect to the other scheme would make it a loop.
+        let (scheme, default_port) = if is_tls { ("https", ":443") } else { ("http", ":80") };
+        let hosts = [Some(address), address.strip_suffix(default_port)];
+        origins.extend(hosts.into_iter().flatten().map(|host| format!("{scheme}://{host}")));
         LinkRewriter { prefix: utf8_percent_encode(prefix, ESCAPED).to_string().into(), origins }
     }
 
@@ -145,7 +145,8 @@ mod tests {
 
     fn rewrite(prefix: &str, (name, value): (&str, &str), body: Body) -> (response::Parts, Body) {
         let (mut head, ()) = Response::builder().header(name, value).body(()).unwrap().into_parts();
-        let body = LinkRewriter::new(prefix, "10.0.0.1:80").rewrite_response(&mut head, body);
+        let body =
+            LinkRewriter::new(prefix, "10.0.0.1:80", false).rewrite_response(&mut head, body);
         (head, body)
     }
 
@@ -163,6 +164,7 @@ mod tests {
             ("http://10.0.0.1/x", "/p/x"),
             ("http://10.0.0.1:8080/x", "http://10.0.0.1:8080/x"),
             ("/p/x", "/p/x"),
+            ("https://10.0.0.1:80/x", "https://10.0.0.1:80/x"),
             ("next", "next"),
             ("//elsewhere/", "//elsewhere/"),
             ("https://example.com/", "https://example.com/"),
