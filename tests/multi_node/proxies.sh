@@ -21,7 +21,8 @@ pull() {
 fails_with() {
   expected=$1
   shift
-  if "$@" >error 2>&1; then exit 1; fi
+  # The trace would contain the password.
+  if (set +x; "$@" >error 2>&1); then exit 1; fi
   cat error
   grep -qF "$expected" error
   if grep -qE 'hunter2|insecure-registry' error; then exit 1; fi

@@ -5,8 +5,10 @@ use std::time::Duration;
 use object_store::{
     ClientOptions, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
-    client::{HttpClient, HttpConnector},
+    client::{HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService},
 };
+use piecework_proxy::Proxy;
+use piecework_telemetry::format_error_chain;
 use tower::BoxError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -43,11 +45,24 @@ pub(crate) fn connect(
 }
 
 /// The default connector needs a process-wide TLS provider, and fails on a host without CAs.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Connector(reqwest::Client);
 
 impl HttpConnector for Connector {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait::async_trait]
+impl HttpService for Connector {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let url = request.uri().to_string();
+        HttpService::call(&self.0, request).await.map_err(|error| {
+            let proxy = reqwest::Url::parse(&url).ok().and_then(|url| Proxy::find(&url));
+            let Some(proxy) = proxy else { return error };
+            let message = format!("through {proxy}: {}", format_error_chain(&error));
+            HttpError::new_boxed(error.kind(), message.into())
+        })
     }
 }

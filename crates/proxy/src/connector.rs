@@ -67,12 +67,16 @@ async fn connect(
 ) -> Result<Stream, BoxError> {
     let Some(proxy) = proxy else { return Ok(MaybeHttpsStream::Http(tcp.call(target).await?)) };
     let Some(url) = &proxy.url else { return Err(format!("cannot use {proxy}").into()) };
+    let advice = match target.host().filter(|_| proxy.is_from_environment) {
+        Some(host) => format!("; to connect directly, add {host} to NO_PROXY"),
+        None => String::new(),
+    };
     let cause = match tokio::time::timeout(TUNNEL_TIMEOUT, open_tunnel(tcp, url, target)).await {
         Ok(Ok(stream)) => return Ok(stream),
         Ok(Err(error)) => format_error_chain(&*error),
         Err(_) => io::ErrorKind::TimedOut.to_string(),
     };
-    Err(format!("cannot connect through {proxy}: {cause}").into())
+    Err(format!("cannot connect through {proxy}: {cause}{advice}").into())
 }
 
 async fn open_tunnel(tcp: HttpConnector, proxy: &Url, mut target: Uri) -> Result<Stream, BoxError> {

@@ -23,12 +23,13 @@ pub struct Proxy {
     /// `None` if the setting is invalid, which fails only the requests that it applies to.
     url: Option<Url>,
     setting: &'static str,
+    is_from_environment: bool,
 }
 
 impl Proxy {
     /// Reads `[SCHEME://][USER:PASSWORD@]HOST[:PORT]`, the value of `setting`.
     pub fn new(value: &str, setting: &'static str) -> Self {
-        Self { url: parse_url(value.trim()), setting }
+        Self { url: parse_url(value.trim()), setting, is_from_environment: false }
     }
 
     /// Returns the proxy that the environment selects for `target`.
@@ -38,7 +39,8 @@ impl Proxy {
             _ => ["HTTP_PROXY", "http_proxy"],
         })?;
         let (_, exceptions) = read_variable(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-        (!bypass::is_direct(target, &exceptions)).then(|| Self::new(&value, setting))
+        (!bypass::is_direct(target, &exceptions))
+            .then(|| Self { is_from_environment: true, ..Self::new(&value, setting) })
     }
 
     /// Like [`Self::find`], but a server at any address of this host is reached directly.
