@@ -54,7 +54,7 @@ grep "CONNECT $HOST:6444" proxy.log
 for proxy in $http $socks; do
   write_kubeconfig "$proxy"
   echo attached | HTTPS_PROXY=$down NO_PROXY=a, "$PIECEWORK" run --attach \
-    --kubeconfig proxied.yaml --image "$HOST:5001/tool:1" -- cat | grep -x attached
+    --kubeconfig proxied.yaml --image "$HOST:5001/cache/team/tool:1" -- cat | grep -x attached
 done
 "$PIECEWORK" delete jobs --all --cascade=foreground --kubeconfig proxied.yaml
 write_kubeconfig $down
