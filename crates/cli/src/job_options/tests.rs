@@ -95,6 +95,7 @@ fn mistakes_in_items_show_the_right_spelling() {
         ("--each x=1 --each y=2 -- e [0-9]{2}", "", "{{2}}"),
         (r#"--array 7 -- e {"seed":{}} {}"#, "", "{1}"),
         ("--each-line f -- timeout 5 ssh h wc", "a;b", "as input"),
+        ("--each-line f --keep-entrypoint -- -ec => cat {}", "a;id", "as code"),
         ("-- --verbose", "a", "--keep-entrypoint"),
         ("--each-line f -- => sort {} | tail", "a", "add --shell"),
         ("--each x=1 -- e ${x}", "", "write {x}"),

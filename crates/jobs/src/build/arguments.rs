@@ -74,6 +74,9 @@ pub fn translate(
             return Err(format!("{program:?} is not a program's name; add --shell"));
         }
     }
+    if options.keep_entrypoint {
+        reject_entrypoint_script(&words, texts)?;
+    }
     let arguments = if options.shell { format_script(&words) } else { format_words(&words, texts) };
     Ok((arguments?, variables))
 }
@@ -125,6 +128,22 @@ fn reject_source_separators(options: &CommandSpec) -> Result<(), String> {
         return Err(format!(
             "{word} is not supported; put {option} before --, or add -I {{}} to pass it on as text"
         ));
+    }
+    Ok(())
+}
+
+/// Rejects `-c 'cat {}'`, because the entrypoint may be a shell. `-c {}.yaml` is not a script.
+fn reject_entrypoint_script(words: &[Vec<Token>], texts: &[String]) -> Result<(), String> {
+    let mut preceding = vec!["sh".to_owned()];
+    for (word, text) in words.iter().zip(texts) {
+        let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));
+        if has_text && is_command_line(word) && script::expects_script(&preceding) {
+            return Err(format!(
+                "the entrypoint may run the values in {text:?} as code; pass them as separate \
+                 arguments, or use --shell instead of --keep-entrypoint"
+            ));
+        }
+        preceding.push(text.clone());
     }
     Ok(())
 }

@@ -507,7 +507,12 @@ impl JobFollower {
         if let Some(message) = &self.missing_program
             && !self.jobs.iter().all(is_complete)
         {
-            progress.print_note(&format!("error: {message}; check the command and its image"));
+            let hint = match message.as_str() {
+                launcher::MISSING_SHELL => "",
+                _ => ", or add --keep-entrypoint if these are arguments for its entrypoint",
+            };
+            progress
+                .print_note(&format!("error: {message}; check the command and its image{hint}"));
             self.report_files(progress);
             return REJECTED;
         }
