@@ -17,6 +17,7 @@ pub mod run;
 pub mod scheduling;
 pub mod store;
 pub mod ui;
+mod volume_drivers;
 pub mod webhook;
 pub mod with;
 

@@ -8,7 +8,9 @@ use piecework_cli::options::parse_duration;
 use piecework_node::{EvictionOptions, Housekeeping, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
-use super::{devices::DeviceOptions, registry::RegistryOptions, store::parse_limit};
+use super::{
+    devices::DeviceOptions, registry::RegistryOptions, store::parse_limit, volume_drivers,
+};
 
 /// The container runtime to use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -77,7 +79,7 @@ pub struct NodeOptions {
     /// Mount a directory for the inline volumes of a CSI driver, or of a type such as azureFile;
     /// may be repeated. A component of DIR may be `{namespace}` or an attribute of the volume, as
     /// in `/srv/{bucketName}`.
-    #[arg(long, value_name = "DRIVER=DIR", value_parser = parse_volume_driver)]
+    #[arg(long, value_name = "DRIVER=DIR", value_parser = volume_drivers::parse)]
     pub volume_driver: Vec<(String, String)>,
     #[command(flatten)]
     pub devices: DeviceOptions,
@@ -107,7 +109,7 @@ impl NodeOptions {
     ///
     /// # Errors
     ///
-    /// Fails if the low image GC threshold is above the high one.
+    /// Fails if the low image GC threshold is above the high one, or volume drivers conflict.
     pub fn to_housekeeping(&self) -> anyhow::Result<Housekeeping> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         if low > high {
@@ -120,7 +122,7 @@ impl NodeOptions {
             image_high_percent: high,
             image_low_percent: low,
             max_log_bytes: self.container_log_max_size.map(|bytes| bytes as u64),
-            volume_drivers: self.volume_driver.iter().cloned().collect(),
+            volume_drivers: volume_drivers::collect(&self.volume_driver)?,
             eviction: EvictionOptions {
                 thresholds: self.eviction_hard.clone(),
                 transition: self.eviction_pressure_transition_period,
@@ -146,20 +148,6 @@ fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
         "embedded" => Ok(RuntimeChoice::Embedded),
         _ => socket().ok_or_else(|| "expected embedded or cri=unix:///path/to/socket".into()),
     }
-}
-
-fn parse_volume_driver(text: &str) -> Result<(String, String), String> {
-    let (driver, directory) = text.split_once('=').unwrap_or_default();
-    if driver.is_empty() || driver.contains(',') || !directory.starts_with('/') {
-        return Err("expected one driver and an absolute path: files.example.com=/srv/files".into());
-    }
-    for part in directory.split('/') {
-        let key = part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
-        if key.unwrap_or(part).contains(['{', '}']) {
-            return Err(format!("a placeholder must be a whole path component, unlike in {part}"));
-        }
-    }
-    Ok((driver.into(), directory.into()))
 }
 
 fn parse_thresholds(text: &str) -> Result<threshold::Thresholds, threshold::ParseError> {

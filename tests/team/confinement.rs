@@ -242,10 +242,10 @@ fn a_driver_needs_a_mapping_and_grants_only_the_members_permissions() {
     let shared = tempfile::tempdir_in("/dev/shm").unwrap();
     let path = shared.path().display();
     let team = Team::start(&["--volume-driver", &format!("mapped={path}/{{bucket}}")]);
-    prepare(&team, &format!("chmod 755 {path}; mkdir -m 1777 {path}/lab"));
+    prepare(&team, &format!("chmod 755 {path}; mkdir -m 1777 {path}/lab; ln -s / {path}/link"));
     team.bob.ok(&format!("umask 077; echo hidden > {path}/lab/bob"));
-    let create = |driver: &str| {
-        let source = json!({"driver": driver, "volumeAttributes": {"bucket": "lab"}});
+    let create = |driver: &str, bucket: &str| {
+        let source = json!({"driver": driver, "volumeAttributes": {"bucket": bucket}});
         let pod = json!({
             "restartPolicy": "Never",
             "volumes": [{"name": "data", "csi": source}],
@@ -259,15 +259,17 @@ fn a_driver_needs_a_mapping_and_grants_only_the_members_permissions() {
         let job = json!({
             "apiVersion": "batch/v1",
             "kind": "Job",
-            "metadata": {"name": driver},
-            "spec": {"activeDeadlineSeconds": 60, "template": {"spec": pod}},
+            "metadata": {"name": bucket},
+            "spec": {"activeDeadlineSeconds": 60, "backoffLimit": 0, "template": {"spec": pod}},
         });
         team.alice.ok(&format!("kubectl create -f - 2>&1 <<'END'\n{job}\nEND"))
     };
     team.alice.ok("piecework kubeconfig");
-    assert!(!create("mapped").contains("--volume-driver"));
-    team.alice.ok(&format!("piecework wait mapped && test -O {path}/lab/denied"));
-    assert!(create("other").contains("--volume-driver other=DIR"));
+    assert!(!create("mapped", "lab").contains("--volume-driver"));
+    team.alice.ok(&format!("piecework wait lab && test -O {path}/lab/denied"));
+    create("mapped", "link");
+    team.alice.ok("piecework wait link || kubectl describe pods | grep 'escapes its volume'");
+    assert!(create("other", "other").contains("--volume-driver other=DIR"));
     team.alice.ok("for try in $(seq 100); do
             piecework why other | grep 'no driver other' && exit
             sleep 0.1

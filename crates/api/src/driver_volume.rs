@@ -40,6 +40,11 @@ pub(crate) fn find_required_fields(volume_type: &str) -> Option<&'static [&'stat
     TYPES.iter().find(|(name, _)| *name == volume_type).map(|(_, fields)| *fields)
 }
 
+/// Returns whether a field of a volume is one of the types that need a driver.
+pub(crate) fn needs_driver(volume_type: &str) -> bool {
+    find_required_fields(volume_type).is_some()
+}
+
 /// The source of a volume that needs a driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriverVolume {

@@ -8,7 +8,7 @@ use piecework_json::{Value, json};
 use super::{AccountId, enumerate, iter_containers};
 use crate::{
     admission::pod_security::{self, Level},
-    driver_volume::find_required_fields,
+    driver_volume::needs_driver,
     host_process,
 };
 
@@ -64,8 +64,7 @@ pub fn check_confinement(pod: &Value, account: &AccountId) -> Vec<String> {
         for (source, value) in volume.as_object().into_iter().flatten() {
             let source = source.as_str();
             // The directory of a mapped driver is opened like a host path.
-            let is_confined =
-                VOLUME_SOURCES.contains(&source) || find_required_fields(source).is_some();
+            let is_confined = VOLUME_SOURCES.contains(&source) || needs_driver(source);
             if source != "name" && !value.is_null() && !is_confined {
                 violations.push(format!(
                     "volumes[{index}].{source} would be mounted as root (use a hostPath volume)"

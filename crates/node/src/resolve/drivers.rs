@@ -1,13 +1,13 @@
 //! Finds the directory that stands in for the volume of a storage driver.
 //!
-//! A Pod's author chooses at most single components of the path, and so cannot leave the tree that
-//! the administrator has mapped.
+//! The components that a Pod's author chooses are mounted as a `subPath`, so not even a link leads
+//! out of the tree that the administrator has mapped.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use piecework_api::driver_volume::DriverVolume;
 
-/// Returns the directory that `mappings` give to `volume` in a Pod of `namespace`.
+/// Returns the tree that `mappings` open to a Pod of `namespace`, and `volume`'s directory in it.
 ///
 /// # Errors
 ///
@@ -16,14 +16,14 @@ pub fn resolve_directory(
     mappings: &BTreeMap<String, String>,
     volume: &DriverVolume,
     namespace: &str,
-) -> Result<PathBuf, String> {
+) -> Result<(PathBuf, PathBuf), String> {
     let driver = &volume.driver;
     let template = mappings
         .get(driver)
         .ok_or_else(|| format!("this node has no driver {driver}; {}", volume.suggest_mapping()))?;
-    let mut path = PathBuf::from("/");
+    let (mut root, mut path) = (None, PathBuf::from("/"));
     for part in template.split('/').filter(|part| !part.is_empty()) {
-        path.push(match part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
+        let name = match part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
             None => part,
             Some("namespace") => namespace,
             Some(key) => {
@@ -33,11 +33,13 @@ pub fn resolve_directory(
                         "the driver {driver} needs a directory's name as the attribute {key}"
                     ));
                 }
+                root.get_or_insert_with(|| path.clone());
                 name
             }
-        });
+        };
+        path.push(name);
     }
-    Ok(path)
+    Ok((root.unwrap_or_else(|| path.clone()), path))
 }
 
 #[cfg(test)]
@@ -53,7 +55,7 @@ mod tests {
             let volume = DriverVolume { driver: "d".into(), attributes, read_only: false };
             resolve_directory(&mappings, &volume, "own")
         };
-        assert_eq!(resolve("a"), Ok(PathBuf::from("/srv/own/a")));
+        assert_eq!(resolve("a"), Ok((PathBuf::from("/srv/own"), PathBuf::from("/srv/own/a"))));
         for bucket in ["", ".", "..", "../other", "/etc", "a/link"] {
             assert!(resolve(bucket).is_err(), "{bucket}");
         }

@@ -182,12 +182,21 @@ pub fn plan(
                         | VolumePreparation::Files { .. }
                         | VolumePreparation::Kept
                 );
+                // The directory of a driver's volume can be below its source.
+                let below = match &preparation {
+                    VolumePreparation::HostPath { path, .. } if *path != source => {
+                        path.strip_prefix(&source).ok()
+                    }
+                    _ => None,
+                };
+                let sub_path = below.map(|path| path.to_string_lossy().into_owned());
                 plan.preparations.push((name, preparation));
-                entry.insert(Mount { source, pod_private, read_only, ..Mount::default() })
+                entry.insert(Mount { source, sub_path, pod_private, read_only, ..Mount::default() })
             }
         };
+        let parts = volume.sub_path.clone().into_iter().chain(resolve_sub_path(mount, variables)?);
         plan.mounts.push(Mount {
-            sub_path: resolve_sub_path(mount, variables)?,
+            sub_path: parts.reduce(|base, part| format!("{base}/{part}")),
             target: to_absolute_path(&mount.mount_path),
             read_only: volume.read_only || mount.read_only == Some(true),
             ..volume.clone()
@@ -331,11 +340,12 @@ fn prepare_inline(
     }
     if let Some(source) = DriverVolume::from_volume(volume) {
         let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
-        let path = drivers::resolve_directory(&inputs.facts.volume_drivers, &source, namespace)
-            .map_err(ConfigError)?;
+        let (root, path) =
+            drivers::resolve_directory(&inputs.facts.volume_drivers, &source, namespace)
+                .map_err(ConfigError)?;
         let kind = HostPathKind::Directory;
-        let preparation = VolumePreparation::HostPath { path: path.clone(), kind };
-        return Ok((preparation, path, source.read_only));
+        let preparation = VolumePreparation::HostPath { path, kind };
+        return Ok((preparation, root, source.read_only));
     }
     let volume_dir = dirs.files.join(&volume.name);
     let preparation = match build_api_files(volume, inputs) {
