@@ -31,6 +31,7 @@ fn check_mountable(context: &Context, source: &ImageVolumeSource) -> Result<(), 
 pub fn list_pulls(context: &Context, pod: &Pod, container: &Container) -> Vec<Container> {
     let mounts = container.volume_mounts.iter().flatten();
     let mut sources = Vec::from_iter(mounts.filter_map(|mount| find_source(pod, mount)));
+    sources.sort_by(|a, b| (&a.reference, &a.pull_policy).cmp(&(&b.reference, &b.pull_policy)));
     sources.dedup();
     sources.retain(|source| check_mountable(context, source).is_ok());
     let build = |source: &ImageVolumeSource| Container {

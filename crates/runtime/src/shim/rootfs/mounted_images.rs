@@ -4,6 +4,7 @@
 //! use the same idmapped layers as its root.
 
 use std::{
+    collections::{BTreeMap, btree_map::Entry},
     env, fs, io,
     os::{
         fd::AsFd,
@@ -37,13 +38,20 @@ const EMPTY: &str = "empty";
 /// Fails if an overlay cannot be mounted, or a `subPath` is not in its image.
 pub fn open_all(mounts: &[Mount], users: Option<&UserNamespace>) -> Result<Vec<BindMount>, Error> {
     let mut opened = Vec::new();
+    let mut roots: BTreeMap<&[PathBuf], PathBuf> = BTreeMap::new();
     for (index, mount) in mounts.iter().enumerate() {
         let Some(layers) = &mount.layers else { continue };
         check_proc_mount(&mount.target)?;
         let step = || format!("mount an image at {}", mount.target);
-        let root = merge_layers(Path::new(&format!("i{index}")), layers, users).context(step)?;
+        let root = match roots.entry(layers.as_slice()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let name = PathBuf::from(format!("i{index}"));
+                entry.insert(merge_layers(&name, layers, users).context(step)?)
+            }
+        };
         let part = mount.sub_path.as_deref().unwrap_or(".");
-        let source = match sub_path::open(&root, part) {
+        let source = match sub_path::open(root, part) {
             Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => {
                 return Err(Error::Failed(format!("{}: it has no subPath {part:?}", step())));
             }
