@@ -65,3 +65,16 @@ fn secrets_and_code_are_not_adapted_to_empty_directories() {
         assert_blocked(&case.invoke("--check --adapt"), &["--volume data=DIR"]);
     }
 }
+
+#[host_test]
+fn a_supplied_directory_replaces_its_bucket_under_any_name() {
+    let jobs = [("first", "uid=1"), ("same", "uid=2"), ("part", "uid=1,only-dir=out")];
+    let jobs = jobs.map(|(name, options)| {
+        let attributes = json!({"bucketName": "one", "mountOptions": options});
+        let source = json!({"csi": {"driver": "b.example.com", "volumeAttributes": attributes}});
+        let job = build_job(name, source, "true").to_string();
+        format!("---\n{}\n", job.replace("\"data\"", &format!("{name:?}")))
+    });
+    let output = Case::new(&jobs.concat()).invoke("--check --volume first=local");
+    assert_blocked(&output, &["--volume part=DIR"]);
+}

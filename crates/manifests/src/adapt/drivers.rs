@@ -32,13 +32,13 @@ const CONTENT_DRIVERS: &[&str] = &[
     "token",
     "vault",
 ];
-/// Endings of the attributes that say where the data is, rather than how to mount it.
-const LOCATION_KEYS: &[&str] = &[
-    "bucket", "handle", "id", "image", "iqn", "name", "path", "server", "share", "source", "volume",
-];
+/// Parts of the attributes that say how to mount the data, rather than where it is.
+const TUNING_KEYS: &[&str] = &["cache", "check", "logging", "metrics", "prefetch", "secret"];
+/// The mount options that select a part of a bucket.
+const LOCATION_OPTIONS: &[&str] = &["only-dir", "prefix", "subdir"];
 
 /// Returns the driver and location of a volume, if an empty directory can stand in for it.
-fn identify_storage(volume: &Value) -> Option<DriverVolume> {
+pub(super) fn identify_storage(volume: &Value) -> Option<DriverVolume> {
     let mut source = DriverVolume::parse(&volume.clone().into())?;
     let driver = source.driver.to_lowercase();
     if CONTENT_DRIVERS.iter().any(|part| driver.contains(*part))
@@ -46,8 +46,16 @@ fn identify_storage(volume: &Value) -> Option<DriverVolume> {
     {
         return None;
     }
-    source.attributes.retain(|key, _| {
-        key != "secretName" && LOCATION_KEYS.iter().any(|end| key.to_lowercase().ends_with(*end))
+    source.attributes.retain(|key, value| {
+        let key = key.to_lowercase();
+        if key == "mountoptions" {
+            let is_location =
+                |option: &&str| LOCATION_OPTIONS.iter().any(|name| option.contains(*name));
+            let kept =
+                Vec::from_iter(value.split(',').map(str::trim).filter(is_location)).join(",");
+            *value = kept;
+        }
+        !value.is_empty() && !TUNING_KEYS.iter().any(|part| key.contains(*part))
     });
     Some(DriverVolume { read_only: false, ..source })
 }

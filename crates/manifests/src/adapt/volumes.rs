@@ -7,8 +7,11 @@ use std::{collections::BTreeSet, path::Path};
 
 use serde_json::{Value, json};
 
-use super::objects::{
-    CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, iter_items_mut,
+use super::{
+    drivers::identify_storage,
+    objects::{
+        CLAIM_KIND, add_object, build_claim, find_pod_spec, find_pod_spec_mut, iter_items_mut,
+    },
 };
 use crate::{
     document::Document,
@@ -20,8 +23,8 @@ const READ_ONLY_SOURCES: [&str; 5] = ["configMap", "downwardAPI", "image", "proj
 /// The most StatefulSet replicas that get a subdirectory.
 const MAX_REPLICAS: u64 = 1000;
 
-/// Replaces the volumes, claims and claim templates called `name`. Pods that share a claim share
-/// the directory, whatever they call their volumes.
+/// Replaces the volumes, claims and claim templates called `name`. Pods that share a claim or a
+/// bucket share the directory, whatever they call their volumes.
 pub(crate) fn replace(
     documents: &mut Vec<Document>,
     name: &str,
@@ -33,9 +36,15 @@ pub(crate) fn replace(
     let directory = resolve_path(directory, is_file)?;
     let claim = select_claim(documents, name)?;
     let restricted = find_restricted_namespaces(documents);
+    let named = iter_volumes(documents).filter(|volume| volume["name"] == name);
+    let mut buckets = Vec::from_iter(named.filter_map(identify_storage));
+    buckets.retain(|bucket| !bucket.attributes.is_empty());
     let is_selected = |volume: &Value| match find_claim_name(volume) {
         Some(used) => used == claim,
-        None => volume["name"] == name,
+        None => {
+            volume["name"] == name
+                || identify_storage(volume).is_some_and(|bucket| buckets.contains(&bucket))
+        }
     };
     let mut changes = Vec::new();
     let mut added = Vec::new();
