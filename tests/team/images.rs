@@ -45,6 +45,27 @@ fn members_can_neither_replace_nor_use_each_others_images() {
     poll_output(&mut team.bob.command("piecework why theft"), |text| {
         text.contains("not available on node") && text.contains("belongs to another namespace")
     });
+
+    let create = format!(
+        "piecework kubeconfig; kubectl create -f - <<'END'
+apiVersion: batch/v1\nkind: Job\nmetadata: {{name: mount}}\nspec:
+  activeDeadlineSeconds: 60
+  template:
+    spec:
+      restartPolicy: Never
+      volumes: [{{name: v, image: {{reference: '{}'}}}}]
+      containers:
+      - name: main
+        image: busybox
+        command: [test, -O, /v/bin/busybox]
+        volumeMounts: [{{name: v, mountPath: /v}}]\nEND",
+        exact.unwrap()
+    );
+    team.alice.ok(&format!("{create}\npiecework wait mount"));
+    team.bob.ok(&create);
+    poll_output(&mut team.bob.command("piecework why mount"), |text| {
+        text.contains("belongs to another namespace")
+    });
 }
 
 #[host_test(Root)]
