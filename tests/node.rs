@@ -182,7 +182,8 @@ fn container_survives_a_full_disk() {
     let (go, reply) = (directory.path().join("go"), directory.path().join("said"));
     assert!(Command::new("mkfifo").args([&go, &reply]).status().unwrap().success());
     // If the shim exited, the container would be killed and never write `alive`.
-    let script = "cat /mark/go; echo lost; sleep 0.5; echo alive > /mark/said";
+    // The output exceeds the pipe's capacity and any space that the server happens to free.
+    let script = "cat /mark/go; seq 200000; echo alive > /mark/said";
     let manifest = with_host_path(
         directory.path(),
         "/mark",
@@ -206,7 +207,7 @@ fn container_survives_a_full_disk() {
     assert_eq!(String::from_utf8_lossy(&output.stdout), "alive\n");
     fs::remove_file(&filler).unwrap();
     k.wait("condition=complete", "job/late");
-    assert_eq!(k.ok(&["logs", "job/late"]).trim(), piecework_api::pod::LOG_LOSS);
+    assert!(k.ok(&["logs", "job/late"]).contains(piecework_api::pod::LOG_LOSS));
     server.stop();
 }
 

@@ -2,28 +2,32 @@
 
 use piecework_harness::host_test;
 
-use super::{Account, Shell};
+use super::{Account, Shell, transfer_faults::run_with_small_disk};
 
-/// Moves the Pods' logs and journals to a small disk, which `sh fill` fills.
-const SMALL_DISK: &str = r#"
-    export PIECEWORK_DATA_DIR=$PWD/disk
-    mkdir disk
-    mount -t tmpfs -o size=200m,mode=0700 tmpfs disk
-    trap 'umount --lazy disk' EXIT
-    echo 'cat /dev/zero > disk/filler 2> /dev/null' > fill
-"#;
+/// Runs a script beside a server whose logs and journals are on a small disk, which `sh fill` fills.
+fn check_on_small_disk(script: &str) {
+    run_with_small_disk(Account::Root, "../data", 200, |shell| {
+        shell.check("chmod 700 ../data; ln -s ../data disk");
+        shell.check("echo 'cat /dev/zero > disk/filler 2> /dev/null' > fill");
+        // With any threshold, the item could be evicted while the disk is full.
+        let options = ["--allow-host-processes", "--eviction-hard="];
+        let mut server = shell.start_server(Account::Root, &options);
+        shell.check(script);
+        server.stop();
+    });
+}
 
 #[host_test(Root)]
 fn output_waits_for_disk_space() {
     let script = r#"
         { head -c 500000 /dev/urandom; printf 'a\r\n\rb'; } > bytes
         for batch in '' '--array 0-0 --batch 2'; do
-            piecework run --host $batch -- \
+            piecework run --attach --host $batch -- \
                 sh -c 'sh fill; cat bytes & sleep 0.5; rm disk/filler; wait' > copy
             cmp bytes copy
         done
     "#;
-    Shell::new(Account::Root).check(&[SMALL_DISK, script].concat());
+    check_on_small_disk(script);
 }
 
 #[host_test(Root)]
@@ -45,12 +49,12 @@ fn killed_runner_does_not_fail_its_item() {
 fn item_that_loses_output_runs_again() {
     let script = r#"
         (eventually test -e failed; sleep 2; rm disk/filler) &
-        piecework run --name a --host --array 0-1 -j1 -- sh -c \
+        piecework run --attach --name a --host --array 0-1 -j1 -- sh -c \
             'test -e failed || { sh fill; echo first; touch failed; exit 3; }; echo whole' > copy
         [ "$(xargs < copy)" = 'whole whole' ]
         piecework history a -o json > attempts
         grep DiskFull attempts
         grep '"Lost"' attempts
     "#;
-    Shell::new(Account::Root).check(&[SMALL_DISK, script].concat());
+    check_on_small_disk(script);
 }

@@ -8,11 +8,17 @@ use piecework_harness::host_test;
 
 use super::{Account, Shell};
 
-/// Runs `test` in a mount namespace in which `directory` is a disk of 16 MiB.
-fn run_with_small_disk(account: Account, directory: &str, test: fn(&Shell)) {
+/// Runs `test` in a mount namespace in which `directory` is a disk of `mebibytes`.
+pub(super) fn run_with_small_disk(
+    account: Account,
+    directory: &str,
+    mebibytes: u32,
+    test: impl FnOnce(&Shell) + Send,
+) {
     let shell = Shell::new(account);
     shell.check(&format!("umask 077; mkdir -p source {directory}; touch source/input"));
-    let mount = format!("mount --make-rprivate /; mount -t tmpfs -o size=16m tmpfs {directory}");
+    let mount =
+        format!("mount --make-rprivate /; mount -t tmpfs -o size={mebibytes}m tmpfs {directory}");
     // Only a thread outside the namespace can remove the mount point.
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -25,7 +31,7 @@ fn run_with_small_disk(account: Account, directory: &str, test: fn(&Shell)) {
 
 #[host_test(Root)]
 fn files_that_exceed_the_store_leave_no_job_or_blob() {
-    run_with_small_disk(Account::Root, "../data/content", |shell| {
+    run_with_small_disk(Account::Root, "../data/content", 16, |shell| {
         let options = ["--allow-host-processes", "--content-quota=10Mi"];
         let mut server = shell.start_server(Account::Root, &options);
         shell.check(
@@ -56,7 +62,7 @@ fn files_that_exceed_the_store_leave_no_job_or_blob() {
 
 #[host_test(Root)]
 fn full_working_directory_truncates_no_input_or_result() {
-    run_with_small_disk(Account::Rootless, "disk", |shell| {
+    run_with_small_disk(Account::Rootless, "disk", 16, |shell| {
         shell.check(
             r#"
             run() { TMPDIR=$PWD/disk timeout 60 piecework run --host --upload source "$@"; }
@@ -80,7 +86,7 @@ fn full_working_directory_truncates_no_input_or_result() {
 
 #[host_test(Root)]
 fn files_that_do_not_fit_on_the_client_can_be_downloaded_later() {
-    run_with_small_disk(Account::Rootless, "disk", |shell| {
+    run_with_small_disk(Account::Rootless, "disk", 16, |shell| {
         shell.check(
             r#"
             head -c 17M /dev/urandom > original
