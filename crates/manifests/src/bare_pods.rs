@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     document::Document,
-    fields::items,
+    fields::{items, matches_selector},
     limits::{BARE_POD_TIMEOUT, SERVICE_POLL_INTERVAL},
 };
 
@@ -14,14 +14,11 @@ use crate::{
 /// is a server, whatever its restart policy.
 pub fn is_work(object: &Value, documents: &[Document]) -> bool {
     let (spec, labels) = (&object["spec"], &object["metadata"]["labels"]);
-    let services = documents.iter().filter(|document| document.kind() == "Service");
-    let mut selectors = services.filter_map(|each| each.object["spec"]["selector"].as_object());
+    let mut services = documents.iter().filter(|document| document.kind() == "Service");
     object["kind"] == "Pod"
         && matches!(spec["restartPolicy"].as_str(), Some("Never" | "OnFailure"))
         && items(&spec["containers"]).all(|container| container["ports"][0].is_null())
-        && !selectors.any(|selector| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| labels[key] == *value)
-        })
+        && !services.any(|each| matches_selector(&each.object, |key, value| labels[key] == *value))
 }
 
 /// Waits a limited time for `pods` to succeed, since one may only be sleeping for `exec`.

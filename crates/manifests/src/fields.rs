@@ -23,3 +23,9 @@ pub fn list_containers(workload: &Value) -> impl Iterator<Item = &Value> {
     let spec = &workload["spec"]["template"]["spec"];
     items(&spec["initContainers"]).chain(items(&spec["containers"]))
 }
+
+/// Returns whether a Service has a non-empty selector whose entries all satisfy `has_label`.
+pub fn matches_selector(service: &Value, has_label: impl Fn(&str, &Value) -> bool) -> bool {
+    let Some(selector) = service["spec"]["selector"].as_object() else { return false };
+    !selector.is_empty() && selector.iter().all(|(key, value)| has_label(key, value))
+}

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{admission::encode, template::Template};
 use crate::{
-    fields::{get_name, get_namespace},
+    fields::{get_name, get_namespace, matches_selector},
     limits::MAX_CHECKED_REPLICAS,
     services::hosts::list_settings,
 };
@@ -70,9 +70,7 @@ fn get_subdomain(template: &Template) -> Option<&str> {
 fn selects(service: &Value, template: &Template) -> bool {
     let label = |key: &str| template.pod.metadata.labels.as_ref()?.get(key).map(String::as_str);
     get_namespace(service, "") == template.namespace()
-        && service["spec"]["selector"].as_object().is_some_and(|selector| {
-            !selector.is_empty() && selector.iter().all(|(key, value)| label(key) == value.as_str())
-        })
+        && matches_selector(service, |key, value| label(key) == value.as_str())
 }
 
 /// Any use of the name counts, except for a script, because a missed connection is a deadlock.

@@ -11,7 +11,7 @@ use piecework_api::{extensions::JobExtensions, strategy::JOB_NAME_LABELS};
 use piecework_jobs::batch;
 use serde_json::{Value, json};
 
-use crate::{document::Document, fields::items, stages::annotations::OrderAnnotations};
+use crate::{document::Document, fields, stages::annotations::OrderAnnotations};
 
 /// The fields below which a Service's name is taken for its address.
 const ADDRESS_FIELDS: [&str; 8] =
@@ -54,16 +54,13 @@ pub fn selects(service: &Document, other: &Document) -> bool {
         "Pod" => &other.object,
         _ => &other.object["spec"]["template"],
     };
-    let has_label = |(key, value): (&String, &Value)| {
+    let has_label = |key: &str, value: &Value| {
         pod["metadata"]["labels"][key] == *value
-            || other.kind() == "Job"
-                && JOB_NAME_LABELS.contains(&key.as_str())
-                && value == other.name()
+            || other.kind() == "Job" && JOB_NAME_LABELS.contains(&key) && value == other.name()
     };
-    let selector = service.object["spec"]["selector"].as_object();
     service.kind() == "Service"
         && service.namespace().zip(other.namespace()).is_none_or(|(a, b)| a == b)
-        && selector.is_some_and(|labels| !labels.is_empty() && labels.iter().all(has_label))
+        && fields::matches_selector(&service.object, has_label)
 }
 
 /// The names that occur in one object.
@@ -137,7 +134,7 @@ impl<'a> Mentions<'a> {
             "PersistentVolume" => has_claims,
             "Role" | "ClusterRole" => is_near && user.object["roleRef"]["name"] == name,
             "RoleBinding" | "ClusterRoleBinding" => {
-                items(&other.object["subjects"]).any(|subject| {
+                fields::items(&other.object["subjects"]).any(|subject| {
                     let account = subject["name"].as_str().and_then(|name| name.rsplit(':').next());
                     subject["kind"] == "Group"
                         || account.is_some_and(|name| self.words.contains(name))

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::{
     check::providers::find_kind,
-    fields::items,
+    fields::{items, matches_selector},
     limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME},
 };
 
@@ -195,10 +195,7 @@ impl ServiceState {
         let (services, _) = list(client, &path).await.unwrap_or_default();
         let selecting = services.iter().filter(|service| {
             service["spec"]["type"] != "ExternalName"
-                && service["spec"]["selector"].as_object().is_some_and(|selector| {
-                    !selector.is_empty()
-                        && selector.iter().all(|(key, value)| labels[key] == *value)
-                })
+                && matches_selector(service, |key, value| labels[key] == *value)
         });
         selecting.map(|service| name(service).to_owned()).collect()
     }
