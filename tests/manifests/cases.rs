@@ -91,6 +91,7 @@ blocked_cases! {
     csi_persistent_volume: ["--volume data=DIR"], ["--adapt", "--volume data=local"];
     csi_volume: ["--volume data=DIR"], ["--adapt", "--volume data=local"];
     device_claim: ["resourceclaimtemplate/card", "m.yaml:20: job/device-claim"], ["--no-devices"];
+    exported_application: ["\"pvc-a1\" not found", "secret/word: its owner"], ["--adapt"];
     exported_job: ["job/report-1: it was exported", "service/db: it was exported"], ["--adapt"];
     gpu: ["1 nvidia.com/gpu"], ["--no-devices"];
     missing_claim: ["\"data\" not found"], ["--adapt", "--volume data=local"];
@@ -158,6 +159,9 @@ fn huge_pages() {
         true => assert_prints(&output, "ran\n"),
         false => assert_blocked(&output, &["hugepages-2Mi"]),
     }
+    let output = Case::load("huge_pages").run("--no-devices");
+    assert_prints(&output, "dropped the request for hugepages-2Mi");
+    assert_prints(&output, "ran\n");
 }
 
 #[host_test(Root)]

@@ -9,6 +9,7 @@ mod inputs;
 mod kinds;
 mod network_policy;
 mod remedies;
+mod selection;
 mod stateful_sets;
 mod verdict;
 mod volumes;

@@ -76,3 +76,31 @@ spec: {hard: {pods: '0'}}\n";
     let added = assert_converges(&Case::new(&(job.replace("Never", "Always") + quota)));
     assert!(added.contains("--set job/a:spec.completions=2"), "{added}");
 }
+
+#[host_test(Root)]
+fn a_file_of_another_owner_is_not_suggested() {
+    let pod = "volumes: [{name: c, configMap: {name: settings}}]";
+    let case = Case::new(&build("Job", "a", ["", pod, "volumeMounts: [{name: c, mountPath: /c}]"]));
+    let sibling = case.path().join("rest.yaml");
+    fs::write(&sibling, SETTINGS).unwrap();
+    assert_eq!(read_suggestion(&case.invoke("--check")), "rest.yaml");
+    std::os::unix::fs::chown(&sibling, Some(65534), None).unwrap();
+    assert_eq!(read_suggestion(&case.invoke("--check")), "--configmap settings=local");
+}
+
+#[host_test]
+fn removed_versions_are_converted_or_skipped() {
+    let old = "apiVersion: extensions/v1beta1\nkind: Deployment\nmetadata: {name: web}
+spec:
+  rollbackTo: {revision: 1}
+  template: {metadata: {labels: {a: b}}, spec: {containers: [{name: a, image: busybox}]}}
+---
+{apiVersion: policy/v1beta1, kind: PodDisruptionBudget, metadata: {name: a}, spec: {selector: {}}}
+---\n{apiVersion: rbac.authorization.k8s.io/v1beta1, kind: Role, metadata: {name: a}}
+---\n{apiVersion: extensions/v1beta1, kind: Ingress, metadata: {name: a}}\n";
+    let output = Case::new(&[old, &build("Job", "a", [""; 3])].concat()).invoke("--check --adapt");
+    assert_prints(&output, "to apps/v1, and set the selector");
+    assert_prints(&output, "to policy/v1, and dropped selector");
+    assert_prints(&output, "to rbac.authorization.k8s.io/v1\n");
+    assert_prints(&output, "ingress/a: skipped");
+}

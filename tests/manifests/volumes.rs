@@ -1,5 +1,8 @@
 //! Volumes whose content comes from an image or from a storage driver.
 
+use std::process::Command;
+
+use piecework_fixture::binary_path;
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 
@@ -29,6 +32,32 @@ fn an_image_volume_is_read_only_and_keeps_its_owners() {
         job["spec"]["template"]["spec"]["hostUsers"] = json!(host_users);
         assert_prints(&Case::new(&job.to_string()).run(""), "owner=0\n");
     }
+}
+
+/// Imports `data:1`, whose second layer changes one file and deletes another. `$0` is piecework.
+const IMPORT_LAYERS: &str = r#"
+    mkdir -p 1/bin 2/bin
+    echo old | tee 1/bin/changed 1/bin/deleted 1/bin/kept
+    echo new > 2/bin/changed
+    touch 2/bin/.wh.deleted
+    pack() { tar -C $1 -cf $1.tar bin; echo sha256:$(sha256sum $1.tar | cut -c -64); }
+    printf '{"os": "linux", "architecture": "%s",
+        "rootfs": {"type": "layers", "diff_ids": ["%s", "%s"]}}' \
+        $(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/') $(pack 1) $(pack 2) > config
+    echo '[{"Config": "config", "RepoTags": ["data:1"],
+        "Layers": ["1.tar", "2.tar"]}]' > manifest.json
+    tar -c manifest.json config 1.tar 2.tar | "$0" image import --data-dir "$PWD/state" -
+"#;
+
+#[host_test(Root)]
+fn an_image_volume_merges_its_layers_and_hides_deleted_files() {
+    let script = "echo files: $(ls -A /data/bin) $(cat /part/*)";
+    let job = build_job("a", json!({"image": {"reference": "data:1"}}), script);
+    let case = Case::new(&job.to_string());
+    let mut import = Command::new("sh");
+    import.args(["-ec", IMPORT_LAYERS]).arg(binary_path()).current_dir(case.path());
+    assert_prints(&import.output().unwrap(), "data:1 imported");
+    assert_prints(&case.run(""), "files: changed kept new old\n");
 }
 
 #[host_test]
