@@ -87,6 +87,10 @@ impl Check<'_> {
             }
             let documents = &mut workload.documents;
             let advisor = Advisor::new(documents, self.namespace);
+            if !self.is_standalone {
+                // The rehearsal is silent then, and the run would not repeat these warnings.
+                redefinitions::find(documents, self.namespace, false, &*self.reporter);
+            }
             let mut round = 1;
             loop {
                 let client = host.start_server(rehearsal::has_dependencies(documents)).await?;
