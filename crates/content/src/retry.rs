@@ -17,7 +17,7 @@ const MAX_DELAY: Duration = Duration::from_secs(5);
 pub struct RetryingStore {
     inner: Arc<dyn BlobStore>,
     max_outage: Duration,
-    /// Shared by all requests, so that each does not wait anew for a store that stays down.
+    /// Shared by all requests, so that each does not wait again for a store that stays down.
     outage_start: Mutex<Option<Instant>>,
 }
 

@@ -28,7 +28,7 @@ impl Sibling {
         let mut seen =
             BTreeSet::from_iter(files.iter().filter_map(|file| file.canonicalize().ok()));
         let directories = BTreeSet::from_iter(files.iter().filter_map(|file| file.parent()));
-        // In a shared directory, somebody else could plant a definition or a link to one.
+        // In a shared directory, another user could add a definition or a link to one.
         let read_owner = |path: &Path| Some(path.symlink_metadata().ok()?.uid());
         let owners = BTreeSet::from_iter(files.iter().filter_map(|file| read_owner(file)));
         let paths = (directories.iter())
