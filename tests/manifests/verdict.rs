@@ -115,3 +115,20 @@ fn the_result_of_a_bare_pod_counts() {
         assert_eq!(output.status.code(), Some(code), "{output:?}");
     }
 }
+
+#[host_test(Root)]
+fn a_preempted_bare_pod_is_not_a_success() {
+    let cpus = request_all_cpus();
+    let pod = format!(
+        "apiVersion: scheduling.k8s.io/v1\nkind: PriorityClass\nmetadata: {{name: high}}\nvalue: 9
+---\napiVersion: v1\nkind: Pod\nmetadata: {{name: p}}
+spec:\n  restartPolicy: Never\n  terminationGracePeriodSeconds: 0
+  containers: [{{name: c, image: busybox, command: [sleep, '600'], {cpus}}}]\n"
+    );
+    // The Pod is scheduled while the first Job runs.
+    let second = build("Job", "b", ["", "priorityClassName: high", &cpus])
+        .replace("{name: b}", "{name: b, annotations: {helm.sh/hook: post-install}}");
+    let output = Case::new(&[pod, build("Job", "a", [""; 3]), second].concat()).run("");
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("pod/p was deleted"), "{output:?}");
+}

@@ -25,7 +25,7 @@ pub fn is_work(object: &Value, documents: &[Document]) -> bool {
 ///
 /// # Errors
 ///
-/// Names each Pod that has failed or is unfinished. Also fails if the server does.
+/// Names each Pod that has failed, is unfinished or is gone. Also fails if the server does.
 pub async fn wait(
     client: &ApiClient,
     pods: &[SelectedObject],
@@ -37,8 +37,10 @@ pub async fn wait(
         reporter.report(&format!("waiting up to {seconds} seconds for {name} to end"));
         let problem = loop {
             let live = match client.get(&pod.path()).await {
-                // A Job may clean up after it.
-                Err(failure) if failure.is_not_found() => break None,
+                // It may have been preempted.
+                Err(failure) if failure.is_not_found() => {
+                    break Some("was deleted, so its result is unknown");
+                }
                 result => result?,
             };
             match live["status"]["phase"].as_str() {
