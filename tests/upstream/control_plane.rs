@@ -244,7 +244,7 @@ fn is_served(group: &str, resource: &str) -> bool {
     let (plural, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let kind = kinds::served_kinds()
         .chain(kinds::create_only_kinds())
-        .find(|kind| (kind.group, kind.plural) == (group, plural));
+        .find(|kind| (&*kind.group, &*kind.plural) == (group, plural));
     matches!(plural, "*" | "signers")
         || kind
             .is_some_and(|kind| subresource.is_empty() || kind.subresource(subresource).is_some())

@@ -3,7 +3,7 @@
 //! Label values come from the registry of kinds and other fixed sets, so clients cannot create an
 //! unbounded number of series.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use piecework_telemetry::metrics::{encode, encode_gauge, register};
 use prometheus_client::{
@@ -21,9 +21,9 @@ const BOUNDS: [f64; 12] =
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Labels {
     verb: String,
-    group: &'static str,
-    version: &'static str,
-    resource: &'static str,
+    group: Cow<'static, str>,
+    version: Cow<'static, str>,
+    resource: Cow<'static, str>,
     subresource: String,
     scope: &'static str,
 }
@@ -43,9 +43,9 @@ fn build_labels(target: &RequestTarget, verb: Verb) -> Labels {
     match target {
         RequestTarget::Resource(path) => Labels {
             verb,
-            group: path.kind.group,
-            version: path.kind.version,
-            resource: path.kind.plural,
+            group: path.kind.group.clone(),
+            version: path.kind.version.clone(),
+            resource: path.kind.plural.clone(),
             // Only registered subresources get this far, so the label is bounded.
             subresource: path.subresource.clone().unwrap_or_default(),
             scope: match (&path.name, &path.namespace) {
@@ -56,17 +56,17 @@ fn build_labels(target: &RequestTarget, verb: Verb) -> Labels {
         },
         RequestTarget::CreateOnly { resource, .. } => Labels {
             verb,
-            group: resource.group,
-            version: resource.version,
-            resource: resource.plural,
+            group: resource.group.clone(),
+            version: resource.version.clone(),
+            resource: resource.plural.clone(),
             subresource: String::new(),
             scope: "resource",
         },
         _ => Labels {
             verb,
-            group: "",
-            version: "",
-            resource: "",
+            group: "".into(),
+            version: "".into(),
+            resource: "".into(),
             subresource: String::new(),
             scope: "",
         },
@@ -123,7 +123,8 @@ mod tests {
     #[test]
     fn records_counts_and_durations() {
         let metrics = Metrics::default();
-        let target = crate::request::path::parse("/apis/batch/v1/namespaces/n/jobs/pi");
+        let target =
+            crate::request::path::parse(&Default::default(), "/apis/batch/v1/namespaces/n/jobs/pi");
         metrics.observe(&target, Verb::Get, 200, Duration::from_millis(2));
         metrics.observe(&target, Verb::Get, 404, Duration::from_millis(3));
         let text = metrics.render(Some(9));

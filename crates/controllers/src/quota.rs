@@ -139,7 +139,7 @@ impl QuotaController {
         let api: Api<DynamicObject> =
             Api::namespaced_with(self.client.clone(), namespace, &registry::resource(kind));
         let unfiltered = ListParams::default();
-        let params = match kind.kind {
+        let params = match &*kind.kind {
             "Pod" if !quota::counts_terminal_pods(quota) => {
                 unfiltered.fields("status.phase!=Succeeded,status.phase!=Failed")
             }

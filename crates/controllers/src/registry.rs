@@ -12,23 +12,23 @@ pub type OnlyMetadata = PartialObjectMeta<DynamicObject>;
 /// Converts a kind for use with the dynamic API.
 pub fn resource(kind: &Kind) -> ApiResource {
     ApiResource {
-        group: kind.group.into(),
-        version: kind.version.into(),
+        group: kind.group.to_string(),
+        version: kind.version.to_string(),
         api_version: kind.api_version(),
-        kind: kind.kind.into(),
-        plural: kind.plural.into(),
+        kind: kind.kind.to_string(),
+        plural: kind.plural.to_string(),
     }
 }
 
 /// Returns the kinds that the garbage collector watches.
 pub fn watched_kinds() -> impl Iterator<Item = &'static Kind> {
-    kinds::preferred_kinds().filter(|kind| !UNWATCHED_KINDS.contains(&(kind.group, kind.kind)))
+    kinds::preferred_kinds().filter(|kind| !UNWATCHED_KINDS.contains(&(&*kind.group, &*kind.kind)))
 }
 
 /// Returns the namespaced kinds in deletion order: Pods first because they use the others, then
 /// owners before dependents, and Events last.
 pub fn namespaced_kinds() -> Vec<&'static Kind> {
-    let rank = |kind: &Kind| match (kind.group, kind.kind) {
+    let rank = |kind: &Kind| match (&*kind.group, &*kind.kind) {
         ("", "Pod") => 0,
         ("batch", "CronJob") => 1,
         ("batch", "Job") => 2,
@@ -49,7 +49,7 @@ mod tests {
 
     #[test]
     fn pods_are_deleted_first_and_events_last() {
-        let contents: Vec<_> = namespaced_kinds().iter().map(|kind| kind.kind).collect();
+        let contents: Vec<_> = namespaced_kinds().iter().map(|kind| &*kind.kind).collect();
         assert_eq!(&contents[..3], ["Pod", "CronJob", "Job"]);
         assert_eq!(contents.last(), Some(&"Event"));
         assert_eq!(contents.iter().filter(|kind| **kind == "Event").count(), 1);

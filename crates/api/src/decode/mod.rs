@@ -163,7 +163,7 @@ fn decode_kind(
         )));
     };
     let expected = kind.api_version();
-    let given_kind = get_or_set_type_field(map, "kind", kind.kind)?;
+    let given_kind = get_or_set_type_field(map, "kind", &kind.kind)?;
     let given_version = get_or_set_type_field(map, "apiVersion", &expected)?;
     if given_version != expected {
         return Err(Status::bad_request(format!(
@@ -178,7 +178,7 @@ fn decode_kind(
             kind.version, kind.kind, kind.kind
         )));
     }
-    check_schema(definition, (kind.kind, kind.version), value, duplicates, mode, empty, json)
+    check_schema(definition, (&*kind.kind, &*kind.version), value, duplicates, mode, empty, json)
 }
 
 /// Decodes a type that is not a registered kind, such as `DeleteOptions` or `Eviction`.

@@ -5,6 +5,8 @@
 
 mod strategy;
 
+use std::borrow::Cow;
+
 pub use strategy::Strategy;
 pub(crate) use strategy::{Column, DEFAULT_STRATEGY, NAME_COLUMN, Printer, QuotaEvaluator};
 
@@ -29,18 +31,18 @@ pub enum Propagation {
 }
 
 /// A kind served by the API.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Kind {
     /// API group, empty for the core group.
-    pub group: &'static str,
+    pub group: Cow<'static, str>,
     /// API version, such as `v1`.
-    pub version: &'static str,
+    pub version: Cow<'static, str>,
     /// Kind name, such as `Job`.
-    pub kind: &'static str,
+    pub kind: Cow<'static, str>,
     /// Resource name in URLs, such as `jobs`.
-    pub plural: &'static str,
+    pub plural: Cow<'static, str>,
     /// Singular resource name, such as `job`.
-    pub singular: &'static str,
+    pub singular: Cow<'static, str>,
     /// Abbreviations, such as `po` for Pods.
     pub short_names: &'static [&'static str],
     /// Discovery categories, such as `all` for `kubectl get all`.
@@ -89,22 +91,22 @@ impl Kind {
     /// Returns the `apiVersion`, such as `v1` or `batch/v1`.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {
-            self.version.into()
+            self.version.to_string()
         } else {
-            [self.group, "/", self.version].concat()
+            [&self.group, "/", &self.version].concat()
         }
     }
     pub(crate) fn has_api_version(&self, api_version: &str) -> bool {
         if self.group.is_empty() {
             api_version == self.version
         } else {
-            api_version.split_once('/') == Some((self.group, self.version))
+            api_version.split_once('/') == Some((&self.group, &self.version))
         }
     }
     /// Returns the group-qualified resource name, such as `jobs.batch` or `pods`.
     pub fn qualified_resource(&self) -> String {
         if self.group.is_empty() {
-            self.plural.into()
+            self.plural.to_string()
         } else {
             format!("{}.{}", self.plural, self.group)
         }

@@ -1,5 +1,7 @@
 //! The registry rows of the `autoscaling` group.
 
+use std::borrow::Cow::Borrowed;
+
 use piecework_json::json;
 
 use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, STATUS, Strategy};
@@ -19,11 +21,11 @@ const STRATEGY: Strategy = Strategy {
 };
 
 pub(super) const AUTOSCALER_V2: Kind = Kind {
-    group: "autoscaling",
-    version: "v2",
-    kind: "HorizontalPodAutoscaler",
-    plural: "horizontalpodautoscalers",
-    singular: "horizontalpodautoscaler",
+    group: Borrowed("autoscaling"),
+    version: Borrowed("v2"),
+    kind: Borrowed("HorizontalPodAutoscaler"),
+    plural: Borrowed("horizontalpodautoscalers"),
+    singular: Borrowed("horizontalpodautoscaler"),
     short_names: &["hpa"],
     categories: &["all"],
     definition: "io.k8s.api.autoscaling.v2.HorizontalPodAutoscaler",
@@ -34,7 +36,7 @@ pub(super) const AUTOSCALER_V2: Kind = Kind {
 };
 
 pub(super) const AUTOSCALER_V1: Kind = Kind {
-    version: "v1",
+    version: Borrowed("v1"),
     definition: "io.k8s.api.autoscaling.v1.HorizontalPodAutoscaler",
     is_older_version: true,
     strategy: &Strategy {

@@ -1,34 +1,36 @@
 //! Read-only kinds whose lists are always empty.
 
+use std::borrow::Cow::Borrowed;
+
 use super::{DEFAULT_KIND, Kind, Scope};
 
 /// Verbs of a read-only kind.
 const READ_VERBS: &[&str] = &["get", "list", "watch"];
 
 const READ_ONLY: Kind = Kind { verbs: READ_VERBS, ..DEFAULT_KIND };
-const APPS: Kind = Kind { group: "apps", ..READ_ONLY };
+const APPS: Kind = Kind { group: Borrowed("apps"), ..READ_ONLY };
 const CLUSTER: Kind = Kind { scope: Scope::Cluster, ..READ_ONLY };
-const ADMISSION: Kind = Kind { group: "admissionregistration.k8s.io", ..CLUSTER };
-const FLOW_CONTROL: Kind = Kind { group: "flowcontrol.apiserver.k8s.io", ..CLUSTER };
-const STORAGE: Kind = Kind { group: "storage.k8s.io", ..READ_ONLY };
-const RESOURCE: Kind = Kind { group: "resource.k8s.io", ..READ_ONLY };
+const ADMISSION: Kind = Kind { group: Borrowed("admissionregistration.k8s.io"), ..CLUSTER };
+const FLOW_CONTROL: Kind = Kind { group: Borrowed("flowcontrol.apiserver.k8s.io"), ..CLUSTER };
+const STORAGE: Kind = Kind { group: Borrowed("storage.k8s.io"), ..READ_ONLY };
+const RESOURCE: Kind = Kind { group: Borrowed("resource.k8s.io"), ..READ_ONLY };
 
 /// Kinds that clients assume exist, for example in `kubectl apply --prune`, `cluster-info dump` and
 /// custom resource lookups. Their lists are empty and creates are rejected.
 pub(super) static EMPTY_KINDS: &[Kind] = &[
     Kind {
-        kind: "DaemonSet",
-        plural: "daemonsets",
-        singular: "daemonset",
+        kind: Borrowed("DaemonSet"),
+        plural: Borrowed("daemonsets"),
+        singular: Borrowed("daemonset"),
         short_names: &["ds"],
         definition: "io.k8s.api.apps.v1.DaemonSet",
         ..APPS
     },
     Kind {
-        group: "apiextensions.k8s.io",
-        kind: "CustomResourceDefinition",
-        plural: "customresourcedefinitions",
-        singular: "customresourcedefinition",
+        group: Borrowed("apiextensions.k8s.io"),
+        kind: Borrowed("CustomResourceDefinition"),
+        plural: Borrowed("customresourcedefinitions"),
+        singular: Borrowed("customresourcedefinition"),
         short_names: &["crd", "crds"],
         scope: Scope::Cluster,
         definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
@@ -36,135 +38,135 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
     },
     // For a kind that discovery omits, kubectl and Helm would advise installing its CRD.
     Kind {
-        kind: "MutatingAdmissionPolicy",
-        plural: "mutatingadmissionpolicies",
-        singular: "mutatingadmissionpolicy",
+        kind: Borrowed("MutatingAdmissionPolicy"),
+        plural: Borrowed("mutatingadmissionpolicies"),
+        singular: Borrowed("mutatingadmissionpolicy"),
         definition: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicy",
         ..ADMISSION
     },
     Kind {
-        kind: "MutatingAdmissionPolicyBinding",
-        plural: "mutatingadmissionpolicybindings",
-        singular: "mutatingadmissionpolicybinding",
+        kind: Borrowed("MutatingAdmissionPolicyBinding"),
+        plural: Borrowed("mutatingadmissionpolicybindings"),
+        singular: Borrowed("mutatingadmissionpolicybinding"),
         definition: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBinding",
         ..ADMISSION
     },
     Kind {
-        kind: "MutatingWebhookConfiguration",
-        plural: "mutatingwebhookconfigurations",
-        singular: "mutatingwebhookconfiguration",
+        kind: Borrowed("MutatingWebhookConfiguration"),
+        plural: Borrowed("mutatingwebhookconfigurations"),
+        singular: Borrowed("mutatingwebhookconfiguration"),
         definition: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration",
         ..ADMISSION
     },
     Kind {
-        kind: "ValidatingAdmissionPolicy",
-        plural: "validatingadmissionpolicies",
-        singular: "validatingadmissionpolicy",
+        kind: Borrowed("ValidatingAdmissionPolicy"),
+        plural: Borrowed("validatingadmissionpolicies"),
+        singular: Borrowed("validatingadmissionpolicy"),
         definition: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicy",
         ..ADMISSION
     },
     Kind {
-        kind: "ValidatingAdmissionPolicyBinding",
-        plural: "validatingadmissionpolicybindings",
-        singular: "validatingadmissionpolicybinding",
+        kind: Borrowed("ValidatingAdmissionPolicyBinding"),
+        plural: Borrowed("validatingadmissionpolicybindings"),
+        singular: Borrowed("validatingadmissionpolicybinding"),
         definition: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBinding",
         ..ADMISSION
     },
     Kind {
-        kind: "ValidatingWebhookConfiguration",
-        plural: "validatingwebhookconfigurations",
-        singular: "validatingwebhookconfiguration",
+        kind: Borrowed("ValidatingWebhookConfiguration"),
+        plural: Borrowed("validatingwebhookconfigurations"),
+        singular: Borrowed("validatingwebhookconfiguration"),
         definition: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
         ..ADMISSION
     },
     Kind {
-        group: "apiregistration.k8s.io",
-        kind: "APIService",
-        plural: "apiservices",
-        singular: "apiservice",
+        group: Borrowed("apiregistration.k8s.io"),
+        kind: Borrowed("APIService"),
+        plural: Borrowed("apiservices"),
+        singular: Borrowed("apiservice"),
         definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService",
         ..CLUSTER
     },
     Kind {
-        kind: "FlowSchema",
-        plural: "flowschemas",
-        singular: "flowschema",
+        kind: Borrowed("FlowSchema"),
+        plural: Borrowed("flowschemas"),
+        singular: Borrowed("flowschema"),
         definition: "io.k8s.api.flowcontrol.v1.FlowSchema",
         ..FLOW_CONTROL
     },
     Kind {
-        kind: "PriorityLevelConfiguration",
-        plural: "prioritylevelconfigurations",
-        singular: "prioritylevelconfiguration",
+        kind: Borrowed("PriorityLevelConfiguration"),
+        plural: Borrowed("prioritylevelconfigurations"),
+        singular: Borrowed("prioritylevelconfiguration"),
         definition: "io.k8s.api.flowcontrol.v1.PriorityLevelConfiguration",
         ..FLOW_CONTROL
     },
     Kind {
-        kind: "ResourceClaimTemplate",
-        plural: "resourceclaimtemplates",
-        singular: "resourceclaimtemplate",
+        kind: Borrowed("ResourceClaimTemplate"),
+        plural: Borrowed("resourceclaimtemplates"),
+        singular: Borrowed("resourceclaimtemplate"),
         definition: "io.k8s.api.resource.v1.ResourceClaimTemplate",
         ..RESOURCE
     },
     Kind {
-        group: "storage.k8s.io",
-        kind: "VolumeAttributesClass",
-        plural: "volumeattributesclasses",
-        singular: "volumeattributesclass",
+        group: Borrowed("storage.k8s.io"),
+        kind: Borrowed("VolumeAttributesClass"),
+        plural: Borrowed("volumeattributesclasses"),
+        singular: Borrowed("volumeattributesclass"),
         definition: "io.k8s.api.storage.v1.VolumeAttributesClass",
         ..CLUSTER
     },
     // kube-scheduler schedules nothing until it has listed all of the following.
     Kind {
-        kind: "CSIDriver",
-        plural: "csidrivers",
-        singular: "csidriver",
+        kind: Borrowed("CSIDriver"),
+        plural: Borrowed("csidrivers"),
+        singular: Borrowed("csidriver"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.storage.v1.CSIDriver",
         ..STORAGE
     },
     Kind {
-        kind: "CSINode",
-        plural: "csinodes",
-        singular: "csinode",
+        kind: Borrowed("CSINode"),
+        plural: Borrowed("csinodes"),
+        singular: Borrowed("csinode"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.storage.v1.CSINode",
         ..STORAGE
     },
     Kind {
-        kind: "CSIStorageCapacity",
-        plural: "csistoragecapacities",
-        singular: "csistoragecapacity",
+        kind: Borrowed("CSIStorageCapacity"),
+        plural: Borrowed("csistoragecapacities"),
+        singular: Borrowed("csistoragecapacity"),
         definition: "io.k8s.api.storage.v1.CSIStorageCapacity",
         ..STORAGE
     },
     Kind {
-        kind: "VolumeAttachment",
-        plural: "volumeattachments",
-        singular: "volumeattachment",
+        kind: Borrowed("VolumeAttachment"),
+        plural: Borrowed("volumeattachments"),
+        singular: Borrowed("volumeattachment"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.storage.v1.VolumeAttachment",
         ..STORAGE
     },
     Kind {
-        kind: "DeviceClass",
-        plural: "deviceclasses",
-        singular: "deviceclass",
+        kind: Borrowed("DeviceClass"),
+        plural: Borrowed("deviceclasses"),
+        singular: Borrowed("deviceclass"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.resource.v1.DeviceClass",
         ..RESOURCE
     },
     Kind {
-        kind: "ResourceClaim",
-        plural: "resourceclaims",
-        singular: "resourceclaim",
+        kind: Borrowed("ResourceClaim"),
+        plural: Borrowed("resourceclaims"),
+        singular: Borrowed("resourceclaim"),
         definition: "io.k8s.api.resource.v1.ResourceClaim",
         ..RESOURCE
     },
     Kind {
-        kind: "ResourceSlice",
-        plural: "resourceslices",
-        singular: "resourceslice",
+        kind: Borrowed("ResourceSlice"),
+        plural: Borrowed("resourceslices"),
+        singular: Borrowed("resourceslice"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.resource.v1.ResourceSlice",
         field_labels: &[("spec.driver", "/spec/driver"), ("spec.nodeName", "/spec/nodeName")],

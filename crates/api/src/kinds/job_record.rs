@@ -1,16 +1,18 @@
 //! The kinds that are served from the history archive instead of the store (spec/history.md).
 
+use std::borrow::Cow::Borrowed;
+
 use super::{DEFAULT_KIND, Kind, Scope, Subresource};
 use crate::{history, usage};
 
 /// Describes `jobrecords` for routing, authorization and discovery. It is in none of the kind
 /// lists, because garbage collection, quotas and OpenAPI do not apply to it.
 pub static JOB_RECORD: Kind = Kind {
-    group: history::GROUP,
-    version: history::VERSION,
-    kind: "JobRecord",
-    plural: history::RESOURCE,
-    singular: "jobrecord",
+    group: Borrowed(history::GROUP),
+    version: Borrowed(history::VERSION),
+    kind: Borrowed("JobRecord"),
+    plural: Borrowed(history::RESOURCE),
+    singular: Borrowed("jobrecord"),
     verbs: &["delete", "deletecollection", "get", "list"],
     subresources: &[
         Subresource { name: "attempts", verbs: &["create", "get"], response_kind: None },
@@ -30,11 +32,11 @@ pub static JOB_RECORD: Kind = Kind {
 /// Describes `usage` for routing and authorization. Discovery omits it, because generic clients
 /// would expect its rows to be objects.
 pub static USAGE: Kind = Kind {
-    group: history::GROUP,
-    version: history::VERSION,
-    kind: "Usage",
-    plural: usage::RESOURCE,
-    singular: usage::RESOURCE,
+    group: Borrowed(history::GROUP),
+    version: Borrowed(history::VERSION),
+    kind: Borrowed("Usage"),
+    plural: Borrowed(usage::RESOURCE),
+    singular: Borrowed(usage::RESOURCE),
     scope: Scope::Cluster,
     verbs: &["list"],
     ..DEFAULT_KIND

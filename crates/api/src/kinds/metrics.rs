@@ -1,5 +1,7 @@
 //! The kinds of `metrics.k8s.io`, which are measured on request instead of stored.
 
+use std::borrow::Cow::Borrowed;
+
 use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Scope, Strategy};
 use crate::{
     kind::{NAME_COLUMN, Printer},
@@ -12,24 +14,24 @@ use crate::{
 pub static METRICS_KINDS: [Kind; 4] = [
     NODE_METRICS,
     POD_METRICS,
-    Kind { version: "v1beta1", is_older_version: true, ..NODE_METRICS },
-    Kind { version: "v1beta1", is_older_version: true, ..POD_METRICS },
+    Kind { version: Borrowed("v1beta1"), is_older_version: true, ..NODE_METRICS },
+    Kind { version: Borrowed("v1beta1"), is_older_version: true, ..POD_METRICS },
 ];
 
 const POD_METRICS: Kind = Kind {
-    group: GROUP,
-    kind: "PodMetrics",
-    plural: "pods",
-    singular: "podmetrics",
+    group: Borrowed(GROUP),
+    kind: Borrowed("PodMetrics"),
+    plural: Borrowed("pods"),
+    singular: Borrowed("podmetrics"),
     verbs: &["get", "list"],
     strategy: &STRATEGY,
     ..DEFAULT_KIND
 };
 
 const NODE_METRICS: Kind = Kind {
-    kind: "NodeMetrics",
-    plural: "nodes",
-    singular: "nodemetrics",
+    kind: Borrowed("NodeMetrics"),
+    plural: Borrowed("nodes"),
+    singular: Borrowed("nodemetrics"),
     scope: Scope::Cluster,
     ..POD_METRICS
 };

@@ -3,6 +3,8 @@
 //! Each kind is one row. Routes, discovery and OpenAPI follow from its [`Kind`] fields; defaulting,
 //! validation, table output and quota accounting follow from its [`Strategy`]. To add a kind, add a
 //! row to `stored.rs` and write the functions that it names.
+//!
+//! The functions here know only the built-in kinds. A [`KindSet`] adds those of one server.
 
 mod autoscaling;
 mod content;
@@ -12,9 +14,12 @@ mod job_record;
 mod metrics;
 mod networking;
 mod queue;
+mod set;
 mod stored;
 mod unsupported;
 mod workloads;
+
+use std::borrow::Cow::Borrowed;
 
 pub use content::{BLOB, TAG};
 use create_only::CREATE_ONLY;
@@ -22,6 +27,7 @@ use empty::EMPTY_KINDS;
 pub use job_record::{JOB_RECORD, USAGE};
 pub use metrics::METRICS_KINDS;
 pub use queue::QUEUE;
+pub use set::{KindRef, KindSet};
 use stored::KINDS;
 pub use unsupported::{diagnose_unsupported, explain_unsupported};
 pub use workloads::SCALE;
@@ -38,11 +44,11 @@ const STATUS: Subresource =
 
 /// Default values that each row overrides.
 const DEFAULT_KIND: Kind = Kind {
-    group: "",
-    version: "v1",
-    kind: "",
-    plural: "",
-    singular: "",
+    group: Borrowed(""),
+    version: Borrowed("v1"),
+    kind: Borrowed(""),
+    plural: Borrowed(""),
+    singular: Borrowed(""),
     short_names: &[],
     categories: &[],
     scope: Scope::Namespaced,
@@ -100,10 +106,17 @@ mod tests {
     fn rows_are_unique_and_found_both_ways() {
         let mut seen = BTreeSet::new();
         for kind in served_kinds() {
-            assert!(seen.insert((kind.group, kind.version, kind.plural)), "{} twice", kind.plural);
-            assert_eq!(by_resource(kind.group, kind.version, kind.plural).unwrap().kind, kind.kind);
-            let plural = by_kind(&kind.api_version(), kind.kind).map(|found| found.plural);
-            assert_eq!(plural, Some(kind.plural).filter(|_| kind.verbs.contains(&"create")));
+            assert!(
+                seen.insert((&*kind.group, &*kind.version, &*kind.plural)),
+                "{} twice",
+                kind.plural
+            );
+            assert_eq!(
+                by_resource(&kind.group, &kind.version, &kind.plural).unwrap().kind,
+                kind.kind
+            );
+            let plural = by_kind(&kind.api_version(), &kind.kind).map(|found| &found.plural);
+            assert_eq!(plural, Some(&kind.plural).filter(|_| kind.verbs.contains(&"create")));
             assert!(kind.definition.ends_with(&format!(".{}", kind.kind)));
             assert_eq!(kind.singular, kind.kind.to_lowercase());
         }

@@ -1,5 +1,7 @@
 //! The registry rows of the `networking.k8s.io` group.
 
+use std::borrow::Cow::Borrowed;
+
 use piecework_json::{Value, json};
 
 use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, STATUS, Scope, Strategy};
@@ -9,12 +11,13 @@ use crate::{
     validation::network::{ingress, network_policy},
 };
 
-const NETWORKING: Kind = Kind { group: "networking.k8s.io", has_generation: true, ..DEFAULT_KIND };
+const NETWORKING: Kind =
+    Kind { group: Borrowed("networking.k8s.io"), has_generation: true, ..DEFAULT_KIND };
 
 pub(super) const INGRESS: Kind = Kind {
-    kind: "Ingress",
-    plural: "ingresses",
-    singular: "ingress",
+    kind: Borrowed("Ingress"),
+    plural: Borrowed("ingresses"),
+    singular: Borrowed("ingress"),
     short_names: &["ing"],
     definition: "io.k8s.api.networking.v1.Ingress",
     subresources: &[STATUS],
@@ -30,9 +33,9 @@ pub(super) const INGRESS: Kind = Kind {
 };
 
 pub(super) const INGRESS_CLASS: Kind = Kind {
-    kind: "IngressClass",
-    plural: "ingressclasses",
-    singular: "ingressclass",
+    kind: Borrowed("IngressClass"),
+    plural: Borrowed("ingressclasses"),
+    singular: Borrowed("ingressclass"),
     scope: Scope::Cluster,
     definition: "io.k8s.api.networking.v1.IngressClass",
     strategy: &Strategy {
@@ -47,9 +50,9 @@ pub(super) const INGRESS_CLASS: Kind = Kind {
 };
 
 pub(super) const NETWORK_POLICY: Kind = Kind {
-    kind: "NetworkPolicy",
-    plural: "networkpolicies",
-    singular: "networkpolicy",
+    kind: Borrowed("NetworkPolicy"),
+    plural: Borrowed("networkpolicies"),
+    singular: Borrowed("networkpolicy"),
     short_names: &["netpol"],
     definition: "io.k8s.api.networking.v1.NetworkPolicy",
     strategy: &Strategy {

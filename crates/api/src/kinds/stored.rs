@@ -1,5 +1,7 @@
 //! The registry rows of stored kinds, in discovery order (core first).
 
+use std::borrow::Cow::Borrowed;
+
 use super::{
     DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, STATUS, Scope, Strategy, Subresource,
     autoscaling, networking, workloads,
@@ -24,14 +26,14 @@ use crate::{
 const PROXY_VERBS: &[&str] = &["create", "delete", "get", "patch", "update"];
 
 const RBAC: Kind =
-    Kind { group: "rbac.authorization.k8s.io", create_on_update: true, ..DEFAULT_KIND };
+    Kind { group: Borrowed("rbac.authorization.k8s.io"), create_on_update: true, ..DEFAULT_KIND };
 
 /// The stored kinds. Their field labels follow spec/api.md 6.5.
 pub(super) static KINDS: &[Kind] = &[
     Kind {
-        kind: "ConfigMap",
-        plural: "configmaps",
-        singular: "configmap",
+        kind: Borrowed("ConfigMap"),
+        plural: Borrowed("configmaps"),
+        singular: Borrowed("configmap"),
         short_names: &["cm"],
         definition: "io.k8s.api.core.v1.ConfigMap",
         strategy: &Strategy {
@@ -42,9 +44,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Endpoints",
-        plural: "endpoints",
-        singular: "endpoints",
+        kind: Borrowed("Endpoints"),
+        plural: Borrowed("endpoints"),
+        singular: Borrowed("endpoints"),
         short_names: &["ep"],
         definition: "io.k8s.api.core.v1.Endpoints",
         create_on_update: true,
@@ -57,9 +59,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Event",
-        plural: "events",
-        singular: "event",
+        kind: Borrowed("Event"),
+        plural: Borrowed("events"),
+        singular: Borrowed("event"),
         short_names: &["ev"],
         definition: "io.k8s.api.core.v1.Event",
         create_on_update: true,
@@ -89,9 +91,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "LimitRange",
-        plural: "limitranges",
-        singular: "limitrange",
+        kind: Borrowed("LimitRange"),
+        plural: Borrowed("limitranges"),
+        singular: Borrowed("limitrange"),
         short_names: &["limits"],
         definition: "io.k8s.api.core.v1.LimitRange",
         create_on_update: true,
@@ -103,9 +105,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Namespace",
-        plural: "namespaces",
-        singular: "namespace",
+        kind: Borrowed("Namespace"),
+        plural: Borrowed("namespaces"),
+        singular: Borrowed("namespace"),
         short_names: &["ns"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.core.v1.Namespace",
@@ -129,9 +131,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Node",
-        plural: "nodes",
-        singular: "node",
+        kind: Borrowed("Node"),
+        plural: Borrowed("nodes"),
+        singular: Borrowed("node"),
         short_names: &["no"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.core.v1.Node",
@@ -154,9 +156,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "PersistentVolumeClaim",
-        plural: "persistentvolumeclaims",
-        singular: "persistentvolumeclaim",
+        kind: Borrowed("PersistentVolumeClaim"),
+        plural: Borrowed("persistentvolumeclaims"),
+        singular: Borrowed("persistentvolumeclaim"),
         short_names: &["pvc"],
         definition: "io.k8s.api.core.v1.PersistentVolumeClaim",
         subresources: &[STATUS],
@@ -177,9 +179,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "PersistentVolume",
-        plural: "persistentvolumes",
-        singular: "persistentvolume",
+        kind: Borrowed("PersistentVolume"),
+        plural: Borrowed("persistentvolumes"),
+        singular: Borrowed("persistentvolume"),
         short_names: &["pv"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.core.v1.PersistentVolume",
@@ -199,9 +201,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Pod",
-        plural: "pods",
-        singular: "pod",
+        kind: Borrowed("Pod"),
+        plural: Borrowed("pods"),
+        singular: Borrowed("pod"),
         short_names: &["po"],
         categories: &["all"],
         definition: "io.k8s.api.core.v1.Pod",
@@ -274,9 +276,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "PodTemplate",
-        plural: "podtemplates",
-        singular: "podtemplate",
+        kind: Borrowed("PodTemplate"),
+        plural: Borrowed("podtemplates"),
+        singular: Borrowed("podtemplate"),
         definition: "io.k8s.api.core.v1.PodTemplate",
         delete_returns_object: true,
         has_generation: true,
@@ -293,9 +295,9 @@ pub(super) static KINDS: &[Kind] = &[
     },
     workloads::REPLICATION_CONTROLLER,
     Kind {
-        kind: "ResourceQuota",
-        plural: "resourcequotas",
-        singular: "resourcequota",
+        kind: Borrowed("ResourceQuota"),
+        plural: Borrowed("resourcequotas"),
+        singular: Borrowed("resourcequota"),
         short_names: &["quota"],
         definition: "io.k8s.api.core.v1.ResourceQuota",
         subresources: &[STATUS],
@@ -314,9 +316,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Secret",
-        plural: "secrets",
-        singular: "secret",
+        kind: Borrowed("Secret"),
+        plural: Borrowed("secrets"),
+        singular: Borrowed("secret"),
         definition: "io.k8s.api.core.v1.Secret",
         field_labels: &[("type", "/type")],
         strategy: &Strategy {
@@ -330,9 +332,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "ServiceAccount",
-        plural: "serviceaccounts",
-        singular: "serviceaccount",
+        kind: Borrowed("ServiceAccount"),
+        plural: Borrowed("serviceaccounts"),
+        singular: Borrowed("serviceaccount"),
         short_names: &["sa"],
         definition: "io.k8s.api.core.v1.ServiceAccount",
         subresources: &[Subresource {
@@ -345,9 +347,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Service",
-        plural: "services",
-        singular: "service",
+        kind: Borrowed("Service"),
+        plural: Borrowed("services"),
+        singular: Borrowed("service"),
         short_names: &["svc"],
         categories: &["all"],
         definition: "io.k8s.api.core.v1.Service",
@@ -383,10 +385,10 @@ pub(super) static KINDS: &[Kind] = &[
     workloads::REPLICA_SET,
     workloads::STATEFUL_SET,
     Kind {
-        group: "batch",
-        kind: "Job",
-        plural: "jobs",
-        singular: "job",
+        group: Borrowed("batch"),
+        kind: Borrowed("Job"),
+        plural: Borrowed("jobs"),
+        singular: Borrowed("job"),
         categories: &["all"],
         definition: "io.k8s.api.batch.v1.Job",
         subresources: &[STATUS],
@@ -410,10 +412,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "batch",
-        kind: "CronJob",
-        plural: "cronjobs",
-        singular: "cronjob",
+        group: Borrowed("batch"),
+        kind: Borrowed("CronJob"),
+        plural: Borrowed("cronjobs"),
+        singular: Borrowed("cronjob"),
         short_names: &["cj"],
         categories: &["all"],
         definition: "io.k8s.api.batch.v1.CronJob",
@@ -434,10 +436,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "certificates.k8s.io",
-        kind: "CertificateSigningRequest",
-        plural: "certificatesigningrequests",
-        singular: "certificatesigningrequest",
+        group: Borrowed("certificates.k8s.io"),
+        kind: Borrowed("CertificateSigningRequest"),
+        plural: Borrowed("certificatesigningrequests"),
+        singular: Borrowed("certificatesigningrequest"),
         short_names: &["csr"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.certificates.v1.CertificateSigningRequest",
@@ -456,10 +458,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "coordination.k8s.io",
-        kind: "Lease",
-        plural: "leases",
-        singular: "lease",
+        group: Borrowed("coordination.k8s.io"),
+        kind: Borrowed("Lease"),
+        plural: Borrowed("leases"),
+        singular: Borrowed("lease"),
         definition: "io.k8s.api.coordination.v1.Lease",
         create_on_update: true,
         unconditional_update: false,
@@ -473,10 +475,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "events.k8s.io",
-        kind: "Event",
-        plural: "events",
-        singular: "event",
+        group: Borrowed("events.k8s.io"),
+        kind: Borrowed("Event"),
+        plural: Borrowed("events"),
+        singular: Borrowed("event"),
         short_names: &["ev"],
         definition: "io.k8s.api.events.v1.Event",
         create_on_update: true,
@@ -501,10 +503,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "policy",
-        kind: "PodDisruptionBudget",
-        plural: "poddisruptionbudgets",
-        singular: "poddisruptionbudget",
+        group: Borrowed("policy"),
+        kind: Borrowed("PodDisruptionBudget"),
+        plural: Borrowed("poddisruptionbudgets"),
+        singular: Borrowed("poddisruptionbudget"),
         short_names: &["pdb"],
         definition: "io.k8s.api.policy.v1.PodDisruptionBudget",
         subresources: &[STATUS],
@@ -521,9 +523,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        kind: "Role",
-        plural: "roles",
-        singular: "role",
+        kind: Borrowed("Role"),
+        plural: Borrowed("roles"),
+        singular: Borrowed("role"),
         definition: "io.k8s.api.rbac.v1.Role",
         strategy: &Strategy {
             validate_name: names::validate_path_segment,
@@ -533,9 +535,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..RBAC
     },
     Kind {
-        kind: "RoleBinding",
-        plural: "rolebindings",
-        singular: "rolebinding",
+        kind: Borrowed("RoleBinding"),
+        plural: Borrowed("rolebindings"),
+        singular: Borrowed("rolebinding"),
         definition: "io.k8s.api.rbac.v1.RoleBinding",
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_binding,
@@ -549,9 +551,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..RBAC
     },
     Kind {
-        kind: "ClusterRole",
-        plural: "clusterroles",
-        singular: "clusterrole",
+        kind: Borrowed("ClusterRole"),
+        plural: Borrowed("clusterroles"),
+        singular: Borrowed("clusterrole"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.rbac.v1.ClusterRole",
         strategy: &Strategy {
@@ -562,9 +564,9 @@ pub(super) static KINDS: &[Kind] = &[
         ..RBAC
     },
     Kind {
-        kind: "ClusterRoleBinding",
-        plural: "clusterrolebindings",
-        singular: "clusterrolebinding",
+        kind: Borrowed("ClusterRoleBinding"),
+        plural: Borrowed("clusterrolebindings"),
+        singular: Borrowed("clusterrolebinding"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.rbac.v1.ClusterRoleBinding",
         strategy: &Strategy {
@@ -577,10 +579,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..RBAC
     },
     Kind {
-        group: "discovery.k8s.io",
-        kind: "EndpointSlice",
-        plural: "endpointslices",
-        singular: "endpointslice",
+        group: Borrowed("discovery.k8s.io"),
+        kind: Borrowed("EndpointSlice"),
+        plural: Borrowed("endpointslices"),
+        singular: Borrowed("endpointslice"),
         definition: "io.k8s.api.discovery.v1.EndpointSlice",
         has_generation: true,
         strategy: &Strategy {
@@ -598,10 +600,10 @@ pub(super) static KINDS: &[Kind] = &[
     networking::INGRESS_CLASS,
     networking::NETWORK_POLICY,
     Kind {
-        group: "node.k8s.io",
-        kind: "RuntimeClass",
-        plural: "runtimeclasses",
-        singular: "runtimeclass",
+        group: Borrowed("node.k8s.io"),
+        kind: Borrowed("RuntimeClass"),
+        plural: Borrowed("runtimeclasses"),
+        singular: Borrowed("runtimeclass"),
         scope: Scope::Cluster,
         definition: "io.k8s.api.node.v1.RuntimeClass",
         strategy: &Strategy {
@@ -613,10 +615,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "scheduling.k8s.io",
-        kind: "PriorityClass",
-        plural: "priorityclasses",
-        singular: "priorityclass",
+        group: Borrowed("scheduling.k8s.io"),
+        kind: Borrowed("PriorityClass"),
+        plural: Borrowed("priorityclasses"),
+        singular: Borrowed("priorityclass"),
         short_names: &["pc"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.scheduling.v1.PriorityClass",
@@ -630,10 +632,10 @@ pub(super) static KINDS: &[Kind] = &[
         ..DEFAULT_KIND
     },
     Kind {
-        group: "storage.k8s.io",
-        kind: "StorageClass",
-        plural: "storageclasses",
-        singular: "storageclass",
+        group: Borrowed("storage.k8s.io"),
+        kind: Borrowed("StorageClass"),
+        plural: Borrowed("storageclasses"),
+        singular: Borrowed("storageclass"),
         short_names: &["sc"],
         scope: Scope::Cluster,
         definition: "io.k8s.api.storage.v1.StorageClass",

@@ -37,8 +37,8 @@ pub fn diagnose_unsupported(
     }
     let lowercase = kind.to_lowercase();
     let similar = served_kinds()
-        .find(|row| strsim::damerau_levenshtein(row.singular, &lowercase) <= 1)
-        .map(|row| row.kind);
+        .find(|row| strsim::damerau_levenshtein(&row.singular, &lowercase) <= 1)
+        .map(|row| &*row.kind);
     Some((format!("piecework has no kind {kind} in {api_version}"), similar))
 }
 
@@ -86,9 +86,9 @@ mod tests {
     #[test]
     fn exactly_the_empty_kinds_are_out_of_scope() {
         for row in served_kinds() {
-            assert_eq!(explain_out_of_scope(row.kind).is_some(), row.is_always_empty(), "{row:?}");
-            let explanation = explain_unsupported(&row.api_version(), row.kind);
-            assert_eq!(explanation.as_deref(), explain_out_of_scope(row.kind));
+            assert_eq!(explain_out_of_scope(&row.kind).is_some(), row.is_always_empty(), "{row:?}");
+            let explanation = explain_unsupported(&row.api_version(), &row.kind);
+            assert_eq!(explanation.as_deref(), explain_out_of_scope(&row.kind));
         }
     }
 

@@ -1,5 +1,7 @@
 //! The registry rows of long-running workloads, their revisions and their `scale` subresource.
 
+use std::borrow::Cow::Borrowed;
+
 use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, STATUS, Strategy, Subresource};
 use crate::{
     defaults::workloads as defaults,
@@ -11,7 +13,7 @@ use crate::{
 };
 
 const WORKLOAD: Kind = Kind {
-    group: "apps",
+    group: Borrowed("apps"),
     categories: &["all"],
     subresources: &[
         Subresource {
@@ -33,11 +35,11 @@ static WORKLOAD_STRATEGY: Strategy = Strategy {
     ..DEFAULT_STRATEGY
 };
 
-pub(super) static REPLICATION_CONTROLLER: Kind = Kind {
-    group: "",
-    kind: "ReplicationController",
-    plural: "replicationcontrollers",
-    singular: "replicationcontroller",
+pub(super) const REPLICATION_CONTROLLER: Kind = Kind {
+    group: Borrowed(""),
+    kind: Borrowed("ReplicationController"),
+    plural: Borrowed("replicationcontrollers"),
+    singular: Borrowed("replicationcontroller"),
     short_names: &["rc"],
     definition: "io.k8s.api.core.v1.ReplicationController",
     default_propagation: Propagation::Orphan,
@@ -52,11 +54,11 @@ pub(super) static REPLICATION_CONTROLLER: Kind = Kind {
     ..WORKLOAD
 };
 
-pub(super) static CONTROLLER_REVISION: Kind = Kind {
-    group: "apps",
-    kind: "ControllerRevision",
-    plural: "controllerrevisions",
-    singular: "controllerrevision",
+pub(super) const CONTROLLER_REVISION: Kind = Kind {
+    group: Borrowed("apps"),
+    kind: Borrowed("ControllerRevision"),
+    plural: Borrowed("controllerrevisions"),
+    singular: Borrowed("controllerrevision"),
     definition: "io.k8s.api.apps.v1.ControllerRevision",
     strategy: &Strategy {
         apply_defaults: defaults::apply_to_controller_revision,
@@ -67,10 +69,10 @@ pub(super) static CONTROLLER_REVISION: Kind = Kind {
     ..DEFAULT_KIND
 };
 
-pub(super) static DEPLOYMENT: Kind = Kind {
-    kind: "Deployment",
-    plural: "deployments",
-    singular: "deployment",
+pub(super) const DEPLOYMENT: Kind = Kind {
+    kind: Borrowed("Deployment"),
+    plural: Borrowed("deployments"),
+    singular: Borrowed("deployment"),
     short_names: &["deploy"],
     definition: "io.k8s.api.apps.v1.Deployment",
     strategy: &Strategy {
@@ -88,10 +90,10 @@ pub(super) static DEPLOYMENT: Kind = Kind {
     ..WORKLOAD
 };
 
-pub(super) static REPLICA_SET: Kind = Kind {
-    kind: "ReplicaSet",
-    plural: "replicasets",
-    singular: "replicaset",
+pub(super) const REPLICA_SET: Kind = Kind {
+    kind: Borrowed("ReplicaSet"),
+    plural: Borrowed("replicasets"),
+    singular: Borrowed("replicaset"),
     short_names: &["rs"],
     definition: "io.k8s.api.apps.v1.ReplicaSet",
     field_labels: &[("status.replicas", "/status/replicas")],
@@ -105,10 +107,10 @@ pub(super) static REPLICA_SET: Kind = Kind {
     ..WORKLOAD
 };
 
-pub(super) static STATEFUL_SET: Kind = Kind {
-    kind: "StatefulSet",
-    plural: "statefulsets",
-    singular: "statefulset",
+pub(super) const STATEFUL_SET: Kind = Kind {
+    kind: Borrowed("StatefulSet"),
+    plural: Borrowed("statefulsets"),
+    singular: Borrowed("statefulset"),
     short_names: &["sts"],
     definition: "io.k8s.api.apps.v1.StatefulSet",
     strategy: &Strategy {
@@ -125,10 +127,10 @@ pub(super) static STATEFUL_SET: Kind = Kind {
 
 /// The body of the `scale` subresources. It is never stored; see [`crate::workload::to_scale`].
 pub static SCALE: Kind = Kind {
-    group: "autoscaling",
-    kind: "Scale",
-    plural: "scales",
-    singular: "scale",
+    group: Borrowed("autoscaling"),
+    kind: Borrowed("Scale"),
+    plural: Borrowed("scales"),
+    singular: Borrowed("scale"),
     definition: "io.k8s.api.autoscaling.v1.Scale",
     verbs: STATUS.verbs,
     strategy: &Strategy {

@@ -263,7 +263,7 @@ pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Stat
             many.iter().map(|error| format!("  {error}")).collect::<Vec<_>>().join("\n")
         ),
     };
-    let (group, version) = (kind.group, kind.version);
+    let (group, version) = (&*kind.group, &*kind.version);
     Status::bad_request(format!(
         "failed to create typed patch object ({object_name}; {group}/{version}, Kind={}): {errors}",
         kind.kind

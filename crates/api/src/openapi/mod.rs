@@ -83,7 +83,7 @@ fn documents() -> &'static BTreeMap<String, Document> {
         let mut groups: BTreeMap<String, Vec<&'static Kind>> = BTreeMap::new();
         // `authentication.k8s.io/v1beta1` has no schema. Older kubectl versions use it without
         // fetching its document.
-        let has_schema = |kind: &&Kind| schema::by_kind(&kind.api_version(), kind.kind).is_some();
+        let has_schema = |kind: &&Kind| schema::by_kind(&kind.api_version(), &kind.kind).is_some();
         for kind in
             kinds::kinds().iter().chain(kinds::create_only_kinds().iter().filter(has_schema))
         {

@@ -85,7 +85,7 @@ fn main_resource(kind: &Kind) -> OperationTarget<'_> {
         kind,
         suffix: String::new(),
         definition: kind.definition.to_owned(),
-        body: (kind.group.to_owned(), kind.version.to_owned(), kind.kind.to_owned()),
+        body: (kind.group.to_string(), kind.version.to_string(), kind.kind.to_string()),
     }
 }
 
@@ -167,7 +167,7 @@ fn build_subresource_operations(
     components: &mut Components,
 ) -> Value {
     let (group, version, body_kind) =
-        subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
+        subresource.response_kind.unwrap_or((&*kind.group, &*kind.version, &*kind.kind));
     let api_version =
         if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
     let definition = schema::by_kind(&api_version, body_kind)

@@ -242,7 +242,7 @@ mod tests {
     #[test]
     fn every_registered_kind_has_definition() {
         for kind in crate::kinds::kinds() {
-            let found = by_kind(&kind.api_version(), kind.kind)
+            let found = by_kind(&kind.api_version(), &kind.kind)
                 .unwrap_or_else(|| panic!("no definition for {}", kind.kind));
             assert_eq!(found.name, kind.definition);
         }

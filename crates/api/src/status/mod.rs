@@ -214,7 +214,7 @@ impl Status {
     /// resource.
     pub fn precondition_failed(kind: &Kind, name: &str, detail: &str) -> Self {
         let qualified = if kind.group.is_empty() {
-            kind.kind.to_owned()
+            kind.kind.to_string()
         } else {
             format!("{}.{}", kind.kind, kind.group)
         };
@@ -223,7 +223,7 @@ impl Status {
             "Conflict",
             format!("Operation cannot be fulfilled on {qualified} \"{name}\": {detail}"),
         )
-        .with_details(Details { kind: kind.kind.into(), ..resource_details(kind, name) })
+        .with_details(Details { kind: kind.kind.to_string(), ..resource_details(kind, name) })
     }
     /// Creates a 409 for a conflicting update or delete.
     pub fn conflict(kind: &Kind, name: &str, detail: &str) -> Self {
@@ -268,7 +268,7 @@ impl Status {
     }
     /// Creates a 422 with one cause per error. Several errors are shown as `[e1, e2]`.
     pub fn invalid(kind: &Kind, name: &str, errors: Vec<FieldError>) -> Self {
-        Self::invalid_for_kind(kind.group, kind.kind, name, errors)
+        Self::invalid_for_kind(&kind.group, &kind.kind, name, errors)
     }
     /// Creates a 422 for an update that lacks a required `resourceVersion`. Upstream names the
     /// resource here and prints the missing version as `0x0` (spec/api.md 6.2).
@@ -279,7 +279,7 @@ impl Status {
             None,
             "0x0: must be specified for an update",
         );
-        Self::invalid_for_kind(kind.group, kind.plural, name, vec![missing])
+        Self::invalid_for_kind(&kind.group, &kind.plural, name, vec![missing])
     }
     /// Creates a 422 for request options such as `ListOptions` or `DeleteOptions`.
     pub fn invalid_options(kind_name: &str, errors: Vec<FieldError>) -> Self {
@@ -390,8 +390,8 @@ impl std::error::Error for Status {}
 fn resource_details(kind: &Kind, name: &str) -> Details {
     Details {
         name: name.into(),
-        group: kind.group.into(),
-        kind: kind.plural.into(),
+        group: kind.group.to_string(),
+        kind: kind.plural.to_string(),
         ..Details::default()
     }
 }

@@ -97,7 +97,7 @@ impl Admission {
 pub(crate) struct AdmissionReview<'a> {
     pub(crate) admission: &'a Admission,
     pub(crate) requester: &'a Identity,
-    pub(crate) kind: &'static Kind,
+    pub(crate) kind: &'a Kind,
     pub(crate) namespace: Option<&'a str>,
     /// The name used in messages. For generated names this is the prefix, so that Events from
     /// repeated attempts are aggregated.
@@ -158,8 +158,8 @@ impl AdmissionReview<'_> {
     async fn is_from_administrator(&self) -> ApiResult<bool> {
         let action = Attributes::Resource(ResourceAttributes {
             verb: "create".into(),
-            group: self.kind.group.into(),
-            resource: self.kind.plural.into(),
+            group: self.kind.group.to_string(),
+            resource: self.kind.plural.to_string(),
             namespace: "kube-system".into(),
             ..ResourceAttributes::default()
         });

@@ -71,7 +71,7 @@ impl Charge<'_> {
 /// An object before and after a write.
 #[derive(Clone, Copy)]
 pub(crate) struct ObjectChange<'a> {
-    pub(crate) kind: &'static Kind,
+    pub(crate) kind: &'a Kind,
     pub(crate) namespace: Option<&'a str>,
     /// The object name to use in rejection messages.
     pub(crate) requested_name: &'a str,

@@ -34,7 +34,7 @@ pub(crate) struct ResourceAttributes {
 
 impl ResourceAttributes {
     pub(crate) fn new(verb: &str, path: &ResourcePath, field_selector: Option<&str>) -> Self {
-        let kind = path.kind;
+        let kind = &*path.kind;
         let selected_name = || {
             let terms = field_selector.filter(|_| matches!(verb, "list" | "watch"))?;
             FieldSelector::parse(kind, terms)
@@ -49,8 +49,8 @@ impl ResourceAttributes {
             if KindStrategy::for_kind(kind).is_namespace { &path.name } else { &path.namespace };
         ResourceAttributes {
             verb: verb.to_owned(),
-            group: kind.group.to_owned(),
-            resource: kind.plural.to_owned(),
+            group: kind.group.to_string(),
+            resource: kind.plural.to_string(),
             subresource: path.subresource.clone().unwrap_or_default(),
             namespace: namespace.clone().unwrap_or_default(),
             // `kubectl wait` and `get NAME -w` list and watch one object, which a rule with
@@ -175,7 +175,9 @@ mod tests {
             ),
         ];
         for (path, expected) in cases {
-            let RequestTarget::Resource(resource) = parse(path) else { panic!("{path}") };
+            let RequestTarget::Resource(resource) = parse(&Default::default(), path) else {
+                panic!("{path}")
+            };
             let status = Attributes::Resource(ResourceAttributes::new("get", &resource, None))
                 .forbidden_status(&eve);
             assert_eq!((status.code, status.message.as_str()), (403, expected));

@@ -43,7 +43,7 @@ pub(crate) async fn check(
                     authorizer,
                     caller,
                     "escalate",
-                    kind.plural,
+                    &kind.plural,
                     namespace,
                     meta::name(new),
                 )

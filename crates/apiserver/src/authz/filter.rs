@@ -57,8 +57,8 @@ pub(crate) async fn authorize(
         RequestTarget::CreateOnly { resource, namespace } => {
             Attributes::Resource(ResourceAttributes {
                 verb: verb.name().to_owned(),
-                group: resource.group.to_owned(),
-                resource: resource.plural.to_owned(),
+                group: resource.group.to_string(),
+                resource: resource.plural.to_string(),
                 namespace: namespace.clone().unwrap_or_default(),
                 ..ResourceAttributes::default()
             })
@@ -105,8 +105,8 @@ pub(crate) async fn authorize_create(
     }
     let attributes = ResourceAttributes {
         verb: Verb::Create.name().to_owned(),
-        group: kind.group.to_owned(),
-        resource: kind.plural.to_owned(),
+        group: kind.group.to_string(),
+        resource: kind.plural.to_string(),
         namespace: namespace.unwrap_or_default().to_owned(),
         name: name.to_owned(),
         ..ResourceAttributes::default()

@@ -26,8 +26,8 @@ use crate::{
     },
 };
 
-pub(crate) struct ListWriter {
-    kind: &'static Kind,
+pub(crate) struct ListWriter<'a> {
+    kind: &'a Kind,
     representation: Representation,
     encoding: Encoding,
     include: IncludeObject,
@@ -37,22 +37,18 @@ pub(crate) struct ListWriter {
     is_empty: bool,
 }
 
-impl ListWriter {
+impl<'a> ListWriter<'a> {
     /// Creates a writer for the negotiated representation and encoding.
     ///
     /// # Errors
     ///
     /// Returns 406 if no list format is acceptable and 400 for an invalid `includeObject`.
-    pub(crate) fn new(
-        request: &RequestInfo,
-        kind: &'static Kind,
-        now: Timestamp,
-    ) -> ApiResult<Self> {
+    pub(crate) fn new(request: &RequestInfo, kind: &'a Kind, now: Timestamp) -> ApiResult<Self> {
         let representation =
             negotiation::select_representation(&request.headers, ResponseShape::List)?;
         let response_kind = match representation {
             Representation::Metadata { .. } => "PartialObjectMetadataList",
-            other => other.kind().unwrap_or(kind.kind),
+            other => other.kind().unwrap_or(&kind.kind),
         };
         Ok(ListWriter {
             kind,

@@ -206,9 +206,9 @@ impl Throttle<'_> {
             connection.set_owner(|| self.client_id());
         }
         let RequestTarget::Resource(path) = target else { return };
-        let key = |name| keys::build_key(path.kind, path.namespace.as_deref(), name);
+        let key = |name| keys::build_key(&path.kind, path.namespace.as_deref(), name);
         self.work_override = match path.name.as_deref() {
-            _ if KindStrategy::for_kind(path.kind).served_from_archive => Some(WorkClass::History),
+            _ if KindStrategy::for_kind(&path.kind).served_from_archive => Some(WorkClass::History),
             Some(name) if store.size(&key(name)) >= LARGE_BYTES => Some(WorkClass::LargeObject),
             None if verb == Verb::DeleteCollection
                 && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES =>

@@ -41,7 +41,7 @@ pub(super) async fn route(
     let permit = exchange.throttle.open_stream()?;
     let repository = content.resolve(&exchange.request.caller, namespace).await?;
     let no_such_tag = || build_not_found_error(format!("namespace {namespace} has no such tag"));
-    let is_tag = std::ptr::eq(path.kind, &TAG);
+    let is_tag = std::ptr::eq(&*path.kind, &TAG);
     let response = match (verb, name) {
         (Verb::List, None) if is_tag => {
             build_json(StatusCode::OK, &List { items: repository.list_tags().await? })
@@ -94,7 +94,7 @@ pub(super) async fn route(
             }
             stored.map(|()| Response::new(Body::empty()))?
         }
-        _ => return Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+        _ => return Err(Status::method_not_allowed(verb.name(), &path.kind).into()),
     };
     Ok(hold_during_response(permit, response))
 }

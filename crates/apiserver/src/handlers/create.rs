@@ -31,7 +31,7 @@ use crate::{
 
 pub(crate) async fn create(
     exchange: &Exchange<'_>,
-    kind: &'static Kind,
+    kind: &Kind,
     namespace: Option<&str>,
     content: Body,
 ) -> ApiResult<ApiResponse> {
@@ -125,7 +125,7 @@ pub(crate) async fn create_on_update(
 /// Inserts the object and, for a Namespace, its default objects.
 async fn create_object(
     exchange: &Exchange<'_>,
-    kind: &'static Kind,
+    kind: &Kind,
     namespace: Option<&str>,
     object: Value,
     dry_run: bool,

@@ -30,7 +30,7 @@ pub(crate) async fn delete(
     name: &str,
     content: Body,
 ) -> ApiResult<ApiResponse> {
-    let kind = path.kind;
+    let kind = &*path.kind;
     let representation =
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
     let bytes = exchange.throttle.read_body(content).await?;
@@ -70,7 +70,7 @@ pub(crate) async fn delete_collection(
     path: &ResourcePath,
     content: Body,
 ) -> ApiResult<Response<Body>> {
-    let kind = path.kind;
+    let kind = &*path.kind;
     if kind.is_namespaced() && path.namespace.is_none() {
         return Err(Status::method_not_allowed("deletecollection", kind).into());
     }

@@ -26,6 +26,6 @@ pub(crate) async fn get(
     }
     exchange.throttle.acquire_read_seat().await?;
     let object =
-        get_object(&exchange.state.storage, path.kind, path.namespace.as_deref(), name).await?;
-    Ok(ApiResponse::ok(object_view::render(exchange, path.kind, part, &object, representation)?))
+        get_object(&exchange.state.storage, &path.kind, path.namespace.as_deref(), name).await?;
+    Ok(ApiResponse::ok(object_view::render(exchange, &path.kind, part, &object, representation)?))
 }

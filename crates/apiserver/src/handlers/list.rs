@@ -19,8 +19,8 @@ pub(crate) async fn list(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
 ) -> ApiResult<Response<Body>> {
-    let mut writer = ListWriter::new(exchange.request, path.kind, exchange.state.storage.now())?;
-    let options = list_options::parse(&exchange.request.query, path.kind, ListMode::List)?;
+    let mut writer = ListWriter::new(exchange.request, &path.kind, exchange.state.storage.now())?;
+    let options = list_options::parse(&exchange.request.query, &path.kind, ListMode::List)?;
     let list_meta = visit_throttled(exchange, path, &options, &mut |item| writer.add(item)).await?;
     writer.finish(&list_meta)
 }
@@ -33,7 +33,7 @@ pub(crate) async fn visit_throttled(
     visitor: Visitor<'_>,
 ) -> ApiResult<ScanResult> {
     let (storage, kind, namespace) =
-        (&exchange.state.storage, path.kind, path.namespace.as_deref());
+        (&exchange.state.storage, &path.kind, path.namespace.as_deref());
     // Wait for a future revision before taking a seat.
     let revision = resolve_revision(storage, options).await?;
     let scan_bytes = match find_single_name(kind, namespace, options, revision) {

@@ -52,7 +52,7 @@ pub(crate) async fn patch(
     part: ObjectPart,
     content: Body,
 ) -> ApiResult<ApiResponse> {
-    let kind = part.body_kind(path.kind);
+    let kind = part.body_kind(&path.kind);
     let media_type = body::parse_media_type(&exchange.request.headers);
     let mode = if media_type == APPLY { WriteMode::Apply } else { WriteMode::Other };
     let representation =
@@ -63,7 +63,7 @@ pub(crate) async fn patch(
     let options = write_options::parse_patch(&exchange.request.query, mode)?;
     let bytes = exchange.throttle.read_body(content).await?;
     let write = WriteRequest {
-        kind: path.kind,
+        kind: &path.kind,
         namespace: path.namespace.as_deref(),
         name,
         part,
@@ -96,7 +96,7 @@ pub(crate) async fn patch(
         },
     )
     .await?;
-    let body = object_view::render(exchange, path.kind, part, &object, representation)?;
+    let body = object_view::render(exchange, &path.kind, part, &object, representation)?;
     Ok(ApiResponse::ok(body).with_warnings(warnings))
 }
 

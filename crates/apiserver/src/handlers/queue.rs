@@ -97,8 +97,8 @@ async fn may_list(exchange: &Exchange<'_>, sources: &[&Kind], namespace: &str) -
     for kind in sources {
         let attributes = Attributes::Resource(ResourceAttributes {
             verb: "list".into(),
-            group: kind.group.into(),
-            resource: kind.plural.into(),
+            group: kind.group.to_string(),
+            resource: kind.plural.to_string(),
             namespace: namespace.into(),
             ..ResourceAttributes::default()
         });

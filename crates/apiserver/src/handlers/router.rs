@@ -51,7 +51,7 @@ pub(crate) async fn route(
         }
         RequestTarget::CreateOnly { resource, namespace } => {
             if verb != Verb::Create {
-                return Err(method_not_allowed(verb, resource.plural));
+                return Err(method_not_allowed(verb, &resource.plural));
             }
             return Ok(reviews::create(exchange, resource, namespace.as_deref(), body)
                 .await?
@@ -154,20 +154,20 @@ async fn write_empty_kind(
         (Verb::Patch, Some(_))
             if body::parse_media_type(&exchange.request.headers) == patch::APPLY =>
         {
-            reject_creation(path.kind)
+            reject_creation(&path.kind)
         }
-        (Verb::Create, _) => reject_creation(path.kind),
+        (Verb::Create, _) => reject_creation(&path.kind),
         (Verb::Delete | Verb::Patch | Verb::Update, Some(name)) => {
-            Status::not_found(path.kind, name)
+            Status::not_found(&path.kind, name)
         }
-        _ => Status::method_not_allowed(verb.name(), path.kind),
+        _ => Status::method_not_allowed(verb.name(), &path.kind),
     };
     Err(status.into())
 }
 
 fn reject_creation(kind: &Kind) -> Status {
     let mut status = Status::method_not_allowed("create", kind);
-    if let Some(reason) = kinds::explain_unsupported(&kind.api_version(), kind.kind) {
+    if let Some(reason) = kinds::explain_unsupported(&kind.api_version(), &kind.kind) {
         status.message = format!("{}: {reason}", status.message);
     }
     status
@@ -179,7 +179,7 @@ async fn route_resource(
     verb: Verb,
     body: Body,
 ) -> ApiResult<Response<Body>> {
-    let kind = path.kind;
+    let kind = &*path.kind;
     if KindStrategy::for_kind(kind).served_from_agents {
         return Box::pin(usage::serve(exchange, path, verb)).await;
     }

@@ -22,7 +22,7 @@ pub(crate) async fn put(
     part: ObjectPart,
     content: Body,
 ) -> ApiResult<ApiResponse> {
-    let kind = path.kind;
+    let kind = &*path.kind;
     let options = write_options::parse(&exchange.request.query, "UpdateOptions")?;
     let representation =
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;

@@ -48,7 +48,7 @@ pub(crate) async fn watch(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
 ) -> ApiResult<Response<Body>> {
-    let kind = path.kind;
+    let kind = &*path.kind;
     let representation =
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Watch)?;
     let include = render::parse_include(representation, &exchange.request.query)?;
@@ -58,11 +58,11 @@ pub(crate) async fn watch(
     }
     let encoding = negotiation::select_encoding_for_kind(
         &exchange.request.headers,
-        representation.kind().unwrap_or(kind.kind),
+        representation.kind().unwrap_or(&kind.kind),
     );
     let mut writer = EventWriter::new(
         exchange.state.storage.clone(),
-        kind,
+        path.kind.clone(),
         (representation, encoding),
         include,
         options.clone(),

@@ -46,7 +46,7 @@ pub(crate) enum FieldOwner<'a> {
 pub(crate) async fn insert(
     registry: &Registry,
     caller: &Identity,
-    kind: &'static Kind,
+    kind: &Kind,
     namespace: Option<&str>,
     object: Value,
     dry_run: bool,
@@ -59,7 +59,7 @@ pub(crate) async fn insert(
 pub(crate) async fn insert_as(
     registry: &Registry,
     caller: &Identity,
-    kind: &'static Kind,
+    kind: &Kind,
     namespace: Option<&str>,
     mut object: Value,
     dry_run: bool,
@@ -262,7 +262,7 @@ pub(crate) fn check_namespace(
 /// Defaults and validates a server-generated object without running admission.
 pub(crate) fn prepare_internal(
     registry: &Registry,
-    kind: &'static Kind,
+    kind: &Kind,
     namespace: Option<&str>,
     object: &mut Value,
 ) -> ApiResult<()> {

@@ -36,7 +36,7 @@ impl DeleteResult {
 pub(crate) async fn remove(
     registry: &Registry,
     caller: &Identity,
-    kind: &'static Kind,
+    kind: &Kind,
     namespace: Option<&str>,
     name: &str,
     options: &DeleteOptions,

@@ -38,7 +38,7 @@ pub const MAX_WRITE_RETRIES: usize = 10_000;
 
 /// The target and caller of an update.
 pub(crate) struct WriteRequest<'a> {
-    pub(crate) kind: &'static Kind,
+    pub(crate) kind: &'a Kind,
     pub(crate) namespace: Option<&'a str>,
     pub(crate) name: &'a str,
     pub(crate) part: ObjectPart,

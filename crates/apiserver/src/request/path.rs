@@ -2,7 +2,7 @@
 //! rather than an error.
 
 use percent_encoding::percent_decode_str;
-use piecework_api::kinds::{self, Kind};
+use piecework_api::kinds::{self, Kind, KindRef, KindSet};
 
 /// The endpoint or resource that a path addresses.
 #[derive(Debug, Clone)]
@@ -49,7 +49,7 @@ pub(crate) enum RequestTarget {
 /// A collection, an object or a subresource of a registered kind.
 #[derive(Debug, Clone)]
 pub(crate) struct ResourcePath {
-    pub(crate) kind: &'static Kind,
+    pub(crate) kind: KindRef,
     pub(crate) namespace: Option<String>,
     pub(crate) name: Option<String>,
     pub(crate) subresource: Option<String>,
@@ -91,7 +91,7 @@ pub(crate) fn split_proxy_path(path: &str) -> Option<(&str, &str)> {
 }
 
 /// Parses a path, ignoring one trailing slash.
-pub(crate) fn parse(path: &str) -> RequestTarget {
+pub(crate) fn parse(served: &KindSet, path: &str) -> RequestTarget {
     let path = split_proxy_path(path).map_or(path, |(prefix, _)| prefix);
     if path == "/" {
         return RequestTarget::Root;
@@ -131,8 +131,8 @@ pub(crate) fn parse(path: &str) -> RequestTarget {
         ["apis", group, version] => {
             RequestTarget::Resources { group: (*group).to_owned(), version: (*version).to_owned() }
         }
-        ["api", version, rest @ ..] => parse_resource("", version, rest),
-        ["apis", group, version, rest @ ..] => parse_resource(group, version, rest),
+        ["api", version, rest @ ..] => parse_resource(served, "", version, rest),
+        ["apis", group, version, rest @ ..] => parse_resource(served, group, version, rest),
         _ => RequestTarget::Unknown,
     }
 }
@@ -154,7 +154,7 @@ fn parse_health(endpoint: &'static str, rest: &[&str]) -> RequestTarget {
     }
 }
 
-fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
+fn parse_resource(served: &KindSet, group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     // `/namespaces/NAME/status` and `/finalize` address the namespace itself. Any other third
     // segment is a resource inside it.
     let (namespace, rest) = match rest {
@@ -167,7 +167,7 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     let [plural, rest @ ..] = rest else { return RequestTarget::Unknown };
     if let Some(resource) = kinds::create_only_kinds()
         .iter()
-        .find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural))
+        .find(|kind| (&*kind.group, &*kind.version, &*kind.plural) == (group, version, *plural))
     {
         let scope_matches = rest.is_empty() && resource.is_namespaced() == namespace.is_some();
         return if scope_matches {
@@ -179,8 +179,10 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     let unstored = kinds::METRICS_KINDS
         .iter()
         .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::USAGE, &kinds::BLOB, &kinds::TAG])
-        .find(|kind| (kind.group, kind.version, kind.plural) == (group, version, *plural));
-    let Some(kind) = unstored.or_else(|| kinds::by_resource(group, version, plural)) else {
+        .find(|kind| (&*kind.group, &*kind.version, &*kind.plural) == (group, version, *plural));
+    let Some(kind) =
+        unstored.map(KindRef::from).or_else(|| served.by_resource(group, version, plural))
+    else {
         return RequestTarget::Unknown;
     };
     let (name, subresource) = match rest {
@@ -196,7 +198,7 @@ fn parse_resource(group: &str, version: &str, rest: &[&str]) -> RequestTarget {
     };
     let is_served = |name: &str| {
         kind.subresource(name).is_some()
-            || (kind.kind, name) == ("Pod", piecework_api::image_pin::SUBRESOURCE)
+            || (&*kind.kind, name) == ("Pod", piecework_api::image_pin::SUBRESOURCE)
     };
     if !scope_matches || !subresource.as_deref().is_none_or(is_served) {
         return RequestTarget::Unknown;
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     fn describe(path: &str) -> String {
-        match parse(path) {
+        match parse(&KindSet::default(), path) {
             RequestTarget::Resource(r) => {
                 let part = |o: Option<String>| o.unwrap_or_else(|| "-".into());
                 format!(

@@ -1,6 +1,7 @@
 //! The target and verb that a request line resolves to.
 
 use http::{Method, Uri};
+use piecework_api::kinds::KindSet;
 
 use super::{
     path::{self, RequestTarget, ResourcePath},
@@ -19,12 +20,12 @@ pub(crate) struct Route {
 
 impl Route {
     /// Resolves the target and verb. A legacy watch prefix is converted to `watch=true` in `query`.
-    pub(crate) fn parse(method: Method, uri: Uri, query: &mut Query) -> Self {
+    pub(crate) fn parse(served: &KindSet, method: Method, uri: Uri, query: &mut Query) -> Self {
         let legacy_watch = path::strip_legacy_watch(uri.path());
         if legacy_watch.is_some() {
             query.prepend("watch", "true");
         }
-        let target = path::parse(legacy_watch.as_deref().unwrap_or(uri.path()));
+        let target = path::parse(served, legacy_watch.as_deref().unwrap_or(uri.path()));
         let verb = verb::from_request(&method, &target, query, legacy_watch.is_some());
         Route { method, uri, target, verb }
     }
@@ -32,13 +33,13 @@ impl Route {
     /// Returns the resource if it is served from the history archive.
     pub(crate) fn archive_target(&self) -> Option<&ResourcePath> {
         let RequestTarget::Resource(path) = &self.target else { return None };
-        KindStrategy::for_kind(path.kind).served_from_archive.then_some(path)
+        KindStrategy::for_kind(&path.kind).served_from_archive.then_some(path)
     }
 
     /// Returns the resource if it is served from the content store.
     pub(crate) fn content_target(&self) -> Option<&ResourcePath> {
         let RequestTarget::Resource(path) = &self.target else { return None };
-        KindStrategy::for_kind(path.kind).is_content.then_some(path)
+        KindStrategy::for_kind(&path.kind).is_content.then_some(path)
     }
 
     /// Returns whether the body is a blob or the output of an attempt, which can have any size.

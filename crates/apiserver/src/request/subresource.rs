@@ -19,7 +19,7 @@ pub(crate) enum ObjectPart {
 
 impl ObjectPart {
     /// Returns the kind of the request and response bodies for this part of `kind`.
-    pub(crate) fn body_kind(self, kind: &'static Kind) -> &'static Kind {
+    pub(crate) fn body_kind(self, kind: &Kind) -> &Kind {
         if self == ObjectPart::Scale { &kinds::SCALE } else { kind }
     }
 

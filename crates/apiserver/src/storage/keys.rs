@@ -20,12 +20,12 @@ pub(crate) fn build_prefix(kind: &Kind, namespace: Option<&str>) -> String {
 pub(crate) fn build_key(kind: &Kind, namespace: Option<&str>, name: &str) -> String {
     // Events of both groups are the same objects.
     let group =
-        if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { kind.group };
+        if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { &kind.group };
     match namespace {
         Some(namespace) if kind.is_namespaced() => {
-            ["/", group, "/", kind.plural, "/", namespace, "/", name].concat()
+            ["/", group, "/", &kind.plural, "/", namespace, "/", name].concat()
         }
-        _ => ["/", group, "/", kind.plural, "/", name].concat(),
+        _ => ["/", group, "/", &kind.plural, "/", name].concat(),
     }
 }
 
@@ -116,7 +116,7 @@ pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
     if kind.group == events::GROUP {
         object = events::to_events_v1(object);
     } else if kind.group == autoscaler::GROUP {
-        autoscaler::convert(&mut object, kind.version);
+        autoscaler::convert(&mut object, &kind.version);
     }
     // Older releases stored empty values, which would make an unchanged client write look like a
     // change.

@@ -18,6 +18,7 @@ mod prefilter;
 mod removal_times;
 pub(crate) mod revisions;
 pub(crate) mod scan;
+pub(crate) mod served_kinds;
 
 use std::sync::{Arc, OnceLock};
 
@@ -26,7 +27,10 @@ use piecework_api::strategy;
 use piecework_store::{Revision, Store};
 use tokio::sync::Semaphore;
 
-use self::{cache::DecodeCache, capacity::MemoryLimit, removal_times::RemovalTimes};
+use self::{
+    cache::DecodeCache, capacity::MemoryLimit, removal_times::RemovalTimes,
+    served_kinds::ServedKinds,
+};
 use crate::{clock::Clock, error::ApiResult};
 
 /// The store and the state derived from it.
@@ -34,6 +38,7 @@ pub(crate) struct Storage {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) clock: Clock,
     pub(crate) cache: DecodeCache,
+    pub(crate) kinds: ServedKinds,
     /// Overrides the default limit on stored bytes.
     pub(crate) store_limit: OnceLock<usize>,
     pub(crate) memory_limit: OnceLock<MemoryLimit>,
@@ -51,6 +56,7 @@ impl Storage {
             store,
             clock,
             cache: DecodeCache::default(),
+            kinds: ServedKinds::default(),
             store_limit: OnceLock::new(),
             memory_limit: OnceLock::new(),
             removal_times: RemovalTimes::default(),

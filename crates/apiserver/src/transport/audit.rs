@@ -186,19 +186,19 @@ pub(crate) fn resolve_verb(target: &RequestTarget, verb: Verb, method: &Method) 
 fn build_object_reference(target: &RequestTarget) -> Option<Value> {
     let fields = match target {
         RequestTarget::Resource(path) => [
-            ("resource", path.kind.plural),
+            ("resource", &*path.kind.plural),
             ("namespace", path.namespace.as_deref().unwrap_or_default()),
             ("name", path.name.as_deref().unwrap_or_default()),
-            ("apiGroup", path.kind.group),
-            ("apiVersion", path.kind.version),
+            ("apiGroup", &*path.kind.group),
+            ("apiVersion", &*path.kind.version),
             ("subresource", path.subresource.as_deref().unwrap_or_default()),
         ],
         RequestTarget::CreateOnly { resource, namespace } => [
-            ("resource", resource.plural),
+            ("resource", &*resource.plural),
             ("namespace", namespace.as_deref().unwrap_or_default()),
             ("name", ""),
-            ("apiGroup", resource.group),
-            ("apiVersion", resource.version),
+            ("apiGroup", &*resource.group),
+            ("apiVersion", &*resource.version),
             ("subresource", ""),
         ],
         _ => return None,

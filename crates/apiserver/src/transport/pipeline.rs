@@ -110,7 +110,12 @@ pub(crate) async fn handle(
     let (mut parts, body) = request.into_parts();
     let (body, unread) = body_drain::share(body);
     let mut query = Query::parse(parts.uri.query());
-    let route = Route::parse(parts.method, parts.uri, &mut query);
+    let route = Route::parse(
+        &pipeline.handlers.storage.kinds.current(),
+        parts.method,
+        parts.uri,
+        &mut query,
+    );
     let id = get_or_generate_audit_id(&pipeline, &parts.headers);
     let RequestOrigin { caller: transport_identity, peer, connection, stop } = origin;
     let request = RequestInfo {
@@ -146,7 +151,7 @@ pub(crate) async fn handle(
     let AuditGuard { request, route, id, .. } = &mut audit_guard;
     if request.reason.is_some()
         && let RequestTarget::Resource(path) = &route.target
-        && let Some(warning) = KindStrategy::for_kind(path.kind).deprecation_warning
+        && let Some(warning) = KindStrategy::for_kind(&path.kind).deprecation_warning
     {
         response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
     }

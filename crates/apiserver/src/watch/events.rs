@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use piecework_api::{kinds::Kind, protobuf, status::Status};
+use piecework_api::{kinds::KindRef, protobuf, status::Status};
 use piecework_json::{Map, Value, json};
 use piecework_store::{Change, Entry, Error as StoreError, Revision, Store, Watch};
 
@@ -27,7 +27,7 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// Filters and encodes the events of one watch, in the representation that its client negotiated.
 pub(crate) struct EventWriter {
     storage: Arc<Storage>,
-    kind: &'static Kind,
+    kind: KindRef,
     representation: Representation,
     encoding: Encoding,
     include: IncludeObject,
@@ -39,7 +39,7 @@ pub(crate) struct EventWriter {
 impl EventWriter {
     pub(crate) fn new(
         storage: Arc<Storage>,
-        kind: &'static Kind,
+        kind: KindRef,
         (representation, encoding): (Representation, Encoding),
         include: IncludeObject,
         options: ListOptions,
@@ -94,10 +94,10 @@ impl EventWriter {
             .as_ref()
             .filter(|_| self.sends_json_objects() && self.options.selects_all());
         if let Some(item) =
-            entry.and_then(|entry| ListItem::try_raw(&self.storage, self.kind, entry))
+            entry.and_then(|entry| ListItem::try_raw(&self.storage, &self.kind, entry))
         {
             let event = if change.previous.is_some() { "MODIFIED" } else { "ADDED" };
-            if let Some(decoded) = self.storage.cache.get_cached(self.kind, item.entry) {
+            if let Some(decoded) = self.storage.cache.get_cached(&self.kind, item.entry) {
                 return Ok(decoded.to_event_line(event));
             }
             let mut line = Vec::new();
@@ -128,7 +128,7 @@ impl EventWriter {
             (None, true, Some(entry)) => Some((
                 "DELETED",
                 self.storage.cache.get_last_state(
-                    self.kind,
+                    &self.kind,
                     entry,
                     change,
                     self.storage.removed_at(change.revision),
@@ -145,9 +145,9 @@ impl EventWriter {
         else {
             return Ok(None);
         };
-        let decoded = self.storage.cache.get(self.kind, entry)?;
+        let decoded = self.storage.cache.get(&self.kind, entry)?;
         Ok(Some(decoded).filter(|decoded| {
-            self.options.selects_all() || self.options.matches(self.kind, &decoded.object)
+            self.options.selects_all() || self.options.matches(&self.kind, &decoded.object)
         }))
     }
 
@@ -190,7 +190,7 @@ impl EventWriter {
                 let columns = !std::mem::replace(&mut self.columns_sent, true);
                 render::build_single_row_table(
                     &self.storage.clock,
-                    self.kind,
+                    &self.kind,
                     object,
                     metadata,
                     version,

@@ -306,7 +306,7 @@ mod tests {
             lag_error: None,
             writer: EventWriter::new(
                 storage.clone(),
-                kind,
+                kind.into(),
                 shape,
                 IncludeObject::Metadata,
                 ListOptions::default(),

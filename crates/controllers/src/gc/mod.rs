@@ -98,7 +98,7 @@ impl Visitor for HandlerInstaller<'_> {
     fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
         let (kinds, queue) = (self.kinds.clone(), self.queue.clone());
         let kind = kinds
-            .find_index(&watched.kind.api_version(), watched.kind.kind)
+            .find_index(&watched.kind.api_version(), &watched.kind.kind)
             .expect("`KindCaches` is built from the same informers");
         watched
             .informer

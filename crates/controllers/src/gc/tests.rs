@@ -37,7 +37,7 @@ use crate::{
 async fn watches_every_registered_kind() {
     let kinds = KindCaches::new(&mut Informers::new(&Client::new(Router::new(), "default")));
     for kind in registry::watched_kinds() {
-        assert!(kinds.find_index(&kind.api_version(), kind.kind).is_some(), "{}", kind.kind);
+        assert!(kinds.find_index(&kind.api_version(), &kind.kind).is_some(), "{}", kind.kind);
     }
 }
 

@@ -256,11 +256,11 @@ async fn deletes_every_kind_with_every_policy() {
         for (api_version, kind_name, body) in &samples {
             let kind = kinds::by_kind(api_version, kind_name).unwrap();
             let resource = ApiResource {
-                group: kind.group.into(),
-                version: kind.version.into(),
+                group: kind.group.to_string(),
+                version: kind.version.to_string(),
                 api_version: kind.api_version(),
-                kind: kind.kind.into(),
-                plural: kind.plural.into(),
+                kind: kind.kind.to_string(),
+                plural: kind.plural.to_string(),
             };
             let client = cluster.client.clone();
             let api: Api<DynamicObject> = if kind.is_namespaced() {

@@ -67,7 +67,7 @@ pub(super) async fn read_cached(
 
 /// Runs for every request, so that a reused view hides neither an outage nor a revoked role.
 async fn check_access(gateway: &Gateway, namespace: Option<&str>) -> Result<(), ApiError> {
-    if is_allowed(gateway, "", "list", (QUEUE.group, QUEUE.plural)).await? {
+    if is_allowed(gateway, "", "list", (&*QUEUE.group, &*QUEUE.plural)).await? {
         return Ok(());
     }
     for (prefix, resource) in [("/apis/batch/v1", "jobs"), ("/api/v1", "pods")] {

@@ -201,7 +201,7 @@ impl BlockerMonitor {
         let resources = Resources::discover(&self.client).await?;
         Ok(self
             .client
-            .get(&resources.find(kind.plural)?.object_path(namespace, name))
+            .get(&resources.find(&kind.plural)?.object_path(namespace, name))
             .await
             .is_ok())
     }

@@ -148,7 +148,7 @@ impl ServiceState {
         for blocker in blockers {
             let is_missing = match &blocker.cause {
                 Cause::MissingObject { kind, name } => {
-                    let plural = find_kind(kind)?.plural;
+                    let plural = &*find_kind(kind)?.plural;
                     let path = core_path(pod, &format!("{plural}/{}", escape(name)));
                     client.get(&path).await.is_err_and(|failure| failure.is_not_found())
                 }

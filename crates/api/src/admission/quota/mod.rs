@@ -79,8 +79,8 @@ impl QuotaError {
 pub fn compute_usage(kind: &Kind, object: &Value) -> Amounts {
     let mut used =
         Amounts::from([(format!("count/{}", kind.qualified_resource()), unit_quantity())]);
-    if kind.group.is_empty() && UNPREFIXED_COUNTS.contains(&kind.plural) {
-        used.insert(kind.plural.to_owned(), unit_quantity());
+    if kind.group.is_empty() && UNPREFIXED_COUNTS.contains(&&*kind.plural) {
+        used.insert(kind.plural.to_string(), unit_quantity());
     }
     (kind.strategy.quota.add_usage)(object, &mut used);
     used

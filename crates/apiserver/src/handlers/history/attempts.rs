@@ -71,7 +71,7 @@ pub(super) async fn list_failures(
     let list = move |archive: &Archive| archive.list_failures(&uid, &page);
     let mut groups = request.history.executor.run(Pool::Scan, list).await?;
     let log = ResourcePath {
-        kind: &JOB_RECORD,
+        kind: (&JOB_RECORD).into(),
         namespace: request.namespace.map(str::to_owned),
         name: Some(reference.to_owned()),
         subresource: Some("log".to_owned()),

@@ -73,10 +73,10 @@ async fn dispatch(
     verb: Verb,
     body: Body,
 ) -> ApiResult<Response<Body>> {
-    if std::ptr::eq(path.kind, &USAGE) {
+    if std::ptr::eq(&*path.kind, &USAGE) {
         return match verb {
             Verb::List => usage::report(request).await,
-            _ => Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+            _ => Err(Status::method_not_allowed(verb.name(), &path.kind).into()),
         };
     }
     match (verb, path.name.as_deref(), path.subresource.as_deref()) {
@@ -86,7 +86,7 @@ async fn dispatch(
         (Verb::DeleteCollection, ..) => purge::delete_collection(request, body).await,
         (Verb::Create, Some(uid), Some("attempts")) => report::create(request, uid, body).await,
         (Verb::Update, Some(uid), Some("log")) => output::upload(request, uid, body).await,
-        _ => Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+        _ => Err(Status::method_not_allowed(verb.name(), &path.kind).into()),
     }
 }
 

@@ -168,7 +168,7 @@ pub(super) async fn get_input(
 fn to_object(record: &JobRecord) -> Value {
     let mut object = piecework_json::to_value(record).unwrap_or_default();
     object["apiVersion"] = JOB_RECORD.api_version().into();
-    object["kind"] = JOB_RECORD.kind.into();
+    object["kind"] = Value::from(&*JOB_RECORD.kind);
     object
 }
 

@@ -290,8 +290,8 @@ fn build_legacy_resources(kind: &Kind) -> Vec<Value> {
             "namespaced": kind.is_namespaced(),
         });
         let (group, version, response_kind) =
-            subresource.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
-        if (group, version) != (kind.group, kind.version) {
+            subresource.response_kind.unwrap_or((&*kind.group, &*kind.version, &*kind.kind));
+        if (group, version) != (&*kind.group, &*kind.version) {
             entry["group"] = json!(group);
             entry["version"] = json!(version);
         }
@@ -361,7 +361,7 @@ fn build_aggregated_resource(kind: &Kind) -> Value {
         .iter()
         .map(|sub| {
             let (group, version, response_kind) =
-                sub.response_kind.unwrap_or((kind.group, kind.version, kind.kind));
+                sub.response_kind.unwrap_or((&*kind.group, &*kind.version, &*kind.kind));
             let response_kind = json!({"group": group, "version": version, "kind": response_kind});
             json!({"subresource": sub.name, "responseKind": response_kind, "verbs": sub.verbs})
         })
@@ -396,8 +396,8 @@ fn list_groups(with_history: bool) -> Vec<&'static str> {
     for name in kinds::served_kinds()
         .chain(with_history.then_some(&kinds::JOB_RECORD))
         .chain(&kinds::METRICS_KINDS)
-        .map(|kind| kind.group)
-        .chain(kinds::create_only_kinds().iter().map(|resource| resource.group))
+        .map(|kind| &*kind.group)
+        .chain(kinds::create_only_kinds().iter().map(|resource| &*resource.group))
     {
         if !name.is_empty() && !names.contains(&name) {
             names.push(name);
@@ -411,11 +411,11 @@ fn list_groups(with_history: bool) -> Vec<&'static str> {
 
 /// Returns the versions of a group, preferred first.
 fn list_versions(group: &str) -> Vec<&'static str> {
-    let stored = list_kinds().filter(|kind| kind.group == group).map(|kind| kind.version);
+    let stored = list_kinds().filter(|kind| kind.group == group).map(|kind| &*kind.version);
     let unstored = kinds::create_only_kinds()
         .iter()
         .filter(|resource| resource.group == group)
-        .map(|resource| resource.version);
+        .map(|resource| &*resource.version);
     let mut versions = Vec::new();
     for version in stored.chain(unstored) {
         if !versions.contains(&version) {

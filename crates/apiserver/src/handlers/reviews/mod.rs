@@ -58,7 +58,7 @@ pub(crate) async fn create(
         }
         CreateAction::ReviewSubjectAccess => {
             review = read_review(exchange, resource, content).await?;
-            access::review_subject(exchange, resource.kind, namespace, &review).await?
+            access::review_subject(exchange, &resource.kind, namespace, &review).await?
         }
     };
     Ok(build_response(resource, Some(review["spec"].clone()), status))

@@ -34,8 +34,8 @@ pub(crate) async fn propose(
     let PinProposal { reference, exact } = serde_json::from_slice(&bytes)
         .map_err(|error| Status::bad_request(format!("invalid image pin: {error}")))?;
     let (storage, namespace) = (&exchange.state.storage, path.namespace.as_deref());
-    let pod = lookup::get_object(storage, path.kind, namespace, pod).await?;
-    check_pod_ownership(&exchange.request.caller, path.kind, &pod.object)?;
+    let pod = lookup::get_object(storage, &path.kind, namespace, pod).await?;
+    check_pod_ownership(&exchange.request.caller, &path.kind, &pod.object)?;
     let kind = kinds::by_kind("batch/v1", "Job").ok_or(ApiError::PageNotFound)?;
     let owner = meta::controller(&pod.object).ok_or(ApiError::PageNotFound)?;
     let [name, uid] = ["name", "uid"].map(|field| owner[field].as_str().unwrap_or_default());

@@ -113,26 +113,26 @@ pub(crate) async fn proxy(
         // Relative links need the trailing slash to resolve correctly.
         return Ok(redirect(&format!("{prefix}/{query}")));
     }
-    let destination = Destination::parse(path.kind, path.name.as_deref().unwrap_or_default())?;
+    let destination = Destination::parse(&path.kind, path.name.as_deref().unwrap_or_default())?;
     let path_and_query = format!("{}{query}", if suffix.is_empty() { "/" } else { suffix });
     let (state, stream) = (exchange.state, exchange.throttle.open_stream()?);
     let namespace = path.namespace.as_deref().unwrap_or_default();
-    let (pod, port) = match KindStrategy::for_kind(path.kind)
+    let (pod, port) = match KindStrategy::for_kind(&path.kind)
         .proxy_target
         .ok_or(ApiError::PageNotFound)?
     {
         ProxyTarget::NodeAgent => {
             return Ok(hold_during_response(
                 stream,
-                proxy_to_agent(exchange, path.kind, &destination, method, &path_and_query).await?,
+                proxy_to_agent(exchange, &path.kind, &destination, method, &path_and_query).await?,
             ));
         }
         ProxyTarget::ServiceEndpoint => {
-            pick_endpoint(state, path.kind, namespace, &destination).await?
+            pick_endpoint(state, &path.kind, namespace, &destination).await?
         }
         ProxyTarget::Pod => {
             let pod =
-                lookup::get_object(&state.storage, path.kind, Some(namespace), destination.name)
+                lookup::get_object(&state.storage, &path.kind, Some(namespace), destination.name)
                     .await?;
             let port = resolve_pod_port(&pod.object, &destination)?;
             (pod, port)

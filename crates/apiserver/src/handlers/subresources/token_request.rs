@@ -39,7 +39,7 @@ const EXTENDED_POD_TOKEN_SECONDS: i64 = 365 * 24 * 3600;
 
 pub(crate) async fn create(
     exchange: &Exchange<'_>,
-    accounts: &'static Kind,
+    accounts: &Kind,
     namespace: &str,
     name: &str,
     content: Body,
@@ -196,7 +196,12 @@ async fn bind(
              object might have been deleted and then recreated"
         );
         // Upstream names the Kind here, not the resource.
-        return Err(Status::conflict(&Kind { plural: kind.kind, ..*kind }, name, &message).into());
+        return Err(Status::conflict(
+            &Kind { plural: kind.kind.clone(), ..kind.clone() },
+            name,
+            &message,
+        )
+        .into());
     }
     let bound = ObjectRef { name: name.to_owned(), uid: meta::uid(object).to_owned() };
     match bound_kind {

@@ -48,10 +48,10 @@ pub(super) async fn serve(
     let shape = match verb {
         Verb::Get => ResponseShape::Single,
         Verb::List => ResponseShape::List,
-        _ => return Err(Status::method_not_allowed(verb.name(), path.kind).into()),
+        _ => return Err(Status::method_not_allowed(verb.name(), &path.kind).into()),
     };
     let representation = negotiation::select_representation(&request.headers, shape)?;
-    let subject = kinds::by_resource("", "v1", path.kind.plural).ok_or(ApiError::PageNotFound)?;
+    let subject = kinds::by_resource("", "v1", &path.kind.plural).ok_or(ApiError::PageNotFound)?;
     let mut options = list_options::parse(&request.query, subject, ListMode::List)?;
     if let Some(name) = &path.name {
         options.fields.require_name(name);
@@ -73,7 +73,7 @@ pub(super) async fn serve(
                 items.extend(query.build_pod_metrics(name, &report).await?);
             }
             Ok(report) => {
-                let mut item = build_item(path.kind, &node.object, &report);
+                let mut item = build_item(&path.kind, &node.object, &report);
                 item["usage"] = report.node.to_resource_list();
                 items.push(item);
             }
@@ -84,8 +84,8 @@ pub(super) async fn serve(
     let body = match &path.name {
         None => query.render_list(items, representation)?,
         Some(name) => {
-            let item = items.pop().ok_or_else(|| explain_missing(path.kind, name, &warnings))?;
-            render::convert(&state.storage.clock, path.kind, item, representation, &request.query)?
+            let item = items.pop().ok_or_else(|| explain_missing(&path.kind, name, &warnings))?;
+            render::convert(&state.storage.clock, &path.kind, item, representation, &request.query)?
         }
     };
     Ok(ApiResponse::ok(body).with_warnings(warnings).into_response(&request.headers))
@@ -135,7 +135,7 @@ impl UsageQuery<'_> {
                 {
                     continue;
                 }
-                let mut item = build_item(self.path.kind, pod, report);
+                let mut item = build_item(&self.path.kind, pod, report);
                 item["containers"] = usage
                     .containers
                     .iter()
@@ -148,9 +148,9 @@ impl UsageQuery<'_> {
     }
 
     fn render_list(&self, items: Vec<Value>, representation: Representation) -> ApiResult<Value> {
-        let kind = self.path.kind;
+        let kind = &*self.path.kind;
         let (name, version, items): (_, _, Vec<Value>) = match representation {
-            Representation::Object => (kind.kind, kind.api_version(), items),
+            Representation::Object => (&*kind.kind, kind.api_version(), items),
             Representation::Metadata { version } => (
                 "PartialObjectMetadata",
                 format!("meta.k8s.io/{version}"),
