@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::custom_owner::CustomOwner;
+
 /// The API group of the history resources.
 pub const GROUP: &str = "piecework.dev";
 /// The served version of [`GROUP`].
@@ -47,6 +49,9 @@ pub struct JobRecord {
     /// The name of the CronJob that controls the Job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron_job: Option<String>,
+    /// The custom resource that controls the Job.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controller: Option<CustomOwner>,
     /// The user who submitted the Job or its CronJob.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,

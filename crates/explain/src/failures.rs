@@ -1,6 +1,7 @@
 //! Summarizes failed attempts and suggests how to run them again.
 
 use piecework_api::{
+    custom_owner::CustomOwner,
     extensions::{DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions},
     gang,
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
@@ -173,6 +174,11 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
 }
 
 fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if let Some(owner) = CustomOwner::from_metadata(&snapshot.job.metadata) {
+        explanation.notes.push(format!("The operator of {owner} decides whether it runs again."));
+        return explanation
+            .suggest(snapshot.format_command(&["describe", &owner.qualified_name()]));
+    }
     if let Some(rerun) = snapshot.reruns.first() {
         let name = &rerun.metadata.name;
         explanation.notes.push(format!("It was rerun as job/{name} ({:?}).", rerun.outcome));

@@ -39,7 +39,7 @@ impl JobRow {
         let sql = "UPDATE jobs SET attempt_bytes = ?,
             snapshot = json_patch(json_remove(snapshot, '$.record.metadata.labels',
                 '$.record.finishedAt', '$.record.cronJob', '$.record.failureReason',
-                '$.record.failedItems', '$.record.totals.items'), ?)
+                '$.record.controller', '$.record.failedItems', '$.record.totals.items'), ?)
             WHERE id = ?";
         db.execute(sql, (self.attempt_bytes, Json(&self.snapshot), self.id)).map(drop)
     }

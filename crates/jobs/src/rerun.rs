@@ -6,6 +6,7 @@ use futures::{TryStreamExt, future::LocalBoxFuture};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::ResourceExt;
 use piecework_api::{
+    custom_owner::CustomOwner,
     extensions::restore_original_ttls,
     gang::disrupts_all,
     history::{ContainerRole, JobOutcome, JobRecord},
@@ -16,6 +17,7 @@ use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, watcher::list},
 };
+use piecework_explain::text::neutralize;
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
@@ -69,7 +71,7 @@ impl Rerun<'_> {
 ///
 /// # Errors
 ///
-/// Fails if the Job is unknown or unfinished, or if the changes make it invalid.
+/// Fails if the Job is unknown, unfinished or an operator's, or if the changes make it invalid.
 pub async fn plan<'a>(
     client: &'a ApiClient,
     namespace: &'a str,
@@ -77,6 +79,14 @@ pub async fn plan<'a>(
 ) -> Result<Option<Rerun<'a>>, Failure> {
     let source = JobSource::open(client, namespace).await?;
     let earlier = source.find(&spec.job).await?;
+    if let Some(owner) = CustomOwner::from_metadata(&earlier.job.metadata) {
+        // A copy would have the labels and host names of its owner's Jobs without being one.
+        return Err(Failure::usage(neutralize(&format!(
+            "cannot rerun job/{}: it is part of {owner}, whose operator would not manage a copy; \
+             create that object again instead",
+            earlier.job.name_any()
+        ))));
+    }
     earlier.ensure_finished()?;
     let reruns = source.list_reruns(earlier.original_uid()).await?;
     let mut portion = Portion::All;

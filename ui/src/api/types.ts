@@ -207,7 +207,11 @@ counts: { [key in JobState]?: number }, hasMore: boolean, warnings: Warnings, };
 /**
  * A Job's identity, state and counters.
  */
-export type JobRow = { namespace: string, name: string, uid: string, state: JobState, archived: boolean, owner?: string, waitsFor?: string, cronJob?: string, createdAt: string, startedAt?: string, finishedAt?: string, completions?: number, parallelism?: number, succeeded: number,
+export type JobRow = { namespace: string, name: string, uid: string, state: JobState, archived: boolean, owner?: string, waitsFor?: string, cronJob?: string,
+/**
+ * The custom resource that controls the Job, as `KIND/NAME`.
+ */
+controller?: string, createdAt: string, startedAt?: string, finishedAt?: string, completions?: number, parallelism?: number, succeeded: number,
 /**
  * Failed indexes if the Job tracks them, otherwise failed attempts.
  */

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use piecework_api::{
+    custom_owner::CustomOwner,
     extensions::restore_original_ttls,
     history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
@@ -256,6 +257,7 @@ fn build_record(job: &Value) -> JobRecord {
             .filter(|owner| owner["kind"] == "CronJob")
             .and_then(|owner| owner["name"].as_str().map(str::to_owned)),
         submitter: find_submitter(job).map(str::to_owned),
+        controller: CustomOwner::from_object(job),
         failure_reason: find_condition(job, "Failed", "True")
             .and_then(|condition| condition["reason"].as_str().map(str::to_owned)),
         failed_items: job["spec"]["backoffLimitPerIndex"].as_u64().map(|_| {

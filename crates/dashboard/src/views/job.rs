@@ -268,11 +268,12 @@ fn select_actions(row: &JobRow, mode: Mode, can_cancel: bool) -> Vec<JobAction> 
         return Vec::new();
     }
     let is_active = !row.archived && !row.has_ended();
+    let is_over = row.has_ended() && (row.archived || row.finished_at.is_some());
     let actions = [
         (JobAction::Suspend, is_active && row.state != JobState::Suspended),
         (JobAction::Resume, is_active && row.state == JobState::Suspended),
         (JobAction::Scale, is_active),
-        (JobAction::Rerun, row.has_ended() && (row.archived || row.finished_at.is_some())),
+        (JobAction::Rerun, is_over && row.controller.is_none()),
         (JobAction::Cancel, is_active && can_cancel),
         (JobAction::Delete, !row.archived),
     ];

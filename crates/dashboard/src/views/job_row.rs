@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
+    custom_owner::CustomOwner,
     extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
     history::{JobOutcome, JobRecord},
     items::ItemIndexes,
@@ -30,6 +31,9 @@ pub struct JobRow {
     pub waits_for: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron_job: Option<String>,
+    /// The custom resource that controls the Job, as `KIND/NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controller: Option<String>,
     pub created_at: Timestamp,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
@@ -82,6 +86,7 @@ impl JobRow {
                 .and_then(|all| all.get(SUBMITTER_ANNOTATION).cloned()),
             waits_for: None,
             cron_job: cron_job.map(|owner| owner.name.clone()),
+            controller: CustomOwner::from_metadata(metadata).map(|owner| owner.to_string()),
             created_at: metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default(),
             started_at: status.start_time.as_ref().map(|time| time.0),
             finished_at: finished_at.or_else(|| snapshot.record.as_ref()?.finished_at),
@@ -116,6 +121,7 @@ impl JobRow {
             owner: record.submitter.clone(),
             waits_for: None,
             cron_job: record.cron_job.clone(),
+            controller: record.controller.as_ref().map(ToString::to_string),
             created_at: metadata.creation_timestamp,
             started_at: None,
             finished_at: record.finished_at,
@@ -150,7 +156,7 @@ pub struct JobEntry {
     pub row: JobRow,
     /// No Pod is ready, but the template allows containers to run in a Pod that is not.
     pub may_be_running: bool,
-    /// The name, and the owner and labels as `key=value`, in lower case.
+    /// The name, the controller, and the owner and labels as `key=value`, in lower case.
     keywords: String,
 }
 
@@ -178,6 +184,7 @@ impl JobEntry {
     fn new(row: JobRow, labels: &BTreeMap<String, String>) -> Self {
         let mut keywords = row.name.clone();
         keywords.extend(row.owner.iter().flat_map(|owner| [" owner=", owner.as_str()]));
+        keywords.extend(row.controller.iter().flat_map(|controller| [" ", controller.as_str()]));
         for (key, value) in labels {
             // With the generated labels, words such as "batch" would match every Job.
             if !JOB_NAME_LABELS.iter().chain(&CONTROLLER_UID_LABELS).any(|label| label == key) {

@@ -59,6 +59,11 @@ export function Header({ detail }: { detail: JobDetail }) {
               <a href={withQuery("/cronjobs", { namespace })}>{job.cronJob}</a>
             </Fact>
           )}
+          {job.controller && (
+            <Fact name="Controlled by">
+              <a href={withQuery("/", { namespace, search: job.controller })}>{job.controller}</a>
+            </Fact>
+          )}
         </dl>
       </div>
     </div>

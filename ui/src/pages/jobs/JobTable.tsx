@@ -91,6 +91,7 @@ function Row({ job, checkbox }: { job: JobRow; checkbox: ComponentChildren }) {
         <div class="small muted">
           {job.namespace}
           {job.cronJob && ` · CronJob ${job.cronJob}`}
+          {job.controller && ` · ${job.controller.replace("/", " ")}`}
           {job.archived && " · archived"}
         </div>
       </td>

@@ -31,6 +31,7 @@ pub fn format_job(record: &JobRecord, show_namespace: bool, now: Timestamp) -> R
         ("CPU", format_total(totals.cpu_microseconds, format_cpu)),
         ("MEMORY", format_total(totals.peak_memory_bytes, format_bytes)),
         ("AGE", format_interval(metadata.creation_timestamp, now)),
+        ("OWNER", format_cell(format_owner(record))),
         ("USER", format_cell(record.submitter.as_ref())),
         ("UID", metadata.uid.clone()),
     ];
@@ -87,6 +88,7 @@ pub fn format_summary(record: &JobRecord, reruns: &[JobRecord]) -> String {
         ("Name", Some(metadata.name.clone())),
         ("Namespace", Some(metadata.namespace.clone())),
         ("UID", Some(metadata.uid.clone())),
+        ("Owner", format_owner(record).as_deref().map(neutralize)),
         ("Submitter", record.submitter.as_deref().map(neutralize)),
         ("Status", Some(format!("{:?}", record.outcome))),
         ("Created", Some(format_time(metadata.creation_timestamp))),
@@ -109,6 +111,11 @@ pub fn format_summary(record: &JobRecord, reruns: &[JobRecord]) -> String {
         .chain(reruns)
         .filter_map(|(name, value)| Some(format!("{name}:\t{}\n", value?)));
     align(&lines.collect::<String>())
+}
+
+fn format_owner(record: &JobRecord) -> Option<String> {
+    let cron_job = record.cron_job.as_ref().map(|name| format!("CronJob/{name}"));
+    record.controller.as_ref().map(ToString::to_string).or(cron_job)
 }
 
 fn format_cell(value: Option<impl ToString>) -> String {
