@@ -12,6 +12,7 @@ use piecework_client::untyped::{
 use serde_json::Value;
 
 use crate::{
+    definitions::{is_custom, is_definition},
     limits::APPLY_ATTEMPTS,
     recreate::{is_immutable_job_change, recreate},
     three_way_merge::{LAST_APPLIED, compute_patch, serialize_last_applied},
@@ -198,6 +199,12 @@ fn fit_last_applied(manifest: &Value) -> Option<String> {
     let fits = |text: &String| used + LAST_APPLIED.len() + text.len() <= MAX_ANNOTATIONS_BYTES;
     Some(serialize_last_applied(manifest)).filter(fits).or_else(|| {
         let mut outline = manifest.clone();
+        // This list holds the schemas, and is replaced as a whole.
+        if is_definition(manifest)
+            && let Some(Value::Array(versions)) = outline.pointer_mut("/spec/versions")
+        {
+            versions.clear();
+        }
         clear_long_strings(&mut outline);
         Some(serialize_last_applied(&outline)).filter(fits)
     })
@@ -252,7 +259,10 @@ fn strip_server_fields(mut object: Value) -> Value {
             metadata.remove(field);
         }
     }
-    if let Some(map) = object.as_object_mut() {
+    // Without the subresource, the status of a custom object is an ordinary field.
+    if !is_custom(&object)
+        && let Some(map) = object.as_object_mut()
+    {
         map.remove("status");
     }
     object

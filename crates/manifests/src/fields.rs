@@ -2,6 +2,12 @@
 
 use serde_json::Value;
 
+/// Returns the API version and the kind.
+pub fn get_type(object: &Value) -> (&str, &str) {
+    let get = |field: &str| object[field].as_str().unwrap_or_default();
+    (get("apiVersion"), get("kind"))
+}
+
 /// Returns the name, or else `generateName`.
 pub fn get_name(object: &Value) -> &str {
     let metadata = &object["metadata"];

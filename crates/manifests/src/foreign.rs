@@ -5,6 +5,8 @@
 use piecework_api::kinds::{self, diagnose_unsupported};
 use serde_json::Value;
 
+use crate::fields::get_type;
+
 /// The last words of kinds that run to completion, even if they only refer to their program.
 const WORK_SUFFIXES: &str = "Job JobSet Run Workflow Pipeline Task Batch Build Test Experiment \
     Trial Training Execution Migration Backup Restore BuildConfig";
@@ -52,11 +54,6 @@ pub fn is_tool_configuration(object: &Value) -> bool {
         && !is_stored(kind)
         && diagnose_unsupported(version, kind).is_some_and(|(_, similar)| similar.is_none())
         && !shows_work(object)
-}
-
-fn get_type(object: &Value) -> (&str, &str) {
-    let get = |field: &str| object[field].as_str().unwrap_or_default();
-    (get("apiVersion"), get("kind"))
 }
 
 fn is_stored(kind: &str) -> bool {

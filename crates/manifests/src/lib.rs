@@ -11,6 +11,7 @@ pub mod apply;
 mod bare_pods;
 pub mod check;
 mod data_usage;
+pub mod definitions;
 pub mod detached;
 pub mod document;
 pub mod error;

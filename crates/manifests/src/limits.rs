@@ -80,3 +80,6 @@ pub const SERVICE_PROVIDER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The longest wait for a back-off or for node pressure to end.
 pub const MAX_RECOVERY_TIME: Duration = Duration::from_secs(360);
+
+/// How long a CustomResourceDefinition may take to be established.
+pub const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);

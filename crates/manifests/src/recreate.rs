@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 
 /// Returns whether a Job update was rejected for a change that only a new Job can have.
 pub fn is_immutable_job_change(failure: &Failure) -> bool {
-    matches!(failure, Failure::Status(status) if status["details"]["kind"] == "Job")
+    matches!(failure, Failure::Status(status)
+        if status["details"]["kind"] == "Job" && status["details"]["group"] == "batch")
         && failure.causes().iter().any(|cause| requires_recreation(cause))
 }
 

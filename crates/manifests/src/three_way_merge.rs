@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 pub const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// List fields and their candidate strategic merge keys.
-const KEYED_LISTS: [(&str, &[&str]); 14] = [
+const KEYED_LISTS: [(&str, &[&str]); 15] = [
     ("containers", &["name"]),
     ("initContainers", &["name"]),
     ("ephemeralContainers", &["name"]),
@@ -19,6 +19,7 @@ const KEYED_LISTS: [(&str, &[&str]); 14] = [
     ("imagePullSecrets", &["name"]),
     ("schedulingGates", &["name"]),
     ("resourceClaims", &["name"]),
+    ("webhooks", &["name"]),
     ("ports", &["containerPort", "port"]),
     ("volumeMounts", &["mountPath"]),
     ("volumeDevices", &["devicePath"]),

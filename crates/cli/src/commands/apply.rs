@@ -3,7 +3,7 @@
 use piecework_api::extensions;
 use piecework_client::untyped::{Failure, discovery::Resources};
 use piecework_manifests::{
-    apply::apply_object, json, read::read_all, recreate::is_immutable_job_change, yaml,
+    apply::apply_object, definitions, json, read::read_all, recreate::is_immutable_job_change, yaml,
 };
 use serde_json::Value;
 
@@ -32,9 +32,10 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
             "unsupported output format for `apply`; use name, json or yaml",
         ));
     }
-    let objects = read_all(&options.filenames, &context.terminal)?;
+    let mut objects = read_all(&options.filenames, &context.terminal)?;
     objects.iter().try_for_each(check_extensions)?;
-    let resources = Resources::discover(&context.client).await?;
+    objects.sort_by_key(|object| !definitions::is_definition(object));
+    let mut resources = Resources::discover(&context.client).await?;
     let validation = match options.validate.as_str() {
         "warn" => "Warn",
         "ignore" | "false" => "Ignore",
@@ -62,6 +63,11 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
                     OutputFormat::Name => format!("{title}\n"),
                     _ => format!("{title} {}{suffix}\n", outcome.as_str()),
                 })?;
+                if dry_run.is_empty() {
+                    let registering =
+                        definitions::register(&context.client, &mut resources, &stored);
+                    failures.extend(registering.await.err());
+                }
             }
             Err(failure) if !force && is_immutable_job_change(&failure) => {
                 let hint = "this change needs a new Job; add --force to delete and recreate it";

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use piecework_client::untyped::{Failure, discovery::Resources, object::wait_for_deletion};
+use piecework_manifests::definitions;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -26,7 +27,9 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
         all: options.all,
         all_namespaces: options.all_namespaces,
     };
-    let selected = select(context, &resources, &options.scope, selection).await?;
+    let mut selected = select(context, &resources, &options.scope, selection).await?;
+    // A definition takes its objects with it.
+    selected.sort_by_key(|object| object.resource.group == definitions::GROUP);
     if matches!(options.cascade.as_str(), "true" | "false") {
         let replacement = if options.cascade == "true" { "background" } else { "orphan" };
         context.terminal.write_stderr_line(&format!(

@@ -211,7 +211,7 @@ async fn select_pods(
     let (kind, name) = target.split_once('/').unwrap_or(("pod", target));
     let resource = resources.find(kind)?;
     let object = context.client.get(&resource.object_path(namespace, name)).await?;
-    if resource.kind == "Pod" {
+    if resource == pod_resource {
         return Ok(vec![object]);
     }
     let selector = workload::format_selector(&object.into()).ok_or_else(|| {

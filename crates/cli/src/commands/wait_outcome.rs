@@ -171,7 +171,9 @@ async fn find_jobs(
     let selected = select(context, &resources, &options.scope, selection).await?;
     let mut jobs = Vec::new();
     // A manifest may also hold the objects that its Jobs need.
-    for object in selected.into_iter().filter(|object| object.resource.kind == "Job") {
+    for object in
+        selected.into_iter().filter(|object| object.resource.full_singular() == "job.batch")
+    {
         let job = match context.client.get(&object.path()).await {
             Err(failure) if failure.is_not_found() => {
                 read_record(context, &object.namespace, &object.name).await?.ok_or(failure)?

@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use kube::client::Body;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{Failure, Reporter};
 use crate::path::escape;
@@ -134,6 +134,13 @@ impl ApiClient {
         }
         match serde_json::from_slice::<Value>(&bytes) {
             Ok(value) if value["kind"] == "Status" => Err(Failure::Status(value)),
+            // This is the answer for a custom kind whose definition is gone.
+            _ if bytes.starts_with(b"404 page not found")
+                && path.split('/').nth(2).is_some_and(|group| group.contains('.')) =>
+            {
+                let message = format!("the server does not serve {path}");
+                Err(Failure::Status(json!({"code": 404, "reason": "NotFound", "message": message})))
+            }
             _ => {
                 let text = String::from_utf8_lossy(&bytes);
                 let first_line = text.lines().next().unwrap_or_default();

@@ -1,5 +1,7 @@
 //! API discovery: resolves resource types on the command line to the server's resources.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use super::{ApiClient, Failure};
@@ -78,7 +80,8 @@ impl Resource {
     }
 }
 
-/// All discovered resources: the core group first, then the others in the server's order.
+/// All discovered resources: the core group first, then the others in the server's order. Within a
+/// group, the preferred version comes first.
 #[derive(Debug, Clone, Default)]
 pub struct Resources(pub Vec<Resource>);
 
@@ -96,10 +99,18 @@ impl Resources {
             let preferred = group["preferredVersion"]["version"].as_str();
             let version =
                 preferred.or_else(|| group["versions"][0]["version"].as_str()).unwrap_or_default();
-            if let Ok(document) =
-                client.get(&format!("/apis/{}/{}", escape(name), escape(version))).await
-            {
-                resources.extend(parse_resource_list(name, version, &document));
+            // A custom kind need not exist in the preferred version of its group.
+            let listed = group["versions"].as_array().filter(|_| name.contains('.'));
+            let mut versions = vec![version];
+            for entry in listed.into_iter().flatten() {
+                versions.extend(entry["version"].as_str().filter(|other| *other != version));
+            }
+            for version in versions {
+                if let Ok(document) =
+                    client.get(&format!("/apis/{}/{}", escape(name), escape(version))).await
+                {
+                    resources.extend(parse_resource_list(name, version, &document));
+                }
             }
         }
         Ok(Self(resources))
@@ -133,13 +144,15 @@ impl Resources {
     ///
     /// Fails if the server has no such category or resource.
     pub fn find_all(&self, type_name: &str) -> Result<Vec<&Resource>, Failure> {
-        let category: Vec<_> = self
+        let mut category: Vec<_> = self
             .0
             .iter()
             .filter(|r| {
                 r.categories.iter().any(|c| c == type_name) && r.verbs.iter().any(|v| v == "list")
             })
             .collect();
+        let mut seen = BTreeSet::new();
+        category.retain(|&resource| seen.insert((&resource.group, &resource.plural)));
         if category.is_empty() { Ok(vec![self.find(type_name)?]) } else { Ok(category) }
     }
 

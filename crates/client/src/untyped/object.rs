@@ -57,6 +57,10 @@ pub async fn wait_for_deletion(
             && (uid.is_empty() || item["metadata"]["uid"] == *uid)
     };
     while let Some(change) = changes.next().await {
+        // The definition of a custom kind is removed only after its objects.
+        if change.as_ref().is_err_and(Failure::is_not_found) {
+            break;
+        }
         let is_deleted = match change? {
             Change::Listed(items) => !items.iter().any(is_target),
             Change::Deleted(item) => is_target(&item),
