@@ -2,7 +2,7 @@
 
 use piecework_api::{
     admission::quota::QuotaError,
-    messages::{MissingKey, MissingObject, rejection::RejectionReason},
+    messages::{MissingKey, MissingObject, WebhookRejection, rejection::RejectionReason},
     status::Status,
 };
 
@@ -195,6 +195,9 @@ impl Blocker {
 /// Chooses the remedy for a rejection by the API.
 fn suggest_correction(message: &str) -> &'static str {
     use RejectionReason::*;
+    if let Some(WebhookRejection::CallFailed { .. }) = WebhookRejection::parse(message) {
+        return "repair the webhook's server, or leave its configuration out with --skip";
+    }
     match RejectionReason::parse(message) {
         Some(AlreadyExists) => {
             "the input defines it twice; rename one, or pass only one of the files"

@@ -15,9 +15,10 @@ use piecework_reconcile::cron::{
 use serde::Serialize;
 
 use crate::{
-    Explanation, JobState, StateReason,
+    Explanation, JobState, StateReason, WebhookSource,
     explanation::write_lines,
     text::{count, format_command, format_interval},
+    webhook,
 };
 
 /// The time within which a working controller starts a run that is due.
@@ -33,6 +34,8 @@ pub struct CronJobSnapshot {
     pub jobs: Vec<Arc<Job>>,
     /// Its Events.
     pub events: Vec<Event>,
+    /// The admission webhooks, if an Event names one.
+    pub webhooks: Vec<WebhookSource>,
     /// What could not be read, such as `Events (Forbidden)`.
     pub unreadable: Vec<String>,
     /// Appended to suggested commands, such as `["-n", "team"]`.
@@ -86,6 +89,12 @@ impl CronJobSnapshot {
         let settings = Settings { local_zone };
         self.explain_holds(&mut explanation);
         self.explain_schedule(&settings, &mut explanation);
+        if let Some((note, commands)) =
+            webhook::advise(&explanation.causes, &self.webhooks, &self.command_arguments)
+        {
+            explanation.notes.push(note);
+            explanation.commands.extend(commands);
+        }
         if !self.unreadable.is_empty() {
             explanation.notes.push(format!("Could not read {}.", self.unreadable.join(", ")));
         }

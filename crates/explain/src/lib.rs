@@ -26,6 +26,7 @@ mod blocker;
 mod cron_job;
 mod explanation;
 mod failures;
+pub mod kueue;
 mod lost_nodes;
 mod outcome;
 mod placement;
@@ -40,10 +41,12 @@ mod snapshot;
 pub mod spelling;
 pub mod startup;
 mod storage;
+mod suspension;
 #[cfg(test)]
 mod tests;
 pub mod text;
 mod waiting;
+mod webhook;
 
 pub use blocker::{Blocker, Cause};
 pub use cron_job::{CronJobExplanation, CronJobSnapshot};
@@ -56,6 +59,8 @@ pub use remedy::{Argument, Remedy};
 pub use retry::needs_pods;
 pub use snapshot::JobSnapshot;
 pub use storage::predict_bindings;
+pub use suspension::describe_operator_hold;
+pub use webhook::WebhookSource;
 
 /// Explains the state of a Job.
 pub fn explain(snapshot: &JobSnapshot) -> Explanation {
@@ -77,6 +82,12 @@ pub fn explain(snapshot: &JobSnapshot) -> Explanation {
             waiting::explain(snapshot, &mut explanation)
         }
         _ => outcome::explain(snapshot, &mut explanation),
+    }
+    if let Some((note, commands)) =
+        webhook::advise(&explanation.causes, &snapshot.webhooks, &snapshot.command_arguments)
+    {
+        explanation.notes.push(note);
+        explanation.commands.extend(commands);
     }
     failures::explain(snapshot, &mut explanation);
     if !snapshot.unreadable.is_empty() {

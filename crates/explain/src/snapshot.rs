@@ -14,7 +14,7 @@ use piecework_api::{
 };
 use piecework_reconcile::job::conditions;
 
-use crate::{queue::QueueView, scheduling, text};
+use crate::{WebhookSource, kueue::QueueEntry, queue::QueueView, scheduling, text};
 
 /// What is known about a Job. Only `job` and `now` are required.
 #[derive(Debug, Clone, Default)]
@@ -37,6 +37,10 @@ pub struct JobSnapshot {
     pub namespaces: Vec<Namespace>,
     /// The quotas of the Job's namespace.
     pub quotas: Vec<ResourceQuota>,
+    /// The admission webhooks, if an Event names one.
+    pub webhooks: Vec<WebhookSource>,
+    /// Set if the Job is suspended and is meant for Kueue.
+    pub kueue: Option<QueueEntry>,
     /// The Jobs that this one depends on.
     pub dependencies: Vec<Job>,
     pub record: Option<JobRecord>,

@@ -314,3 +314,44 @@ fn names_the_seccomp_filter_only_for_calls_that_it_denies() {
         (fail("unshare: not found", json!({})), "!seccomp"),
     ]);
 }
+
+#[test]
+fn explains_each_stage_of_admission_by_kueue() {
+    use kueue::{QueueEntry, WorkloadLookup::*};
+    let found = |is_active: bool, conditions: &[(&str, &str)], check: &str| {
+        let conditions = Vec::from_iter(conditions.iter().map(|(type_, status)| {
+            json!({"type": type_, "status": status, "message": format!("<{type_}>")})
+        }));
+        let checks = json!([{"name": "budget", "state": check}]);
+        let status = json!({"conditions": conditions, "admissionChecks": checks});
+        Found { name: "w".into(), is_active, status: serde_json::from_value(status).unwrap() }
+    };
+    for (workload, phrase) in [
+        (NotInstalled, "not installed"),
+        (Unreadable("Forbidden".into()), "could not be read (Forbidden)"),
+        (Missing, "check that Kueue is running"),
+        (found(true, &[], "Pending"), "its turn"),
+        (found(true, &[("QuotaReserved", "False")], "Pending"), "<QuotaReserved>"),
+        (found(true, &[("QuotaReserved", "True")], "Pending"), "check budget is Pending"),
+        (found(true, &[("QuotaReserved", "True")], "Ready"), "has its quota"),
+        (found(true, &[("Evicted", "True")], "Ready"), "evicted it: <Evicted>"),
+        (found(false, &[], "Ready"), "deactivated"),
+    ] {
+        let can_resume = matches!(workload, NotInstalled);
+        let kueue = Some(QueueEntry { queue: "q".into(), workload });
+        let snapshot = JobSnapshot { kueue, ..build_snapshot(&json!({"spec": {"suspend": true}})) };
+        let text = explain(&snapshot).to_string();
+        assert!(text.contains(phrase), "{phrase}:\n{text}");
+        assert_eq!(text.contains("piecework resume"), can_resume, "{text}");
+    }
+}
+
+#[test]
+fn names_a_webhook_whose_configuration_is_unknown() {
+    let input = |message| json!({"spec": {}, "events": [warning("j", "FailedCreate", message)]});
+    let denial = "admission webhook \"a.b.c\" denied the request: pods \"p\" is forbidden: no";
+    check(&[
+        (input(denial), "Webhook a.b.c refused it"),
+        (input("failed calling webhook \"a.b.c\": timeout"), "can repair its server"),
+    ]);
+}

@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     admission::quota::QuotaError,
     extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
+    messages::WebhookRejection,
     pod::{container_statuses, node, phase},
     status::Status,
 };
@@ -11,7 +12,7 @@ use piecework_reconcile::job::{
     conditions::is_finished, dependencies::find_unmet_dependencies, pods,
 };
 
-use crate::{Explanation, JobSnapshot, JobState, retry, scheduling, sharing, startup};
+use crate::{Explanation, JobSnapshot, JobState, retry, scheduling, sharing, startup, suspension};
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if snapshot.is_archived {
@@ -27,9 +28,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     explain_dependencies(snapshot, explanation);
     if explanation.state == JobState::Suspended {
-        explanation.add_cause("Suspended", "no Pods run until the Job is resumed");
-        explanation.suggest(snapshot.format_command(&["resume", snapshot.name()]));
-        return;
+        return suspension::explain(snapshot, explanation);
     }
     explain_failed_creation(snapshot, explanation);
     let active = || snapshot.pods.iter().filter(|pod| pods::is_active(pod));
@@ -72,7 +71,8 @@ pub fn explain_failed_creation(snapshot: &JobSnapshot, explanation: &mut Explana
         return;
     }
     let message = event.message.as_deref().unwrap_or_default();
-    let cause = Status::strip_forbidden_prefix(message);
+    let rejection = WebhookRejection::parse(message).map(|rejection| rejection.to_string());
+    let cause = rejection.as_deref().unwrap_or(Status::strip_forbidden_prefix(message));
     explanation.add_cause("FailedCreate", format!("Pods cannot be created: {cause}"));
     for quota in &snapshot.quotas {
         let name = quota.metadata.name.as_deref().unwrap_or_default();

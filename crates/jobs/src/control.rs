@@ -2,12 +2,16 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::extensions::{CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX};
+use piecework_api::{
+    custom_owner::CustomOwner,
+    extensions::{CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX},
+};
 use piecework_client::untyped::{ApiClient, Failure};
+use piecework_explain::{kueue::WorkloadLookup, text::neutralize};
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::json;
 
-use crate::{access::job_spec, batch, history::HistoryClient};
+use crate::{access::job_spec, batch, history::HistoryClient, kueue};
 
 /// Asks the Job controller to cancel `job`, unless it has finished.
 ///
@@ -59,14 +63,37 @@ fn find_manager(job: &Job) -> &str {
 ///
 /// # Errors
 ///
-/// Fails if the Job has finished or was recreated, or if the request fails.
+/// Fails if the Job has finished, was recreated or is managed by Kueue, or if the request fails.
 pub async fn set_job_suspended(
     client: &ApiClient,
     job: &Job,
     suspend: bool,
 ) -> Result<String, Failure> {
+    let name = job.name_any();
+    let has_effect = !is_finished(job) && (suspend || job_spec(job).suspend == Some(true));
+    let entry = if has_effect { kueue::find_entry(client, job).await } else { None };
+    if let Some(entry) = entry.as_ref().filter(|entry| entry.is_managed()) {
+        return Err(Failure::usage(match suspend {
+            true => format!(
+                "cannot suspend job/{name}: Kueue would resume it; set spec.active of its \
+                 Workload to false instead"
+            ),
+            false => neutralize(&format!(
+                "cannot resume job/{name}, which waits for {}; see `piecework why {name}`",
+                entry.describe()
+            )),
+        }));
+    }
     batch::patch_job_spec(client, job, json!({"suspend": suspend})).await?;
-    Ok(describe_suspension("job", &job.name_any(), suspend))
+    if let Some(owner) = CustomOwner::from_metadata(&job.metadata) {
+        client.report(&neutralize(&format!("Warning: the operator of {owner} may undo this")));
+    }
+    if let Some(WorkloadLookup::Unreadable(reason)) = entry.map(|entry| entry.workload) {
+        client.report(&neutralize(&format!(
+            "Warning: Kueue may undo this; the Workload of job/{name} could not be read ({reason})"
+        )));
+    }
+    Ok(describe_suspension("job", &name, suspend))
 }
 
 /// Suspends or resumes a CronJob.

@@ -17,6 +17,7 @@ pub mod control;
 pub mod fields;
 pub mod history;
 pub mod image;
+pub mod kueue;
 pub mod limits;
 pub mod manifest;
 pub mod output;

@@ -91,3 +91,9 @@ pub const MAX_LAUNCHER_INDEXES_BYTES: usize = 120 << 10;
 
 /// How long an upload or download retries while the content store fails.
 pub const MAX_STORE_OUTAGE: Duration = Duration::from_secs(30);
+
+/// Levels of owners above a Job that are searched for its Kueue Workload.
+pub const MAX_OWNER_DEPTH: usize = 4;
+
+/// Waiting Jobs of one queue view whose Kueue Workloads are read.
+pub const MAX_QUEUE_WORKLOADS: usize = 20;

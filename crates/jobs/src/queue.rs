@@ -13,10 +13,10 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::queue::{
-    PLACED_PODS, QueueBuilder, QueueView, REJECTION_EVENTS, UNFINISHED_PODS,
+    PLACED_PODS, QueueBuilder, QueueView, REJECTION_EVENTS, UNFINISHED_PODS, WaitReason,
 };
 
-use crate::batch;
+use crate::{batch, kueue, limits::MAX_QUEUE_WORKLOADS};
 
 const PATH: &str = "/apis/piecework.dev/v1/queue";
 
@@ -27,6 +27,28 @@ const PATH: &str = "/apis/piecework.dev/v1/queue";
 ///
 /// Fails if the namespace does not exist, its Jobs or Pods are forbidden, or the server fails.
 pub async fn read_queue(
+    client: &ApiClient,
+    namespace: Option<&str>,
+    max_jobs: usize,
+) -> Result<QueueView, Failure> {
+    let mut view = read_view(client, namespace, max_jobs).await?;
+    let mut remaining = MAX_QUEUE_WORKLOADS;
+    for waiting in &mut view.waiting {
+        if waiting.reason != WaitReason::Operator || remaining == 0 {
+            continue;
+        }
+        remaining -= 1;
+        // The Jobs of other team members are forbidden, and keep the server's message.
+        if let Ok(job) = batch::get_job(client, &waiting.namespace, &waiting.name).await
+            && let Some(entry) = kueue::find_entry(client, &job).await
+        {
+            waiting.message = entry.describe();
+        }
+    }
+    Ok(view)
+}
+
+async fn read_view(
     client: &ApiClient,
     namespace: Option<&str>,
     max_jobs: usize,

@@ -8,6 +8,7 @@ use piecework_api::{
     extensions::JobExtensions,
     history::{Attempt, JobRecord},
     launcher::LOG_START,
+    messages::WebhookRejection,
     pod::{container_statuses, node, phase},
 };
 use piecework_client::{
@@ -17,14 +18,16 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::{
-    CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, group_pod_failures, needs_pods,
+    CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, WebhookSource, group_pod_failures, needs_pods,
     queue::{PLACED_PODS, QueueBuilder, QueueView},
 };
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use crate::{
+    access::job_spec,
     batch,
     history::{AttemptFilter, HistoryClient},
+    kueue,
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
     },
@@ -68,8 +71,18 @@ pub async fn gather_cron_job(
     let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
     let fields = format!("involvedObject.uid={}", ownership::uid(&cron_job.metadata));
     let page = reader.list("Events", &reader.path("events"), &fields, WHY_MAX_OBJECTS).await;
-    let (events, unreadable) = (page.unwrap_or_default().0, reader.snapshot.unreadable);
-    Ok(CronJobSnapshot { cron_job, jobs, events, unreadable, command_arguments: Vec::new(), now })
+    reader.snapshot.events = page.unwrap_or_default().0;
+    reader.read_webhooks().await;
+    let JobSnapshot { events, webhooks, unreadable, .. } = reader.snapshot;
+    Ok(CronJobSnapshot {
+        cron_job,
+        jobs,
+        events,
+        webhooks,
+        unreadable,
+        command_arguments: Vec::new(),
+        now,
+    })
 }
 
 /// Completes a snapshot whose `job`, `is_archived` and `record` are set. Failed requests are listed
@@ -94,6 +107,11 @@ pub async fn read_details(
             reader.read_pods(with_finished).await;
         }
         reader.read_events().await;
+        reader.read_webhooks().await;
+        let job = &reader.snapshot.job;
+        if job_spec(job).suspend == Some(true) && !is_finished(job) {
+            reader.snapshot.kueue = kueue::find_entry(client, job).await;
+        }
         if !has_failures {
             reader.read_pod_failures().await;
         }
@@ -206,6 +224,34 @@ impl SnapshotReader<'_> {
         for fields in selectors {
             let page = self.list("Events", &self.path("events"), &fields, WHY_MAX_OBJECTS).await;
             self.snapshot.events.extend(page.unwrap_or_default().0);
+        }
+    }
+
+    async fn read_webhooks(&mut self) {
+        if !self
+            .snapshot
+            .events
+            .iter()
+            .any(|event| event.message.as_deref().and_then(WebhookRejection::parse).is_some())
+        {
+            return;
+        }
+        for kind in ["mutatingwebhookconfiguration", "validatingwebhookconfiguration"] {
+            let path = format!("/apis/admissionregistration.k8s.io/v1/{kind}s");
+            let list = self.client.get(&format!("{path}?limit={WHY_MAX_OBJECTS}")).await;
+            let list = self.note_failure("the webhook configurations", list).unwrap_or_default();
+            for configuration in list["items"].as_array().into_iter().flatten() {
+                let name = configuration["metadata"]["name"].as_str().unwrap_or_default();
+                for webhook in configuration["webhooks"].as_array().into_iter().flatten() {
+                    let service = &webhook["clientConfig"]["service"];
+                    let service = service["namespace"].as_str().zip(service["name"].as_str());
+                    self.snapshot.webhooks.push(WebhookSource {
+                        name: webhook["name"].as_str().unwrap_or_default().to_owned(),
+                        configuration: format!("{kind}/{name}"),
+                        service: service.map(|(namespace, name)| format!("{namespace}/{name}")),
+                    });
+                }
+            }
         }
     }
 

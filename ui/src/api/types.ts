@@ -380,7 +380,7 @@ reason: string, message: string, };
 /**
  * What a Job waits for. If its Pods have different reasons, the first one here applies.
  */
-export type WaitReason = "Gang" | "Reservation" | "Resource" | "Placement" | "Turn" | "Startup" | "Dependency" | "Quota" | "Suspension" | "Other";
+export type WaitReason = "Gang" | "Reservation" | "Resource" | "Placement" | "Turn" | "Startup" | "Dependency" | "Quota" | "Operator" | "Suspension" | "Other";
 
 export type WaitingGroup = { pods: number,
 /**

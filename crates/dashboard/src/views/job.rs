@@ -93,6 +93,7 @@ struct EventRow {
 /// The parts of the page that need more than the Job and its record.
 pub struct Diagnosis {
     explanation: Explanation,
+    is_held_by_kueue: bool,
     activity: ItemActivity,
     workload: Workload,
     related: Vec<RelatedJob>,
@@ -135,10 +136,12 @@ async fn get_job(
         warnings.add(warning);
     }
     let can_cancel = control::can_cancel(&snapshot.job);
+    let mut actions = select_actions(&row, gateway.mode, can_cancel);
+    actions.retain(|action| !(diagnosis.is_held_by_kueue && matches!(action, JobAction::Resume)));
     Ok(Json(JobDetail {
         explanation: Explanation { state: row.state, ..diagnosis.explanation.clone() },
         indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, row.has_ended()),
-        actions: select_actions(&row, gateway.mode, can_cancel),
+        actions,
         related: diagnosis.related.clone(),
         events: diagnosis.events.clone(),
         manifest: render_manifest(&snapshot.job),
@@ -217,6 +220,7 @@ impl Diagnosis {
             warnings.add(format!("At most {WHY_MAX_PODS} running items are marked as running."));
         }
         Self {
+            is_held_by_kueue: snapshot.kueue.as_ref().is_some_and(|entry| entry.is_managed()),
             explanation: explain(snapshot),
             activity: ItemActivity::new(snapshot),
             workload: Workload::new(snapshot),

@@ -11,7 +11,7 @@ use piecework_api::{
     items::ItemIndexes,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
-use piecework_explain::{JobSnapshot, JobState, determine_state};
+use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
 use piecework_reconcile::{job::conditions, ownership};
 use serde::Serialize;
 
@@ -70,6 +70,7 @@ impl JobRow {
             let indexes = status.failed_indexes.as_deref().unwrap_or_default();
             u64::from(ItemIndexes::parse(indexes).unwrap_or_default().len())
         });
+        let state = determine_state(snapshot);
         let finished_at = [conditions::COMPLETE, conditions::FAILED].iter().find_map(|type_| {
             Some(conditions::find_true(&status, type_)?.last_transition_time.as_ref()?.0)
         });
@@ -78,13 +79,14 @@ impl JobRow {
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),
             uid: ownership::uid(metadata).to_owned(),
-            state: determine_state(snapshot),
+            state,
             archived: snapshot.is_archived,
             owner: metadata
                 .annotations
                 .as_ref()
                 .and_then(|all| all.get(SUBMITTER_ANNOTATION).cloned()),
-            waits_for: None,
+            waits_for: describe_operator_hold(&snapshot.job)
+                .filter(|_| state == JobState::Suspended),
             cron_job: cron_job.map(|owner| owner.name.clone()),
             controller: CustomOwner::from_metadata(metadata).map(|owner| owner.to_string()),
             created_at: metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default(),
@@ -162,8 +164,8 @@ pub struct JobEntry {
 
 impl JobEntry {
     /// Summarizes an existing Job.
-    pub fn from_job(mut job: Job) -> Self {
-        let labels = job.metadata.labels.take().unwrap_or_default();
+    pub fn from_job(job: Job) -> Self {
+        let labels = job.metadata.labels.clone().unwrap_or_default();
         let pod = job.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
         let can_run_unready = pod.is_some_and(|pod| match &pod.containers[..] {
             [only] if pod.init_containers.is_none() => {

@@ -135,7 +135,8 @@ async fn add_wait_reasons(
     namespace: Option<&str>,
     rows: &mut [JobRow],
 ) -> Result<(), ApiError> {
-    if rows.iter().all(|row| row.state != JobState::Waiting) {
+    let is_waiting = |row: &JobRow| row.state == JobState::Waiting || row.waits_for.is_some();
+    if !rows.iter().any(is_waiting) {
         return Ok(());
     }
     let read = queue::read_cached(gateway, namespace, MAX_EXPLAINED_JOBS);
@@ -144,8 +145,9 @@ async fn add_wait_reasons(
     let messages = BTreeMap::from_iter(
         view.waiting.iter().map(|job| ((&job.namespace, &job.name), &job.message)),
     );
-    for row in rows.iter_mut().filter(|row| row.state == JobState::Waiting) {
-        row.waits_for = messages.get(&(&row.namespace, &row.name)).map(|text| (*text).clone());
+    for row in rows.iter_mut().filter(|row| is_waiting(row)) {
+        let message = messages.get(&(&row.namespace, &row.name)).map(|text| (*text).clone());
+        row.waits_for = message.or(row.waits_for.take());
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Classifies what a Job or Pod waits for.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{admission::quota::QuotaError, status::Status};
+use piecework_api::{admission::quota::QuotaError, messages::WebhookRejection, status::Status};
 use piecework_reconcile::job::{
     BUILTIN_MANAGER,
     dependencies::{find_unmet_dependencies, parse_waiting},
@@ -13,6 +13,7 @@ use piecework_scheduler::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    describe_operator_hold,
     scheduling::{find_diagnosis, format_amount},
     startup::{SchedulingHold, find_pod_blocker},
 };
@@ -37,6 +38,8 @@ pub enum WaitReason {
     Dependency,
     /// Room in a ResourceQuota.
     Quota,
+    /// Kueue, or the operator that created it, to resume it.
+    Operator,
     /// `piecework resume`.
     Suspension,
     /// A retry, another controller, or the correction of an error.
@@ -100,6 +103,9 @@ impl Wait {
     /// Returns what keeps a Job from having any Pods.
     pub fn from_hold(job: &Job) -> Option<Self> {
         let spec = job.spec.as_ref()?;
+        if let Some(message) = describe_operator_hold(job) {
+            return Some(Self::new(WaitReason::Operator, message));
+        }
         if spec.suspend == Some(true) {
             return Some(Self::new(WaitReason::Suspension, "resume (suspended)"));
         }
@@ -112,6 +118,9 @@ impl Wait {
 
     /// Interprets the message of a `FailedCreate` Event.
     pub fn from_rejection(message: &str) -> Self {
+        if let Some(rejection) = WebhookRejection::parse(message) {
+            return Self::new(WaitReason::Other, format!("admission: {rejection}"));
+        }
         match QuotaError::parse_exceeded_quota(message) {
             Some(name) => Self::new(WaitReason::Quota, format!("room in quota {name}")),
             None => {

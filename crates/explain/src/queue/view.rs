@@ -96,6 +96,7 @@ impl WaitingJob {
             WaitReason::Startup => "its containers to start",
             WaitReason::Dependency => "another Job",
             WaitReason::Quota => "room in its quota",
+            WaitReason::Operator => "an operator to resume it",
             WaitReason::Other => "a retry or its owner",
         };
         self.message = message.to_owned();

@@ -31,6 +31,14 @@ const STALE_ANNOTATIONS: [&str; 6] = [
     extensions::ORIGINAL_DEADLINE_ANNOTATION,
     extensions::SUBMITTER_ANNOTATION,
 ];
+/// Labels and annotations that tie a Job or its Pods to one admission by Kueue.
+const KUEUE_ADMISSION_KEYS: [&str; 5] = [
+    "kueue.x-k8s.io/cluster-queue-name",
+    "kueue.x-k8s.io/local-queue-name",
+    "kueue.x-k8s.io/podset",
+    "kueue.x-k8s.io/prebuilt-workload-name",
+    "kueue.x-k8s.io/workload",
+];
 
 /// The part of a Job to run again.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -152,6 +160,8 @@ fn copy_definition(earlier: &Job, name: &str) -> Job {
     }
     for metadata in spec.template.metadata.iter_mut().chain([&mut metadata]) {
         remove_keys(&mut metadata.labels, &[JOB_NAME_LABELS, CONTROLLER_UID_LABELS].concat());
+        remove_keys(&mut metadata.labels, &KUEUE_ADMISSION_KEYS);
+        remove_keys(&mut metadata.annotations, &KUEUE_ADMISSION_KEYS);
     }
     remove_keys(&mut metadata.annotations, &DependencyKind::ALL.map(DependencyKind::annotation));
     remove_keys(&mut metadata.annotations, &STALE_ANNOTATIONS);

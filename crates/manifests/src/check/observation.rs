@@ -8,8 +8,11 @@ use piecework_api::{
     pod::{node, phase},
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
-use piecework_explain::{Blocker, startup};
-use piecework_jobs::batch::{self, list_typed};
+use piecework_explain::{Blocker, Cause, describe_operator_hold, kueue::WorkloadLookup, startup};
+use piecework_jobs::{
+    batch::{self, list_typed},
+    kueue,
+};
 use piecework_reconcile::{
     job::{conditions::is_finished, template::build_pod},
     ownership,
@@ -113,7 +116,8 @@ impl Observation {
             return Ok(());
         }
         let uid = ownership::uid(&job.metadata);
-        activity.blocked = match startup::find_job_blockers(job).pop() {
+        let queued = read_kueue_blocker(client, job).await;
+        activity.blocked = match queued.or_else(|| startup::find_job_blockers(job).pop()) {
             Some(blocker) => Some((uid.to_owned(), blocker)),
             None => read_event_blocker(client, uid, "Job").await?,
         };
@@ -159,6 +163,16 @@ async fn observe_pods(
         activity.blocked = activity.blocked.or(blocked);
     }
     Ok(activity)
+}
+
+/// Treats Kueue like a quota, in which the other Jobs of the run make room when they end.
+async fn read_kueue_blocker(client: &ApiClient, job: &Job) -> Option<Blocker> {
+    describe_operator_hold(job)?;
+    let entry = kueue::find_entry(client, job).await?;
+    let message = format!("the Job waits for {}", entry.describe());
+    let blocker = Blocker::new(Cause::Quota, "metadata.labels", message)
+        .with_remedy("give it a LocalQueue and a ClusterQueue with enough quota", []);
+    (!matches!(entry.workload, WorkloadLookup::NotInstalled)).then_some(blocker)
 }
 
 /// Interprets the latest Event of the object with this UID.

@@ -14,7 +14,10 @@ use piecework_api::{
     history::JobOutcome, items::ItemIndexes, launcher,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_explain::text::{neutralize, quote};
+use piecework_explain::{
+    describe_operator_hold,
+    text::{neutralize, quote},
+};
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
@@ -304,7 +307,12 @@ impl JobFollower {
         let note = match dependencies.and_then(|condition| condition.message.as_deref()) {
             _ if job.outcome.is_some() => return,
             Some(message) => format!("{name}: {message}"),
-            None if job_spec(&job.job).suspend == Some(true) => format!("{name} {SUSPENDED_HINT}"),
+            None if job_spec(&job.job).suspend == Some(true) => {
+                match describe_operator_hold(&job.job) {
+                    Some(hold) => neutralize(&format!("{name} waits for {hold}")),
+                    None => format!("{name} {SUSPENDED_HINT}"),
+                }
+            }
             None => return,
         };
         self.report_once(index, ProblemKey::Other(note.clone()), &note, progress);
