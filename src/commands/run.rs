@@ -136,7 +136,7 @@ pub async fn run(
     let checking = async {
         match &connection {
             Some(connection) => {
-                check.validate(&workload, connection.client.clone()).await.map(|()| 0)
+                check.validate(&workload, connection.client.clone(), true).await.map(|()| 0)
             }
             None if target.dry_run && !changes.adapt => Ok(0),
             None => {
@@ -222,8 +222,11 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         is_strict: false,
         reporter: Arc::new(Terminal::standard()),
     };
-    unless_interrupted(check.validate(&workload, connection.client.clone()), &mut interrupts)
-        .await?;
+    unless_interrupted(
+        check.validate(&workload, connection.client.clone(), false),
+        &mut interrupts,
+    )
+    .await?;
     Ok(run::run(connection.client, workload, request, interrupts).await)
 }
 

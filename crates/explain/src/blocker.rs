@@ -27,7 +27,7 @@ pub struct Blocker {
 pub enum Cause {
     /// The API does not serve the object's kind.
     UnsupportedKind,
-    /// The same for an object that may be work, and is therefore only skipped on request.
+    /// The object may be work that a run cannot follow, and is only skipped on request.
     UnsupportedWork,
     /// The kind or a field is unknown and is probably misspelled.
     Misspelled {
@@ -150,7 +150,9 @@ impl Blocker {
         match &self.cause {
             Cause::UnsupportedKind => "remove the object, or skip it with --adapt".into(),
             Cause::Misspelled { suggestion: Some(name) } => format!("did you mean {name:?}?"),
-            Cause::UnsupportedWork => "rewrite it as a batch/v1 Job".into(),
+            Cause::UnsupportedWork => {
+                "apply it and its operator under `piecework with` and wait for it there".into()
+            }
             Cause::Misspelled { suggestion: None } => "check its indentation, or remove it".into(),
             Cause::RepeatedJobName => "pass only one of them, or rename it with --adapt".into(),
             Cause::NeedsConversion => "convert the object with --adapt".into(),

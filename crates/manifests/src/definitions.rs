@@ -1,6 +1,6 @@
 //! The CustomResourceDefinitions of a manifest, whose kinds discovery did not list at the start.
 
-use piecework_api::kinds;
+use piecework_api::{custom::GROUP, kinds};
 use piecework_client::{
     path::escape,
     untyped::{
@@ -17,9 +17,6 @@ use crate::{
     limits::{ESTABLISH_TIMEOUT, SERVICE_POLL_INTERVAL},
 };
 
-/// The API group of definitions.
-pub const GROUP: &str = "apiextensions.k8s.io";
-
 /// Returns whether `object` is a CustomResourceDefinition.
 pub fn is_definition(object: &Value) -> bool {
     get_type(object) == ("apiextensions.k8s.io/v1", "CustomResourceDefinition")
@@ -27,8 +24,9 @@ pub fn is_definition(object: &Value) -> bool {
 
 /// Returns whether `object` can only be of a custom kind.
 pub(crate) fn is_custom(object: &Value) -> bool {
-    let group = get_type(object).0.split_once('/').unwrap_or_default().0;
-    group.contains('.') && !kinds::served_kinds().any(|kind| kind.group == group)
+    let (api_version, kind) = get_type(object);
+    let group = api_version.split_once('/').unwrap_or_default().0;
+    group.contains('.') && !kinds::served_kinds().any(|row| row.group == group && row.kind == kind)
 }
 
 /// Returns whether `definition` defines the kind of `object`, in any version.

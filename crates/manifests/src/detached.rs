@@ -13,6 +13,7 @@ use piecework_jobs::{
 
 use crate::{
     check::rejection::{Creator, read_message},
+    definitions,
     document::Document,
     error::RunError,
     read::parse,
@@ -134,7 +135,7 @@ async fn validate(
     documents: &[Document],
 ) -> Result<(), SubmitError> {
     let resources = Resources::discover(client).await?;
-    let creator = Creator { client, resources, namespace };
+    let creator = Creator { client, resources, namespace, documents };
     let mut problems = Vec::new();
     for document in documents.iter().filter(|document| !inputs::is_chunk(&document.object)) {
         let (stored, mut blockers) = creator.create(document, true).await?;
@@ -144,6 +145,7 @@ async fn validate(
         // `create` ignores the rejections that depend on the user or on other objects.
         if stored.is_none()
             && blockers.is_empty()
+            && definitions::find(documents, &document.object).is_none()
             && let Err(failure) = creator.send(document, "Strict", true).await
         {
             match failure.code() {

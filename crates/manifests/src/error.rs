@@ -50,6 +50,12 @@ impl From<Failure> for RunError {
             message.push_str("\n  ");
             message.push_str(&cause);
         }
+        if crate::webhooks::is_call_failure(&failure) {
+            message.push_str(
+                "\nTry again when the webhook's server is running. To find its configuration: \
+                 piecework get mutatingwebhookconfigurations,validatingwebhookconfigurations",
+            );
+        }
         Self { message, exit_code }
     }
 }

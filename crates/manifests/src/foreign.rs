@@ -1,11 +1,11 @@
-//! Classifies documents of kinds that the server does not have.
+//! Classifies documents of kinds that are not built in.
 //!
-//! Their schemas are unknown, so this goes by naming conventions. In doubt, a document is work.
+//! Only an operator knows what they mean, so this goes by names. In doubt, a document is work.
 
 use piecework_api::kinds::{self, diagnose_unsupported};
 use serde_json::Value;
 
-use crate::fields::get_type;
+use crate::fields::{get_type, items};
 
 /// The last words of kinds that run to completion, even if they only refer to their program.
 const WORK_SUFFIXES: &str = "Job JobSet Run Workflow Pipeline Task Batch Build Test Experiment \
@@ -17,7 +17,8 @@ const PASSIVE_SUFFIXES: &str = "CustomResourceDefinition Policy Constraints Secr
 /// The last words of kinds that are settings, unless they name a program.
 const SETTING_SUFFIXES: &str = "Config Configuration Class Queue Flavor Cohort Group Quota Claim \
     Route Ingress Gateway Service Entry Middleware Certificate Issuer Store Authentication Role \
-    Binding Account Autoscaler ScaledObject Monitoring Rules Probe Dashboard Definition Project";
+    Binding Account Autoscaler ScaledObject Monitoring Rules Probe Dashboard Definition Project \
+    Topology AdmissionCheck";
 
 /// Fields that name a program or say how to run it to completion.
 const WORK_FIELDS: &str = "containers container image command entrypoint script steps tasks jobs \
@@ -29,6 +30,15 @@ pub fn may_be_work(object: &Value) -> bool {
     let is_custom = version.contains('.') && !version.contains(".k8s.io/");
     shows_work(object)
         || (is_custom && !has_suffix(kind, PASSIVE_SUFFIXES) && !has_suffix(kind, SETTING_SUFFIXES))
+}
+
+/// Like [`may_be_work`], but a kind that has no status to report an end in needs evidence.
+pub fn may_be_defined_work(object: &Value, definition: &Value) -> bool {
+    let has_status = items(&definition["spec"]["versions"]).any(|version| {
+        version["subresources"]["status"].is_object()
+            || version["schema"]["openAPIV3Schema"]["properties"]["status"].is_object()
+    });
+    if has_status { may_be_work(object) } else { shows_work(object) }
 }
 
 fn has_suffix(kind: &str, suffixes: &str) -> bool {

@@ -33,5 +33,6 @@ pub mod stages;
 pub mod submission;
 pub mod three_way_merge;
 mod variables;
+mod webhooks;
 pub mod workload;
 pub mod yaml;

@@ -83,3 +83,6 @@ pub const MAX_RECOVERY_TIME: Duration = Duration::from_secs(360);
 
 /// How long a CustomResourceDefinition may take to be established.
 pub const ESTABLISH_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a write is retried if the manifest has webhooks and one does not answer.
+pub const WEBHOOK_STARTUP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -19,11 +19,13 @@ use piecework_jobs::{
 use serde_json::Value;
 
 use crate::{
+    definitions,
+    foreign::{may_be_defined_work, may_be_work},
     read::{read_all, read_on_thread},
     workload::Workload,
 };
 
-/// Builds a rerun with the objects in `files`, except their Jobs and CronJobs. Reports a note and
+/// Builds a rerun with the objects in `files`, except those that are work. Reports a note and
 /// returns `None` if no item is left. `directory` replaces the Job's snapshot.
 ///
 /// # Errors
@@ -91,5 +93,10 @@ async fn read_supplied(client: ApiClient, files: Vec<String>) -> Result<Vec<Valu
     objects.retain(|object| {
         object["apiVersion"] != "batch/v1" && object["metadata"]["labels"][INPUTS_LABEL].is_null()
     });
-    Ok(objects)
+    let is_operator_work =
+        |object: &Value| match objects.iter().rfind(|other| definitions::defines(other, object)) {
+            Some(definition) => may_be_defined_work(object, definition),
+            None => definitions::is_custom(object) && may_be_work(object),
+        };
+    Ok(objects.iter().filter(|object| !is_operator_work(object)).cloned().collect())
 }

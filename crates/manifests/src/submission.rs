@@ -27,18 +27,21 @@ use piecework_jobs::{
     },
 };
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     apply::{ApplyOutcome, apply_one, remove_resource_version},
     bare_pods,
     check::providers::list_job_pods,
+    definitions,
     document::Document,
     error::{INTERRUPTED, RunError},
     fields::get_namespace,
-    limits::INTERRUPTED_CREATION_TIMEOUT,
+    limits::{INTERRUPTED_CREATION_TIMEOUT, SERVICE_POLL_INTERVAL, WEBHOOK_STARTUP_TIMEOUT},
     services::{Services, is_service},
     stages::Stage,
     three_way_merge::LAST_APPLIED,
+    webhooks,
     workload::Workload,
 };
 
@@ -57,6 +60,8 @@ pub struct Submission<'a> {
     pub services: Services,
     /// The Pods that do work without a Job.
     bare_pods: Vec<SelectedObject>,
+    /// Set if the manifest has webhooks, and services that may answer them.
+    serves_webhooks: bool,
 }
 
 impl Drop for Submission<'_> {
@@ -91,6 +96,8 @@ impl<'a> Submission<'a> {
             jobs: Vec::new(),
             services: Services::default(),
             bare_pods: Vec::new(),
+            serves_webhooks: documents.iter().any(|each| webhooks::adds_webhook(&each.object))
+                && documents.iter().any(|each| is_service(&each.object)),
         };
         if request.is_ephemeral_server {
             create_namespaces(client, request, documents).await?;
@@ -163,7 +170,11 @@ impl<'a> Submission<'a> {
     ) -> Result<(), RunError> {
         let mut interrupt = pin!(interrupt);
         self.jobs.clear();
-        for &index in &stage.objects {
+        // An operator's own kinds pass through its webhooks.
+        let (late, early): (Vec<usize>, Vec<usize>) = stage.objects.iter().partition(|&&index| {
+            self.serves_webhooks && definitions::find(documents, &documents[index].object).is_some()
+        });
+        for index in early {
             let applying = self.apply(&documents[index], documents, reporter);
             finish_creation(applying, interrupt.as_mut()).await?;
         }
@@ -174,6 +185,10 @@ impl<'a> Submission<'a> {
         let waiting =
             self.services.wait_until_ready(self.client, stage.is_pre_install, &job_pods, reporter);
         unless_interrupted(waiting, interrupt.as_mut()).await?;
+        for index in late {
+            let applying = self.apply(&documents[index], documents, reporter);
+            finish_creation(applying, interrupt.as_mut()).await?;
+        }
         for &index in &stage.jobs {
             let creating = self.create_job(documents[index].object.clone(), reporter);
             finish_creation(creating, interrupt.as_mut()).await?;
@@ -214,7 +229,10 @@ impl<'a> Submission<'a> {
             remark = " and suspended: a temporary server runs no schedules";
         }
         let (resource, outcome, stored) = if object["metadata"]["name"].is_string() {
-            apply_one(client, &self.resources, Some(namespace), object, "Strict", "").await?
+            let resources = &self.resources;
+            let send =
+                || apply_one(client, resources, Some(namespace), object.clone(), "Strict", "");
+            self.retry_while_webhooks_start(send).await?
         } else {
             let resource = self.resources.find_for_object(&object)?.clone();
             (resource, ApplyOutcome::Created, self.post(&object, "").await?)
@@ -223,7 +241,12 @@ impl<'a> Submission<'a> {
         let applied = SelectedObject { resource, namespace: namespace.to_owned(), name };
         let verb = format!("{outcome:?}").to_lowercase();
         reporter.report(&format!("{} {verb}{remark}", applied.qualified_name()));
-        if is_service(&stored) {
+        definitions::register(client, &mut self.resources, &stored).await?;
+        if webhooks::is_configuration(&stored) && outcome == ApplyOutcome::Created {
+            self.services.add_webhook_configuration(applied, &stored);
+        } else if definitions::is_definition(&stored) && !request.is_ephemeral_server {
+            self.services.add_definition(applied.name);
+        } else if is_service(&stored) {
             self.services.add(applied, stored, outcome == ApplyOutcome::Created);
         } else if bare_pods::is_work(&stored, documents) {
             self.bare_pods.push(applied);
@@ -266,7 +289,26 @@ impl<'a> Submission<'a> {
                 ("dryRun", dry_run),
             ],
         );
-        self.client.post(&path, object).await
+        self.retry_while_webhooks_start(|| self.client.post(&path, object)).await
+    }
+
+    /// An operator can be ready before it listens or has published its certificate.
+    async fn retry_while_webhooks_start<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        send: impl Fn() -> F,
+    ) -> Result<T, Failure> {
+        let started = Instant::now();
+        loop {
+            match send().await {
+                Err(failure)
+                    if self.serves_webhooks
+                        && (webhooks::is_call_failure(&failure)
+                            || webhooks::is_conversion_failure(&failure))
+                        && started.elapsed() < WEBHOOK_STARTUP_TIMEOUT => {}
+                result => return result,
+            }
+            sleep(SERVICE_POLL_INTERVAL).await;
+        }
     }
 
     /// Deletes the inputs and the Jobs of the current stage.

@@ -29,9 +29,11 @@ use serde_json::Value;
 
 use crate::{
     adapt::{devices, versions::is_built_in},
+    definitions::is_custom,
     document::Document,
     error::RunError,
     filter::ObjectFilter,
+    foreign::may_be_work,
     read::read,
     remedy::command::format_command,
     selection::{self, Selection},
@@ -175,8 +177,8 @@ impl Workload {
         }
         report(variables::warn_about_literals(&documents));
         if !documents.iter().any(|document| is_built_in(&document.object, "Job")) {
-            // The Job may be misspelled, or be a custom resource.
-            for document in &documents {
+            // The Job may be misspelled.
+            for document in documents.iter().filter(|document| !is_custom(&document.object)) {
                 let version = document.object["apiVersion"].as_str().unwrap_or_default();
                 if let Some(reason) = explain_unsupported(version, document.kind()) {
                     let note = document.format_message("kind", &reason);
@@ -185,7 +187,15 @@ impl Workload {
             }
             let kinds: BTreeSet<&str> = documents.iter().map(Document::kind).collect();
             let found = Vec::from_iter(kinds).join(", ");
-            let advice = options.suggest_job(&alternatives);
+            let work = documents.iter().find(|d| is_custom(&d.object) && may_be_work(&d.object));
+            let advice = match work.filter(|_| alternatives.is_empty()) {
+                Some(work) => format!(
+                    "{} needs its operator, so use `piecework apply` and `piecework wait`, on a \
+                     server or under `piecework with`",
+                    neutralize(&work.title())
+                ),
+                None => options.suggest_job(&alternatives),
+            };
             return Err(Failure::usage(format!(
                 "{}: the manifest contains no Job to run (found {}); {advice}",
                 files.join(", "),

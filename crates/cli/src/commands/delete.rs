@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use piecework_api::custom;
 use piecework_client::untyped::{Failure, discovery::Resources, object::wait_for_deletion};
-use piecework_manifests::definitions;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -29,7 +29,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     };
     let mut selected = select(context, &resources, &options.scope, selection).await?;
     // A definition takes its objects with it.
-    selected.sort_by_key(|object| object.resource.group == definitions::GROUP);
+    selected.sort_by_key(|object| object.resource.group == custom::GROUP);
     if matches!(options.cascade.as_str(), "true" | "false") {
         let replacement = if options.cascade == "true" { "background" } else { "orphan" };
         context.terminal.write_stderr_line(&format!(

@@ -128,7 +128,8 @@ impl Check<'_> {
     }
 
     /// Sends every object to a running server as a dry run. Nothing that only makes a Job wait is
-    /// reported, because others can change that server.
+    /// reported, because others can change that server. Work for an operator is a blocker if the
+    /// workload `is_followed` to its end.
     ///
     /// # Errors
     ///
@@ -137,6 +138,7 @@ impl Check<'_> {
         &'a self,
         workload: &'a Workload,
         client: kube::Client,
+        is_followed: bool,
     ) -> LocalBoxFuture<'a, Result<(), RunError>> {
         Box::pin(async move {
             if self.can_skip(workload) {
@@ -144,13 +146,21 @@ impl Check<'_> {
             }
             let api = self.connect(client.clone(), self.is_standalone);
             let resources = Resources::discover(&api).await?;
-            let creator = rejection::Creator { client: &api, resources, namespace: self.namespace };
+            let creator = rejection::Creator {
+                client: &api,
+                resources,
+                namespace: self.namespace,
+                documents: &workload.documents,
+            };
             let mut findings =
                 redefinitions::find(&workload.documents, self.namespace, true, &*self.reporter);
             for (index, document) in workload.documents.iter().enumerate() {
                 if !inputs::is_chunk(&document.object) {
-                    let (_, blockers) =
+                    let (_, mut blockers) =
                         creator.create(&variables::stand_in(document), true).await?;
+                    if is_followed {
+                        blockers.extend(creator.find_operator_work(document).await);
+                    }
                     findings.extend(
                         blockers.into_iter().map(|blocker| Finding { document: index, blocker }),
                     );
@@ -175,7 +185,8 @@ impl Check<'_> {
         if !cron_jobs.is_empty() {
             let client = &self.connect(client, false);
             let resources = Resources::discover(client).await?;
-            let creator = rejection::Creator { client, resources, namespace: self.namespace };
+            let creator =
+                rejection::Creator { client, resources, namespace: self.namespace, documents };
             for (document, cron_job) in cron_jobs.iter().enumerate() {
                 let (_, mut blockers) = creator.create(cron_job, true).await?;
                 // The template has been checked as a Job, and may have been adapted.

@@ -1,4 +1,6 @@
 //! Plays a workload through on a scratch API server, without running any Pod.
+//!
+//! The manifest is untrusted, so the server never stores anything that makes it call a webhook.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,11 +28,12 @@ use super::{
 use crate::{
     adapt::{devices, exported},
     data_usage::DataKind,
+    definitions,
     document::Document,
     finding::Finding,
     limits::SERVICE_PROVIDER_TIMEOUT,
     remedy::data::suggest_source,
-    stages, variables,
+    stages, variables, webhooks,
 };
 
 /// The result of a rehearsal.
@@ -128,7 +131,12 @@ impl Rehearsal<'_> {
         let class = encode(&build_default_class());
         self.client.post("/apis/storage.k8s.io/v1/storageclasses", &class).await?;
         let resources = Resources::discover(self.client).await?;
-        let creator = Creator { client: self.client, resources, namespace: self.default_namespace };
+        let mut creator = Creator {
+            client: self.client,
+            resources,
+            namespace: self.default_namespace,
+            documents,
+        };
         let mut order = Vec::from_iter(0..documents.len());
         // Only the Job controller reads the inputs, which can be very large.
         order.retain(|&index| !inputs::is_chunk(&documents[index].object));
@@ -147,9 +155,7 @@ impl Rehearsal<'_> {
                     continue;
                 }
             }
-            // A bare Pod is admitted later, like that of a template.
-            let is_pod = documents[index].kind() == "Pod";
-            let (stored, blockers) = creator.create(&documents[index], is_pod).await?;
+            let (stored, blockers) = create_object(&mut creator, &documents[index]).await?;
             self.stored[index] = stored;
             self.add(index, blockers);
         }
@@ -407,6 +413,36 @@ impl Rehearsal<'_> {
         }
         Ok(None)
     }
+}
+
+/// Like [`Creator::create`], but only validates webhooks, and makes the kind of a definition known.
+async fn create_object(
+    creator: &mut Creator<'_>,
+    document: &Document,
+) -> Result<(Option<Value>, Vec<Blocker>), Failure> {
+    let adds_webhook = webhooks::adds_webhook(&document.object);
+    // A bare Pod is admitted later, like that of a template.
+    let is_dry_run = adds_webhook || document.kind() == "Pod";
+    let (stored, mut blockers) = creator.create(document, is_dry_run).await?;
+    blockers.extend(creator.find_operator_work(document).await);
+    let Some(mut stored) = stored else { return Ok((None, blockers)) };
+    if webhooks::is_configuration(&stored) {
+        blockers.extend(webhooks::find_missing_service(
+            &stored,
+            creator.documents,
+            creator.namespace,
+        ));
+    } else if adds_webhook {
+        let mut definition = document.clone();
+        definition.object["spec"]["conversion"] = json!({"strategy": "None"});
+        stored = creator.send(&definition, "Ignore", false).await?;
+    }
+    if let Err(failure) =
+        definitions::register(creator.client, &mut creator.resources, &stored).await
+    {
+        blockers.push(Blocker::new(Cause::Rejected, "spec.names", read_message(&failure)));
+    }
+    Ok((Some(stored), blockers))
 }
 
 /// Returns whether a provider counts despite a blocker of its own.

@@ -6,7 +6,10 @@ use piecework_api::{
     messages::rejection::RejectionReason,
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, discovery::Resources};
-use piecework_explain::{Argument, Blocker, Cause, spelling, text::quote};
+use piecework_explain::{
+    Argument, Blocker, Cause, spelling,
+    text::{neutralize, quote},
+};
 use piecework_jobs::fields::is_job;
 use serde_json::Value;
 
@@ -14,8 +17,9 @@ use super::providers::find_kind;
 use crate::{
     adapt::versions::find_current_version,
     apply::{apply_one, remove_resource_version},
+    definitions,
     document::Document,
-    foreign::may_be_work,
+    foreign::{may_be_defined_work, may_be_work},
 };
 
 /// Sends objects to a server in the way that `run` does.
@@ -23,11 +27,14 @@ pub struct Creator<'a> {
     pub client: &'a ApiClient,
     pub resources: Resources,
     pub namespace: &'a str,
+    /// The whole manifest, which may define kinds.
+    pub documents: &'a [Document],
 }
 
 impl Creator<'_> {
     /// Returns the stored object, if it is valid apart from unknown fields, and its blockers. A dry
-    /// run ignores the rejections that depend on other objects.
+    /// run ignores the rejections that depend on other objects, and skips an object whose
+    /// definition has yet to be applied.
     ///
     /// # Errors
     ///
@@ -38,6 +45,22 @@ impl Creator<'_> {
         is_dry_run: bool,
     ) -> Result<(Option<Value>, Vec<Blocker>), Failure> {
         let resource = self.resources.find_for_object(&document.object);
+        if let Some(definition) = definitions::find(self.documents, &document.object) {
+            let defined = Resources(definitions::list_resources(definition));
+            if let Some(blocker) = find_unserved_version(document, &defined) {
+                return Ok((None, vec![blocker]));
+            }
+            if is_dry_run {
+                let note = "it is validated only after its definition has been applied";
+                self.client.report(&neutralize(&document.format_message("", note)));
+            }
+            // A definition that was rejected has its own blocker.
+            if (is_dry_run || resource.is_err()) && !defined.0.is_empty() {
+                return Ok((None, Vec::new()));
+            }
+        } else if let Some(blocker) = find_unserved_version(document, &self.resources) {
+            return Ok((None, vec![blocker]));
+        }
         if !resource.is_ok_and(|resource| resource.verbs.iter().any(|verb| verb == "create")) {
             return Ok((None, vec![describe_kind(document)]));
         }
@@ -65,6 +88,25 @@ impl Creator<'_> {
             }
         }
         Ok((None, blockers))
+    }
+
+    /// Returns a blocker if `document` is of a defined kind, and may be work for an operator.
+    pub async fn find_operator_work(&self, document: &Document) -> Option<Blocker> {
+        let object = &document.object;
+        if !definitions::is_custom(object) || !may_be_work(object) {
+            return None;
+        }
+        let is_work = match definitions::find(self.documents, object) {
+            Some(definition) => may_be_defined_work(object, definition),
+            None => {
+                let resource = self.resources.find_for_object(object).ok()?;
+                let name = format!("{}.{}", resource.plural, resource.group);
+                let definition = definitions::fetch(self.client, &name).await.ok();
+                definition.is_none_or(|definition| may_be_defined_work(object, &definition))
+            }
+        };
+        let message = "it may be work for an operator, which `run` cannot follow to its end";
+        is_work.then(|| describe_work(document, message.into()))
     }
 
     /// Creates or applies one object with the given `fieldValidation`.
@@ -99,6 +141,33 @@ impl Creator<'_> {
     }
 }
 
+/// Returns a blocker if `resources` has the custom kind of `document` only in other versions.
+fn find_unserved_version(document: &Document, resources: &Resources) -> Option<Blocker> {
+    if resources.find_for_object(&document.object).is_ok()
+        || !definitions::is_custom(&document.object)
+    {
+        return None;
+    }
+    let (group, version) = document.object["apiVersion"].as_str()?.split_once('/')?;
+    let kind = document.kind();
+    let served = resources.0.iter().find(|each| each.group == group && each.kind == kind)?;
+    let message = format!("{kind} is not served in {version}; use {}", served.api_version());
+    Some(Blocker::new(Cause::Rejected, "apiVersion", message))
+}
+
+fn describe_work(document: &Document, message: String) -> Blocker {
+    let version = document.object["apiVersion"].as_str().unwrap_or_default();
+    // The group tells it from a built-in object of the same kind and name.
+    let title = match find_kind(document.kind()).and(version.split_once('/')) {
+        Some((group, _)) => document.title().replacen('/', &format!(".{group}/"), 1),
+        None => document.title(),
+    };
+    let blocker = Blocker::new(Cause::UnsupportedWork, "kind", message);
+    let help =
+        format!("{}, or leave it out with --skip {}", blocker.suggest_remedy(), quote(&title));
+    blocker.with_remedy(help, [Argument::Value("--skip", title)])
+}
+
 fn describe_kind(document: &Document) -> Blocker {
     let (version, kind) =
         (document.object["apiVersion"].as_str().unwrap_or_default(), document.kind());
@@ -111,19 +180,7 @@ fn describe_kind(document: &Document) -> Blocker {
                 .with_remedy("change it, or convert the object with --adapt", [Argument::ADAPT])
         }
         None if may_be_work(&document.object) => {
-            // The group tells it from a built-in object of the same kind and name.
-            let title = match find_kind(kind).and(version.split_once('/')) {
-                Some((group, _)) => document.title().replacen('/', &format!(".{group}/"), 1),
-                None => document.title(),
-            };
-            let message = format!("its work cannot run here: {message}");
-            let blocker = Blocker::new(Cause::UnsupportedWork, "kind", message);
-            let help = format!(
-                "{}, or leave it out with --skip {}",
-                blocker.suggest_remedy(),
-                quote(&title)
-            );
-            blocker.with_remedy(help, [Argument::Value("--skip", title)])
+            describe_work(document, format!("its work cannot run here: {message}"))
         }
         // The work itself cannot be skipped.
         None if matches!(kind, "Job" | "CronJob") => {

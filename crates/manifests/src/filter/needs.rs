@@ -11,7 +11,7 @@ use piecework_api::{extensions::JobExtensions, strategy::JOB_NAME_LABELS};
 use piecework_jobs::batch;
 use serde_json::{Value, json};
 
-use crate::{document::Document, fields, stages::annotations::OrderAnnotations};
+use crate::{definitions, document::Document, fields, stages::annotations::OrderAnnotations};
 
 /// The fields below which a Service's name is taken for its address.
 const ADDRESS_FIELDS: [&str; 8] =
@@ -131,6 +131,7 @@ impl<'a> Mentions<'a> {
             "RuntimeClass" | "ResourceClaim" | "ResourceClaimTemplate" => is_named,
             "PriorityClass" => is_named || other.object["globalDefault"] == true,
             "StorageClass" => is_named,
+            "CustomResourceDefinition" => definitions::defines(&other.object, &user.object),
             "PersistentVolume" => has_claims,
             "Role" | "ClusterRole" => is_near && user.object["roleRef"]["name"] == name,
             "RoleBinding" | "ClusterRoleBinding" => {

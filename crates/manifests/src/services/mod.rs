@@ -64,6 +64,10 @@ struct ServiceWorkload {
 #[derive(Default)]
 pub struct Services {
     workloads: Vec<ServiceWorkload>,
+    /// Those that the run has created, with their UIDs.
+    webhook_configurations: Vec<(SelectedObject, Value)>,
+    /// The names of the definitions that outlive the run.
+    definitions: Vec<String>,
 }
 
 impl Services {
@@ -78,6 +82,16 @@ impl Services {
             is_crash_reported: false,
             is_crash_loop_reported: false,
         });
+    }
+
+    /// Adds a created webhook configuration, which must not outlive the service that answers it.
+    pub fn add_webhook_configuration(&mut self, object: SelectedObject, stored: &Value) {
+        self.webhook_configurations.push((object, stored["metadata"]["uid"].clone()));
+    }
+
+    /// Adds the name of a definition that stays on the server, and may depend on a service.
+    pub fn add_definition(&mut self, name: String) {
+        self.definitions.push(name);
     }
 
     /// Returns names such as `deployment.apps/redis`.

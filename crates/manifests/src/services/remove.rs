@@ -1,7 +1,7 @@
 //! Deletes the services that a run has created, with a short grace period.
 
 use futures::future::join_all;
-use piecework_client::untyped::{ApiClient, Failure, Reporter};
+use piecework_client::untyped::{ApiClient, Failure, Reporter, object::SelectedObject};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 
@@ -12,23 +12,43 @@ use super::{
 use crate::limits::{SERVICE_GRACE_SECONDS, SERVICE_POLL_INTERVAL, SERVICE_REMOVAL_TIMEOUT};
 
 impl Services {
-    /// Deletes the created services, waits for their Pods to end, and reports the results.
+    /// Deletes the created webhook configurations and services, waits for their Pods to end, and
+    /// reports the results.
     pub async fn remove(&self, client: &ApiClient, reporter: &dyn Reporter) {
+        for (object, uid) in &self.webhook_configurations {
+            let (path, options) = (object.path(), json!({"preconditions": {"uid": uid}}));
+            reporter.report(&describe_removal(object, client.delete(&path, &options)).await);
+        }
         let removals = self.workloads.iter().map(async |workload| {
             let name = workload.object.qualified_name();
             if !workload.is_created {
                 return format!("{name} existed before this run and keeps running");
             }
-            match timeout(SERVICE_REMOVAL_TIMEOUT, workload.remove(client)).await {
-                // A conflict means that another object has taken the name.
-                Ok(Err(failure)) if !matches!(failure.code(), 404 | 409) => {
-                    format!("failed to delete {name}: {failure}")
-                }
-                Ok(_) => format!("{name} deleted"),
-                Err(_) => format!("timed out waiting for {name} to be deleted"),
-            }
+            describe_removal(&workload.object, workload.remove(client)).await
         });
         join_all(removals).await.iter().for_each(|note| reporter.report(note));
+        if !self.definitions.is_empty() && self.workloads.iter().any(|each| each.is_created) {
+            reporter.report(&format!(
+                "Warning: these definitions and their objects remain: {}; if they need a deleted \
+                 service for conversion or finalizers, install it with `piecework apply`",
+                self.definitions.join(", ")
+            ));
+        }
+    }
+}
+
+async fn describe_removal<T>(
+    object: &SelectedObject,
+    removal: impl Future<Output = Result<T, Failure>>,
+) -> String {
+    let name = object.qualified_name();
+    match timeout(SERVICE_REMOVAL_TIMEOUT, removal).await {
+        // A conflict means that another object has taken the name.
+        Ok(Err(failure)) if !matches!(failure.code(), 404 | 409) => {
+            format!("failed to delete {name}: {failure}")
+        }
+        Ok(_) => format!("{name} deleted"),
+        Err(_) => format!("timed out waiting for {name} to be deleted"),
     }
 }
 

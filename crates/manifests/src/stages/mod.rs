@@ -13,7 +13,7 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{batch, fields::is_job, submit::request::SubmitRequest};
 use serde_json::json;
 
-use crate::{document::Document, services::is_service};
+use crate::{definitions::is_definition, document::Document, services::is_service, webhooks};
 
 /// The objects that are created together, as indexes of documents.
 #[derive(Debug, Clone, Default)]
@@ -64,11 +64,13 @@ pub fn plan(documents: &[Document]) -> Result<Vec<Stage>, Failure> {
 /// Returns a sort key that puts an object after those that its admission or its Pods depend on.
 pub fn rank_kind(document: &Document) -> u8 {
     match document.kind() {
-        "Namespace" => 0,
+        "Namespace" | "CustomResourceDefinition" => 0,
         "NetworkPolicy" | "ResourceQuota" | "LimitRange" => 1,
         "PriorityClass" | "RuntimeClass" | "StorageClass" | "IngressClass" | "DeviceClass" => 1,
         "ServiceAccount" | "Role" | "ClusterRole" | "PersistentVolume" => 2,
         _ if starts_pods(document) => 4,
+        // A webhook cannot answer before its own Deployment exists.
+        _ if webhooks::is_configuration(&document.object) => 6,
         "CronJob" | "Job" => 5,
         _ => 3,
     }
@@ -110,7 +112,7 @@ fn assign_stages(
             || orders[index].has_weight
             || !prerequisites[index].is_empty()
             || (has_early_wave && starts_pods(document));
-        (!is_ordered).then_some(0)
+        (!is_ordered || is_definition(&document.object)).then_some(0)
     }));
     let rank = |index: &usize| -> &Rank { &orders[*index].rank };
     let mut indexes = Vec::from_iter(0..documents.len());

@@ -4,7 +4,9 @@ use piecework_api::schema::{self, Definition, Type};
 use serde_json::Value;
 
 use super::syntax::{self, Placeholder, Syntax};
-use crate::{adapt::versions::find_current_version, document::Document};
+use crate::{
+    adapt::versions::find_current_version, definitions::is_definition, document::Document,
+};
 
 /// A string value or a map key.
 pub struct Slot<'a> {
@@ -137,6 +139,10 @@ impl Visitor<'_> {
     fn visit(&mut self, value: &Value, path: &str, expected: Option<&'static Type>) -> Value {
         static KEY: Type = Type::String;
         let document = self.document;
+        // The descriptions in a schema quote the placeholders of other tools.
+        if path == "spec.versions" && is_definition(&document.object) {
+            return value.clone();
+        }
         let (element, definition) = match expected {
             Some(Type::List(element) | Type::Map(element)) => (Some(&**element), None),
             Some(Type::Object(id)) => (None, Some(id.get())),
