@@ -110,6 +110,35 @@ fn deleted_job_keeps_its_labels_outcome_and_cron_job() {
 }
 
 #[host_test]
+fn jobs_that_an_operator_recreates_keep_their_owner() {
+    let (_directory, server, k) = start_server();
+    let ui = Session::open(&server.data);
+    k.apply(include_str!("../manifests/cases/definition.yaml"));
+    k.apply("apiVersion: example.com/v2\nkind: Palette\nmetadata: {name: warm}");
+    let uid = k.jsonpath(&["palette/warm"], "{.metadata.uid}");
+    let manifest = format!(
+        "apiVersion: batch/v1\nkind: Job\nmetadata:\n  name: a\n  ownerReferences:
+  - {{apiVersion: example.com/v2, kind: Palette, name: warm, uid: {uid}, controller: true}}
+spec:\n  suspend: true
+  template: {{spec: {{restartPolicy: Never, containers: [{{name: c, image: busybox}}]}}}}"
+    );
+    k.apply(&manifest);
+    let first = k.jsonpath(&["job/a"], "{.metadata.uid}");
+    k.ok(&["delete", "job/a"]);
+    k.apply(&manifest);
+
+    let row = json!({"name": "a", "controller": "Palette/warm"});
+    wait_for(&ui, "jobs?search=Palette/warm", json!({"jobs": [row, row]}));
+    let held = json!({"waitsFor": "Palette/warm to resume it"});
+    wait_for(&ui, "jobs?archived=false", json!({"jobs": [held]}));
+    wait_for(&ui, &format!("{JOBS}/{first}"), json!({"job": row, "actions": []}));
+    let history = text(&build_command("history", &server.data).output().unwrap());
+    assert_eq!(history.matches("Palette/warm").count(), 2, "{history}");
+    let rerun = text(&build_command("rerun", &server.data).arg(&first).output().unwrap());
+    assert!(rerun.contains("it is part of Palette/warm"), "{rerun}");
+}
+
+#[host_test]
 fn viewer_without_history_gets_warnings_until_access_is_revoked() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-history"]);

@@ -2,6 +2,7 @@
 
 mod blockers;
 mod cases;
+mod custom_resources;
 mod deployments;
 mod fields;
 mod helm;

@@ -3,6 +3,7 @@
 //! No containers run. The tests simulate the controllers and the node agent.
 #![allow(clippy::unwrap_used)]
 
+mod custom_resources;
 mod job_commands;
 mod objects;
 mod run;
