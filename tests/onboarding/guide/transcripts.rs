@@ -190,3 +190,8 @@ fn files_guide_works_rootless() {
 fn cron_guide_works() {
     check_as_root("docs/how-to/cron.md", SHELL_WITH_SERVER);
 }
+
+#[host_test(Root)]
+fn operator_guide_works() {
+    check_as_root("docs/how-to/operators.md", SHELL_WITH_SERVER);
+}
