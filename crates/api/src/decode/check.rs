@@ -14,6 +14,15 @@ use crate::schema::{Definition, DefinitionId, Field, Type};
 /// kilobytes through defaults, managed fields and errors.
 pub const MAX_OBJECTS: usize = 100_000;
 
+/// Decodes the ObjectMeta of a custom object, and returns it with the paths of its unknown fields.
+pub(crate) fn decode_metadata(
+    value: Value,
+    keeps_empty: bool,
+) -> Result<(Value, Vec<String>), String> {
+    let mut checker = Checker::new(crate::schema::object_meta(), keeps_empty);
+    Ok((checker.check_object(value)?, checker.into_unknown()))
+}
+
 pub(super) struct Checker {
     root: &'static Definition,
     /// Path of the current value, such as `spec.containers[0].name`.

@@ -12,6 +12,7 @@ mod scalars;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use check::{MAX_OBJECTS, decode_metadata};
 pub use numbers::normalize_integers;
 use piecework_json::Value;
 pub use scalars::format_base64_error;

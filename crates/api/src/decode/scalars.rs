@@ -21,7 +21,7 @@ const ZERO_TIME_SECONDS: i64 = -62_135_596_800;
 const EARLIEST_SECONDS: i64 = -62_167_219_200;
 /// Maximum depth of free-form JSON such as managed fields. Parsers stop at 128 levels, including
 /// the enclosing object and list or watch event.
-pub const MAX_FREE_FORM_DEPTH: usize = 48;
+pub const MAX_FREE_FORM_DEPTH: usize = 72;
 
 /// Returns the name of a value's JSON type for error messages.
 pub(crate) fn json_kind(value: &Value) -> &'static str {

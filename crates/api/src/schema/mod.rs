@@ -98,9 +98,10 @@ impl Field {
 }
 
 /// `x-kubernetes-list-type`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ListType {
     /// The list is owned and replaced as a whole.
+    #[default]
     Atomic,
     /// The list holds unique values, each owned separately.
     Set,
@@ -180,6 +181,12 @@ pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Definition> {
     let schema = schema();
     let key = (group.to_owned(), version.to_owned(), kind.to_owned());
     schema.by_kind.get(&key).map(|index| &schema.definitions[*index])
+}
+
+/// Returns the definition of `metadata`, which custom kinds share.
+pub(crate) fn object_meta() -> &'static Definition {
+    definition("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta")
+        .expect("the embedded schema defines ObjectMeta")
 }
 
 /// Returns all definitions, sorted by name.

@@ -13,6 +13,8 @@ use super::{Cause, abbreviate};
 pub enum FieldErrorKind {
     Required,
     Invalid,
+    /// The wrong JSON type or string format in a custom object.
+    TypeInvalid,
     NotSupported,
     Duplicate,
     NotFound,
@@ -27,7 +29,7 @@ impl FieldErrorKind {
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Required => "Required value",
-            Self::Invalid => "Invalid value",
+            Self::Invalid | Self::TypeInvalid => "Invalid value",
             Self::NotSupported => "Unsupported value",
             Self::Duplicate => "Duplicate value",
             Self::NotFound => "Not found",
@@ -42,6 +44,7 @@ impl FieldErrorKind {
         match self {
             Self::Required => "FieldValueRequired",
             Self::Invalid => "FieldValueInvalid",
+            Self::TypeInvalid => "FieldValueTypeInvalid",
             Self::NotSupported => "FieldValueNotSupported",
             Self::Duplicate => "FieldValueDuplicate",
             Self::NotFound => "FieldValueNotFound",

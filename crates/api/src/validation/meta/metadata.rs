@@ -122,7 +122,8 @@ pub fn validate_labels(labels: &Value, path: &str, errors: &mut Vec<FieldError>)
     }
 }
 
-fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
+/// Checks that owner references are complete and name at most one controller.
+pub fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>) {
     let mut first_controller: Option<String> = None;
     // Upstream omits the index from this path.
     let path = "metadata.ownerReferences";
