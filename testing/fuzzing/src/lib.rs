@@ -19,6 +19,7 @@ mod parsers;
 mod patches;
 #[cfg(feature = "server")]
 mod requests;
+mod schemas;
 
 /// A fuzz target for one decoder.
 #[derive(Clone, Copy)]
@@ -113,6 +114,13 @@ pub fn targets() -> Vec<FuzzTarget> {
             seeds: patches::field_path_seeds,
             tokens: patches::FIELD_PATH_TOKENS,
             allows_copies: false,
+        },
+        FuzzTarget {
+            name: "schemas",
+            run: schemas::fuzz_schemas,
+            seeds: schemas::seeds,
+            tokens: schemas::TOKENS,
+            allows_copies: true,
         },
         FuzzTarget {
             name: "selectors",

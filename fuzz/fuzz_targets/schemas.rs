@@ -1,0 +1,7 @@
+//! Fuzzes schemas and their objects. The checks are in `testing/fuzzing`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(
+    init: piecework_fuzzing::prepare("schemas", env!("CARGO_MANIFEST_DIR")),
+    |bytes: &[u8]| piecework_fuzzing::run("schemas", bytes)
+);
