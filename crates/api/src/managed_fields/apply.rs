@@ -46,8 +46,8 @@ pub struct ApplyResult {
 ///
 /// # Errors
 ///
-/// Returns a 400 status if a list has missing or duplicate keys, or 409 if a changed field belongs
-/// to another manager and `force` is false.
+/// Returns [`typed_patch_error`] if a list has missing or duplicate keys, or 409 if a changed field
+/// belongs to another manager and `force` is false.
 pub fn apply(
     kind: &Kind,
     live: Option<&Value>,
@@ -65,6 +65,7 @@ pub fn apply(
     }
     let empty_object = Value::Object(Map::new());
     let mut entries = live.map(entries::from_object).unwrap_or_default();
+    super::follow_schema_changes(kind, &mut entries);
     if let Some(live) = live
         && entries.is_empty()
     {
@@ -234,7 +235,7 @@ fn update_last_applied(merged: &mut Value, config: &Value) {
 
 /// Returns the fields owned by client-side apply: those in the annotation that still match the live
 /// object.
-fn find_client_side_fields(kind: &Kind, live: &Value, shape: MergeShape) -> FieldSet {
+fn find_client_side_fields(kind: &Kind, live: &Value, shape: MergeShape<'_>) -> FieldSet {
     let annotation =
         meta::annotations(live).and_then(|map| map.get(LAST_APPLIED)).and_then(Value::as_str);
     let parsed = annotation.and_then(|text| decode::parse_json(text.as_bytes()).ok());
@@ -251,7 +252,8 @@ fn find_client_side_fields(kind: &Kind, live: &Value, shape: MergeShape) -> Fiel
     set
 }
 
-/// Builds the 400 status for a configuration that does not fit the schema.
+/// Builds the status for a configuration that does not fit the schema: 400, or for a custom kind
+/// 500, as upstream.
 pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Status {
     let (namespace, name) = (meta::namespace(config), meta::name(config));
     let object_name =
@@ -264,8 +266,12 @@ pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Stat
         ),
     };
     let (group, version) = (&*kind.group, &*kind.version);
-    Status::bad_request(format!(
+    let message = format!(
         "failed to create typed patch object ({object_name}; {group}/{version}, Kind={}): {errors}",
         kind.kind
-    ))
+    );
+    match kind.custom() {
+        Some(_) => Status::failure(500, "", message),
+        None => Status::bad_request(message),
+    }
 }

@@ -13,20 +13,21 @@ use crate::status::abbreviate;
 /// Maximum number of errors reported per configuration.
 pub(super) const MAX_REPORTED_ERRORS: usize = 100;
 
-pub(super) fn check_lists(value: &Value, shape: MergeShape) -> Vec<String> {
+pub(super) fn check_lists(value: &Value, shape: MergeShape<'_>) -> Vec<String> {
     let mut errors = Vec::new();
     walk(value, shape, "", &mut errors);
     errors
 }
 
-fn walk(value: &Value, shape: MergeShape, path: &str, errors: &mut Vec<String>) {
+fn walk(value: &Value, shape: MergeShape<'_>, path: &str, errors: &mut Vec<String>) {
+    let path = abbreviate(path);
     let report = |errors: &mut Vec<String>, error: std::fmt::Arguments<'_>| {
         if errors.len() < MAX_REPORTED_ERRORS {
             errors.push(format!("{path}: {error}"));
         }
     };
     match (shape, value) {
-        (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(map)) => {
+        (_, Value::Object(map)) if shape.has_members() => {
             for (name, value) in map {
                 walk(
                     value,
@@ -53,7 +54,7 @@ fn walk(value: &Value, shape: MergeShape, path: &str, errors: &mut Vec<String>) 
                 }
                 let key = shape::item_key(element, keys, item);
                 let key_text = abbreviate(&key.to_string()).into_owned();
-                walk(item, MergeShape::from_type(element), &format!("{path}{key_text}"), errors);
+                walk(item, element.shape(), &format!("{path}{key_text}"), errors);
                 if !seen.insert(key) {
                     report(errors, format_args!("duplicate entries for key {key_text}"));
                 }

@@ -50,7 +50,7 @@ impl Difference {
     }
 }
 
-pub(super) fn compare(old: &Value, new: &Value, shape: MergeShape) -> Comparison {
+pub(super) fn compare(old: &Value, new: &Value, shape: MergeShape<'_>) -> Comparison {
     let difference = compare_values(Some(old), Some(new), shape);
     Comparison {
         added: difference.added.children,
@@ -59,7 +59,7 @@ pub(super) fn compare(old: &Value, new: &Value, shape: MergeShape) -> Comparison
     }
 }
 
-fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape) -> Difference {
+fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape<'_>) -> Difference {
     let mut difference = Difference::default();
     match (old, new) {
         (None, None) => {}
@@ -67,11 +67,9 @@ fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape) -
         (Some(old), None) => difference.removed = owned::collect_all_paths(old, shape),
         (Some(old), Some(new)) if old == new => {}
         (Some(old), Some(new)) => match (shape, old, new) {
-            (
-                MergeShape::Struct(_) | MergeShape::Map(_),
-                Value::Object(old),
-                Value::Object(new),
-            ) => compare_maps(old, new, shape, &mut difference),
+            (_, Value::Object(old), Value::Object(new)) if shape.has_members() => {
+                compare_maps(old, new, shape, &mut difference)
+            }
             (MergeShape::ListMap { .. }, Value::Array(old), Value::Array(new)) => {
                 compare_lists(old, new, shape, &mut difference)
             }
@@ -84,7 +82,14 @@ fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape) -
                     difference.added.children.attach(element.clone(), FieldNode::member());
                 }
             }
-            _ => difference.modified = FieldNode::member(),
+            _ => {
+                // In a custom object, a value can change its type, and so gain or lose children.
+                let removed = owned::collect_all_paths(old, shape).children;
+                let added = owned::collect_all_paths(new, shape).children;
+                let is_leaf = removed.is_empty() && added.is_empty();
+                difference.modified.member = is_leaf || !(old.is_null() || new.is_null());
+                (difference.removed.children, difference.added.children) = (removed, added);
+            }
         },
     }
     difference
@@ -94,7 +99,7 @@ fn to_path_elements(set: &[Value]) -> BTreeSet<PathElement> {
     set.iter().map(PathElement::value).collect()
 }
 
-fn compare_maps(old: &Map, new: &Map, shape: MergeShape, difference: &mut Difference) {
+fn compare_maps(old: &Map, new: &Map, shape: MergeShape<'_>, difference: &mut Difference) {
     let removed = old.keys().filter(|name| !new.contains_key(name));
     for name in new.keys().chain(removed) {
         let Some(inner) = shape.member(name) else { continue };
@@ -105,7 +110,7 @@ fn compare_maps(old: &Map, new: &Map, shape: MergeShape, difference: &mut Differ
     }
 }
 
-fn compare_lists(old: &[Value], new: &[Value], shape: MergeShape, difference: &mut Difference) {
+fn compare_lists(old: &[Value], new: &[Value], shape: MergeShape<'_>, difference: &mut Difference) {
     let (old, new) = (group_by_key(old, shape), group_by_key(new, shape));
     let removed = old.keys().filter(|key| !new.contains_key(*key));
     for key in new.keys().chain(removed) {
@@ -130,7 +135,10 @@ fn single_item<'v>(items: Option<&Vec<&'v Value>>) -> Option<Option<&'v Value>> 
     }
 }
 
-fn group_by_key(list: &[Value], shape: MergeShape) -> BTreeMap<PathElement, Vec<&Value>> {
+fn group_by_key<'v>(
+    list: &'v [Value],
+    shape: MergeShape<'_>,
+) -> BTreeMap<PathElement, Vec<&'v Value>> {
     let mut items: BTreeMap<PathElement, Vec<&Value>> = BTreeMap::new();
     if let MergeShape::ListMap { element, keys } = shape {
         for item in list {

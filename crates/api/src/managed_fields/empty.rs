@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use piecework_json::Value;
 
-use super::shape;
+use super::shape::{self, ItemType};
 use crate::{
     kind::Kind,
     schema::{self, Definition, ListType, Type},
@@ -21,6 +21,9 @@ pub fn drop_empty(object: &mut Value, kind: &Kind) {
 pub(super) fn drop_unless_in(other: Option<&Value>, object: &mut Value, kind: &Kind) {
     if let Some(definition) = schema::definition(kind.definition) {
         prune_fields(definition, object, other);
+    } else if let Some(metadata) = object.get_mut("metadata") {
+        // Custom objects keep empty values everywhere else.
+        prune_fields(schema::object_meta(), metadata, other.map(|other| &other["metadata"]));
     }
 }
 
@@ -53,14 +56,11 @@ fn prune_value(
             let Some((keys, items)) = keys.zip(other.and_then(Value::as_array)) else {
                 return list.iter_mut().for_each(|item| prune_value(element, None, item, None));
             };
+            let key = |item: &Value| shape::item_key(ItemType::BuiltIn(element), keys, item);
             // Iterate in reverse so that the first of several items with one key wins.
-            let by_key: BTreeMap<_, _> = items
-                .iter()
-                .rev()
-                .map(|item| (shape::item_key(element, keys, item), item))
-                .collect();
+            let by_key: BTreeMap<_, _> = items.iter().rev().map(|item| (key(item), item)).collect();
             for item in list {
-                let counterpart = by_key.get(&shape::item_key(element, keys, item)).copied();
+                let counterpart = by_key.get(&key(item)).copied();
                 prune_value(element, None, item, counterpart);
             }
         }

@@ -8,17 +8,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use piecework_json::{Map, Value};
 
 use super::{
+    owned,
     path::PathElement,
     shape::{self, MergeShape},
 };
 
-pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: MergeShape) -> Value {
+pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: MergeShape<'_>) -> Value {
     match (shape, live, applied) {
-        (
-            MergeShape::Struct(_) | MergeShape::Map(_),
-            Some(Value::Object(live)),
-            Value::Object(applied),
-        ) => merge_maps(live, applied, shape),
+        (_, Some(Value::Object(live)), Value::Object(applied)) if shape.has_members() => {
+            merge_maps(live, applied, shape)
+        }
+        // A null does not clear fields or items that have owners of their own.
+        (_, Some(live), Value::Null)
+            if !owned::collect_all_paths(live, shape).children.is_empty() =>
+        {
+            live.clone()
+        }
         (
             MergeShape::ListMap { .. } | MergeShape::Set,
             Some(Value::Array(live)),
@@ -28,7 +33,7 @@ pub(super) fn merge(live: Option<&Value>, applied: &Value, shape: MergeShape) ->
     }
 }
 
-fn merge_maps(live: &Map, applied: &Map, shape: MergeShape) -> Value {
+fn merge_maps(live: &Map, applied: &Map, shape: MergeShape<'_>) -> Value {
     let mut merged = live.clone();
     for (name, value) in applied {
         let inner = shape.member(name).unwrap_or(MergeShape::Leaf);
@@ -38,7 +43,7 @@ fn merge_maps(live: &Map, applied: &Map, shape: MergeShape) -> Value {
     Value::Object(merged)
 }
 
-fn merge_lists(live: &[Value], applied: &[Value], shape: MergeShape) -> Value {
+fn merge_lists(live: &[Value], applied: &[Value], shape: MergeShape<'_>) -> Value {
     let identity = |item: &Value| match shape {
         MergeShape::ListMap { element, keys } => shape::item_key(element, keys, item),
         _ => PathElement::value(item),

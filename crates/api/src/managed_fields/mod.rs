@@ -21,6 +21,8 @@ mod set;
 mod shape;
 
 #[cfg(test)]
+mod custom_tests;
+#[cfg(test)]
 mod last_applied_tests;
 #[cfg(test)]
 mod property_tests;
@@ -121,6 +123,7 @@ pub fn record_update(
         RequestEntries::Reset => Vec::new(),
         RequestEntries::Entries(entries) => entries,
     };
+    follow_schema_changes(kind, &mut list);
     if !list.is_empty() {
         transfer_ownership(
             &mut list,
@@ -141,6 +144,16 @@ pub fn carry_over(new: &mut Value, old: &Value) {
             .cloned()
             .unwrap_or_else(|| Value::Array(Vec::new())),
     );
+}
+
+/// Makes the owners of parts of a value that has become atomic own all of it.
+fn follow_schema_changes(kind: &Kind, entries: &mut [ManagedFieldsEntry]) {
+    let Some(version) = kind.custom() else { return };
+    for entry in entries.iter_mut().filter(|entry| kind.has_api_version(&entry.api_version)) {
+        let mut set = entry.decode_fields();
+        set.collapse_atomic(MergeShape::Custom(&version.schema));
+        entry.fields = fields_v1::encode(&set);
+    }
 }
 
 /// Transfers `changed` to one owner and drops `removed` from all entries.
@@ -191,9 +204,13 @@ fn build_update_entry(kind: &Kind, author: &Author<'_>, fields: Value) -> Manage
 
 /// Returns the FieldsV1 set that a manager owns after writing all of `object` to `subresource`.
 fn encode_all_fields(kind: &Kind, object: &Value, subresource: &str) -> Value {
-    let mut fields = schema::definition(kind.definition).map_or_else(FieldSet::default, |root| {
-        compare(&build_blank(root), object, MergeShape::Struct(root)).changed()
-    });
+    let mut fields = match root_shape(kind) {
+        Some(shape @ MergeShape::Struct(root)) => {
+            compare(&build_blank(root), object, shape).changed()
+        }
+        Some(shape) => owned::collect_all_paths(object, shape).children,
+        None => FieldSet::default(),
+    };
     strip_unowned(kind, &mut fields, subresource);
     fields_v1::encode(&fields)
 }
@@ -213,8 +230,11 @@ fn build_blank(definition: &Definition) -> Value {
     Value::Object(fields.collect())
 }
 
-fn root_shape(kind: &Kind) -> Option<MergeShape> {
-    schema::definition(kind.definition).map(MergeShape::Struct)
+fn root_shape(kind: &Kind) -> Option<MergeShape<'_>> {
+    match kind.custom() {
+        Some(version) => Some(MergeShape::Custom(&version.schema)),
+        None => schema::definition(kind.definition).map(MergeShape::Struct),
+    }
 }
 
 /// Removes unowned fields and those that the subresource cannot change.

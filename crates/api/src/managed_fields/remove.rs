@@ -1,7 +1,7 @@
 //! Prunes fields that no manager owns any more.
 //!
-//! Optional maps and lists that become empty are removed too (see `decode`). Atomic values are
-//! never partially removed.
+//! Optional maps and lists that become empty are removed too (see `decode`). In custom objects
+//! they stay, or become null if they are nullable. Atomic values are never partially removed.
 
 use piecework_json::Value;
 
@@ -11,16 +11,20 @@ use super::{
     shape::{self, MergeShape},
 };
 
-pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: MergeShape) {
+pub(super) fn remove(value: &mut Value, unwanted: &FieldSet, shape: MergeShape<'_>) {
     match (shape, value) {
-        (MergeShape::Struct(_) | MergeShape::Map(_), Value::Object(map)) => {
+        (_, Value::Object(map)) if shape.has_members() => {
             map.retain(|name, member| {
                 let element = PathElement::field(name);
                 let Some(node) = unwanted.nodes.get(&element) else { return true };
                 if node.member {
                     return false;
                 }
+                let was_empty = is_empty(member);
                 remove(member, &node.children, shape.child(&element));
+                if !was_empty && is_empty(member) && shape.allows_null(name) {
+                    *member = Value::Null;
+                }
                 !(is_empty(member) && shape.drops_empty(name))
             });
         }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::{path::PathElement, shape::MergeShape};
+use crate::status::{MAX_REPORTED_ERRORS, abbreviate};
 
 /// A set of paths, grouped by their first element.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -106,16 +107,10 @@ impl FieldSet {
 
     /// Returns a copy in which struct fields with members below them are members too, so they are
     /// pruned with their last child.
-    pub(super) fn with_named_parents(&self, shape: MergeShape) -> FieldSet {
+    pub(super) fn with_named_parents(&self, shape: MergeShape<'_>) -> FieldSet {
         let nodes = self.nodes.iter().map(|(element, node)| {
             let inner = shape.child(element);
-            let is_declared = matches!(
-                (element, shape),
-                (
-                    PathElement::Field(name),
-                    MergeShape::Struct(definition)
-                ) if definition.field(name).is_some()
-            );
+            let is_declared = matches!(element, PathElement::Field(name) if shape.declares(name));
             let member = node.member || (is_declared && !node.children.is_empty());
             (
                 element.clone(),
@@ -125,11 +120,25 @@ impl FieldSet {
         FieldSet { nodes: nodes.collect() }
     }
 
-    /// Returns the members in order, formatted for messages.
+    /// Replaces the paths within atomic values by those values. Such paths remain when a custom
+    /// kind's schema makes a list or map atomic.
+    pub(super) fn collapse_atomic(&mut self, shape: MergeShape<'_>) {
+        for (element, node) in &mut self.nodes {
+            match shape.child(element) {
+                MergeShape::Leaf => *node = FieldNode::member(),
+                inner => node.children.collapse_atomic(inner),
+            }
+        }
+    }
+
+    /// Returns the first [`MAX_REPORTED_ERRORS`] members in order, formatted for messages.
     pub(super) fn format_paths(&self) -> Vec<String> {
         fn walk(set: &FieldSet, prefix: &str, paths: &mut Vec<String>) {
             for (element, node) in &set.nodes {
-                let path = format!("{prefix}{}", crate::status::abbreviate(&element.to_string()));
+                if paths.len() >= MAX_REPORTED_ERRORS {
+                    return;
+                }
+                let path = [abbreviate(prefix), abbreviate(&element.to_string())].concat();
                 if node.member {
                     paths.push(path.clone());
                 }
