@@ -118,7 +118,7 @@ fn resolve(module: &[String], path: &str) -> String {
 
 /// Lower-cased, because the Rust source spells `HTTPGetAction` as `HttpGetAction`.
 fn definition_name(module: &[String], name: &str) -> String {
-    format!("io.k8s.{}.{name}", module.join(".")).to_ascii_lowercase()
+    format!("io.k8s.{}.{name}", module.join(".").replace('_', "-")).to_ascii_lowercase()
 }
 
 #[cfg(test)]

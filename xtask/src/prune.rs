@@ -15,6 +15,8 @@ use crate::{
     zero_values::zero_is_absent,
 };
 
+const API_EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.";
+
 /// The kinds to include, by definition prefix. Their list kinds are included where they exist.
 const ROOTS: &[(&str, &[&str])] = &[
     (
@@ -64,6 +66,12 @@ const ROOTS: &[(&str, &[&str])] = &[
     ("io.k8s.api.discovery.v1.", &["EndpointSlice"]),
     ("io.k8s.api.storage.v1.", &["StorageClass"]),
     (
+        "io.k8s.api.admissionregistration.v1.",
+        &["MutatingWebhookConfiguration", "ValidatingWebhookConfiguration"],
+    ),
+    (API_EXTENSIONS, &["CustomResourceDefinition"]),
+    ("io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.", &["APIService"]),
+    (
         "io.k8s.apimachinery.pkg.apis.meta.v1.",
         &[
             "DeleteOptions",
@@ -78,6 +86,7 @@ const ROOTS: &[(&str, &[&str])] = &[
 
 /// Definitions that are values on the wire rather than messages with fields of their own.
 const SCALAR_TYPES: &[(&str, &str)] = &[
+    ("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON", "json"),
     ("io.k8s.apimachinery.pkg.api.resource.Quantity", "quantity"),
     ("io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1", "any"),
     ("io.k8s.apimachinery.pkg.apis.meta.v1.MicroTime", "microtime"),
@@ -85,6 +94,21 @@ const SCALAR_TYPES: &[(&str, &str)] = &[
     ("io.k8s.apimachinery.pkg.runtime.RawExtension", "any"),
     ("io.k8s.apimachinery.pkg.util.intstr.IntOrString", "int-or-string"),
 ];
+
+/// Returns the alternatives of a union as the properties of its protobuf message. The published
+/// definitions leave these types empty.
+fn list_alternatives(name: &str) -> Option<Value> {
+    let schema = json!({"$ref": format!("#/$defs/{API_EXTENSIONS}JSONSchemaProps")});
+    let (field, other) = match name.strip_prefix(API_EXTENSIONS)? {
+        "JSONSchemaPropsOrArray" => ("jsonSchemas", json!({"type": "array", "items": schema})),
+        "JSONSchemaPropsOrBool" => ("allows", json!({"type": "boolean"})),
+        "JSONSchemaPropsOrStringArray" => {
+            ("property", json!({"type": "array", "items": {"type": "string"}}))
+        }
+        _ => return None,
+    };
+    Some(json!({"schema": schema, field: other}))
+}
 
 /// The contents of the generated files, and statistics.
 pub struct SchemaFiles {
@@ -210,7 +234,8 @@ fn convert_definition(
     let mut fields = Map::new();
     let required: Vec<&str> =
         source["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    for (field, property) in sort_entries(&source["properties"]) {
+    let alternatives = list_alternatives(name);
+    for (field, property) in sort_entries(alternatives.as_ref().unwrap_or(&source["properties"])) {
         let kind = format_type_name(property).with_context(|| format!("{name}.{field}"))?;
         let mut row = Map::new();
         row.insert("type".into(), json!(kind));
@@ -277,10 +302,14 @@ fn copy_extensions(source: &Value, extensions: &[(&str, &str)], row: &mut Map<St
     }
 }
 
-/// Returns a type in the data file's notation: a scalar, `#Definition`, `[]ELEMENT` or `{}VALUE`.
+/// Returns a type in the data file's notation: a scalar, `#Definition`, `|Union`, `[]ELEMENT` or
+/// `{}VALUE`.
 fn format_type_name(property: &Value) -> Result<String> {
     if let Some(reference) = property["$ref"].as_str() {
         let name = reference.trim_start_matches("#/$defs/");
+        if list_alternatives(name).is_some() {
+            return Ok(format!("|{name}"));
+        }
         return Ok(SCALAR_TYPES
             .iter()
             .find(|(value, _)| *value == name)
@@ -344,6 +373,7 @@ const FLATTENED: &[&str] = &[
     "ephemeralcontainercommon",
     "localobjectreference",
     "ingressrulevalue",
+    "rule",
 ];
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Checks a value against its schema type.
 //!
 //! The checker drops nulls and unknown fields, normalizes scalars and stops at the first mismatch.
-//! Recursion depth is bounded by the schema.
+//! Recursion depth is bounded by the parser of the value.
 
 use std::fmt::{self, Display, Formatter, Write};
 
@@ -129,6 +129,16 @@ impl Checker {
         }
         match (expected, value) {
             (Type::Object(id), Value::Object(map)) => self.check_fields(id.get(), map).map(Some),
+            (Type::Union(id), value) => {
+                let Some(field) = id.get().select_alternative(&value) else {
+                    return Err(mismatch_error(parent, scalars::json_kind(&value), expected));
+                };
+                // Upstream reports no unknown fields here, so published schemas can contain them.
+                let reported = self.unknown.len();
+                let checked = self.check_value(parent, &field.field_type, value);
+                self.unknown.truncate(reported);
+                checked
+            }
             (Type::List(element), Value::Array(mut list)) => {
                 for (index, item) in list.iter_mut().enumerate() {
                     let length = self.path.len();
@@ -186,6 +196,9 @@ fn count_if_normalized(expected: &Type, value: &Value) -> Option<usize> {
                 let field = id.get().field(name).filter(|field| !field.omits(value))?;
                 Some(objects + count_if_normalized(&field.field_type, value)?)
             })
+        }
+        (Type::Union(id), value) => {
+            count_if_normalized(&id.get().select_alternative(value)?.field_type, value)
         }
         (Type::List(element), Value::Array(list)) => {
             list.iter().map(|item| count_if_normalized(element, item)).sum()
@@ -252,9 +265,9 @@ fn zero_value(element: &Type) -> Value {
         Type::Quantity => Value::from("0"),
         Type::Int32 | Type::Int64 | Type::Double | Type::IntOrString => 0.into(),
         Type::Bool => Value::Bool(false),
-        Type::Object(_) | Type::Map(_) => Value::Object(Map::new()),
+        Type::Object(_) | Type::Union(_) | Type::Map(_) => Value::Object(Map::new()),
         Type::List(_) => Value::Array(Vec::new()),
-        Type::Time | Type::MicroTime | Type::Any => Value::Null,
+        Type::Time | Type::MicroTime | Type::Any | Type::Json => Value::Null,
     }
 }
 
@@ -271,8 +284,8 @@ fn format_go_type(expected: &Type) -> String {
         Type::MicroTime => "v1.MicroTime".to_owned(),
         Type::Quantity => "resource.Quantity".to_owned(),
         Type::IntOrString => "intstr.IntOrString".to_owned(),
-        Type::Any => "interface {}".to_owned(),
-        Type::Object(id) => name(id),
+        Type::Any | Type::Json => "interface {}".to_owned(),
+        Type::Object(id) | Type::Union(id) => name(id),
         Type::List(element) => format!("[]{}", format_go_type(element)),
         Type::Map(element) => format!("map[string]{}", format_go_type(element)),
     }

@@ -16,7 +16,7 @@ pub(crate) use check::{MAX_OBJECTS, decode_metadata};
 pub use numbers::normalize_integers;
 use piecework_json::Value;
 pub use scalars::format_base64_error;
-pub(crate) use scalars::json_kind;
+pub(crate) use scalars::{exceeds_depth, json_kind};
 
 use crate::{
     kinds::Kind,

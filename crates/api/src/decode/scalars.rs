@@ -45,7 +45,7 @@ pub(super) fn is_normalized(expected: &Type, value: &Value) -> bool {
 
 pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, ScalarError> {
     match (expected, value) {
-        (Type::Any, value) if exceeds_depth(&value, MAX_FREE_FORM_DEPTH) => {
+        (Type::Any | Type::Json, value) if exceeds_depth(&value, MAX_FREE_FORM_DEPTH) => {
             Err(ScalarError::Malformed(format!("nested more than {MAX_FREE_FORM_DEPTH} deep")))
         }
         (Type::String, value @ Value::String(_))
@@ -66,7 +66,12 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Scal
                 Err(ScalarError::Mismatch(format!("number {value}")))
             }
         }
-        (Type::Double, value @ Value::Number(_)) => Ok(Some(value)),
+        (Type::Json, mut value) => {
+            super::normalize_integers(&mut value);
+            Ok(Some(value))
+        }
+        // A number must decode to the same value from JSON as from a protobuf double.
+        (Type::Double, Value::Number(number)) => check(&Type::Json, number.as_f64().into()),
         (Type::Quantity, Value::String(text)) => check_quantity(text),
         (Type::Quantity, Value::Number(number)) => check_quantity(number.to_string().into()),
         (Type::Bytes, Value::String(text)) => check_bytes(text),
@@ -80,7 +85,8 @@ pub(super) fn check(expected: &Type, value: Value) -> Result<Option<Value>, Scal
     }
 }
 
-fn exceeds_depth(value: &Value, max_depth: usize) -> bool {
+/// Returns true if more than `max_depth` lists and objects are nested.
+pub(crate) fn exceeds_depth(value: &Value, max_depth: usize) -> bool {
     match value {
         Value::Array(list) => {
             max_depth == 0 || list.iter().any(|item| exceeds_depth(item, max_depth - 1))

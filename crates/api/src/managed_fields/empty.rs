@@ -52,6 +52,11 @@ fn prune_value(
 ) {
     match (expected, value) {
         (Type::Object(id), value) => prune_fields(id.get(), value, other),
+        (Type::Union(id), value) => {
+            if let Some(field) = id.get().select_alternative(value) {
+                prune_value(&field.field_type, None, value, other);
+            }
+        }
         (Type::List(element), Value::Array(list)) => {
             let Some((keys, items)) = keys.zip(other.and_then(Value::as_array)) else {
                 return list.iter_mut().for_each(|item| prune_value(element, None, item, None));

@@ -205,6 +205,7 @@ fn build_type_schema(field_type: &Type) -> Value {
         }
         Type::Quantity => reference(QUANTITY),
         Type::Any => reference(FIELDS_V1),
+        Type::Json | Type::Union(_) => json!({"description": "A value of one of several types."}),
         Type::MicroTime => reference(MICRO_TIME),
         Type::Time => reference(TIME),
         Type::IntOrString => reference(INT_OR_STRING),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
-use piecework_json::{Map, Value};
+use piecework_json::{Map, Value, json};
 
 use super::{MAGIC, find_definition};
 use crate::{
@@ -173,7 +173,16 @@ fn write_field(field: &Field, number: u32, value: &Value, out: &mut Vec<u8>) {
 /// the same schema.
 fn write_value(value_type: &Type, number: u32, value: &Value, out: &mut Vec<u8>) {
     match (value_type, value) {
+        (Type::Json, Value::Null) => write_delimited(out, number, &[]),
         (_, Value::Null) => {}
+        (Type::Union(id), value) => {
+            if let Some(field) = id.get().select_alternative(value) {
+                // Go clients expect `allows` to be true beside a schema.
+                let mut message = json!({"allows": true});
+                message[field.name.as_str()] = value.clone();
+                write_value(&Type::Object(*id), number, &message, out);
+            }
+        }
         (Type::Object(id), Value::Object(object)) => {
             let mut inner = Vec::new();
             write_message(id.get(), &id.get().numbers, object, &mut inner);
@@ -222,7 +231,7 @@ fn write_value(value_type: &Type, number: u32, value: &Value, out: &mut Vec<u8>)
             }
             write_delimited(out, number, &inner);
         }
-        (Type::Any, value) => {
+        (Type::Any | Type::Json, value) => {
             let mut inner = Vec::new();
             write_delimited(&mut inner, 1, value.to_string().as_bytes());
             write_delimited(out, number, &inner);

@@ -1,6 +1,6 @@
 //! Decodes a protobuf message into a JSON object, skipping unknown field numbers.
 //!
-//! Recursion is bounded by the schema and by a depth limit on embedded objects.
+//! Recursion is bounded by a depth limit on messages.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +21,7 @@ pub(super) fn decode_fields(
     depth: usize,
     object: &mut Map,
 ) -> Result<(), DecodeError> {
+    let depth = depth.checked_sub(1).ok_or(DecodeError::Depth)?;
     let mut reader = WireReader::new(bytes);
     while let Some((number, value)) = reader.read_field()? {
         match numbers.get(&number) {
@@ -238,9 +239,22 @@ fn decode_scalar(
             Value::from(if text.is_empty() { "0".to_owned() } else { text })
         }
         Type::IntOrString => decode_int_or_string(value.into_bytes(number)?)?,
-        Type::Any => return decode_any(number, value.into_bytes(number)?, depth),
+        Type::Any | Type::Json => return decode_any(number, value.into_bytes(number)?, depth),
+        Type::Union(id) => return decode_union(id.get(), value.into_bytes(number)?, depth),
         Type::Object(_) | Type::List(_) | Type::Map(_) => return Ok(None),
     }))
+}
+
+/// Decodes the alternative that is set. An object wins, because Go sends a boolean beside it.
+fn decode_union(
+    definition: &'static Definition,
+    bytes: &[u8],
+    depth: usize,
+) -> Result<Option<Value>, DecodeError> {
+    let mut fields = Map::new();
+    // The union itself adds no level in JSON.
+    decode_fields(definition, &definition.numbers, bytes, depth + 1, &mut fields)?;
+    Ok(fields.into_iter().map(|(_, value)| value).max_by_key(Value::is_object))
 }
 
 /// Decodes `Time {1: seconds, 2: nanoseconds}`. An empty message is null.
@@ -300,7 +314,7 @@ fn decode_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
     Ok(if kind == 1 { Value::from(find_string(bytes, 3)?) } else { int.into() })
 }
 
-/// Decodes `FieldsV1` or `RawExtension`, whose field 1 holds JSON or another envelope.
+/// Decodes `FieldsV1`, `JSON` or `RawExtension`, whose field 1 holds JSON or another envelope.
 fn decode_any(number: u32, bytes: &[u8], depth: usize) -> Result<Option<Value>, DecodeError> {
     let raw = find_bytes(bytes, 1)?;
     if raw.is_empty() {

@@ -18,8 +18,8 @@ use crate::{schema, status::Status};
 
 /// The first bytes of every envelope.
 pub const MAGIC: &[u8; 4] = b"k8s\0";
-/// Maximum nesting depth of embedded objects.
-pub const MAX_ENVELOPE_DEPTH: usize = 8;
+/// Maximum nesting depth of messages, including those of embedded objects.
+pub const MAX_MESSAGE_DEPTH: usize = 100;
 
 /// An error from decoding a protobuf body.
 #[derive(Debug, thiserror::Error)]
@@ -44,7 +44,7 @@ pub(crate) enum DecodeError {
     ContentType(String),
     #[error("no kind {kind:?} is registered for version {api_version:?}")]
     UnknownKind { api_version: String, kind: String },
-    #[error("objects are embedded more than {MAX_ENVELOPE_DEPTH} deep")]
+    #[error("messages are nested more than {MAX_MESSAGE_DEPTH} deep")]
     Depth,
 }
 
@@ -55,7 +55,7 @@ pub(crate) enum DecodeError {
 ///
 /// Returns a 400 status if the body is malformed or its kind or encoding is unsupported.
 pub fn decode(bytes: &[u8]) -> Result<Value, Status> {
-    decode_envelope(bytes, MAX_ENVELOPE_DEPTH).map_err(|error| {
+    decode_envelope(bytes, MAX_MESSAGE_DEPTH).map_err(|error| {
         Status::bad_request(format!("unable to decode the protobuf body: {error}"))
     })
 }
@@ -73,7 +73,6 @@ fn find_definition(api_version: &str, kind: &str) -> Option<&'static schema::Def
 }
 
 fn decode_envelope(bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
-    let depth = depth.checked_sub(1).ok_or(DecodeError::Depth)?;
     let mut reader = wire::WireReader::new(bytes.strip_prefix(MAGIC).ok_or(DecodeError::NoMagic)?);
     let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
     while let Some((number, value)) = reader.read_field()? {

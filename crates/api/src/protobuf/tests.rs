@@ -309,6 +309,8 @@ fn sample_value(value_type: &'static Type, ancestors: &mut Vec<&'static str>) ->
         Type::Quantity => json!("100m"),
         Type::IntOrString => json!("50%"),
         Type::Any => json!({"f:spec": {".": {}}}),
+        Type::Json => json!([1, null]),
+        Type::Union(_) => json!({"type": "string"}),
         Type::Object(id) if ancestors.contains(&id.get().name.as_str()) => return None,
         Type::Object(id) => sample_object(id.get(), ancestors),
         Type::List(element) => {
@@ -338,6 +340,38 @@ fn every_kind_round_trips() {
         }
     }
     assert!(seen > crate::kinds::kinds().len() * 2, "kinds and their lists: {seen}");
+}
+
+fn wrap_schema(schema: Value) -> Value {
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]},
+    })
+}
+
+#[test]
+fn schema_unions_and_zeros_round_trip() {
+    for schema in [
+        json!({"additionalProperties": false, "default": false}),
+        json!({"additionalProperties": true, "default": ""}),
+        json!({"additionalProperties": {}, "default": {}}),
+        json!({"items": {"items": [{}, {"minLength": 0}]}, "default": []}),
+        json!({"dependencies": {"a": ["b"], "c": {}}, "enum": [0, null]}),
+    ] {
+        let object = wrap_schema(schema);
+        assert_eq!(decode(&encode(&object).unwrap()).unwrap(), object);
+    }
+}
+
+#[test]
+fn recursive_messages_have_bounded_depth() {
+    let decode_nested = |depth: usize| {
+        let schema = (0..depth).fold(json!({}), |inner, _| json!({"items": inner}));
+        decode(&encode(&wrap_schema(schema)).unwrap())
+    };
+    assert!(decode_nested(super::MAX_MESSAGE_DEPTH - 5).is_ok());
+    assert_eq!(decode_nested(super::MAX_MESSAGE_DEPTH - 4).unwrap_err().code, 400);
 }
 
 #[test]

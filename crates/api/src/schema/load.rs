@@ -117,10 +117,10 @@ fn parse_type(text: &str, by_name: &BTreeMap<String, usize>) -> Type {
     if let Some(value) = text.strip_prefix("{}") {
         return Type::Map(Box::new(parse_type(value, by_name)));
     }
-    if let Some(name) = text.strip_prefix('#') {
-        return Type::Object(DefinitionId(
-            *by_name.get(name).expect("the xtask writes every referenced definition"),
-        ));
+    if let Some(name) = text.strip_prefix(['#', '|']) {
+        let id =
+            DefinitionId(*by_name.get(name).expect("the xtask writes every referenced definition"));
+        return if text.starts_with('|') { Type::Union(id) } else { Type::Object(id) };
     }
     match text {
         "string" => Type::String,
@@ -134,6 +134,7 @@ fn parse_type(text: &str, by_name: &BTreeMap<String, usize>) -> Type {
         "quantity" => Type::Quantity,
         "int-or-string" => Type::IntOrString,
         "any" => Type::Any,
+        "json" => Type::Json,
         other => panic!("unknown type in the embedded schema: {other}"),
     }
 }

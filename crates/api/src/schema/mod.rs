@@ -34,6 +34,18 @@ impl Definition {
         self.fields.iter().find(|field| field.name == name)
     }
 
+    /// Returns the field of a [`Type::Union`] that can hold `value`.
+    pub(crate) fn select_alternative(&self, value: &Value) -> Option<&Field> {
+        self.fields.iter().find(|field| {
+            matches!(
+                (&field.field_type, value),
+                (Type::Object(_), Value::Object(_))
+                    | (Type::List(_), Value::Array(_))
+                    | (Type::Bool, Value::Bool(_))
+            )
+        })
+    }
+
     /// Returns the last component of the name, such as `JobSpec`.
     pub fn short_name(&self) -> &str {
         self.name.rsplit('.').next().unwrap_or(&self.name)
@@ -140,7 +152,12 @@ pub enum Type {
     IntOrString,
     /// Any JSON value (managed fields, embedded objects).
     Any,
+    /// A value in a custom resource's schema, such as a default. Unlike `Any`, it is often not an
+    /// object, and null is a valid list element.
+    Json,
     Object(DefinitionId),
+    /// A message in protobuf. In JSON, the value of the one field that is set.
+    Union(DefinitionId),
     List(Box<Type>),
     /// Keys are strings.
     Map(Box<Type>),

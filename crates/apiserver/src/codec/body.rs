@@ -139,6 +139,11 @@ pub(crate) fn parse_yaml_body(bytes: &[u8]) -> ApiResult<(Value, Vec<String>)> {
 ///
 /// Returns a 400 status for invalid YAML, multiple documents or excessive alias expansion.
 pub fn parse_yaml(bytes: &[u8]) -> Result<(Value, Vec<String>), Status> {
+    // Clients send JSON for server-side apply, which parses faster and may be nested more deeply.
+    if let Some(mut value) = piecework_json::from_slice_strict(bytes) {
+        decode::normalize_integers(&mut value);
+        return Ok((value, Vec::new()));
+    }
     // Aliases must not expand a body beyond the normal size limit.
     let budget = serde_saphyr::budget! { max_total_scalar_bytes: MAX_BODY_BYTES };
     // As with JSON, field validation decides whether duplicate keys are allowed. Upstream uses YAML

@@ -36,7 +36,7 @@ impl Slot<'_> {
     pub fn is_restricted(&self) -> bool {
         let is_within = |parents: &[&str]| parents.iter().any(|parent| self.path.contains(parent));
         match (self.expected, self.field()) {
-            (None | Some(Type::Any), _) => false,
+            (None | Some(Type::Any | Type::Json), _) => false,
             (Some(Type::String), "name") => {
                 !self.is_env("name") && !is_within(&["httpHeaders[", "subjects["])
             }
