@@ -33,9 +33,6 @@ fn out_of_scope_kinds_are_rejected_with_the_reason() {
     with_server("--no-agent", |k| {
         for (api_version, kind, reason) in [
             ("apps/v1", "DaemonSet", scope),
-            ("apiextensions.k8s.io/v1", "CustomResourceDefinition", scope),
-            ("apiregistration.k8s.io/v1", "APIService", scope),
-            (admission, "MutatingWebhookConfiguration", scope),
             (admission, "ValidatingAdmissionPolicy", scope),
             ("resource.k8s.io/v1", "ResourceClaimTemplate", "does not allocate devices by claims"),
         ] {

@@ -47,6 +47,7 @@ pub mod backoff_curve;
 pub mod certificates;
 mod cluster;
 pub mod cron;
+pub mod custom;
 pub mod custom_owner;
 pub mod decode;
 pub mod defaults;

@@ -23,7 +23,16 @@ pub fn format_selector(workload: &Value) -> Option<String> {
 
 /// Returns the `autoscaling/v1` Scale of a workload.
 pub fn to_scale(workload: &Value) -> Value {
-    let spec = match workload["spec"]["replicas"].as_i64() {
+    let status = json!({
+        "replicas": workload["status"]["replicas"].as_i64().unwrap_or(0),
+        "selector": format_selector(workload).unwrap_or_default(),
+    });
+    build_scale(workload, workload["spec"]["replicas"].as_i64(), status)
+}
+
+/// Builds a Scale with the metadata of `workload` and this desired replica count.
+pub(crate) fn build_scale(workload: &Value, replicas: Option<i64>, status: Value) -> Value {
+    let spec = match replicas {
         None | Some(0) => json!({}),
         Some(replicas) => json!({"replicas": replicas}),
     };
@@ -32,18 +41,21 @@ pub fn to_scale(workload: &Value) -> Value {
         "apiVersion": "autoscaling/v1",
         "metadata": copy_scale_metadata(workload),
         "spec": spec,
-        "status": {
-            "replicas": workload["status"]["replicas"].as_i64().unwrap_or(0),
-            "selector": format_selector(workload).unwrap_or_default(),
-        },
+        "status": status,
     })
 }
 
 /// Returns the workload with the replica count of `scale`. The Scale's name, UID and resource
 /// version are copied too, so that an update checks them as preconditions.
 pub fn with_scale(workload: &Value, scale: &Value) -> Value {
-    let mut scaled = workload.clone();
+    let mut scaled = with_scale_preconditions(workload, scale);
     scaled["spec"]["replicas"] = json!(scale["spec"]["replicas"].as_i64().unwrap_or(0));
+    scaled
+}
+
+/// Returns the workload with the metadata that it shares with `scale`.
+pub(crate) fn with_scale_preconditions(workload: &Value, scale: &Value) -> Value {
+    let mut scaled = workload.clone();
     for field in SCALE_METADATA {
         if let Some(value) = scale["metadata"].get(field) {
             scaled["metadata"][field] = value.clone();

@@ -23,6 +23,8 @@ pub(crate) struct KindStrategy {
     /// Objects contain other objects: they receive default objects, are their own RBAC scope,
     /// and terminate through `spec.finalizers`.
     pub(crate) is_namespace: bool,
+    /// Objects define custom resources, and terminate until those are deleted.
+    pub(crate) is_definition: bool,
     /// The garbage collector tracks the kind, so propagation policies apply to it.
     pub(crate) garbage_collected: bool,
     /// Returns the reason if the object with this name must not be deleted.
@@ -66,6 +68,7 @@ const DEFAULT: KindStrategy = KindStrategy {
     relaxed_durability: false,
     converted_on_read: false,
     is_namespace: false,
+    is_definition: false,
     garbage_collected: true,
     deny_deletion: |_| None,
     default_orphan_warning: None,
@@ -168,6 +171,11 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
             proxy_target: Some(ProxyTarget::ServiceEndpoint),
             ..DEFAULT
         },
+    ),
+    (
+        "apiextensions.k8s.io",
+        "CustomResourceDefinition",
+        KindStrategy { admission: &[Plugin::DefinitionNames], is_definition: true, ..DEFAULT },
     ),
     ("apps", "Deployment", WORKLOAD),
     ("apps", "ReplicaSet", WORKLOAD),
@@ -334,6 +342,8 @@ pub(crate) enum Plugin {
     BarePodUpload,
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
+    /// Allocates the names of a custom resource.
+    DefinitionNames,
     /// Rejects a NetworkPolicy that a node cannot enforce.
     NetworkPolicy,
     /// Applies default container requests and limits.

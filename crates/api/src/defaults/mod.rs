@@ -7,6 +7,7 @@
 //! period becomes 1 second and a Service's unused session affinity config is dropped. Some fields
 //! default to zero because Go clients always write them and Python clients require them.
 
+pub(crate) mod api_extensions;
 pub(crate) mod autoscaler;
 pub(crate) mod networking;
 mod pod;

@@ -57,7 +57,7 @@ pub struct Kind {
     pub default_propagation: Propagation,
     /// DELETE is graceful (Pods only).
     pub graceful: bool,
-    /// PUT without resourceVersion is allowed (not for Leases and PodDisruptionBudgets).
+    /// PUT without resourceVersion is allowed (spec/api.md 6.2).
     pub unconditional_update: bool,
     /// DELETE returns the object instead of a Status.
     pub delete_returns_object: bool,

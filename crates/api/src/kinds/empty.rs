@@ -15,8 +15,8 @@ const FLOW_CONTROL: Kind = Kind { group: Borrowed("flowcontrol.apiserver.k8s.io"
 const STORAGE: Kind = Kind { group: Borrowed("storage.k8s.io"), ..READ_ONLY };
 const RESOURCE: Kind = Kind { group: Borrowed("resource.k8s.io"), ..READ_ONLY };
 
-/// Kinds that clients assume exist, for example in `kubectl apply --prune`, `cluster-info dump` and
-/// custom resource lookups. Their lists are empty and creates are rejected.
+/// Kinds that clients assume exist, for example in `kubectl apply --prune` and
+/// `cluster-info dump`. Their lists are empty and creates are rejected.
 pub(super) static EMPTY_KINDS: &[Kind] = &[
     Kind {
         kind: Borrowed("DaemonSet"),
@@ -25,16 +25,6 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         short_names: &["ds"],
         definition: "io.k8s.api.apps.v1.DaemonSet",
         ..APPS
-    },
-    Kind {
-        group: Borrowed("apiextensions.k8s.io"),
-        kind: Borrowed("CustomResourceDefinition"),
-        plural: Borrowed("customresourcedefinitions"),
-        singular: Borrowed("customresourcedefinition"),
-        short_names: &["crd", "crds"],
-        scope: Scope::Cluster,
-        definition: "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceDefinition",
-        ..READ_ONLY
     },
     // For a kind that discovery omits, kubectl and Helm would advise installing its CRD.
     Kind {
@@ -52,13 +42,6 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         ..ADMISSION
     },
     Kind {
-        kind: Borrowed("MutatingWebhookConfiguration"),
-        plural: Borrowed("mutatingwebhookconfigurations"),
-        singular: Borrowed("mutatingwebhookconfiguration"),
-        definition: "io.k8s.api.admissionregistration.v1.MutatingWebhookConfiguration",
-        ..ADMISSION
-    },
-    Kind {
         kind: Borrowed("ValidatingAdmissionPolicy"),
         plural: Borrowed("validatingadmissionpolicies"),
         singular: Borrowed("validatingadmissionpolicy"),
@@ -71,21 +54,6 @@ pub(super) static EMPTY_KINDS: &[Kind] = &[
         singular: Borrowed("validatingadmissionpolicybinding"),
         definition: "io.k8s.api.admissionregistration.v1.ValidatingAdmissionPolicyBinding",
         ..ADMISSION
-    },
-    Kind {
-        kind: Borrowed("ValidatingWebhookConfiguration"),
-        plural: Borrowed("validatingwebhookconfigurations"),
-        singular: Borrowed("validatingwebhookconfiguration"),
-        definition: "io.k8s.api.admissionregistration.v1.ValidatingWebhookConfiguration",
-        ..ADMISSION
-    },
-    Kind {
-        group: Borrowed("apiregistration.k8s.io"),
-        kind: Borrowed("APIService"),
-        plural: Borrowed("apiservices"),
-        singular: Borrowed("apiservice"),
-        definition: "io.k8s.kube-aggregator.pkg.apis.apiregistration.v1.APIService",
-        ..CLUSTER
     },
     Kind {
         kind: Borrowed("FlowSchema"),

@@ -6,6 +6,7 @@
 //!
 //! The functions here know only the built-in kinds. A [`KindSet`] adds those of one server.
 
+mod api_extensions;
 mod autoscaling;
 mod content;
 mod create_only;

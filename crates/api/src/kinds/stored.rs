@@ -4,7 +4,7 @@ use std::borrow::Cow::Borrowed;
 
 use super::{
     DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, STATUS, Scope, Strategy, Subresource,
-    autoscaling, networking, workloads,
+    api_extensions, autoscaling, networking, workloads,
 };
 use crate::{
     admission::{limit_range, quota},
@@ -370,7 +370,7 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_update: strategy::service::prepare_update,
             warn_on_create: warnings::check_service,
             warn_on_update: |service, _| warnings::check_service(service),
-            validate_name: service::validate_name,
+            validate_name: names::validate_dns_1035_label,
             validate: service::validate,
             validate_status: |new, _, errors| service::validate_status(new, errors),
             check_supported: supported::check_service,
@@ -648,4 +648,8 @@ pub(super) static KINDS: &[Kind] = &[
         },
         ..DEFAULT_KIND
     },
+    api_extensions::MUTATING_WEBHOOKS,
+    api_extensions::VALIDATING_WEBHOOKS,
+    api_extensions::DEFINITION,
+    api_extensions::API_SERVICE,
 ];

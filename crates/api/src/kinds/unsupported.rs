@@ -22,8 +22,8 @@ pub fn diagnose_unsupported(
     // The group of a custom resource always contains a dot.
     if group.contains('.') && !served_kinds().any(|row| row.group == group) {
         let reason = format!(
-            "{kind} ({api_version}) is a custom resource, and CustomResourceDefinitions are out of \
-             scope for piecework"
+            "{kind} ({api_version}) is a custom resource, and no CustomResourceDefinition for it \
+             is installed"
         );
         return Some((reason, None));
     }
@@ -45,21 +45,13 @@ pub fn diagnose_unsupported(
 /// Returns the reason for a built-in kind that is unsupported in every version.
 fn explain_out_of_scope(kind: &str) -> Option<&'static str> {
     Some(match kind {
-        "CustomResourceDefinition" => {
-            "CustomResourceDefinitions are out of scope for piecework, which serves only built-in \
-             kinds"
-        }
         "DaemonSet" => {
             "DaemonSets are out of scope for piecework; use a Deployment or a service on each host"
-        }
-        "MutatingWebhookConfiguration" | "ValidatingWebhookConfiguration" => {
-            "admission webhooks are out of scope for piecework"
         }
         "MutatingAdmissionPolicy"
         | "MutatingAdmissionPolicyBinding"
         | "ValidatingAdmissionPolicy"
         | "ValidatingAdmissionPolicyBinding" => "admission policies are out of scope for piecework",
-        "APIService" => "aggregated API servers are out of scope for piecework",
         "FlowSchema" | "PriorityLevelConfiguration" => {
             "API Priority and Fairness settings are out of scope for piecework"
         }

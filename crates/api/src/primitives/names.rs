@@ -73,6 +73,25 @@ pub fn validate_dns_label(text: &str) -> Vec<String> {
     errors
 }
 
+/// Validates a DNS-1035 label, which is a DNS-1123 label that starts with a letter.
+pub fn validate_dns_1035_label(name: &str) -> Vec<String> {
+    let mut errors = vec![];
+    if name.len() > MAX_LABEL_BYTES {
+        errors.push(format_too_long(MAX_LABEL_BYTES));
+    }
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    if !name.starts_with(|first: char| first.is_ascii_lowercase())
+        || name.ends_with('-')
+        || !name.bytes().all(is_allowed)
+    {
+        let rule = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', \
+             start with an alphabetic character, and end with an alphanumeric character (e.g. \
+             'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
+        errors.push(rule.to_owned());
+    }
+    errors
+}
+
 /// Validates a DNS-1123 subdomain (at most 253 bytes).
 pub fn validate_dns_subdomain(text: &str) -> Vec<String> {
     let mut errors = vec![];

@@ -3,6 +3,7 @@
 //! A row depends only on the object and the current time. All columns are sent, and kubectl hides
 //! the wide ones.
 
+pub(crate) mod api_extensions;
 pub(crate) mod autoscaler;
 mod certificate_signing_request;
 mod cron_job;

@@ -182,10 +182,13 @@ pub(crate) async fn write(
             keys::set_revision(&mut new, current.mod_revision);
             return Ok((DecodedObject::unstored(new), warnings));
         }
-        let ops = std::iter::once(op)
+        let mut ops: Vec<Op> = std::iter::once(op)
             .chain(allocation.iter().map(|allocation| allocation.op.clone()))
             .chain(history.and_then(|history| history.prepare_charge(write.kind, old, after)))
             .collect();
+        if allocation.is_some() {
+            ops.extend(admission::definition_names::hand_over(&review, after).await?);
+        }
         let pending = match &value {
             Some(value) => {
                 PendingWrite::Put(registry.storage.cache.begin_write(write.kind, value, new))

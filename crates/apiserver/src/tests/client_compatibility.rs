@@ -34,7 +34,7 @@ async fn empty_kinds_are_read_only() {
     let object = json!({"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "d"}});
     let rejected = server.post(path, &object).await.expect(405);
     assert!(rejected["message"].as_str().unwrap().contains("DaemonSets are out of scope"));
-    let resources = server.get("/apis/apiextensions.k8s.io/v1").await.expect(200);
+    let resources = server.get("/apis/flowcontrol.apiserver.k8s.io/v1").await.expect(200);
     assert_eq!(resources["resources"][0]["verbs"], json!(["get", "list", "watch"]));
 }
 

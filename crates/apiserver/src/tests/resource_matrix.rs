@@ -49,6 +49,23 @@ impl Resource {
     fn supports(&self, verb: &str) -> bool {
         self.verbs.iter().any(|supported| supported == verb)
     }
+
+    /// Returns the URL of a path that is relative to the collection, such as `/one/status`.
+    fn locate(&self, path: &str) -> String {
+        let Some(path) = path.strip_prefix('/') else {
+            return format!("{}{path}", self.collection);
+        };
+        let (name, rest) = path.split_at(path.find(['/', '?']).unwrap_or(path.len()));
+        format!("{}/{}{rest}", self.collection, qualify(&self.kind, name))
+    }
+}
+
+/// Returns the full name of a sample. Some kinds are named after an API group.
+fn qualify(kind: &str, name: &str) -> String {
+    match kind {
+        "APIService" | "CustomResourceDefinition" => format!("{name}.example.com"),
+        _ => name.to_owned(),
+    }
 }
 
 fn string(value: &Value) -> String {
@@ -112,7 +129,7 @@ impl ResourceClient<'_> {
 
         self.assert_object(&self.send("POST", "", Some(&self.sample("one")), 201).await, "one");
         self.send("POST", "", Some(&self.sample("one")), 409).await;
-        self.check_collection(&["one"]).await;
+        self.check_collection(&[qualify(kind, "one").as_str()]).await;
         self.assert_object(&self.send("GET", "/one", None, 200).await, "one");
         self.assert_object(
             &self.send("PUT", "/one", Some(&self.fetch("one").await), 200).await,
@@ -129,13 +146,13 @@ impl ResourceClient<'_> {
                 200,
             )
             .await;
-        assert!(deleted.kind == "Status" || deleted.names == ["one"], "{deleted:?}");
+        assert!(deleted.kind == "Status" || deleted.names == [qualify(kind, "one")], "{deleted:?}");
         for subresource in &self.resource.subresources {
             self.check_subresource(subresource).await;
         }
         let code = if self.resource.supports("deletecollection") { 200 } else { 405 };
         let deleted = self.send("DELETE", &format!("?{SELECTOR}"), None, code).await;
-        assert!(code == 405 || deleted.names.iter().any(|name| name == "two"), "{deleted:?}");
+        assert!(code == 405 || deleted.names.contains(&qualify(kind, "two")), "{deleted:?}");
     }
 
     async fn check_empty_kind(&self) {
@@ -335,11 +352,11 @@ impl ResourceClient<'_> {
             (&object.api_version, &object.kind),
             (&self.resource.api_version, &self.resource.kind)
         );
-        assert_eq!(object.names, [name], "{object:?}");
+        assert_eq!(object.names, [qualify(&object.kind, name)], "{object:?}");
     }
 
     async fn fetch(&self, name: &str) -> Value {
-        self.server.get(&format!("{}/{name}", self.resource.collection)).await.expect(200)
+        self.server.get(&self.resource.locate(&format!("/{name}"))).await.expect(200)
     }
 
     async fn apply(&self, name: &str, code: u16) -> ResponseSummary {
@@ -374,7 +391,7 @@ impl ResourceClient<'_> {
         (content_type, body): (&str, Vec<u8>),
         code: u16,
     ) -> ResponseSummary {
-        let path = format!("{}{path}", self.resource.collection);
+        let path = self.resource.locate(path);
         let reply = self
             .server
             .send(method, &path, &[("accept", accept), ("content-type", content_type)], body)
@@ -396,17 +413,26 @@ impl ResourceClient<'_> {
 }
 
 fn sample(api_version: &str, kind: &str, name: &str) -> Value {
-    let mut object = sample_fields(api_version, kind);
+    let mut object = sample_fields(api_version, kind, name);
     object["apiVersion"] = json!(api_version);
     object["kind"] = json!(kind);
-    object["metadata"] = json!({"name": name, "labels": {"sample": "true"}});
+    object["metadata"] = json!({"name": qualify(kind, name), "labels": {"sample": "true"}});
     object
 }
 
-fn sample_fields(api_version: &str, kind: &str) -> Value {
+fn sample_fields(api_version: &str, kind: &str, name: &str) -> Value {
     let attributes = json!({"verb": "get", "resource": "pods", "namespace": "default"});
     let reference = json!({"kind": "Pod", "namespace": "default", "name": "p"});
     match kind {
+        "APIService" => json!({
+            "spec": {
+                "group": "example.com",
+                "version": name,
+                "groupPriorityMinimum": 1,
+                "versionPriority": 1,
+            },
+        }),
+        "CustomResourceDefinition" => definitions::build_definition(name, name),
         "Binding" => json!({"target": {"name": "node"}}),
         "CertificateSigningRequest" => {
             let request = STANDARD

@@ -1,5 +1,6 @@
-//! Validates Nodes, Namespaces, Leases, Events and CertificateSigningRequests.
+//! Validates Nodes, Namespaces, Leases, Events, APIServices and CertificateSigningRequests.
 
+pub mod api_service;
 pub mod certificate_signing_request;
 pub mod event;
 pub mod lease;

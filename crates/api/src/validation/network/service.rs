@@ -22,26 +22,6 @@ const MAX_PORT: i64 = 65_535;
 /// Maximum session affinity timeout (one day).
 const MAX_AFFINITY_SECONDS: i64 = 86_400;
 
-/// Validates a Service name as an RFC 1035 label, since it is used in DNS and environment variable
-/// names.
-pub fn validate_name(name: &str) -> Vec<String> {
-    let mut errors = vec![];
-    if name.len() > names::MAX_LABEL_BYTES {
-        errors.push(format!("must be no more than {} characters", names::MAX_LABEL_BYTES));
-    }
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if !name.starts_with(|first: char| first.is_ascii_lowercase())
-        || name.ends_with('-')
-        || !name.bytes().all(is_allowed)
-    {
-        let rule = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', \
-             start with an alphabetic character, and end with an alphanumeric character (e.g. \
-             'my-name',  or 'abc-123', regex used for validation is '[a-z]([-a-z0-9]*[a-z0-9])?')";
-        errors.push(rule.to_owned());
-    }
-    errors
-}
-
 /// Validates a Service in upstream's order.
 pub fn validate(service: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     let spec = &service["spec"];

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use piecework_api::{
+    custom,
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     kinds::{Kind, Propagation},
     meta, strategy, team,
@@ -53,6 +54,10 @@ pub(crate) fn plan(
     now: Timestamp,
 ) -> (DeletionPlan, Vec<String>) {
     let deleting = meta::is_deleting(object);
+    // Only an update may remove a definition, because it hands the names over to others.
+    if deleting && KindStrategy::for_kind(kind).is_definition {
+        return (DeletionPlan::Keep, Vec::new());
+    }
     let grace =
         if kind.graceful { options.grace_period_seconds.map(clamp_grace_period) } else { None };
     // During a grace period, a DELETE that does not shorten it changes nothing, not even the
@@ -132,6 +137,9 @@ fn mark_deleting(kind: &Kind, object: &mut Value, now: Timestamp, grace: i64) {
     if KindStrategy::for_kind(kind).is_namespace {
         object["status"]["phase"] = json!("Terminating");
         return;
+    }
+    if KindStrategy::for_kind(kind).is_definition {
+        return custom::mark_terminating(object, now);
     }
     metadata["deletionGracePeriodSeconds"] = json!(grace);
     if let Some(generation) = generation.filter(|_| kind.has_generation) {
