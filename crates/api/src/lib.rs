@@ -86,6 +86,7 @@ pub mod team;
 pub mod transfer;
 pub mod usage;
 pub mod validation;
+pub mod webhook;
 pub mod workload;
 
 pub use cluster::{bootstrap_token, node_labels, node_lease, rbac, version};

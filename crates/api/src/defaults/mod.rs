@@ -49,7 +49,7 @@ pub fn apply_on_update(kind: &Kind, new: &mut Value, old: &Value) {
 /// Sets a field that is absent or null. Non-objects are ignored, since decoding rejects them.
 ///
 /// The default is converted lazily because this runs on every write and the field is usually set.
-fn set_default(object: &mut Value, field: &str, default: impl Into<Value>) {
+pub(crate) fn set_default(object: &mut Value, field: &str, default: impl Into<Value>) {
     if let Some(map) = object.as_object_mut()
         && map.get(field).is_none_or(Value::is_null)
     {

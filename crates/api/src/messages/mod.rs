@@ -7,5 +7,7 @@ mod missing;
 pub mod rejection;
 #[cfg(test)]
 mod tests;
+mod webhook;
 
 pub use missing::{MissingKey, MissingObject, ReferenceKind};
+pub use webhook::WebhookRejection;

@@ -54,3 +54,16 @@ fn rejections_are_classified() {
         assert_eq!(requires_recreation(&message), reason == Some(Immutable), "{message}");
     }
 }
+
+#[test]
+fn webhook_rejections_round_trip() {
+    let webhook = "a.example.com";
+    for rejection in [
+        WebhookRejection::CallFailed { webhook, reason: "Post \"https://a\": refused" },
+        WebhookRejection::Denied { webhook, reason: "" },
+        WebhookRejection::Denied { webhook, reason: "failed calling webhook \"b\": refused" },
+    ] {
+        let message = format!("Error creating: {rejection}");
+        assert_eq!(WebhookRejection::parse(&message), Some(rejection));
+    }
+}

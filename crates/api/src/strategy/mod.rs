@@ -22,6 +22,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use piecework_json::{Map, Text, Value, json};
 
+pub use self::pod::apply_admission_defaults as apply_pod_admission_defaults;
 pub use crate::time::to_rfc3339 as time;
 use crate::{defaults, kind::Kind, meta};
 

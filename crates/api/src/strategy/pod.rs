@@ -54,7 +54,8 @@ fn is_unset(spec: &Value, field: &str) -> bool {
     spec[field].is_null() || spec[field] == ""
 }
 
-fn apply_admission_defaults(pod: &mut Value) {
+/// Sets a new Pod's default ServiceAccount, priority and tolerations.
+pub fn apply_admission_defaults(pod: &mut Value) {
     let Some(spec) = pod.get_mut("spec").filter(|s| s.is_object()) else { return };
     if is_unset(spec, "serviceAccountName") {
         spec["serviceAccountName"] = json!("default");

@@ -1,0 +1,24 @@
+//! Admission webhooks: configurations, matching and reviews (spec/custom-resources.md 6).
+
+mod client_config;
+mod configuration;
+mod matching;
+mod request;
+mod response;
+#[cfg(test)]
+mod tests;
+
+pub use client_config::{ClientConfig, ServiceReference};
+pub(crate) use configuration::{
+    apply_mutating_defaults, apply_validating_defaults, has_changed, validate,
+};
+pub use matching::{Phase, Webhook};
+pub use request::{AdmissionRequest, GroupVersion, Operation};
+pub use response::{AdmissionResponse, MAX_RESPONSE_BYTES};
+
+/// The API group of webhook configurations.
+pub const GROUP: &str = "admissionregistration.k8s.io";
+/// The versions of AdmissionReview that the server can send.
+const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+/// The variables of a match condition.
+const VARIABLES: [&str; 3] = ["object", "oldObject", "request"];

@@ -1,0 +1,114 @@
+//! Tests of configurations, matching and responses.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use piecework_json::{Value, json};
+
+use super::*;
+use crate::kinds;
+
+fn build_configuration(fields: Value) -> Value {
+    let mut webhook = json!({
+        "name": "a.example.com",
+        "clientConfig": {"service": {"namespace": "n", "name": "s", "path": "/a/"}},
+        "sideEffects": "None",
+        "admissionReviewVersions": ["v2", "v1"],
+    });
+    webhook.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    let mut configuration = json!({"webhooks": [webhook]});
+    apply_mutating_defaults(&mut configuration);
+    configuration
+}
+
+fn build_webhook(fields: Value) -> Webhook {
+    Webhook::parse_all(&build_configuration(fields), Phase::Mutating).remove(0)
+}
+
+fn build_rules(version: &str, resources: &[&str]) -> Value {
+    let rule = json!({
+        "operations": ["*"],
+        "apiGroups": ["*"],
+        "apiVersions": [version],
+        "resources": resources,
+    });
+    json!({"rules": [rule]})
+}
+
+fn respond(response: Value) -> Result<AdmissionResponse, String> {
+    let review = json!({
+        "apiVersion": "admission.k8s.io/v1",
+        "kind": "AdmissionReview",
+        "response": response,
+    });
+    AdmissionResponse::parse(&build_webhook(json!({})), "u", review.to_string().as_bytes())
+}
+
+#[test]
+fn invalid_fields_are_reported_by_path() {
+    let condition = json!({"name": "c", "expression": "authorizer == null"});
+    for (fields, path) in [
+        (json!({"name": "example.com"}), "name"),
+        (json!({"sideEffects": "Some"}), "sideEffects"),
+        (json!({"timeoutSeconds": 31}), "timeoutSeconds"),
+        (json!({"admissionReviewVersions": ["v2"]}), "admissionReviewVersions"),
+        (json!({"clientConfig": {}}), "clientConfig"),
+        (json!({"clientConfig": {"url": "http://a"}}), "clientConfig.url"),
+        (json!({"clientConfig": {"url": "https://a?b"}}), "clientConfig.url"),
+        (json!({"matchConditions": [condition]}), "matchConditions[0].expression"),
+        (build_rules("v1", &["pods/*", "pods/log"]), "rules[0].resources[1]"),
+    ] {
+        let mut errors = Vec::new();
+        validate(&build_configuration(fields), None, &mut errors);
+        let paths: Vec<String> = errors.into_iter().map(|error| error.path).collect();
+        assert_eq!(paths, [format!("webhooks[0].{path}")]);
+    }
+}
+
+#[test]
+fn rules_match_subresources_and_equivalent_versions() {
+    let versions =
+        ["v1", "v2"].map(|name| GroupVersion { group: "batch".into(), version: name.into() });
+    let kind = kinds::by_kind("batch/v1", "Job").unwrap();
+    for (policy, version, resource, subresource, expected) in [
+        ("Equivalent", "*", "*", "", Some("v1")),
+        ("Equivalent", "*", "*", "status", None),
+        ("Equivalent", "*", "jobs/*", "", Some("v1")),
+        ("Equivalent", "v2", "*/status", "status", Some("v2")),
+        ("Exact", "v2", "jobs", "", None),
+    ] {
+        let mut fields = build_rules(version, &[resource]);
+        fields["matchPolicy"] = json!(policy);
+        let (operation, namespace, name) = (Operation::Update, "n", "a");
+        let request =
+            AdmissionRequest { operation, kind, subresource, namespace, name, dry_run: false };
+        let matched = build_webhook(fields).match_rules(&request, &versions);
+        assert_eq!(matched.map(|target| target.version.as_str()), expected, "{resource}");
+    }
+}
+
+#[test]
+fn a_false_condition_overrides_a_failed_one() {
+    let conditions = json!([{"expression": "object.n == 1"}, {"expression": "request.dryRun"}]);
+    let webhook = build_webhook(json!({"matchConditions": conditions}));
+    let check = |request: Value| webhook.check_conditions(&json!({"request": request})).ok();
+    assert_eq!(check(json!({"object": {"n": 1}, "dryRun": true})), Some(true));
+    assert_eq!(check(json!({"object": {}, "dryRun": true})), None);
+    assert_eq!(check(json!({"object": {}, "dryRun": false})), Some(false));
+}
+
+#[test]
+fn only_v1_responses_must_be_complete() {
+    let patch = STANDARD.encode("[]");
+    assert!(respond(json!({"uid": "other", "allowed": true})).is_err());
+    assert!(respond(json!({"uid": "u", "allowed": true, "patch": patch})).is_err());
+    let webhook = build_webhook(json!({"admissionReviewVersions": ["v1beta1", "v1"]}));
+    let body = json!({"response": {"allowed": true, "patch": patch}}).to_string();
+    assert!(AdmissionResponse::parse(&webhook, "u", body.as_bytes()).is_ok());
+}
+
+#[test]
+fn denials_always_have_an_error_code() {
+    for (code, expected) in [(200, 400), (422, 422), (70_000, 400)] {
+        let response = respond(json!({"uid": "u", "status": {"code": code}})).unwrap();
+        assert_eq!(response.denial.unwrap().code, expected);
+    }
+}
