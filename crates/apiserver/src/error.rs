@@ -5,7 +5,7 @@
 
 use std::{io, path::PathBuf};
 
-use piecework_api::status::Status;
+use piecework_api::{messages::WebhookRejection, status::Status};
 use piecework_store::Error as StoreError;
 
 /// The `Retry-After` value for requests rejected due to overload, in seconds, as upstream.
@@ -24,6 +24,14 @@ pub(crate) enum ApiError {
 }
 
 pub(crate) type ApiResult<T> = Result<T, ApiError>;
+
+impl ApiError {
+    /// Returns whether the server itself gave this reason. A webhook's denial can have any.
+    pub(crate) fn has_reason(&self, reason: &str) -> bool {
+        let ApiError::Status(status) = self else { return false };
+        status.reason == reason && WebhookRejection::parse(&status.message).is_none()
+    }
+}
 
 impl From<Status> for ApiError {
     fn from(status: Status) -> Self {

@@ -85,6 +85,13 @@ pub(crate) fn is_superuser(identity: &Identity) -> bool {
     identity.in_group(MASTERS_GROUP)
 }
 
+/// Returns whether `identity` is an administrator or one of the built-in controllers.
+pub(crate) fn is_control_plane(identity: &Identity) -> bool {
+    is_superuser(identity)
+        || identity.user == "system:kube-controller-manager"
+        || identity.in_group("system:serviceaccounts:kube-system")
+}
+
 /// Returns the node name if `identity` is a node agent.
 pub(crate) fn node_name(identity: &Identity) -> Option<&str> {
     identity

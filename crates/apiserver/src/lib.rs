@@ -48,6 +48,7 @@
 //! | `registry` | `Registry` | Create, update and delete; initial objects |
 //! | `history` | `History` | Records Jobs and Pods in the history archive |
 //! | `admission` | `Admission` | Rules that depend on other objects or on the caller |
+//! | `outbound` | `NodeAgents`, `WebhookClient` | Connections to node agents, Pods and webhooks |
 //! | `content` | `Content` | The blobs and tags of namespaces, and their garbage collection |
 //! | `storage` | `Storage` | Keys, decode cache, scans and capacity limits |
 //! | `watch` | per stream | Event streams from store changes |
@@ -71,6 +72,7 @@ mod identity;
 mod keepalive;
 mod metrics;
 mod offload;
+mod outbound;
 pub mod pki;
 mod random;
 mod registry;

@@ -1,9 +1,10 @@
 //! Admission plugins: rules that depend on other objects or on the requester.
 //!
-//! A create runs `mutate_early`, the kind's strategy, `mutate`, validation, `check` and finally
-//! quota charging. Quota is charged inside the write's retry loop, because it commits in the same
-//! transaction as the object. The only change after validation is allocation for an updated
-//! Service. The pure rules are in `piecework_api::admission`.
+//! A create runs mutating webhooks, `mutate_early`, the kind's strategy, `mutate`, validation,
+//! `check`, validating webhooks and finally quota charging. Quota is charged inside the write's
+//! retry loop, because it commits in the same transaction as the object. The only change after
+//! validation is allocation for an updated Service. The pure rules are in
+//! `piecework_api::admission`.
 
 mod accounts;
 pub(crate) mod certificates;
@@ -31,23 +32,27 @@ mod tolerations;
 pub(crate) mod topology_labels;
 mod uploads;
 mod volume_drivers;
+pub(crate) mod webhooks;
 
 use std::sync::{Arc, OnceLock};
 
-use piecework_api::{defaults, kinds::Kind, node_port, status::Status};
+use piecework_api::{
+    defaults, kinds::Kind, node_port, status::Status, strategy::apply_pod_admission_defaults,
+};
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
 pub use tolerations::NodeLossTolerations;
 
-use self::quota::QuotaLocks;
+use self::{quota::QuotaLocks, webhooks::Webhooks};
 use crate::{
     authn::Authenticator,
     authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
     cluster_info::ClusterInfo,
     content::Content,
     error::{ApiError, ApiResult},
-    identity::Identity,
+    identity::{Identity, is_control_plane},
+    outbound::webhook_client::WebhookClient,
     random::Identifiers,
     storage::{Storage, lookup},
     strategy::{KindStrategy, Plugin},
@@ -66,6 +71,7 @@ pub(crate) struct Admission {
     pub(crate) webhook_check: OnceLock<job_webhooks::WebhookCheck>,
     /// Unset if this server stores no content.
     pub(crate) content: OnceLock<Arc<Content>>,
+    pub(crate) webhooks: Webhooks,
     quota_locks: QuotaLocks,
     /// Serializes allocations of cluster IPs, node ports, Pod CIDRs and custom resource names.
     allocation_lock: tokio::sync::Mutex<()>,
@@ -78,6 +84,7 @@ impl Admission {
         authorizer: Arc<Authorizer>,
         identifiers: Arc<Identifiers>,
         cluster: Arc<ClusterInfo>,
+        webhook_client: Arc<WebhookClient>,
     ) -> Self {
         Admission {
             storage,
@@ -88,6 +95,7 @@ impl Admission {
             tolerations: OnceLock::new(),
             webhook_check: OnceLock::new(),
             content: OnceLock::new(),
+            webhooks: Webhooks::new(webhook_client),
             quota_locks: QuotaLocks::default(),
             allocation_lock: tokio::sync::Mutex::default(),
         }
@@ -157,6 +165,10 @@ impl AdmissionReview<'_> {
     /// Returns whether the requester could create the object in `kube-system`, as administrators
     /// and controllers can.
     async fn is_from_administrator(&self) -> ApiResult<bool> {
+        // An operator can write to every namespace, but copies what its users ask for.
+        if self.requester.in_group("system:serviceaccounts") && !is_control_plane(self.requester) {
+            return Ok(false);
+        }
         let action = Attributes::Resource(ResourceAttributes {
             verb: "create".into(),
             group: self.kind.group.to_string(),
@@ -202,6 +214,10 @@ pub(crate) async fn lock_allocations<'a>(
     if !allocates {
         return Ok(None);
     }
+    acquire_allocation_lock(admission).await.map(Some)
+}
+
+async fn acquire_allocation_lock(admission: &Admission) -> ApiResult<AllocationGuard<'_>> {
     let guard = admission.allocation_lock.lock().await;
     let (last, _) = admission.storage.store.get(ALLOCATION_KEY).await?;
     let expect = last.map_or(Expect::Absent, |entry| Expect::Revision(entry.mod_revision));
@@ -210,7 +226,51 @@ pub(crate) async fn lock_allocations<'a>(
         expect,
         value: admission.identifiers.generate_uid().into(),
     };
-    Ok(Some(AllocationGuard { op, _guard: guard }))
+    Ok(AllocationGuard { op, _guard: guard })
+}
+
+/// Takes the allocation lock again after a webhook call. Returns `None` if the values in `object`
+/// are no longer free.
+pub(crate) async fn confirm_allocations<'a>(
+    review: &AdmissionReview<'a>,
+    object: &mut Value,
+) -> ApiResult<Option<AllocationGuard<'a>>> {
+    let guard = acquire_allocation_lock(review.admission).await?;
+    let is_free = allocate(review, object).await.is_ok() && check(review, object).await.is_ok();
+    Ok(is_free.then_some(guard))
+}
+
+/// Runs the plugins whose results mutating webhooks see upstream. They run again afterwards.
+async fn mutate_before_webhooks(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
+    for plugin in review.plugins() {
+        match plugin {
+            Plugin::ServiceAccount => {
+                apply_pod_admission_defaults(object);
+                let _ = service_account::mutate(review, object).await?;
+            }
+            _ => apply_policy_defaults(*plugin, review, object).await?,
+        }
+    }
+    defaults::apply(review.kind, object);
+    Ok(())
+}
+
+/// Runs `plugin` if it is one of those that fill in the defaults of a cluster or namespace.
+async fn apply_policy_defaults(
+    plugin: Plugin,
+    review: &AdmissionReview<'_>,
+    object: &mut Value,
+) -> ApiResult<()> {
+    match plugin {
+        Plugin::Priority => priorities::mutate(review, object).await?,
+        Plugin::RuntimeClass => runtime_classes::mutate(review, object).await?,
+        Plugin::LimitRangeDefaults => limit_ranges::apply_defaults(review, object).await?,
+        Plugin::VolumeClaim => persistent_volumes::mutate_claim(review, object).await?,
+        Plugin::VolumeProtection => persistent_volumes::protect_volume(object),
+        Plugin::DefaultTolerations => tolerations::mutate(review, object),
+        _ => {}
+    }
+    Ok(())
 }
 
 /// Runs the plugins that must precede the strategy on a new, defaulted object, then allocates.
@@ -227,14 +287,8 @@ pub(crate) async fn mutate_early(
             Plugin::AccountClaim => drop(accounts::annotate(review, object).await?),
             Plugin::AccountPod => accounts::confine_pod(review, object).await?,
             Plugin::AccountRequests => accounts::default_requests(object),
-            Plugin::Priority => priorities::mutate(review, object).await?,
-            Plugin::RuntimeClass => runtime_classes::mutate(review, object).await?,
-            Plugin::LimitRangeDefaults => limit_ranges::apply_defaults(review, object).await?,
-            Plugin::VolumeClaim => persistent_volumes::mutate_claim(review, object).await?,
-            Plugin::VolumeProtection => persistent_volumes::protect_volume(object),
             Plugin::CertificateRequest => certificates::record_requester(review, object),
-            Plugin::DefaultTolerations => tolerations::mutate(review, object),
-            _ => {}
+            _ => apply_policy_defaults(*plugin, review, object).await?,
         }
     }
     allocate(review, object).await

@@ -13,7 +13,7 @@ use piecework_json::Value;
 use super::{AdmissionReview, accounts::find_account};
 use crate::{
     error::ApiResult,
-    identity::{Identity, is_superuser},
+    identity::{Identity, is_control_plane},
     storage::lookup,
     strategy::KindStrategy,
 };
@@ -66,12 +66,6 @@ async fn inherit(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<Opti
     let parent = parent.filter(|parent| meta::uid(&parent.object) == uid);
     // An unknown submitter stays unknown, instead of becoming the controller.
     Ok(parent.map(|parent| find_submitter(&parent.object).unwrap_or_default().to_owned()))
-}
-
-fn is_control_plane(requester: &Identity) -> bool {
-    is_superuser(requester)
-        || requester.user == "system:kube-controller-manager"
-        || requester.in_group("system:serviceaccounts:kube-system")
 }
 
 fn get_extra<'a>(requester: &'a Identity, key: &str) -> &'a str {

@@ -10,7 +10,7 @@ pub(crate) mod default_metadata;
 pub(crate) mod default_roles;
 mod escalation;
 pub(crate) mod filter;
-mod follower;
+pub(crate) mod follower;
 pub(crate) mod impersonation;
 mod node_index;
 pub(crate) mod nodes;

@@ -32,7 +32,11 @@ pub(crate) struct BodyReservation<'a> {
 
 impl BodyBudget {
     pub(crate) fn reserve(&self, caller: &Identity) -> BodyReservation<'_> {
-        BodyReservation { budget: self, sender: sender_key(caller), bytes: 0 }
+        self.reserve_for(sender_key(caller))
+    }
+
+    pub(super) fn reserve_for(&self, sender: u64) -> BodyReservation<'_> {
+        BodyReservation { budget: self, sender, bytes: 0 }
     }
 }
 

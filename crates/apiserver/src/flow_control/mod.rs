@@ -3,12 +3,13 @@
 //! `intake` paces requests before authentication. After authorization, a handler uses its
 //! [`Throttle`] to queue for a seat once the cost of the request is known.
 
-mod body_budget;
+pub(crate) mod body_budget;
 pub(crate) mod intake;
 pub(crate) mod long_running;
 pub(crate) mod rejection_pacing;
 pub(crate) mod response_budget;
 pub(crate) mod seats;
+pub(crate) mod suspension;
 
 use std::sync::{Arc, OnceLock};
 

@@ -12,7 +12,7 @@
 //! Health checks, streams and watches that have caught up need no seat. In-process components need
 //! one only for large objects.
 
-use std::{convert::Infallible, net::SocketAddr, time::Duration};
+use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
@@ -23,13 +23,14 @@ use http::{
 };
 use http_body::Body as _;
 use piecework_api::status::Status;
-use piecework_fairness::{Seat, Seats, flow_id};
+use piecework_fairness::{Seats, flow_id};
 use piecework_store::Store;
 
 use super::{
     Throttle,
     body_budget::{BodyBudget, BodyReservation, sender_key},
     response_budget::{self, ResponseBudget},
+    suspension::RequestSeat,
 };
 use crate::{
     codec::{
@@ -77,7 +78,7 @@ pub(crate) struct Fairness {
 
 /// A request's seat and the budget that its response is charged to.
 pub(crate) struct RequestPermit {
-    _seat: Seat,
+    _seat: Arc<RequestSeat>,
     budget: ResponseBudget,
 }
 
@@ -149,8 +150,9 @@ impl Fairness {
     ) -> ApiResult<Option<RequestPermit>> {
         let Some(peer) = peer else {
             let WorkClass::LargeObject = work else { return Ok(None) };
+            let (pool, flow) = (&self.large_objects, [0, sender_key(caller), 0]);
             return Ok(Some(RequestPermit {
-                _seat: self.large_objects.acquire(&[0, sender_key(caller), 0]).await,
+                _seat: RequestSeat::register(pool.acquire(&flow).await, pool, flow),
                 budget: self.object_budget.clone(),
             }));
         };
@@ -180,6 +182,7 @@ impl Fairness {
                 // it up.
                 let seat = seats.acquire(&flow).await;
                 if budget.admits(user) {
+                    let seat = RequestSeat::register(seat, seats, flow);
                     return RequestPermit { _seat: seat, budget: budget.clone() };
                 }
                 drop(seat);
@@ -362,7 +365,7 @@ mod tests {
         handle(Arc::clone(pipeline), origin, request(method, path, &[], body.to_owned())).await
     }
 
-    fn take_all(seats: &Seats) -> Vec<Seat> {
+    fn take_all(seats: &Seats) -> Vec<piecework_fairness::Seat> {
         std::iter::from_fn(|| seats.acquire(&[0; 3]).now_or_never()).collect()
     }
 

@@ -22,7 +22,7 @@ use crate::{
     error::ApiResult,
     registry::{
         bootstrap,
-        create::{FieldOwner, insert_as},
+        create::{CreateOptions, FieldOwner, insert_as},
         update::{self, WriteRequest},
     },
     storage::cache::DecodedObject,
@@ -48,6 +48,7 @@ pub(crate) async fn create(
         exchange,
         kind,
         namespace,
+        None,
         decoded.object,
         options.dry_run,
         FieldOwner::Creator(&options.resolve_manager(&exchange.request.headers)),
@@ -88,6 +89,7 @@ pub(crate) async fn create_on_apply(
         exchange,
         write.kind,
         write.namespace,
+        Some(write.name),
         object,
         options.dry_run,
         FieldOwner::Applier(&applied, &manager),
@@ -115,6 +117,7 @@ pub(crate) async fn create_on_update(
         exchange,
         write.kind,
         write.namespace,
+        Some(write.name),
         object,
         write.dry_run,
         FieldOwner::Creator(manager),
@@ -127,6 +130,7 @@ async fn create_object(
     exchange: &Exchange<'_>,
     kind: &Kind,
     namespace: Option<&str>,
+    name: Option<&str>,
     object: Value,
     dry_run: bool,
     owner: FieldOwner<'_>,
@@ -137,8 +141,7 @@ async fn create_object(
         kind,
         namespace,
         object,
-        dry_run,
-        owner,
+        CreateOptions { dry_run, owner, name, origin: Some(exchange.request) },
     )
     .await?;
     if KindStrategy::for_kind(kind).is_namespace && !dry_run {

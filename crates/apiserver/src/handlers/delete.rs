@@ -13,7 +13,7 @@ use crate::{
         render,
         response::{self, ApiResponse},
     },
-    error::{ApiError, ApiResult},
+    error::ApiResult,
     registry::delete::remove,
     request::path::ResourcePath,
     storage::{
@@ -43,6 +43,7 @@ pub(crate) async fn delete(
         path.namespace.as_deref(),
         name,
         &options,
+        Some(exchange.request),
     )
     .await?;
     let response = if deleted.removed_at.is_some() && !kind.delete_returns_object {
@@ -96,6 +97,7 @@ pub(crate) async fn delete_collection(
                 namespace,
                 name,
                 &options,
+                Some(exchange.request),
             )
         });
         for removal in join_all(removals).await {
@@ -107,7 +109,7 @@ pub(crate) async fn delete_collection(
                         .filter(|warning| !warnings.contains(warning))
                         .collect::<Vec<_>>(),
                 ),
-                Err(ApiError::Status(status)) if status.code == 404 => {}
+                Err(error) if error.has_reason("NotFound") => {}
                 Err(failure) => return Err(failure),
             }
         }

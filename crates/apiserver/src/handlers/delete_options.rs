@@ -50,7 +50,7 @@ pub(crate) fn from_value(value: &Value) -> ApiResult<DeleteOptions> {
     };
     let get_field = |field: &str| fields.get(field).filter(|value| !value.is_null());
     let mut errors = Vec::new();
-    let mut options = DeleteOptions::default();
+    let mut options = DeleteOptions { sent: value.clone(), ..DeleteOptions::default() };
     if let Some(seconds) = get_field("gracePeriodSeconds") {
         options.grace_period_seconds =
             Some(seconds.as_i64().ok_or_else(|| type_error("gracePeriodSeconds", "an integer"))?);

@@ -26,11 +26,11 @@ mod write_options;
 
 use std::sync::{Arc, OnceLock};
 
-use self::{non_resource::discovery::DiscoveryDocuments, subresources::node_client::NodeAgents};
+use self::non_resource::discovery::DiscoveryDocuments;
 use crate::{
     authn::Authenticator, authz::Authorizer, cluster_info::ClusterInfo, flow_control::Throttle,
-    metrics::Metrics, random::Identifiers, registry::Registry, request::RequestInfo,
-    storage::Storage,
+    metrics::Metrics, outbound::node_client::NodeAgents, random::Identifiers, registry::Registry,
+    request::RequestInfo, storage::Storage,
 };
 
 /// Renders the metrics of other components of this process in the Prometheus text format.

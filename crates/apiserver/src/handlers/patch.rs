@@ -69,6 +69,7 @@ pub(crate) async fn patch(
         part,
         dry_run: options.dry_run,
         caller: &exchange.request.caller,
+        origin: Some(exchange.request),
     };
     let Some(patch_type) = parse_patch_type(&media_type) else {
         return apply(exchange, &write, &options, representation, &bytes).await;
@@ -168,7 +169,7 @@ async fn apply(
             })
         })
         .await;
-        let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
+        let missing = matches!(&result, Err(error) if error.has_reason("NotFound"));
         if !missing || write.part != ObjectPart::Main {
             let (object, warnings) = result?;
             let body = object_view::render(exchange, kind, write.part, &object, representation)?;
@@ -193,7 +194,7 @@ async fn apply(
                     .with_warnings(warnings));
             }
             // A concurrent request created the object, so retry as an update.
-            Err(ApiError::Status(status)) if status.reason == "AlreadyExists" => {}
+            Err(error) if error.has_reason("AlreadyExists") => {}
             Err(failure) => return Err(failure),
         }
     }

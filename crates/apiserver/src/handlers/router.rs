@@ -86,6 +86,7 @@ pub(crate) async fn route(
             let mut text = exchange.state.metrics.render(revision)
                 + &exchange.state.storage.store.metrics()
                 + &capacity::encode_metrics(&exchange.state.storage)
+                + &exchange.state.registry.admission.webhooks.metrics.render()
                 + &encode_process_metrics();
             // Without a working store, listing the nodes would only delay the response.
             if revision.is_some() {
@@ -231,8 +232,14 @@ async fn route_resource(
             return Box::pin(image_pin::propose(exchange, path, name, body)).await;
         }
         Some("binding") if verb == Verb::Create => {
-            binding::bind(exchange, path.namespace.as_deref().unwrap_or_default(), Some(name), body)
-                .await?
+            binding::bind(
+                exchange,
+                path.namespace.as_deref().unwrap_or_default(),
+                kind,
+                Some(name),
+                body,
+            )
+            .await?
         }
         Some("eviction") if verb == Verb::Create => {
             eviction::evict(exchange, path.namespace.as_deref().unwrap_or_default(), name, body)

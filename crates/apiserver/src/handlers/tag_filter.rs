@@ -60,7 +60,8 @@ pub(super) async fn find_tag(
 pub(super) async fn insert(exchange: &Exchange<'_>, name: &str, id: &Digest) -> ApiResult<()> {
     let kind = kinds::by_kind("v1", "Namespace").ok_or(ApiError::PageNotFound)?;
     let (caller, part, entry) = (&Identity::server(), ObjectPart::Main, shorten(id));
-    let write = WriteRequest { kind, namespace: None, name, part, dry_run: false, caller };
+    let write =
+        WriteRequest { kind, namespace: None, name, part, dry_run: false, origin: None, caller };
     let extend = |old: &Value| -> ApiResult<(Value, Vec<String>)> {
         let (mut new, filter) = (old.clone(), read_filter(old));
         if !filter.contains(&entry) {

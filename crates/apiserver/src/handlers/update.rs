@@ -10,7 +10,7 @@ use crate::{
         negotiation::{self, ResponseShape},
         response::ApiResponse,
     },
-    error::{ApiError, ApiResult},
+    error::ApiResult,
     registry::update::{self, DesiredState, WriteRequest, check_uid},
     request::{path::ResourcePath, subresource::ObjectPart},
 };
@@ -37,6 +37,7 @@ pub(crate) async fn put(
         part,
         dry_run: options.dry_run,
         caller: &exchange.request.caller,
+        origin: Some(exchange.request),
     };
     let desired = decoded.object;
     let manager = options.resolve_manager(&exchange.request.headers);
@@ -47,7 +48,7 @@ pub(crate) async fn put(
     .await;
     let can_create =
         kind.create_on_update && part == ObjectPart::Main && meta::name(&desired) == name;
-    let missing = matches!(&result, Err(ApiError::Status(status)) if status.code == 404);
+    let missing = matches!(&result, Err(error) if error.has_reason("NotFound"));
     let created = missing && can_create;
     if created {
         // A client that read the object before its deletion must not recreate it.

@@ -12,15 +12,20 @@ use piecework_api::{
     status::Status,
     strategy::{self, warnings},
     validation,
+    webhook::{AdmissionRequest, Operation},
 };
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, bootstrap, update::MAX_WRITE_RETRIES};
 use crate::{
-    admission::{self, AdmissionReview, NamespaceDefaults, namespace_lifecycle, quota},
+    admission::{
+        self, AdmissionReview, NamespaceDefaults, namespace_lifecycle, quota,
+        webhooks::{self, WebhookChain},
+    },
     error::{ApiError, ApiResult},
     identity::Identity,
+    request::RequestInfo,
     storage::{
         cache::DecodedObject,
         capacity::{self, Growth},
@@ -42,6 +47,16 @@ pub(crate) enum FieldOwner<'a> {
     Applier(&'a ApplyResult, &'a str),
 }
 
+/// The parameters of a create.
+pub(crate) struct CreateOptions<'a> {
+    pub(crate) dry_run: bool,
+    pub(crate) owner: FieldOwner<'a>,
+    /// The name in the URL of a PUT or an apply.
+    pub(crate) name: Option<&'a str>,
+    /// `None` for the server's own writes, which skip webhooks.
+    pub(crate) origin: Option<&'a RequestInfo>,
+}
+
 /// Creates an object on behalf of the server itself.
 pub(crate) async fn insert(
     registry: &Registry,
@@ -51,7 +66,8 @@ pub(crate) async fn insert(
     object: Value,
     dry_run: bool,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
-    insert_as(registry, caller, kind, namespace, object, dry_run, FieldOwner::Unmanaged).await
+    let options = CreateOptions { dry_run, owner: FieldOwner::Unmanaged, name: None, origin: None };
+    insert_as(registry, caller, kind, namespace, object, options).await
 }
 
 /// Names, defaults, admits, validates and stores a decoded object. Returns the stored object and
@@ -62,9 +78,9 @@ pub(crate) async fn insert_as(
     kind: &Kind,
     namespace: Option<&str>,
     mut object: Value,
-    dry_run: bool,
-    owner: FieldOwner<'_>,
+    options: CreateOptions<'_>,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
+    let CreateOptions { dry_run, mut owner, origin, .. } = options;
     if meta::resource_version(&object).parse().is_ok_and(|version: u64| version > 0) {
         return Err(Status::failure(
             500,
@@ -93,13 +109,46 @@ pub(crate) async fn insert_as(
         ),
         None => None,
     };
+    if namespace_guard.is_none() && origin.is_some() {
+        // Nothing has been read yet, and another server may have just stored a webhook.
+        registry.storage.store.revision().await?;
+    }
+    let request = AdmissionRequest {
+        operation: Operation::Create,
+        kind,
+        subresource: "",
+        namespace: namespace.unwrap_or_default(),
+        name: "",
+        dry_run,
+    };
+    let chain = webhooks::select(&registry.admission, origin, request).await?;
+    if let Some(chain) = chain.as_ref().filter(|chain| chain.mutates()) {
+        let prefix =
+            object["metadata"]["generateName"].as_str().filter(|_| meta::name(&object).is_empty());
+        let display_name = prefix.unwrap_or(meta::name(&object)).to_owned();
+        let review = AdmissionReview {
+            admission: &registry.admission,
+            requester: caller,
+            kind,
+            namespace,
+            display_name: &display_name,
+            old: None,
+            dry_run,
+            namespace_cache: Default::default(),
+        };
+        Box::pin(run_mutating_webhooks(registry, chain, &review, &mut object, &options)).await?;
+        // It has been recorded.
+        owner = FieldOwner::Unmanaged;
+    }
+    // Set once the validating webhooks have accepted the object under its current name.
+    let mut is_reviewed = false;
     let base = object["metadata"]["generateName"].as_str().unwrap_or("").to_owned();
     let generate = meta::name(&object).is_empty() && !base.is_empty();
     let max_attempts = if generate { MAX_NAME_GENERATION_ATTEMPTS } else { 1 };
     let mut name = meta::name(&object).to_owned();
     let (mut name_conflicts, mut allocation_conflicts) = (0, 0);
     while name_conflicts < max_attempts {
-        let allocation =
+        let mut allocation =
             admission::lock_allocations(&registry.admission, kind, &object, None).await?;
         // Only generated names and allocations can need a retry, so skip the clone otherwise.
         let mut candidate = if generate || allocation.is_some() {
@@ -108,7 +157,9 @@ pub(crate) async fn insert_as(
             std::mem::take(&mut object)
         };
         if generate {
-            name = names::generate(&base, registry.identifiers.generate_suffix());
+            if !is_reviewed {
+                name = names::generate(&base, registry.identifiers.generate_suffix());
+            }
             candidate["metadata"]["name"] = Value::from(name.clone());
         }
         let requested_name = if generate { &base } else { &name };
@@ -139,6 +190,18 @@ pub(crate) async fn insert_as(
         }
         validate(kind, &candidate)?;
         warnings.extend(admission::check(&review, &candidate).await?);
+        if let Some(chain) = chain.as_ref().filter(|_| !is_reviewed) {
+            let was_locked = allocation.take().is_some();
+            Box::pin(chain.validate(&candidate, &Value::Null)).await?;
+            is_reviewed = true;
+            if was_locked {
+                allocation =
+                    Box::pin(admission::confirm_allocations(&review, &mut candidate)).await?;
+                if allocation.is_none() {
+                    continue;
+                }
+            }
+        }
         match store(
             registry,
             &review,
@@ -155,7 +218,10 @@ pub(crate) async fn insert_as(
                 return Ok((stored, warnings));
             }
             Err(InsertError::Failed(failure)) => return Err(failure),
-            Err(InsertError::NameConflict) => name_conflicts += 1,
+            Err(InsertError::NameConflict) => {
+                name_conflicts += 1;
+                is_reviewed = false;
+            }
             Err(InsertError::AllocationConflict) if allocation_conflicts < MAX_WRITE_RETRIES => {
                 allocation_conflicts += 1
             }
@@ -170,6 +236,27 @@ pub(crate) async fn insert_as(
         Status::already_exists(kind, &name)
     };
     Err(name_conflict_error(registry, kind, namespace, &name, status).await)
+}
+
+/// Records ownership, then lets the webhooks change an object that has no generated fields yet.
+async fn run_mutating_webhooks(
+    registry: &Registry,
+    chain: &WebhookChain<'_>,
+    review: &AdmissionReview<'_>,
+    object: &mut Value,
+    options: &CreateOptions<'_>,
+) -> ApiResult<()> {
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.remove("uid");
+    }
+    defaults::apply(review.kind, object);
+    record_ownership(registry, review.kind, object, options.owner);
+    let sent = object.clone();
+    chain.mutate(object, &Value::Null, Some(review)).await?;
+    reset_metadata(registry, review.kind, review.namespace, object)?;
+    managed_fields::carry_over(object, &sent);
+    meta::dedup_owner_references(object);
+    options.name.map_or(Ok(()), |name| check_name(meta::name(object), name))
 }
 
 /// Returns the 409 error for a name in use, noting if the existing object is being deleted.

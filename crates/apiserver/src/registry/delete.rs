@@ -1,16 +1,25 @@
 //! Removes an object or marks it for deletion, as `deletion::plan` decides (spec/api.md 6.6).
 
 use jiff::Timestamp;
-use piecework_api::{kinds::Kind, meta, status::Status};
+use piecework_api::{
+    kinds::Kind,
+    meta,
+    status::Status,
+    webhook::{AdmissionRequest, Operation},
+};
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, update::MAX_WRITE_RETRIES};
 use crate::{
-    admission::quota,
+    admission::{
+        quota,
+        webhooks::{self, MAX_REVIEWED_RETRIES},
+    },
     authz::nodes,
     error::ApiResult,
-    identity::Identity,
+    identity::{Identity, is_control_plane},
+    request::RequestInfo,
     storage::{
         deletion::{self, DeleteOptions, DeletionPlan},
         keys,
@@ -32,7 +41,8 @@ impl DeleteResult {
     }
 }
 
-/// Removes an object or marks it for deletion, retrying on conflicts.
+/// Removes an object or marks it for deletion, retrying on conflicts. Webhooks are called only
+/// with an `origin`, which an eviction omits.
 pub(crate) async fn remove(
     registry: &Registry,
     caller: &Identity,
@@ -40,17 +50,40 @@ pub(crate) async fn remove(
     namespace: Option<&str>,
     name: &str,
     options: &DeleteOptions,
+    origin: Option<&RequestInfo>,
 ) -> ApiResult<DeleteResult> {
     if let Some(reason) = (KindStrategy::for_kind(kind).deny_deletion)(name) {
         return Err(Status::forbidden(kind, name, reason).into());
     }
     let key = keys::build_key(kind, namespace, name);
     let mut entry = registry.storage.store.get(&key).await?.0;
-    for _ in 0..=MAX_WRITE_RETRIES {
+    // An operator's webhook is often gone before its definitions are.
+    let is_cleanup = kind.custom_definition().is_some_and(|definition| definition.terminating)
+        && is_control_plane(caller);
+    let origin = origin.filter(|_| entry.is_some() && !is_cleanup);
+    let request = AdmissionRequest {
+        operation: Operation::Delete,
+        kind,
+        subresource: "",
+        namespace: namespace.unwrap_or_default(),
+        name,
+        dry_run: options.dry_run,
+    };
+    let mut chain = webhooks::select(&registry.admission, origin, request).await?;
+    for field in ["gracePeriodSeconds", "orphanDependents", "preconditions", "propagationPolicy"] {
+        if let (Some(chain), Some(value)) = (&mut chain, options.sent.get(field)) {
+            chain.options[field] = value.clone();
+        }
+    }
+    let max_retries = if chain.is_some() { MAX_REVIEWED_RETRIES } else { MAX_WRITE_RETRIES };
+    for _ in 0..=max_retries {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let object = registry.storage.cache.get(kind, &current)?.object.clone();
         nodes::check_pod_ownership(caller, kind, &object)?;
         check_preconditions(kind, name, options, &object)?;
+        if let Some(chain) = &chain {
+            Box::pin(chain.admit(&mut Value::Null, &object)).await?;
+        }
         let (plan, warnings) = deletion::plan(kind, &object, options, registry.storage.now());
         let (mut after, removed) = match plan {
             DeletionPlan::Keep => return Ok(DeleteResult::new(object, None, warnings)),

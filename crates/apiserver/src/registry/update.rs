@@ -12,17 +12,22 @@ use piecework_api::{
     status::Status,
     strategy::{self, warnings},
     validation,
+    webhook::{AdmissionRequest, Operation},
+    workload,
 };
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
 use super::{Registry, create};
 use crate::{
-    admission::{self, AdmissionReview, quota},
+    admission::{
+        self, AdmissionReview, quota,
+        webhooks::{self, MAX_REVIEWED_RETRIES, WebhookChain},
+    },
     authz::nodes,
     error::ApiResult,
     identity::Identity,
-    request::subresource::ObjectPart,
+    request::{RequestInfo, subresource::ObjectPart},
     storage::{
         cache::{DecodedObject, PendingObject},
         capacity::{self, Growth},
@@ -44,20 +49,25 @@ pub(crate) struct WriteRequest<'a> {
     pub(crate) part: ObjectPart,
     pub(crate) dry_run: bool,
     pub(crate) caller: &'a Identity,
+    /// `None` for the server's own writes, which skip webhooks.
+    pub(crate) origin: Option<&'a RequestInfo>,
 }
 
 impl WriteRequest<'_> {
     /// Returns the managed-fields author of this write.
     pub(crate) fn author<'a>(&self, manager: &'a str, time: &'a str) -> Author<'a> {
-        let subresource = match self.part {
+        Author { manager, subresource: self.subresource(), time }
+    }
+
+    fn subresource(&self) -> &'static str {
+        match self.part {
             ObjectPart::Main => "",
             ObjectPart::Status => "status",
             ObjectPart::Approval => "approval",
             ObjectPart::Finalize => "finalize",
             ObjectPart::EphemeralContainers => "ephemeralcontainers",
             ObjectPart::Scale => "scale",
-        };
-        Author { manager, subresource, time }
+        }
     }
 }
 
@@ -91,7 +101,20 @@ pub(crate) async fn write(
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     let key = keys::build_key(write.kind, write.namespace, write.name);
     let mut entry = registry.storage.store.get(&key).await?.0;
-    for _ in 0..=MAX_WRITE_RETRIES {
+    let request = AdmissionRequest {
+        operation: Operation::Update,
+        kind: write.kind,
+        subresource: write.subresource(),
+        namespace: write.namespace.unwrap_or_default(),
+        name: write.name,
+        dry_run: write.dry_run,
+    };
+    let origin = write.origin.filter(|_| entry.is_some());
+    let chain = webhooks::select(&registry.admission, origin, request).await?;
+    let max_retries = if chain.is_some() { MAX_REVIEWED_RETRIES } else { MAX_WRITE_RETRIES };
+    // The object, before allocation, that the validating webhooks have accepted.
+    let mut reviewed = None;
+    for _ in 0..=max_retries {
         let Some(current) = entry else {
             return Err(Status::not_found(write.kind, write.name).into());
         };
@@ -99,6 +122,11 @@ pub(crate) async fn write(
         let old = &decoded.object;
         nodes::check_pod_ownership(write.caller, write.kind, old)?;
         let mut desired = mutate(old)?;
+        let mut unmutated = None;
+        if let Some(chain) = chain.as_ref().filter(|chain| chain.mutates()) {
+            unmutated =
+                Box::pin(run_mutating_webhooks(chain, write, old, &mut desired.object)).await?;
+        }
         admission::submitter::preserve(write.kind, &mut desired.object, old);
         let duplicate_owners = meta::dedup_owner_references(&mut desired.object);
         let sent_managed_fields = desired
@@ -115,16 +143,30 @@ pub(crate) async fn write(
             (Some(applied), Some(manager)) => {
                 applied.write_managed_fields(&mut new, Some(old), &write.author(manager, &time))
             }
-            (None, Some(manager)) => managed_fields::record_update(
-                write.kind,
-                &mut new,
-                old,
-                sent_managed_fields.as_ref(),
-                &write.author(manager, &time),
-            ),
+            (None, Some(manager)) => {
+                // The writer does not own what webhooks have changed.
+                let (written, author) =
+                    (unmutated.as_mut().unwrap_or(&mut new), write.author(manager, &time));
+                managed_fields::record_update(
+                    write.kind,
+                    written,
+                    old,
+                    sent_managed_fields.as_ref(),
+                    &author,
+                );
+                if let Some(unmutated) = &unmutated {
+                    managed_fields::carry_over(&mut new, old);
+                    if !keys::eq_ignoring_version(old, &new) {
+                        managed_fields::carry_over(&mut new, unmutated);
+                    }
+                }
+            }
             (_, None) => managed_fields::carry_over(&mut new, old),
         }
         if keys::eq_ignoring_version(old, &new) {
+            if let Some(chain) = &chain {
+                Box::pin(run_validating_webhooks(chain, write, old, &new)).await?;
+            }
             return Ok((decoded, warnings));
         }
         let review = AdmissionReview {
@@ -137,11 +179,24 @@ pub(crate) async fn write(
             dry_run: write.dry_run,
             namespace_cache: Default::default(),
         };
-        let allocation =
+        let unreviewed = (chain.is_some() && reviewed.as_ref() != Some(&new)).then(|| new.clone());
+        let mut allocation =
             admission::lock_allocations(&registry.admission, write.kind, &new, Some(old)).await?;
         admission::allocate(&review, &mut new).await?;
         warnings.extend(admission::check(&review, &new).await?);
         admission::certificates::check_subresource(&review, write.part, &new).await?;
+        if let Some(chain) = chain.as_ref().filter(|_| unreviewed.is_some()) {
+            let was_locked = allocation.take().is_some();
+            Box::pin(run_validating_webhooks(chain, write, old, &new)).await?;
+            reviewed = unreviewed;
+            if was_locked {
+                allocation = Box::pin(admission::confirm_allocations(&review, &mut new)).await?;
+                if allocation.is_none() {
+                    entry = registry.storage.store.get(&key).await?.0;
+                    continue;
+                }
+            }
+        }
         let expect = Expect::Revision(current.mod_revision);
         let is_removed = deletion::is_removable(write.kind, &new);
         let previous = ListItem::try_raw(&registry.storage, write.kind, &current)
@@ -225,6 +280,43 @@ pub(crate) async fn write(
         }
     }
     Err(Status::object_modified(write.kind, write.name).into())
+}
+
+/// Lets the webhooks change `new`. If they do, returns it as it was before.
+async fn run_mutating_webhooks(
+    chain: &WebhookChain<'_>,
+    write: &WriteRequest<'_>,
+    old: &Value,
+    new: &mut Value,
+) -> ApiResult<Option<Value>> {
+    check_identity(write, old, new)?;
+    if let Some(namespace) = write.namespace {
+        new["metadata"]["namespace"] = Value::from(namespace);
+    }
+    defaults::apply_on_update(write.kind, new, old);
+    let sent = to_body(write, new);
+    let mut body = sent.clone();
+    chain.mutate(&mut body, &to_body(write, old), None).await?;
+    if body == sent {
+        return Ok(None);
+    }
+    if write.part == ObjectPart::Scale {
+        body = workload::with_scale(new, &body);
+    }
+    Ok(Some(std::mem::replace(new, body)))
+}
+
+async fn run_validating_webhooks(
+    chain: &WebhookChain<'_>,
+    write: &WriteRequest<'_>,
+    old: &Value,
+    new: &Value,
+) -> ApiResult<()> {
+    chain.validate(&to_body(write, new), &to_body(write, old)).await
+}
+
+fn to_body(write: &WriteRequest<'_>, object: &Value) -> Value {
+    if write.part == ObjectPart::Scale { workload::to_scale(object) } else { object.clone() }
 }
 
 /// The effect of a pending commit on the object.

@@ -1,6 +1,7 @@
 //! The description of a request that all layers share. It holds no server state.
 
 pub(crate) mod connection;
+pub(crate) mod notes;
 pub(crate) mod path;
 pub(crate) mod query;
 pub(crate) mod route;
@@ -13,9 +14,11 @@ use std::{net::SocketAddr, sync::Arc};
 use axum::body::Body;
 use http::HeaderMap;
 use hyper::upgrade::OnUpgrade;
+use parking_lot::Mutex;
 
 use self::{
     connection::Connection,
+    notes::WebhookNotes,
     query::Query,
     shutdown::{ShutdownSignal, abort_on_shutdown},
 };
@@ -38,6 +41,7 @@ pub(crate) struct RequestInfo {
     /// `None` for in-process clients.
     pub(crate) peer: Option<SocketAddr>,
     pub(crate) connection: Option<Connection>,
+    pub(crate) notes: Mutex<WebhookNotes>,
 }
 
 impl RequestInfo {

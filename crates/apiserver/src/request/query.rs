@@ -25,6 +25,10 @@ impl Query {
         self.0.insert(0, (key.to_owned(), value.to_owned()));
     }
 
+    pub(crate) fn append(&mut self, key: &str, value: String) {
+        self.0.push((key.to_owned(), value));
+    }
+
     /// Returns the first value of a parameter.
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.0.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())

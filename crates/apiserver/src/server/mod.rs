@@ -22,13 +22,11 @@ use crate::{
     content::{Content, ContentOptions},
     error::StartError,
     flow_control::FlowControl,
-    handlers::{
-        HandlerState, non_resource::discovery::DiscoveryDocuments,
-        subresources::node_client::NodeAgents,
-    },
+    handlers::{HandlerState, non_resource::discovery::DiscoveryDocuments},
     history::{History, HistoryMode, replication::ReplicationOptions},
     identity::Identity,
     metrics::Metrics,
+    outbound::{node_client::NodeAgents, webhook_client::WebhookClient},
     random::Identifiers,
     registry::{
         Registry,
@@ -84,6 +82,8 @@ impl ApiServer {
         let storage = Storage::open(options.store, clock.clone()).await;
         let storage = Arc::new(storage.map_err(StartError::create_failed("the initial objects"))?);
         let identifiers = Arc::new(identifiers);
+        let node_agents = NodeAgents::new(options.kubelet_client);
+        let webhook_client = Arc::new(WebhookClient::new(node_agents.clone(), identifiers.clone()));
         let metrics = Arc::new(Metrics::default());
         let cluster =
             Arc::new(ClusterInfo { advertise: options.advertise, root_ca: OnceLock::new() });
@@ -96,6 +96,7 @@ impl ApiServer {
             authorizer.clone(),
             identifiers.clone(),
             cluster.clone(),
+            webhook_client.clone(),
         );
         let registry = Arc::new(Registry {
             storage: storage.clone(),
@@ -112,7 +113,7 @@ impl ApiServer {
             identifiers: identifiers.clone(),
             documents: DiscoveryDocuments::new(&cluster.advertise),
             cluster,
-            node_agents: NodeAgents::new(options.kubelet_client),
+            node_agents,
             metrics: metrics.clone(),
             extra_metrics: OnceLock::new(),
         };
@@ -133,7 +134,7 @@ impl ApiServer {
         roles::seed(&registry).await.map_err(StartError::create_failed("the default roles"))?;
         event_expiry::spawn(&storage);
         restore::start(&registry).await;
-        spawn_cache_eviction(&storage, &pipeline.authorizer);
+        spawn_cache_eviction(&storage, &pipeline.authorizer, webhook_client);
         Ok(ApiServer { pipeline, registry, storage })
     }
 
@@ -317,8 +318,12 @@ impl ApiServer {
     }
 }
 
-/// Periodically evicts unused objects from the decode cache, until storage is dropped.
-fn spawn_cache_eviction(storage: &Arc<Storage>, authorizer: &Arc<Authorizer>) {
+/// Periodically evicts unused objects and webhook connections, until storage is dropped.
+fn spawn_cache_eviction(
+    storage: &Arc<Storage>,
+    authorizer: &Arc<Authorizer>,
+    webhook_client: Arc<WebhookClient>,
+) {
     let (storage, authorizer) = (Arc::downgrade(storage), Arc::downgrade(authorizer));
     tokio::spawn(async move {
         loop {
@@ -329,6 +334,7 @@ fn spawn_cache_eviction(storage: &Arc<Storage>, authorizer: &Arc<Authorizer>) {
                 authorizer.refresh().await;
             }
             storage.cache.evict_unused();
+            webhook_client.evict_unused();
         }
     });
 }

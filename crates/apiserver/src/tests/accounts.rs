@@ -152,3 +152,24 @@ async fn namespace_with_pods_cannot_get_another_account() {
         }
     }
 }
+
+#[tokio::test]
+async fn an_operator_creates_only_what_the_member_could() {
+    let server = start_with_account().await;
+    let operator = "system:serviceaccount:operators:ray";
+    let binding = json!({
+        "metadata": {"name": "ray"},
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": operator}],
+    });
+    server
+        .post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding)
+        .await
+        .expect(201);
+    let headers = [("content-type", "application/json"), ("impersonate-user", operator)];
+    server.send("POST", PODS, &headers, pod("p").to_string()).await.expect(201);
+    let spec = json!({"type": "NodePort", "ports": [{"port": 80}]});
+    let service = json!({"metadata": {"name": "s"}, "spec": spec}).to_string();
+    let reply = server.send("POST", &format!("{NAMESPACE}/services"), &headers, service).await;
+    assert_forbidden(&reply, "NodePort");
+}

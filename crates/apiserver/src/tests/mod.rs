@@ -30,6 +30,7 @@ mod tls;
 mod usage;
 mod watch;
 mod watch_load;
+mod webhooks;
 mod workloads;
 
 use std::sync::Arc;

@@ -5,6 +5,7 @@
 //! their number is logged.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, Metadata, OpenOptions},
     io::{self, BufWriter, Write},
     iter,
@@ -64,6 +65,8 @@ pub(crate) struct AuditRecord<'a> {
     pub(crate) impersonator: Option<&'a Identity>,
     /// The authorizer's reason, or `None` if the request was not allowed.
     pub(crate) reason: Option<&'a str>,
+    /// Those of webhooks.
+    pub(crate) annotations: &'a BTreeMap<String, String>,
     pub(crate) code: u16,
     pub(crate) received_at: Timestamp,
     pub(crate) finished_at: Timestamp,
@@ -160,6 +163,12 @@ fn build_event(record: &AuditRecord<'_>) -> Value {
             "authorization.k8s.io/reason": record.reason.unwrap_or_default(),
         },
     });
+    for (key, value) in record.annotations {
+        // A webhook cannot replace the authorizer's.
+        if event["annotations"][key.as_str()].is_null() {
+            event["annotations"][key.as_str()] = json!(value);
+        }
+    }
     if record.impersonator.is_some() {
         event["impersonatedUser"] = record.caller.to_user_info();
     }

@@ -25,7 +25,7 @@ use crate::{
     clock::Clock,
     codec::{body, compression, pretty, response},
     error::{ApiError, ApiResult},
-    flow_control::{FlowControl, rejection_pacing, seats::RequestPermit},
+    flow_control::{FlowControl, rejection_pacing, seats::RequestPermit, suspension},
     handlers::{Exchange, HandlerState, router},
     identity::Identity,
     metrics::Metrics,
@@ -85,6 +85,7 @@ impl AuditGuard<'_> {
             caller: &request.caller,
             impersonator: request.impersonator.as_deref(),
             reason: request.reason.as_deref(),
+            annotations: &request.notes.get_mut().audit_annotations,
             code,
             received_at,
             finished_at: pipeline.now(),
@@ -126,6 +127,7 @@ pub(crate) async fn handle(
         query,
         stop,
         upgrade: parts.extensions.remove(),
+        notes: Default::default(),
         peer,
         connection,
     };
@@ -155,6 +157,7 @@ pub(crate) async fn handle(
     {
         response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
     }
+    response::add_warnings(response.headers_mut(), &request.notes.get_mut().warnings);
     response::add_common_headers(
         response.headers_mut(),
         std::mem::replace(id, HeaderValue::from_static("")),
@@ -190,7 +193,8 @@ async fn dispatch_with_timeout(
     // Boxed because the future is large, and each enclosing future would store it twice and move it
     // again.
     let work = Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body));
-    let work = AssertUnwindSafe(with_read_scope(offload::run(work))).catch_unwind();
+    let work =
+        AssertUnwindSafe(with_read_scope(suspension::allow(offload::run(work)))).catch_unwind();
     // Watches send their headers immediately, and proxied requests may take as long as the target
     // needs. Log requests are also bounded by the node client's timeout, and uploads time out when
     // they make no progress.

@@ -33,7 +33,8 @@ pub(crate) async fn create(
     let review;
     let status = match action {
         CreateAction::Bind => {
-            return binding::bind(exchange, namespace.unwrap_or_default(), None, content).await;
+            return binding::bind(exchange, namespace.unwrap_or_default(), resource, None, content)
+                .await;
         }
         CreateAction::ReviewSelf => {
             // The body has only metadata, so it is not decoded.

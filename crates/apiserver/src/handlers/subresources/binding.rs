@@ -7,10 +7,12 @@ use piecework_api::{
     meta,
     status::{FieldError, Status},
     validation,
+    webhook::Operation,
 };
 use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
+use super::admission::admit;
 use crate::{
     admission::{submitter, topology_labels},
     codec::{body, response::ApiResponse},
@@ -26,6 +28,7 @@ use crate::{
 pub(crate) async fn bind(
     exchange: &Exchange<'_>,
     namespace: &str,
+    resource: &Kind,
     pod: Option<&str>,
     content: Body,
 ) -> ApiResult<ApiResponse> {
@@ -40,6 +43,9 @@ pub(crate) async fn bind(
     let Some(kind) = kinds::by_kind("v1", "Pod") else {
         return Err(crate::error::ApiError::PageNotFound);
     };
+    let subresource = if pod.is_some() { "binding" } else { "" };
+    let target = (resource, subresource, namespace, pod.unwrap_or_default());
+    let binding = admit(exchange, Operation::Create, target, options.dry_run, binding).await?;
     let name = match (pod, meta::name(&binding)) {
         (Some(pod), "") => pod,
         (Some(pod), body_name) => {

@@ -7,14 +7,17 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use piecework_api::{
+    decode::{self, FieldValidation},
     kinds::{self, Kind},
     meta,
     selector::LabelSelector,
     status::{Cause, Status},
+    webhook::Operation,
 };
 use piecework_json::{Value, json};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
+use super::admission::admit;
 use crate::{
     authz::nodes,
     codec::{body, response::ApiResponse},
@@ -29,6 +32,7 @@ use crate::{
 pub const MAX_DISRUPTED_PODS: usize = 2000;
 /// The `Retry-After` value for a blocked eviction, in seconds.
 pub const RETRY_AFTER_SECONDS: u32 = 10;
+const DEFINITION: &str = "io.k8s.api.policy.v1.Eviction";
 const BLOCKED: &str = "Cannot evict pod as it would violate the pod's disruption budget.";
 
 pub(crate) async fn evict(
@@ -43,6 +47,11 @@ pub(crate) async fn evict(
     if !matches!(eviction["kind"].as_str(), None | Some("" | "Eviction")) {
         return Err(Status::bad_request("the body of an eviction must be of kind Eviction").into());
     }
+    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(ApiError::PageNotFound) };
+    let eviction = decode::decode_by_definition(DEFINITION, eviction, FieldValidation::Ignore)?;
+    let dry_run = query.dry_run || eviction["deleteOptions"]["dryRun"][0].is_string();
+    let target = (kind, "eviction", namespace, name);
+    let eviction = admit(exchange, Operation::Create, target, dry_run, eviction).await?;
     let requested = meta::name(&eviction);
     if !(requested.is_empty() || requested == name) {
         return Err(
@@ -53,8 +62,7 @@ pub(crate) async fn evict(
         Value::Null => DeleteOptions::default(),
         requested => delete_options::from_value(requested)?,
     };
-    options.dry_run |= query.dry_run;
-    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Err(ApiError::PageNotFound) };
+    options.dry_run |= dry_run;
     let eviction = Eviction { exchange, kind, namespace, name };
     eviction.run(&options).await?;
     let status = piecework_json::to_value(Status::ok(201))
@@ -145,7 +153,7 @@ impl Eviction<'_> {
             // The version precondition held when the Pod was marked. Later changes must not block
             // the deletion.
             let options = DeleteOptions { resource_version: None, ..options };
-            delete::remove(&registry, &caller, kind, Some(&namespace), &name, &options)
+            delete::remove(&registry, &caller, kind, Some(&namespace), &name, &options, None)
                 .await
                 .map(|_| true)
         });
@@ -160,6 +168,7 @@ impl Eviction<'_> {
             Some(self.namespace),
             self.name,
             options,
+            None,
         )
         .await
         .map(|_| ())

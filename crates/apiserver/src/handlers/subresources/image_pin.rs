@@ -53,7 +53,8 @@ pub(crate) async fn propose(
     if let (Some(exact), None) = (&exact, find_pin(&job.object)) {
         let pin = ImagePin { reference: &reference, exact }.to_string();
         let (caller, part) = (&Identity::server(), ObjectPart::Main);
-        let write = WriteRequest { kind, namespace, name, part, dry_run: false, caller };
+        let write =
+            WriteRequest { kind, namespace, name, part, dry_run: false, origin: None, caller };
         let set_pin = |old: &Value| -> ApiResult<(Value, Vec<String>)> {
             let mut new = old.clone();
             if is_pinnable(old) && find_pin(old).is_none() {

@@ -12,12 +12,12 @@ use piecework_api::{
 use piecework_json::Value;
 use piecework_streaming::{negotiation::negotiate_log, send_bytes};
 
-use super::node_client::find_pod_node;
 use crate::{
     codec::response,
     error::{ApiError, ApiResult},
     flow_control::long_running,
     handlers::{Exchange, websocket},
+    outbound::node_client::find_pod_node,
     request::query::Query,
     storage::lookup,
 };

@@ -1,10 +1,10 @@
 //! Subresources with their own handlers, such as `pods/log` and `serviceaccounts/token`.
 
+mod admission;
 pub(crate) mod binding;
 pub(crate) mod eviction;
 pub(crate) mod image_pin;
 pub(crate) mod log;
-pub(crate) mod node_client;
 pub(crate) mod proxy;
 mod proxy_links;
 pub(crate) mod streams;

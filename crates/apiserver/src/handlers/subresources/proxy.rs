@@ -18,36 +18,33 @@ use http::{
 use http_body::Body as _;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use piecework_api::{
-    kinds::{self, Kind},
-    meta,
-    status::Status,
-};
+use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::Value;
-use piecework_streaming::{Incoming, connect_port, negotiation::build_port_forward_headers};
 use piecework_telemetry::format_error_chain;
 use tokio::{io::DuplexStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 use tokio_util::either::Either;
 
-use super::{log::percent_encode, node_client::find_pod_node, proxy_links::LinkRewriter, streams};
+use super::{admission, proxy_links::LinkRewriter, streams};
 use crate::{
     error::{ApiError, ApiResult},
     flow_control::long_running::{LongRunningPermit, hold_during_response},
-    handlers::{Exchange, HandlerState},
+    handlers::Exchange,
+    outbound::{
+        endpoints::{self, Endpoint, get_core_object},
+        node_client::read_tunnel_error,
+    },
     request::{
         path::{self, ResourcePath},
         shutdown::wait_for_shutdown,
     },
-    storage::{cache::DecodedObject, lookup},
+    storage::lookup,
     strategy::{KindStrategy, ProxyTarget},
 };
 
 /// The port to use if the Pod declares none.
 const DEFAULT_PORT: u16 = 80;
 const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the node agent to explain a failed connection.
-const AGENT_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Hop-by-hop headers (RFC 9110, 7.6.1) and headers addressed to the API server.
 static STRIPPED_HEADERS: [HeaderName; 9] = [
     header::AUTHORIZATION,
@@ -115,6 +112,7 @@ pub(crate) async fn proxy(
     }
     let destination = Destination::parse(&path.kind, path.name.as_deref().unwrap_or_default())?;
     let path_and_query = format!("{}{query}", if suffix.is_empty() { "/" } else { suffix });
+    admission::admit_proxy(exchange, path, suffix).await?;
     let (state, stream) = (exchange.state, exchange.throttle.open_stream()?);
     let namespace = path.namespace.as_deref().unwrap_or_default();
     let (pod, port) = match KindStrategy::for_kind(&path.kind)
@@ -128,7 +126,13 @@ pub(crate) async fn proxy(
             ));
         }
         ProxyTarget::ServiceEndpoint => {
-            pick_endpoint(state, &path.kind, namespace, &destination).await?
+            let (storage, Destination { name, port, .. }) = (&state.storage, &destination);
+            let service = get_core_object(storage, "Service", namespace, name).await?;
+            let is_pod = |endpoint: &Endpoint| endpoint.pod.is_some();
+            let Endpoint { pod, port, .. } =
+                endpoints::pick(storage, &state.identifiers, &service.object, *port, is_pod)
+                    .await?;
+            (get_core_object(storage, "Pod", namespace, &pod.unwrap_or_default()).await?, port)
         }
         ProxyTarget::Pod => {
             let pod =
@@ -140,12 +144,12 @@ pub(crate) async fn proxy(
     };
     let address =
         format!("{}:{port}", pod.object["status"]["podIP"].as_str().unwrap_or(destination.name));
-    let (socket, errors) = connect(state, &pod.object, namespace, port).await?;
+    let (socket, errors) = state.node_agents.open_tunnel(&state.storage, &pod.object, port).await?;
     let socket = if destination.is_tls {
         match start_tls(socket).await {
             Ok(socket) => Either::Left(socket),
             Err(error) => {
-                let reason = read_agent_error(errors)
+                let reason = read_tunnel_error(errors)
                     .await
                     .unwrap_or_else(|| format!("TLS handshake failed: {error}"));
                 return Err(unreachable_error(&address, &reason));
@@ -179,7 +183,7 @@ pub(crate) async fn proxy(
         }
         Err(error) => {
             let reason =
-                read_agent_error(errors).await.unwrap_or_else(|| format_error_chain(&error));
+                read_tunnel_error(errors).await.unwrap_or_else(|| format_error_chain(&error));
             Err(unreachable_error(&address, &reason))
         }
     }
@@ -207,12 +211,6 @@ fn unreachable_error(address: &str, reason: &str) -> ApiError {
     Status::unavailable(format!("error trying to reach service: {address}: {reason}")).into()
 }
 
-/// Reads the node agent's explanation of a failed connection.
-async fn read_agent_error(mut errors: Incoming) -> Option<String> {
-    let bytes = timeout(AGENT_ERROR_TIMEOUT, errors.recv()).await.ok()??;
-    Some(String::from_utf8_lossy(&bytes).trim().to_owned())
-}
-
 /// Returns the requested port, or else the first declared container port.
 fn resolve_pod_port(pod: &Value, destination: &Destination<'_>) -> ApiResult<u16> {
     if let Some(port) = destination.port {
@@ -226,116 +224,6 @@ fn resolve_pod_port(pod: &Value, destination: &Destination<'_>) -> ApiResult<u16
         .and_then(|port| port["containerPort"].as_u64())
         .and_then(|port| port.try_into().ok())
         .unwrap_or(DEFAULT_PORT))
-}
-
-/// Picks a random ready Pod of a Service and returns it with its port.
-async fn pick_endpoint(
-    state: &HandlerState,
-    kind: &Kind,
-    namespace: &str,
-    destination: &Destination<'_>,
-) -> ApiResult<(Arc<DecodedObject>, u16)> {
-    let service =
-        lookup::get_object(&state.storage, kind, Some(namespace), destination.name).await?;
-    let port_name = resolve_port_name(&service.object, destination)?;
-    let no_endpoints = || {
-        ApiError::from(Status::unavailable(format!(
-            "no endpoints available for service {:?}",
-            destination.name
-        )))
-    };
-    let core_kind = |kind| kinds::by_kind("v1", kind).ok_or(ApiError::PageNotFound);
-    let endpoints = lookup::get_object(
-        &state.storage,
-        core_kind("Endpoints")?,
-        Some(namespace),
-        destination.name,
-    )
-    .await
-    .map_err(|_| no_endpoints())?;
-    let mut candidates = list_ready_pods(&endpoints.object, port_name);
-    if candidates.is_empty() {
-        return Err(no_endpoints());
-    }
-    let index = state.identifiers.pick_between(0, candidates.len() as u64 - 1) as usize;
-    let (name, port) = candidates.swap_remove(index);
-    Ok((lookup::get_object(&state.storage, core_kind("Pod")?, Some(namespace), name).await?, port))
-}
-
-/// Resolves a Service port, given by name or number, to its name.
-fn resolve_port_name<'a>(service: &'a Value, destination: &Destination<'a>) -> ApiResult<&'a str> {
-    let ports = service["spec"]["ports"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let name = |port: &'a Value| port["name"].as_str().unwrap_or_default();
-    match (destination.port, ports) {
-        (None, [only]) => Ok(name(only)),
-        (None, _) => Ok(""),
-        (Some(text), _) => match text.parse::<u64>() {
-            Ok(number) => ports
-                .iter()
-                .find(|port| port["port"].as_u64() == Some(number))
-                .map(name)
-                .ok_or_else(|| {
-                    Status::unavailable(format!(
-                        "no service port {number} found for service {:?}",
-                        meta::name(service)
-                    ))
-                    .into()
-                }),
-            Err(_) => Ok(text),
-        },
-    }
-}
-
-/// Returns the name and port number of each ready Pod that serves the named port.
-fn list_ready_pods<'a>(endpoints: &'a Value, port: &str) -> Vec<(&'a str, u16)> {
-    let list = |value: &'a Value| value.as_array().into_iter().flatten();
-    let mut backends = Vec::new();
-    for subset in list(&endpoints["subsets"]) {
-        let has_name = |candidate: &&Value| candidate["name"].as_str().unwrap_or_default() == port;
-        let Some(number) = list(&subset["ports"])
-            .find(has_name)
-            .and_then(|port| port["port"].as_u64()?.try_into().ok())
-        else {
-            continue;
-        };
-        let pods =
-            list(&subset["addresses"]).filter(|address| address["targetRef"]["kind"] == "Pod");
-        backends.extend(
-            pods.filter_map(|address| Some((address["targetRef"]["name"].as_str()?, number))),
-        );
-    }
-    backends
-}
-
-/// Connects to a Pod's port through its node agent. Returns the connection and the agent's error
-/// stream.
-async fn connect(
-    state: &HandlerState,
-    pod: &Value,
-    namespace: &str,
-    port: u16,
-) -> ApiResult<(DuplexStream, Incoming)> {
-    let name = meta::name(pod);
-    let node = find_pod_node(&state.storage, pod)
-        .await?
-        .ok_or_else(|| Status::bad_request(format!("pod {name} does not have a host assigned")))?;
-    let path = format!(
-        "/portForward/{}/{}/{}?outside=1",
-        percent_encode(namespace),
-        percent_encode(name),
-        percent_encode(meta::uid(pod))
-    );
-    let response = state
-        .node_agents
-        .upgrade(&node.object, Method::POST, &path, build_port_forward_headers())
-        .await?;
-    let socket = hyper::upgrade::on(response).await.map_err(|error| {
-        Status::internal(format!(
-            "failed to upgrade the node agent connection: {}",
-            format_error_chain(&error)
-        ))
-    })?;
-    Ok(connect_port(TokioIo::new(socket), port).await)
 }
 
 /// Sets the headers of the request forwarded to the Pod.
@@ -446,6 +334,7 @@ async fn proxy_to_agent(
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
+    use piecework_api::kinds;
     use piecework_json::json;
 
     use super::*;
@@ -477,41 +366,6 @@ mod tests {
         assert!(
             resolve_pod_port(&pod, &destination(Some("http"))).is_err()
                 && resolve_pod_port(&pod, &destination(Some("0"))).is_err()
-        );
-    }
-
-    #[test]
-    fn resolves_service_endpoints() {
-        let service = json!({
-            "metadata": {"name": "s"},
-            "spec": {"ports": [{"name": "a", "port": 80}, {"name": "b", "port": 90}]},
-        });
-        let port = |port| {
-            resolve_port_name(&service, &Destination { is_tls: false, name: "s", port }).ok()
-        };
-        assert_eq!(
-            [port(Some("90")), port(Some("a")), port(None), port(Some("7"))],
-            [Some("b"), Some("a"), Some(""), None]
-        );
-        let pod =
-            |name: &str| json!({"ip": "10.0.0.1", "targetRef": {"kind": "Pod", "name": name}});
-        let endpoints = json!({
-            "subsets": [
-                {
-                    "addresses": [pod("x"), {"ip": "127.0.0.1"}],
-                    "notReadyAddresses": [pod("z")],
-                    "ports": [{"name": "a", "port": 8080}],
-                },
-                {
-                    "addresses": [pod("y")],
-                    "ports": [{"name": "b", "port": 1}, {"name": "a", "port": 8081}],
-                },
-            ],
-        });
-        assert_eq!(list_ready_pods(&endpoints, "a"), [("x", 8080), ("y", 8081)]);
-        assert!(
-            list_ready_pods(&endpoints, "").is_empty()
-                && list_ready_pods(&json!({}), "a").is_empty()
         );
     }
 

@@ -21,13 +21,14 @@ use tokio::{
 };
 
 use super::{
+    admission,
     log::{percent_encode, resolve_container},
-    node_client::find_pod_node,
 };
 use crate::{
     error::ApiResult,
     flow_control::long_running::LongRunningPermit,
     handlers::{Exchange, websocket::build_rejection_response},
+    outbound::node_client::find_pod_node,
     request::{
         query::Query,
         shutdown::{ShutdownSignal, wait_for_shutdown},
@@ -60,9 +61,10 @@ pub(crate) async fn connect(
     if exchange.request.query.get("dryRun").is_some() {
         return Err(Status::bad_request("dryRun is not supported").into());
     }
+    let query = admission::admit_stream(exchange, (kind, subresource, namespace, name)).await?;
     let stored = lookup::get_object(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
-    let path = build_agent_path(pod, namespace, name, subresource, &exchange.request.query)?;
+    let path = build_agent_path(pod, namespace, name, subresource, &query)?;
     let purpose =
         if subresource == "portforward" { SessionKind::PortForward } else { SessionKind::Command };
     if let Err(rejection) = negotiate(purpose, &exchange.request.headers) {

@@ -10,9 +10,11 @@ use piecework_api::{
     meta,
     status::{FieldError, Status},
     strategy,
+    webhook::Operation,
 };
 use piecework_json::{Value, json};
 
+use super::admission::admit;
 use crate::{
     admission::token_volume::POD_TOKEN_SECONDS,
     authn::tokens::{
@@ -44,10 +46,12 @@ pub(crate) async fn create(
     name: &str,
     content: Body,
 ) -> ApiResult<ApiResponse> {
-    write_options::parse(&exchange.request.query, "CreateOptions")?;
+    let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, _) = body::parse(&exchange.request.headers, &bytes)?;
     let request = decode::decode_by_definition(DEFINITION, value, FieldValidation::Ignore)?;
+    let target = (accounts, "token", namespace, name);
+    let request = admit(exchange, Operation::Create, target, options.dry_run, request).await?;
     create::check_namespace(accounts, Some(namespace), &request)?;
     let body_name = meta::name(&request);
     if !matches!(body_name, "" | "-") && body_name != name {

@@ -228,6 +228,7 @@ async fn repair(
         name,
         part: ObjectPart::Main,
         dry_run: false,
+        origin: None,
         caller: &caller,
     };
     let result = update::apply(registry, &write, |old| {

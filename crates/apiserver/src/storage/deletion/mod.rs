@@ -28,6 +28,8 @@ pub(crate) struct DeleteOptions {
     pub(crate) uid: Option<String>,
     pub(crate) resource_version: Option<String>,
     pub(crate) dry_run: bool,
+    /// The options as the client sent them, for webhooks.
+    pub(crate) sent: Value,
 }
 
 const ORPHAN: &str = "orphan";

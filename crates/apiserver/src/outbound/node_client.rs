@@ -12,11 +12,13 @@ use hyper::body::Incoming;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
+    rt::{TokioExecutor, TokioIo},
 };
-use piecework_api::{kinds, status::Status};
+use piecework_api::{kinds, meta, status::Status};
 use piecework_json::Value;
+use piecework_streaming::{connect_port, negotiation::build_port_forward_headers};
 use piecework_telemetry::format_error_chain;
+use tokio::io::DuplexStream;
 
 use crate::{
     error::{ApiError, ApiResult},
@@ -28,6 +30,8 @@ use crate::{
 pub const NODE_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a node agent's response headers.
 pub const NODE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for the node agent to explain a failed tunnel.
+const TUNNEL_ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum idle connections pooled per node agent.
 pub const IDLE_NODE_CONNECTIONS: usize = 32;
 /// Maximum size of an error message relayed from a node agent, in bytes.
@@ -38,6 +42,7 @@ const DEFAULT_AGENT_PORT: i64 = 10250;
 const ADDRESS_ORDER: &[&str] = &["InternalIP", "Hostname", "ExternalIP"];
 
 /// A client for all node agents.
+#[derive(Clone)]
 pub(crate) struct NodeAgents {
     client: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
 }
@@ -100,6 +105,31 @@ impl NodeAgents {
         })
     }
 
+    /// Connects to a port at the address of a stored Pod, through its node's agent. Returns the
+    /// connection and the stream for [`read_tunnel_error`].
+    pub(crate) async fn open_tunnel(
+        &self,
+        storage: &Storage,
+        pod: &Value,
+        port: u16,
+    ) -> ApiResult<(DuplexStream, piecework_streaming::Incoming)> {
+        let (namespace, name, uid) = (meta::namespace(pod), meta::name(pod), meta::uid(pod));
+        let node = find_pod_node(storage, pod).await?.ok_or_else(|| {
+            Status::bad_request(format!("pod {name} does not have a host assigned"))
+        })?;
+        // Validation leaves nothing to escape in these names.
+        let path = format!("/portForward/{namespace}/{name}/{uid}?outside=1");
+        let response =
+            self.upgrade(&node.object, Method::POST, &path, build_port_forward_headers()).await?;
+        let socket = hyper::upgrade::on(response).await.map_err(|error| {
+            Status::internal(format!(
+                "failed to upgrade the node agent connection: {}",
+                format_error_chain(&error)
+            ))
+        })?;
+        Ok(connect_port(TokioIo::new(socket), port).await)
+    }
+
     pub(crate) async fn call(
         &self,
         node: &Value,
@@ -135,6 +165,12 @@ impl NodeAgents {
             .into()),
         }
     }
+}
+
+/// Reads the node agent's explanation of a failed tunnel.
+pub(crate) async fn read_tunnel_error(mut errors: piecework_streaming::Incoming) -> Option<String> {
+    let bytes = tokio::time::timeout(TUNNEL_ERROR_TIMEOUT, errors.recv()).await.ok()??;
+    Some(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
 /// Returns the Node that `pod` is bound to, if any.

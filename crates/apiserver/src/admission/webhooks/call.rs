@@ -1,0 +1,119 @@
+//! One call of an admission webhook, from its match conditions to its failure policy.
+
+use piecework_api::{
+    messages::WebhookRejection,
+    meta,
+    status::Status,
+    webhook::{AdmissionResponse, GroupVersion, MAX_RESPONSE_BYTES, Webhook},
+};
+use piecework_json::Value;
+use tokio::time::Instant;
+
+use super::{WebhookChain, versions};
+use crate::{
+    error::{ApiResult, OVERLOAD_RETRY_SECONDS},
+    offload,
+    outbound::webhook_client::CallError,
+    strategy::KindStrategy,
+};
+
+impl WebhookChain<'_> {
+    /// Returns the object as the webhook has admitted it, or `None` if the webhook was skipped.
+    pub(super) async fn call(
+        &self,
+        webhook: &Webhook,
+        version: &GroupVersion,
+        object: &Value,
+        old: &Value,
+    ) -> ApiResult<Option<Value>> {
+        if !self.is_selected(webhook, object, old) {
+            return Ok(None);
+        }
+        let (storage, mut request) = (&self.admission.storage, self.request);
+        if request.name.is_empty() {
+            request.name = meta::name(object);
+        }
+        if KindStrategy::for_kind(request.kind).is_namespace {
+            request.namespace = request.name;
+        }
+        let sent = versions::convert(storage, &request, object.clone(), version).await?;
+        let old = versions::convert(storage, &request, old.clone(), version).await?;
+        let (uid, user) =
+            (self.admission.identifiers.generate_uid(), self.origin.caller.to_user_info());
+        let review =
+            request.build_review(webhook, version, &uid, &user, &self.options, [&sent, &old]);
+        match webhook.check_conditions(&review) {
+            Ok(true) => {}
+            Err(reason) if !webhook.fails_open => {
+                return Err(Status::forbidden(request.kind, request.name, &reason).into());
+            }
+            _ => return Ok(None),
+        }
+        let Some(response) = self.post(webhook, &uid, &review).await? else {
+            return Ok(Some(object.clone()));
+        };
+        let reject = |reason: String| {
+            let reason = &format!("cannot apply its patch: {reason}");
+            Status::internal(
+                WebhookRejection::CallFailed { webhook: &webhook.name, reason }.to_string(),
+            )
+        };
+        let Some(patched) = response.apply_patch(&sent).map_err(reject)? else {
+            return Ok(Some(object.clone()));
+        };
+        let restored = versions::restore(storage, &request, patched, version).await;
+        Ok(Some(restored.map_err(|error| reject(error.to_string()))?))
+    }
+
+    /// Returns a response that allows the request, or `None` for a failure that is to be ignored.
+    async fn post(
+        &self,
+        webhook: &Webhook,
+        uid: &str,
+        review: &Value,
+    ) -> ApiResult<Option<AdmissionResponse>> {
+        let (storage, webhooks) = (&self.admission.storage, &self.admission.webhooks);
+        let (config, body, start) = (&webhook.client_config, review.to_string(), Instant::now());
+        let call =
+            webhooks.client.post(storage, config, body.into(), webhook.timeout, MAX_RESPONSE_BYTES);
+        let response = match call.await {
+            Ok(body) => {
+                if body.len() >= offload::LARGE_BYTES {
+                    offload::enable().await;
+                }
+                AdmissionResponse::parse(webhook, uid, &body)
+            }
+            Err(error @ CallError::Overloaded) => {
+                return Err(
+                    Status::too_many_requests(error.to_string(), OVERLOAD_RETRY_SECONDS).into()
+                );
+            }
+            Err(error) => Err(format!("failed to call webhook: {error}")),
+        };
+        webhooks.metrics.observe(
+            webhook,
+            self.request.operation,
+            response.as_ref().ok(),
+            start.elapsed(),
+        );
+        let (name, mut notes) = (&webhook.name, self.origin.notes.lock());
+        match response {
+            Ok(mut response) => {
+                response.warnings.iter().for_each(|warning| notes.warn(warning));
+                for (key, value) in &response.audit_annotations {
+                    notes.annotate(format!("{name}/{key}"), value);
+                }
+                response.denial.take().map_or(Ok(Some(response)), |status| Err(status.into()))
+            }
+            Err(reason) if webhook.fails_open => {
+                tracing::debug!("ignoring the failure of webhook {name}: {reason}");
+                notes.annotate(format!("{name}/failed-open"), &reason);
+                Ok(None)
+            }
+            Err(reason) => {
+                let rejection = WebhookRejection::CallFailed { webhook: name, reason: &reason };
+                Err(Status::internal(rejection.to_string()).into())
+            }
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Posts JSON to admission and conversion webhooks (ADR 0064).
+//!
+//! Each webhook has its own connections, so one that hangs cannot use up those of another. No
+//! credentials are sent, and redirects are not followed.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use axum::BoxError;
+use bytes::Bytes;
+use http::{Request, Response, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::{body::Incoming, client::conn::http1};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use piecework_api::{status::MAX_ECHOED_BYTES, webhook::ClientConfig};
+use piecework_fairness::Seats;
+use piecework_telemetry::format_error_chain;
+use rustls::pki_types::ServerName;
+use tokio::{net::TcpStream, sync::OnceCell, time::Instant};
+use tokio_rustls::TlsConnector;
+use tokio_util::{either::Either, task::AbortOnDropHandle};
+
+use super::{
+    ca_bundle,
+    endpoints::{self, Endpoint, get_core_object},
+    node_client::{NodeAgents, read_tunnel_error},
+};
+use crate::{
+    error::ApiResult,
+    flow_control::{body_budget::BodyBudget, suspension},
+    random::Identifiers,
+    storage::Storage,
+};
+
+/// Maximum concurrent calls of one webhook. Others queue fairly, within their timeout.
+const MAX_WEBHOOK_CALLS: usize = 64;
+/// How long an unused connection stays open.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The reason why a call returned no body.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    /// The call was not attempted, so the webhook's failure policy does not apply.
+    #[error("too many of this user's requests are waiting for webhooks; try again later")]
+    Overloaded,
+    #[error("Post \"{url}\": {reason}")]
+    Failed { url: String, reason: String },
+}
+
+/// A client for all webhooks.
+pub(crate) struct WebhookClient {
+    node_agents: NodeAgents,
+    identifiers: Arc<Identifiers>,
+    pools: Mutex<BTreeMap<ClientConfig, Arc<ConnectionPool>>>,
+    /// Bounds the memory of the requests that wait for a call.
+    budget: BodyBudget,
+}
+
+struct ConnectionPool {
+    tls: OnceCell<TlsConnector>,
+    calls: Seats,
+    idle: Mutex<Vec<(Instant, Connection)>>,
+}
+
+struct Connection {
+    endpoint: Endpoint,
+    sender: http1::SendRequest<Full<Bytes>>,
+    _task: AbortOnDropHandle<hyper::Result<()>>,
+}
+
+impl ConnectionPool {
+    fn take_idle(&self, endpoint: &Endpoint) -> Option<Connection> {
+        let mut idle = self.idle.lock();
+        idle.retain(|(_, connection)| !connection.sender.is_closed());
+        let index = idle.iter().rposition(|(_, connection)| connection.endpoint == *endpoint)?;
+        Some(idle.remove(index).1)
+    }
+}
+
+impl Connection {
+    async fn send(&mut self, request: Request<Full<Bytes>>) -> hyper::Result<Response<Incoming>> {
+        self.sender.ready().await?;
+        self.sender.send_request(request).await
+    }
+}
+
+impl WebhookClient {
+    pub(crate) fn new(node_agents: NodeAgents, identifiers: Arc<Identifiers>) -> Self {
+        WebhookClient {
+            node_agents,
+            identifiers,
+            pools: Mutex::default(),
+            budget: BodyBudget::default(),
+        }
+    }
+
+    /// Posts `body` and returns that of a successful response. The current request gives up its
+    /// seat meanwhile, and must hold no lock.
+    pub(crate) async fn post(
+        &self,
+        storage: &Storage,
+        config: &ClientConfig,
+        body: Bytes,
+        timeout: Duration,
+        max_response_bytes: usize,
+    ) -> Result<Bytes, CallError> {
+        let (query, bytes) = (format!("?timeout={}s", timeout.as_secs()), body.len());
+        let fail = |reason: String| CallError::Failed { url: format!("{config}{query}"), reason };
+        let request = Request::post(format!("{}{query}", config.path))
+            .header(header::HOST, format!("{}:{}", config.host, config.port))
+            .header(header::CONTENT_TYPE, "application/json")
+            .header(header::ACCEPT, "application/json")
+            .header(header::USER_AGENT, "piecework-apiserver")
+            .body(Full::new(body))
+            .map_err(|error| fail(error.to_string()))?;
+        let call = Box::pin(self.exchange(storage, config, request, max_response_bytes));
+        match suspension::suspend(&self.budget, bytes, tokio::time::timeout(timeout, call)).await {
+            Some(Ok(result)) => result.map_err(fail),
+            Some(Err(_)) => Err(fail("context deadline exceeded".into())),
+            None => Err(CallError::Overloaded),
+        }
+    }
+
+    /// Closes idle connections, and forgets the webhooks that have no others.
+    pub(crate) fn evict_unused(&self) {
+        self.pools.lock().retain(|_, pool| {
+            pool.idle.lock().retain(|(since, _)| since.elapsed() < IDLE_TIMEOUT);
+            Arc::strong_count(pool) > 1 || !pool.idle.lock().is_empty()
+        });
+    }
+
+    fn get_pool(&self, config: &ClientConfig) -> Arc<ConnectionPool> {
+        let mut pools = self.pools.lock();
+        Arc::clone(pools.entry(config.clone()).or_insert_with(|| {
+            let calls = Seats::new(MAX_WEBHOOK_CALLS);
+            Arc::new(ConnectionPool { tls: OnceCell::new(), calls, idle: Mutex::default() })
+        }))
+    }
+
+    async fn exchange(
+        &self,
+        storage: &Storage,
+        config: &ClientConfig,
+        request: Request<Full<Bytes>>,
+        max_response_bytes: usize,
+    ) -> Result<Bytes, String> {
+        let pool = self.get_pool(config);
+        let _call = pool.calls.acquire(&suspension::current_flow()).await;
+        let endpoint = self.resolve(storage, config).await.map_err(describe)?;
+        // The webhook may be closing an idle connection, so a failure on one does not count.
+        let (connection, response) = if let Some(mut connection) = pool.take_idle(&endpoint)
+            && let Ok(response) = connection.send(request.clone()).await
+        {
+            (connection, response)
+        } else {
+            let mut connection = self.connect(storage, config, &pool, endpoint).await?;
+            let response = connection.send(request).await.map_err(describe)?;
+            (connection, response)
+        };
+        let status = response.status();
+        let body = Limited::new(response.into_body(), max_response_bytes).collect().await;
+        let body =
+            body.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
+        pool.idle.lock().push((Instant::now(), connection));
+        if status.is_success() {
+            return Ok(body);
+        }
+        let start = String::from_utf8_lossy(&body[..body.len().min(MAX_ECHOED_BYTES)]);
+        Err(format!("the server responded with {status}: {:?}", start.trim()))
+    }
+
+    async fn resolve(&self, storage: &Storage, config: &ClientConfig) -> ApiResult<Endpoint> {
+        let direct = |host: &str| Endpoint { pod: None, host: host.to_owned(), port: config.port };
+        let Some(service) = &config.service else {
+            return Ok(direct(strip_brackets(&config.host)));
+        };
+        let service =
+            get_core_object(storage, "Service", &service.namespace, &service.name).await?;
+        let spec = &service.object["spec"];
+        if spec["type"] == "ExternalName" {
+            return Ok(direct(spec["externalName"].as_str().unwrap_or_default()));
+        }
+        let port = config.port.to_string();
+        endpoints::pick(storage, &self.identifiers, &service.object, Some(&port), |_| true).await
+    }
+
+    async fn connect(
+        &self,
+        storage: &Storage,
+        config: &ClientConfig,
+        pool: &ConnectionPool,
+        endpoint: Endpoint,
+    ) -> Result<Connection, String> {
+        let build_connector = || async {
+            let tls = ca_bundle::build_tls_config(&config.ca_bundle).await;
+            tls.map(|tls| TlsConnector::from(Arc::new(tls))).map_err(describe)
+        };
+        let tls = pool.tls.get_or_try_init(build_connector).await?;
+        let name =
+            ServerName::try_from(strip_brackets(&config.host).to_owned()).map_err(describe)?;
+        let (socket, errors) = if let (Some(service), Some(pod)) = (&config.service, &endpoint.pod)
+        {
+            let pod =
+                get_core_object(storage, "Pod", &service.namespace, pod).await.map_err(describe)?;
+            let tunnel = self.node_agents.open_tunnel(storage, &pod.object, endpoint.port).await;
+            let (socket, errors) = tunnel.map_err(describe)?;
+            (Either::Left(socket), Some(errors))
+        } else {
+            let socket = TcpStream::connect((endpoint.host.as_str(), endpoint.port)).await;
+            let socket = socket.map_err(describe)?;
+            socket.set_nodelay(true).map_err(describe)?;
+            (Either::Right(socket), None)
+        };
+        let socket = match (tls.connect(name, socket).await, errors) {
+            (Ok(socket), _) => socket,
+            // If TLS itself failed, the agent has nothing to add.
+            (Err(error), Some(errors)) if error.kind() != std::io::ErrorKind::InvalidData => {
+                return Err(read_tunnel_error(errors).await.unwrap_or_else(|| describe(error)));
+            }
+            (Err(error), _) => return Err(format!("TLS handshake failed: {error}")),
+        };
+        let (sender, connection) =
+            http1::handshake(TokioIo::new(socket)).await.map_err(describe)?;
+        Ok(Connection { endpoint, sender, _task: AbortOnDropHandle::new(tokio::spawn(connection)) })
+    }
+}
+
+fn strip_brackets(host: &str) -> &str {
+    host.trim_matches(['[', ']'])
+}
+
+fn describe(error: impl Into<BoxError>) -> String {
+    let error: BoxError = error.into();
+    format_error_chain(&*error)
+}
