@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use piecework_client::{
     backoff::RetryLimits,
@@ -68,18 +69,78 @@ pub async fn run_worker<K, E, F>(
 {
     loop {
         let key = queue.get().await;
-        match sync(key.clone()).await {
-            Ok(requeue) => {
-                queue.forget(&key);
-                if let Requeue::After(delay) = requeue {
-                    queue.add_after(key.clone(), delay);
-                }
-            }
-            Err(error) => {
-                log_sync_error(controller, &key, &error);
-                queue.add_rate_limited(key.clone());
+        process(&queue, controller, key.clone(), sync(key)).await;
+    }
+}
+
+async fn process<K: Ord + Clone + Debug, E: Display>(
+    queue: &Workqueue<K>,
+    controller: &'static str,
+    key: K,
+    sync: impl Future<Output = Result<Requeue, E>>,
+) {
+    match sync.await {
+        Ok(requeue) => {
+            queue.forget(&key);
+            if let Requeue::After(delay) = requeue {
+                queue.add_after(key.clone(), delay);
             }
         }
-        queue.done(&key);
+        Err(error) => {
+            log_sync_error(controller, &key, &error);
+            queue.add_rate_limited(key.clone());
+        }
+    }
+    queue.done(&key);
+}
+
+/// A worker of a controller whose writes may wait for a hanging admission webhook (ADR 0064).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Worker {
+    Regular,
+    /// Takes keys at a slow pace, without waiting for its earlier syncs.
+    Spare,
+}
+
+impl Worker {
+    /// Returns `count` regular workers and a spare one.
+    pub fn list(count: usize) -> impl Iterator<Item = Self> {
+        std::iter::repeat_n(Worker::Regular, count).chain([Worker::Spare])
+    }
+
+    /// Processes keys forever, like [`run_worker`].
+    pub async fn run<E: Display, F: Future<Output = Result<Requeue, E>>>(
+        self,
+        queue: Workqueue<String>,
+        controller: &'static str,
+        sync: impl Fn(String) -> F,
+    ) {
+        if self == Worker::Regular {
+            return run_worker(queue, controller, sync).await;
+        }
+        let keys = stream::unfold(queue.clone(), |queue| async move {
+            tokio::time::sleep(limits::SPARE_SYNC_INTERVAL).await;
+            let key = queue.get().await;
+            Some((key, queue))
+        });
+        let start = |key: String| process(&queue, controller, key.clone(), sync(key));
+        keys.for_each_concurrent(limits::MAX_SPARE_SYNCS, start).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hanging_syncs_do_not_stop_the_spare_worker() {
+        let queue = Workqueue::new(RETRY);
+        for key in ["a", "b", "c"] {
+            queue.add(key.to_owned());
+        }
+        let hang = |_| std::future::pending::<Result<Requeue, String>>();
+        let worker = Worker::Spare.run(queue.clone(), "test", hang);
+        let _ = tokio::time::timeout(Duration::from_secs(1), worker).await;
+        assert_eq!(queue.in_progress(), 3);
     }
 }

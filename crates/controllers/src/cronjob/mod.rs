@@ -32,7 +32,7 @@ use crate::{
     Options, Scope, Tasks,
     informers::{BY_OWNER, Informers},
     limits,
-    worker::{RETRY, Requeue, duration_until, run_worker},
+    worker::{RETRY, Requeue, Worker, duration_until},
     writes::format_error_message,
 };
 
@@ -73,12 +73,12 @@ pub(crate) fn start(
     });
     watch_cron_jobs(informers, &queue, &controller);
     watch_jobs(informers, &queue);
-    for _ in 0..limits::CRON_JOB_WORKERS {
+    for worker in Worker::list(limits::CRON_JOB_WORKERS) {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
             controller.cron_jobs.synced().await;
             controller.jobs.synced().await;
-            run_worker(queue, "cronjob", |key| controller.sync(key)).await;
+            worker.run(queue, "cronjob", |key| controller.sync(key)).await;
         });
     }
 }

@@ -60,7 +60,7 @@ use crate::{
     informers::{BY_JOB, Informers},
     limits,
     metrics::Metrics,
-    worker::{RETRY, Requeue, run_worker},
+    worker::{RETRY, Requeue, Worker, run_worker},
 };
 
 /// Source component of the Job controller's Events (spec/jobs.md 5.1).
@@ -127,11 +127,11 @@ pub(crate) fn start(
         gang_quotas: GangQuotas::new(informers, &queue),
         queue: queue.clone(),
     });
-    for _ in 0..options.job_workers.max(1) {
+    for worker in Worker::list(options.job_workers.max(1)) {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
             controller.wait_for_caches().await;
-            run_worker(queue, "job", |key| controller.sync(key)).await;
+            worker.run(queue, "job", |key| controller.sync(key)).await;
         });
     }
     let orphans =

@@ -22,7 +22,7 @@ use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers, Watched},
     limits::{WORKLOAD_RECHECK_PERIOD, WORKLOAD_WORKERS},
-    worker::{Requeue, run_worker},
+    worker::{Requeue, Worker},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -57,12 +57,12 @@ pub(super) fn start<K: Namespaced + ReplicaOwner>(
     retry_failures_on_change(&mut informers.quotas, owners.clone(), queue.clone());
     let pods = informers.pods.cache.clone();
     let controller = Arc::new(ReplicaController { context, owners, pods });
-    for _ in 0..WORKLOAD_WORKERS {
+    for worker in Worker::list(WORKLOAD_WORKERS) {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
             controller.owners.synced().await;
             controller.pods.synced().await;
-            run_worker(queue, K::URL_PATH_SEGMENT, |key| controller.sync(key)).await;
+            worker.run(queue, K::URL_PATH_SEGMENT, |key| controller.sync(key)).await;
         });
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers, Watched},
     limits::{WORKLOAD_RECHECK_PERIOD, WORKLOAD_WORKERS},
-    worker::{Requeue, run_worker},
+    worker::{Requeue, Worker},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -60,14 +60,14 @@ pub(super) fn start(informers: &mut Informers, context: Context, tasks: &mut Tas
         claims: informers.claims.cache.clone(),
         revisions: informers.controller_revisions.cache.clone(),
     });
-    for _ in 0..WORKLOAD_WORKERS {
+    for worker in Worker::list(WORKLOAD_WORKERS) {
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move {
             controller.sets.synced().await;
             controller.pods.synced().await;
             controller.claims.synced().await;
             controller.revisions.synced().await;
-            run_worker(queue, "statefulsets", |key| controller.sync(key)).await;
+            worker.run(queue, "statefulsets", |key| controller.sync(key)).await;
         });
     }
 }
