@@ -20,6 +20,7 @@ mod patches;
 #[cfg(feature = "server")]
 mod requests;
 mod schemas;
+mod webhooks;
 
 /// A fuzz target for one decoder.
 #[derive(Clone, Copy)]
@@ -85,6 +86,13 @@ pub fn targets() -> Vec<FuzzTarget> {
             run: patches::fuzz_json_patch,
             seeds: patches::json_seeds,
             tokens: patches::JSON_PATCH_TOKENS,
+            allows_copies: true,
+        },
+        FuzzTarget {
+            name: "webhook-response",
+            run: webhooks::fuzz_response,
+            seeds: webhooks::seeds,
+            tokens: JSON_TOKENS,
             allows_copies: true,
         },
         FuzzTarget {

@@ -70,7 +70,7 @@ pub(crate) const FIELD_PATH_TOKENS: &[&str] = &[
 ];
 
 /// Returns the objects to patch, with defaults applied as in the store.
-fn stored_objects() -> &'static [(&'static Kind, Value)] {
+pub(crate) fn stored_objects() -> &'static [(&'static Kind, Value)] {
     static STORED: OnceLock<Vec<(&'static Kind, Value)>> = OnceLock::new();
     STORED.get_or_init(|| {
         let with_kind = sample_objects().into_iter().map(|mut object| {
@@ -83,7 +83,7 @@ fn stored_objects() -> &'static [(&'static Kind, Value)] {
 }
 
 /// Processes a patched object as the server would. Returns `None` if it cannot be decoded.
-fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
+pub(crate) fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option<Value> {
     let mut object =
         decode::decode_object(kind, patched, Vec::new(), FieldValidation::Warn).ok()?.object;
     defaults::apply(kind, &mut object);
