@@ -69,6 +69,7 @@ pub mod messages;
 pub mod meta;
 pub mod metrics;
 pub mod openapi;
+pub mod owner;
 pub mod patch;
 pub mod pod;
 mod primitives;

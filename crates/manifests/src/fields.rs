@@ -1,5 +1,6 @@
 //! Reads common fields of objects that have not been validated.
 
+use piecework_api::owner::GroupKind;
 use serde_json::Value;
 
 /// Returns the API version and the kind.
@@ -17,6 +18,13 @@ pub fn get_name(object: &Value) -> &str {
 /// Returns the namespace, or `default` if it is absent or empty.
 pub fn get_namespace<'a>(object: &'a Value, default: &'a str) -> &'a str {
     object["metadata"]["namespace"].as_str().filter(|name| !name.is_empty()).unwrap_or(default)
+}
+
+/// Returns the kind of an object or owner reference.
+pub fn read_group_kind(object: &Value) -> GroupKind<'_> {
+    let [api_version, kind] =
+        ["apiVersion", "kind"].map(|field| object[field].as_str().unwrap_or_default());
+    GroupKind::new(api_version, kind)
 }
 
 /// Returns the items of a list, or none if it is absent.

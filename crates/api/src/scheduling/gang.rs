@@ -5,7 +5,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 
-use crate::{index_set::CompletionIndexes, pod::condition};
+use crate::{index_set::CompletionIndexes, owner::GroupKind, pod::condition};
 
 /// Marks a gang's Pods, so that a scheduler that has not seen the Job yet does not place them
 /// individually. The value is the Job's [`min_count`] when the Pod was created.
@@ -84,7 +84,8 @@ pub fn annotated_min_count(pod: &Pod) -> Option<usize> {
 pub fn job_uid(pod: &Pod) -> Option<&str> {
     annotated_min_count(pod)?;
     let mut owners = pod.metadata.owner_references.iter().flatten();
-    let job = owners.find(|owner| owner.controller == Some(true) && owner.kind == "Job")?;
+    let job =
+        owners.find(|owner| owner.controller == Some(true) && GroupKind::JOB.matches(owner))?;
     Some(&job.uid)
 }
 

@@ -9,6 +9,7 @@ use piecework_api::{
     gang,
     items::batch,
     kinds, meta,
+    owner::GroupKind,
     team::{self, ACCOUNT_ANNOTATION, AccountId},
 };
 use piecework_json::Value;
@@ -156,7 +157,9 @@ fn check_fields(review: &AdmissionReview<'_>, pod: &Value, account: &AccountId) 
 /// partly placed gang, which goes ahead of the queue.
 fn find_controller_fields(pod: &Value, old: Option<&Value>) -> Vec<String> {
     let read_job = |pod: &Value| {
-        meta::controller(pod).filter(|owner| owner["kind"] == "Job").map(|job| job["uid"].clone())
+        meta::controller(pod)
+            .filter(|owner| GroupKind::JOB.matches_json(owner))
+            .map(|job| job["uid"].clone())
     };
     let mut violations = Vec::new();
     if read_job(pod).is_some() && read_job(pod) != old.and_then(read_job) {
@@ -200,7 +203,8 @@ async fn find_forged_owners(review: &AdmissionReview<'_>, pod: &Value) -> ApiRes
     let existing = review.old.and_then(|old| old["metadata"]["ownerReferences"].as_array());
     let mut violations = Vec::new();
     for reference in pod["metadata"]["ownerReferences"].as_array().into_iter().flatten() {
-        let identify = |owner: &Value| [owner["kind"].clone(), owner["uid"].clone()];
+        let identify =
+            |owner: &Value| ["apiVersion", "kind", "uid"].map(|field| owner[field].clone());
         if existing.is_some_and(|all| all.iter().any(|old| identify(old) == identify(reference))) {
             continue;
         }

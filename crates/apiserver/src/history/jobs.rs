@@ -9,6 +9,7 @@ use piecework_api::{
     history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
     meta,
+    owner::GroupKind,
     usage::find_submitter,
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
@@ -254,7 +255,7 @@ fn build_record(job: &Value) -> JobRecord {
         finished_at,
         rerun_of: metadata["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
         cron_job: meta::controller(job)
-            .filter(|owner| owner["kind"] == "CronJob")
+            .filter(|owner| GroupKind::CRON_JOB.matches_json(owner))
             .and_then(|owner| owner["name"].as_str().map(str::to_owned)),
         submitter: find_submitter(job).map(str::to_owned),
         controller: CustomOwner::from_object(job),

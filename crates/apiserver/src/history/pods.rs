@@ -10,6 +10,7 @@ use piecework_api::{
         STOPPED_REASON,
     },
     meta,
+    owner::GroupKind,
 };
 use piecework_history::{AttemptSource, Error};
 use piecework_json::{
@@ -32,7 +33,6 @@ use crate::{
         list_options::{self, ListMode},
         lookup, scan,
     },
-    strategy::{HistoryRole, KindStrategy},
 };
 
 /// How far the times of an attempt may be ahead of this server's clock.
@@ -64,14 +64,8 @@ pub(crate) struct JobReference<'a> {
 /// Returns the Job that controls a Pod, whose Pod owns it, or that orphaned it.
 pub(crate) fn find_owner(pod: &Value) -> Option<JobReference<'_>> {
     let labels = &pod["metadata"]["labels"];
-    let is_job = |owner: &Value| {
-        let [api_version, kind] =
-            ["apiVersion", "kind"].map(|field| owner[field].as_str().unwrap_or_default());
-        find_kind(api_version, kind)
-            .is_ok_and(|kind| KindStrategy::for_kind(kind).history == Some(HistoryRole::Job))
-    };
     let (name, uid, is_child) = match meta::controller(pod) {
-        Some(owner) if is_job(owner) => (&owner["name"], &owner["uid"], false),
+        Some(owner) if GroupKind::JOB.matches_json(owner) => (&owner["name"], &owner["uid"], false),
         None if labels[PARENT_JOB_UID_LABEL].is_null() => (
             &labels["batch.kubernetes.io/job-name"],
             &labels["batch.kubernetes.io/controller-uid"],

@@ -14,6 +14,7 @@ use applier::CronJobApplier;
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::Client;
+use piecework_api::owner::GroupKind;
 use piecework_client::{
     Api,
     clock::Clock,
@@ -222,8 +223,8 @@ fn watch_jobs(informers: &mut Informers, queue: &Workqueue<String>) {
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         let (old, new) = delta.old_and_new();
         for job in [old, new].into_iter().flatten() {
-            let Some(owner) =
-                ownership::controller(&job.metadata).filter(|owner| owner.kind == "CronJob")
+            let Some(owner) = ownership::controller(&job.metadata)
+                .filter(|owner| GroupKind::CRON_JOB.matches(owner))
             else {
                 continue;
             };

@@ -4,6 +4,7 @@
 //! counted are stripped further, because a large Job accumulates many of them.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, PodStatus, Volume};
+use piecework_api::owner::GroupKind;
 use piecework_client::informer::decoding::{self, METADATA};
 use piecework_json::Projection::{self, All, AllBut, Nothing, Only};
 use piecework_reconcile::{
@@ -85,7 +86,7 @@ pub fn strip(pod: &mut Pod) {
 /// clusters, which may have very many of those.
 pub fn strip_for_jobs(pod: &mut Pod) {
     let has_other_controller =
-        ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind != "Job");
+        ownership::controller(&pod.metadata).is_some_and(|owner| !GroupKind::JOB.matches(owner));
     if !has_other_controller || ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
         return strip(pod);
     }
@@ -100,7 +101,7 @@ pub fn is_waiting(pod: &Pod) -> bool {
     piecework_api::pod::node(pod).is_none()
         && !piecework_api::pod::has_terminated(pod)
         && pod.metadata.deletion_timestamp.is_none()
-        && ownership::controller(&pod.metadata).is_some_and(|owner| owner.kind == "Job")
+        && ownership::controller(&pod.metadata).is_some_and(|owner| GroupKind::JOB.matches(owner))
         && conditions.all(|condition| condition.type_ != "DisruptionTarget")
 }
 

@@ -23,7 +23,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::{Client, api::ListParams};
-use piecework_api::{kinds::Kind, pod};
+use piecework_api::{kinds::Kind, owner::GroupKind, pod};
 use piecework_client::{
     Api,
     informer::{Cache, Informer, PackingPolicy},
@@ -213,7 +213,7 @@ impl Informers {
         pods.set_transform(cached_pods::strip);
         pods.add_index(BY_JOB, |pod: &Pod| {
             let owner = ownership::controller(&pod.metadata)
-                .filter(|owner| owner.kind == "Job" && !is_settled(pod));
+                .filter(|owner| GroupKind::JOB.matches(owner) && !is_settled(pod));
             owner.map(|owner| owner.uid.clone()).into_iter().collect()
         });
         pods.add_index(BY_NODE, |pod: &Pod| {

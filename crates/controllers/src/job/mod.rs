@@ -37,6 +37,7 @@ use inputs::InputLoader;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
+use piecework_api::owner::GroupKind;
 use piecework_client::{
     clock::Clock,
     informer::{Cache, Delta, object_key},
@@ -327,14 +328,14 @@ fn watch_pods(
             .filter_map(|pod| ownership::controller(&pod.metadata))
             .collect();
         owners.dedup();
-        if owners.iter().any(|owner| owner.kind == "Job") {
+        if owners.iter().any(|owner| GroupKind::JOB.matches(owner)) {
             instrumentation::record_pod_change(
                 &metrics,
                 old.map(Arc::as_ref),
                 new.map(Arc::as_ref),
             );
         }
-        for owner in owners.into_iter().filter(|owner| owner.kind == "Job") {
+        for owner in owners.into_iter().filter(|owner| GroupKind::JOB.matches(owner)) {
             states.record_all(
                 &owner.uid,
                 derive_observations(old.map(Arc::as_ref), new.map(Arc::as_ref), now),

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::Client;
+use piecework_api::owner::GroupKind;
 use piecework_client::{Api, informer::Cache, path::find};
 use piecework_reconcile::{
     job::{Settings, orphan},
@@ -45,7 +46,7 @@ impl OrphanController {
         }
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let job = match ownership::controller(&pod.metadata) {
-            Some(owner) if owner.kind == "Job" => {
+            Some(owner) if GroupKind::JOB.matches(owner) => {
                 find(&Api::<Job>::namespaced(self.client.clone(), namespace), &owner.name).await?
             }
             _ => None,

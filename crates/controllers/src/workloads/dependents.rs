@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta, OwnerReference};
 use kube::{Error, ResourceExt, api::ListParams};
+use piecework_api::owner::GroupKind;
 use piecework_client::{
     Api,
     informer::{Cache, Delta, object_key},
@@ -42,7 +43,7 @@ pub(super) fn watch<K: Namespaced, D: Namespaced>(
         let [old, new] = [old, new].map(|object| object.map(|object| D::meta(object)));
         let namespace = D::meta(delta.object()).namespace.as_deref().unwrap_or_default();
         for owner in [old, new].into_iter().flatten().filter_map(ownership::controller) {
-            if owner.kind == K::kind(&()) {
+            if GroupKind::new(&K::api_version(&()), &K::kind(&())).matches(owner) {
                 queue.add(format!("{namespace}/{}", owner.name));
             }
         }

@@ -9,6 +9,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
+use piecework_api::owner::GroupKind;
 use piecework_client::informer::{Cache, Delta};
 use piecework_reconcile::{disruption::WorkloadScale, ownership};
 
@@ -49,7 +50,9 @@ impl ScaleFinder {
     pub fn find(&self, namespace: &str, owner: &OwnerReference) -> Option<WorkloadScale> {
         let replicas = if let Some(set) = resolve(&self.replica_sets, namespace, owner) {
             match ownership::controller(&set.metadata) {
-                Some(parent) if parent.kind == "Deployment" => return self.find(namespace, parent),
+                Some(parent) if GroupKind::DEPLOYMENT.matches(parent) => {
+                    return self.find(namespace, parent);
+                }
                 _ => set.spec.replicas,
             }
         } else if let Some(deployment) = resolve(&self.deployments, namespace, owner) {
@@ -69,7 +72,9 @@ fn resolve<K: Namespaced>(
     owner: &OwnerReference,
 ) -> Option<Arc<K>> {
     let object = cache.get(&format!("{namespace}/{}", owner.name))?;
-    (owner.kind == K::kind(&()) && ownership::uid(K::meta(&object)) == owner.uid).then_some(object)
+    (GroupKind::new(&K::api_version(&()), &K::kind(&())).matches(owner)
+        && ownership::uid(K::meta(&object)) == owner.uid)
+        .then_some(object)
 }
 
 fn watch<K: Namespaced>(

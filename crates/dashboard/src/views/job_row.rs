@@ -9,6 +9,7 @@ use piecework_api::{
     extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
     history::{JobOutcome, JobRecord},
     items::ItemIndexes,
+    owner::GroupKind,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
@@ -74,7 +75,8 @@ impl JobRow {
         let finished_at = [conditions::COMPLETE, conditions::FAILED].iter().find_map(|type_| {
             Some(conditions::find_true(&status, type_)?.last_transition_time.as_ref()?.0)
         });
-        let cron_job = ownership::controller(metadata).filter(|owner| owner.kind == "CronJob");
+        let cron_job =
+            ownership::controller(metadata).filter(|owner| GroupKind::CRON_JOB.matches(owner));
         Self {
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: metadata.name.clone().unwrap_or_default(),

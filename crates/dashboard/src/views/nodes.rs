@@ -6,6 +6,7 @@ use axum::{Json, Router, extract::State, routing::get};
 use http::StatusCode;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_api::{
+    owner::GroupKind,
     pod::{condition, node},
     quantity::Quantity,
 };
@@ -208,7 +209,7 @@ impl PodDemand {
     /// Summarizes a Pod, with its requests as the scheduler counts them.
     pub fn new(pod: &Pod) -> Self {
         let (kind, name) = match ownership::controller(&pod.metadata) {
-            Some(owner) => (owner.kind.clone(), owner.name.clone()),
+            Some(owner) => (GroupKind::from_owner(owner).format_unambiguous(), owner.name.clone()),
             None => ("Pod".into(), pod.metadata.name.clone().unwrap_or_default()),
         };
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();

@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use piecework_api::pod::{container_statuses, node};
+use piecework_api::{
+    owner::GroupKind,
+    pod::{container_statuses, node},
+};
 use piecework_reconcile::ownership;
 use piecework_scheduler::{
     filter::{self, NodeInfo},
@@ -53,7 +56,7 @@ pub fn summarize<'a>(
 fn add_holder(usage: &mut DeviceUsage, pod: &Pod, count: i64) {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let (kind, name) = match ownership::controller(&pod.metadata) {
-        Some(owner) if owner.kind == "Job" => ("Job", owner.name.as_str()),
+        Some(owner) if GroupKind::JOB.matches(owner) => ("Job", owner.name.as_str()),
         _ => ("Pod", pod.metadata.name.as_deref().unwrap_or_default()),
     };
     let position = usage.holders.binary_search_by(|holder| {

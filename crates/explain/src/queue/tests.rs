@@ -19,7 +19,13 @@ fn build_job(namespace: &str, name: &str, spec: Value, status: Value) -> Job {
 
 /// Builds a Pod of the Job `a/j`.
 fn build_pod(node: Option<&str>, status: Value) -> Pod {
-    let owner = json!({"kind": "Job", "name": "j", "uid": "j", "controller": true});
+    let owner = json!({
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "name": "j",
+        "uid": "j",
+        "controller": true,
+    });
     let container = json!({"name": "c", "resources": {"limits": {GPU: "1", "cpu": "9"}}});
     from_value(json!({
         "metadata": {"namespace": "a", "ownerReferences": [owner]},

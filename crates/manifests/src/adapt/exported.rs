@@ -1,11 +1,18 @@
 //! Removes what another cluster generated from the output of `kubectl get -o yaml`.
 
-use piecework_api::strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS};
+use piecework_api::{
+    owner::GroupKind,
+    strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+};
 use piecework_explain::{Argument, Blocker, Cause};
 use serde_json::Value;
 
 use super::objects::remove_field;
-use crate::{document::Document, fields::items, finding::Finding};
+use crate::{
+    document::Document,
+    fields::{items, read_group_kind},
+    finding::Finding,
+};
 
 /// Any of these shows that an object was stored.
 const SERVER_METADATA: [&str; 7] = [
@@ -93,8 +100,10 @@ fn is_regenerated(document: &Document, all: &[Document]) -> bool {
                     let name = owner["name"].as_str();
                     // An export of Deployments and Pods need not have the ReplicaSets.
                     let stem = name.and_then(|name| name.rsplit_once('-')).map(|parts| parts.0);
-                    find(owner["kind"].as_str(), name).is_some()
-                        || owner["kind"] == "ReplicaSet" && find(Some("Deployment"), stem).is_some()
+                    find(owner["kind"].as_str(), name).is_some_and(|found| {
+                        read_group_kind(&found.object) == read_group_kind(owner)
+                    }) || read_group_kind(owner) == GroupKind::REPLICA_SET
+                        && find(Some("Deployment"), stem).is_some()
                 })
             }
             _ => false,

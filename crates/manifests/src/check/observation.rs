@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     extensions::DEPENDENCIES_MET_CONDITION,
+    owner::GroupKind,
     pod::{node, phase},
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
@@ -20,6 +21,7 @@ use piecework_reconcile::{
 use serde_json::Value;
 
 use super::template::rebase;
+use crate::fields::read_group_kind;
 
 /// The controllers that create the Pods of services.
 const SERVICE_PATHS: [&str; 3] =
@@ -195,7 +197,7 @@ async fn read_event_blocker(
 
 fn find_pod_owner(pod: &Pod) -> Owner {
     let (kind, name) = match ownership::controller(&pod.metadata) {
-        Some(owner) => (owner.kind.clone(), owner.name.clone()),
+        Some(owner) => (GroupKind::from_owner(owner).format_unambiguous(), owner.name.clone()),
         None => ("Pod".to_owned(), pod.metadata.name.clone().unwrap_or_default()),
     };
     Owner { kind, namespace: pod.metadata.namespace.clone().unwrap_or_default(), name }
@@ -204,7 +206,7 @@ fn find_pod_owner(pod: &Pod) -> Owner {
 fn find_service_owner(object: &Value) -> Owner {
     let metadata = &object["metadata"];
     let mut owners = metadata["ownerReferences"].as_array().into_iter().flatten();
-    let (kind, name) = match owners.find(|owner| owner["kind"] == "Deployment") {
+    let (kind, name) = match owners.find(|owner| read_group_kind(owner) == GroupKind::DEPLOYMENT) {
         Some(owner) => (&owner["kind"], &owner["name"]),
         None => (&object["kind"], &metadata["name"]),
     };

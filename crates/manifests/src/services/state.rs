@@ -2,6 +2,7 @@
 
 use futures::AsyncReadExt;
 use jiff::Timestamp;
+use piecework_api::owner::GroupKind;
 use piecework_client::path::escape;
 use piecework_client::untyped::{
     ApiClient, Failure, append_query, object::SelectedObject, watcher::list,
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::{
     check::providers::find_kind,
-    fields::{items, matches_selector},
+    fields::{items, matches_selector, read_group_kind},
     limits::{SERVICE_LOG_LINES, SERVICE_STEADY_TIME},
 };
 
@@ -52,7 +53,7 @@ pub async fn list_pods(client: &ApiClient, workload: &Value) -> Result<Vec<Value
         let deployment = text(&owner["name"]).rsplit_once('-').unwrap_or_default().0;
         owner["uid"] == workload["metadata"]["uid"]
             || (workload["kind"] == "Deployment"
-                && owner["kind"] == "ReplicaSet"
+                && read_group_kind(owner) == GroupKind::REPLICA_SET
                 && deployment == name(workload))
     };
     pods.retain(|pod| items(&pod["metadata"]["ownerReferences"]).any(is_owner));

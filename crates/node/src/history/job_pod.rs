@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    owner::GroupKind,
 };
 use piecework_fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
@@ -66,7 +67,7 @@ pub fn find_job_uid(pod: &Pod) -> Option<&str> {
 fn find_controller_uid(pod: &Pod) -> Option<&str> {
     let owners = pod.metadata.owner_references.as_ref()?;
     let owner = owners.iter().find(|owner| owner.controller == Some(true))?;
-    (owner.kind == "Job" && owner.api_version == "batch/v1").then_some(&owner.uid)
+    GroupKind::JOB.matches(owner).then_some(&owner.uid)
 }
 
 impl JobPod {

@@ -9,7 +9,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use piecework_api::{cron::Pattern, names};
+use piecework_api::{cron::Pattern, names, owner::GroupKind};
 
 use super::{history, schedule::RunTimes};
 use crate::{job::pods::is_indexed, ownership};
@@ -97,7 +97,7 @@ pub fn parse_scheduled_time(cron_job: &CronJob, job: &Job) -> Option<Timestamp> 
 /// Returns `true` if the CronJob is the Job's controller, matching by UID.
 pub fn is_controlled(cron_job: &CronJob, job: &Job) -> bool {
     ownership::controller(&job.metadata).is_some_and(|owner| {
-        owner.kind == "CronJob" && owner.uid == ownership::uid(&cron_job.metadata)
+        GroupKind::CRON_JOB.matches(owner) && owner.uid == ownership::uid(&cron_job.metadata)
     })
 }
 

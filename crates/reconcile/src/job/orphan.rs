@@ -2,6 +2,7 @@
 //! (spec/jobs.md 4.12).
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::owner::GroupKind;
 
 use super::{conditions, is_managed, state::Settings};
 use crate::{
@@ -23,7 +24,7 @@ pub fn should_remove_finalizer<'a>(
         return false;
     }
     match ownership::controller(&pod.metadata) {
-        Some(owner) if owner.kind != "Job" || owner.api_version != "batch/v1" => false,
+        Some(owner) if !GroupKind::JOB.matches(owner) => false,
         Some(owner) => match job.filter(|job| ownership::uid(&job.metadata) == owner.uid) {
             Some(job) => is_managed(job, settings) && conditions::is_finished(job),
             None => true,

@@ -5,13 +5,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{
-    Resource,
     api::{
         apps::v1::StatefulSet,
         core::v1::{PersistentVolumeClaim, Pod},
     },
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
+use piecework_api::owner::GroupKind;
 
 use super::{
     Action, Pods,
@@ -97,8 +97,8 @@ impl<'a> Claims<'a> {
     }
 
     fn is_retention_owner(&self, owner: &OwnerReference, ordinal: u32) -> bool {
-        (owner.kind == StatefulSet::KIND && owner.name == name(&self.set.metadata))
-            || (owner.kind == Pod::KIND && owner.name == format_pod_name(self.set, ordinal))
+        (GroupKind::STATEFUL_SET.matches(owner) && owner.name == name(&self.set.metadata))
+            || (GroupKind::POD.matches(owner) && owner.name == format_pod_name(self.set, ordinal))
     }
 
     /// Plans the owner references that implement the retention policy.

@@ -37,7 +37,13 @@ impl Cluster {
 
     fn add_with(mut self, job: &str, quorum: usize, nodes: &str, spec: &Value) -> Self {
         for (index, node) in nodes.chars().enumerate() {
-            let owner = json!({"kind": "Job", "name": job, "uid": job, "controller": true});
+            let owner = json!({
+                "apiVersion": "batch/v1",
+                "kind": "Job",
+                "name": job,
+                "uid": job,
+                "controller": true,
+            });
             let metadata = json!({"ownerReferences": [owner], "creationTimestamp": EPOCH});
             let mut pod = json!({"metadata": metadata, "spec": spec});
             pod["spec"]["restartPolicy"] = json!("Never");

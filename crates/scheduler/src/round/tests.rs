@@ -71,7 +71,12 @@ impl Cluster {
         let metadata = json!({
             "namespace": namespace,
             "creationTimestamp": self.now().to_string(),
-            "ownerReferences": [{"kind": "Job", "uid": job, "controller": true}],
+            "ownerReferences": [{
+                "apiVersion": "batch/v1",
+                "kind": "Job",
+                "uid": job,
+                "controller": true,
+            }],
         });
         for index in 0..count {
             let patch = json!({"metadata": metadata, "spec": spec});
