@@ -162,6 +162,33 @@ fn returns_the_exit_code_of_the_command() {
     env.assert_no_leaks();
 }
 
+#[host_test(Root)]
+fn stops_despite_finalizers_and_dead_webhooks() {
+    const BLOCK_DELETION: &str = r#"
+piecework apply -f - >&2 <<END
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: held, finalizers: [example.com/hold]}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingWebhookConfiguration
+metadata: {name: dead}
+webhooks:
+- name: dead.example.com
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  clientConfig: {url: "https://127.0.0.1:1"}
+  rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"]}]
+END
+if piecework delete pod/idle --wait=false; then exit 1; fi
+"#;
+    let env = WithEnv::new();
+    let (code, stderr) = env.spawn(&format!("{START_POD}{BLOCK_DELETION}")).wait();
+    assert_eq!(code, Some(0), "{stderr}");
+    assert!(stderr.contains("dead.example.com"), "{stderr}");
+    env.assert_no_leaks();
+}
+
 fn check_concurrent_servers(env: &WithEnv) {
     let mut commands = ["first", "second"].map(|word| {
         let script = format!(

@@ -27,10 +27,17 @@ pub fn escape(text: &str) -> String {
 ///
 /// Fails if the request fails or the response cannot be decoded.
 pub async fn find<K: Clone + Codec + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
-    if matches!(name, "" | "." | "..") || name.contains(['/', '%']) || name.len() > MAX_NAME_BYTES {
-        return Ok(None);
+    match escape_name(name) {
+        Some(name) => api.get_opt(&name).await,
+        None => Ok(None),
     }
-    api.get_opt(&escape(name)).await
+}
+
+/// Escapes an untrusted name, or returns `None` if no object can have it. See [`find`].
+pub fn escape_name(name: &str) -> Option<String> {
+    let is_invalid =
+        matches!(name, "" | "." | "..") || name.contains(['/', '%']) || name.len() > MAX_NAME_BYTES;
+    (!is_invalid).then(|| escape(name))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@
 //! # Ok::<(), serde_json::Error>(())
 //! ```
 
-use k8s_openapi::api;
+use k8s_openapi::{api, apiextensions_apiserver::pkg::apis::apiextensions};
 use piecework_json::Value;
 use serde::Serialize;
 use serde_json::Result;
@@ -109,6 +109,7 @@ impl_codec! {
     api::rbac::v1::Role,
     api::scheduling::v1::PriorityClass,
     api::storage::v1::StorageClass,
+    apiextensions::v1::CustomResourceDefinition,
     // Parts of kinds.
     api::batch::v1::JobSpec,
     api::core::v1::Affinity,

@@ -3,7 +3,7 @@
 //! `piecework_reconcile::disruption` computes the status. Writes are conditional on the cached
 //! resource version, so they cannot overwrite a concurrently granted eviction.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::Client;
@@ -26,7 +26,8 @@ use piecework_reconcile::{disruption, label_selector};
 use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers},
-    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    limits,
+    worker::{CONFLICT_RETRY, Requeue, duration_until, run_workers},
     workloads::scales::ScaleFinder,
     writes,
 };
@@ -90,7 +91,8 @@ pub(crate) fn start(
         controller.budgets.synced().await;
         controller.pods.synced().await;
         controller.scales.synced().await;
-        run_worker(queue, "disruption", |key| controller.sync(key)).await;
+        let sync = move |key| controller.clone().sync(key);
+        run_workers(queue, "disruption", limits::POLICY_WORKERS, sync).await;
     });
 }
 
@@ -141,7 +143,7 @@ struct DisruptionController {
 }
 
 impl DisruptionController {
-    async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
+    async fn sync(self: Arc<Self>, key: String) -> Result<Requeue, kube::Error> {
         let Some(budget) =
             self.budgets.get(&key).filter(|budget| budget.metadata.deletion_timestamp.is_none())
         else {
@@ -149,11 +151,21 @@ impl DisruptionController {
         };
         let namespace = budget.metadata.namespace.as_deref().unwrap_or_default();
         let selected = list_selected(&self.pods, &budget);
+        let custom = if budget.spec.as_ref().is_some_and(disruption::needs_scale) {
+            self.scales.fetch_custom(&self.client, namespace, &selected).await
+        } else {
+            BTreeMap::new()
+        };
         let now = self.clock.now();
         let plan = disruption::reconcile(
             &budget,
             &selected,
-            |owner| self.scales.find(namespace, owner),
+            |owner| {
+                let found = self.scales.find(namespace, owner).map(Ok);
+                found
+                    .or_else(|| custom.get(&owner.uid).cloned())
+                    .unwrap_or_else(|| Err(disruption::explain_missing_scale(owner)))
+            },
             now,
         );
         if selected.is_empty() {
@@ -196,7 +208,10 @@ impl DisruptionController {
                 Err(error) => return Err(error),
             }
         }
-        Ok(Requeue::deadline(plan.requeue_at, now))
+        // Custom workloads are not watched.
+        let reread = (!custom.is_empty()).then_some(limits::CUSTOM_SCALE_PERIOD);
+        let expiry = plan.requeue_at.map(|deadline| duration_until(deadline, now));
+        Ok(expiry.into_iter().chain(reread).min().map_or(Requeue::No, Requeue::After))
     }
 
     fn publish_event(

@@ -276,11 +276,7 @@ impl Tasks {
             }
         });
         while let Some(outcome) = self.set.join_next().await {
-            if let Err(error) = outcome
-                && error.is_panic()
-            {
-                std::panic::resume_unwind(error.into_panic());
-            }
+            worker::propagate_panic(outcome);
         }
     }
 }

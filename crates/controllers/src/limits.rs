@@ -45,13 +45,29 @@ pub const WEBHOOK_WORKERS: usize = 8;
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a Job with OOM retries reuses its copy of the LimitRanges, quotas and node sizes.
 pub const SIZE_LIMITS_MAX_AGE: Duration = Duration::from_secs(30);
-/// Concurrent garbage collector syncs.
+/// Concurrent garbage collector syncs of each kind.
 pub const GC_WORKERS: usize = 32;
+/// Locks that namespaces are hashed into while they are listed for orphaning.
+pub const GC_LISTING_LOCKS: usize = 32;
+/// How long foreground deletions wait for the first list of a custom kind.
+pub const GC_NEW_KIND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a deletion that waits for the garbage collector's caches is checked.
+pub const GC_RECHECK_PERIOD: Duration = Duration::from_millis(200);
+/// Concurrent cleanups of namespaces, and of CustomResourceDefinitions.
+pub const CLEANUP_WORKERS: usize = 16;
+/// How long one read of custom objects may take, since a conversion webhook can hang.
+pub const CUSTOM_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// Custom objects per list request, so that a long list does not time out.
+pub const CUSTOM_LIST_PAGE: u32 = 250;
 /// How often to recheck an owner that exists but is not cached, since its deletion may produce no
 /// event.
 pub const GC_UNCACHED_OWNER_PERIOD: Duration = Duration::from_secs(30);
 /// Concurrent Service endpoint syncs.
 pub const ENDPOINTS_WORKERS: usize = 2;
+/// Concurrent syncs of ResourceQuotas, and of PodDisruptionBudgets.
+pub const POLICY_WORKERS: usize = 5;
+/// How often a PodDisruptionBudget rereads the scale of a custom workload.
+pub const CUSTOM_SCALE_PERIOD: Duration = Duration::from_secs(30);
 /// How often quota usage is recomputed, as upstream.
 pub const QUOTA_RESYNC_PERIOD: Duration = Duration::from_secs(300);
 /// Concurrent scheduler writes, which bind Pods or mark them unschedulable.

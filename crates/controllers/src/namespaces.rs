@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Namespace, Pod},
@@ -13,8 +14,8 @@ use k8s_openapi::api::{
 use kube::{
     Client,
     api::{ListParams, PostParams, PropagationPolicy},
-    core::DynamicObject,
 };
+use piecework_api::{owner::GroupKind, pod::phase};
 use piecework_client::{
     Api,
     clock::Clock,
@@ -30,9 +31,13 @@ use serde_json::json;
 
 use crate::{
     Tasks,
-    informers::Informers,
-    limits, registry,
-    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    informers::{
+        Informers,
+        definitions::{self, CustomResourceDefinition},
+    },
+    limits,
+    registry::{self, ServedKind},
+    worker::{CONFLICT_RETRY, Requeue, run_workers},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -50,7 +55,10 @@ pub(crate) fn start(
     let handler_queue = queue.clone();
     informers.namespaces.informer.add_handler(move |delta: &Delta<Namespace>| {
         let namespace = delta.object();
-        if is_terminating(namespace) {
+        // Ignore the controller's own conditions, which would bypass the backoff.
+        let is_known = matches!(delta, Delta::Updated { old, new }
+            if is_terminating(old) && old.status != new.status);
+        if is_terminating(namespace) && !is_known {
             handler_queue.add(namespace.metadata.name.clone().unwrap_or_default());
         }
     });
@@ -73,11 +81,16 @@ pub(crate) fn start(
             delta.object().metadata.namespace.as_deref(),
         )
     });
-    let controller =
-        Arc::new(NamespaceController { client: client.clone(), clock: clock.clone(), namespaces });
+    let controller = Arc::new(NamespaceController {
+        client: client.clone(),
+        clock: clock.clone(),
+        namespaces,
+        definitions: informers.definitions.cache.clone(),
+    });
     tasks.spawn(async move {
         controller.namespaces.synced().await;
-        run_worker(queue, "namespace", |key| controller.sync(key)).await;
+        let sync = move |name| controller.clone().sync(name);
+        run_workers(queue, "namespace", limits::CLEANUP_WORKERS, sync).await;
     });
 }
 
@@ -101,10 +114,37 @@ struct NamespaceController {
     client: Client,
     clock: Arc<dyn Clock>,
     namespaces: Cache<Namespace>,
+    definitions: Cache<CustomResourceDefinition>,
+}
+
+/// What one pass over a namespace has left behind.
+#[derive(Default)]
+struct Progress {
+    remaining: Vec<RemainingObjects>,
+    errors: Vec<kube::Error>,
+}
+
+impl Progress {
+    fn is_complete(&self) -> bool {
+        self.remaining.is_empty() && self.errors.is_empty()
+    }
+
+    /// Records the finalizers of each remaining object of a kind.
+    fn record(&mut self, kind: ServedKind, result: Result<Vec<Vec<String>>, kube::Error>) {
+        match result {
+            Ok(finalizers) if finalizers.is_empty() => {}
+            Ok(finalizers) => self.remaining.push(RemainingObjects {
+                resource: kind.resource.plural,
+                group: kind.resource.group,
+                finalizers,
+            }),
+            Err(error) => self.errors.push(error),
+        }
+    }
 }
 
 impl NamespaceController {
-    async fn sync(&self, name: String) -> Result<Requeue, kube::Error> {
+    async fn sync(self: Arc<Self>, name: String) -> Result<Requeue, kube::Error> {
         if !self.namespaces.get(&name).is_some_and(|namespace| is_terminating(&namespace)) {
             return Ok(Requeue::No);
         }
@@ -112,61 +152,16 @@ impl NamespaceController {
         let Some(mut namespace) = namespaces.get_opt(&name).await?.filter(is_terminating) else {
             return Ok(Requeue::No);
         };
-        let mut remaining = Vec::new();
-        for resource in registry::namespaced_kinds().into_iter().map(registry::resource) {
-            let api: Api<DynamicObject> =
-                Api::namespaced_with(self.client.clone(), &name, &resource);
-            let listed = api
-                .list_metadata(&ListParams::default())
-                .await?
-                .items
-                .into_iter()
-                .map(|object| object.metadata);
-            let to_delete: Vec<ObjectRef> = listed
-                .filter(|meta| meta.deletion_timestamp.is_none())
-                .map(|meta| ObjectRef::from_meta(&meta))
-                .collect();
-            // The namespace may have been force-deleted and recreated in the meantime.
-            if !to_delete.is_empty()
-                && namespaces
-                    .get_opt(&name)
-                    .await?
-                    .is_none_or(|current| current.metadata.uid != namespace.metadata.uid)
-            {
-                return Ok(Requeue::No);
-            }
-            for batch in to_delete.chunks(crate::limits::REQUESTS_PER_STAGE) {
-                writes::run_all(
-                    batch
-                        .iter()
-                        .map(|object| writes::delete(&api, object, PropagationPolicy::Background))
-                        .collect(),
-                )
-                .await?;
-            }
-            let is_pod = resource.kind == "Pod" && resource.group.is_empty();
-            let (finalizers, must_wait) = if is_pod {
-                self.list_remaining_pods(&name).await?
-            } else {
-                (list_finalizers(&api).await?, false)
-            };
-            if !finalizers.is_empty() {
-                remaining.push(RemainingObjects {
-                    resource: resource.plural,
-                    group: resource.group,
-                    finalizers,
-                });
-            }
-            if must_wait {
-                break;
-            }
-        }
+        let Progress { remaining, mut errors } = self.delete_contents(&namespace).await?;
+        let failures: Vec<String> = errors.iter().map(writes::format_error_message).collect();
         let old_conditions = namespace
             .status
             .as_ref()
             .and_then(|status| status.conditions.as_deref())
             .unwrap_or_default();
-        if let Some(conditions) = compute_conditions(&remaining, old_conditions, self.clock.now()) {
+        if let Some(conditions) =
+            compute_conditions(&remaining, &failures, old_conditions, self.clock.now())
+        {
             // The UID precondition prevents finalizing a recreated namespace.
             let document = Patch::Merge(json!({
                 "metadata": {"uid": namespace.metadata.uid},
@@ -176,6 +171,9 @@ impl NamespaceController {
                 Err(error) if is_not_found(&error) => return Ok(Requeue::No),
                 result => result?,
             };
+        }
+        if let Some(error) = errors.pop() {
+            return Err(error);
         }
         if !remaining.is_empty() {
             // Job and Pod deletions trigger a sync. Poll for the other kinds.
@@ -195,29 +193,84 @@ impl NamespaceController {
         }
     }
 
-    /// Returns the finalizers of each remaining Pod, and whether deleting other kinds must wait.
-    async fn list_remaining_pods(
-        &self,
-        namespace: &str,
-    ) -> Result<(Vec<Vec<String>>, bool), kube::Error> {
-        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace)
-            .list(&ListParams::default())
-            .await?
-            .items;
-        let must_wait = pods.iter().any(|pod| {
-            let phase =
-                pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or_default();
-            blocks_content_deletion(&pod.metadata, phase)
-        });
-        Ok((
-            pods.into_iter().map(|pod| pod.metadata.finalizers.unwrap_or_default()).collect(),
-            must_wait,
-        ))
+    /// Deletes what can be deleted. Only Pods hold up the other kinds.
+    async fn delete_contents(&self, namespace: &Namespace) -> Result<Progress, kube::Error> {
+        let mut progress = Progress::default();
+        for kind in registry::namespaced_kinds() {
+            let result = self.delete_objects(namespace, &kind).await;
+            let is_pod = kind.group_kind() == GroupKind::POD;
+            progress.record(kind, result);
+            if is_pod && !progress.is_complete() && self.has_blocking_pods(namespace).await? {
+                return Ok(progress);
+            }
+        }
+        let cached = definitions::list_cached_kinds(&self.definitions);
+        self.delete_custom_objects(namespace, cached.clone(), &mut progress).await;
+        if progress.is_complete() {
+            // The cache may lack a definition that was created a moment ago.
+            let mut current = definitions::fetch_kinds(&self.client, &self.definitions).await?;
+            current.retain(|kind| !cached.contains(kind));
+            self.delete_custom_objects(namespace, current, &mut progress).await;
+        }
+        Ok(progress)
     }
-}
 
-/// Returns the finalizers of each remaining object.
-async fn list_finalizers(api: &Api<DynamicObject>) -> Result<Vec<Vec<String>>, kube::Error> {
-    let remaining = api.list_metadata(&ListParams::default()).await?.items.into_iter();
-    Ok(remaining.map(|object| object.metadata.finalizers.unwrap_or_default()).collect())
+    /// Handles the kinds concurrently, because any of them may wait for a dead webhook.
+    async fn delete_custom_objects(
+        &self,
+        namespace: &Namespace,
+        mut kinds: Vec<ServedKind>,
+        progress: &mut Progress,
+    ) {
+        kinds.retain(|kind| kind.is_namespaced);
+        for batch in kinds.chunks(limits::REQUESTS_PER_STAGE) {
+            let requests: Vec<_> =
+                batch.iter().map(|kind| self.delete_objects(namespace, kind)).collect();
+            let results = join_all(requests).await;
+            for (kind, result) in batch.iter().zip(results) {
+                progress.record(kind.clone(), result);
+            }
+        }
+    }
+
+    /// Deletes the objects of one kind, and returns the finalizers of each that remains.
+    async fn delete_objects(
+        &self,
+        namespace: &Namespace,
+        kind: &ServedKind,
+    ) -> Result<Vec<Vec<String>>, kube::Error> {
+        let name = namespace.metadata.name.as_deref().unwrap_or_default();
+        let mut objects = kind.list(&self.client, Some(name)).await?.0;
+        let to_delete: Vec<ObjectRef> = objects
+            .iter()
+            .filter(|meta| meta.deletion_timestamp.is_none())
+            .map(ObjectRef::from_meta)
+            .collect();
+        let namespaces: Api<Namespace> = Api::all(self.client.clone());
+        // The namespace may have been force-deleted and recreated in the meantime.
+        if !to_delete.is_empty()
+            && namespaces
+                .get_opt(name)
+                .await?
+                .is_some_and(|current| current.metadata.uid == namespace.metadata.uid)
+        {
+            let api = kind.api(&self.client, Some(name));
+            for batch in to_delete.chunks(limits::REQUESTS_PER_STAGE) {
+                let requests: Vec<_> = batch
+                    .iter()
+                    .map(|object| writes::delete(&api, object, PropagationPolicy::Background))
+                    .collect();
+                writes::run_all(requests).await?;
+            }
+            objects = kind.list(&self.client, Some(name)).await?.0;
+        }
+        Ok(objects.into_iter().map(|meta| meta.finalizers.unwrap_or_default()).collect())
+    }
+
+    async fn has_blocking_pods(&self, namespace: &Namespace) -> Result<bool, kube::Error> {
+        let name = namespace.metadata.name.as_deref().unwrap_or_default();
+        let api: Api<Pod> = Api::namespaced(self.client.clone(), name);
+        let pods = api.list(&ListParams::default()).await?.items;
+        Ok(pods.iter().any(|pod| blocks_content_deletion(&pod.metadata, phase(pod))))
+    }
 }

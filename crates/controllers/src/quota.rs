@@ -19,6 +19,7 @@ use piecework_api::{
         quota,
     },
     kinds::{self, Kind},
+    quantity::Quantity,
 };
 use piecework_client::{
     Api,
@@ -30,9 +31,13 @@ use piecework_json::Value;
 
 use crate::{
     Tasks,
-    informers::Informers,
-    limits, registry,
-    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    informers::{
+        Informers,
+        definitions::{self, CustomResourceDefinition},
+    },
+    limits,
+    registry::ServedKind,
+    worker::{CONFLICT_RETRY, Requeue, run_workers},
     writes,
 };
 
@@ -57,14 +62,26 @@ pub(crate) fn start(
             handler_queue.add(object_key(&delta.object().metadata));
         }
     });
+    let (handler_queue, quotas) = (queue.clone(), informers.quotas.cache.clone());
+    informers.definitions.informer.add_handler(move |delta: &Delta<CustomResourceDefinition>| {
+        let name = format!("count/{}", object_key(&delta.object().metadata));
+        for quota in quotas.list() {
+            let hard = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
+            if hard.is_some_and(|hard| hard.contains_key(&name)) {
+                handler_queue.add(object_key(&quota.metadata));
+            }
+        }
+    });
     let controller = Arc::new(QuotaController {
         client: client.clone(),
         clock: clock.clone(),
         quotas: informers.quotas.cache.clone(),
+        definitions: informers.definitions.cache.clone(),
     });
     tasks.spawn(async move {
         controller.quotas.synced().await;
-        run_worker(queue, "quota", |key| controller.sync(key)).await;
+        let sync = move |key| controller.clone().sync(key);
+        run_workers(queue, "quota", limits::POLICY_WORKERS, sync).await;
     });
 }
 
@@ -78,6 +95,7 @@ struct QuotaController {
     client: Client,
     clock: Arc<dyn Clock>,
     quotas: Cache<ResourceQuota>,
+    definitions: Cache<CustomResourceDefinition>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -89,7 +107,7 @@ enum SyncError {
 }
 
 impl QuotaController {
-    async fn sync(&self, key: String) -> Result<Requeue, SyncError> {
+    async fn sync(self: Arc<Self>, key: String) -> Result<Requeue, SyncError> {
         let Some(cached) = self.quotas.get(&key) else { return Ok(Requeue::No) };
         let namespace = cached.metadata.namespace.clone().unwrap_or_default();
         let name = cached.metadata.name.clone().unwrap_or_default();
@@ -114,7 +132,20 @@ impl QuotaController {
                 );
             }
         }
+        let mut failures = Vec::new();
+        for (name, kind) in self.fetch_custom_kinds(&current).await? {
+            match kind.list(&self.client, Some(&namespace)).await {
+                Ok((objects, _)) => {
+                    let count = i64::try_from(objects.len()).unwrap_or(i64::MAX);
+                    used.insert(name, Quantity::from_value(count));
+                }
+                Err(error) => failures.push((name, error)),
+            }
+        }
         quota["status"] = quota::build_status(&quota, &used);
+        for (name, _) in &failures {
+            restore_usage(&mut quota, &current, name);
+        }
         if quota != current {
             let updated: DynamicObject = piecework_codec::from_value(&quota)?;
             let stored: DynamicObject =
@@ -125,7 +156,26 @@ impl QuotaController {
                 return Ok(Requeue::After(limits::RETRY_BASE));
             }
         }
-        Ok(Requeue::After(limits::QUOTA_RESYNC_PERIOD))
+        match failures.pop() {
+            Some((_, error)) => Err(error.into()),
+            None => Ok(Requeue::After(limits::QUOTA_RESYNC_PERIOD)),
+        }
+    }
+
+    /// Returns the custom kinds that the quota counts, with the name of each limit. A stale cache
+    /// would reset the usage of a new kind.
+    async fn fetch_custom_kinds(
+        &self,
+        quota: &Value,
+    ) -> Result<Vec<(String, ServedKind)>, kube::Error> {
+        if !quota::may_count_custom_kinds(quota) {
+            return Ok(Vec::new());
+        }
+        let hard = quota::parse_hard_limits(quota);
+        let kinds = definitions::fetch_kinds(&self.client, &self.definitions).await?;
+        let named =
+            kinds.into_iter().map(|kind| (format!("count/{}", kind.format_resource()), kind));
+        Ok(named.filter(|(name, kind)| kind.is_namespaced && hard.contains_key(name)).collect())
     }
 
     /// Lists only the data needed for counting, since a namespace may have a hundred thousand
@@ -136,8 +186,7 @@ impl QuotaController {
         namespace: &str,
         kind: &Kind,
     ) -> Result<Vec<Value>, SyncError> {
-        let api: Api<DynamicObject> =
-            Api::namespaced_with(self.client.clone(), namespace, &registry::resource(kind));
+        let api = ServedKind::from_built_in(kind).api(&self.client, Some(namespace));
         let unfiltered = ListParams::default();
         let params = match &*kind.kind {
             "Pod" if !quota::counts_terminal_pods(quota) => {
@@ -154,6 +203,16 @@ impl QuotaController {
             .iter()
             .map(piecework_codec::to_value)
             .collect::<Result<_, _>>()?)
+    }
+}
+
+/// Keeps the usage of a kind that cannot be listed. If there is none, admission counts the objects.
+fn restore_usage(quota: &mut Value, stored: &Value, name: &str) {
+    let used = &mut quota["status"]["used"];
+    if let Some(amount) = stored["status"]["used"].get(name) {
+        used[name] = amount.clone();
+    } else if let Some(used) = used.as_object_mut() {
+        used.remove(name);
     }
 }
 

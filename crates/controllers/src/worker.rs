@@ -13,6 +13,7 @@ use piecework_client::{
     error_log::{RecentErrors, format_api_error, is_stale_cache_error},
     workqueue::Workqueue,
 };
+use tokio::task::{JoinError, JoinSet};
 
 use crate::limits;
 
@@ -70,6 +71,39 @@ pub async fn run_worker<K, E, F>(
     loop {
         let key = queue.get().await;
         process(&queue, controller, key.clone(), sync(key)).await;
+    }
+}
+
+/// Like [`run_worker`], with up to `count` syncs at once. Each has a task only while it runs.
+pub async fn run_workers<E, F>(
+    queue: Workqueue<String>,
+    controller: &'static str,
+    count: usize,
+    sync: impl Fn(String) -> F,
+) where
+    E: Display + Send + 'static,
+    F: Future<Output = Result<Requeue, E>> + Send + 'static,
+{
+    let mut running = JoinSet::new();
+    loop {
+        let has_room = running.len() < count;
+        tokio::select! {
+            biased;
+            Some(outcome) = running.join_next() => propagate_panic(outcome),
+            key = queue.get(), if has_room => {
+                let (queue, syncing) = (queue.clone(), sync(key.clone()));
+                running.spawn(async move { process(&queue, controller, key, syncing).await });
+            }
+        }
+    }
+}
+
+/// Continues the panic of a finished task, if it had one.
+pub fn propagate_panic(outcome: Result<(), JoinError>) {
+    if let Err(error) = outcome
+        && error.is_panic()
+    {
+        std::panic::resume_unwind(error.into_panic());
     }
 }
 

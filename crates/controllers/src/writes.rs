@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{
     Error, Resource,
-    api::{DeleteParams, PostParams, Preconditions, PropagationPolicy},
+    api::{DeleteParams, DynamicObject, PostParams, Preconditions, PropagationPolicy},
 };
 use piecework_api::{pod::has_terminated, strategy::time};
 use piecework_client::{
@@ -188,6 +188,18 @@ where
         false,
     )
     .await
+}
+
+/// Deletes the object with the propagation policy that its finalizers or its kind select.
+///
+/// # Errors
+///
+/// Fails if the request fails, unless the object is already deleted.
+pub async fn delete_with_own_policy(
+    api: &Api<DynamicObject>,
+    object: &ObjectRef,
+) -> Result<WriteOutcome, Error> {
+    delete_with_preconditions(api, object, DeleteParams::default(), false).await
 }
 
 /// Deletes the Pod without a grace period, preserving any earlier propagation policy.

@@ -51,7 +51,7 @@ pub struct WorkloadScale {
 pub fn reconcile(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
-    find_scale: impl Fn(&OwnerReference) -> Option<WorkloadScale>,
+    find_scale: impl Fn(&OwnerReference) -> Result<WorkloadScale, String>,
     now: Timestamp,
 ) -> Plan {
     let old = budget.status.clone().unwrap_or_default();
@@ -100,7 +100,8 @@ pub fn reconcile(
     }
 }
 
-fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
+/// Returns `true` if the budget is relative to the scale of its Pods' workloads.
+pub fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
@@ -130,7 +131,7 @@ fn format_selector(selector: Option<&LabelSelector>) -> String {
 fn compute_pod_counts(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],
-    find_scale: impl Fn(&OwnerReference) -> Option<WorkloadScale>,
+    find_scale: impl Fn(&OwnerReference) -> Result<WorkloadScale, String>,
 ) -> Result<(i32, i32), String> {
     let Some(spec) = &budget.spec else { return Ok((0, 0)) };
     match (&spec.max_unavailable, &spec.min_available) {
@@ -152,17 +153,18 @@ fn compute_pod_counts(
 /// Sums the scales of the Pods' workloads. Pods without a controller contribute zero.
 fn compute_expected_scale(
     pods: &[Arc<Pod>],
-    find_scale: impl Fn(&OwnerReference) -> Option<WorkloadScale>,
+    find_scale: impl Fn(&OwnerReference) -> Result<WorkloadScale, String>,
 ) -> Result<i32, String> {
     let mut scales = std::collections::BTreeMap::new();
     for owner in pods.iter().filter_map(|pod| ownership::controller(&pod.metadata)) {
-        let scale = find_scale(owner).ok_or_else(|| explain_missing_scale(owner))?;
+        let scale = find_scale(owner)?;
         scales.insert(scale.uid, scale.replicas);
     }
     Ok(scales.into_values().fold(0, i32::saturating_add))
 }
 
-fn explain_missing_scale(owner: &OwnerReference) -> String {
+/// Returns the error for a controller whose scale was not found.
+pub fn explain_missing_scale(owner: &OwnerReference) -> String {
     match piecework_api::kinds::by_kind(&owner.api_version, &owner.kind) {
         Some(kind) if kind.subresource("scale").is_some() => {
             format!("{} {:?} or its controller no longer exists", owner.kind, owner.name)
@@ -262,7 +264,7 @@ mod tests {
     use super::*;
 
     fn reconcile(budget: &PodDisruptionBudget, pods: &[Arc<Pod>], now: Timestamp) -> Plan {
-        super::reconcile(budget, pods, |_| None, now)
+        super::reconcile(budget, pods, |owner| Err(explain_missing_scale(owner)), now)
     }
 
     fn pod(name: &str, ready: bool, owner: bool, deleting: bool) -> Arc<Pod> {
@@ -363,7 +365,7 @@ mod tests {
         let pods = [pod("a", true, true, false), pod("b", true, true, false)];
         let budget = budget(json!({"maxUnavailable": 2}), Value::Null);
         let scale = WorkloadScale { uid: "web".into(), replicas: 3 };
-        let plan = super::reconcile(&budget, &pods, |_| Some(scale.clone()), at(0));
+        let plan = super::reconcile(&budget, &pods, |_| Ok(scale.clone()), at(0));
         let status = plan.status.unwrap();
         assert_eq!((status.expected_pods, status.disruptions_allowed), (Some(3), Some(1)));
         assert_eq!(plan.unmanaged_warning, None);

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | Workloads | [`job`], [`cron`], [`ttl`], [`webhook`], [`disruption`] |
 //! | Long-running workloads | [`deployment`], [`replica_set`], [`stateful_set`], [`workload`] |
-//! | Garbage collection | [`gc`], [`podgc`], [`namespace`], [`ownership`] |
+//! | Garbage collection | [`gc`], [`podgc`], [`namespace`], [`definition`], [`ownership`] |
 //! | Nodes, Services and storage | [`node`], [`endpoints`], [`volumes`] |
 //! | Credentials and RBAC | [`certificates`], [`bootstrap_tokens`], [`aggregation`] |
 //!
@@ -41,6 +41,7 @@ pub mod aggregation;
 pub mod bootstrap_tokens;
 pub mod certificates;
 pub mod cron;
+pub mod definition;
 pub mod deployment;
 pub mod disruption;
 pub mod endpoints;

@@ -47,20 +47,19 @@ const DEFAULT_CONDITIONS: [(&str, &str, &str); 5] = [
         "ParsedGroupVersions",
         "All legacy kube types successfully parsed",
     ),
-    (
-        "NamespaceDeletionContentFailure",
-        "ContentDeleted",
-        "All content successfully deleted, may be waiting on finalization",
-    ),
+    (FAILURE, "ContentDeleted", "All content successfully deleted, may be waiting on finalization"),
     (REMAINING, "ContentRemoved", "All content successfully removed"),
     (FINALIZERS, "ContentHasNoFinalizers", "All content-preserving finalizers finished"),
 ];
+const FAILURE: &str = "NamespaceDeletionContentFailure";
 const REMAINING: &str = "NamespaceContentRemaining";
 const FINALIZERS: &str = "NamespaceFinalizersRemaining";
 
-/// Returns the updated conditions, or `None` if `current` is up to date.
+/// Returns the updated conditions, or `None` if `current` is up to date. `failures` has a message
+/// for each kind that could not be emptied.
 pub fn compute_conditions(
     remaining: &[RemainingObjects],
+    failures: &[String],
     current: &[NamespaceCondition],
     now: Timestamp,
 ) -> Option<Vec<NamespaceCondition>> {
@@ -84,16 +83,20 @@ pub fn compute_conditions(
         .iter()
         .map(|(name, count)| format!("{name} in {count} resource instances"))
         .collect();
+    let failed = format!("Failed to delete all resource types, {} remaining", failures.len());
     let mut list = current.to_vec();
     for (type_, reason, message) in DEFAULT_CONDITIONS {
         let blocker = match type_ {
+            FAILURE if !failures.is_empty() => {
+                Some(("ContentDeletionFailed", failed.as_str(), failures))
+            }
             REMAINING if !resources.is_empty() => {
-                Some(("SomeResourcesRemain", "Some resources are remaining", &resources))
+                Some(("SomeResourcesRemain", "Some resources are remaining", resources.as_slice()))
             }
             FINALIZERS if !finalizers.is_empty() => Some((
                 "SomeFinalizersRemain",
                 "Some content in the namespace has finalizers remaining",
-                &finalizers,
+                finalizers.as_slice(),
             )),
             _ => None,
         };
@@ -167,7 +170,8 @@ mod tests {
             remaining("jobs", "batch", &[&["a.b/c"], &["a.b/c", "d.e/f"]]),
             remaining("configmaps", "", &[&[]]),
         ];
-        let first = compute_conditions(&objects, &[], at(1)).expect("conditions should be added");
+        let first =
+            compute_conditions(&objects, &[], &[], at(1)).expect("conditions should be added");
         let summarize = |list: &[NamespaceCondition], type_: &str| {
             let found = list
                 .iter()
@@ -191,18 +195,18 @@ mod tests {
              resource instances, d.e/f in 1 resource instances";
         assert_eq!(summarize(&first, FINALIZERS).2, finalizers);
         assert_eq!(summarize(&first, "NamespaceDeletionContentFailure").0, "False");
-        assert_eq!(compute_conditions(&objects, &first, at(2)), None);
+        assert_eq!(compute_conditions(&objects, &[], &first, at(2)), None);
         let foreign = NamespaceCondition {
             type_: "Theirs".into(),
             status: "True".into(),
             ..NamespaceCondition::default()
         };
-        let with_foreign = compute_conditions(&objects, std::slice::from_ref(&foreign), at(1))
+        let with_foreign = compute_conditions(&objects, &[], std::slice::from_ref(&foreign), at(1))
             .expect("conditions should be added");
         assert_eq!((&with_foreign[0], &with_foreign[1..]), (&foreign, &first[..]));
         // Only the finalizer condition transitions, so the other keeps its timestamp.
-        let updated =
-            compute_conditions(&objects[1..], &first, at(3)).expect("conditions should change");
+        let updated = compute_conditions(&objects[1..], &[], &first, at(3))
+            .expect("conditions should change");
         assert_eq!(
             (
                 summarize(&updated, REMAINING).3,

@@ -38,7 +38,7 @@ impl Users {
         format!("{prefix}/namespaces/{}/{plural}", self.namespace)
     }
 
-    async fn send(
+    pub(crate) async fn send(
         &self,
         method: Method,
         path: &str,

@@ -91,7 +91,8 @@ impl<K> Api<K> {
         self.raw.client
     }
 
-    fn to_metadata_api(&self) -> Api<PartialObjectMeta> {
+    /// Returns a handle for the same collection whose responses have only metadata.
+    pub fn to_metadata_api(&self) -> Api<PartialObjectMeta> {
         Api { raw: RawApi { metadata_only: true, ..self.raw.clone() }, kind: PhantomData }
     }
 

@@ -202,6 +202,11 @@ impl<K> Cache<K> {
         self.synced.wait().await;
     }
 
+    /// Returns `true` if [`Self::synced`] would not wait.
+    pub fn is_synced(&self) -> bool {
+        self.synced.initialized()
+    }
+
     /// The cache must be empty.
     pub(super) fn add_index(&self, name: String, function: IndexFunction<K>) {
         self.contents.lock().indexes.insert(name, Index::new(function));

@@ -1,28 +1,51 @@
 //! A type-erased view of the informer caches for the garbage collector.
 
+use std::sync::Arc;
+
 use futures::future::{BoxFuture, FutureExt};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use kube::core::ApiResource;
-use piecework_client::informer::{Cache, object_key};
+use parking_lot::RwLock;
+use piecework_api::owner::GroupKind;
+use piecework_client::{
+    informer::{Cache, object_key},
+    workqueue::Workqueue,
+};
+use piecework_fairness::flow_id;
 use piecework_reconcile::{gc, ownership};
+use tokio::time::Instant;
 
-use super::GcKey;
 use crate::{
-    informers::{BY_OWNER, Informers, Visitor, Watchable, Watched},
-    registry,
+    informers::{BY_OWNER, Watchable, Watched},
+    limits,
+    registry::ServedKind,
+    worker::CONFLICT_RETRY,
 };
 
-trait MetadataCache: Send + Sync {
+/// Index of the objects that are not being deleted, by the custom kinds of their owners.
+const BY_OWNER_KIND: &str = "owner kind";
+
+/// An object and its kind.
+pub type Dependent = (Arc<ServedKind>, ObjectMeta);
+
+/// The cache of any kind.
+pub trait MetadataCache: Send + Sync {
+    fn list(&self) -> Vec<ObjectMeta>;
     fn get(&self, key: &str) -> Option<ObjectMeta>;
     fn is_deleting(&self, key: &str) -> bool;
     /// Returns `true` if the object with this UID exists and is not being deleted.
     fn is_live(&self, key: &str, uid: &str) -> bool;
     fn list_owned(&self, uid: &str) -> Vec<ObjectMeta>;
     fn find_owned(&self, uid: &str, predicate: &dyn Fn(&ObjectMeta) -> bool) -> Option<ObjectMeta>;
+    fn list_keys_owned_by(&self, kind: &ServedKind) -> Vec<String>;
+    fn is_synced(&self) -> bool;
     fn synced(&self) -> BoxFuture<'_, ()>;
 }
 
 impl<K: Watchable> MetadataCache for Cache<K> {
+    fn list(&self) -> Vec<ObjectMeta> {
+        Cache::list(self).into_iter().map(|object| object.meta().clone()).collect()
+    }
+
     fn get(&self, key: &str) -> Option<ObjectMeta> {
         Cache::get(self, key).map(|object| object.meta().clone())
     }
@@ -51,6 +74,14 @@ impl<K: Watchable> MetadataCache for Cache<K> {
             .map(|object| object.meta().clone())
     }
 
+    fn list_keys_owned_by(&self, kind: &ServedKind) -> Vec<String> {
+        self.keys_by_index(BY_OWNER_KIND, &format_index_value(kind.group_kind()))
+    }
+
+    fn is_synced(&self) -> bool {
+        Cache::is_synced(self)
+    }
+
     fn synced(&self) -> BoxFuture<'_, ()> {
         Cache::synced(self).boxed()
     }
@@ -61,114 +92,178 @@ fn may_depend(object: &ObjectMeta, owner: &ObjectMeta) -> bool {
     owner.namespace.is_none() || object.namespace == owner.namespace
 }
 
-struct KindCache {
-    resource: ApiResource,
-    namespaced: bool,
-    objects: Box<dyn MetadataCache>,
+fn format_index_value(kind: GroupKind<'_>) -> String {
+    format!("{}.{}", kind.kind, kind.group)
 }
 
-/// The caches of all watched kinds, addressed by index.
-pub struct KindCaches {
-    kinds: Vec<KindCache>,
+fn list_custom_owner_kinds(meta: &ObjectMeta) -> Vec<String> {
+    let kinds = meta.owner_references.iter().flatten().map(GroupKind::from_owner);
+    kinds
+        .filter(|kind| kind.may_be_custom() && meta.deletion_timestamp.is_none())
+        .map(format_index_value)
+        .collect()
 }
 
-impl Visitor for KindCaches {
-    fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
-        self.kinds.push(KindCache {
-            resource: registry::resource(watched.kind),
-            namespaced: watched.kind.is_namespaced(),
-            objects: Box::new(watched.cache.clone()),
-        });
+/// The objects of one kind.
+pub struct KindCache {
+    pub kind: Arc<ServedKind>,
+    pub objects: Box<dyn MetadataCache>,
+    /// Each kind has its own queue, so that a dead webhook delays only the kinds that it matches.
+    pub queue: Workqueue<String>,
+    added_at: Instant,
+}
+
+impl KindCache {
+    /// Returns the cached objects that have a valid reference to `owner`.
+    fn list_dependents(&self, owner: &ObjectMeta) -> Vec<ObjectMeta> {
+        let mut owned = self.objects.list_owned(ownership::uid(owner));
+        owned.retain(|object| may_depend(object, owner));
+        owned
     }
+}
+
+/// The caches of all watched kinds, built-in ones first.
+#[derive(Default)]
+pub struct KindCaches {
+    kinds: RwLock<Arc<Vec<Arc<KindCache>>>>,
 }
 
 impl KindCaches {
-    /// Collects the caches of all informers.
-    pub fn new(informers: &mut Informers) -> Self {
-        let mut kinds = KindCaches { kinds: Vec::new() };
-        informers.each(&mut kinds);
-        kinds
+    /// Adds the cache of an informer that has not started.
+    pub fn add<K: Watchable>(&self, watched: &mut Watched<K>) -> Arc<KindCache> {
+        watched
+            .informer
+            .add_index(BY_OWNER_KIND, |object: &K| list_custom_owner_kinds(object.meta()));
+        let cache = Arc::new(KindCache {
+            kind: Arc::new(watched.kind.clone()),
+            objects: Box::new(watched.cache.clone()),
+            // Queue fairly by namespace, so that a mass deletion in one does not starve the others.
+            queue: Workqueue::fair(CONFLICT_RETRY, |key: &String| {
+                [flow_id(key.split_once('/').map(|(namespace, _)| namespace)), 0]
+            }),
+            added_at: Instant::now(),
+        });
+        Arc::make_mut(&mut *self.kinds.write()).push(cache.clone());
+        cache
     }
 
-    /// Waits until all caches are synced.
+    /// Removes a cache. References to its kind are no longer resolved.
+    pub fn remove(&self, cache: &Arc<KindCache>) {
+        Arc::make_mut(&mut *self.kinds.write()).retain(|other| !Arc::ptr_eq(other, cache));
+    }
+
+    /// Returns the current caches.
+    pub fn list(&self) -> Arc<Vec<Arc<KindCache>>> {
+        self.kinds.read().clone()
+    }
+
+    /// Returns a view of the same caches that later definitions do not change.
+    pub fn snapshot(&self) -> Self {
+        KindCaches { kinds: RwLock::new(self.list()) }
+    }
+
+    /// Waits until the built-in kinds are synced. A custom kind may never be.
     pub async fn synced(&self) {
-        for kind in &self.kinds {
-            kind.objects.synced().await;
+        let caches = self.list();
+        for cache in caches.iter() {
+            if !cache.kind.is_custom {
+                cache.objects.synced().await;
+            }
         }
     }
 
-    /// Returns the index of a kind. Only the group of `api_version` matters.
-    pub fn find_index(&self, api_version: &str, name: &str) -> Option<usize> {
-        let group = api_version.split_once('/').map_or("", |(group, _)| group);
-        self.kinds
-            .iter()
-            .position(|kind| kind.resource.group == group && kind.resource.kind == name)
+    /// Returns `true` if a kind was added a moment ago and has not been listed yet.
+    pub fn is_filling(&self) -> bool {
+        self.kinds.read().iter().any(|cache| {
+            !cache.objects.is_synced() && cache.added_at.elapsed() < limits::GC_NEW_KIND_TIMEOUT
+        })
     }
 
-    /// Returns the API resource of a kind.
-    pub fn resource(&self, kind: usize) -> &ApiResource {
-        &self.kinds[kind].resource
+    /// Returns the cache of a kind, if it is watched.
+    pub fn find(&self, kind: GroupKind<'_>) -> Option<Arc<KindCache>> {
+        self.kinds.read().iter().find(|cache| cache.kind.group_kind() == kind).cloned()
     }
 
-    /// Returns `true` if the kind is namespaced.
-    pub fn is_namespaced(&self, kind: usize) -> bool {
-        self.kinds[kind].namespaced
+    /// Returns the owner's cache and its key there, or `None` if its kind is not watched.
+    pub fn locate_owner(
+        &self,
+        owner: &OwnerReference,
+        namespace: Option<&str>,
+    ) -> Option<(Arc<KindCache>, String)> {
+        let cache = self.find(GroupKind::from_owner(owner))?;
+        let key = match namespace.filter(|_| cache.kind.is_namespaced) {
+            Some(namespace) => format!("{namespace}/{}", owner.name),
+            None => owner.name.clone(),
+        };
+        Some((cache, key))
     }
 
-    /// Returns the kinds that can be dependents of `owner`.
-    pub fn dependent_kinds(&self, owner: &ObjectMeta) -> Vec<usize> {
-        (0..self.kinds.len())
-            .filter(|kind| owner.namespace.is_none() || self.is_namespaced(*kind))
-            .collect()
-    }
-
-    /// Returns the metadata of a cached object.
-    pub fn get(&self, kind: usize, key: &str) -> Option<ObjectMeta> {
-        self.kinds.get(kind)?.objects.get(key)
+    /// Returns the cached object with the owner's kind and name, whatever its UID.
+    pub fn get_owner(&self, owner: &OwnerReference, namespace: Option<&str>) -> Option<ObjectMeta> {
+        let (cache, key) = self.locate_owner(owner, namespace)?;
+        cache.objects.get(&key)
     }
 
     /// Returns `true` if the cache has this or a newer version of `object`.
-    pub fn is_up_to_date(&self, kind: usize, object: &ObjectMeta) -> bool {
-        self.get(kind, &object_key(object))
+    pub fn is_up_to_date(&self, kind: &ServedKind, object: &ObjectMeta) -> bool {
+        self.find(kind.group_kind())
+            .and_then(|cache| cache.objects.get(&object_key(object)))
             .is_some_and(|cached| ownership::revision(&cached) >= ownership::revision(object))
-    }
-
-    /// Returns `true` if the cached object has a deletion timestamp.
-    pub fn is_deleting(&self, (kind, key): &GcKey) -> bool {
-        self.kinds.get(*kind).is_some_and(|kind| kind.objects.is_deleting(key))
     }
 
     /// Returns `true` if the owner is cached and not being deleted.
     pub fn is_live(&self, owner: &OwnerReference, namespace: &str) -> bool {
-        let Some((kind, key)) = self.owner_key(owner, Some(namespace)) else { return false };
-        self.kinds.get(kind).is_some_and(|kind| kind.objects.is_live(&key, &owner.uid))
+        self.locate_owner(owner, Some(namespace))
+            .is_some_and(|(cache, key)| cache.objects.is_live(&key, &owner.uid))
     }
 
     /// Returns the cached objects that have a valid reference to `owner`.
-    pub fn list_dependents(&self, owner: &ObjectMeta) -> Vec<(usize, ObjectMeta)> {
-        let uid = owner.uid.as_deref().unwrap_or_default();
-        self.kinds
-            .iter()
-            .enumerate()
-            .flat_map(|(index, kind)| {
-                kind.objects.list_owned(uid).into_iter().map(move |meta| (index, meta))
+    pub fn list_dependents(&self, owner: &ObjectMeta) -> Vec<Dependent> {
+        let mut dependents = Vec::new();
+        for cache in self.list().iter() {
+            let owned = cache.list_dependents(owner).into_iter();
+            dependents.extend(owned.map(|object| (cache.kind.clone(), object)));
+        }
+        dependents
+    }
+
+    /// Enqueues the results of [`Self::list_dependents`].
+    pub fn enqueue_dependents(&self, owner: &ObjectMeta) {
+        for cache in self.list().iter() {
+            for dependent in cache.list_dependents(owner) {
+                cache.queue.add(object_key(&dependent));
+            }
+        }
+    }
+
+    /// Enqueues the objects that have an owner of a custom kind.
+    pub fn enqueue_dependents_of_kind(&self, kind: &ServedKind) {
+        for cache in self.list().iter() {
+            for key in cache.objects.list_keys_owned_by(kind) {
+                cache.queue.add(key);
+            }
+        }
+    }
+
+    /// Returns `false` if every object that has an owner of this custom kind is being deleted.
+    pub fn may_have_dependents(&self, kind: &ServedKind) -> bool {
+        self.is_filling()
+            || self.list().iter().any(|cache| {
+                (cache.kind.is_namespaced || !kind.is_namespaced)
+                    && !cache.objects.list_keys_owned_by(kind).is_empty()
             })
-            .filter(|(_, meta)| may_depend(meta, owner))
-            .collect()
     }
 
     /// Returns any dependent that blocks the foreground deletion of `owner`.
-    pub fn find_blocker(&self, key: &GcKey, owner: &ObjectMeta) -> Option<(usize, ObjectMeta)> {
+    pub fn find_blocker(&self, kind: &ServedKind, owner: &ObjectMeta) -> Option<Dependent> {
         let waiting = gc::find_waiting_owners(owner, |reference, namespace| {
-            let (kind, key) = self.owner_key(reference, namespace)?;
-            self.get(kind, &key)
+            self.get_owner(reference, namespace)
         });
         // Ignore references that match only by UID, because neither side is woken when the other is
         // deleted.
         let names_owner = |object: &ObjectMeta| {
-            let mut references = object.owner_references.iter().flatten();
-            references.any(|reference| {
-                self.owner_key(reference, object.namespace.as_deref()).as_ref() == Some(key)
+            object.owner_references.iter().flatten().any(|reference| {
+                kind.group_kind().matches(reference) && owner.name.as_ref() == Some(&reference.name)
             })
         };
         let blocks = |object: &ObjectMeta| {
@@ -177,18 +272,9 @@ impl KindCaches {
                 && !waiting.contains(ownership::uid(object))
                 && names_owner(object)
         };
-        self.kinds.iter().enumerate().find_map(|(index, kind)| {
-            Some((index, kind.objects.find_owned(ownership::uid(owner), &blocks)?))
+        self.list().iter().find_map(|cache| {
+            let blocker = cache.objects.find_owned(ownership::uid(owner), &blocks)?;
+            Some((cache.kind.clone(), blocker))
         })
-    }
-
-    /// Returns the owner's cache key, or `None` if its kind is not watched.
-    pub fn owner_key(&self, owner: &OwnerReference, namespace: Option<&str>) -> Option<GcKey> {
-        let index = self.find_index(&owner.api_version, &owner.kind)?;
-        let key = match namespace.filter(|_| self.is_namespaced(index)) {
-            Some(namespace) => format!("{namespace}/{}", owner.name),
-            None => owner.name.clone(),
-        };
-        Some((index, key))
     }
 }

@@ -4,10 +4,16 @@
 //! It is valid only for owners that were deleted before its first list. Otherwise their newest
 //! dependents could be missing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use piecework_reconcile::ownership;
+
+use super::kinds::Dependent;
+use crate::registry::ServedKind;
 
 /// The combined metadata lists of all kinds in a namespace.
 #[derive(Default)]
@@ -17,14 +23,14 @@ pub struct OwnershipListing {
     /// UIDs of objects that were being deleted at that revision.
     deleting: BTreeSet<String>,
     /// Dependents and their kinds, by owner UID.
-    dependents: BTreeMap<String, Vec<(usize, ObjectMeta)>>,
+    dependents: BTreeMap<String, Vec<Dependent>>,
 }
 
 impl OwnershipListing {
     /// Adds the objects of one kind, listed at `revision`.
     pub fn add(
         &mut self,
-        kind: usize,
+        kind: &Arc<ServedKind>,
         revision: Option<u64>,
         objects: impl IntoIterator<Item = ObjectMeta>,
     ) {
@@ -38,7 +44,10 @@ impl OwnershipListing {
             let owners: BTreeSet<&str> =
                 object.owner_references.iter().flatten().map(|owner| owner.uid.as_str()).collect();
             for owner in owners {
-                self.dependents.entry(owner.to_owned()).or_default().push((kind, object.clone()));
+                self.dependents
+                    .entry(owner.to_owned())
+                    .or_default()
+                    .push((kind.clone(), object.clone()));
             }
         }
     }
@@ -49,7 +58,7 @@ impl OwnershipListing {
     }
 
     /// Returns the listed dependents of `owner`.
-    pub fn dependents(&self, owner: &ObjectMeta) -> &[(usize, ObjectMeta)] {
+    pub fn dependents(&self, owner: &ObjectMeta) -> &[Dependent] {
         self.dependents.get(ownership::uid(owner)).map_or(&[], Vec::as_slice)
     }
 }
@@ -74,22 +83,27 @@ mod tests {
             }))
             .unwrap()
         };
+        let kind = Arc::new(crate::registry::namespaced_kinds().remove(0));
         let mut listing = OwnershipListing::default();
-        listing.add(0, Some(10), [object("before", 10, true, "x"), object("stays", 3, false, "x")]);
-        listing.add(1, Some(12), [object("during", 11, true, "y")]);
+        listing.add(
+            &kind,
+            Some(10),
+            [object("before", 10, true, "x"), object("stays", 3, false, "x")],
+        );
+        listing.add(&kind, Some(12), [object("during", 11, true, "y")]);
         for (uid, is_covered) in
             [("before", true), ("stays", false), ("during", false), ("after", false)]
         {
             assert_eq!(listing.covers(&object(uid, 20, true, "")), is_covered, "{uid}");
         }
-        let dependents_of = |uid: &str| -> Vec<(usize, String)> {
+        let dependents_of = |uid: &str| -> Vec<String> {
             let found = listing.dependents(&object(uid, 20, true, "")).iter();
-            found.map(|(kind, meta)| (*kind, meta.uid.clone().unwrap())).collect()
+            found.map(|(_, meta)| meta.uid.clone().unwrap()).collect()
         };
-        assert_eq!(dependents_of("x"), [(0, "before".to_owned()), (0, "stays".to_owned())]);
+        assert_eq!(dependents_of("x"), ["before", "stays"]);
         assert_eq!(
             (dependents_of("y"), dependents_of("z")),
-            (vec![(1, "during".to_owned())], Vec::new())
+            (vec!["during".to_owned()], Vec::new())
         );
     }
 }

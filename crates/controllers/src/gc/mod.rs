@@ -1,12 +1,14 @@
 //! The garbage collector (spec/jobs.md 8, spec/api.md 6.6).
 //!
 //! Deletes or orphans the dependents of deleted owners. An owner counts as absent only after the
-//! API server confirms it, and owners of unknown kinds always count as present.
+//! API server confirms it, and owners of kinds that are unknown or not yet listed count as present.
 //!
 //! The owner indexes of the informer caches serve as the dependency graph. A change enqueues the
 //! affected objects, and each sync resolves one object's owners and dependents and applies the
 //! steps that `piecework_reconcile::gc` plans.
 
+mod custom_kinds;
+mod definitions;
 mod kinds;
 mod listing;
 #[cfg(test)]
@@ -21,20 +23,16 @@ use k8s_openapi::{
     api::core::v1::{Namespace, ObjectReference},
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference},
 };
-use kinds::KindCaches;
-use kube::{
-    Client,
-    api::{ListParams, PropagationPolicy},
-    core::DynamicObject,
-};
+use kinds::{Dependent, KindCache, KindCaches};
+use kube::{Client, api::PropagationPolicy};
 use listing::OwnershipListing;
 use piecework_client::{
-    Api,
     clock::Clock,
     informer::{Cache, Delta, object_key},
-    path::find,
+    metadata_only,
+    patch::Patch,
+    path::escape_name,
     recorder::{EventNote, EventType, Recorder},
-    workqueue::Workqueue,
 };
 use piecework_fairness::flow_id;
 use piecework_reconcile::{
@@ -43,21 +41,23 @@ use piecework_reconcile::{
     },
     ownership::{self, has_finalizer},
 };
+use serde_json::json;
 use tokio::sync::Mutex;
 
 use crate::{
     Tasks,
-    informers::{Informers, Visitor, Watchable, Watched},
+    informers::{
+        Informers, Visitor, Watchable, Watched,
+        definitions::{CustomResourceDefinition, fetch_kinds},
+    },
     limits,
-    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    registry::{self, ServedKind},
+    worker::{Requeue, run_workers},
     writes,
 };
 
 /// The Event source, as upstream.
 const COMPONENT: &str = "garbage-collector-controller";
-
-/// A kind index and an object key.
-type GcKey = (usize, String);
 
 pub(crate) fn start(
     informers: &mut Informers,
@@ -65,54 +65,30 @@ pub(crate) fn start(
     clock: &Arc<dyn Clock>,
     tasks: &mut Tasks,
 ) {
-    // Queue fairly by namespace, so that a mass deletion in one does not starve the others.
-    let queue = Workqueue::fair(CONFLICT_RETRY, |(_, key): &GcKey| {
-        [flow_id(key.split_once('/').map(|(namespace, _)| namespace)), 0]
-    });
-    let kinds = Arc::new(KindCaches::new(informers));
-    informers.each(&mut HandlerInstaller { kinds: &kinds, queue: &queue });
-    let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
-    let namespaces = informers.namespaces.cache.clone();
-    let collector = Arc::new(GarbageCollector {
-        client: client.clone(),
-        kinds,
-        recorder,
-        namespaces,
-        listing: Mutex::default(),
-    });
-    for _ in 0..limits::GC_WORKERS {
-        let (collector, queue) = (collector.clone(), queue.clone());
-        tasks.spawn(async move {
-            collector.kinds.synced().await;
-            run_worker(queue, "garbage", |key| collector.sync(key)).await;
-        });
+    let collector = Arc::new(GarbageCollector::new(informers, client, clock));
+    for cache in collector.kinds.list().iter() {
+        tasks.spawn(collector.clone().run(cache.clone()));
     }
+    custom_kinds::start(informers, collector.clone(), tasks);
+    definitions::start(informers, client, clock, collector.kinds.clone(), tasks);
 }
 
-struct HandlerInstaller<'a> {
-    kinds: &'a Arc<KindCaches>,
-    queue: &'a Workqueue<GcKey>,
-}
-
-impl Visitor for HandlerInstaller<'_> {
+impl Visitor for Arc<KindCaches> {
     fn visit<K: Watchable>(&mut self, watched: &mut Watched<K>) {
-        let (kinds, queue) = (self.kinds.clone(), self.queue.clone());
-        let kind = kinds
-            .find_index(&watched.kind.api_version(), &watched.kind.kind)
-            .expect("`KindCaches` is built from the same informers");
-        watched
-            .informer
-            .add_handler(move |delta: &Delta<K>| enqueue_affected(delta, kind, &kinds, &queue));
+        register(self, watched);
     }
+}
+
+/// Adds the objects of an informer to the dependency graph.
+fn register<K: Watchable>(kinds: &Arc<KindCaches>, watched: &mut Watched<K>) -> Arc<KindCache> {
+    let registered = kinds.add(watched);
+    let (cache, kinds) = (registered.clone(), kinds.clone());
+    watched.informer.add_handler(move |delta: &Delta<K>| enqueue_affected(delta, &cache, &kinds));
+    registered
 }
 
 /// Enqueues the objects that may need work after `delta`.
-fn enqueue_affected<K: Watchable>(
-    delta: &Delta<K>,
-    kind: usize,
-    kinds: &KindCaches,
-    queue: &Workqueue<GcKey>,
-) {
+fn enqueue_affected<K: Watchable>(delta: &Delta<K>, cache: &KindCache, kinds: &KindCaches) {
     let meta = delta.object().meta();
     let (changed, is_deleted) = match delta {
         Delta::Added(_) => (true, false),
@@ -123,28 +99,27 @@ fn enqueue_affected<K: Watchable>(
         return;
     }
     if !is_deleted && (meta.deletion_timestamp.is_some() || may_have_deleted_owner(meta, kinds)) {
-        queue.add((kind, object_key(meta)));
+        cache.queue.add(object_key(meta));
     }
-    // Enqueue current and former owners that are being deleted, as they may be waiting for this
-    // object. Enqueueing live owners too would be quadratic in the size of a Job, and they are
-    // synced when their deletion is observed.
     let (before, after) = delta.old_and_new();
-    let owners = [before, after]
-        .into_iter()
-        .flatten()
-        .flat_map(|object| object.meta().owner_references.iter().flatten());
-    for owner in owners {
-        if let Some(owner_key) = kinds
-            .owner_key(owner, meta.namespace.as_deref())
-            .filter(|owner| kinds.is_deleting(owner))
-        {
-            queue.add(owner_key);
-        }
+    for object in [before, after].into_iter().flatten() {
+        enqueue_deleting_owners(object.meta(), kinds);
     }
     // Cascade to the dependents of a deleted object.
     if is_deleted || meta.deletion_timestamp.is_some() {
-        for (kind, dependent) in kinds.list_dependents(meta) {
-            queue.add((kind, object_key(&dependent)));
+        kinds.enqueue_dependents(meta);
+    }
+}
+
+/// Enqueues the owners that are being deleted, as they may be waiting for this object. Enqueueing
+/// live owners too would be quadratic in the size of a Job, and they are synced when their deletion
+/// is observed.
+fn enqueue_deleting_owners(meta: &ObjectMeta, kinds: &KindCaches) {
+    for owner in meta.owner_references.iter().flatten() {
+        if let Some((cache, key)) = kinds.locate_owner(owner, meta.namespace.as_deref())
+            && cache.objects.is_deleting(&key)
+        {
+            cache.queue.add(key);
         }
     }
 }
@@ -172,13 +147,42 @@ struct GarbageCollector {
     kinds: Arc<KindCaches>,
     recorder: Recorder,
     namespaces: Cache<Namespace>,
-    /// The latest listing, for as long as a worker uses it.
-    listing: Mutex<Weak<OwnershipListing>>,
+    definitions: Cache<CustomResourceDefinition>,
+    /// The latest listings by the hash of their namespace, for as long as a worker uses them.
+    listings: [Mutex<Weak<OwnershipListing>>; limits::GC_LISTING_LOCKS],
 }
 
 impl GarbageCollector {
-    async fn sync(&self, (kind, key): GcKey) -> Result<Requeue, kube::Error> {
-        let Some(object) = self.kinds.get(kind, &key) else { return Ok(Requeue::No) };
+    /// Creates a collector that knows the built-in kinds.
+    fn new(informers: &mut Informers, client: &Client, clock: &Arc<dyn Clock>) -> Self {
+        let mut kinds = Arc::new(KindCaches::default());
+        informers.each(&mut kinds);
+        GarbageCollector {
+            client: client.clone(),
+            kinds,
+            recorder: Recorder::new(client.clone(), COMPONENT, clock.clone()),
+            namespaces: informers.namespaces.cache.clone(),
+            definitions: informers.definitions.cache.clone(),
+            listings: std::array::from_fn(|_| Mutex::default()),
+        }
+    }
+
+    /// Processes the queue of one kind forever.
+    async fn run(self: Arc<Self>, cache: Arc<KindCache>) {
+        self.kinds.synced().await;
+        let queue = cache.queue.clone();
+        let sync = move |key: String| {
+            let (collector, cache) = (self.clone(), cache.clone());
+            async move { collector.sync(&cache, key).await }
+        };
+        run_workers(queue, "garbage", limits::GC_WORKERS, sync).await;
+    }
+
+    async fn sync(&self, cache: &KindCache, key: String) -> Result<Requeue, kube::Error> {
+        let kind = &*cache.kind;
+        let Some(object) = cache.objects.get(&key) else { return Ok(Requeue::No) };
+        // A new kind may have dependents that a foreground deletion must wait for.
+        let is_filling = self.kinds.is_filling();
         let orphaning =
             object.deletion_timestamp.is_some() && has_finalizer(&object, ORPHAN_FINALIZER);
         // Held until the sync ends, so that other owners can reuse it.
@@ -187,7 +191,7 @@ impl GarbageCollector {
             Some(listing) => self.merge_dependents(&object, listing),
             // One blocker is enough, and this runs once per deleted Pod of a large Job.
             None if object.deletion_timestamp.is_some() => {
-                self.kinds.find_blocker(&(kind, key), &object).into_iter().collect()
+                self.kinds.find_blocker(kind, &object).into_iter().collect()
             }
             None => self.kinds.list_dependents(&object),
         };
@@ -202,6 +206,12 @@ impl GarbageCollector {
                 owners.push(state);
             }
         }
+        if is_filling
+            && (has_finalizer(&object, FOREGROUND_FINALIZER)
+                || owners.contains(&OwnerState::Waiting))
+        {
+            return Ok(Requeue::After(limits::GC_RECHECK_PERIOD));
+        }
         let metas: Vec<&ObjectMeta> = dependents.iter().map(|(_, meta)| meta).collect();
         let steps = collect(&object, &owners, &metas);
         // Update dependents concurrently: there can be thousands, and each write waits for an
@@ -210,24 +220,15 @@ impl GarbageCollector {
             steps.chunk_by(|step, next| step.dependent.is_some() && next.dependent.is_some())
         {
             let apply = |GcStep { dependent, action }: &GcStep| {
-                self.apply(
-                    dependent
-                        .and_then(|index| dependents.get(index))
-                        .map_or(kind, |(kind, _)| *kind),
-                    action.clone(),
-                )
+                let (kind, target) = match dependent.and_then(|index| dependents.get(index)) {
+                    Some((kind, dependent)) => (&**kind, dependent),
+                    None => (kind, &object),
+                };
+                self.apply(kind, target, action.clone())
             };
             writes::run_all(batch.iter().map(apply).collect()).await?;
         }
         Ok(requeue)
-    }
-
-    fn api(&self, kind: usize, namespace: Option<&str>) -> Api<DynamicObject> {
-        let resource = self.kinds.resource(kind);
-        match namespace.filter(|namespace| !namespace.is_empty()) {
-            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, resource),
-            None => Api::all_with(self.client.clone(), resource),
-        }
     }
 
     /// Lists possible dependents from the API server, reusing a concurrent listing if it covers
@@ -238,39 +239,50 @@ impl GarbageCollector {
         &self,
         owner: &ObjectMeta,
     ) -> Result<Arc<OwnershipListing>, kube::Error> {
-        let mut last = self.listing.lock().await;
+        let namespace = owner.namespace.as_deref();
+        let shard = flow_id(namespace) as usize % limits::GC_LISTING_LOCKS;
+        let mut last = self.listings[shard].lock().await;
         if let Some(listing) = last.upgrade().filter(|listing| listing.covers(owner)) {
             return Ok(listing);
         }
         let mut listing = OwnershipListing::default();
-        for kind in self.kinds.dependent_kinds(owner) {
-            let list = self
-                .api(kind, owner.namespace.as_deref())
-                .list_metadata(&ListParams::default())
-                .await?;
-            let revision =
-                list.metadata.resource_version.as_deref().and_then(|version| version.parse().ok());
-            listing.add(kind, revision, list.items.into_iter().map(|object| object.metadata));
-        }
+        let built_in = registry::watched_kinds().map(ServedKind::from_built_in).collect();
+        self.extend_listing(&mut listing, built_in, namespace).await?;
+        // The definitions too must be newer than the listing's first list.
+        let custom = fetch_kinds(&self.client, &self.definitions).await?;
+        self.extend_listing(&mut listing, custom, namespace).await?;
         let listing = Arc::new(listing);
         *last = Arc::downgrade(&listing);
         Ok(listing)
     }
 
-    /// Merges the cached dependents with newer ones from `listing`.
-    fn merge_dependents(
+    async fn extend_listing(
         &self,
-        owner: &ObjectMeta,
-        listing: &OwnershipListing,
-    ) -> Vec<(usize, ObjectMeta)> {
-        let uncached: Vec<&(usize, ObjectMeta)> = listing
+        listing: &mut OwnershipListing,
+        kinds: Vec<ServedKind>,
+        namespace: Option<&str>,
+    ) -> Result<(), kube::Error> {
+        for kind in kinds {
+            if namespace.is_none() || kind.is_namespaced {
+                let (objects, revision) = kind.list(&self.client, namespace).await?;
+                listing.add(&Arc::new(kind), revision, objects);
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges the cached dependents with newer ones from `listing`.
+    fn merge_dependents(&self, owner: &ObjectMeta, listing: &OwnershipListing) -> Vec<Dependent> {
+        // A cache that was replaced between the two reads would hide its objects from both.
+        let kinds = self.kinds.snapshot();
+        let uncached: Vec<&Dependent> = listing
             .dependents(owner)
             .iter()
-            .filter(|(kind, object)| !self.kinds.is_up_to_date(*kind, object))
+            .filter(|(kind, object)| !kinds.is_up_to_date(kind, object))
             .collect();
         let newer: BTreeSet<&str> =
             uncached.iter().copied().map(|(_, object)| ownership::uid(object)).collect();
-        let mut dependents = self.kinds.list_dependents(owner);
+        let mut dependents = kinds.list_dependents(owner);
         dependents.retain(|(_, object)| !newer.contains(ownership::uid(object)));
         dependents.extend(uncached.into_iter().cloned());
         dependents
@@ -284,25 +296,22 @@ impl GarbageCollector {
         namespace: Option<&str>,
         requeue: &mut Requeue,
     ) -> Result<OwnerState, kube::Error> {
-        let Some((kind, key)) = self.kinds.owner_key(owner, namespace) else {
+        let Some((cache, key)) = self.kinds.locate_owner(owner, namespace) else {
             return Ok(OwnerState::Present);
         };
         // A cluster-scoped object cannot have a namespaced owner, so its absence cannot be
-        // verified.
-        if self.kinds.is_namespaced(kind) && namespace.is_none() {
+        // verified. The dependents of a kind are synced again once it has been listed.
+        if (cache.kind.is_namespaced && namespace.is_none()) || !cache.objects.is_synced() {
             return Ok(OwnerState::Present);
         }
-        let owner_meta = match self
-            .kinds
-            .get(kind, &key)
+        let owner_meta = match cache
+            .objects
+            .get(&key)
             .filter(|owner_meta| ownership::uid(owner_meta) == owner.uid)
         {
             Some(owner_meta) => Some(owner_meta),
             None => {
-                let namespace = namespace.filter(|_| self.kinds.is_namespaced(kind));
-                let owner_meta = find(&self.api(kind, namespace), &owner.name)
-                    .await?
-                    .map(|object| object.metadata);
+                let owner_meta = self.fetch_owner(&cache.kind, namespace, &owner.name).await?;
                 if owner_meta
                     .as_ref()
                     .is_some_and(|owner_meta| ownership::uid(owner_meta) == owner.uid)
@@ -322,15 +331,31 @@ impl GarbageCollector {
         })
     }
 
+    async fn fetch_owner(
+        &self,
+        kind: &ServedKind,
+        namespace: Option<&str>,
+        name: &str,
+    ) -> Result<Option<ObjectMeta>, kube::Error> {
+        let Some(name) = escape_name(name) else { return Ok(None) };
+        let api = kind.api(&self.client, namespace).to_metadata_api();
+        match kind.read(api.get(&name)).await {
+            Err(error) if kind.is_object_missing(&error) => Ok(None),
+            result => result.map(|object| Some(object.metadata)),
+        }
+    }
+
     /// Publishes a warning if the owner exists in a different namespace, which makes the reference
     /// invalid (spec/api.md 6.6).
-    fn warn_if_cross_namespace(&self, kind: usize, object: &ObjectMeta, owner: &OwnerReference) {
+    fn warn_if_cross_namespace(
+        &self,
+        kind: &ServedKind,
+        object: &ObjectMeta,
+        owner: &OwnerReference,
+    ) {
         let object_namespace = object.namespace.as_deref().unwrap_or_default();
         let contains_owner = |namespace: &Arc<Namespace>| {
-            let found = self
-                .kinds
-                .owner_key(owner, namespace.metadata.name.as_deref())
-                .and_then(|(kind, key)| self.kinds.get(kind, &key));
+            let found = self.kinds.get_owner(owner, namespace.metadata.name.as_deref());
             found.is_some_and(|found| {
                 ownership::uid(&found) == owner.uid
                     && found.namespace.as_deref().unwrap_or_default() != object_namespace
@@ -344,7 +369,7 @@ impl GarbageCollector {
             "ownerRef [{api_version}/{owner_kind}, namespace: {object_namespace}, name: {name}, \
              uid: {uid}] does not exist in namespace {object_namespace:?}"
         );
-        let resource = self.kinds.resource(kind);
+        let resource = &kind.resource;
         let reference = ObjectReference {
             api_version: Some(resource.api_version.clone()),
             kind: Some(resource.kind.clone()),
@@ -361,38 +386,45 @@ impl GarbageCollector {
         });
     }
 
-    async fn apply(&self, kind: usize, action: GcAction) -> Result<(), kube::Error> {
-        match action {
-            GcAction::DropOwners { object, owner_uids } => writes::drop_owners(
-                &self.api(kind, Some(&object.namespace)),
-                &object,
-                &owner_uids,
-                &[],
-            )
-            .await
-            .map(drop),
+    /// Applies an action that was planned for `target`.
+    async fn apply(
+        &self,
+        kind: &ServedKind,
+        target: &ObjectMeta,
+        action: GcAction,
+    ) -> Result<(), kube::Error> {
+        let api = kind.api(&self.client, target.namespace.as_deref());
+        let (object, field, remaining) = match action {
             GcAction::Delete { object, propagation } => {
                 let policy = match propagation {
                     Propagation::Background => PropagationPolicy::Background,
                     Propagation::Foreground => PropagationPolicy::Foreground,
                     Propagation::Orphan => PropagationPolicy::Orphan,
                 };
-                writes::delete_if_unchanged(
-                    &self.api(kind, Some(&object.namespace)),
-                    &object,
-                    policy,
-                )
-                .await
-                .map(drop)
+                return writes::delete_if_unchanged(&api, &object, policy).await.map(drop);
             }
-            GcAction::RemoveFinalizer { object, finalizer } => writes::remove_finalizer(
-                &self.api(kind, Some(&object.namespace)),
-                &object,
-                finalizer,
-                true,
-            )
-            .await
-            .map(drop),
+            GcAction::DropOwners { object, owner_uids } => {
+                let mut owners = target.owner_references.clone().unwrap_or_default();
+                owners.retain(|owner| !owner_uids.contains(&owner.uid));
+                (object, "ownerReferences", json!((!owners.is_empty()).then_some(owners)))
+            }
+            GcAction::RemoveFinalizer { object, finalizer } => {
+                let mut finalizers = target.finalizers.clone().unwrap_or_default();
+                finalizers.retain(|other| other != finalizer);
+                (object, "finalizers", json!((!finalizers.is_empty()).then_some(finalizers)))
+            }
+        };
+        // Custom kinds have no strategic merge patch, so replace the list of this exact version.
+        let patch = Patch::Merge(json!({
+            "metadata": {
+                "uid": object.uid,
+                "resourceVersion": object.resource_version,
+                field: remaining,
+            },
+        }));
+        match metadata_only::patch(&api, &object.name, writes::FIELD_MANAGER, &patch).await {
+            Err(error) if kind.is_object_missing(&error) => Ok(()),
+            result => result.map(drop),
         }
     }
 }

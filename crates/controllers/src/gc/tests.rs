@@ -11,18 +11,22 @@ use std::{
 
 use axum::{Router, extract::Request, http::Method, response::Response};
 use futures::future::try_join_all;
-use k8s_openapi::{api::core::v1::ConfigMap, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{
     Client,
     api::{DeleteParams, PostParams, PropagationPolicy},
 };
-use piecework_client::{Api, clock::SystemClock, patch::is_conflict, recorder::Recorder};
+use piecework_api::owner::GroupKind;
+use piecework_client::{
+    Api,
+    clock::{Clock, SystemClock},
+    patch::is_conflict,
+};
 use piecework_reconcile::ownership::ObjectRef;
 use serde_json::{Value, json};
-use tokio::sync::Mutex;
 use tower::ServiceExt;
 
-use super::{COMPONENT, GarbageCollector, kinds::KindCaches};
+use super::{GarbageCollector, kinds::KindCaches};
 use crate::{
     Tasks,
     informers::Informers,
@@ -35,9 +39,14 @@ use crate::{
 /// A missing kind would silently never be collected.
 #[tokio::test]
 async fn watches_every_registered_kind() {
-    let kinds = KindCaches::new(&mut Informers::new(&Client::new(Router::new(), "default")));
+    let mut kinds = Arc::new(KindCaches::default());
+    Informers::new(&Client::new(Router::new(), "default")).each(&mut kinds);
     for kind in registry::watched_kinds() {
-        assert!(kinds.find_index(&kind.api_version(), &kind.kind).is_some(), "{}", kind.kind);
+        assert!(
+            kinds.find(GroupKind::new(&kind.api_version(), &kind.kind)).is_some(),
+            "{}",
+            kind.kind
+        );
     }
 }
 
@@ -89,13 +98,8 @@ fn count_reads(
 /// Returns a collector with synced caches, and its informer tasks.
 async fn collector(client: &Client) -> (GarbageCollector, Tasks) {
     let mut informers = Informers::new(client);
-    let collector = GarbageCollector {
-        client: client.clone(),
-        kinds: Arc::new(KindCaches::new(&mut informers)),
-        recorder: Recorder::new(client.clone(), COMPONENT, Arc::new(SystemClock)),
-        namespaces: informers.namespaces.cache.clone(),
-        listing: Mutex::default(),
-    };
+    let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+    let collector = GarbageCollector::new(&mut informers, client, &clock);
     let mut tasks = Tasks::default();
     informers.run(&mut tasks);
     collector.kinds.synced().await;
@@ -156,18 +160,15 @@ async fn concurrent_orphaning_shares_one_listing() {
     }
     let (collector, _tasks) = collector(&client).await;
     let before = reads.load(Ordering::Relaxed);
-    let kind = collector.kinds.find_index("v1", "ConfigMap").unwrap();
+    let kind = collector.kinds.find(GroupKind::new("v1", "ConfigMap")).unwrap();
     try_join_all(
-        (0..OWNERS).map(|number| collector.sync((kind, format!("default/owner-{number}")))),
+        (0..OWNERS).map(|number| collector.sync(&kind, format!("default/owner-{number}"))),
     )
     .await
     .unwrap();
-    let namespaced_owner =
-        ObjectMeta { namespace: Some("default".into()), ..ObjectMeta::default() };
-    assert_eq!(
-        reads.load(Ordering::Relaxed) - before,
-        collector.kinds.dependent_kinds(&namespaced_owner).len()
-    );
+    // One more list finds the custom kinds.
+    let lists = registry::watched_kinds().filter(|kind| kind.is_namespaced()).count() + 1;
+    assert_eq!(reads.load(Ordering::Relaxed) - before, lists);
     for number in 0..OWNERS {
         let owned = api.get(&format!("owned-{number}")).await.unwrap();
         assert!(owned.metadata.owner_references.unwrap_or_default().is_empty());

@@ -3,6 +3,7 @@
 //! Jobs and their waiting Pods are packed (ADR 0052), so avoid reading all of them.
 
 mod cached_pods;
+pub mod definitions;
 mod fallback;
 mod finished_jobs;
 
@@ -35,7 +36,7 @@ use piecework_reconcile::{
 
 use crate::{
     Tasks, limits,
-    registry::{self, OnlyMetadata},
+    registry::{self, OnlyMetadata, ServedKind},
 };
 
 /// Index of Pods by the UID of their controlling Job, excluding counted successes.
@@ -64,7 +65,7 @@ impl<K: kube::Resource + Clone + piecework_codec::Codec + std::fmt::Debug + Send
 
 /// The informer and cache of one kind.
 pub struct Watched<K> {
-    pub kind: &'static Kind,
+    pub kind: ServedKind,
     pub informer: Informer<K>,
     pub cache: Cache<K>,
 }
@@ -74,7 +75,7 @@ macro_rules! informers {
     ($($name:ident: $kind:ty,)*) => {
         pub struct Informers {
             $(pub $name: Watched<$kind>,)*
-            /// Metadata-only informers for all other served kinds.
+            /// Metadata-only informers for all other built-in kinds.
             others: Vec<Watched<OnlyMetadata>>,
         }
 
@@ -85,12 +86,7 @@ macro_rules! informers {
                     $($name: Watched::new(client, &mut rest),)*
                     others: rest
                         .into_iter()
-                        .map(
-                            |kind| Watched::with_api(
-                                kind,
-                                Api::all_with(client.clone(), &registry::resource(kind))
-                            )
-                        )
+                        .map(|kind| Watched::metadata_only(client, ServedKind::from_built_in(kind)))
                         .collect(),
                 }
             }
@@ -133,6 +129,7 @@ informers! {
     replication_controllers: ReplicationController,
     stateful_sets: StatefulSet,
     controller_revisions: ControllerRevision,
+    definitions: definitions::CustomResourceDefinition,
 }
 
 /// An operation that is generic over the kind.
@@ -153,10 +150,10 @@ where
         let index =
             rest.iter().position(|kind| kind.group == K::group(&()) && kind.kind == K::kind(&()));
         let kind = rest.remove(index.expect("each typed informer has a distinct served kind"));
-        Self::with_api(kind, Api::all(client.clone()))
+        Self::with_api(ServedKind::from_built_in(kind), Api::all(client.clone()))
     }
 
-    fn with_api(kind: &'static Kind, api: Api<K>) -> Self {
+    fn with_api(kind: ServedKind, api: Api<K>) -> Self {
         let (mut informer, cache) = Informer::new(api, ListParams::default());
         informer.add_index(BY_OWNER, |object: &K| owner_uids(object.meta()));
         Watched { kind, informer, cache }
@@ -167,6 +164,14 @@ where
         tasks.spawn(async move {
             informer.run().await;
         });
+    }
+}
+
+impl Watched<OnlyMetadata> {
+    /// Creates an informer for the metadata of a kind, without starting it.
+    pub fn metadata_only(client: &Client, kind: ServedKind) -> Self {
+        let api = Api::all_with(client.clone(), &kind.resource);
+        Self::with_api(kind, api)
     }
 }
 
@@ -201,6 +206,7 @@ impl Informers {
     /// is [`crate::Options::recent_decoded_objects`].
     pub fn with_decoded_limit(client: &Client, limit: usize) -> Self {
         let mut informers = Self::without_indexes(client);
+        informers.definitions.informer.set_decoder(definitions::decode);
         informers.cron_jobs.informer.set_decoder(fallback::decode_object);
         informers.jobs.informer.set_decoder(fallback::decode_object);
         informers.jobs.informer.set_transform(finished_jobs::strip);

@@ -1,20 +1,31 @@
 //! Looks up the scale of the workload that a Pod belongs to, for PodDisruptionBudgets.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, ReplicaSet, StatefulSet},
-        core::v1::ReplicationController,
+        core::v1::{Pod, ReplicationController},
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
+use kube::Client;
 use piecework_api::owner::GroupKind;
-use piecework_client::informer::{Cache, Delta};
-use piecework_reconcile::{disruption::WorkloadScale, ownership};
+use piecework_client::{
+    informer::{Cache, Delta},
+    path::escape_name,
+};
+use piecework_reconcile::{
+    disruption::{WorkloadScale, explain_missing_scale},
+    ownership,
+};
 
 use super::Namespaced;
-use crate::informers::{Informers, Watched};
+use crate::{
+    informers::{Informers, Watched, definitions::CustomResourceDefinition},
+    registry::ServedKind,
+    writes::format_error_message,
+};
 
 /// The caches of all kinds that have a scale.
 pub struct ScaleFinder {
@@ -22,6 +33,7 @@ pub struct ScaleFinder {
     replica_sets: Cache<ReplicaSet>,
     replication_controllers: Cache<ReplicationController>,
     stateful_sets: Cache<StatefulSet>,
+    definitions: Cache<CustomResourceDefinition>,
 }
 
 impl ScaleFinder {
@@ -35,6 +47,7 @@ impl ScaleFinder {
             replica_sets: watch(&mut informers.replica_sets, on_change.clone()),
             stateful_sets: watch(&mut informers.stateful_sets, on_change.clone()),
             replication_controllers: watch(&mut informers.replication_controllers, on_change),
+            definitions: informers.definitions.cache.clone(),
         }
     }
 
@@ -44,6 +57,7 @@ impl ScaleFinder {
         self.replica_sets.synced().await;
         self.replication_controllers.synced().await;
         self.stateful_sets.synced().await;
+        self.definitions.synced().await;
     }
 
     /// Returns the scale of `owner`, or of its Deployment if it has one.
@@ -63,6 +77,66 @@ impl ScaleFinder {
             resolve(&self.replication_controllers, namespace, owner)?.spec.as_ref()?.replicas
         };
         Some(WorkloadScale { uid: owner.uid.clone(), replicas: replicas.unwrap_or(1) })
+    }
+
+    /// Reads the scales of the Pods' custom controllers, by UID. Stops at the first failure.
+    pub async fn fetch_custom(
+        &self,
+        client: &Client,
+        namespace: &str,
+        pods: &[Arc<Pod>],
+    ) -> BTreeMap<String, Result<WorkloadScale, String>> {
+        let mut scales = BTreeMap::new();
+        for pod in pods {
+            let Some(owner) = ownership::controller(&pod.metadata) else { continue };
+            if GroupKind::from_owner(owner).may_be_custom() && !scales.contains_key(&owner.uid) {
+                let scale = self.fetch_scale(client, namespace, owner).await;
+                if scales.entry(owner.uid.clone()).or_insert(scale).is_err() {
+                    break;
+                }
+            }
+        }
+        scales
+    }
+
+    async fn fetch_scale(
+        &self,
+        client: &Client,
+        namespace: &str,
+        owner: &OwnerReference,
+    ) -> Result<WorkloadScale, String> {
+        let kind = self.find_scalable_kind(owner)?;
+        let missing = format!("{} {:?} no longer exists", owner.kind, owner.name);
+        let Some(name) = escape_name(&owner.name) else { return Err(missing) };
+        let (api, path) = (kind.api(client, Some(namespace)), format!("{name}/scale"));
+        match kind.read(api.get_opt(&path)).await {
+            Ok(Some(scale)) if ownership::uid(&scale.metadata) == owner.uid => {
+                let replicas = scale.data["spec"]["replicas"].as_i64().unwrap_or(0);
+                let replicas = i32::try_from(replicas).unwrap_or(i32::MAX);
+                Ok(WorkloadScale { uid: owner.uid.clone(), replicas })
+            }
+            Ok(_) => Err(missing),
+            Err(error) => Err(format_error_message(&error)),
+        }
+    }
+
+    /// Returns the owner's kind in a served version that has a scale.
+    fn find_scalable_kind(&self, owner: &OwnerReference) -> Result<ServedKind, String> {
+        for definition in self.definitions.list() {
+            let Some(kind) = ServedKind::from_definition(&definition) else { continue };
+            if kind.group_kind().matches(owner) {
+                let scalable = definition.spec.versions.iter().filter(|version| {
+                    version.served
+                        && version.subresources.as_ref().is_some_and(|all| all.scale.is_some())
+                });
+                let name = kind.format_resource();
+                return scalable
+                    .min_by_key(|version| !version.storage)
+                    .and_then(|version| ServedKind::from_version(&definition, &version.name))
+                    .ok_or_else(|| format!("{name} does not implement the scale subresource"));
+            }
+        }
+        Err(explain_missing_scale(owner))
     }
 }
 

@@ -148,6 +148,22 @@ impl TestCluster {
         receiver
     }
 
+    /// Restarts the controllers, and never answers their requests whose URI `matches`.
+    pub fn inject_hangs(&mut self, matches: fn(&str) -> bool) {
+        let router = self.router.clone();
+        let service = tower::service_fn(move |request: Request<kube::client::Body>| {
+            let (router, hangs) = (router.clone(), matches(&request.uri().to_string()));
+            async move {
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+                router.oneshot(request.map(axum::body::Body::new)).await
+            }
+        });
+        self.controllers_client = Client::new(service, "default");
+        self.restart_controllers();
+    }
+
     pub async fn with_node() -> TestCluster {
         let cluster = TestCluster::start().await;
         cluster.add_node("node-1", "8").await;

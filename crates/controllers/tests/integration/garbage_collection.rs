@@ -11,7 +11,10 @@ use piecework_client::Api;
 use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
 use serde_json::{Value, json};
 
-use crate::cluster::{TIMEOUT, TestCluster, is_finished, job, wait_for_list, wait_for_object};
+use crate::{
+    cluster::{TIMEOUT, TestCluster, is_finished, job, wait_for_list, wait_for_object},
+    custom_resources::build_definition,
+};
 
 fn has_running(pods: &[Pod], count: usize) -> bool {
     pods.iter()
@@ -133,7 +136,7 @@ async fn deleting_namespace_deletes_its_contents() {
     assert!(jobs.list(&Default::default()).await.unwrap().items.is_empty());
 }
 
-/// An object of every kind, without its metadata.
+/// An object of every kind, with a name only if the kind prescribes one.
 fn samples() -> Vec<(&'static str, &'static str, Value)> {
     let template =
         json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});
@@ -216,6 +219,22 @@ fn samples() -> Vec<(&'static str, &'static str, Value)> {
         ("discovery.k8s.io/v1", "EndpointSlice", json!({"addressType": "IPv4", "endpoints": []})),
         ("scheduling.k8s.io/v1", "PriorityClass", json!({"value": 1})),
         ("storage.k8s.io/v1", "StorageClass", json!({"provisioner": "p"})),
+        ("admissionregistration.k8s.io/v1", "MutatingWebhookConfiguration", json!({})),
+        ("admissionregistration.k8s.io/v1", "ValidatingWebhookConfiguration", json!({})),
+        ("apiextensions.k8s.io/v1", "CustomResourceDefinition", build_definition("Widget")),
+        (
+            "apiregistration.k8s.io/v1",
+            "APIService",
+            json!({
+                "metadata": {"name": "v1.example.org"},
+                "spec": {
+                    "group": "example.org",
+                    "version": "v1",
+                    "groupPriorityMinimum": 1,
+                    "versionPriority": 1,
+                },
+            }),
+        ),
     ]
 }
 
@@ -270,12 +289,13 @@ async fn deletes_every_kind_with_every_policy() {
             };
             let mut object = body.clone();
             (object["apiVersion"], object["kind"]) = (json!(api_version), json!(kind_name));
-            object["metadata"] = json!({"name": policy});
+            let name = body["metadata"]["name"].as_str().unwrap_or(policy);
+            object["metadata"] = json!({"name": name});
             api.create(&PostParams::default(), &piecework_codec::from_value(object).unwrap())
                 .await
                 .unwrap();
-            api.delete(policy, &parameters).await.unwrap();
-            wait_for_deletion(&api, policy).await;
+            api.delete(name, &parameters).await.unwrap();
+            wait_for_deletion(&api, name).await;
         }
     }
 }

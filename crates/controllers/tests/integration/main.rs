@@ -5,6 +5,7 @@
 
 mod cluster;
 mod cronjobs;
+mod custom_resources;
 mod fairness;
 mod gangs;
 mod garbage_collection;

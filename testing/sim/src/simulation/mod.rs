@@ -1,6 +1,8 @@
 //! Drives one simulation: runs the workload under faults, heals the cluster, then waits for
 //! quiescence and checks the final state.
 
+#[cfg(test)]
+mod custom_resource_tests;
 mod device_checks;
 #[cfg(test)]
 mod sharing_tests;

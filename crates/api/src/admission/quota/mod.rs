@@ -217,6 +217,13 @@ pub fn may_count(quota: &Value, kind: &Kind) -> bool {
             .any(|name| counted.contains_key(name) || (kind.strategy.quota.is_measured)(name))
 }
 
+/// Returns true if the quota has a limit `count/PLURAL.GROUP` whose group has a dot, as those of
+/// custom kinds do.
+pub fn may_count_custom_kinds(quota: &Value) -> bool {
+    let hard = parse_hard_limits(quota);
+    hard.keys().any(|name| name.starts_with("count/") && name.matches('.').count() > 1)
+}
+
 /// Returns true if terminal Pods count toward the quota.
 pub fn counts_terminal_pods(quota: &Value) -> bool {
     parse_hard_limits(quota).contains_key("count/pods")
