@@ -18,7 +18,7 @@ use super::{AdmissionReview, priorities};
 use crate::{
     authn::team::build_identity,
     error::ApiResult,
-    storage::lookup,
+    storage::{lookup, served_kinds},
     strategy::{KindStrategy, PodSecurity},
 };
 
@@ -210,9 +210,13 @@ async fn find_forged_owners(review: &AdmissionReview<'_>, pod: &Value) -> ApiRes
         }
         let [api_version, kind, name, uid] = ["apiVersion", "kind", "name", "uid"]
             .map(|field| reference[field].as_str().unwrap_or_default());
-        let owner = match kinds::by_kind(api_version, kind) {
+        let storage = &review.admission.storage;
+        if storage.kinds.current().by_kind(api_version, kind).is_none() {
+            Box::pin(served_kinds::refresh(storage)).await?;
+        }
+        let owner = match storage.kinds.current().by_kind(api_version, kind) {
             Some(kind) if kind.is_namespaced() => {
-                lookup::find(&review.admission.storage, kind, review.namespace, name).await?
+                lookup::find(storage, &kind, review.namespace, name).await?
             }
             _ => None,
         };

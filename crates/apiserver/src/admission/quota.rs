@@ -3,7 +3,7 @@
 //! A quota's `status.used` is updated in the same transaction as the object, so concurrent writers
 //! cannot exceed the quota. Only writes that change a namespace's usage are serialized (ADR 0028).
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use piecework_api::{
     admission::{
@@ -12,6 +12,7 @@ use piecework_api::{
     },
     kinds::{self, Kind},
     meta,
+    quantity::Quantity,
     status::Status,
 };
 use piecework_json::Value;
@@ -21,7 +22,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use super::Admission;
 use crate::{
     error::ApiResult,
-    storage::{cache::DecodedObject, keys, lookup},
+    storage::{cache::DecodedObject, keys, lookup, served_kinds},
     strategy::{KindStrategy, QuotaPolicy},
 };
 
@@ -176,6 +177,20 @@ async fn compute_usage(
                 &mut used,
                 &quota::compute_charged_usage(quota, kind, Some(&object)),
             );
+        }
+    }
+    if quota::may_count_custom_kinds(quota) {
+        let storage = &admission.storage;
+        Box::pin(served_kinds::refresh(storage)).await?;
+        // The versions of a kind share their objects.
+        let prefixes: BTreeMap<_, _> = (storage.kinds.current().custom_kinds())
+            .filter(|kind| quota::may_count(quota, kind))
+            .map(|kind| (kind.qualified_resource(), keys::build_prefix(kind, Some(namespace))))
+            .collect();
+        for (resource, prefix) in prefixes {
+            let count = storage.store.list(&prefix, None, 0, None).await?.entries.len();
+            let count = Quantity::from_value(i64::try_from(count).unwrap_or(i64::MAX));
+            used.insert(format!("count/{resource}"), count);
         }
     }
     Ok(used)
