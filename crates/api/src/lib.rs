@@ -9,7 +9,7 @@
 //! | Schema and wire formats | [`schema`], [`openapi`], [`decode`], [`protobuf`], [`status`] |
 //! | Writes | [`defaults`], [`strategy`], [`validation`], [`supported`], [`admission`] |
 //! | Patches and server-side apply | [`patch`], [`managed_fields`] |
-//! | Reads | [`selector`], [`table`], [`metrics`], [`messages`] |
+//! | Reads | [`selector`], [`table`], [`jsonpath`], [`metrics`], [`messages`] |
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`], [`usage`] |
@@ -60,6 +60,7 @@ pub mod host_process;
 pub mod image_pin;
 pub mod index_set;
 pub mod items;
+pub mod jsonpath;
 mod kind;
 pub mod kinds;
 pub mod label_selector;

@@ -3,6 +3,7 @@
 use std::{pin::pin, time::Duration};
 
 use futures::StreamExt;
+use piecework_api::jsonpath::Template;
 use piecework_client::untyped::{
     Failure,
     discovery::Resources,
@@ -15,7 +16,6 @@ use super::select::{Selection, select};
 use crate::{
     Context,
     options::{WaitOptions, parse_duration},
-    output::jsonpath::Template,
 };
 
 /// The default timeout with `--for`, as in kubectl.
@@ -103,8 +103,10 @@ impl WaitGoal {
                     }))
             }
             Self::Path(template, expected) => {
-                let values = template.select_values(object).map_err(Failure::Usage)?;
-                Ok(match (values.first(), expected) {
+                let object = object.clone().into();
+                let values = template.select_values(&object, usize::MAX).map_err(Failure::Usage)?;
+                let first = values.first().map(|value| Value::from(*value));
+                Ok(match (&first, expected) {
                     (None | Some(Value::Null), _) => false,
                     (Some(_), None) => true,
                     (Some(Value::String(text)), Some(expected)) => text == expected,

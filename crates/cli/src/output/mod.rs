@@ -1,9 +1,9 @@
 //! Output formats: tables, YAML, JSON, names and JSONPath.
 
 pub mod align;
-pub mod jsonpath;
 pub mod table;
 
+use piecework_api::jsonpath;
 use piecework_client::untyped::Failure;
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Tests for JSONPath parsing and evaluation.
 
+use piecework_json::{Value, json};
 use proptest::prelude::*;
-use serde_json::{Value, json};
 
 use super::Template;
 
@@ -119,10 +119,17 @@ fn rejects_invalid_templates() {
 #[test]
 fn accepts_relaxed_syntax() {
     for text in ["{.status.n}", ".status.n", "status.n", "{status.n}"] {
-        let values = Template::parse_relaxed(text)
-            .and_then(|t| t.select_values(&json!({"status": {"n": 3}})));
-        assert_eq!(values, Ok(vec![json!(3)]), "{text}");
+        let object = json!({"status": {"n": 3}});
+        let values = Template::parse_relaxed(text).and_then(|t| t.select_values(&object, 10));
+        assert_eq!(values, Ok(vec![&json!(3)]), "{text}");
     }
+}
+
+#[test]
+fn limits_visited_values() {
+    let template = Template::parse("{..name}").unwrap();
+    assert_eq!(template.select_values(&list(), 1_000).unwrap().len(), 3);
+    assert_eq!(template.select_values(&list(), 10).unwrap_err(), "the path visits too many values");
 }
 
 proptest! {

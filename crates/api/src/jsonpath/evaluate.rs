@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{Comparison, Operand, PathStep, TemplateNode};
 
@@ -26,7 +26,9 @@ fn render_into(
     current: &Value,
     out: &mut String,
 ) -> Result<(), String> {
-    let select = |steps: &[PathStep]| find(steps, root, current).map_err(|error| error.to_string());
+    let select = |steps: &[PathStep]| {
+        find(steps, root, current, &mut Visits(usize::MAX)).map_err(|error| error.to_string())
+    };
     for node in nodes {
         match node {
             TemplateNode::Text(text) => out.push_str(text),
@@ -72,24 +74,40 @@ pub enum PathError {
     OutOfBounds { index: i64, length: usize },
     #[error("the step of a slice must be positive")]
     InvalidStep,
+    #[error("the path visits too many values")]
+    TooManyVisits,
+}
+
+/// The length of a string that counts as one visit when it is compared.
+const BYTES_PER_VISIT: usize = 64;
+
+/// The number of values that a path may still visit.
+pub struct Visits(pub usize);
+
+impl Visits {
+    fn spend(&mut self, count: usize) -> Result<(), PathError> {
+        self.0 = self.0.checked_sub(count).ok_or(PathError::TooManyVisits)?;
+        Ok(())
+    }
 }
 
 /// Returns the values that a path selects.
 ///
 /// # Errors
 ///
-/// Fails if an index is out of bounds or a slice step is not positive.
+/// Fails if an index is out of bounds, a slice step is not positive or `visits` runs out.
 pub fn find<'a>(
     steps: &[PathStep],
     root: &'a Value,
     current: &'a Value,
+    visits: &mut Visits,
 ) -> Result<Vec<&'a Value>, PathError> {
     let mut found = vec![current];
     let mut descended = false;
     for step in steps {
         let mut next = Vec::new();
         for value in found {
-            apply_step(step, root, value, descended, &mut next)?;
+            apply_step(step, root, value, descended, &mut next, visits)?;
         }
         found = next;
         descended = matches!(step, PathStep::Descend);
@@ -104,7 +122,10 @@ fn apply_step<'a>(
     value: &'a Value,
     lenient: bool,
     out: &mut Vec<&'a Value>,
+    visits: &mut Visits,
 ) -> Result<(), PathError> {
+    visits.spend(1)?;
+    let previous_count = out.len();
     match step {
         PathStep::Root => out.push(root),
         PathStep::Field(name) => out.extend(value.get(name.as_str())),
@@ -141,7 +162,7 @@ fn apply_step<'a>(
         PathStep::Descend => descend(value, out),
         PathStep::Union(steps) => {
             for step in steps {
-                apply_step(step, root, value, lenient, out)?;
+                apply_step(step, root, value, lenient, out, visits)?;
             }
         }
         PathStep::Filter(left, comparison) => {
@@ -150,13 +171,13 @@ fn apply_step<'a>(
                 _ => vec![],
             };
             for item in items {
-                if matches_filter(left, comparison.as_ref(), root, item)? {
+                if matches_filter(left, comparison.as_ref(), root, item, visits)? {
                     out.push(item);
                 }
             }
         }
     }
-    Ok(())
+    visits.spend(out.len() - previous_count)
 }
 
 fn descend<'a>(value: &'a Value, out: &mut Vec<&'a Value>) {
@@ -173,14 +194,20 @@ fn matches_filter(
     comparison: Option<&(Comparison, Operand)>,
     root: &Value,
     item: &Value,
+    visits: &mut Visits,
 ) -> Result<bool, PathError> {
-    let left = evaluate_operand(left, root, item)?;
+    visits.spend(1)?;
+    let left = evaluate_operand(left, root, item, visits)?;
     let Some((comparison, right)) = comparison else { return Ok(!left.is_empty()) };
-    let right = evaluate_operand(right, root, item)?;
+    let right = evaluate_operand(right, root, item, visits)?;
     let (Some(left), Some(right)) = (left.first(), right.first()) else { return Ok(false) };
     let order = match (left, right) {
         (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),
-        (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
+        (Value::String(a), Value::String(b)) => {
+            visits.spend(a.len().min(b.len()) / BYTES_PER_VISIT)?;
+            Some(a.cmp(b))
+        }
+        (Value::Array(_) | Value::Object(_), _) => None,
         (a, b) => (a == b).then_some(Ordering::Equal),
     };
     Ok(match comparison {
@@ -197,9 +224,10 @@ fn evaluate_operand<'a>(
     operand: &'a Operand,
     root: &'a Value,
     item: &'a Value,
+    visits: &mut Visits,
 ) -> Result<Vec<&'a Value>, PathError> {
     match operand {
         Operand::Literal(value) => Ok(vec![value]),
-        Operand::Path(steps) => find(steps, root, item),
+        Operand::Path(steps) => find(steps, root, item, visits),
     }
 }

@@ -8,11 +8,11 @@ mod parse;
 #[cfg(test)]
 mod tests;
 
-use serde_json::Value;
+use piecework_json::Value;
 
-use self::evaluate::PathError;
+use self::evaluate::{PathError, Visits};
 
-/// The maximum path length and range nesting depth.
+/// The maximum path length, and nesting depth of ranges and filters.
 pub const MAX_STEPS: usize = 64;
 
 /// A parsed template.
@@ -105,17 +105,21 @@ impl Template {
     ///
     /// # Errors
     ///
-    /// Fails on an invalid slice step.
-    pub fn select_values(&self, value: &Value) -> Result<Vec<Value>, String> {
+    /// Fails on an invalid slice step, or after visiting `max_visits` values.
+    pub fn select_values<'a>(
+        &self,
+        value: &'a Value,
+        max_visits: usize,
+    ) -> Result<Vec<&'a Value>, String> {
         let found = self.nodes.iter().find_map(|node| match node {
-            TemplateNode::Path(steps) => Some(evaluate::find(steps, value, value)),
+            TemplateNode::Path(steps) => {
+                Some(evaluate::find(steps, value, value, &mut Visits(max_visits)))
+            }
             _ => None,
         });
         match found {
             None | Some(Err(PathError::OutOfBounds { .. })) => Ok(Vec::new()),
-            Some(values) => {
-                Ok(values.map_err(|error| error.to_string())?.into_iter().cloned().collect())
-            }
+            Some(values) => values.map_err(|error| error.to_string()),
         }
     }
 }

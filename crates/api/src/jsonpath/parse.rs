@@ -1,12 +1,13 @@
 //! A recursive descent parser for JSONPath templates.
 
-use serde_json::Value;
+use piecework_json::Value;
 
 use super::{Comparison, MAX_STEPS, Operand, PathStep, TemplateNode};
 
 struct Parser<'a> {
     text: &'a str,
     position: usize,
+    filter_depth: usize,
 }
 
 /// Parses a complete template.
@@ -15,7 +16,7 @@ struct Parser<'a> {
 ///
 /// Returns a message with the position of the syntax error.
 pub fn parse_template(text: &str) -> Result<Vec<TemplateNode>, String> {
-    let mut parser = Parser { text, position: 0 };
+    let mut parser = Parser { text, position: 0, filter_depth: 0 };
     let nodes = parser.parse_nodes(0)?;
     if parser.position < text.len() {
         return Err(parser.format_error("{end} without {range}"));
@@ -198,7 +199,12 @@ impl<'a> Parser<'a> {
         self.expect("[")?;
         self.skip_spaces();
         if self.take("?(") {
+            self.filter_depth += 1;
+            if self.filter_depth > MAX_STEPS {
+                return Err(self.format_error("filters are nested too deeply"));
+            }
             let filter = self.parse_filter()?;
+            self.filter_depth -= 1;
             self.expect(")")?;
             self.skip_spaces();
             self.expect("]")?;
@@ -278,9 +284,7 @@ impl<'a> Parser<'a> {
     fn parse_operand(&mut self) -> Result<Operand, String> {
         match self.peek() {
             Some('@' | '$' | '.') => self.parse_path(true).map(Operand::Path),
-            Some('"' | '\'') => {
-                self.parse_string().map(|text| Operand::Literal(Value::String(text)))
-            }
+            Some('"' | '\'') => self.parse_string().map(|text| Operand::Literal(Value::from(text))),
             _ => {
                 let rest = self.rest();
                 let length = rest.find([')', ' ', '=', '!', '<', '>']).unwrap_or(rest.len());
