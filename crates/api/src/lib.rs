@@ -53,6 +53,7 @@ pub mod decode;
 pub mod defaults;
 pub mod driver_volume;
 pub mod events;
+pub mod expression;
 pub mod extensions;
 pub mod files;
 pub mod history;

@@ -9,6 +9,7 @@
 
 pub mod campaign;
 pub mod corpus;
+mod expressions;
 #[cfg(feature = "server")]
 mod journal;
 mod memory;
@@ -136,6 +137,13 @@ pub fn targets() -> Vec<FuzzTarget> {
             seeds: parsers::selector_seeds,
             tokens: parsers::SELECTOR_TOKENS,
             allows_copies: false,
+        },
+        FuzzTarget {
+            name: "cel",
+            run: expressions::fuzz_expressions,
+            seeds: expressions::seeds,
+            tokens: expressions::TOKENS,
+            allows_copies: true,
         },
         FuzzTarget {
             name: "cron",

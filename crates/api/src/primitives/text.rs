@@ -12,6 +12,16 @@ pub fn hash(bytes: &[u8]) -> u64 {
     })
 }
 
+/// Formats a number like Go's `%g`: with an exponent below 0.0001 and from 1,000,000.
+pub(crate) fn format_float(number: f64) -> String {
+    let scientific = format!("{number:e}");
+    match scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
+        Some((digits, Ok(exponent @ (..-4 | 6..)))) => format!("{digits}e{exponent:+03}"),
+        _ if number.is_infinite() => format!("{number:+}").replace('i', "I"),
+        _ => number.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

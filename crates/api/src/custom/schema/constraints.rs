@@ -12,7 +12,10 @@ use super::{
     pattern::Pattern,
     report::{Report, VISIT_STEPS},
 };
-use crate::status::{FieldError, FieldErrorKind};
+use crate::{
+    status::{FieldError, FieldErrorKind},
+    text::format_float,
+};
 
 /// The validation keywords of one node.
 #[derive(Debug)]
@@ -280,15 +283,5 @@ fn is_multiple(number: &Number, factor: f64) -> bool {
             let quotient = number.as_f64().unwrap_or_default() / factor;
             (quotient - quotient.round()).abs() <= quotient.abs() * 1e-12
         }
-    }
-}
-
-/// Formats a float as Go does, such as `1.5` or `2e+07`.
-fn format_float(float: f64) -> String {
-    let scientific = format!("{float:e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or_default();
-    match exponent.parse::<i32>() {
-        Ok(exponent) if !(-4..6).contains(&exponent) => format!("{digits}e{exponent:+03}"),
-        _ => float.to_string(),
     }
 }

@@ -60,6 +60,12 @@ impl Pattern {
         self.program.get_nfa().states().len().saturating_mul(text.len() + 1)
     }
 
+    /// Returns the first match that begins at or after byte `start`, at most one past the end.
+    pub(crate) fn find(&self, text: &str, start: usize) -> Option<std::ops::Range<usize>> {
+        let input = regex_automata::Input::new(text).range(start..);
+        Some(self.program.find(&mut self.program.create_cache(), input)?.range())
+    }
+
     /// Returns true if the pattern matches anywhere in `text`.
     pub(crate) fn is_match(&self, text: &str) -> bool {
         self.program.is_match(&mut self.program.create_cache(), text)

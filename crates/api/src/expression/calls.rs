@@ -1,0 +1,206 @@
+//! The functions that an instrumented expression calls. They charge for values and calls, and
+//! replace those functions of the crate that differ from Kubernetes or have no bound.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use cel::{
+    Context, FunctionContext,
+    common::{
+        ast::operators,
+        types::{CelDouble, CelOptional, Kind},
+        value::{CowVal, Val},
+    },
+};
+
+use super::{
+    cost::{BYTES_PER_UNIT, Meter},
+    library::{self, environment, wrap_bool, wrap_int, wrap_string, wrap_value},
+    values::{
+        self, Result, are_equal, as_int, as_str, build_error, build_type_error, count, count_bytes,
+    },
+};
+use crate::{custom::schema::Pattern, duration};
+
+/// Charges for its argument and returns it.
+pub(super) const CHARGE: &str = "@charge";
+/// Calls the function that its last argument names.
+pub(super) const FUNCTION: &str = "@function";
+/// Calls the method that its last argument names.
+pub(super) const METHOD: &str = "@method";
+
+/// The maximum nesting of a value, which the crate clones and drops recursively.
+const MAX_VALUE_DEPTH: usize = 256;
+const PATTERN_STEPS_PER_UNIT: usize = 32;
+
+/// The compiled pattern literals of an expression.
+pub(super) type Patterns = BTreeMap<String, Pattern>;
+
+type Callback =
+    Box<dyn for<'b, 'v> Fn(&mut FunctionContext<'b, 'v>) -> Result<CowVal<'b, 'v>> + Send + Sync>;
+
+pub(super) fn build_context<'v>(
+    meter: &Arc<Meter>,
+    patterns: &Arc<Patterns>,
+) -> Result<Context<'v, 'v>> {
+    let mut context = Context::with_env(Arc::clone(environment()));
+    for style in [CHARGE, FUNCTION, METHOD] {
+        let (meter, patterns) = (Arc::clone(meter), Arc::clone(patterns));
+        let callback: Callback = Box::new(move |invocation| {
+            let mut args = std::mem::take(&mut invocation.args);
+            let mut value = args.pop().ok_or_else(build_type_error)?;
+            if style != CHARGE {
+                let name = as_str(&*value).unwrap_or_default();
+                meter.charge(estimate_cost(name, &args, &meter)?)?;
+                value = call(name, style == METHOD, args, &meter, &patterns)?;
+            }
+            charge_value(&*value, values::is_built, 0, &meter)?;
+            Ok(value)
+        });
+        context.add_function(style, callback).map_err(build_error)?;
+    }
+    Ok(context)
+}
+
+/// Charges for the size of `value`, including the lists and maps that `should_enter` accepts.
+fn charge_value(
+    value: &dyn Val,
+    should_enter: fn(&dyn Val) -> bool,
+    depth: usize,
+    meter: &Meter,
+) -> Result<()> {
+    let bytes = count_bytes(value) + library::count_url_bytes(value);
+    meter.charge(if depth > MAX_VALUE_DEPTH { usize::MAX } else { 1 + bytes / BYTES_PER_UNIT })?;
+    let charge = |inner: &dyn Val| charge_value(inner, should_enter, depth + 1, meter);
+    if let Some(inner) = value.downcast_ref::<CelOptional>().and_then(CelOptional::option) {
+        charge(inner)?;
+    } else if should_enter(value) {
+        for element in values::iterate(value) {
+            charge(element)?;
+            if value.get_type().kind() == Kind::Map
+                && let Some(entry) = values::look_up(value, element)
+            {
+                charge(&*entry)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the cost of a call that can take more time or memory than its arguments.
+fn estimate_cost(name: &str, args: &[CowVal], meter: &Meter) -> Result<usize> {
+    let weigh = |value: &dyn Val| {
+        let before = meter.spent();
+        charge_value(value, |_| true, 0, meter).map(|()| meter.spent() - before)
+    };
+    let count_matches = |text: &dyn Val, part: &dyn Val| {
+        as_str(text).zip(as_str(part)).map_or(0, |(text, part)| text.matches(part).count())
+    };
+    let repeat = |text: &dyn Val, times| count_bytes(text).saturating_mul(times) / BYTES_PER_UNIT;
+    let args: Vec<&dyn Val> = args.iter().map(|argument| &**argument).collect();
+    Ok(match (name, &args[..]) {
+        ("replace", &[text, old, new, ..]) => repeat(new, count_matches(text, old)),
+        ("split", &[text, separator, ..]) => count_matches(text, separator),
+        ("join", &[list, separator]) => repeat(separator, count(list)),
+        ("indexOf" | "lastIndexOf", &[text, part, ..]) => repeat(part, count_bytes(text)),
+        // A number can have hundreds of digits.
+        ("format", &[_, list]) => weigh(list)? * 16,
+        ("getQuery", &[url]) => library::count_url_bytes(url),
+        ("lists.range", &[end]) => as_int(end).and_then(|end| end.try_into().ok()).unwrap_or(0),
+        ("sort" | "@sortByAssociatedKeys", &[.., keys]) => {
+            weigh(keys)? * (count(keys) + 1).ilog2() as usize
+        }
+        ("distinct", &[list]) => weigh(list)?.saturating_mul(count(list)) / 2,
+        ("sets.contains" | "sets.equivalent" | "sets.intersects", &[left, right]) => {
+            weigh(left)?.saturating_mul(count(right)) / 2
+        }
+        _ => 0,
+    })
+}
+
+fn call<'b, 'v>(
+    name: &str,
+    is_method: bool,
+    args: Vec<CowVal<'b, 'v>>,
+    meter: &Meter,
+    patterns: &Patterns,
+) -> Result<CowVal<'b, 'v>> {
+    let text = args.first().and_then(|first| as_str(&**first));
+    let integer = args.last().and_then(|last| as_int(&**last));
+    match (name, text, &args[..]) {
+        (operators::EQUALS, _, [left, right]) => wrap_bool(are_equal(&**left, &**right)),
+        (operators::NOT_EQUALS, _, [left, right]) => wrap_bool(!are_equal(&**left, &**right)),
+        (operators::IN, _, [item, list]) if list.get_type().kind() == Kind::List => {
+            wrap_bool(library::find_item(&**list, &**item).next().is_some())
+        }
+        (operators::IN, _, [key, map]) => {
+            wrap_bool(map.as_container().ok_or_else(build_type_error)?.contains(&**key)?)
+        }
+        ("matches" | "find" | "findAll", Some(text), [_, source, ..]) => {
+            let source = as_str(&**source).ok_or_else(build_type_error)?;
+            match patterns.get(source) {
+                Some(pattern) => search(name, text, pattern, integer, meter),
+                None => search(name, text, &compile_pattern(source, meter)?, integer, meter),
+            }
+        }
+        // The crate ignores trailing text, as in `1h30`.
+        ("duration", Some(text), _) => {
+            values::to_duration(duration::parse(text)).map(CowVal::owned)
+        }
+        ("timestamp", Some(text), _) => values::parse_timestamp(text).map(CowVal::owned),
+        ("string", _, [value]) if let Some(double) = value.downcast_ref::<CelDouble>() => {
+            wrap_string(&crate::text::format_float(*double.inner()))
+        }
+        ("indexOf" | "lastIndexOf", Some(_), [text, part, _])
+            if count(&**part) > 0 && integer >= Some(count(&**text) as i64) =>
+        {
+            wrap_int(-1)
+        }
+        // `find_overload` does not return this one, because it is a closure.
+        ("lists.range", ..) => {
+            wrap_value(Vec::from_iter(0..integer.ok_or_else(build_type_error)?).into())
+        }
+        _ => {
+            let function = environment().function(name).ok_or_else(build_type_error)?;
+            function.find_overload(is_method, &args).ok_or_else(build_type_error)?(args)
+        }
+    }
+}
+
+pub(super) fn compile_pattern(source: &str, meter: &Meter) -> Result<Pattern> {
+    meter.charge(source.len())?;
+    let mut bytes = 0;
+    let pattern = Pattern::compile(source, &mut bytes);
+    meter.charge(bytes / BYTES_PER_UNIT)?;
+    pattern.map_err(|message| build_error(format!("error parsing regexp: {message}")))
+}
+
+/// Implements `matches`, `find` and `findAll`. A negative `limit` is none.
+fn search<'b, 'v>(
+    name: &str,
+    text: &str,
+    pattern: &Pattern,
+    limit: Option<i64>,
+    meter: &Meter,
+) -> Result<CowVal<'b, 'v>> {
+    let charge =
+        |rest: &str| meter.charge(1 + pattern.estimate_steps(rest) / PATTERN_STEPS_PER_UNIT);
+    charge(text)?;
+    match name {
+        "matches" => wrap_bool(pattern.is_match(text)),
+        "find" => wrap_string(pattern.find(text, 0).map_or("", |range| &text[range])),
+        _ => {
+            let (mut found, mut start, mut last_end) = (Vec::new(), 0, None);
+            while limit != Some(found.len() as i64)
+                && let Some(range) = pattern.find(text, start)
+            {
+                // Each search can read to the end of the text.
+                charge(&text[range.end..])?;
+                start = range.end + usize::from(range.is_empty());
+                if last_end.replace(range.end) != Some(range.end) {
+                    found.push(&text[range]);
+                }
+            }
+            wrap_value(found.into())
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! Fuzzes CEL expressions. The checks are in `testing/fuzzing`.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(
+    init: piecework_fuzzing::prepare("cel", env!("CARGO_MANIFEST_DIR")),
+    |bytes: &[u8]| piecework_fuzzing::run("cel", bytes)
+);
