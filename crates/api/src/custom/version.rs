@@ -4,7 +4,7 @@ use piecework_json::Value;
 
 use super::{
     ScalePaths,
-    columns::PrinterColumn,
+    columns::{MAX_COLUMNS, PrinterColumn},
     compare_versions,
     schema::{Schema, SchemaParser, check_status_root},
     selectable_fields,
@@ -123,7 +123,11 @@ fn parse(
     });
     let columns_path = locate("additionalPrinterColumns");
     let mut columns = Vec::new();
-    for (index, column) in list(source, "additionalPrinterColumns").iter().enumerate() {
+    let entries = list(source, "additionalPrinterColumns");
+    if entries.len() > MAX_COLUMNS {
+        errors.push(FieldError::too_many(&columns_path, entries.len(), MAX_COLUMNS));
+    }
+    for (index, column) in entries.iter().take(MAX_COLUMNS).enumerate() {
         match PrinterColumn::parse(column, &format!("{columns_path}[{index}]")) {
             Ok(column) => columns.push(column),
             Err(found) => errors.extend(found),

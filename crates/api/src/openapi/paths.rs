@@ -5,7 +5,10 @@
 
 use piecework_json::{Map, Value, json};
 
-use super::schemas::{Components, PATCH};
+use super::{
+    custom,
+    schemas::{Components, PATCH},
+};
 use crate::{
     kinds::{Kind, Subresource},
     schema,
@@ -84,7 +87,10 @@ fn main_resource(kind: &Kind) -> OperationTarget<'_> {
     OperationTarget {
         kind,
         suffix: String::new(),
-        definition: kind.definition.to_owned(),
+        definition: match kind.custom() {
+            Some(_) => custom::format_name(kind, &kind.kind),
+            None => kind.definition.to_owned(),
+        },
         body: (kind.group.to_string(), kind.version.to_string(), kind.kind.to_string()),
     }
 }
@@ -171,7 +177,7 @@ fn build_subresource_operations(
     let api_version =
         if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") };
     let definition = schema::by_kind(&api_version, body_kind)
-        .map_or(kind.definition, |resolved| resolved.name.as_str());
+        .map_or_else(|| main_resource(kind).definition, |resolved| resolved.name.to_string());
     let mut suffix = subresource.name.to_owned();
     if let Some(first) = suffix.get_mut(0..1) {
         first.make_ascii_uppercase();
@@ -179,7 +185,7 @@ fn build_subresource_operations(
     let target = OperationTarget {
         kind,
         suffix,
-        definition: definition.to_owned(),
+        definition,
         body: (group.to_owned(), version.to_owned(), body_kind.to_owned()),
     };
     let connect_subresource =
@@ -293,19 +299,24 @@ fn build_list_operation(
     }
     operation.insert("parameters", build_query_parameters(LIST_PARAMETERS));
     let name = format!("{}List", target.definition);
-    let list = schema::definition(&name).map_or_else(
-        || json!({"type": "object"}),
-        |definition| components.add_reference(&definition.name),
-    );
+    let list = match (target.kind.custom(), schema::definition(&name)) {
+        (Some(_), _) => {
+            components.add_reference(&custom::format_name(target.kind, &target.kind.list_kind()))
+        }
+        (None, Some(_)) => components.add_reference(&name),
+        (None, None) => json!({"type": "object"}),
+    };
     operation.insert("responses", json!({"200": build_json_response(&list)}));
     Value::Object(operation)
 }
+
+const STRATEGIC_MERGE: &str = "application/strategic-merge-patch+json";
 
 /// Patch media types in upstream's order, because generated clients use the first.
 pub(super) const PATCH_TYPES: [&str; 4] = [
     "application/json-patch+json",
     "application/merge-patch+json",
-    "application/strategic-merge-patch+json",
+    STRATEGIC_MERGE,
     "application/apply-patch+yaml",
 ];
 
@@ -326,9 +337,10 @@ fn build_write_operation(
     let content = if method == "patch" {
         parameters.push(FORCE);
         let patch = components.add_reference(PATCH);
-        Value::Object(
-            PATCH_TYPES.iter().map(|name| ((*name).to_owned(), json!({"schema": patch}))).collect(),
-        )
+        // kubectl sends a strategic merge patch if it is listed.
+        let is_served = |name: &&str| target.kind.custom().is_none() || *name != STRATEGIC_MERGE;
+        let served = PATCH_TYPES.into_iter().filter(is_served);
+        Value::Object(served.map(|name| (name, json!({"schema": patch}))).collect())
     } else {
         json!({"*/*": {"schema": object}})
     };

@@ -41,6 +41,8 @@ pub(super) const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 #[derive(Default)]
 pub(super) struct Components {
     used: BTreeSet<String>,
+    /// The definitions of custom kinds, by name.
+    pub(super) custom: Map,
 }
 
 impl Components {
@@ -74,7 +76,11 @@ impl Components {
     pub(super) fn finish(self) -> Map {
         self.used
             .into_iter()
-            .filter_map(|name| build_named_schema(&name).map(|schema| (name, schema)))
+            .filter_map(|name| {
+                let schema =
+                    build_named_schema(&name).or_else(|| self.custom.get(&name).cloned())?;
+                Some((name, schema))
+            })
             .collect()
     }
 }

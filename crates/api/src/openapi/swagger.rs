@@ -6,11 +6,11 @@ use piecework_json::{Map, Text, Value, json};
 
 use super::paths::PATCH_TYPES;
 
-/// Merges serialized v3 documents into one Swagger document.
-pub(super) fn merge_documents<'d>(documents: impl Iterator<Item = &'d str>) -> Value {
-    let (mut paths, mut definitions) = (Map::new(), Map::new());
-    for text in documents {
-        let Ok(Value::Object(document)) = serde_json::from_str(text) else { continue };
+/// Merges v3 documents into the Swagger document `base`, which may be null.
+pub(super) fn merge_documents(base: &Value, documents: impl Iterator<Item = Value>) -> Value {
+    let [mut paths, mut definitions] =
+        ["paths", "definitions"].map(|field| base[field].as_object().cloned().unwrap_or_default());
+    for document in documents {
         for (path, item) in document["paths"].as_object().into_iter().flatten() {
             paths.insert(path.clone(), convert_path_item(item));
         }

@@ -16,7 +16,7 @@ fn v3_document(group_version_path: &str) -> Option<(Value, String)> {
 
 #[test]
 fn index_lists_group_versions_with_hashes() {
-    let index = build_v3_index();
+    let index = build_v3_index(&KindSet::default());
     let paths = index["paths"].as_object().unwrap();
     let mut expected: BTreeSet<String> = kinds::kinds().iter().map(group_version_path).collect();
     expected.extend([
@@ -153,7 +153,7 @@ fn assert_references_resolve(value: &Value, document: &Value) {
 
 #[test]
 fn swagger_matches_v3() {
-    let document: Value = serde_json::from_str(v2_text()).unwrap();
+    let document = build_v2(&KindSet::default());
     assert_references_resolve(&document, &document);
     assert_eq!(document["swagger"], "2.0");
     let containers =
@@ -233,7 +233,8 @@ fn find_entry<'b>(fields: &[(u64, &'b [u8])], number: u64, name: &str) -> &'b [u
 
 #[test]
 fn protobuf_document_matches_json() {
-    let document = parse_message(v2_protobuf());
+    let message = build_v2_protobuf(&KindSet::default());
+    let document = parse_message(&message);
     assert_eq!(document[0], (1, b"2.0".as_slice()));
     let part = |number: u64| parse_message(document.iter().find(|(n, _)| *n == number).unwrap().1);
     let spec = parse_message(find_entry(&part(9), 1, "io.k8s.api.batch.v1.JobSpec"));
@@ -260,5 +261,4 @@ fn protobuf_document_matches_json() {
         .map(|(_, name)| String::from_utf8_lossy(name).into_owned())
         .collect();
     assert!(names.contains(&"fieldValidation".to_owned()), "{names:?}");
-    assert_eq!(v2_protobuf().as_ptr(), v2_protobuf().as_ptr(), "built once");
 }

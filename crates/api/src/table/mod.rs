@@ -64,7 +64,12 @@ pub(crate) const EVENTS_V1_EVENT: Printer = Printer::new(event::COLUMNS, |object
 
 /// Returns the kind's `columnDefinitions`.
 pub fn build_columns(kind: &Kind) -> Value {
-    Value::Array(kind.strategy.printer.columns.iter().map(build_column_definition).collect())
+    let Some(version) = kind.custom() else {
+        return kind.strategy.printer.columns.iter().map(build_column_definition).collect();
+    };
+    let age = version.columns.is_empty().then_some((AGE.0, "date", false, AGE.3));
+    let declared = version.columns.iter().map(|column| column.definition.clone());
+    [NAME].iter().chain(&age).map(build_column_definition).chain(declared).collect()
 }
 
 fn build_column_definition((name, kind, wide, description): &Column) -> Value {
@@ -84,6 +89,14 @@ fn build_column_definition((name, kind, wide, description): &Column) -> Value {
 
 /// Returns an object's cells and row conditions.
 pub fn build_row(kind: &Kind, object: &Value, now: Timestamp) -> (Vec<Value>, Option<Value>) {
+    if let Some(version) = kind.custom() {
+        let mut cells = vec![object["metadata"]["name"].clone()];
+        cells.extend(version.columns.is_empty().then(|| build_age_cell(object, now)));
+        cells.extend(
+            version.columns.iter().map(|column| Value::from(column.build_cell(object, now))),
+        );
+        return (cells, None);
+    }
     let printer = &kind.strategy.printer;
     ((printer.cells)(object, now), (printer.conditions)(object))
 }

@@ -64,10 +64,11 @@ pub(crate) async fn route(
     if matches!(target, RequestTarget::OpenApiV2 | RequestTarget::OpenApiV3(_)) {
         exchange.throttle.acquire_read_seat().await?;
     }
-    let (headers, groups) = (&exchange.request.headers, exchange.state.documents.list_groups());
+    let (headers, state) = (&exchange.request.headers, exchange.state);
+    let catalog = || state.documents.catalog(state.storage.kinds.current());
     match target {
         RequestTarget::Root => {
-            Ok(response::build_json(StatusCode::OK, &discovery::list_paths(&groups)))
+            Ok(response::build_json(StatusCode::OK, &discovery::list_paths(&catalog())))
         }
         RequestTarget::Version => {
             Ok(response::build_json(StatusCode::OK, &version::build_document()))
@@ -105,15 +106,15 @@ pub(crate) async fn route(
             ))
         }
         RequestTarget::CoreVersions => exchange.state.documents.serve_core(headers),
-        RequestTarget::Groups => exchange.state.documents.serve_groups(headers),
-        RequestTarget::Group(group) => discovery::serve_group(&groups, group),
+        RequestTarget::Groups => discovery::serve_groups(&catalog(), headers),
+        RequestTarget::Group(group) => discovery::serve_group(&catalog(), group),
         RequestTarget::Resources { group, version } => {
-            discovery::serve_resources(&groups, group, version)
+            discovery::serve_resources(&catalog(), group, version)
         }
-        RequestTarget::OpenApiV2 => openapi::serve_v2(headers),
-        RequestTarget::OpenApiV3Index => Ok(openapi::serve_v3_index(headers)),
+        RequestTarget::OpenApiV2 => openapi::serve_v2(&catalog(), headers),
+        RequestTarget::OpenApiV3Index => Ok(openapi::serve_v3_index(&catalog().kinds, headers)),
         RequestTarget::OpenApiV3(document) => {
-            openapi::serve_v3(document, headers, &exchange.request.query)
+            openapi::serve_v3(&catalog(), document, headers, &exchange.request.query)
         }
         RequestTarget::OpenIdConfiguration => {
             Ok(openid::serve_configuration(&exchange.state.cluster.advertise))

@@ -254,3 +254,46 @@ async fn serves_self_reviews() {
         assert_eq!(review["apiVersion"], format!("authentication.k8s.io/{version}"));
     }
 }
+
+#[tokio::test]
+async fn publishes_custom_kinds() {
+    let server = server().await;
+    assert!(!server.get_as("/apis", V2).await.text.contains("example.com"));
+    let schema = json!({"openAPIV3Schema": {
+        "type": "object",
+        "properties": {"note": {"type": "string", "nullable": true}},
+    }});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": "tasks.example.com"},
+        "spec": {
+            "group": "example.com",
+            "scope": "Cluster",
+            "names": {"plural": "tasks", "kind": "Task", "shortNames": ["tk"]},
+            "versions": [
+                {"name": "v2beta1", "served": true, "storage": true, "schema": schema},
+                {"name": "v1", "served": true, "storage": false, "schema": schema},
+                {"name": "v3", "served": false, "storage": false, "schema": schema},
+            ],
+        },
+    });
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    server.post(definitions, &definition).await.expect(201);
+
+    let group = server.get("/apis/example.com").await.expect(200);
+    assert_eq!(group["preferredVersion"]["version"], "v1");
+    assert!(server.get_as("/apis", V2).await.text.contains(r#""shortNames":["tk"]"#));
+    let v3 = server.get("/openapi/v3/apis/example.com/v1").await;
+    let task = &v3.expect(200)["components"]["schemas"]["com.example.v1.Task"];
+    assert_eq!(task["properties"]["note"]["nullable"], true);
+    assert!(!v3.text.contains("strategic-merge-patch+json"));
+    let v2 = server.get("/openapi/v2").await.expect(200);
+    assert_eq!(v2["definitions"]["com.example.v1.Task"]["properties"]["note"], json!({}));
+
+    let index = server.get("/openapi/v3").await.text;
+    let patch = json!({"spec": {"names": {"listKind": "Tasks"}}});
+    server.merge(&format!("{definitions}/tasks.example.com"), &patch).await.expect(200);
+    assert_ne!(server.get("/openapi/v3").await.text, index);
+    assert!(server.get("/openapi/v3/apis/example.com/v1").await.text.contains("v1.Tasks"));
+}

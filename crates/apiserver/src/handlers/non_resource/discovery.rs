@@ -1,20 +1,26 @@
 //! Serves API discovery (spec/api.md 3).
 //!
-//! The documents are derived from the kind registry. Those for `/api` and `/apis` are built once at
-//! startup, in legacy and aggregated form.
+//! The documents are derived from the current kinds. That for `/apis` is built on first use after
+//! each change, in legacy and aggregated form.
 
-use std::sync::OnceLock;
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, OnceLock},
+};
 
 use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
+use parking_lot::Mutex;
 use piecework_api::{
-    kinds::{self, Kind},
+    custom::compare_versions,
+    kinds::{self, Kind, KindSet},
     status::Status,
 };
 use piecework_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
+use super::openapi::OpenApiCache;
 use crate::{
     codec::{negotiation, response},
     error::{ApiError, ApiResult},
@@ -58,12 +64,18 @@ pub(crate) struct Document {
 }
 
 /// All discovery documents of one server.
-#[derive(Debug)]
 pub(crate) struct DiscoveryDocuments {
     core: DocumentVariants,
-    groups: DocumentVariants,
-    /// Replaces `groups` on a server that keeps history.
-    groups_with_history: OnceLock<DocumentVariants>,
+    catalog: Mutex<Arc<Catalog>>,
+}
+
+/// The kinds that a server publishes at one time, and the documents built from them.
+#[derive(Default)]
+pub(crate) struct Catalog {
+    pub(crate) kinds: Arc<KindSet>,
+    has_history: bool,
+    groups: OnceLock<DocumentVariants>,
+    pub(super) openapi: OpenApiCache,
 }
 
 /// The three formats of one discovery endpoint.
@@ -110,43 +122,53 @@ impl DiscoveryDocuments {
             "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": advertise}],
         });
         DiscoveryDocuments {
-            core: DocumentVariants::new(&versions, &[""]),
-            groups: DocumentVariants::for_groups(&list_groups(false)),
-            groups_with_history: OnceLock::new(),
+            core: DocumentVariants::new(&KindSet::default(), &versions, &[""]),
+            catalog: Mutex::default(),
         }
     }
 
     /// Adds the group of `jobrecords`.
     pub(crate) fn publish_history(&self) {
-        self.groups_with_history.get_or_init(|| DocumentVariants::for_groups(&list_groups(true)));
+        *self.catalog.lock() = Arc::new(Catalog { has_history: true, ..Catalog::default() });
     }
 
-    /// Returns the published groups except the core group.
-    pub(crate) fn list_groups(&self) -> Vec<&'static str> {
-        list_groups(self.groups_with_history.get().is_some())
+    /// Returns the catalog of `kinds`, and drops the documents of earlier kinds.
+    pub(crate) fn catalog(&self, kinds: Arc<KindSet>) -> Arc<Catalog> {
+        let mut catalog = self.catalog.lock();
+        if !Arc::ptr_eq(&catalog.kinds, &kinds) {
+            let has_history = catalog.has_history;
+            *catalog = Arc::new(Catalog { kinds, has_history, ..Catalog::default() });
+        }
+        Arc::clone(&catalog)
     }
 
     /// Serves `/api`.
     pub(crate) fn serve_core(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
         self.core.negotiate(headers)
     }
+}
 
-    /// Serves `/apis`.
-    pub(crate) fn serve_groups(&self, headers: &HeaderMap) -> ApiResult<Response<Body>> {
-        self.groups_with_history.get().unwrap_or(&self.groups).negotiate(headers)
-    }
+/// Serves `/apis`.
+pub(crate) fn serve_groups(catalog: &Catalog, headers: &HeaderMap) -> ApiResult<Response<Body>> {
+    catalog.groups.get_or_init(|| DocumentVariants::for_groups(catalog)).negotiate(headers)
 }
 
 impl DocumentVariants {
-    fn for_groups(names: &[&str]) -> Self {
-        let groups: Vec<Value> = names.iter().map(|group| build_group(group, false)).collect();
-        Self::new(&json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}), names)
+    fn for_groups(catalog: &Catalog) -> Self {
+        let (kinds, names) = (&catalog.kinds, list_groups(catalog));
+        let groups: Vec<Value> =
+            names.iter().map(|group| build_group(kinds, group, false)).collect();
+        Self::new(
+            kinds,
+            &json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": groups}),
+            &names,
+        )
     }
 
-    fn new(legacy: &Value, groups: &[&str]) -> Self {
+    fn new(kinds: &KindSet, legacy: &Value, groups: &[&str]) -> Self {
         let aggregated = |version: &str| {
             let items: Vec<Value> =
-                groups.iter().map(|group| build_aggregated_group(group)).collect();
+                groups.iter().map(|group| build_aggregated_group(kinds, group)).collect();
             json!({
                 "kind": "APIGroupDiscoveryList",
                 "apiVersion": format!("apidiscovery.k8s.io/{version}"),
@@ -181,13 +203,15 @@ impl DocumentVariants {
 }
 
 /// Returns the list of paths served at `/`.
-pub(crate) fn list_paths(groups: &[&str]) -> Value {
+pub(crate) fn list_paths(catalog: &Catalog) -> Value {
     let mut paths: Vec<String> =
         ["/.well-known/openid-configuration", "/api", "/api/v1", "/apis"].map(str::to_owned).into();
-    for group in groups {
+    for group in list_groups(catalog) {
         paths.push(format!("/apis/{group}"));
         paths.extend(
-            list_versions(group).into_iter().map(|version| format!("/apis/{group}/{version}")),
+            list_versions(&catalog.kinds, group)
+                .into_iter()
+                .map(|version| format!("/apis/{group}/{version}")),
         );
     }
     let others = [
@@ -205,11 +229,11 @@ pub(crate) fn list_paths(groups: &[&str]) -> Value {
 }
 
 /// Serves `/apis/GROUP`.
-pub(crate) fn serve_group(groups: &[&str], name: &str) -> ApiResult<Response<Body>> {
-    if !groups.contains(&name) {
+pub(crate) fn serve_group(catalog: &Catalog, name: &str) -> ApiResult<Response<Body>> {
+    if !list_groups(catalog).contains(&name) {
         return Err(ApiError::PageNotFound);
     }
-    Ok(response::build_json(StatusCode::OK, &build_group(name, true)))
+    Ok(response::build_json(StatusCode::OK, &build_group(&catalog.kinds, name, true)))
 }
 
 /// Returns the 404 error for an unknown path.
@@ -221,9 +245,9 @@ pub(crate) fn path_not_found(path: &str) -> ApiError {
     }
 }
 
-/// As upstream, an unknown path inside a served group gets a Status instead of plain text.
+/// As upstream, an unknown path inside a built-in group gets a Status instead of plain text.
 fn not_found_in_group(group: &str) -> ApiError {
-    if list_versions(group).is_empty() {
+    if list_versions(&KindSet::default(), group).is_empty() {
         return ApiError::PageNotFound;
     }
     Status::failure(404, "NotFound", "the server could not find the requested resource").into()
@@ -231,16 +255,18 @@ fn not_found_in_group(group: &str) -> ApiError {
 
 /// Serves `/api/v1` and `/apis/GROUP/VERSION`.
 pub(crate) fn serve_resources(
-    groups: &[&str],
+    catalog: &Catalog,
     group: &str,
     version: &str,
 ) -> ApiResult<Response<Body>> {
-    let is_published = group.is_empty() || groups.contains(&group);
-    if !is_published || !list_versions(group).contains(&version) {
+    let is_published = group.is_empty() || list_groups(catalog).contains(&group);
+    if !is_published || !list_versions(&catalog.kinds, group).contains(&version) {
         return Err(not_found_in_group(group));
     }
     let mut resources = Vec::new();
-    for kind in list_kinds().filter(|kind| kind.group == group && kind.version == version) {
+    for kind in
+        list_kinds(&catalog.kinds).filter(|kind| kind.group == group && kind.version == version)
+    {
         resources.extend(build_legacy_resources(kind));
     }
     for resource in list_create_only_kinds(group, version) {
@@ -275,12 +301,7 @@ fn build_legacy_resources(kind: &Kind) -> Vec<Value> {
         "kind": kind.kind,
         "verbs": kind.verbs,
     });
-    if !kind.short_names.is_empty() {
-        main["shortNames"] = json!(kind.short_names);
-    }
-    if !kind.categories.is_empty() {
-        main["categories"] = json!(kind.categories);
-    }
+    add_aliases(kind, &mut main);
     main["storageVersionHash"] = json!(hash_storage_version(kind));
     let mut resources = vec![main];
     for subresource in kind.subresources {
@@ -302,18 +323,31 @@ fn build_legacy_resources(kind: &Kind) -> Vec<Value> {
     resources
 }
 
+fn add_aliases(kind: &Kind, resource: &mut Value) {
+    let (short_names, categories) = match kind.custom_definition() {
+        Some(crd) => (json!(crd.names.short_names), json!(crd.names.categories)),
+        None => (json!(kind.short_names), json!(kind.categories)),
+    };
+    for (field, names) in [("shortNames", short_names), ("categories", categories)] {
+        if names.get(0).is_some() {
+            resource[field] = names;
+        }
+    }
+}
+
 /// Returns a hash that changes only when the storage version does.
 fn hash_storage_version(kind: &Kind) -> String {
     use base64::Engine;
-    let digest = Sha256::digest(format!("{}/{}/{}", kind.group, kind.version, kind.kind));
+    let version = kind.custom_definition().map_or(&*kind.version, |crd| &crd.storage_version);
+    let digest = Sha256::digest(format!("{}/{version}/{}", kind.group, kind.kind));
     base64::engine::general_purpose::STANDARD.encode(&digest[..8])
 }
 
-fn build_aggregated_group(group: &str) -> Value {
-    let versions: Vec<Value> = list_versions(group)
+fn build_aggregated_group(kinds: &KindSet, group: &str) -> Value {
+    let versions: Vec<Value> = list_versions(kinds, group)
         .into_iter()
         .map(|version| {
-            let mut resources: Vec<Value> = list_kinds()
+            let mut resources: Vec<Value> = list_kinds(kinds)
                 .filter(|kind| kind.group == group && kind.version == version)
                 .map(build_aggregated_resource)
                 .collect();
@@ -350,12 +384,7 @@ fn build_aggregated_resource(kind: &Kind) -> Value {
         "singularResource": kind.singular,
         "verbs": kind.verbs,
     });
-    if !kind.short_names.is_empty() {
-        resource["shortNames"] = json!(kind.short_names);
-    }
-    if !kind.categories.is_empty() {
-        resource["categories"] = json!(kind.categories);
-    }
+    add_aliases(kind, &mut resource);
     let mut subresources: Vec<Value> = kind
         .subresources
         .iter()
@@ -377,8 +406,9 @@ fn format_scope(namespaced: bool) -> &'static str {
     if namespaced { "Namespaced" } else { "Cluster" }
 }
 
-fn list_kinds() -> impl Iterator<Item = &'static Kind> {
-    kinds::served_kinds().chain([&kinds::JOB_RECORD]).chain(&kinds::METRICS_KINDS)
+fn list_kinds(kinds: &KindSet) -> impl Iterator<Item = &Kind> {
+    let built_in = kinds::served_kinds().chain([&kinds::JOB_RECORD]).chain(&kinds::METRICS_KINDS);
+    built_in.map(|kind| kind as &Kind).chain(kinds.custom_kinds().map(|kind| &**kind))
 }
 
 fn list_create_only_kinds<'a>(
@@ -390,11 +420,11 @@ fn list_create_only_kinds<'a>(
         .filter(move |resource| resource.group == group && resource.version == version)
 }
 
-/// Returns all groups except the core group, in priority order.
-fn list_groups(with_history: bool) -> Vec<&'static str> {
+/// Returns all groups except the core group, in priority order. Custom groups follow by name.
+fn list_groups(catalog: &Catalog) -> Vec<&str> {
     let mut names = Vec::new();
     for name in kinds::served_kinds()
-        .chain(with_history.then_some(&kinds::JOB_RECORD))
+        .chain(catalog.has_history.then_some(&kinds::JOB_RECORD))
         .chain(&kinds::METRICS_KINDS)
         .map(|kind| &*kind.group)
         .chain(kinds::create_only_kinds().iter().map(|resource| &*resource.group))
@@ -406,22 +436,19 @@ fn list_groups(with_history: bool) -> Vec<&'static str> {
     names.sort_by_key(|name| {
         GROUP_ORDER.iter().position(|entry| entry == name).unwrap_or(GROUP_ORDER.len())
     });
+    let custom = catalog.kinds.custom_kinds().map(|kind| &*kind.group);
+    let custom: BTreeSet<&str> = custom.filter(|name| !names.contains(name)).collect();
+    names.extend(custom);
     names
 }
 
 /// Returns the versions of a group, preferred first.
-fn list_versions(group: &str) -> Vec<&'static str> {
-    let stored = list_kinds().filter(|kind| kind.group == group).map(|kind| &*kind.version);
-    let unstored = kinds::create_only_kinds()
-        .iter()
-        .filter(|resource| resource.group == group)
-        .map(|resource| &*resource.version);
-    let mut versions = Vec::new();
-    for version in stored.chain(unstored) {
-        if !versions.contains(&version) {
-            versions.push(version);
-        }
-    }
+fn list_versions<'a>(kinds: &'a KindSet, group: &str) -> Vec<&'a str> {
+    let members =
+        list_kinds(kinds).chain(kinds::create_only_kinds()).filter(|kind| kind.group == group);
+    let mut versions: Vec<&str> = members.map(|kind| &*kind.version).collect();
+    versions.sort_by(|left, right| compare_versions(left, right));
+    versions.dedup();
     versions
 }
 
@@ -429,8 +456,8 @@ fn format_group_version(group: &str, version: &str) -> String {
     if group.is_empty() { version.to_owned() } else { format!("{group}/{version}") }
 }
 
-fn build_group(group: &str, standalone: bool) -> Value {
-    let versions: Vec<Value> = list_versions(group)
+fn build_group(kinds: &KindSet, group: &str, standalone: bool) -> Value {
+    let versions: Vec<Value> = list_versions(kinds, group)
         .into_iter()
         .map(|version| json!({"groupVersion": format_group_version(group, version), "version": version}))
         .collect();
