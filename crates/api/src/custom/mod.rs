@@ -3,6 +3,7 @@
 
 pub mod columns;
 mod conversion;
+pub mod conversion_review;
 mod definition;
 pub(crate) mod lifecycle;
 mod names;

@@ -20,8 +20,9 @@ pub(crate) use scalars::{exceeds_depth, json_kind};
 
 use crate::{
     kinds::Kind,
+    meta,
     schema::{self, Definition},
-    status::Status,
+    status::{FieldError, Status},
 };
 
 /// Maximum number of unknown and duplicate fields reported per response.
@@ -144,6 +145,16 @@ fn decode_kind(
     empty: EmptyValues,
     json: Option<&[u8]>,
 ) -> Result<DecodedObject, Status> {
+    if let Some(custom) = kind.custom() {
+        let mut object = value;
+        check_custom_type(kind, &object)?;
+        let unknown = match empty {
+            EmptyValues::Drop => custom.schema.prune(&mut object),
+            EmptyValues::Keep => custom.schema.prune_apply_configuration(&mut object),
+        };
+        let checked = unknown.map(|unknown| (object, unknown));
+        return report_fields((&kind.kind, &kind.version), checked, &duplicates, mode, json);
+    }
     let Some(definition) = schema::definition(kind.definition) else {
         return Err(Status::failure(
             500,
@@ -166,12 +177,7 @@ fn decode_kind(
     let expected = kind.api_version();
     let given_kind = get_or_set_type_field(map, "kind", &kind.kind)?;
     let given_version = get_or_set_type_field(map, "apiVersion", &expected)?;
-    if given_version != expected {
-        return Err(Status::bad_request(format!(
-            "the API version in the data ({given_version}) does not match the expected API \
-             version ({expected})"
-        )));
-    }
+    check_api_version(&given_version, &expected)?;
     if given_kind != kind.kind {
         return Err(Status::bad_request(format!(
             "{given_kind} in version \"{}\" cannot be handled as a {}: the kind in the data \
@@ -180,6 +186,38 @@ fn decode_kind(
         )));
     }
     check_schema(definition, (&*kind.kind, &*kind.version), value, duplicates, mode, empty, json)
+}
+
+/// Unlike a built-in object, a custom one must state its `apiVersion` and `kind`.
+fn check_custom_type(kind: &Kind, object: &Value) -> Result<(), Status> {
+    let [given_version, given_kind] =
+        ["apiVersion", "kind"].map(|field| object[field].as_str().unwrap_or_default());
+    if given_kind.is_empty() {
+        return Err(Status::bad_request(format!(
+            "the object provided is unrecognized (must be of type {}): Object 'Kind' is missing",
+            kind.kind
+        )));
+    }
+    check_api_version(given_version, &kind.api_version())?;
+    if given_kind != kind.kind {
+        let error = FieldError::invalid("kind", given_kind, format!("must be {}", kind.kind));
+        return Err(Status::invalid_for_kind(
+            &kind.group,
+            given_kind,
+            meta::name(object),
+            vec![error],
+        ));
+    }
+    Ok(())
+}
+
+fn check_api_version(given: &str, expected: &str) -> Result<(), Status> {
+    if given == expected {
+        return Ok(());
+    }
+    Err(Status::bad_request(format!(
+        "the API version in the data ({given}) does not match the expected API version ({expected})"
+    )))
 }
 
 /// Decodes a type that is not a registered kind, such as `DeleteOptions` or `Eviction`.
@@ -222,12 +260,22 @@ fn check_schema(
     empty: EmptyValues,
     json: Option<&[u8]>,
 ) -> Result<DecodedObject, Status> {
-    let prefix = || format!("{kind} in version \"{version}\" cannot be handled as a {kind}");
     let mut checker = check::Checker::new(definition, empty == EmptyValues::Keep);
-    let object = checker
-        .check_object(value)
-        .map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
-    let unknown = checker.into_unknown();
+    let checked = checker.check_object(value).map(|object| (object, checker.into_unknown()));
+    report_fields((kind, version), checked, &duplicates, mode, json)
+}
+
+/// Applies `mode` to the result of a schema check: the object and the paths of its unknown fields.
+fn report_fields(
+    (kind, version): (&str, &str),
+    checked: Result<(Value, Vec<String>), String>,
+    duplicates: &[String],
+    mode: FieldValidation,
+    json: Option<&[u8]>,
+) -> Result<DecodedObject, Status> {
+    let prefix = || format!("{kind} in version \"{version}\" cannot be handled as a {kind}");
+    let (object, unknown) =
+        checked.map_err(|error| Status::bad_request(format!("{}: {error}", prefix())))?;
     if mode == FieldValidation::Ignore {
         return Ok(DecodedObject { object, warnings: Vec::new(), unknown });
     }

@@ -32,7 +32,10 @@ pub const FAILED_JOBS_HISTORY_LIMIT: i64 = 1;
 
 /// Fills in the defaults of the kind.
 pub fn apply(kind: &Kind, object: &mut Value) {
-    (kind.strategy.apply_defaults)(object);
+    match kind.custom() {
+        Some(custom) => custom.apply_defaults(object),
+        None => (kind.strategy.apply_defaults)(object),
+    }
 }
 
 /// Fills in defaults on an update of the already defaulted `old`. This is skipped for most Pod and

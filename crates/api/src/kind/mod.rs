@@ -5,10 +5,12 @@
 
 mod strategy;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, sync::Arc};
 
 pub use strategy::Strategy;
 pub(crate) use strategy::{Column, DEFAULT_STRATEGY, NAME_COLUMN, Printer, QuotaEvaluator};
+
+use crate::custom::{CustomDefinition, CustomVersion};
 
 /// The scope of a kind's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,7 +51,7 @@ pub struct Kind {
     pub categories: &'static [&'static str],
     /// Namespaced or cluster-wide.
     pub scope: Scope,
-    /// Name in the schema, e.g. `io.k8s.api.batch.v1.Job`.
+    /// Name in the schema, e.g. `io.k8s.api.batch.v1.Job`. Empty for a custom kind.
     pub definition: &'static str,
     /// Subresources, such as `status`.
     pub subresources: &'static [Subresource],
@@ -74,6 +76,25 @@ pub struct Kind {
     pub verbs: &'static [&'static str],
     /// Defaulting, validation, printing and other behaviour specific to this kind.
     pub strategy: &'static Strategy,
+    /// Set for a custom kind, whose behaviour comes from its definition instead of `strategy`.
+    pub custom: Option<Arc<CustomStrategy>>,
+}
+
+/// The source of a custom kind's behaviour.
+#[derive(Debug)]
+pub struct CustomStrategy {
+    pub(crate) definition: Arc<CustomDefinition>,
+    pub(crate) version: Arc<CustomVersion>,
+    pub(crate) schema_id: SchemaId,
+}
+
+/// Equal for two kinds only if they decode a stored object alike.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum SchemaId {
+    /// The name of a built-in schema.
+    BuiltIn(&'static str),
+    /// One version in one generation of a definition.
+    Custom(Arc<str>),
 }
 
 /// A subresource, such as `/status`.
@@ -88,6 +109,28 @@ pub struct Subresource {
 }
 
 impl Kind {
+    /// Returns the schema and other settings of this version, if the kind is a custom one.
+    pub fn custom(&self) -> Option<&CustomVersion> {
+        self.custom.as_ref().map(|custom| &*custom.version)
+    }
+    /// Returns the CustomResourceDefinition of a custom kind.
+    pub fn custom_definition(&self) -> Option<&CustomDefinition> {
+        self.custom.as_ref().map(|custom| &*custom.definition)
+    }
+    /// Identifies the schema by which stored objects are decoded.
+    pub fn schema_id(&self) -> SchemaId {
+        match &self.custom {
+            Some(custom) => custom.schema_id.clone(),
+            None => SchemaId::BuiltIn(self.definition),
+        }
+    }
+    /// Returns the `kind` of a list, such as `JobList`.
+    pub fn list_kind(&self) -> String {
+        match self.custom_definition() {
+            Some(definition) => definition.names.list_kind.clone(),
+            None => format!("{}List", self.kind),
+        }
+    }
     /// Returns the `apiVersion`, such as `v1` or `batch/v1`.
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {

@@ -10,6 +10,7 @@ mod api_extensions;
 mod autoscaling;
 mod content;
 mod create_only;
+mod custom;
 mod empty;
 mod job_record;
 mod metrics;
@@ -24,6 +25,7 @@ use std::borrow::Cow::Borrowed;
 
 pub use content::{BLOB, TAG};
 use create_only::CREATE_ONLY;
+pub use custom::from_definition;
 use empty::EMPTY_KINDS;
 pub use job_record::{JOB_RECORD, USAGE};
 pub use metrics::METRICS_KINDS;
@@ -34,7 +36,7 @@ pub use unsupported::{diagnose_unsupported, explain_unsupported};
 pub use workloads::SCALE;
 
 use crate::kind::DEFAULT_STRATEGY;
-pub use crate::kind::{Kind, Propagation, Scope, Strategy, Subresource};
+pub use crate::kind::{CustomStrategy, Kind, Propagation, SchemaId, Scope, Strategy, Subresource};
 
 /// Verbs of most kinds' main resource, in discovery order (spec/api.md 3.3).
 const STANDARD_VERBS: &[&str] =
@@ -42,6 +44,8 @@ const STANDARD_VERBS: &[&str] =
 
 const STATUS: Subresource =
     Subresource { name: "status", verbs: &["get", "patch", "update"], response_kind: None };
+const SCALE_SUBRESOURCE: Subresource =
+    Subresource { name: "scale", response_kind: Some(("autoscaling", "v1", "Scale")), ..STATUS };
 
 /// Default values that each row overrides.
 const DEFAULT_KIND: Kind = Kind {
@@ -65,6 +69,7 @@ const DEFAULT_KIND: Kind = Kind {
     is_older_version: false,
     verbs: STANDARD_VERBS,
     strategy: &DEFAULT_STRATEGY,
+    custom: None,
 };
 
 /// Returns all stored kinds in discovery order (core first).

@@ -2,7 +2,9 @@
 
 use std::borrow::Cow::Borrowed;
 
-use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, STATUS, Strategy, Subresource};
+use super::{
+    DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Propagation, SCALE_SUBRESOURCE, STATUS, Strategy,
+};
 use crate::{
     defaults::workloads as defaults,
     meta, names,
@@ -15,14 +17,7 @@ use crate::{
 const WORKLOAD: Kind = Kind {
     group: Borrowed("apps"),
     categories: &["all"],
-    subresources: &[
-        Subresource {
-            name: "scale",
-            response_kind: Some(("autoscaling", "v1", "Scale")),
-            ..STATUS
-        },
-        STATUS,
-    ],
+    subresources: &[SCALE_SUBRESOURCE, STATUS],
     has_generation: true,
     ..DEFAULT_KIND
 };

@@ -38,6 +38,8 @@ const MIGRATING_MANAGER: &str = "kubectl";
 #[derive(Debug, Clone)]
 pub struct ApplyResult {
     pub object: Value,
+    /// Conflicting fields were to be taken over.
+    pub force: bool,
     entries: Vec<ManagedFieldsEntry>,
     applier: ManagedFieldsEntry,
 }
@@ -137,7 +139,7 @@ pub fn apply(
     if author.manager == MIGRATING_MANAGER {
         update_last_applied(&mut merged, &config);
     }
-    Ok(ApplyResult { object: merged, entries, applier })
+    Ok(ApplyResult { object: merged, force, entries, applier })
 }
 
 impl ApplyResult {

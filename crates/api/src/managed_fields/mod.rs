@@ -19,6 +19,7 @@ mod path;
 mod remove;
 mod set;
 mod shape;
+mod versions;
 
 #[cfg(test)]
 mod custom_tests;
@@ -37,6 +38,7 @@ use entries::{ManagedFieldsEntry, Operation, RequestEntries};
 use piecework_json::{Map, Value};
 use set::FieldSet;
 use shape::MergeShape;
+pub use versions::{disown_changes, find_other_versions};
 
 use crate::{
     kind::Kind,

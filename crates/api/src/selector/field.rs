@@ -35,7 +35,7 @@ impl FieldSelector {
             if find_pointer(kind, label).is_none() {
                 return Err(Status::bad_request(if kind.strategy.names_kind_in_selector_errors {
                     format!("field label \"{label}\" not supported for {}", kind.kind)
-                } else if kind.field_labels.is_empty() {
+                } else if kind.field_labels.is_empty() && kind.custom().is_none() {
                     format!(
                         "\"{label}\" is not a known field selector: only \"metadata.name\", \
                          \"metadata.namespace\""
@@ -59,8 +59,8 @@ impl FieldSelector {
 
     /// Returns the JSON pointers that [`FieldSelector::matches`] reads, except the fallback for an
     /// Event's `source`.
-    pub fn pointers(&self, kind: &Kind) -> impl Iterator<Item = &'static str> {
-        self.terms.iter().filter_map(|(label, ..)| find_pointer(kind, label))
+    pub fn pointers<'a>(&'a self, kind: &'a Kind) -> impl Iterator<Item = &'a str> {
+        self.terms.iter().filter_map(move |(label, ..)| find_pointer(kind, label))
     }
 
     /// Adds `metadata.name=NAME`.
@@ -82,28 +82,36 @@ impl FieldSelector {
     }
 }
 
-fn find_pointer(kind: &Kind, label: &str) -> Option<&'static str> {
+fn find_pointer<'a>(kind: &'a Kind, label: &str) -> Option<&'a str> {
     match label {
         "metadata.name" => Some("/metadata/name"),
         "metadata.namespace" => Some("/metadata/namespace"),
         label => {
+            if let Some(custom) = kind.custom() {
+                let field = custom.selectable_fields.iter().find(|(name, _)| name == label);
+                return field.map(|(_, pointer)| pointer.as_str());
+            }
             kind.field_labels.iter().find(|(name, _)| *name == label).map(|(_, pointer)| *pointer)
         }
     }
 }
 
 fn field_equals(kind: &Kind, object: &Value, label: &str, expected: &str) -> bool {
-    // This runs for every change and every node's watch. Registry pointers have no escapes or
+    // This runs for every change and every node's watch. Built-in pointers have no escapes or
     // indices, so a plain split is enough.
     let lookup = |pointer: &str| {
         pointer.split('/').skip(1).try_fold(object, |value, field| value.get(field))
     };
-    let actual = find_pointer(kind, label).and_then(lookup).unwrap_or(&Value::Null);
+    let is_custom = kind.custom().is_some();
+    let actual = find_pointer(kind, label)
+        .and_then(|pointer| if is_custom { object.pointer(pointer) } else { lookup(pointer) })
+        .unwrap_or(&Value::Null);
     match actual {
         Value::String(text) if !text.is_empty() => text == expected,
         Value::Bool(true) => expected == "true",
         Value::Bool(false) => expected == "false",
         Value::Number(number) => number.to_string().as_str() == expected,
+        _ if is_custom => expected.is_empty(),
         Value::Array(items) if !items.is_empty() => items.iter().any(|item| item["ip"] == expected),
         // As upstream, an Event's `source` falls back to `reportingComponent` (spec/api.md 6.5).
         _ if label == "source" => object["reportingComponent"].as_str().unwrap_or("") == expected,

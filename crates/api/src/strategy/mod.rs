@@ -49,7 +49,10 @@ pub fn prepare_create(kind: &Kind, object: &mut Value, now: Timestamp) -> Vec<St
     if kind.has_generation {
         metadata.insert("generation", json!(1));
     }
-    (kind.strategy.prepare_create)(object, now);
+    match kind.custom() {
+        Some(custom) => custom.prepare_create(object),
+        None => (kind.strategy.prepare_create)(object, now),
+    }
     (kind.strategy.warn_on_create)(object)
 }
 
@@ -61,7 +64,10 @@ pub fn prepare_update(kind: &Kind, new: &mut Value, old: &Value) -> Vec<String> 
         keep_field(new, old, "status");
     }
     (kind.strategy.prepare_update)(new, old);
-    let changed = kind.has_generation && (kind.strategy.has_spec_changed)(new, old);
+    let changed = match kind.custom() {
+        Some(custom) => custom.has_spec_changed(new, old),
+        None => kind.has_generation && (kind.strategy.has_spec_changed)(new, old),
+    };
     if changed {
         let generation = old["metadata"]["generation"].as_i64().unwrap_or(0);
         ensure_metadata(new).insert("generation", json!(generation + 1));

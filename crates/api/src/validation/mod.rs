@@ -39,10 +39,20 @@ pub fn validate_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
 /// Validates an update. Unsupported fields are only rejected if the spec changed, so the metadata
 /// of a stored object stays editable.
 pub fn validate_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+    validate_update_with_warnings(kind, new, old, &mut Vec::new())
+}
+
+/// Like [`validate_update`]. Adds a warning for each tolerated violation in a custom object.
+pub fn validate_update_with_warnings(
+    kind: &Kind,
+    new: &Value,
+    old: &Value,
+    warnings: &mut Vec<String>,
+) -> Vec<FieldError> {
     if let Some(error) = check_list_limits(kind, new, Some(old)) {
         return vec![error];
     }
-    let mut errors = check_api_rules(kind, new, Some(old));
+    let mut errors = check_rules(kind, new, Some(old), warnings);
     if new["spec"] != old["spec"] {
         errors.extend(supported::check_object(kind, new));
     }
@@ -51,10 +61,24 @@ pub fn validate_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError>
 
 /// Applies the Kubernetes validation rules, without checking for unsupported fields.
 pub fn check_api_rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    check_rules(kind, new, old, &mut Vec::new())
+}
+
+fn check_rules(
+    kind: &Kind,
+    new: &Value,
+    old: Option<&Value>,
+    warnings: &mut Vec<String>,
+) -> Vec<FieldError> {
     let mut errors = vec![];
     metadata::validate(kind, new, old, &mut errors);
     if let Some(old) = old {
         metadata::validate_update(kind, new, old, &mut errors);
+    }
+    if let Some(custom) = kind.custom() {
+        warnings.extend(custom.validate(new, old, &mut errors));
+        warnings.extend(metadata::warn_about_finalizers(new, old.unwrap_or(&Value::Null)));
+        return dedup_errors(errors);
     }
     (kind.strategy.validate)(new, old, &mut errors);
     // Ignore errors in an unchanged spec, so that a newer rule cannot block removing a finalizer.
@@ -66,10 +90,23 @@ pub fn check_api_rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<Fie
 
 /// Validates a write to `/status`.
 pub fn validate_status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
+    validate_status_update_with_warnings(kind, new, old, &mut Vec::new())
+}
+
+/// Like [`validate_status_update`]. Adds a warning for each tolerated violation in a custom object.
+pub fn validate_status_update_with_warnings(
+    kind: &Kind,
+    new: &Value,
+    old: &Value,
+    warnings: &mut Vec<String>,
+) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
     metadata::validate(kind, new, Some(old), &mut errors);
     metadata::validate_update(kind, new, old, &mut errors);
-    (kind.strategy.validate_status)(new, old, &mut errors);
+    match kind.custom() {
+        Some(custom) => warnings.extend(custom.validate_status(new, old, &mut errors)),
+        None => (kind.strategy.validate_status)(new, old, &mut errors),
+    }
     dedup_errors(errors)
 }
 

@@ -44,6 +44,11 @@ pub fn check_list_limits(kind: &Kind, new: &Value, old: Option<&Value>) -> Optio
     }) {
         return None;
     }
+    if kind.custom().is_some() {
+        let owners = new["metadata"]["ownerReferences"].as_array().map_or(0, |list| list.len());
+        return (owners > MAX_ITEMS)
+            .then(|| FieldError::too_many("ownerReferences", owners, MAX_ITEMS));
+    }
     if count_objects(new) <= MAX_CONTAINERS {
         return None;
     }

@@ -36,7 +36,7 @@ pub fn validate(kind: &Kind, object: &Value, old: Option<&Value>, errors: &mut V
         validate_owner_references(metadata, errors);
     }
     if is_new(&["finalizers"]) {
-        validate_finalizers(metadata, errors);
+        validate_finalizers(kind, metadata, errors);
     }
 }
 
@@ -171,7 +171,7 @@ pub fn validate_owner_references(metadata: &Value, errors: &mut Vec<FieldError>)
     }
 }
 
-fn validate_finalizers(metadata: &Value, errors: &mut Vec<FieldError>) {
+fn validate_finalizers(kind: &Kind, metadata: &Value, errors: &mut Vec<FieldError>) {
     let finalizers: Vec<&str> =
         list(metadata, "finalizers").iter().filter_map(Value::as_str).collect();
     // Upstream checks twice, under two paths: the form of all names first, then which of them need
@@ -190,6 +190,9 @@ fn validate_finalizers(metadata: &Value, errors: &mut Vec<FieldError>) {
             "finalizer orphan and foregroundDeletion cannot be both set",
         ));
     }
+    if kind.custom().is_some() {
+        return;
+    }
     for (index, name) in finalizers.iter().enumerate().filter(|(_, name)| needs_domain(name)) {
         errors.push(FieldError::invalid(
             format!("metadata.finalizers[{index}]"),
@@ -206,6 +209,19 @@ pub fn validate_finalizer_name(name: &str, path: &str) -> Vec<FieldError> {
         messages.push(NEEDS_DOMAIN.into());
     }
     messages.into_iter().map(|message| FieldError::invalid(path, name, message)).collect()
+}
+
+/// Returns a warning for each new finalizer without a domain, which only custom objects may have.
+pub fn warn_about_finalizers(new: &Value, old: &Value) -> Vec<String> {
+    let before = BTreeSet::from_iter(meta::finalizers(old));
+    let warn = |name| {
+        format!(
+            "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name to avoid \
+             accidental conflicts with other finalizer writers"
+        )
+    };
+    let added = meta::finalizers(new).into_iter().filter(|name| !before.contains(name));
+    added.filter(|name| needs_domain(name)).map(warn).collect()
 }
 
 fn needs_domain(finalizer: &str) -> bool {
