@@ -70,6 +70,45 @@ fn etcd_with_client_certificates() {
     );
 }
 
+#[host_test(Program("etcd"))]
+fn custom_kinds_are_current_on_every_server() {
+    let directory = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start(1, None);
+    let start = |name: &str| {
+        Server::start_in(&directory.path().join(name), &["--no-agent", &store_flag(&etcd)])
+    };
+    let connect = |server: &Server| Kubectl::new(&newest_kubectl(), server, "default");
+    let servers = [start("first"), start("second")];
+    let (first, second) = (connect(&servers[0]), connect(&servers[1]));
+    let definition = "
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: widgets.example.com}
+spec:
+  group: example.com
+  scope: Namespaced
+  names: {plural: widgets, kind: Widget}
+  versions:
+  - name: v1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema: {type: object, properties: {size: {type: integer}}}
+";
+    first.apply(definition);
+    second.apply("apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: a}\n");
+    first.apply(&definition.replace("integer", "integer, default: 7"));
+    assert_eq!(second.jsonpath(&["widget", "a"], "{.size}"), "7");
+
+    let late = start("late");
+    assert_eq!(connect(&late).jsonpath(&["widget", "a"], "{.size}"), "7");
+
+    second.ok(&["delete", "crd", "widgets.example.com", "--timeout=60s"]);
+    assert!(!first.ok(&["get", "--raw=/apis"]).contains("example.com"));
+    first.apply(definition);
+    assert_eq!(second.jsonpath(&["widgets"], "{.items[*].metadata.name}"), "");
+}
+
 /// Kills the leader of two servers during a Job with real containers. A third server then joins
 /// with an empty data directory.
 #[host_test(Root, Program("etcd"))]

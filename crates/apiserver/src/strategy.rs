@@ -53,11 +53,17 @@ pub(crate) struct KindStrategy {
 
 impl KindStrategy {
     pub(crate) fn for_kind(kind: &Kind) -> &'static Self {
+        if kind.custom().is_some() {
+            return &CUSTOM;
+        }
         let row =
             STRATEGIES.iter().find(|(group, name, _)| *name == kind.kind && *group == kind.group);
         row.map_or(&DEFAULT, |(_, _, strategy)| strategy)
     }
 }
+
+/// Custom objects are pruned and defaulted on every read.
+const CUSTOM: KindStrategy = KindStrategy { converted_on_read: true, ..DEFAULT };
 
 const DEFAULT: KindStrategy = KindStrategy {
     admission: &[],

@@ -16,7 +16,10 @@ use http_body_util::BodyExt;
 use piecework_api::{decode, kinds::Kind, protobuf, status::Status};
 use piecework_json::Value;
 
-use super::json_error;
+use super::{
+    json_error,
+    negotiation::{PROTOBUF, YAML},
+};
 use crate::error::ApiResult;
 
 /// Maximum size of a request body in bytes. Larger bodies get 413 (spec/api.md 1).
@@ -118,6 +121,9 @@ pub(crate) fn decode_object(
     bytes: &[u8],
     mode: decode::FieldValidation,
 ) -> ApiResult<decode::DecodedObject> {
+    if kind.custom().is_some() && parse_media_type(headers) == PROTOBUF {
+        return Err(Status::unsupported_media_type(&["application/json", YAML]).into());
+    }
     let json =
         matches!(parse_media_type(headers).as_str(), "" | "application/json").then_some(bytes);
     let (value, duplicates) = parse(headers, bytes).map_err(|failure| {

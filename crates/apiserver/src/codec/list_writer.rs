@@ -68,7 +68,9 @@ impl<'a> ListWriter<'a> {
             out.extend(Some(b',').filter(|_| is_json && !first));
             let item = match self.representation {
                 Representation::Object if is_json => {
-                    return list_item.write_json(out, TypeMeta::Omit);
+                    let type_meta =
+                        self.kind.custom().map_or(TypeMeta::Omit, |_| TypeMeta::Include);
+                    return list_item.write_json(out, type_meta);
                 }
                 Representation::Object => list_item.into_object()?,
                 Representation::Metadata { version } => {
@@ -118,6 +120,9 @@ impl<'a> ListWriter<'a> {
     fn build_head(&self, list_meta: &ScanResult) -> (Value, &'static str) {
         let mut metadata = Map::new();
         metadata.insert("resourceVersion", list_meta.revision.to_string().into());
+        if self.kind.custom().is_some() && self.representation == Representation::Object {
+            metadata.insert("continue", "".into());
+        }
         if let Some(token) = &list_meta.token {
             metadata.insert("continue", token.encode().into());
             if let Some(remaining) = list_meta.remaining.filter(|remaining| *remaining > 0) {
@@ -125,9 +130,7 @@ impl<'a> ListWriter<'a> {
             }
         }
         let (kind, api_version) = match self.representation {
-            Representation::Object => {
-                (format!("{}List", self.kind.kind), self.kind.api_version().to_owned())
-            }
+            Representation::Object => (self.kind.list_kind(), self.kind.api_version().to_owned()),
             Representation::Metadata { version } => {
                 ("PartialObjectMetadataList".to_owned(), format!("meta.k8s.io/{version}"))
             }
@@ -150,8 +153,8 @@ fn encode_error(error: impl std::fmt::Display) -> ApiError {
     Status::internal(format!("failed to encode the list: {error}")).into()
 }
 
-/// Should be unreachable: every stored kind has a protobuf message, and Tables are never encoded as
-/// protobuf.
+/// Should be unreachable: every built-in kind has a protobuf message, and Tables and custom objects
+/// are never encoded as protobuf.
 fn missing_protobuf_error() -> ApiError {
     encode_error("the kind has no protobuf message")
 }

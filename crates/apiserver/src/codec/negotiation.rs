@@ -5,7 +5,7 @@
 
 use std::borrow::Cow;
 
-use http::{HeaderMap, header::ACCEPT};
+use http::{HeaderMap, HeaderValue, header::ACCEPT};
 use piecework_api::status::Status;
 use piecework_json::Value;
 
@@ -144,6 +144,22 @@ fn parse_clause(text: &str) -> Option<AcceptClause<'_>> {
 /// Returns whether the Accept header is absent or exactly `application/json`.
 fn is_plain_json(headers: &HeaderMap) -> bool {
     headers.get_all(ACCEPT).iter().all(|value| value == "application/json")
+}
+
+/// Removes the Accept clauses that ask for whole objects as protobuf, which custom kinds lack.
+/// Fails with 406 if no other clause remains.
+pub(crate) fn exclude_protobuf_objects(headers: &mut HeaderMap) -> ApiResult<()> {
+    if is_plain_json(headers) {
+        return Ok(());
+    }
+    let remaining: Vec<String> = parse_clauses(headers)
+        .iter()
+        .filter(|clause| clause.media != PROTOBUF || clause.parameter("as").is_some())
+        .map(|clause| format!("{};{}", clause.media, clause.parameters))
+        .collect();
+    let accept = HeaderValue::from_str(&remaining.join(",")).ok().filter(|text| !text.is_empty());
+    headers.insert(ACCEPT, accept.ok_or_else(|| Status::not_acceptable(MEDIA_TYPES))?);
+    Ok(())
 }
 
 /// Negotiates the representation of a response.

@@ -8,7 +8,10 @@ use crate::{
         response::ApiResponse,
     },
     error::ApiResult,
-    request::{path::ResourcePath, subresource::ObjectPart},
+    request::{
+        path::ResourcePath,
+        subresource::{ObjectPart, find_scale_paths},
+    },
     storage::{lookup::get_object, revisions},
 };
 
@@ -27,5 +30,10 @@ pub(crate) async fn get(
     exchange.throttle.acquire_read_seat().await?;
     let object =
         get_object(&exchange.state.storage, &path.kind, path.namespace.as_deref(), name).await?;
+    if part == ObjectPart::Scale
+        && let Some(paths) = find_scale_paths(&path.kind)
+    {
+        paths.require_replicas(&object.object)?;
+    }
     Ok(ApiResponse::ok(object_view::render(exchange, &path.kind, part, &object, representation)?))
 }

@@ -5,6 +5,7 @@
 
 mod content;
 mod create;
+pub(crate) mod custom_routes;
 mod delete;
 mod delete_options;
 mod get;

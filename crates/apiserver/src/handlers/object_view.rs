@@ -16,7 +16,7 @@ use crate::{
     codec::{negotiation::Representation, render, response::ResponseBody},
     error::ApiResult,
     registry::update::{self, WriteRequest},
-    request::subresource::ObjectPart,
+    request::subresource::{ObjectPart, find_scale_paths, with_scale},
     storage::cache::DecodedObject,
 };
 
@@ -32,13 +32,8 @@ pub(super) fn render(
     if part != ObjectPart::Scale {
         return render::convert_stored(clock, kind, stored, representation, query);
     }
-    let scale = workload::to_scale(&stored.object);
+    let scale = part.to_body(kind, &stored.object);
     render::convert(clock, &SCALE, scale, representation, query).map(ResponseBody::Owned)
-}
-
-/// Returns the document that a patch of `part` applies to.
-pub(super) fn from_object(part: ObjectPart, object: &Value) -> Value {
-    if part == ObjectPart::Scale { workload::to_scale(object) } else { object.clone() }
 }
 
 /// Returns the object that should replace `old`, given a PUT body or a patched document.
@@ -56,10 +51,14 @@ pub(super) fn to_object(
     if !errors.is_empty() {
         return Err(Status::invalid(&SCALE, write.name, errors).into());
     }
-    Ok(workload::with_scale(old, &view))
+    Ok(with_scale(write.kind, old, &view))
 }
 
-/// Converts an apply configuration for `part` to one for the stored object.
-pub(super) fn to_configuration(part: ObjectPart, view: Value) -> Value {
-    if part == ObjectPart::Scale { workload::convert_scale_configuration(&view) } else { view }
+/// Converts an apply configuration for a part to one for the stored object.
+pub(super) fn to_configuration(write: &WriteRequest<'_>, view: Value) -> Value {
+    match find_scale_paths(write.kind) {
+        _ if write.part != ObjectPart::Scale => view,
+        Some(paths) => paths.convert_scale_configuration(&view),
+        None => workload::convert_scale_configuration(&view),
+    }
 }

@@ -33,6 +33,8 @@ const PATCH_TYPES: &[&str] = &[
     "application/strategic-merge-patch+json",
     "application/apply-patch+yaml",
 ];
+const CUSTOM_PATCH_TYPES: &[&str] =
+    &["application/json-patch+json", "application/merge-patch+json", APPLY];
 pub(crate) const APPLY: &str = "application/apply-patch+yaml";
 
 /// Maps a Content-Type to a patch type. Returns `None` for apply and unknown types.
@@ -57,6 +59,9 @@ pub(crate) async fn patch(
     let mode = if media_type == APPLY { WriteMode::Apply } else { WriteMode::Other };
     let representation =
         negotiation::select_representation(&exchange.request.headers, ResponseShape::Single)?;
+    if path.kind.custom().is_some() && !CUSTOM_PATCH_TYPES.contains(&media_type.as_str()) {
+        return Err(Status::unsupported_media_type(CUSTOM_PATCH_TYPES).into());
+    }
     if mode == WriteMode::Other && parse_patch_type(&media_type).is_none() {
         return Err(Status::unsupported_media_type(PATCH_TYPES).into());
     }
@@ -83,7 +88,7 @@ pub(crate) async fn patch(
         &write,
         Some(&options.resolve_manager(&exchange.request.headers)),
         |old| {
-            let view = object_view::from_object(part, old);
+            let view = part.to_body(write.kind, old);
             let (affected, rest) = split(&view, patch_type, &value);
             let patched = patch::apply(kind.definition, affected, patch_type, value.clone())
                 .map_err(ApiError::from)?;
@@ -235,8 +240,14 @@ fn decode_apply_config(
             metadata.insert("name", write.name.into());
         }
     }
-    let decoded = decode::decode_apply_configuration(kind, value, duplicates, options.validation)?;
-    if options.validation != FieldValidation::Strict && !decoded.unknown.is_empty() {
+    // The unknown fields of a custom object get the same error in every mode.
+    let mode = if kind.custom().is_some() && duplicates.is_empty() {
+        FieldValidation::Ignore
+    } else {
+        options.validation
+    };
+    let decoded = decode::decode_apply_configuration(kind, value, duplicates, mode)?;
+    if !decoded.unknown.is_empty() {
         let errors: Vec<String> = decoded
             .unknown
             .iter()
@@ -244,7 +255,7 @@ fn decode_apply_config(
             .collect();
         return Err(managed_fields::typed_patch_error(kind, &decoded.object, &errors).into());
     }
-    Ok((object_view::to_configuration(write.part, decoded.object), decoded.warnings))
+    Ok((object_view::to_configuration(write, decoded.object), decoded.warnings))
 }
 
 #[cfg(test)]

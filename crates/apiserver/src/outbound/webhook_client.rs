@@ -7,12 +7,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::BoxError;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use http::{Request, Response, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use piecework_api::{status::MAX_ECHOED_BYTES, webhook::ClientConfig};
+use piecework_api::{
+    status::{MAX_ECHOED_BYTES, Status},
+    webhook::ClientConfig,
+};
 use piecework_fairness::Seats;
 use piecework_telemetry::format_error_chain;
 use rustls::pki_types::ServerName;
@@ -26,10 +30,13 @@ use super::{
     node_client::{NodeAgents, read_tunnel_error},
 };
 use crate::{
-    error::ApiResult,
+    error::{ApiResult, OVERLOAD_RETRY_SECONDS},
     flow_control::{body_budget::BodyBudget, suspension},
     random::Identifiers,
-    storage::Storage,
+    storage::{
+        Storage,
+        conversion::{CONVERSION_TIMEOUT, ConversionClient},
+    },
 };
 
 /// Maximum concurrent calls of one webhook. Others queue fairly, within their timeout.
@@ -222,6 +229,30 @@ impl WebhookClient {
         let (sender, connection) =
             http1::handshake(TokioIo::new(socket)).await.map_err(describe)?;
         Ok(Connection { endpoint, sender, _task: AbortOnDropHandle::new(tokio::spawn(connection)) })
+    }
+}
+
+impl ConversionClient for WebhookClient {
+    fn generate_uid(&self) -> String {
+        self.identifiers.generate_uid()
+    }
+
+    fn post_review<'a>(
+        &'a self,
+        storage: &'a Storage,
+        config: &'a ClientConfig,
+        body: Bytes,
+        max_response_bytes: usize,
+    ) -> BoxFuture<'a, ApiResult<Result<Bytes, String>>> {
+        let call = self.post(storage, config, body, CONVERSION_TIMEOUT, max_response_bytes);
+        Box::pin(async move {
+            match call.await {
+                Err(error @ CallError::Overloaded) => {
+                    Err(Status::too_many_requests(error.to_string(), OVERLOAD_RETRY_SECONDS).into())
+                }
+                result => Ok(result.map_err(|error| error.to_string())),
+            }
+        })
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
     storage::{
         cache::DecodedObject,
         capacity::{self, Growth},
-        keys,
+        conversion, keys, served_kinds,
     },
 };
 
@@ -423,8 +423,11 @@ async fn store(
         ..
     } = *review;
     let key: Arc<str> = keys::build_key(kind, namespace, meta::name(&object)).into();
-    let value = keys::check_size(keys::encode(&object), 0)?;
+    let value = conversion::encode(&registry.storage, kind, &mut object, None).await?;
+    let value = keys::check_size(value, 0)?;
     for _ in 0..=MAX_WRITE_RETRIES {
+        let definition_guard =
+            served_kinds::check_active(&registry.storage, kind, requested_name).await?;
         let change =
             quota::ObjectChange { kind, namespace, requested_name, old: None, new: Some(&object) };
         let charge = quota::charge(&registry.admission, change).await?;
@@ -446,7 +449,9 @@ async fn store(
         .await?;
         let mut ops =
             vec![Op::Put { key: key.clone(), expect: Expect::Absent, value: value.clone() }];
-        ops.extend(allocation.into_iter().chain(&namespace_guard).cloned());
+        ops.extend(
+            allocation.into_iter().chain(&namespace_guard).chain(&definition_guard).cloned(),
+        );
         let pending = registry.storage.cache.begin_write(kind, &value, object);
         match charge
             .commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) })

@@ -21,6 +21,7 @@ use crate::{
     identity::{Identity, is_control_plane},
     request::RequestInfo,
     storage::{
+        conversion,
         deletion::{self, DeleteOptions, DeletionPlan},
         keys,
     },
@@ -78,7 +79,7 @@ pub(crate) async fn remove(
     let max_retries = if chain.is_some() { MAX_REVIEWED_RETRIES } else { MAX_WRITE_RETRIES };
     for _ in 0..=max_retries {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
-        let object = registry.storage.cache.get(kind, &current)?.object.clone();
+        let object = conversion::read(&registry.storage, kind, &current).await?.object.clone();
         nodes::check_pod_ownership(caller, kind, &object)?;
         check_preconditions(kind, name, options, &object)?;
         if let Some(chain) = &chain {
@@ -101,7 +102,8 @@ pub(crate) async fn remove(
         let op = if removed {
             Op::Delete { key: key.as_str().into(), expect }
         } else {
-            Op::Put { key: key.as_str().into(), expect, value: keys::encode(&after) }
+            let value = conversion::encode(&registry.storage, kind, &mut after, None).await?;
+            Op::Put { key: key.as_str().into(), expect, value }
         };
         let change = quota::ObjectChange {
             kind,

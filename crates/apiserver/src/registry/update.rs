@@ -13,7 +13,6 @@ use piecework_api::{
     strategy::{self, warnings},
     validation,
     webhook::{AdmissionRequest, Operation},
-    workload,
 };
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
@@ -27,11 +26,14 @@ use crate::{
     authz::nodes,
     error::ApiResult,
     identity::Identity,
-    request::{RequestInfo, subresource::ObjectPart},
+    request::{
+        RequestInfo,
+        subresource::{ObjectPart, with_scale},
+    },
     storage::{
         cache::{DecodedObject, PendingObject},
         capacity::{self, Growth},
-        deletion, keys,
+        conversion, deletion, keys,
         list_item::ListItem,
         object_json::PreviousVersion,
     },
@@ -118,7 +120,7 @@ pub(crate) async fn write(
         let Some(current) = entry else {
             return Err(Status::not_found(write.kind, write.name).into());
         };
-        let decoded = registry.storage.cache.get(write.kind, &current)?;
+        let decoded = conversion::read(&registry.storage, write.kind, &current).await?;
         let old = &decoded.object;
         nodes::check_pod_ownership(write.caller, write.kind, old)?;
         let mut desired = mutate(old)?;
@@ -139,6 +141,7 @@ pub(crate) async fn write(
         let (mut new, update_warnings) = admit(registry, write, old, desired.object)?;
         warnings.extend(update_warnings);
         let time = registry.storage.format_now();
+        let force = desired.applied.as_ref().is_none_or(|applied| applied.force);
         match (desired.applied, manager) {
             (Some(applied), Some(manager)) => {
                 applied.write_managed_fields(&mut new, Some(old), &write.author(manager, &time))
@@ -163,7 +166,12 @@ pub(crate) async fn write(
             }
             (_, None) => managed_fields::carry_over(&mut new, old),
         }
-        if keys::eq_ignoring_version(old, &new) {
+        if conversion::uses_webhook(write.kind) {
+            Box::pin(disown_in_other_versions(registry, write.kind, old, &mut new, force)).await?;
+        }
+        // An unchanged custom object may still be stored in an old version or without new defaults.
+        let is_custom = write.kind.custom().is_some();
+        if !is_custom && keys::eq_ignoring_version(old, &new) {
             if let Some(chain) = &chain {
                 Box::pin(run_validating_webhooks(chain, write, old, &new)).await?;
             }
@@ -204,7 +212,12 @@ pub(crate) async fn write(
         let value = if is_removed {
             None
         } else {
-            Some(keys::check_size(keys::encode_incremental(&new, previous), current.value.len())?)
+            let value =
+                conversion::encode(&registry.storage, write.kind, &mut new, previous).await?;
+            if is_custom && value == current.value {
+                return Ok((Arc::clone(&decoded), warnings));
+            }
+            Some(keys::check_size(value, current.value.len())?)
         };
         if let bytes @ 1.. = value
             .as_ref()
@@ -282,6 +295,32 @@ pub(crate) async fn write(
     Err(Status::object_modified(write.kind, write.name).into())
 }
 
+/// Takes the changed fields from the managers that own them in other versions. Without `force`,
+/// that is a conflict.
+async fn disown_in_other_versions(
+    registry: &Registry,
+    kind: &Kind,
+    old: &Value,
+    new: &mut Value,
+    force: bool,
+) -> ApiResult<()> {
+    // Metadata has the same paths in every version.
+    let has_changed = kind.custom().is_some_and(|custom| custom.has_spec_changed(new, old));
+    if !has_changed && new["status"] == old["status"] {
+        return Ok(());
+    }
+    for other in managed_fields::find_other_versions(kind, new) {
+        let pair = vec![old.clone(), new.clone()];
+        match conversion::convert(&registry.storage, kind, pair, &other.version).await {
+            Ok(pair) => managed_fields::disown_changes(&other, [&pair[0], &pair[1]], new, force)?,
+            // Bookkeeping must not block a write that cannot conflict.
+            Err(_) if force => break,
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
 /// Lets the webhooks change `new`. If they do, returns it as it was before.
 async fn run_mutating_webhooks(
     chain: &WebhookChain<'_>,
@@ -294,14 +333,14 @@ async fn run_mutating_webhooks(
         new["metadata"]["namespace"] = Value::from(namespace);
     }
     defaults::apply_on_update(write.kind, new, old);
-    let sent = to_body(write, new);
+    let sent = write.part.to_body(write.kind, new);
     let mut body = sent.clone();
-    chain.mutate(&mut body, &to_body(write, old), None).await?;
+    chain.mutate(&mut body, &write.part.to_body(write.kind, old), None).await?;
     if body == sent {
         return Ok(None);
     }
     if write.part == ObjectPart::Scale {
-        body = workload::with_scale(new, &body);
+        body = with_scale(write.kind, new, &body);
     }
     Ok(Some(std::mem::replace(new, body)))
 }
@@ -312,11 +351,7 @@ async fn run_validating_webhooks(
     old: &Value,
     new: &Value,
 ) -> ApiResult<()> {
-    chain.validate(&to_body(write, new), &to_body(write, old)).await
-}
-
-fn to_body(write: &WriteRequest<'_>, object: &Value) -> Value {
-    if write.part == ObjectPart::Scale { workload::to_scale(object) } else { object.clone() }
+    chain.validate(&write.part.to_body(write.kind, new), &write.part.to_body(write.kind, old)).await
 }
 
 /// The effect of a pending commit on the object.
@@ -351,16 +386,20 @@ fn admit(
     let (warnings, errors) = match write.part {
         ObjectPart::Main | ObjectPart::Scale => {
             defaults::apply_on_update(kind, &mut new, old);
-            let warnings = strategy::prepare_update(kind, &mut new, old);
+            let mut warnings = strategy::prepare_update(kind, &mut new, old);
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());
-            (warnings, validation::validate_update(kind, &new, old))
+            let errors = validation::validate_update_with_warnings(kind, &new, old, &mut warnings);
+            (warnings, errors)
         }
         ObjectPart::Status => {
             strategy::prepare_status_update(kind, &mut new, old);
             strategy::record_status_time(kind, &mut new, old, registry.storage.now());
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());
             defaults::apply_on_update(kind, &mut new, old);
-            (Vec::new(), validation::validate_status_update(kind, &new, old))
+            let mut warnings = Vec::new();
+            let errors =
+                validation::validate_status_update_with_warnings(kind, &new, old, &mut warnings);
+            (warnings, errors)
         }
         ObjectPart::Approval => {
             strategy::prepare_approval_update(kind, &mut new, old, registry.storage.now());

@@ -1,7 +1,7 @@
 //! The target and verb that a request line resolves to.
 
 use http::{Method, Uri};
-use piecework_api::kinds::KindSet;
+use piecework_api::{custom::CustomVersion, kinds::KindSet};
 
 use super::{
     path::{self, RequestTarget, ResourcePath},
@@ -28,6 +28,12 @@ impl Route {
         let target = path::parse(served, legacy_watch.as_deref().unwrap_or(uri.path()));
         let verb = verb::from_request(&method, &target, query, legacy_watch.is_some());
         Route { method, uri, target, verb }
+    }
+
+    /// Returns the version of the custom kind that the request addresses.
+    pub(crate) fn custom_target(&self) -> Option<&CustomVersion> {
+        let RequestTarget::Resource(path) = &self.target else { return None };
+        path.kind.custom()
     }
 
     /// Returns the resource if it is served from the history archive.

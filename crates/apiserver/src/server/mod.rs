@@ -32,7 +32,7 @@ use crate::{
         Registry,
         bootstrap::{self, restore, roles},
     },
-    storage::{Storage, cache, capacity::MemoryLimit, event_expiry},
+    storage::{Storage, cache, capacity::MemoryLimit, event_expiry, served_kinds},
     transport::{audit::AuditLog, in_process::InProcess, listener, pipeline::Pipeline},
 };
 
@@ -84,6 +84,7 @@ impl ApiServer {
         let identifiers = Arc::new(identifiers);
         let node_agents = NodeAgents::new(options.kubelet_client);
         let webhook_client = Arc::new(WebhookClient::new(node_agents.clone(), identifiers.clone()));
+        let _ = storage.conversion_client.set(webhook_client.clone());
         let metrics = Arc::new(Metrics::default());
         let cluster =
             Arc::new(ClusterInfo { advertise: options.advertise, root_ca: OnceLock::new() });
@@ -128,6 +129,9 @@ impl ApiServer {
             clock,
         });
 
+        served_kinds::initialize(&storage)
+            .await
+            .map_err(StartError::create_failed("the custom kinds"))?;
         bootstrap::initialize(&registry)
             .await
             .map_err(StartError::create_failed("the initial objects"))?;

@@ -11,7 +11,11 @@ use std::{
 use bytes::Bytes;
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use piecework_api::{events, kinds::Kind, meta, protobuf};
+use piecework_api::{
+    events,
+    kinds::{Kind, SchemaId},
+    meta, protobuf,
+};
 use piecework_json::Value;
 use piecework_store::{Change, Entry, Revision};
 
@@ -89,7 +93,7 @@ impl DecodedObject {
         object_json::encode_event(event, &self.to_json()).into()
     }
 
-    /// Returns the object in its protobuf envelope. Every stored kind has a message type.
+    /// Returns the object in its protobuf envelope. Every built-in kind has a message type.
     pub(crate) fn to_protobuf(&self) -> Bytes {
         self.protobuf
             .get_or_init(|| Bytes::from(protobuf::encode(&self.object).unwrap_or_default()))
@@ -116,8 +120,9 @@ struct CacheState {
     backlog: VecDeque<CacheKey>,
 }
 
-/// Revision, key and schema definition, which tells the served versions of an object apart.
-type CacheKey = (Revision, Arc<str>, &'static str);
+/// Revision, key and schema. Objects decoded by an outdated schema are never used again, and
+/// so are evicted.
+type CacheKey = (Revision, Arc<str>, SchemaId);
 
 enum PendingEntry {
     Uncommitted(Value),
@@ -137,14 +142,19 @@ impl DecodeCache {
         }
         // Even a small request can decode a large object: every use of a token reads its Pod.
         let object = offload::compute(entry.value.len(), || keys::decode(kind, entry))?;
+        Ok(self.add(kind, entry, object))
+    }
+
+    /// Caches `object` as the decoded form of `entry`.
+    pub(super) fn add(&self, kind: &Kind, entry: &Entry, object: Value) -> Arc<DecodedObject> {
         let decoded = DecodedObject::new(object, entry.value.len() + entry.key.len(), None);
-        self.insert((entry.mod_revision, entry.key.clone(), kind.definition), &decoded);
-        Ok(decoded)
+        self.insert((entry.mod_revision, entry.key.clone(), kind.schema_id()), &decoded);
+        decoded
     }
 
     /// Returns the object of `entry` only if it is cached.
     pub(crate) fn get_cached(&self, kind: &Kind, entry: &Entry) -> Option<Arc<DecodedObject>> {
-        let id = (entry.mod_revision, entry.key.clone(), kind.definition);
+        let id = (entry.mod_revision, entry.key.clone(), kind.schema_id());
         let size = entry.value.len() + entry.key.len();
         let mut state = self.0.lock();
         if let Some(cached) = state.newer.get(&id) {
@@ -173,7 +183,7 @@ impl DecodeCache {
         change: &Change,
         now: Timestamp,
     ) -> ApiResult<Arc<DecodedObject>> {
-        let id = (change.revision, previous.key.clone(), kind.definition);
+        let id = (change.revision, previous.key.clone(), kind.schema_id());
         // A real deletion is the common case and looks the same to all watchers, so it is cached.
         // For any other change, this cache key belongs to the new state.
         let is_deletion = change.entry.is_none();
@@ -193,7 +203,7 @@ impl DecodeCache {
         if is_deletion {
             self.insert(id.clone(), &decoded);
             // Otherwise thousands of garbage-collected Pods would evict the running ones.
-            let evicted = [(previous.mod_revision, previous.key.clone(), kind.definition), id]
+            let evicted = [(previous.mod_revision, previous.key.clone(), kind.schema_id()), id]
                 .map(|deleted| self.0.lock().mark_superseded(deleted));
             drop(evicted);
         }
@@ -203,7 +213,7 @@ impl DecodeCache {
     /// Returns the object of `entry` without caching it. Lists use this to avoid evicting objects
     /// that watchers need.
     pub(crate) fn peek(&self, kind: &Kind, entry: &Entry) -> ApiResult<Value> {
-        let id = (entry.mod_revision, entry.key.clone(), kind.definition);
+        let id = (entry.mod_revision, entry.key.clone(), kind.schema_id());
         let cached = {
             let state = self.0.lock();
             state.newer.get(&id).or_else(|| state.older.get(&id)).cloned()
@@ -261,8 +271,8 @@ fn buffer_address(value: &Bytes) -> usize {
 /// Returns whether the object is a Job, or a Pod that the scheduler has left without a node.
 fn may_be_in_backlog(object: &Value) -> bool {
     match object["kind"].as_str() {
-        Some("Job") => true,
-        Some("Pod") => {
+        Some("Job") => object["apiVersion"] == "batch/v1",
+        Some("Pod") if object["apiVersion"] == "v1" => {
             object["spec"]["nodeName"].is_null() && object["status"]["conditions"].is_array()
         }
         _ => false,
@@ -368,6 +378,10 @@ impl PendingObject<'_> {
     pub(crate) fn confirm(mut self, key: &str, revision: Revision) -> Arc<DecodedObject> {
         let size = self.value.len() + key.len();
         let decoded = match self.uncached.take() {
+            // The stored bytes may be in another version.
+            Some(object) if self.kind.custom().is_some() => {
+                return wrap_at_revision(object, revision, size, None);
+            }
             Some(object) => wrap_at_revision(object, revision, size, Some(&self.value)),
             None => self.insert(key, revision, size),
         };
@@ -391,9 +405,9 @@ impl PendingObject<'_> {
         };
         let shared_key: Arc<str> = key.into();
         let evicted =
-            state.insert((revision, Arc::clone(&shared_key), self.kind.definition), &decoded);
+            state.insert((revision, Arc::clone(&shared_key), self.kind.schema_id()), &decoded);
         let replaced = self.replaces.and_then(|revision| {
-            state.mark_superseded((revision, shared_key, self.kind.definition))
+            state.mark_superseded((revision, shared_key, self.kind.schema_id()))
         });
         drop(state);
         drop((evicted, replaced));
@@ -491,15 +505,16 @@ mod tests {
     #[test]
     fn backlog_does_not_evict_running_pods() {
         let cache = DecodeCache::default();
+        let schema = piecework_api::kinds::by_kind("v1", "Pod").unwrap().schema_id();
         let insert = |revision: usize, object: Value| {
             let decoded = DecodedObject::new(object, 2048, None);
-            cache.insert((revision as Revision, "key".into(), ""), &decoded);
+            cache.insert((revision as Revision, "key".into(), schema.clone()), &decoded);
             Arc::downgrade(&decoded)
         };
-        let pod = |spec: Value| json!({"kind": "Pod", "spec": spec, "status": {"conditions": []}});
+        let pod = |spec: Value| json!({"apiVersion": "v1", "kind": "Pod", "spec": spec, "status": {"conditions": []}});
         let running = insert(0, pod(json!({"nodeName": "n"})));
         for number in 1..CACHE_CAPACITY_BYTES / 2048 {
-            insert(2 * number, json!({"kind": "Job"}));
+            insert(2 * number, json!({"apiVersion": "batch/v1", "kind": "Job"}));
             insert(2 * number + 1, pod(json!({})));
         }
         assert_eq!(running.strong_count(), 1);

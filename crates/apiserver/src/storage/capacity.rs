@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use piecework_api::{kinds, status::Status, team};
 use piecework_store::StoreUsage;
 
-use super::{Storage, keys, lookup};
+use super::{Storage, keys, lookup, served_kinds};
 use crate::{
     error::{ApiResult, OVERLOAD_RETRY_SECONDS},
     identity::{self, Identity, node_name},
@@ -104,8 +104,13 @@ pub(crate) async fn check_member_share(
     if storage.store.usage(&keys::build_prefix(namespaces, None)).total < share {
         return Ok(());
     }
+    served_kinds::refresh(storage).await?;
+    let served = storage.kinds.current();
     // Several versions and groups can serve the same objects.
-    let prefixes: BTreeSet<String> = (kinds::kinds().iter().filter(|kind| kind.is_namespaced()))
+    let prefixes: BTreeSet<String> = kinds::kinds()
+        .iter()
+        .chain(served.custom_kinds().map(|kind| &**kind))
+        .filter(|kind| kind.is_namespaced())
         .map(|kind| keys::build_prefix(kind, namespace))
         .collect();
     let used: usize = prefixes.iter().map(|prefix| storage.store.usage(prefix).in_directory).sum();

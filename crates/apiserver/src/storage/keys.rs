@@ -1,14 +1,18 @@
 //! Store keys and the storage encoding of objects.
 //!
 //! Keys have the form `/GROUP/PLURAL[/NAMESPACE]/NAME`. Values are JSON without a resourceVersion,
-//! which is filled in from the entry's revision on read.
+//! which is filled in from the entry's revision on read. The keys of custom objects begin with
+//! `/custom`, so no definition can reach a built-in object.
 
 use bytes::Bytes;
 use piecework_api::{autoscaler, defaults, events, kinds::Kind, managed_fields, status::Status};
 use piecework_json::{Map, Value};
 use piecework_store::{Entry, Revision};
 
-use super::object_json::{PreviousVersion, TypeMeta, encode_unversioned};
+use super::{
+    conversion,
+    object_json::{PreviousVersion, TypeMeta, encode_unversioned},
+};
 use crate::{error::ApiResult, strategy::KindStrategy};
 
 /// Returns the prefix of all keys of a kind, in one namespace or in all. It ends with a slash.
@@ -21,11 +25,12 @@ pub(crate) fn build_key(kind: &Kind, namespace: Option<&str>, name: &str) -> Str
     // Events of both groups are the same objects.
     let group =
         if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { &kind.group };
+    let root = if kind.custom().is_some() { "/custom/" } else { "/" };
     match namespace {
         Some(namespace) if kind.is_namespaced() => {
-            ["/", group, "/", &kind.plural, "/", namespace, "/", name].concat()
+            [root, group, "/", &kind.plural, "/", namespace, "/", name].concat()
         }
-        _ => ["/", group, "/", &kind.plural, "/", name].concat(),
+        _ => [root, group, "/", &kind.plural, "/", name].concat(),
     }
 }
 
@@ -110,9 +115,10 @@ const REVISION: [&str; 2] = ["metadata", "resourceVersion"];
 
 /// Decodes an entry, applies defaults and sets its resourceVersion.
 pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
-    let mut object = piecework_json::from_slice(&entry.value).map_err(|error| {
-        Status::internal(format!("failed to parse stored object {}: {error}", entry.key))
-    })?;
+    if kind.custom().is_some() {
+        return conversion::decode(kind, entry);
+    }
+    let mut object = parse(entry)?;
     if kind.group == events::GROUP {
         object = events::to_events_v1(object);
     } else if kind.group == autoscaler::GROUP {
@@ -124,6 +130,12 @@ pub(crate) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
     defaults::apply(kind, &mut object);
     set_revision(&mut object, entry.mod_revision);
     Ok(object)
+}
+
+pub(super) fn parse(entry: &Entry) -> ApiResult<Value> {
+    piecework_json::from_slice(&entry.value).map_err(|error| {
+        Status::internal(format!("failed to parse stored object {}: {error}", entry.key)).into()
+    })
 }
 
 pub(crate) fn set_revision(object: &mut Value, revision: Revision) {

@@ -62,6 +62,15 @@ impl<'a> ListItem<'a> {
         }))
     }
 
+    pub(super) fn from_decoded(
+        storage: &'a Storage,
+        kind: &'a Kind,
+        entry: &'a Entry,
+        object: Value,
+    ) -> Self {
+        ListItem { storage, kind, entry, decoded: Some(object) }
+    }
+
     pub(crate) fn into_object(self) -> ApiResult<Value> {
         self.decoded.map_or_else(|| self.storage.cache.peek(self.kind, self.entry), Ok)
     }

@@ -82,7 +82,7 @@ pub(crate) fn parse(query: &Query, kind: &Kind, mode: ListMode) -> ApiResult<Lis
     if let Some(text) = query.get_non_empty("fieldSelector") {
         options.fields = FieldSelector::parse(kind, text)?;
     }
-    options.prefilter = Prefilter::new(&options.labels, &options.fields);
+    options.prefilter = Prefilter::for_kind(kind, &options.labels, &options.fields);
     if let Some(text) = query.get_non_empty("resourceVersion") {
         options.revision = Some(revisions::parse(text)?);
     }

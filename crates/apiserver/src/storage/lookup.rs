@@ -7,7 +7,7 @@ use piecework_api::{
     status::Status,
 };
 
-use super::{Storage, cache::DecodedObject, keys};
+use super::{Storage, cache::DecodedObject, conversion, keys};
 use crate::error::ApiResult;
 
 /// Returns the current object, or fails with 404.
@@ -32,7 +32,8 @@ pub(crate) async fn find(
         return Ok(None);
     }
     let (entry, _) = storage.store.get(&keys::build_key(kind, namespace, name)).await?;
-    entry.map(|entry| storage.cache.get(kind, &entry)).transpose()
+    let Some(entry) = entry else { return Ok(None) };
+    conversion::read(storage, kind, &entry).await.map(Some)
 }
 
 /// Returns all objects of a kind in a namespace, or cluster-wide.

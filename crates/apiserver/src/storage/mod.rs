@@ -7,6 +7,7 @@
 pub(crate) mod cache;
 pub(crate) mod capacity;
 mod continue_token;
+pub(crate) mod conversion;
 pub(crate) mod deletion;
 pub(crate) mod event_expiry;
 pub(crate) mod keys;
@@ -28,8 +29,8 @@ use piecework_store::{Revision, Store};
 use tokio::sync::Semaphore;
 
 use self::{
-    cache::DecodeCache, capacity::MemoryLimit, removal_times::RemovalTimes,
-    served_kinds::ServedKinds,
+    cache::DecodeCache, capacity::MemoryLimit, conversion::ConversionClient,
+    removal_times::RemovalTimes, served_kinds::ServedKinds,
 };
 use crate::{clock::Clock, error::ApiResult};
 
@@ -39,6 +40,7 @@ pub(crate) struct Storage {
     pub(crate) clock: Clock,
     pub(crate) cache: DecodeCache,
     pub(crate) kinds: ServedKinds,
+    pub(crate) conversion_client: OnceLock<Arc<dyn ConversionClient>>,
     /// Overrides the default limit on stored bytes.
     pub(crate) store_limit: OnceLock<usize>,
     pub(crate) memory_limit: OnceLock<MemoryLimit>,
@@ -57,6 +59,7 @@ impl Storage {
             clock,
             cache: DecodeCache::default(),
             kinds: ServedKinds::default(),
+            conversion_client: OnceLock::new(),
             store_limit: OnceLock::new(),
             memory_limit: OnceLock::new(),
             removal_times: RemovalTimes::default(),

@@ -10,7 +10,7 @@ use piecework_json::{Map, Value, iter_raw_fields, write_object};
 /// Capacity retained by each thread's serialization buffer.
 const SCRATCH_CAPACITY_BYTES: usize = 64 << 10;
 
-/// Whether an object is written with `kind` and `apiVersion`. The items of a list have neither.
+/// Whether an object is written with `kind` and `apiVersion`. Built-in list items have neither.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum TypeMeta {
     Include,

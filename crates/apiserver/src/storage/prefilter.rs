@@ -5,11 +5,14 @@
 //! negatives.
 
 use memchr::memmem::Finder;
-use piecework_api::selector::{FieldSelector, LabelSelector, Operator};
+use piecework_api::{
+    kinds::Kind,
+    selector::{FieldSelector, LabelSelector, Operator},
+};
 use piecework_json::iter_raw_fields;
 use piecework_store::{Entry, WatchFilter};
 
-use super::keys;
+use super::{conversion, keys};
 
 /// String fields that defaulting never fills in on read.
 const STORED_FIELDS: [&str; 7] = [
@@ -38,6 +41,20 @@ pub(crate) struct Prefilter {
 }
 
 impl Prefilter {
+    pub(crate) fn for_kind(kind: &Kind, labels: &LabelSelector, fields: &FieldSelector) -> Self {
+        if kind.custom().is_none() {
+            return Self::new(labels, fields);
+        }
+        // Any field outside the metadata may come from a default, and labels from a webhook.
+        let mut fields = fields.clone();
+        fields.terms.retain(|(field, ..)| field.starts_with("metadata."));
+        if conversion::uses_webhook(kind) {
+            Self::new(&LabelSelector::default(), &fields)
+        } else {
+            Self::new(labels, &fields)
+        }
+    }
+
     pub(crate) fn new(labels: &LabelSelector, fields: &FieldSelector) -> Self {
         // Values of defaulted labels also occur elsewhere in the object, so they are still found.
         let label_values = labels
@@ -71,7 +88,7 @@ impl Prefilter {
     /// objects of other nodes or with other names.
     pub(crate) fn to_watch_filter(&self) -> Option<WatchFilter> {
         if let Some(value) = self.name.clone() {
-            return Some(WatchFilter { field: "metadata.name", extract: extract_name, value });
+            return Some(build_name_filter(value));
         }
         let value = self.node.clone()?;
         Some(WatchFilter { field: "spec.nodeName", extract: extract_node_name, value })
@@ -84,6 +101,10 @@ impl Prefilter {
                 .iter()
                 .all(|values| values.iter().any(|value| value.find(stored).is_some()))
     }
+}
+
+pub(super) fn build_name_filter(value: String) -> WatchFilter {
+    WatchFilter { field: "metadata.name", extract: extract_name, value }
 }
 
 fn extract_name(entry: &Entry) -> Option<&str> {

@@ -4,12 +4,12 @@
 
 use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::json;
-use piecework_store::{Error as StoreError, Page, Revision};
+use piecework_store::{Entry, Error as StoreError, Revision};
 
 use super::{
     Storage,
     continue_token::ContinueToken,
-    keys,
+    conversion, keys,
     list_item::ListItem,
     list_options::{ListOptions, VersionMatch},
     revisions,
@@ -87,10 +87,8 @@ pub(crate) async fn visit_at(
             .await
             .map_err(|error| map_list_error(error, options))?;
         revision = Some(page.revision);
-        let size = page.entries.iter().map(|entry| entry.value.len()).sum();
-        let limit_index = offload::compute(size, || {
-            visit_page(storage, kind, &page, options, &mut count, visitor)
-        })?;
+        let limit_index =
+            visit_page(storage, kind, &page.entries, options, &mut count, visitor).await?;
         let next = match limit_index {
             Some(index) => {
                 page.entries.get(index).map(|entry| entry.key.clone()).or_else(|| page.next.clone())
@@ -147,30 +145,59 @@ async fn visit_by_name(
     } else {
         (None, storage.store.revision().await?)
     };
-    if let Some(entry) = entry {
-        offload::compute(entry.value.len(), || {
-            ListItem::try_match(storage, kind, &entry, options)?.map_or(Ok(()), visitor)
-        })?;
-    }
+    visit_page(storage, kind, entry.as_slice(), options, &mut 0, visitor).await?;
     Ok(ScanResult { revision, token: None, remaining: None })
 }
 
 /// Visits and counts the matching objects of a page. If the limit is reached, returns the index of
 /// the first unvisited entry.
-fn visit_page(
+async fn visit_page(
     storage: &Storage,
     kind: &Kind,
-    page: &Page,
+    entries: &[Entry],
     options: &ListOptions,
     count: &mut usize,
     visitor: Visitor<'_>,
 ) -> ApiResult<Option<usize>> {
-    for (index, entry) in page.entries.iter().enumerate() {
-        let Some(item) = ListItem::try_match(storage, kind, entry, options)? else { continue };
-        visitor(item)?;
-        *count += 1;
-        if *count == options.limit {
-            return Ok(Some(index + 1));
+    if conversion::uses_webhook(kind) {
+        return Box::pin(visit_converted(storage, kind, entries, options, count, visitor)).await;
+    }
+    offload::compute(entries.iter().map(|entry| entry.value.len()).sum(), || {
+        for (index, entry) in entries.iter().enumerate() {
+            let Some(item) = ListItem::try_match(storage, kind, entry, options)? else { continue };
+            visitor(item)?;
+            *count += 1;
+            if *count == options.limit {
+                return Ok(Some(index + 1));
+            }
+        }
+        Ok(None)
+    })
+}
+
+/// Like `visit_page`, for a kind with a conversion webhook.
+async fn visit_converted(
+    storage: &Storage,
+    kind: &Kind,
+    entries: &[Entry],
+    options: &ListOptions,
+    count: &mut usize,
+    visitor: Visitor<'_>,
+) -> ApiResult<Option<usize>> {
+    let batches = conversion::split_batches(
+        entries.iter().filter(|entry| options.prefilter.may_match(&entry.key, &entry.value)),
+    );
+    for batch in batches {
+        let objects = conversion::read_batch(storage, kind, &batch).await?;
+        for (entry, decoded) in batch.into_iter().zip(objects) {
+            if !options.matches(kind, &decoded.object) {
+                continue;
+            }
+            visitor(ListItem::from_decoded(storage, kind, entry, decoded.object.clone()))?;
+            *count += 1;
+            if *count == options.limit {
+                return Ok(Some(entries.partition_point(|other| other.key <= entry.key)));
+            }
         }
     }
     Ok(None)

@@ -11,6 +11,7 @@ mod certificates;
 mod client_compatibility;
 mod connections;
 mod content;
+mod custom_objects;
 mod definitions;
 mod delete;
 mod discovery;

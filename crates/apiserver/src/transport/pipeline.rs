@@ -23,10 +23,10 @@ use crate::{
     authn::{self, Authenticator},
     authz::{Authorizer, filter, impersonation},
     clock::Clock,
-    codec::{body, compression, pretty, response},
+    codec::{body, compression, negotiation, pretty, response},
     error::{ApiError, ApiResult},
     flow_control::{FlowControl, rejection_pacing, seats::RequestPermit, suspension},
-    handlers::{Exchange, HandlerState, router},
+    handlers::{Exchange, HandlerState, custom_routes, router},
     identity::Identity,
     metrics::Metrics,
     offload,
@@ -133,14 +133,23 @@ pub(crate) async fn handle(
     };
     let mut seat = OnceLock::new();
     let mut audit_guard = AuditGuard { pipeline: &pipeline, request, route, id, received_at };
-    let result = dispatch_with_timeout(
-        &pipeline,
-        &mut audit_guard.request,
-        &seat,
-        transport_identity,
-        &audit_guard.route,
-        body,
-    )
+    let result = with_read_scope(async {
+        custom_routes::resolve(
+            &pipeline.handlers,
+            &mut audit_guard.route,
+            &mut audit_guard.request.query,
+        )
+        .await?;
+        dispatch_with_timeout(
+            &pipeline,
+            &mut audit_guard.request,
+            &seat,
+            transport_identity,
+            &audit_guard.route,
+            body,
+        )
+        .await
+    })
     .await;
     let (request, route) = (&audit_guard.request, &audit_guard.route);
     // A proxy target reads the body itself, possibly after its response has started.
@@ -153,7 +162,10 @@ pub(crate) async fn handle(
     let AuditGuard { request, route, id, .. } = &mut audit_guard;
     if request.reason.is_some()
         && let RequestTarget::Resource(path) = &route.target
-        && let Some(warning) = KindStrategy::for_kind(&path.kind).deprecation_warning
+        && let Some(warning) = match path.kind.custom() {
+            Some(custom) => custom.deprecation_warning.as_deref(),
+            None => KindStrategy::for_kind(&path.kind).deprecation_warning,
+        }
     {
         response::add_warnings(response.headers_mut(), &[warning.to_owned()]);
     }
@@ -193,8 +205,7 @@ async fn dispatch_with_timeout(
     // Boxed because the future is large, and each enclosing future would store it twice and move it
     // again.
     let work = Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body));
-    let work =
-        AssertUnwindSafe(with_read_scope(suspension::allow(offload::run(work)))).catch_unwind();
+    let work = AssertUnwindSafe(suspension::allow(offload::run(work))).catch_unwind();
     // Watches send their headers immediately, and proxied requests may take as long as the target
     // needs. Log requests are also bounded by the node client's timeout, and uploads time out when
     // they make no progress.
@@ -249,6 +260,9 @@ async fn dispatch(
         filter::authorize(&pipeline.authorizer, request, target, *verb, method, uri.path()).await?,
     );
     revocation::stop_on_departure(pipeline, request, route).await?;
+    if route.custom_target().is_some() {
+        negotiation::exclude_protobuf_objects(&mut request.headers)?;
+    }
 
     let mut throttle = pipeline.flow_control.throttle(request, seat);
     throttle.classify(&*pipeline.handlers.storage.store, target, *verb);

@@ -3,7 +3,7 @@
 //!
 //! A change produces an event only if the object matches the selectors before or after it.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use piecework_api::{kinds::KindRef, protobuf, status::Status};
@@ -17,7 +17,8 @@ use crate::{
     },
     error::{ApiError, ApiResult},
     storage::{
-        Storage, cache::DecodedObject, list_item::ListItem, list_options::ListOptions, object_json,
+        Storage, cache::DecodedObject, conversion, keys, list_item::ListItem,
+        list_options::ListOptions, object_json, served_kinds::DefinitionWatch,
     },
 };
 
@@ -34,6 +35,8 @@ pub(crate) struct EventWriter {
     options: ListOptions,
     /// Only the first Table includes column definitions.
     columns_sent: bool,
+    /// The result of `convert`, by revision and key. The cache may not keep these objects.
+    converted: HashMap<(Revision, Arc<str>), Arc<DecodedObject>>,
 }
 
 impl EventWriter {
@@ -52,6 +55,7 @@ impl EventWriter {
             include,
             options,
             columns_sent: false,
+            converted: HashMap::new(),
         }
     }
 
@@ -63,6 +67,49 @@ impl EventWriter {
     pub(crate) async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch, StoreError> {
         let filter = self.options.prefilter.to_watch_filter();
         self.store().watch_filtered(prefix, filter.as_ref(), after).await
+    }
+
+    pub(super) async fn watch_definition(
+        &self,
+        after: Revision,
+    ) -> ApiResult<Option<DefinitionWatch>> {
+        DefinitionWatch::start(&self.storage, &self.kind, after).await
+    }
+
+    /// Returns whether changes must pass through `convert` before they are encoded.
+    pub(super) fn uses_webhook(&self) -> bool {
+        conversion::uses_webhook(&self.kind)
+    }
+
+    /// Converts the objects that are needed to encode `changes`.
+    pub(super) async fn convert(&mut self, changes: &[Change]) -> Result<(), Status> {
+        let mut entries: Vec<&Entry> = Vec::new();
+        for change in changes {
+            entries.extend(&change.entry);
+            if change.entry.is_none() || !self.options.selects_all() {
+                entries.extend(&change.previous);
+            }
+        }
+        entries.retain(|entry| self.options.prefilter.may_match(&entry.key, &entry.value));
+        for batch in conversion::split_batches(entries.into_iter()) {
+            let objects = conversion::read_batch(&self.storage, &self.kind, &batch).await;
+            let ids = batch.iter().map(|entry| (entry.mod_revision, entry.key.clone()));
+            self.converted.extend(ids.zip(objects.map_err(into_status)?));
+        }
+        Ok(())
+    }
+
+    pub(super) fn release_converted(&mut self) {
+        self.converted.clear();
+    }
+
+    fn decode(&self, entry: &Entry) -> ApiResult<Arc<DecodedObject>> {
+        if self.uses_webhook()
+            && let Some(converted) = self.converted.get(&(entry.mod_revision, entry.key.clone()))
+        {
+            return Ok(converted.clone());
+        }
+        self.storage.cache.get(&self.kind, entry)
     }
 
     /// Writes an ADDED event for an object that existed when the watch started.
@@ -80,10 +127,7 @@ impl EventWriter {
 
     /// Encodes the event for `change`. The result is empty if the watcher's selectors do not match.
     pub(crate) fn encode_change(&mut self, change: &Change) -> Result<Bytes, Status> {
-        self.try_encode_change(change).map_err(|failure| match failure {
-            ApiError::Status(status) => *status,
-            ApiError::PageNotFound => Status::internal("watch"),
-        })
+        self.try_encode_change(change).map_err(into_status)
     }
 
     fn try_encode_change(&mut self, change: &Change) -> ApiResult<Bytes> {
@@ -125,6 +169,11 @@ impl EventWriter {
         Ok(match (current, matched, &change.previous) {
             (Some(decoded), true, _) => Some(("MODIFIED", decoded)),
             (Some(decoded), false, _) => Some(("ADDED", decoded)),
+            (None, true, Some(entry)) if self.uses_webhook() => {
+                let mut object = self.decode(entry)?.object.clone();
+                keys::set_revision(&mut object, change.revision);
+                Some(("DELETED", DecodedObject::unstored(object)))
+            }
             (None, true, Some(entry)) => Some((
                 "DELETED",
                 self.storage.cache.get_last_state(
@@ -145,7 +194,7 @@ impl EventWriter {
         else {
             return Ok(None);
         };
-        let decoded = self.storage.cache.get(&self.kind, entry)?;
+        let decoded = self.decode(entry)?;
         Ok(Some(decoded).filter(|decoded| {
             self.options.selects_all() || self.options.matches(&self.kind, &decoded.object)
         }))
@@ -211,6 +260,13 @@ impl EventWriter {
             );
         }
         object_json::encode_event(event, &object_json::encode_line(object))
+    }
+}
+
+fn into_status(failure: ApiError) -> Status {
+    match failure {
+        ApiError::Status(status) => *status,
+        ApiError::PageNotFound => Status::internal("watch"),
     }
 }
 

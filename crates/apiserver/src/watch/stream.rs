@@ -1,6 +1,7 @@
 //! One running watch (spec/api.md 6.4).
 //!
-//! Events are sent once and in order. The stream ends at its timeout or at server shutdown.
+//! Events are sent once and in order. The stream ends at its timeout, at server shutdown, or when
+//! its custom kind is changed or removed.
 
 use std::{collections::VecDeque, pin::Pin, time::Duration};
 
@@ -17,6 +18,7 @@ use crate::{
     flow_control::seats::{Flow, SEAT_TIMEOUT},
     offload::{self, LARGE_BYTES},
     request::shutdown::{ShutdownSignal, wait_for_shutdown},
+    storage::served_kinds::DefinitionWatch,
 };
 
 /// How often a watch that asked for bookmarks gets one.
@@ -39,6 +41,10 @@ pub(crate) struct EventStream {
     pending: VecDeque<Bytes>,
     /// `None` once the stream has ended.
     changes: Option<Watch>,
+    /// Set for a custom kind until `outdated_at` is.
+    definition: Option<DefinitionWatch>,
+    /// The revision at which the kind's definition changed. Only earlier changes are still sent.
+    outdated_at: Option<Revision>,
     /// The key prefix being watched.
     prefix: String,
     /// Set when the store dropped this watch for lagging. Sent to the client if resuming fails.
@@ -79,12 +85,15 @@ impl EventStream {
             ),
             Err(error) => return Err(error.into()),
         };
+        let definition = writer.watch_definition(current).await?;
         let mut bookmarks = tokio::time::interval(BOOKMARK_INTERVAL);
         bookmarks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         bookmarks.reset();
         Ok(EventStream {
             pending,
             changes,
+            definition,
+            outdated_at: None,
             prefix,
             lag_error: None,
             writer,
@@ -109,6 +118,7 @@ impl EventStream {
                 continue;
             }
             let changes = self.changes.as_mut()?;
+            let is_ending = self.outdated_at.is_some();
             tokio::select! {
                 biased;
                 () = wait_for_shutdown(&mut self.stop) => return None,
@@ -121,11 +131,16 @@ impl EventStream {
                         if self.bookmarks.is_some() {
                             self.enqueue_bookmark().await;
                         }
-                        self.catch_up();
+                        self.catch_up().await;
                     }
                     (self.changes, self.lag_error) = (None, None);
                 }
-                batch = next_batch(&self.pacing, changes) => match batch {
+                revision = wait_until_outdated(&mut self.definition) => {
+                    (self.definition, self.outdated_at) = (None, Some(revision));
+                    // Wait until the store has delivered all earlier changes.
+                    self.writer.store().revision().await.ok()?;
+                }
+                batch = next_batch(&self.pacing, changes, is_ending) => match batch {
                     None => return None,
                     Some(batch) => self.enqueue_with_seat(batch).await,
                 },
@@ -150,7 +165,7 @@ impl EventStream {
     /// to `now` is still in flight.
     async fn enqueue_bookmark(&mut self) {
         let now = self.writer.store().revision().await.unwrap_or(self.last_revision);
-        self.catch_up();
+        self.catch_up().await;
         let Some(changes) = &self.changes else { return };
         // A watch that is still replaying history has not reached `now`.
         if changes.is_live() {
@@ -160,17 +175,44 @@ impl EventStream {
     }
 
     /// Queues all available live changes. History can be long, so it is only read on demand.
-    fn catch_up(&mut self) {
+    async fn catch_up(&mut self) {
+        // Changes may arrive faster than a webhook converts them.
+        let end = if self.writer.uses_webhook() {
+            self.writer.store().revision().await.ok()
+        } else {
+            None
+        };
         while let Some(Ok(batch)) =
             self.changes.as_mut().filter(|changes| changes.is_live()).map(Watch::try_recv)
         {
-            self.enqueue(batch);
+            if self.convert(&batch).await {
+                self.enqueue(batch);
+            }
+            if end.is_some_and(|end| self.last_revision >= end) {
+                break;
+            }
         }
+    }
+
+    /// Calls the conversion webhook, if any. On failure, ends the stream and returns false.
+    async fn convert(&mut self, batch: &WatchBatch) -> bool {
+        if self.writer.uses_webhook()
+            && let Ok(changes) = batch
+            && let Err(status) = Box::pin(self.writer.convert(changes)).await
+        {
+            self.changes = None;
+            self.pending.push_back(self.writer.encode_error(&status));
+            return false;
+        }
+        true
     }
 
     /// Queues a batch, holding a seat if it contains a lot of history. The seat is released before
     /// the client reads.
     async fn enqueue_with_seat(&mut self, batch: WatchBatch) {
+        if !self.convert(&batch).await {
+            return;
+        }
         // Do not offload for in-process informers. They spend more time on these bytes than the
         // server does, and each watch renewal would move a worker to a new thread while the old one
         // keeps its pages.
@@ -197,7 +239,8 @@ impl EventStream {
     /// large chunks are cheaper. In-process clients get the shared buffers without a copy.
     fn enqueue(&mut self, first: WatchBatch) {
         let mut lines = self.encode_batch(first);
-        if self.pacing.is_none() {
+        self.writer.release_converted();
+        if self.pacing.is_none() || self.writer.uses_webhook() {
             return self.pending.extend(lines);
         }
         let mut drained = false;
@@ -246,6 +289,10 @@ impl EventStream {
             if change.revision <= before {
                 continue;
             }
+            if self.outdated_at.is_some_and(|revision| change.revision > revision) {
+                self.changes = None;
+                break;
+            }
             self.last_revision = change.revision;
             match self.writer.encode_change(change) {
                 Ok(line) if line.is_empty() => {}
@@ -262,11 +309,25 @@ impl EventStream {
 }
 
 /// Returns the next batch, or `None` when the watch has ended. Cancel-safe.
-async fn next_batch(pacing: &Option<PacedWatch>, changes: &mut Watch) -> Option<WatchBatch> {
+async fn next_batch(
+    pacing: &Option<PacedWatch>,
+    changes: &mut Watch,
+    is_ending: bool,
+) -> Option<WatchBatch> {
+    if is_ending {
+        return changes.try_recv().ok();
+    }
     if let Some(pacing) = pacing {
         pacing.ready().await;
     }
     changes.recv().await
+}
+
+async fn wait_until_outdated(definition: &mut Option<DefinitionWatch>) -> Revision {
+    match definition {
+        Some(definition) => definition.wait_until_outdated().await,
+        None => std::future::pending().await,
+    }
 }
 
 async fn tick(interval: &mut Option<Interval>) {
@@ -302,6 +363,8 @@ mod tests {
         EventStream {
             pending: VecDeque::new(),
             changes: Some(changes),
+            definition: None,
+            outdated_at: None,
             prefix: keys::build_prefix(kind, None),
             lag_error: None,
             writer: EventWriter::new(
