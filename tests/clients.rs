@@ -1,7 +1,7 @@
-//! Tests Python `kubernetes`, `@kubernetes/client-node` and kube-rs against a real server with real
-//! containers.
+//! Tests Python `kubernetes`, kopf, `@kubernetes/client-node` and kube-rs against a real server
+//! with real containers.
 //!
-//! The first two use self-checking scripts in `tests/clients/`. `scripts/clients` installs their
+//! The first three use self-checking scripts in `tests/clients/`. `scripts/clients` installs their
 //! libraries.
 
 use std::{
@@ -21,22 +21,31 @@ use kube::{
     },
 };
 use libtest_mimic::{Failed, Trial};
-use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl, repository};
+use piecework_fixture::{
+    Kubectl, Server, etcd_certificates::write_certificates, import_busybox, newest_kubectl,
+    repository,
+};
 use piecework_harness::{Requirement, guard};
 use serde_json::json;
 
-pub fn list_trials() -> Vec<Trial> {
-    let libraries = Requirement::Tool("the client libraries (scripts/clients)", || {
+pub const LIBRARIES: Requirement =
+    Requirement::Tool("the client libraries (scripts/clients)", || {
         install_dir().join("installed").exists()
     });
+
+pub fn list_trials() -> Vec<Trial> {
     vec![
         guard(
             Trial::test("clients::python kubernetes", check_python_client),
-            &[Requirement::Root, libraries],
+            &[Requirement::Root, LIBRARIES],
         ),
         guard(
             Trial::test("clients::node client-node", check_node_client),
-            &[Requirement::Root, libraries],
+            &[Requirement::Root, LIBRARIES],
+        ),
+        guard(
+            Trial::test("clients::python kopf", check_kopf_operator),
+            &[Requirement::Root, LIBRARIES],
         ),
         guard(Trial::test("clients::rust kube", check_rust_client), &[Requirement::Root]),
     ]
@@ -44,6 +53,11 @@ pub fn list_trials() -> Vec<Trial> {
 
 fn install_dir() -> PathBuf {
     repository().join("target/clients")
+}
+
+/// Returns a command for the Python that has the client libraries.
+pub fn python() -> Command {
+    Command::new(install_dir().join("venv/bin/python"))
 }
 
 fn script_path(name: &str) -> PathBuf {
@@ -93,9 +107,8 @@ impl Drop for ClientProcess {
 fn check_python_client() -> Result<(), Failed> {
     let mut server = Server::start();
     Kubectl::new(&newest_kubectl(), &server, "python");
-    let mut command = Command::new(install_dir().join("venv/bin/python"));
     let mut client = ClientProcess::start(
-        command.arg(script_path("python_client.py")).arg(server.kubeconfig()).arg("python"),
+        python().arg(script_path("python_client.py")).arg(server.kubeconfig()).arg("python"),
     );
     let lines = client.lines();
     client.finish(
@@ -111,6 +124,22 @@ fn check_python_client() -> Result<(), Failed> {
             "pod_metrics",
         ],
     )?;
+    server.stop();
+    Ok(())
+}
+
+fn check_kopf_operator() -> Result<(), Failed> {
+    let mut server = Server::start();
+    let certificates = tempfile::tempdir()?;
+    write_certificates(certificates.path(), &["127.0.0.1"]);
+    let mut client = ClientProcess::start(
+        python()
+            .arg(script_path("kopf_operator.py"))
+            .arg(certificates.path())
+            .env("KUBECONFIG", server.kubeconfig()),
+    );
+    let lines = client.lines();
+    client.finish(lines, &["validation", "mutation", "job", "deletion"])?;
     server.stop();
     Ok(())
 }
