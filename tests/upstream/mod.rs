@@ -7,6 +7,7 @@ mod client_tools;
 mod control_plane;
 mod creates;
 mod cron_job_controller;
+mod custom_resources;
 mod difference;
 mod job_controller;
 mod kubeadm;
@@ -56,6 +57,7 @@ pub fn list_trials() -> Vec<Trial> {
     trials.extend(with_bucket.map(|trial| guard(trial, &[Bucket::REQUIREMENT])));
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
+    trials.extend(custom_resources::trials());
     trials.extend(shared_bucket::list_trials());
     let requirements = [
         Requirement::Tool("Kubernetes and Helm (scripts/kubernetes)", has_kubernetes),

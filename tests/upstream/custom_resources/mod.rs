@@ -1,0 +1,60 @@
+//! Compares custom resources and webhooks with upstream's, by raw requests and through tools.
+
+use std::{path::Path, process::Command};
+
+use libtest_mimic::Trial;
+use piecework_fixture::{
+    Server,
+    etcd::Etcd,
+    etcd_certificates::write_certificates,
+    kubernetes::{Kubernetes, program},
+    repository, text,
+};
+use piecework_harness::guard;
+
+use crate::clients::{LIBRARIES, python};
+
+/// Returns the trials, each with its own pair of servers.
+pub fn trials() -> [Trial; 2] {
+    let trial = |name: &str, compare: fn(&Path, &Path)| {
+        Trial::test(format!("upstream::custom_resources::{name}"), move || {
+            let upstream = Kubernetes::without_controllers(Etcd::start(1, None));
+            let directory = tempfile::tempdir()?;
+            let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
+            compare(&upstream.kubeconfig(), &server.kubeconfig());
+            Ok(())
+        })
+    };
+    [
+        guard(trial("responses and reviews match upstream", compare_cases), &[LIBRARIES]),
+        trial("Helm and kubectl behave as on upstream", compare_tools),
+    ]
+}
+
+fn compare_cases(upstream: &Path, ours: &Path) {
+    let certificates = tempfile::tempdir().unwrap();
+    write_certificates(certificates.path(), &["127.0.0.1"]);
+    let cases = ["definitions.yaml", "rules.yaml", "schemas.yaml", "webhooks.yaml"];
+    run(python().arg("compare.py").args([upstream, ours, certificates.path()]).args(cases));
+}
+
+fn compare_tools(upstream: &Path, ours: &Path) {
+    let [expected, actual] = [upstream, ours].map(|kubeconfig| {
+        let home = tempfile::tempdir().unwrap();
+        run(Command::new("bash")
+            .arg("tools.sh")
+            .env_clear()
+            .env("PATH", format!("{}:/usr/bin:/bin", program("").display()))
+            .env("HOME", home.path())
+            .env("KUBECONFIG", kubeconfig))
+    });
+    assert!(actual == expected, "upstream:\n{expected}\nhere:\n{actual}");
+}
+
+/// Runs a command in this module's directory, asserts success and returns stdout.
+fn run(command: &mut Command) -> String {
+    let directory = repository().join("tests/upstream/custom_resources");
+    let output = command.current_dir(directory).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
