@@ -20,6 +20,7 @@ use piecework_fixture::{
     newest_kubectl,
     objects::{get_object, list_attempts, wait_for_attempts},
     usage::{poll_output, wait_for_usage},
+    webhook,
 };
 use piecework_harness::{Requirement, guard};
 
@@ -120,6 +121,7 @@ fn two_agents() {
     check_topology_spread(&k);
     check_history(&k);
     check_networking(&k, &node_one);
+    webhook::check_service_webhook(&k, Some("two"));
     check_drain(&k);
     check_agent_crash(&k, &mut node_two);
     check_partition(&k, &node_one);

@@ -11,6 +11,7 @@ use std::{
 
 use piecework_fixture::{
     Kubectl, Server, busybox_layout, copy_program, job, newest_kubectl, repository, text, usage,
+    webhook,
 };
 use piecework_harness::host_test;
 use tempfile::TempDir;
@@ -217,6 +218,16 @@ fn rootless_server_runs_containers_across_a_restart() {
     kubectl.ok(&["wait", "--for=condition=Complete", "job/user", "--timeout=60s"]);
     assert_eq!(kubectl.ok(&["logs", &pod]), "1000\ndrwxrwsrwx\nserved\ntoken\n1\noutside\n");
     assert_eq!(kubectl.jsonpath(&["job", "user"], "{.status.succeeded} {.status.failed}"), "1 ");
+    server.stop();
+    env.assert_no_leaks();
+}
+
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+fn calls_a_webhook_behind_a_service() {
+    let env = RootlessEnv::new("nobody:200000:65536\n");
+    let mut server =
+        Server::launch(env.piecework(&["server"]), &env.data_dir(), "127.0.0.1:0", &[]);
+    webhook::check_service_webhook(&Kubectl::new(&newest_kubectl(), &server, "default"), None);
     server.stop();
     env.assert_no_leaks();
 }
