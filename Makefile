@@ -109,7 +109,7 @@ test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test-al
 	CLUSTER_SCHEDULES=50 $(CARGO) test $(WORKSPACE) --test cluster -- --nocapture
 
 .PHONY: test-engines
-test-engines: ## Run six workflow engines, PyTorch, MPI and Spark (select with ENGINES="luigi mpi")
+test-engines: ## Run six workflow engines, Dask, PyTorch, MPI and Spark (or ENGINES="luigi mpi")
 	@scripts/setup build run engines
 	$(BUILD_DEBUG)
 	scripts/test-engines target/debug/piecework $(ENGINES)

@@ -71,6 +71,22 @@ def test_gang(piecework, tmp_path, engine):
     assert (job["status"].get("succeeded"), job["status"]["failed"]) == (None, 1)
 
 
+@HOST_IMAGE
+def test_dask_operator(piecework, tmp_path):
+    directory = tmp_path / "dask"
+    shutil.copytree(REPOSITORY / "examples/engines/dask", directory)
+
+    status, output = run_example(directory, "succeed")
+    assert status == 0
+    assert "result: 42\n" in output
+
+    status, output = run_example(directory, "fail")
+    assert status == 1
+    assert "input is missing\n" in output
+    states = piecework.run("get", "daskjobs", "-o", "jsonpath={.items[*].status.jobStatus}")
+    assert states.stdout.split() == ["Failed", "Successful"]
+
+
 def run_example(directory, step):
     """Return the engine's exit status and output."""
     path = [INSTALLED / directory.name / "bin", find_binary().parent, os.environ["PATH"]]
