@@ -41,7 +41,7 @@ impl Budget {
 
     pub(super) fn start(&self) -> Meter {
         let limit = self.remaining.unwrap_or(0).min(MAX_EXPRESSION_COST);
-        Meter { limit, spent: AtomicUsize::new(1) }
+        Meter { limit, spent: AtomicUsize::new(0) }
     }
 
     pub(super) fn settle(&mut self, meter: &Meter) -> Result<(), EvaluationError> {

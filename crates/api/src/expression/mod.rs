@@ -31,12 +31,14 @@ pub const MAX_SOURCE_BYTES: usize = 16 * 1024;
 /// The maximum depth of brackets, and of chains of operators other than `&&` and `||`.
 pub const MAX_NESTING: u16 = 64;
 const PARSE_COST_PER_BYTE: usize = 10;
+/// Covers building the context. A deep expression also pays for the stack that it may need.
+const STARTUP_COST: usize = 20;
 
 // Unoptimized, the crate needs 150 KiB of stack to parse a level and 36 KiB to evaluate one, which
 // `instrument` doubles. These sizes only reserve address space.
 const PARSER_STACK_BYTES: usize = 32 << 20;
 const BASE_STACK_BYTES: usize = 1 << 20;
-const STACK_BYTES_PER_LEVEL: usize = if cfg!(debug_assertions) { 256 << 10 } else { 32 << 10 };
+const STACK_BYTES_PER_LEVEL: usize = if cfg!(debug_assertions) { 128 << 10 } else { 32 << 10 };
 
 /// A compiled expression. Clones share it.
 #[derive(Debug, Clone)]
@@ -178,6 +180,7 @@ impl Expression {
     ) -> Result<Value, EvaluationError> {
         let meter = Arc::new(budget.start());
         let result = run_guarded(BASE_STACK_BYTES + self.depth * STACK_BYTES_PER_LEVEL, || {
+            meter.charge(STARTUP_COST + 2 * self.depth)?;
             let convert = |value| values::convert(value, schema, &meter);
             let mut context = calls::build_context(&meter, &self.patterns)?;
             for (name, binding) in variables.iter().filter(|(name, _)| self.uses_variable(name)) {

@@ -8,7 +8,11 @@ use crate::custom::rules::Rule;
 fn schema() -> Schema {
     let string = json!({"type": "string"});
     let integer = json!({"type": "integer"});
-    let port = json!({"type": "object", "required": ["name"], "properties": {"name": string, "n": integer}});
+    let port = json!({
+        "type": "object",
+        "required": ["name"],
+        "properties": {"name": string, "n": integer},
+    });
     let properties = json!({
         "n": integer,
         "ratio": {"type": "number"},
@@ -174,5 +178,5 @@ fn charges_for_steps_and_memory() {
 fn unread_values_cost_nothing() {
     let value = json!({"list": Vec::from_iter(0..10_000)});
     let expression = Expression::compile("x.list[size(x.list) - 1] == 9999", &["x"]).unwrap();
-    assert_eq!(expression.evaluate(&[("x", &value)], &mut Budget::new(20)), Ok(true));
+    assert_eq!(expression.evaluate(&[("x", &value)], &mut Budget::new(50)), Ok(true));
 }
