@@ -22,7 +22,7 @@ use http::{
     header::{CONTENT_LENGTH, USER_AGENT},
 };
 use http_body::Body as _;
-use piecework_api::status::Status;
+use piecework_api::{custom, status::Status};
 use piecework_fairness::{Seats, flow_id};
 use piecework_store::Store;
 
@@ -47,6 +47,8 @@ use crate::{
 
 /// Size of each of the write, read, node and history pools. Large enough for group commit.
 pub const SEATS: usize = 64;
+/// Concurrent writes of custom objects and definitions. Each may occupy a blocking thread.
+pub const CUSTOM_WRITE_SEATS: usize = 16;
 /// Stored size in bytes from which a list counts as large: roughly ten milliseconds of work.
 pub const LARGE_LIST_BYTES: usize = 256 << 10;
 /// Concurrent large lists. Hosts with more than four CPUs get one per two CPUs.
@@ -67,6 +69,7 @@ pub(crate) struct Fairness {
     large_deletions: Seats,
     watch_catch_up: Seats,
     writes: Seats,
+    custom_writes: Seats,
     nodes: Seats,
     history: Seats,
     body_budget: BodyBudget,
@@ -94,6 +97,7 @@ impl Default for Fairness {
             large_deletions: Seats::new(lists * LARGE_WRITES_PER_LIST),
             watch_catch_up: Seats::new(lists),
             writes: Seats::new(SEATS),
+            custom_writes: Seats::new(CUSTOM_WRITE_SEATS),
             nodes: Seats::new(SEATS),
             history: Seats::new(SEATS),
             body_budget: BodyBudget::default(),
@@ -109,6 +113,8 @@ impl Default for Fairness {
 pub(crate) enum WorkClass {
     Read,
     Write,
+    /// Compiles or evaluates rules and patterns, which can take long even for a small object.
+    CustomWrite,
     LargeList,
     /// The body or the stored object is large, or the body may expand.
     LargeObject,
@@ -139,8 +145,8 @@ fn overload_error() -> ApiError {
 
 impl Fairness {
     /// Waits for a seat. `peer` is `None` for in-process components, which are never rejected. They
-    /// need a seat for large objects only, so that a user cannot saturate the CPUs through the
-    /// controllers.
+    /// need a seat only for large objects and custom writes, so that a user cannot saturate the
+    /// CPUs through the controllers.
     async fn acquire(
         &self,
         peer: Option<SocketAddr>,
@@ -149,8 +155,12 @@ impl Fairness {
         work: WorkClass,
     ) -> ApiResult<Option<RequestPermit>> {
         let Some(peer) = peer else {
-            let WorkClass::LargeObject = work else { return Ok(None) };
-            let (pool, flow) = (&self.large_objects, [0, sender_key(caller), 0]);
+            let seats = match work {
+                WorkClass::LargeObject => &self.large_objects,
+                WorkClass::CustomWrite => &self.custom_writes,
+                _ => return Ok(None),
+            };
+            let (pool, flow) = (seats, [0, sender_key(caller), 0]);
             return Ok(Some(RequestPermit {
                 _seat: RequestSeat::register(pool.acquire(&flow).await, pool, flow),
                 budget: self.object_budget.clone(),
@@ -158,6 +168,7 @@ impl Fairness {
         };
         let seats = match work {
             WorkClass::History => &self.history,
+            WorkClass::CustomWrite => &self.custom_writes,
             _ if node_name(caller).is_some() => &self.nodes,
             WorkClass::Read => &self.reads,
             WorkClass::LargeList => &self.large_lists,
@@ -217,6 +228,11 @@ impl Throttle<'_> {
                 && store.usage(&key("")).in_directory >= LARGE_LIST_BYTES =>
             {
                 Some(WorkClass::LargeDeletion)
+            }
+            _ if matches!(verb, Verb::Create | Verb::Update | Verb::Patch)
+                && (path.kind.custom().is_some() || path.kind.group == custom::GROUP) =>
+            {
+                Some(WorkClass::CustomWrite)
             }
             _ => None,
         };
@@ -317,7 +333,10 @@ impl Throttle<'_> {
 
     /// Acquires a seat, which is held until the response is ready.
     async fn wait_for_seat(&self, work: WorkClass) -> ApiResult<()> {
-        let work = self.work_override.unwrap_or(work);
+        let work = match (self.work_override, work) {
+            (None, _) | (Some(WorkClass::CustomWrite), WorkClass::LargeObject) => work,
+            (Some(other), _) => other,
+        };
         if let Some(seat) = self
             .control
             .fairness
@@ -327,7 +346,10 @@ impl Throttle<'_> {
             // A request acquires at most one seat, so this cannot fail.
             let _ = self.seat.set(seat);
         }
-        if matches!(work, WorkClass::LargeObject | WorkClass::LargeDeletion) {
+        if matches!(
+            work,
+            WorkClass::LargeObject | WorkClass::LargeDeletion | WorkClass::CustomWrite
+        ) {
             offload::enable().await;
         }
         Ok(())

@@ -18,7 +18,6 @@ use super::{
 use crate::{
     codec::{body, response},
     error::{ApiError, ApiResult},
-    offload,
     request::{
         path::{RequestTarget, ResourcePath},
         route::Route,
@@ -199,11 +198,6 @@ async fn route_resource(
         } else {
             not_allowed()
         };
-    }
-    let has_rules = kind.custom().is_some() || kind.group == piecework_api::custom::GROUP;
-    if has_rules && matches!(verb, Verb::Create | Verb::Update | Verb::Patch) {
-        // Rules and patterns can take long even on a small object.
-        offload::enable().await;
     }
     let Some(name) = path.name.as_deref() else {
         return match verb {
