@@ -133,23 +133,14 @@ pub(crate) async fn handle(
     };
     let mut seat = OnceLock::new();
     let mut audit_guard = AuditGuard { pipeline: &pipeline, request, route, id, received_at };
-    let result = with_read_scope(async {
-        custom_routes::resolve(
-            &pipeline.handlers,
-            &mut audit_guard.route,
-            &mut audit_guard.request.query,
-        )
-        .await?;
-        dispatch_with_timeout(
-            &pipeline,
-            &mut audit_guard.request,
-            &seat,
-            transport_identity,
-            &audit_guard.route,
-            body,
-        )
-        .await
-    })
+    let result = dispatch_with_timeout(
+        &pipeline,
+        &mut audit_guard.request,
+        &seat,
+        transport_identity,
+        &mut audit_guard.route,
+        body,
+    )
     .await;
     let (request, route) = (&audit_guard.request, &audit_guard.route);
     // A proxy target reads the body itself, possibly after its response has started.
@@ -198,23 +189,22 @@ async fn dispatch_with_timeout(
     request: &mut RequestInfo,
     seat: &OnceLock<RequestPermit>,
     transport_identity: Option<Arc<Identity>>,
-    route: &Route,
+    route: &mut Route,
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let limit = deadline::parse_timeout(&request.query);
-    // Boxed because the future is large, and each enclosing future would store it twice and move it
-    // again.
-    let work = Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body));
-    let work = AssertUnwindSafe(suspension::allow(offload::run(work))).catch_unwind();
     // Watches send their headers immediately, and proxied requests may take as long as the target
     // needs. Log requests are also bounded by the node client's timeout, and uploads time out when
     // they make no progress.
+    let is_long_running =
+        route.verb == Verb::Watch || route.proxy_target().is_some() || route.is_upload();
+    // Boxed because the future is large, and each enclosing future would store it twice and move it
+    // again.
+    let work = Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body));
+    let work =
+        AssertUnwindSafe(suspension::allow(with_read_scope(offload::run(work)))).catch_unwind();
     let finished =
-        if route.verb == Verb::Watch || route.proxy_target().is_some() || route.is_upload() {
-            Ok(work.await)
-        } else {
-            tokio::time::timeout(limit?, work).await
-        };
+        if is_long_running { Ok(work.await) } else { tokio::time::timeout(limit?, work).await };
     match finished {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => {
@@ -242,11 +232,9 @@ async fn dispatch(
     request: &mut RequestInfo,
     seat: &OnceLock<RequestPermit>,
     transport_identity: Option<Arc<Identity>>,
-    route: &Route,
+    route: &mut Route,
     body: Body,
 ) -> ApiResult<Response<Body>> {
-    let Route { method, uri, target, verb } = route;
-
     authn::take_protocol_token(&mut request.headers);
     request.caller =
         authn::authenticate(&pipeline.authenticator, transport_identity, &request.headers).await?;
@@ -256,6 +244,9 @@ async fn dispatch(
     {
         request.impersonator = Some(std::mem::replace(&mut request.caller, Arc::new(impersonated)));
     }
+    custom_routes::resolve(&pipeline.handlers, route, &mut request.query).await?;
+    let route = &*route;
+    let Route { method, uri, target, verb } = route;
     request.reason = Some(
         filter::authorize(&pipeline.authorizer, request, target, *verb, method, uri.path()).await?,
     );
