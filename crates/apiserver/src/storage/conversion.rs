@@ -21,6 +21,7 @@ use super::{
     cache::DecodedObject,
     keys,
     object_json::{self, PreviousVersion},
+    served_kinds,
 };
 use crate::{
     error::{ApiError, ApiResult},
@@ -155,6 +156,7 @@ pub(crate) async fn encode(
     let value = object_json::encode_unversioned(&stored, None);
     normalize_stored(kind, &mut stored);
     *object = Box::pin(convert(storage, kind, vec![stored], &kind.version)).await?.swap_remove(0);
+    served_kinds::check_current(storage, kind).await?;
     Ok(value)
 }
 

@@ -21,7 +21,7 @@ use tokio::sync::Mutex;
 
 use super::{Storage, prefilter};
 use crate::{
-    error::{ApiError, ApiResult},
+    error::{ApiError, ApiResult, OVERLOAD_RETRY_SECONDS},
     offload,
 };
 
@@ -43,6 +43,10 @@ struct LoadedDefinition {
 }
 
 impl LoadedDefinition {
+    fn serves(&self, kind: &Kind) -> bool {
+        self.kinds.iter().any(|served| served.schema_id() == kind.schema_id())
+    }
+
     fn definition(&self) -> Option<&CustomDefinition> {
         self.kinds.first()?.custom_definition()
     }
@@ -176,6 +180,17 @@ pub(crate) async fn check_active(
     Ok(Some(Op::Check { key: loaded.entry.key.clone(), expect }))
 }
 
+/// Fails with 429, which clients retry, if the definition changed during the request. The old
+/// schema could prune fields that others have written since.
+pub(super) async fn check_current(storage: &Storage, kind: &Kind) -> ApiResult<()> {
+    let name = kind.qualified_resource();
+    if find_current(storage, &name).await?.ok_or(ApiError::PageNotFound)?.serves(kind) {
+        return Ok(());
+    }
+    let message = format!("the definition of {name} changed during the request; try again");
+    Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into())
+}
+
 /// Notices when a custom kind is changed or removed.
 pub(crate) struct DefinitionWatch {
     key: String,
@@ -193,9 +208,8 @@ impl DefinitionWatch {
         let Some(CustomDefinition { name, .. }) = kind.custom_definition() else { return Ok(None) };
         let filter = prefilter::build_name_filter(name.clone());
         let changes = storage.store.watch_filtered(PREFIX, Some(&filter), after).await?;
-        let is_current = find_current(storage, name).await?.is_some_and(|loaded| {
-            loaded.kinds.iter().any(|served| served.schema_id() == kind.schema_id())
-        });
+        let is_current =
+            find_current(storage, name).await?.is_some_and(|loaded| loaded.serves(kind));
         Ok(Some(DefinitionWatch {
             key: format!("{PREFIX}{name}"),
             changes: is_current.then_some(changes),

@@ -231,6 +231,21 @@ async fn watch_ends_after_the_last_event_of_its_definition() {
 }
 
 #[tokio::test]
+async fn slow_write_does_not_prune_by_an_outdated_schema() {
+    let server = Arc::new(start_server().await);
+    let other = server.clone();
+    // The body is read after the kind has been resolved.
+    let body = Body::from_stream(futures::stream::once(async move {
+        set_versions(&other, vec![build_version("v1", "added")]).await;
+        other.post(V1, &build_object("v1", "a", json!({"added": 1}))).await.expect(201);
+        Ok::<_, Infallible>("{}")
+    }));
+    let (path, headers) = (format!("{V1}/a"), [("content-type", "application/merge-patch+json")]);
+    server.send("PATCH", &path, &headers, body).await.expect(429);
+    assert_eq!(server.get(&path).await.expect(200)["spec"], json!({"added": 1}));
+}
+
+#[tokio::test]
 async fn damaged_definition_affects_only_itself() {
     let server = start_server().await;
     let key = "/apiextensions.k8s.io/customresourcedefinitions/bad.example.com".into();
