@@ -113,7 +113,7 @@ pub(super) fn decode(kind: &Kind, entry: &Entry) -> ApiResult<Value> {
         if uses_webhook(kind) {
             return Err(Status::internal(format!("{} was not converted", entry.key)).into());
         }
-        coerce(kind, &mut object, &kind.version)?;
+        coerce(kind, &mut object, &kind.version);
     }
     Ok(object)
 }
@@ -133,10 +133,7 @@ fn normalize_stored(kind: &Kind, object: &mut Value) {
     {
         object["kind"] = Value::from(&*kind.kind);
         // An object that no longer fits its schema must stay readable, so that it can be deleted.
-        let mut pruned = object.clone();
-        if version.schema.prune(&mut pruned).is_ok() {
-            *object = pruned;
-        }
+        let _ = version.schema.prune(object);
         version.apply_defaults(object);
     }
 }
@@ -153,6 +150,14 @@ pub(crate) async fn encode(
     };
     let to_stored = convert(storage, kind, vec![object.clone()], &definition.storage_version);
     let mut stored = Box::pin(to_stored).await?.swap_remove(0);
+    if kind.version != definition.storage_version
+        && let Some(version) = definition.version(&definition.storage_version)
+        && let Err(reason) = version.schema.prune(&mut stored)
+    {
+        let (kind, name) = (&kind.kind, meta::name(object));
+        let message = format!("cannot store {kind} {name:?} as {}: {reason}", version.name);
+        return Err(Status::bad_request(message).into());
+    }
     let value = object_json::encode_unversioned(&stored, None);
     normalize_stored(kind, &mut stored);
     *object = Box::pin(convert(storage, kind, vec![stored], &kind.version)).await?.swap_remove(0);
@@ -194,7 +199,7 @@ pub(crate) async fn convert(
             .map_err(|reason| build_webhook_error(kind, &review.objects[0], &reason))?;
     }
     for (index, mut object) in pending.into_iter().zip(converted) {
-        coerce(kind, &mut object, version)?;
+        coerce(kind, &mut object, version);
         objects[index] = object;
     }
     Ok(objects)
@@ -206,15 +211,13 @@ fn build_webhook_error(kind: &Kind, object: &Value, reason: &str) -> ApiError {
 }
 
 /// Sets the `apiVersion` and drops the fields that `version` does not have.
-fn coerce(kind: &Kind, object: &mut Value, version: &str) -> ApiResult<()> {
+fn coerce(kind: &Kind, object: &mut Value, version: &str) {
     object["apiVersion"] = Value::from(format!("{}/{version}", kind.group));
     let target = kind.custom_definition().and_then(|definition| definition.version(version));
-    if let Some(Err(reason)) = target.map(|target| target.schema.prune(object)) {
-        let (kind, name) = (&kind.kind, meta::name(object));
-        let message = format!("cannot convert {kind} {name:?} to {version}: {reason}");
-        return Err(Status::internal(message).into());
+    // One object that does not fit this version must not break lists and watches.
+    if let Some(target) = target {
+        let _ = target.schema.prune(object);
     }
-    Ok(())
 }
 
 fn parse_version(object: &Value) -> &str {
