@@ -68,6 +68,12 @@ pub(crate) async fn read(
     Ok(Box::pin(read_batch(storage, kind, &[entry])).await?.swap_remove(0))
 }
 
+/// Returns whether `entry` is stored in another version than that of `kind`.
+pub(crate) fn is_needed(kind: &Kind, entry: &Entry) -> bool {
+    served_kinds::find_raw(entry, &["apiVersion"])
+        .is_none_or(|quoted| quoted.trim_matches('"') != kind.api_version())
+}
+
 /// Splits entries into batches for [`read_batch`].
 pub(crate) fn split_batches<'a>(entries: impl Iterator<Item = &'a Entry>) -> Vec<Vec<&'a Entry>> {
     let mut batches: Vec<Vec<&Entry>> = Vec::new();

@@ -15,6 +15,7 @@ use piecework_api::{
     kinds::{self, Kind, KindRef, KindSet},
     status::Status,
 };
+use piecework_fairness::Seats;
 use piecework_json::iter_raw_fields;
 use piecework_store::{Entry, Expect, Op, Revision, Watch};
 use tokio::sync::Mutex;
@@ -26,6 +27,10 @@ use crate::{
 };
 
 const PREFIX: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
+
+/// Watches of one definition that call its webhook at once. The others wait, and then usually find
+/// the results in the cache.
+pub const MAX_CONVERTING_WATCHES: usize = 2;
 
 /// The current [`KindSet`] and the definitions that it was built from.
 #[derive(Default)]
@@ -40,6 +45,8 @@ struct LoadedDefinition {
     entry: Entry,
     /// Empty unless the definition is valid and established.
     kinds: Vec<KindRef>,
+    /// See [`ServedKinds::find_watch_seats`].
+    watch_seats: Seats,
 }
 
 impl LoadedDefinition {
@@ -56,6 +63,11 @@ impl ServedKinds {
     /// Returns the kinds as of the last refresh.
     pub(crate) fn current(&self) -> Arc<KindSet> {
         self.current.read().clone()
+    }
+
+    /// Returns the seats that watches of `kind` hold while they call its conversion webhook.
+    pub(crate) fn find_watch_seats(&self, kind: &Kind) -> Option<Seats> {
+        Some(self.get(&format!("{PREFIX}{}", kind.qualified_resource()))?.watch_seats.clone())
     }
 
     fn get(&self, key: &str) -> Option<Arc<LoadedDefinition>> {
@@ -131,7 +143,7 @@ fn load(previous: Option<Arc<LoadedDefinition>>, entry: Entry) -> Arc<LoadedDefi
                 Vec::new()
             }),
     };
-    Arc::new(LoadedDefinition { entry, kinds })
+    Arc::new(LoadedDefinition { entry, kinds, watch_seats: Seats::new(MAX_CONVERTING_WATCHES) })
 }
 
 fn compile(entry: &Entry) -> Result<Vec<KindRef>, String> {
@@ -152,7 +164,7 @@ fn has_same_kinds(left: &Entry, right: &Entry) -> bool {
         .all(|path| find_raw(left, path) == find_raw(right, path))
 }
 
-fn find_raw<'a>(entry: &'a Entry, path: &[&str]) -> Option<&'a str> {
+pub(super) fn find_raw<'a>(entry: &'a Entry, path: &[&str]) -> Option<&'a str> {
     path.iter().try_fold(str::from_utf8(&entry.value).ok()?, |object, field| {
         iter_raw_fields(object).find(|(name, _)| name == field).map(|(_, value)| value)
     })

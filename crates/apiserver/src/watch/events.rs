@@ -9,6 +9,7 @@ use bytes::Bytes;
 use piecework_api::{kinds::KindRef, protobuf, status::Status};
 use piecework_json::{Map, Value, json};
 use piecework_store::{Change, Entry, Error as StoreError, Revision, Store, Watch};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     codec::{
@@ -16,6 +17,7 @@ use crate::{
         render::{self, IncludeObject},
     },
     error::{ApiError, ApiResult},
+    flow_control::seats::Flow,
     storage::{
         Storage, cache::DecodedObject, conversion, keys, list_item::ListItem,
         list_options::ListOptions, object_json, served_kinds::DefinitionWatch,
@@ -82,7 +84,7 @@ impl EventWriter {
     }
 
     /// Converts the objects that are needed to encode `changes`.
-    pub(super) async fn convert(&mut self, changes: &[Change]) -> Result<(), Status> {
+    pub(super) async fn convert(&mut self, changes: &[Change], flow: Flow) -> Result<(), Status> {
         let mut entries: Vec<&Entry> = Vec::new();
         for change in changes {
             entries.extend(&change.entry);
@@ -92,7 +94,15 @@ impl EventWriter {
         }
         entries.retain(|entry| self.options.prefilter.may_match(&entry.key, &entry.value));
         for batch in conversion::split_batches(entries.into_iter()) {
-            let objects = conversion::read_batch(&self.storage, &self.kind, &batch).await;
+            let objects = if batch.iter().any(|entry| conversion::is_needed(&self.kind, entry)) {
+                // A task, because a stream that its connection stops polling would keep the seat.
+                let entries = batch.iter().copied().cloned().collect();
+                let read = read_with_seat(self.storage.clone(), self.kind.clone(), entries, flow);
+                let task = AbortOnDropHandle::new(tokio::spawn(read));
+                task.await.map_err(|error| Status::internal(error.to_string()))?
+            } else {
+                conversion::read_batch(&self.storage, &self.kind, &batch).await
+            };
             let ids = batch.iter().map(|entry| (entry.mod_revision, entry.key.clone()));
             self.converted.extend(ids.zip(objects.map_err(into_status)?));
         }
@@ -261,6 +271,21 @@ impl EventWriter {
         }
         object_json::encode_event(event, &object_json::encode_line(object))
     }
+}
+
+async fn read_with_seat(
+    storage: Arc<Storage>,
+    kind: KindRef,
+    entries: Vec<Entry>,
+    flow: Flow,
+) -> ApiResult<Vec<Arc<DecodedObject>>> {
+    let seats = storage.kinds.find_watch_seats(&kind);
+    let _seat = match &seats {
+        Some(seats) => Some(seats.acquire(&flow).await),
+        None => None,
+    };
+    let entries: Vec<&Entry> = entries.iter().collect();
+    conversion::read_batch(&storage, &kind, &entries).await
 }
 
 fn into_status(failure: ApiError) -> Status {

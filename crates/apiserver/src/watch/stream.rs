@@ -196,9 +196,10 @@ impl EventStream {
 
     /// Calls the conversion webhook, if any. On failure, ends the stream and returns false.
     async fn convert(&mut self, batch: &WatchBatch) -> bool {
+        let flow = self.catch_up_queue.as_ref().map(|(_, flow)| *flow).unwrap_or_default();
         if self.writer.uses_webhook()
             && let Ok(changes) = batch
-            && let Err(status) = Box::pin(self.writer.convert(changes)).await
+            && let Err(status) = Box::pin(self.writer.convert(changes, flow)).await
         {
             self.changes = None;
             self.pending.push_back(self.writer.encode_error(&status));
