@@ -1,7 +1,10 @@
-//! The fuzz target for the responses of admission webhooks.
+//! The fuzz target for the responses of admission and conversion webhooks.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use piecework_api::webhook::{AdmissionResponse, Phase, Webhook};
+use piecework_api::{
+    custom::conversion_review::ConversionReview,
+    webhook::{AdmissionResponse, Phase, Webhook},
+};
 use piecework_json::{Value, json};
 
 use crate::patches::{json_seeds, process_update, stored_objects};
@@ -19,6 +22,7 @@ fn wrap_patch(patch: &[u8]) -> Vec<u8> {
 
 /// Interprets the input as a response, and as the patch in one.
 pub(crate) fn fuzz_response(bytes: &[u8]) {
+    fuzz_conversion(bytes);
     let configuration = json!({"webhooks": [{
         "clientConfig": {"url": "https://localhost"},
         "admissionReviewVersions": [["v1", "v1beta1"][bytes.len() % 2]],
@@ -38,6 +42,22 @@ pub(crate) fn fuzz_response(bytes: &[u8]) {
     }
 }
 
+fn build_custom_object(api_version: &str) -> Value {
+    json!({"apiVersion": api_version, "kind": "A", "metadata": {"name": "a", "labels": {"k": "v"}}})
+}
+
+fn fuzz_conversion(bytes: &[u8]) {
+    let objects = &[build_custom_object("a.io/v1")];
+    for review_version in ["v1", "v1beta1"] {
+        let review =
+            ConversionReview { review_version, uid: "u", desired_api_version: "a.io/v2", objects };
+        if let Ok(converted) = review.parse_response(bytes) {
+            assert_eq!(converted.len(), 1);
+            assert_eq!(converted[0]["metadata"]["name"], "a");
+        }
+    }
+}
+
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let denial = build_review(json!({
         "uid": "u",
@@ -45,5 +65,18 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         "warnings": ["w"],
         "auditAnnotations": {"k": "v"},
     }));
-    json_seeds().into_iter().flat_map(|patch| [wrap_patch(&patch), patch]).chain([denial]).collect()
+    let conversion = json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "ConversionReview",
+        "response": {
+            "uid": "u",
+            "result": {"status": "Success"},
+            "convertedObjects": [build_custom_object("a.io/v2")],
+        },
+    });
+    json_seeds()
+        .into_iter()
+        .flat_map(|patch| [wrap_patch(&patch), patch])
+        .chain([denial, conversion.to_string().into_bytes()])
+        .collect()
 }
