@@ -155,12 +155,12 @@ impl Fairness {
         work: WorkClass,
     ) -> ApiResult<Option<RequestPermit>> {
         let Some(peer) = peer else {
-            let seats = match work {
+            let pool = match work {
                 WorkClass::LargeObject => &self.large_objects,
                 WorkClass::CustomWrite => &self.custom_writes,
                 _ => return Ok(None),
             };
-            let (pool, flow) = (seats, [0, sender_key(caller), 0]);
+            let flow = [0, sender_key(caller), 0];
             return Ok(Some(RequestPermit {
                 _seat: RequestSeat::register(pool.acquire(&flow).await, pool, flow),
                 budget: self.object_budget.clone(),

@@ -29,13 +29,21 @@ pub(super) struct RequestSeat {
     flow: Flow,
     /// The request's concurrent calls of [`suspend`].
     waits: AtomicUsize,
+    /// See [`record_output`].
+    output_bytes: AtomicUsize,
 }
 
 impl RequestSeat {
     /// Makes `seat`, which `flow` got from `pool`, that of the current request.
     pub(super) fn register(seat: Seat, pool: &Seats, flow: Flow) -> Arc<Self> {
         let (seat, waits) = (Mutex::new(Some(seat)), AtomicUsize::new(0));
-        let seat = Arc::new(RequestSeat { seat, pool: pool.clone(), flow, waits });
+        let seat = Arc::new(RequestSeat {
+            seat,
+            pool: pool.clone(),
+            flow,
+            waits,
+            output_bytes: AtomicUsize::new(0),
+        });
         let _ = CURRENT.try_with(|current| current.set(Arc::downgrade(&seat)));
         seat
     }
@@ -43,6 +51,13 @@ impl RequestSeat {
 
 fn find_seat() -> Option<Arc<RequestSeat>> {
     CURRENT.try_with(|current| current.get()?.upgrade()).ok()?
+}
+
+/// Adds `bytes` of an unfinished response to the charge for the request's later suspensions.
+pub(crate) fn record_output(bytes: usize) {
+    if let Some(held) = find_seat() {
+        held.output_bytes.fetch_add(bytes, Relaxed);
+    }
 }
 
 /// Wraps a request's future so that it can call [`suspend`].
@@ -64,7 +79,7 @@ pub(crate) async fn suspend<F: Future>(
 ) -> Option<F::Output> {
     let Some(held) = find_seat() else { return Some(wait.await) };
     let mut reservation = budget.reserve_for(held.flow[0]);
-    if !reservation.add(REQUEST_OVERHEAD_BYTES + COPIES * bytes) {
+    if !reservation.add(REQUEST_OVERHEAD_BYTES + COPIES * bytes + held.output_bytes.load(Relaxed)) {
         return None;
     }
     held.waits.fetch_add(1, Relaxed);

@@ -7,9 +7,10 @@ use super::Exchange;
 use crate::{
     codec::list_writer::ListWriter,
     error::ApiResult,
+    flow_control::suspension,
     request::path::ResourcePath,
     storage::{
-        keys,
+        conversion, keys,
         list_options::{self, ListMode, ListOptions},
         scan::{ScanResult, Visitor, find_single_name, resolve_revision, visit_at},
     },
@@ -43,5 +44,12 @@ pub(crate) async fn visit_throttled(
         None => storage.store.usage(&keys::build_prefix(kind, namespace)).in_directory,
     };
     exchange.throttle.acquire_list_seat(scan_bytes).await?;
-    visit_at(storage, kind, namespace, options, revision, visitor).await
+    let may_suspend = conversion::uses_webhook(kind);
+    visit_at(storage, kind, namespace, options, revision, &mut |item| {
+        if may_suspend {
+            suspension::record_output(item.entry.value.len());
+        }
+        visitor(item)
+    })
+    .await
 }
