@@ -71,6 +71,10 @@ impl fmt::Display for ClientConfig {
 
 fn parse_url(url: &str, path: &str, errors: &mut Vec<FieldError>) -> Option<ClientConfig> {
     const FORMAT: &str = "; desired format: https://host[/path]";
+    // The parser would take the start of the path as the host.
+    if url.starts_with("https:///") {
+        errors.push(FieldError::invalid(path, "", format!("host must be specified{FORMAT}")));
+    }
     let url = match Url::parse(url) {
         Ok(url) => url,
         Err(error) => {

@@ -147,6 +147,11 @@ fn validate_review_versions(versions: &[Value], path: &str, errors: &mut Vec<Fie
     if versions.len() > MAX_LIST_ITEMS {
         return errors.push(FieldError::too_many(path, versions.len(), MAX_LIST_ITEMS));
     }
+    for (index, version) in versions.iter().filter_map(Value::as_str).enumerate() {
+        for message in names::validate_dns_1035_label(version) {
+            errors.push(FieldError::invalid(format!("{path}[{index}]"), version, message));
+        }
+    }
     for (index, version) in find_duplicates(versions) {
         errors.push(FieldError::invalid(
             format!("{path}[{index}]"),

@@ -2,6 +2,7 @@
 
 mod client_config;
 mod configuration;
+mod empty_structs;
 mod matching;
 mod request;
 mod response;

@@ -2,7 +2,7 @@
 
 use piecework_json::{Value, json};
 
-use super::Webhook;
+use super::{Webhook, empty_structs};
 use crate::kind::Kind;
 
 /// What a request does, as webhook rules name it.
@@ -71,8 +71,8 @@ impl AdmissionRequest<'_> {
             "uid": uid,
             "operation": self.operation.as_str(),
             "userInfo": user_info,
-            "object": object,
-            "oldObject": old,
+            "object": empty_structs::add(object),
+            "oldObject": empty_structs::add(old),
             "dryRun": self.dry_run,
             "options": options,
         });

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_json::Value;
 use serde::Deserialize;
 
-use super::{Phase, Webhook};
+use super::{Phase, Webhook, empty_structs};
 use crate::{
     messages::WebhookRejection,
     names,
@@ -104,17 +104,19 @@ impl AdmissionResponse {
         if object.is_null() {
             return Err("modifying the object is not supported for this operation".into());
         }
-        let patched = patch::apply("", object.clone(), PatchType::Json, Value::Array(self.patch))
+        let sent = empty_structs::add(object);
+        let mut patched = patch::apply("", sent.clone(), PatchType::Json, Value::Array(self.patch))
             .map_err(|status| {
-            let cause = status.details.and_then(|mut details| details.causes.pop());
-            abbreviate(&cause.map_or(status.message, |cause| cause.message)).into_owned()
-        })?;
+                let cause = status.details.and_then(|mut details| details.causes.pop());
+                abbreviate(&cause.map_or(status.message, |cause| cause.message)).into_owned()
+            })?;
         if ["apiVersion", "kind"].into_iter().any(|field| patched[field] != object[field]) {
             return Err("apiVersion and kind must not change".into());
         }
         if patched.to_string().len() > MAX_PATCHED_BYTES {
             return Err(format!("the object would exceed {MAX_PATCHED_BYTES} bytes"));
         }
+        empty_structs::remove(&mut patched, &sent, object);
         Ok(Some(patched))
     }
 }

@@ -112,3 +112,14 @@ fn denials_always_have_an_error_code() {
         assert_eq!(response.denial.unwrap().code, expected);
     }
 }
+
+#[test]
+fn a_patch_can_fill_a_struct_that_the_client_omitted() {
+    let patch = json!([{"op": "add", "path": "/spec/template/metadata/name", "value": "a"}]);
+    let patch = STANDARD.encode(patch.to_string());
+    let response = json!({"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": patch});
+    let mut job = json!({"apiVersion": "batch/v1", "kind": "Job"});
+    let patched = respond(response).unwrap().apply_patch(&job).unwrap();
+    job["spec"]["template"]["metadata"]["name"] = json!("a");
+    assert_eq!(patched, Some(job));
+}

@@ -18,8 +18,8 @@ const VOLUME_PREFIX: &str = "kube-api-access-";
 /// Lifetime of a Pod's token in seconds, as upstream. The node agent renews it before it expires.
 pub const POD_TOKEN_SECONDS: i64 = 3607;
 
-/// Mounts the token in every container that has no mount at that path. Returns whether any mount
-/// was added.
+/// Mounts the token in every container that has no mount at that path. Returns whether the Pod
+/// has the volume.
 pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
     let mut volume_names = spec["volumes"]
         .as_array()
@@ -49,7 +49,7 @@ pub(super) fn mount(admission: &Admission, spec: &mut Value) -> bool {
         volumes.push(build_volume(&name));
         spec["volumes"] = Value::Array(volumes);
     }
-    needed
+    needed || existing.is_some()
 }
 
 fn build_volume(name: &str) -> Value {

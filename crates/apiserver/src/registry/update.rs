@@ -9,7 +9,7 @@ use piecework_api::{
     kinds::Kind,
     managed_fields::{self, ApplyResult, Author},
     meta,
-    status::Status,
+    status::{FieldError, Status},
     strategy::{self, warnings},
     validation,
     webhook::{AdmissionRequest, Operation},
@@ -338,6 +338,15 @@ async fn run_mutating_webhooks(
     chain.mutate(&mut body, &write.part.to_body(write.kind, old), None).await?;
     if body == sent {
         return Ok(None);
+    }
+    for field in ["name", "uid"] {
+        if let Some(value) = body["metadata"].get(field)
+            && *value != old["metadata"][field]
+        {
+            let path = format!("metadata.{field}");
+            let error = FieldError::invalid(path, value.clone(), "field is immutable");
+            return Err(Status::invalid(write.kind, meta::name(&body), vec![error]).into());
+        }
     }
     if write.part == ObjectPart::Scale {
         body = with_scale(write.kind, new, &body);

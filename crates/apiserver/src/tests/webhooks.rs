@@ -166,7 +166,7 @@ async fn patches_cannot_evade_checks() {
     }
     let stored = server.post(PODS, &pod("p")).await.expect(201);
     assert_eq!(stored["metadata"]["annotations"][ACCOUNT_ANNOTATION], "alice:1001");
-    server.merge(&format!("{PODS}/p"), &json!({})).await.expect(400);
+    server.merge(&format!("{PODS}/p"), &json!({})).await.expect(422);
 }
 
 #[tokio::test]

@@ -49,7 +49,10 @@ pub(crate) async fn create(
     let options = write_options::parse(&exchange.request.query, "CreateOptions")?;
     let bytes = exchange.throttle.read_body(content).await?;
     let (value, _) = body::parse(&exchange.request.headers, &bytes)?;
-    let request = decode::decode_by_definition(DEFINITION, value, FieldValidation::Ignore)?;
+    let mut request = decode::decode_by_definition(DEFINITION, value, FieldValidation::Ignore)?;
+    if request["spec"]["expirationSeconds"].is_null() {
+        request["spec"]["expirationSeconds"] = json!(DEFAULT_EXPIRATION_SECONDS);
+    }
     let target = (accounts, "token", namespace, name);
     let request = admit(exchange, Operation::Create, target, options.dry_run, request).await?;
     create::check_namespace(accounts, Some(namespace), &request)?;
