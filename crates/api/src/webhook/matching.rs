@@ -128,6 +128,11 @@ impl Webhook {
         self.object_selector.is_empty() || matches(object) || matches(old)
     }
 
+    /// Returns whether [`Self::check_conditions`] has anything to evaluate.
+    pub fn has_conditions(&self) -> bool {
+        !self.conditions.is_empty()
+    }
+
     /// Returns whether all `matchConditions` hold for an AdmissionReview.
     ///
     /// # Errors

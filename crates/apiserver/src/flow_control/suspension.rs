@@ -8,6 +8,7 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use piecework_fairness::{Seat, Seats};
 
@@ -19,7 +20,8 @@ const REQUEST_OVERHEAD_BYTES: usize = 64 << 10;
 const COPIES: usize = 3;
 
 tokio::task_local! {
-    static CURRENT: OnceLock<Weak<RequestSeat>>;
+    /// The seat, and the flow to use without one.
+    static CURRENT: (OnceLock<Weak<RequestSeat>>, Flow);
 }
 
 /// A seat that its request can give up and take again.
@@ -44,13 +46,13 @@ impl RequestSeat {
             waits,
             output_bytes: AtomicUsize::new(0),
         });
-        let _ = CURRENT.try_with(|current| current.set(Arc::downgrade(&seat)));
+        let _ = CURRENT.try_with(|(current, _)| current.set(Arc::downgrade(&seat)));
         seat
     }
 }
 
 fn find_seat() -> Option<Arc<RequestSeat>> {
-    CURRENT.try_with(|current| current.get()?.upgrade()).ok()?
+    CURRENT.try_with(|(current, _)| current.get()?.upgrade()).ok()?
 }
 
 /// Adds `bytes` of an unfinished response to the charge for the request's later suspensions.
@@ -60,31 +62,36 @@ pub(crate) fn record_output(bytes: usize) {
     }
 }
 
-/// Wraps a request's future so that it can call [`suspend`].
-pub(crate) fn allow<F: Future>(request: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(OnceLock::new(), request)
+/// Wraps a request's future so that it can call [`suspend`]. `flow` applies while it has no seat.
+pub(crate) fn allow<F: Future>(flow: u64, request: F) -> impl Future<Output = F::Output> {
+    CURRENT.scope((OnceLock::new(), [flow, 0, 0]), request)
 }
 
-/// Returns the flow of the current request. Those without a seat share one.
+/// Returns the flow of the current request. Controllers have no seat, and a flow per namespace.
 pub(crate) fn current_flow() -> Flow {
-    find_seat().map(|seat| seat.flow).unwrap_or_default()
+    find_seat()
+        .map(|seat| seat.flow)
+        .or(CURRENT.try_with(|(_, flow)| *flow).ok())
+        .unwrap_or_default()
 }
 
-/// Runs `wait` without the request's seat. Returns `None` instead if `bytes` of data exceed the
-/// user's share of `budget`.
-pub(crate) async fn suspend<F: Future>(
+/// Runs `call` without the request's seat. Returns `None` if its `request_bytes`, or the response
+/// that waits for the seat, exceed the user's share of `budget`.
+pub(crate) async fn suspend<E>(
     budget: &BodyBudget,
-    bytes: usize,
-    wait: F,
-) -> Option<F::Output> {
-    let Some(held) = find_seat() else { return Some(wait.await) };
-    let mut reservation = budget.reserve_for(held.flow[0]);
-    if !reservation.add(REQUEST_OVERHEAD_BYTES + COPIES * bytes + held.output_bytes.load(Relaxed)) {
+    request_bytes: usize,
+    call: impl Future<Output = Result<Bytes, E>>,
+) -> Option<Result<Bytes, E>> {
+    let output_bytes = find_seat().map_or(0, |held| held.output_bytes.load(Relaxed));
+    let mut reservation = budget.reserve_for(current_flow()[0]);
+    if !reservation.add(REQUEST_OVERHEAD_BYTES + COPIES * request_bytes + output_bytes) {
         return None;
     }
+    let Some(held) = find_seat() else { return Some(call.await) };
     held.waits.fetch_add(1, Relaxed);
     *held.seat.lock() = None;
-    let output = wait.await;
+    let response = call.await;
+    let response = reservation.add(response.as_ref().map_or(0, Bytes::len)).then_some(response);
     // Only the last wait takes a seat. Requests that each needed two could deadlock.
     let is_last = || held.waits.load(Relaxed) == 1;
     if is_last() {
@@ -92,7 +99,7 @@ pub(crate) async fn suspend<F: Future>(
         *held.seat.lock() = is_last().then_some(seat);
     }
     held.waits.fetch_sub(1, Relaxed);
-    Some(output)
+    response
 }
 
 #[cfg(test)]
@@ -106,11 +113,11 @@ mod tests {
     async fn the_seat_is_free_only_during_a_wait_within_the_budget() {
         let (pool, budget, flow) = (Seats::new(1), BodyBudget::default(), Flow::default());
         let is_free = || pool.acquire(&flow).now_or_never().is_some();
-        allow(async {
+        allow(0, async {
             let _seat = RequestSeat::register(pool.acquire(&flow).await, &pool, flow);
-            assert_eq!(suspend(&budget, 1, async { is_free() }).await, Some(true));
+            assert_eq!(suspend(&budget, 1, async { Err(is_free()) }).await, Some(Err(true)));
             assert!(!is_free());
-            assert_eq!(suspend(&budget, BODY_BUDGET_BYTES, async {}).await, None);
+            assert_eq!(suspend(&budget, BODY_BUDGET_BYTES, async { Err(()) }).await, None);
         })
         .await;
     }

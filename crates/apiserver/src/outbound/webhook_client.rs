@@ -121,11 +121,14 @@ impl WebhookClient {
             .body(Full::new(body))
             .map_err(|error| fail(error.to_string()))?;
         let call = Box::pin(self.exchange(storage, config, request, max_response_bytes));
-        match suspension::suspend(&self.budget, bytes, tokio::time::timeout(timeout, call)).await {
-            Some(Ok(result)) => result.map_err(fail),
-            Some(Err(_)) => Err(fail("context deadline exceeded".into())),
-            None => Err(CallError::Overloaded),
-        }
+        let call = async move {
+            let result = tokio::time::timeout(timeout, call).await;
+            result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+        };
+        suspension::suspend(&self.budget, bytes, call)
+            .await
+            .ok_or(CallError::Overloaded)?
+            .map_err(fail)
     }
 
     /// Closes idle connections, and forgets the webhooks that have no others.

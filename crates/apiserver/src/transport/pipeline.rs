@@ -192,6 +192,10 @@ async fn dispatch_with_timeout(
     route: &mut Route,
     body: Body,
 ) -> ApiResult<Response<Body>> {
+    let flow = match &route.target {
+        RequestTarget::Resource(path) => piecework_fairness::flow_id(&path.namespace),
+        _ => 0,
+    };
     let limit = deadline::parse_timeout(&request.query);
     // Watches send their headers immediately, and proxied requests may take as long as the target
     // needs. Log requests are also bounded by the node client's timeout, and uploads time out when
@@ -201,8 +205,8 @@ async fn dispatch_with_timeout(
     // Boxed because the future is large, and each enclosing future would store it twice and move it
     // again.
     let work = Box::pin(dispatch(pipeline, request, seat, transport_identity, route, body));
-    let work =
-        AssertUnwindSafe(suspension::allow(with_read_scope(offload::run(work)))).catch_unwind();
+    let work = AssertUnwindSafe(suspension::allow(flow, with_read_scope(offload::run(work))))
+        .catch_unwind();
     let finished =
         if is_long_running { Ok(work.await) } else { tokio::time::timeout(limit?, work).await };
     match finished {

@@ -42,7 +42,9 @@ impl WebhookChain<'_> {
             (self.admission.identifiers.generate_uid(), self.origin.caller.to_user_info());
         let review =
             request.build_review(webhook, version, &uid, &user, &self.options, [&sent, &old]);
-        match webhook.check_conditions(&review) {
+        // A condition can be costly even on a small object.
+        let cost = if webhook.has_conditions() { offload::LARGE_BYTES } else { 0 };
+        match offload::compute(cost, || webhook.check_conditions(&review)) {
             Ok(true) => {}
             Err(reason) if !webhook.fails_open => {
                 return Err(Status::forbidden(request.kind, request.name, &reason).into());

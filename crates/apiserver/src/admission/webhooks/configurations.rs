@@ -8,6 +8,7 @@ use piecework_store::Entry;
 use crate::{
     authz::follower::{Follower, View},
     error::ApiResult,
+    offload,
     storage::Storage,
 };
 
@@ -46,8 +47,9 @@ impl View for WebhookIndex {
         self.0.remove(key);
         if let Some(Ok(object)) = entry.map(|entry| piecework_json::from_slice(&entry.value)) {
             let phase = if key.starts_with(MUTATING) { Phase::Mutating } else { Phase::Validating };
-            let webhooks = Webhook::parse_all(&object, phase).into_iter().map(Arc::new);
-            self.0.insert(key.to_owned(), webhooks.collect());
+            let webhooks =
+                offload::compute(offload::LARGE_BYTES, || Webhook::parse_all(&object, phase));
+            self.0.insert(key.to_owned(), webhooks.into_iter().map(Arc::new).collect());
         }
     }
 }
