@@ -11,9 +11,9 @@ pub const JOB_BACKOFF_CAP: Duration = BACKOFF_CAP.unsigned_abs();
 /// Default number of concurrent Job syncs. Higher than upstream's 5, because syncs mostly wait for
 /// durable writes, which can share a commit.
 pub const JOB_WORKERS: usize = 64;
-/// Minimum time between the syncs that a spare worker starts.
+/// Time without a new sync after which a controller starts one although all workers are busy.
 pub const SPARE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
-/// Concurrent syncs of a spare worker: enough to keep its pace during the longest webhook timeout.
+/// Maximum number of such syncs: enough to keep that pace during the longest webhook timeout.
 pub const MAX_SPARE_SYNCS: usize = 320;
 /// Concurrent Job syncs at which a new Job's first status write is deferred for batching.
 pub const HIGH_LOAD_JOBS: usize = 8;

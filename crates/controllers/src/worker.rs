@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use piecework_client::{
     backoff::RetryLimits,
@@ -75,6 +74,8 @@ pub async fn run_worker<K, E, F>(
 }
 
 /// Like [`run_worker`], with up to `count` syncs at once. Each has a task only while it runs.
+///
+/// While all hang, for example on an admission webhook, more start at a slow pace (ADR 0064).
 pub async fn run_workers<E, F>(
     queue: Workqueue<String>,
     controller: &'static str,
@@ -85,12 +86,22 @@ pub async fn run_workers<E, F>(
     F: Future<Output = Result<Requeue, E>> + Send + 'static,
 {
     let mut running = JoinSet::new();
+    let mut stalled_at = tokio::time::Instant::now();
     loop {
-        let has_room = running.len() < count;
+        let is_full = running.len() >= count;
+        let has_room = running.len() < count + limits::MAX_SPARE_SYNCS;
+        let source = &queue;
+        let next_key = async move {
+            if is_full {
+                tokio::time::sleep_until(stalled_at).await;
+            }
+            source.get().await
+        };
         tokio::select! {
             biased;
             Some(outcome) = running.join_next() => propagate_panic(outcome),
-            key = queue.get(), if has_room => {
+            key = next_key, if has_room => {
+                stalled_at = tokio::time::Instant::now() + limits::SPARE_SYNC_INTERVAL;
                 let (queue, syncing) = (queue.clone(), sync(key.clone()));
                 running.spawn(async move { process(&queue, controller, key, syncing).await });
             }
@@ -128,52 +139,18 @@ async fn process<K: Ord + Clone + Debug, E: Display>(
     queue.done(&key);
 }
 
-/// A worker of a controller whose writes may wait for a hanging admission webhook (ADR 0064).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Worker {
-    Regular,
-    /// Takes keys at a slow pace, without waiting for its earlier syncs.
-    Spare,
-}
-
-impl Worker {
-    /// Returns `count` regular workers and a spare one.
-    pub fn list(count: usize) -> impl Iterator<Item = Self> {
-        std::iter::repeat_n(Worker::Regular, count).chain([Worker::Spare])
-    }
-
-    /// Processes keys forever, like [`run_worker`].
-    pub async fn run<E: Display, F: Future<Output = Result<Requeue, E>>>(
-        self,
-        queue: Workqueue<String>,
-        controller: &'static str,
-        sync: impl Fn(String) -> F,
-    ) {
-        if self == Worker::Regular {
-            return run_worker(queue, controller, sync).await;
-        }
-        let keys = stream::unfold(queue.clone(), |queue| async move {
-            tokio::time::sleep(limits::SPARE_SYNC_INTERVAL).await;
-            let key = queue.get().await;
-            Some((key, queue))
-        });
-        let start = |key: String| process(&queue, controller, key.clone(), sync(key));
-        keys.for_each_concurrent(limits::MAX_SPARE_SYNCS, start).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn hanging_syncs_do_not_stop_the_spare_worker() {
+    async fn hanging_syncs_do_not_block_other_keys() {
         let queue = Workqueue::new(RETRY);
         for key in ["a", "b", "c"] {
             queue.add(key.to_owned());
         }
         let hang = |_| std::future::pending::<Result<Requeue, String>>();
-        let worker = Worker::Spare.run(queue.clone(), "test", hang);
+        let worker = run_workers(queue.clone(), "test", 1, hang);
         let _ = tokio::time::timeout(Duration::from_secs(1), worker).await;
         assert_eq!(queue.in_progress(), 3);
     }

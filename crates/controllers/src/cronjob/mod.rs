@@ -33,7 +33,7 @@ use crate::{
     Options, Scope, Tasks,
     informers::{BY_OWNER, Informers},
     limits,
-    worker::{RETRY, Requeue, Worker, duration_until},
+    worker::{RETRY, Requeue, duration_until, run_workers},
     writes::format_error_message,
 };
 
@@ -74,14 +74,15 @@ pub(crate) fn start(
     });
     watch_cron_jobs(informers, &queue, &controller);
     watch_jobs(informers, &queue);
-    for worker in Worker::list(limits::CRON_JOB_WORKERS) {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.cron_jobs.synced().await;
-            controller.jobs.synced().await;
-            worker.run(queue, "cronjob", |key| controller.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        controller.cron_jobs.synced().await;
+        controller.jobs.synced().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "cronjob", limits::CRON_JOB_WORKERS, sync).await;
+    });
 }
 
 struct CronJobController {

@@ -61,7 +61,7 @@ use crate::{
     informers::{BY_JOB, Informers},
     limits,
     metrics::Metrics,
-    worker::{RETRY, Requeue, Worker, run_worker},
+    worker::{RETRY, Requeue, run_worker, run_workers},
 };
 
 /// Source component of the Job controller's Events (spec/jobs.md 5.1).
@@ -128,13 +128,15 @@ pub(crate) fn start(
         gang_quotas: GangQuotas::new(informers, &queue),
         queue: queue.clone(),
     });
-    for worker in Worker::list(options.job_workers.max(1)) {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.wait_for_caches().await;
-            worker.run(queue, "job", |key| controller.sync(key)).await;
-        });
-    }
+    let count = options.job_workers.max(1);
+    tasks.spawn(async move {
+        controller.wait_for_caches().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "job", count, sync).await;
+    });
     let orphans =
         Arc::new(orphans::OrphanController { client: client.clone(), jobs, pods, settings });
     for _ in 0..limits::ORPHAN_WORKERS {

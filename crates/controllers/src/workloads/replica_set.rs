@@ -22,7 +22,7 @@ use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers, Watched},
     limits::{WORKLOAD_RECHECK_PERIOD, WORKLOAD_WORKERS},
-    worker::{Requeue, Worker},
+    worker::{Requeue, run_workers},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -57,14 +57,15 @@ pub(super) fn start<K: Namespaced + ReplicaOwner>(
     retry_failures_on_change(&mut informers.quotas, owners.clone(), queue.clone());
     let pods = informers.pods.cache.clone();
     let controller = Arc::new(ReplicaController { context, owners, pods });
-    for worker in Worker::list(WORKLOAD_WORKERS) {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.owners.synced().await;
-            controller.pods.synced().await;
-            worker.run(queue, K::URL_PATH_SEGMENT, |key| controller.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        controller.owners.synced().await;
+        controller.pods.synced().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, K::URL_PATH_SEGMENT, WORKLOAD_WORKERS, sync).await;
+    });
 }
 
 fn is_failing<K: ReplicaOwner>(owner: &K) -> bool {

@@ -25,7 +25,7 @@ use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers, Watched},
     limits::{WORKLOAD_RECHECK_PERIOD, WORKLOAD_WORKERS},
-    worker::{Requeue, Worker},
+    worker::{Requeue, run_workers},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -60,16 +60,17 @@ pub(super) fn start(informers: &mut Informers, context: Context, tasks: &mut Tas
         claims: informers.claims.cache.clone(),
         revisions: informers.controller_revisions.cache.clone(),
     });
-    for worker in Worker::list(WORKLOAD_WORKERS) {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.sets.synced().await;
-            controller.pods.synced().await;
-            controller.claims.synced().await;
-            controller.revisions.synced().await;
-            worker.run(queue, "statefulsets", |key| controller.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        controller.sets.synced().await;
+        controller.pods.synced().await;
+        controller.claims.synced().await;
+        controller.revisions.synced().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "statefulsets", WORKLOAD_WORKERS, sync).await;
+    });
 }
 
 fn add_indexes(informers: &mut Informers) {
