@@ -23,7 +23,7 @@ pub(crate) struct KindStrategy {
     /// Objects contain other objects: they receive default objects, are their own RBAC scope,
     /// and terminate through `spec.finalizers`.
     pub(crate) is_namespace: bool,
-    /// Objects define custom resources, and terminate until those are deleted.
+    /// Objects define custom resources: they hold names, and terminate through a finalizer.
     pub(crate) is_definition: bool,
     /// The garbage collector tracks the kind, so propagation policies apply to it.
     pub(crate) garbage_collected: bool,
@@ -181,7 +181,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
     (
         "apiextensions.k8s.io",
         "CustomResourceDefinition",
-        KindStrategy { admission: &[Plugin::DefinitionNames], is_definition: true, ..DEFAULT },
+        KindStrategy { is_definition: true, ..DEFAULT },
     ),
     ("apps", "Deployment", WORKLOAD),
     ("apps", "ReplicaSet", WORKLOAD),
@@ -348,8 +348,6 @@ pub(crate) enum Plugin {
     BarePodUpload,
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
-    /// Allocates the names of a custom resource.
-    DefinitionNames,
     /// Rejects a NetworkPolicy that a node cannot enforce.
     NetworkPolicy,
     /// Applies default container requests and limits.

@@ -6,7 +6,7 @@ use piecework_json::{Value, json};
 use crate::{
     meta,
     status::FieldError,
-    strategy::{self, conditions},
+    strategy::conditions,
     validation::meta::fields::{list, text},
 };
 
@@ -35,7 +35,7 @@ pub fn mark_terminating(crd: &mut Value, now: Timestamp) {
 }
 
 pub(crate) fn prepare_create(crd: &mut Value, now: Timestamp) {
-    strategy::clear_status(crd, now);
+    crd["status"] = json!({"acceptedNames": {"plural": "", "kind": ""}});
     record_storage_version(crd);
     record_approval(crd, now);
 }

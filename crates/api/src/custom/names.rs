@@ -70,8 +70,7 @@ pub fn accept_names(crd: &mut Value, group: &[Value], now: Timestamp) {
     let others = group.iter().filter(|other| meta::name(other) != meta::name(crd));
     let held: Vec<&Value> = others.map(|other| &other["status"]["acceptedNames"]).collect();
     let requested = &crd["spec"]["names"];
-    // Typed clients require these two.
-    let mut accepted = json!({"plural": "", "kind": ""});
+    let mut accepted = json!({});
     let mut conflict = None;
     for (field, competitors, reason) in FIELDS {
         let mut taken = BTreeSet::new();

@@ -7,23 +7,29 @@ use piecework_api::{custom, meta};
 use piecework_json::Value;
 use piecework_store::{Entry, Expect, Op};
 
-use super::AdmissionReview;
-use crate::{error::ApiResult, storage::keys, strategy::Plugin};
+use super::{AdmissionReview, AllocationGuard, acquire_allocation_lock};
+use crate::{error::ApiResult, storage::keys, strategy::KindStrategy};
 
 /// Returns true if the write may take or release a name.
-pub(super) fn may_allocate(crd: &Value, old: Option<&Value>) -> bool {
+fn may_allocate(crd: &Value, old: Option<&Value>) -> bool {
     old.is_none_or(custom::has_pending_names)
         || custom::has_pending_names(crd)
         || meta::is_deleting(crd)
 }
 
-/// Sets the accepted names and their conditions. The caller must hold the allocation lock.
-pub(super) async fn allocate(review: &AdmissionReview<'_>, crd: &mut Value) -> ApiResult<()> {
-    if may_allocate(crd, review.old) {
-        let (_, others) = list_others(review, crd).await?;
-        custom::accept_names(crd, &others, review.admission.storage.now());
+/// Takes the allocation lock if necessary, and sets the accepted names and their conditions. Call
+/// it after validation and webhooks, which are slow, and keep the lock until the commit.
+pub(crate) async fn allocate<'a>(
+    review: &AdmissionReview<'a>,
+    crd: &mut Value,
+) -> ApiResult<Option<AllocationGuard<'a>>> {
+    if !may_allocate(crd, review.old) {
+        return Ok(None);
     }
-    Ok(())
+    let guard = acquire_allocation_lock(review.admission).await?;
+    let (_, others) = list_others(review, crd).await?;
+    custom::accept_names(crd, &others, review.admission.storage.now());
+    Ok(Some(guard))
 }
 
 /// Returns the writes that hand the names which an update releases to the definitions that wait for
@@ -32,8 +38,7 @@ pub(crate) async fn hand_over(
     review: &AdmissionReview<'_>,
     after: Option<&Value>,
 ) -> ApiResult<Vec<Op>> {
-    let Some(old) = review.old.filter(|_| review.plugins().contains(&Plugin::DefinitionNames))
-    else {
+    let Some(old) = review.old.filter(|_| KindStrategy::for_kind(review.kind).is_definition) else {
         return Ok(Vec::new());
     };
     let (entries, stored) = list_others(review, old).await?;

@@ -206,7 +206,6 @@ pub(crate) async fn lock_allocations<'a>(
 ) -> ApiResult<Option<AllocationGuard<'a>>> {
     let allocates = KindStrategy::for_kind(kind).admission.iter().any(|plugin| match plugin {
         Plugin::ClusterIp => cluster_ips::may_allocate(old),
-        Plugin::DefinitionNames => definition_names::may_allocate(object, old),
         Plugin::NodePort => node_port::needs_allocation(object, old),
         Plugin::PodCidr => pod_cidrs::assigns_cidr(object, old),
         _ => false,
@@ -294,7 +293,7 @@ pub(crate) async fn mutate_early(
     allocate(review, object).await
 }
 
-/// Allocates cluster IPs, node ports and names. The caller must hold the allocation lock.
+/// Allocates cluster IPs and node ports. The caller must hold the allocation lock.
 ///
 /// # Errors
 ///
@@ -303,10 +302,6 @@ pub(crate) async fn allocate(review: &AdmissionReview<'_>, object: &mut Value) -
     for plugin in review.plugins() {
         match plugin {
             Plugin::ClusterIp => cluster_ips::allocate(review, object).await?,
-            // A new definition gets its names in `mutate`, after its status has been reset.
-            Plugin::DefinitionNames if review.old.is_some() => {
-                definition_names::allocate(review, object).await?
-            }
             Plugin::NodePort => node_ports::allocate(review, object).await?,
             _ => {}
         }
@@ -339,7 +334,6 @@ pub(crate) async fn mutate(
                 namespace_defaults = service_account::mutate(review, object).await?
             }
             Plugin::ParentJob => parent_job::mutate(review, object).await,
-            Plugin::DefinitionNames => definition_names::allocate(review, object).await?,
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
                 let labels = topology_labels::read_from_node(

@@ -20,7 +20,7 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 use super::{Registry, bootstrap, update::MAX_WRITE_RETRIES};
 use crate::{
     admission::{
-        self, AdmissionReview, NamespaceDefaults, namespace_lifecycle, quota,
+        self, AdmissionReview, NamespaceDefaults, definition_names, namespace_lifecycle, quota,
         webhooks::{self, WebhookChain},
     },
     error::{ApiError, ApiResult},
@@ -31,6 +31,7 @@ use crate::{
         capacity::{self, Growth},
         conversion, keys, served_kinds,
     },
+    strategy::KindStrategy,
 };
 
 /// Maximum attempts to generate an unused name (spec/api.md 6.1).
@@ -147,11 +148,12 @@ pub(crate) async fn insert_as(
     let max_attempts = if generate { MAX_NAME_GENERATION_ATTEMPTS } else { 1 };
     let mut name = meta::name(&object).to_owned();
     let (mut name_conflicts, mut allocation_conflicts) = (0, 0);
+    let is_definition = KindStrategy::for_kind(kind).is_definition;
     while name_conflicts < max_attempts {
         let mut allocation =
             admission::lock_allocations(&registry.admission, kind, &object, None).await?;
         // Only generated names and allocations can need a retry, so skip the clone otherwise.
-        let mut candidate = if generate || allocation.is_some() {
+        let mut candidate = if generate || is_definition || allocation.is_some() {
             object.clone()
         } else {
             std::mem::take(&mut object)
@@ -201,6 +203,9 @@ pub(crate) async fn insert_as(
                     continue;
                 }
             }
+        }
+        if is_definition {
+            allocation = Box::pin(definition_names::allocate(&review, &mut candidate)).await?;
         }
         match store(
             registry,

@@ -20,7 +20,7 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 use super::{Registry, create};
 use crate::{
     admission::{
-        self, AdmissionReview, quota,
+        self, AdmissionReview, definition_names, quota,
         webhooks::{self, MAX_REVIEWED_RETRIES, WebhookChain},
     },
     authz::nodes,
@@ -37,6 +37,7 @@ use crate::{
         list_item::ListItem,
         object_json::PreviousVersion,
     },
+    strategy::KindStrategy,
 };
 
 /// Maximum retries of a write after a conflict. As upstream, an unconditional write should
@@ -205,6 +206,9 @@ pub(crate) async fn write(
                 }
             }
         }
+        if KindStrategy::for_kind(write.kind).is_definition {
+            allocation = Box::pin(definition_names::allocate(&review, &mut new)).await?;
+        }
         let expect = Expect::Revision(current.mod_revision);
         let is_removed = deletion::is_removable(write.kind, &new);
         let previous = ListItem::try_raw(&registry.storage, write.kind, &current)
@@ -255,7 +259,7 @@ pub(crate) async fn write(
             .chain(history.and_then(|history| history.prepare_charge(write.kind, old, after)))
             .collect();
         if allocation.is_some() {
-            ops.extend(admission::definition_names::hand_over(&review, after).await?);
+            ops.extend(definition_names::hand_over(&review, after).await?);
         }
         let pending = match &value {
             Some(value) => {
