@@ -5,7 +5,7 @@
 
 use piecework_json::Value;
 
-use super::{Conversion, lifecycle, names, schema::SchemaParser, version};
+use super::{Conversion, lifecycle, names, schema, version};
 use crate::{
     decode::exceeds_depth,
     meta,
@@ -56,14 +56,10 @@ pub(crate) fn validate(crd: &Value, old: Option<&Value>, errors: &mut Vec<FieldE
 
 /// Returns warnings about the schemas of a definition.
 pub(crate) fn warn(crd: &Value) -> Vec<String> {
-    let mut parser = SchemaParser::default();
-    if check_limits(crd).is_none() {
-        for version in list(&crd["spec"], "versions") {
-            // Validation reports the errors.
-            let _ = parser.parse(&version["schema"]["openAPIV3Schema"], "");
-        }
-    }
-    parser.warnings()
+    let versions = list(&crd["spec"], "versions").iter();
+    schema::warn_unknown_formats(
+        versions.map(|version| &version["schema"]["openAPIV3Schema"]).collect(),
+    )
 }
 
 fn check_limits(crd: &Value) -> Option<FieldError> {
@@ -84,7 +80,7 @@ fn check_limits(crd: &Value) -> Option<FieldError> {
         .or_else(|| {
             list(spec, "versions").iter().enumerate().find_map(|(index, version)| {
                 let path = format!("spec.versions[{index}]");
-                check(version, &path, &["additionalPrinterColumns", "selectableFields"])
+                check(version, &path, &["selectableFields"])
             })
         })
 }

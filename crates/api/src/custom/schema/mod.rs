@@ -26,6 +26,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use constraints::Constraints;
 pub(crate) use formats::parse_duration;
+pub(super) use formats::warn_unknown_formats;
 pub use keywords::check_status_root;
 pub use parse::SchemaParser;
 pub(crate) use pattern::Pattern;

@@ -1,9 +1,6 @@
 //! Builds a [`Schema`] from `openAPIV3Schema`, and compiles its patterns and rules.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use piecework_json::{Text, Value, json};
 
@@ -22,9 +19,9 @@ use super::{
 };
 use crate::{
     custom::rules::{Budget, Rule},
-    decode::{MAX_REPORTED_FIELDS, normalize_integers},
+    decode::normalize_integers,
     schema::ListType,
-    status::{FieldError, abbreviate},
+    status::FieldError,
     validation::meta::fields::{entries, list, text},
 };
 
@@ -47,7 +44,6 @@ pub struct SchemaParser {
     /// Compiled rules by their JSON, with the last node that they were compiled for.
     rules: BTreeMap<String, (Value, Vec<Rule>)>,
     rule_budget: Budget,
-    unknown_formats: BTreeSet<Text>,
 }
 
 /// The relation of a node to its parent.
@@ -99,12 +95,6 @@ impl SchemaParser {
         }
         let stages = [self.report.take_errors(path), self.validator.report.take_errors(path)];
         stages.into_iter().find(|errors| !errors.is_empty()).map_or(Ok(schema), Err)
-    }
-
-    /// Returns a warning for each unrecognized string format in the schemas parsed so far.
-    pub fn warnings(&self) -> Vec<String> {
-        let formats = self.unknown_formats.iter().take(MAX_REPORTED_FIELDS);
-        formats.map(|name| format!("unrecognized format {:?}", abbreviate(name))).collect()
     }
 
     fn has_stopped(&self) -> bool {
@@ -251,9 +241,6 @@ impl SchemaParser {
         };
         let format_name = text(source, "format");
         let format = formats::find(format_name);
-        if format.is_none() && !format_name.is_empty() && text(source, "type") == "string" {
-            self.unknown_formats.insert(format_name.into());
-        }
         let mut allowed = list(source, "enum").to_vec();
         allowed.iter_mut().for_each(normalize_integers);
         let required: Vec<Text> =

@@ -111,7 +111,10 @@ fn versions_share_patterns_and_warnings() {
         schema.field("a").unwrap().constraints.as_ref().unwrap().pattern.clone().unwrap()
     });
     assert!(Arc::ptr_eq(&first, &second));
-    assert_eq!(parser.warnings(), ["unrecognized format \"colour\""]);
+    assert_eq!(
+        super::warn_unknown_formats(vec![&source, &source]),
+        ["unrecognized format \"colour\""]
+    );
 }
 
 #[test]
