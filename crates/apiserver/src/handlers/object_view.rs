@@ -47,7 +47,8 @@ pub(super) fn to_object(
     }
     update::check_names(write, &view)?;
     view["metadata"]["namespace"] = old["metadata"]["namespace"].clone();
-    let errors = validation::check_api_rules(&SCALE, &view, None);
+    let kind = Kind { scope: write.kind.scope, ..SCALE.clone() };
+    let errors = validation::check_api_rules(&kind, &view, None);
     if !errors.is_empty() {
         return Err(Status::invalid(&SCALE, write.name, errors).into());
     }

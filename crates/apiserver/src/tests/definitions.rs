@@ -110,3 +110,19 @@ async fn api_service_is_unavailable_and_changes_no_group() {
     assert_eq!(server.get("/apis").await.expect(200), groups);
     server.get(JOBS).await.expect(200);
 }
+
+#[tokio::test]
+async fn cluster_scoped_object_can_be_scaled() {
+    let server = server().await;
+    let mut crd = build_definition("pools", "Pool");
+    let version = &mut crd["spec"]["versions"][0];
+    version["schema"]["openAPIV3Schema"]["x-kubernetes-preserve-unknown-fields"] = json!(true);
+    version["subresources"]["scale"] =
+        json!({"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"});
+    server.post(DEFINITIONS, &crd).await.expect(201);
+    let pools = "/apis/example.com/v1/pools";
+    let pool = json!({"apiVersion": "example.com/v1", "kind": "Pool", "metadata": {"name": "a"}});
+    server.post(pools, &pool).await.expect(201);
+    server.merge(&format!("{pools}/a/scale"), &json!({"spec": {"replicas": 2}})).await.expect(200);
+    assert_eq!(server.get(&format!("{pools}/a")).await.expect(200)["spec"]["size"], 2);
+}
