@@ -74,7 +74,7 @@ impl<'a> ListWriter<'a> {
                 }
                 Representation::Object => list_item.into_object()?,
                 Representation::Metadata { version } => {
-                    render::to_partial_metadata(&list_item.into_object()?, version)
+                    render::to_partial_metadata(&list_item.into_metadata()?, version)
                 }
                 Representation::Table { version } => render::build_row(
                     self.kind,

@@ -3,8 +3,8 @@
 //! Stored bytes are sent directly, unless they were written before this server started and may
 //! therefore lack current defaults.
 
-use piecework_api::kinds::Kind;
-use piecework_json::Value;
+use piecework_api::{custom, kinds::Kind};
+use piecework_json::{Value, iter_raw_fields, json};
 use piecework_store::Entry;
 
 use super::{
@@ -73,6 +73,22 @@ impl<'a> ListItem<'a> {
 
     pub(crate) fn into_object(self) -> ApiResult<Value> {
         self.decoded.map_or_else(|| self.storage.cache.peek(self.kind, self.entry), Ok)
+    }
+
+    /// Returns an object with at least the metadata. The schemas of a definition, which can take
+    /// megabytes, are not parsed.
+    pub(crate) fn into_metadata(self) -> ApiResult<Value> {
+        if self.kind.group == custom::GROUP
+            && self.decoded.is_none()
+            && let Ok(text) = str::from_utf8(&self.entry.value)
+            && let Some((_, raw)) = iter_raw_fields(text).find(|(name, _)| *name == "metadata")
+            && let Ok(metadata) = serde_json::from_str::<Value>(raw)
+        {
+            let mut object = json!({"metadata": metadata});
+            keys::set_revision(&mut object, self.entry.mod_revision);
+            return Ok(object);
+        }
+        self.into_object()
     }
 
     /// Appends the object as compact JSON without a newline.
