@@ -18,6 +18,9 @@ use crate::{
 
 /// A watch that closes sooner than this without an event counts as a failure.
 const MIN_WATCH_DURATION: Duration = Duration::from_secs(1);
+/// The informer of a deleted custom kind is stopped only shortly after the kind is gone. Until the
+/// back-off reaches this, a closed watch or a 404 is therefore no reason for a warning.
+const REMOVED_KIND_DELAY: Duration = Duration::from_secs(1);
 /// Delays between failed lists and watches.
 pub const RECONNECT_BACKOFF: RetryLimits =
     RetryLimits { base: Duration::from_millis(50), cap: Duration::from_secs(30) };
@@ -59,6 +62,7 @@ async fn run(mut source: ListWatch, mut sink: Box<dyn Sink>, resource: String) -
         if has_lasted || matches!(result, Ok(Progress::Event)) || (is_expired && was_disconnected) {
             backoff.reset();
         }
+        let may_be_removed = result.as_ref().err().is_none_or(Failure::is_not_found);
         let reason = match result {
             Ok(Progress::Closed { had_events: false }) if !has_lasted => {
                 "the server closed the watch immediately".to_owned()
@@ -67,7 +71,10 @@ async fn run(mut source: ListWatch, mut sink: Box<dyn Sink>, resource: String) -
             Err(failure) => failure.to_string(),
         };
         let delay = backoff.record_failure();
-        if !was_watching {
+        if may_be_removed && delay < REMOVED_KIND_DELAY {
+            was_disconnected = was_watching;
+            tracing::debug!(resource, reason, ?delay, "the kind may have been removed; retrying");
+        } else if !was_watching {
             tracing::warn!(resource, reason, ?delay, "list failed");
         } else if is_expired {
             tracing::info!(resource, reason, "resource version expired; relisting");
