@@ -9,7 +9,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use piecework_api::{custom::CLEANUP_FINALIZER, kinds};
+use piecework_api::custom::CLEANUP_FINALIZER;
 
 use crate::ownership::{ObjectRef, has_finalizer};
 
@@ -35,13 +35,11 @@ pub fn needs_cleanup(definition: &CustomResourceDefinition) -> bool {
         && has_finalizer(&definition.metadata, CLEANUP_FINALIZER)
 }
 
-/// Returns `true` if the definition is established and its URLs are not those of a built-in kind.
+/// Returns `true` if the definition is established.
 pub fn can_have_objects(definition: &CustomResourceDefinition) -> bool {
-    let (group, plural) = (definition.spec.group.as_str(), definition.spec.names.plural.as_str());
     list_conditions(definition)
         .iter()
         .any(|condition| condition.type_ == "Established" && condition.status == "True")
-        && !kinds::preferred_kinds().any(|kind| kind.group == group && kind.plural == plural)
 }
 
 /// Returns the index of the storage version if it has to be served before objects can be listed.
@@ -148,14 +146,6 @@ mod tests {
                 expected
             );
         }
-    }
-
-    #[test]
-    fn built_in_objects_belong_to_no_definition() {
-        let mut definition = build_definition("True", true);
-        definition.spec.group = "networking.k8s.io".into();
-        definition.spec.names.plural = "networkpolicies".into();
-        assert!(!can_have_objects(&definition));
     }
 
     #[test]
