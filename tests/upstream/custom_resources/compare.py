@@ -43,6 +43,7 @@ TIMEOUT_SECONDS = 60
 CONCURRENT_CASES = 16
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 GENERATED_FIELDS = {"uid", "creationTimestamp", "deletionTimestamp", "time", "continue"}
+UNORDERED_LISTS = {"causes", "managedFields", "resources", "verbs"}
 REQUESTS = {
     "create": ("POST", "json"),
     "replace": ("PUT", "json"),
@@ -251,6 +252,10 @@ class Case:
             reply.setdefault("patchType", "JSONPatch")
 
         def respond(review):
+            # Upstream updates the field managers before mutation, and piecework after it.
+            unmanaged = {"metadata": {"managedFields": None}}
+            if name.startswith("mutate") and review["request"]["object"]:
+                review = merge(review, {"request": {"object": unmanaged}})
             self.admissions.append({"webhook": name} | review)
             return reply
 
@@ -291,7 +296,7 @@ class Case:
             elif key == "resourceVersion":
                 # Still shows whether a write has changed anything.
                 field = self.resource_versions.setdefault(field, len(self.resource_versions))
-            elif key in ("causes", "managedFields"):
+            elif key in UNORDERED_LISTS and isinstance(field, list):
                 field.sort(key=json.dumps)
             result[key] = field
         # The message repeats the causes, in the random order of a Go map.

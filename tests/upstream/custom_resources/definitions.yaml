@@ -22,7 +22,8 @@ invalid names and versions are refused with their path:
 - {propose: {}, definition: {preserveUnknownFields: true}, <<: *refused}
 - {propose: {}, definition: {conversion: {strategy: Webhook}}, <<: *refused}
 - {propose: {}, versions: [{schema: ~}], <<: *refused}
-- {propose: {}, versions: [{}, {storage: true}], <<: *refused}
+# Upstream also blames `status.storedVersions`, which it has filled in itself.
+- {propose: {}, versions: [{}, {storage: true}], code: 422, ignore: [message, causes]}
 - {propose: {}, versions: [{}, {name: v1}], <<: *refused}
 - {propose: {}, versions: [{selectableFields: [{jsonPath: .spec.absent}]}], <<: *refused}
 - {propose: {}, versions: [{additionalPrinterColumns: [{name: A, jsonPath: .a}]}], <<: *refused}
@@ -50,13 +51,17 @@ status and scale are written separately:
         labelSelectorPath: .status.pods
 - create: {spec: {size: 1}, status: {phase: Done, size: 9}}
 - merge: {spec: {size: 2}, status: {size: 2}}
-- merge: {metadata: {labels: {a: b}}, spec: {size: 3}, status: {size: 3, pods: a=b}}
-  subresource: status
-- {merge: {status: {size: many}}, subresource: status, code: 422}
+- {merge: {spec: {size: 3}, status: {size: 3, pods: a=b}}, subresource: status}
+- {merge: {status: {size: many}}, subresource: status, <<: *refused}
 - {get: ~, subresource: scale}
 - {merge: {spec: {replicas: 4}}, subresource: scale}
-- get:
+# Upstream records no time for the manager of the scale, and makes that of the status the owner of
+# labels that it drops.
+- {get: ~, ignore: [time]}
 - {merge: {spec: {size: -1}}, code: 422}
+- merge: {metadata: {labels: {a: b}}, status: {size: 4}}
+  subresource: status
+  ignore: [managedFields]
 - {list: ~, path: /apis/$GROUP/v1, ignore: [storageVersionHash]}
 
 an absent field matches the empty selector:

@@ -18,7 +18,7 @@ kubectl patch greeting first --subresource=status --type=merge \
   --patch='{"status": {"conditions": [{"type": "Ready", "status": "False"}]}}'
 fails_with 'deadline exceeded' helm upgrade first . --wait --timeout=2s
 
-kubectl api-resources --api-group=example.com --output=wide
+kubectl api-resources --categories=messages
 kubectl get hi
 kubectl explain greetings.spec
 kubectl explain greetings.spec.text --output=plaintext-openapiv2

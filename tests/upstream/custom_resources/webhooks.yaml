@@ -18,7 +18,7 @@ each operation is reviewed:
 - {merge: {status: {size: 3}}, subresource: status}
 - {merge: {spec: {replicas: 4}}, subresource: scale}
 - {apply: *one, name: applied}
-- delete: {propagationPolicy: Background}
+- {delete: {propagationPolicy: Background}, name: applied}
 
 a patched object is pruned, defaulted and validated:
 - define: *sized
@@ -40,10 +40,11 @@ built-in kinds are reviewed:
 - create:
     apiVersion: batch/v1
     kind: Job
+    metadata: {labels: {a: b}, annotations: {a: b}}
     spec: {template: {spec: {restartPolicy: Never, containers: [{name: a, image: a}]}}}
   path: /apis/batch/v1/namespaces/$NAMESPACE/jobs
   query: dryRun=All
-  ignore: [controller-uid, batch.kubernetes.io/controller-uid]
+  ignore: [controller-uid, batch.kubernetes.io/controller-uid, piecework.dev/submitter]
 
 a webhook is reinvoked after a later change:
 - define: *sized
