@@ -277,7 +277,7 @@ impl Status {
             FieldErrorKind::Invalid,
             "metadata.resourceVersion",
             None,
-            "0x0: must be specified for an update",
+            "0: must be specified for an update",
         );
         Self::invalid_for_kind(&kind.group, &kind.plural, name, vec![missing])
     }

@@ -413,7 +413,7 @@ fn small_kinds() {
     let without_version = json!({"metadata": {"name": "l", "namespace": "n"}});
     assert_errors(
         error_strings(validate_update(lease_kind, &without_version, &without_version)),
-        &["metadata.resourceVersion: Invalid value: 0x0: must be specified for an update"],
+        &["metadata.resourceVersion: Invalid value: 0: must be specified for an update"],
         "lease",
     );
 }

@@ -238,7 +238,7 @@ pub fn validate_update(kind: &Kind, new: &Value, old: &Value, errors: &mut Vec<F
             kind,
             path: "metadata.resourceVersion".into(),
             value: None,
-            detail: "0x0: must be specified for an update".into(),
+            detail: "0: must be specified for an update".into(),
         });
     }
     for field in [
