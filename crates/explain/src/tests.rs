@@ -347,6 +347,17 @@ fn explains_each_stage_of_admission_by_kueue() {
 }
 
 #[test]
+fn names_a_webhook_that_keeps_pods_from_being_counted() {
+    let event = warning("j", "FailedRemoveFinalizer", "failed calling webhook \"a.b.c\": timeout");
+    let running = pod("Running", json!({"running": {}}));
+    check(&[
+        (json!({"events": [event]}), "finished Pods cannot be counted"),
+        (json!({"events": [event]}), "Webhook a.b.c"),
+        (json!({"events": [event], "pods": [running]}), "!a.b.c"),
+    ]);
+}
+
+#[test]
 fn names_a_webhook_whose_configuration_is_unknown() {
     let input = |message| json!({"spec": {}, "events": [warning("j", "FailedCreate", message)]});
     let denial = "admission webhook \"a.b.c\" denied the request: pods \"p\" is forbidden: no";

@@ -32,6 +32,9 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     explain_failed_creation(snapshot, explanation);
     let active = || snapshot.pods.iter().filter(|pod| pods::is_active(pod));
+    if active().next().is_none() {
+        explain_failed_counting(snapshot, explanation);
+    }
     // In a backlog, the scheduler may have reported on only some of the Pods.
     let unplaced = active().filter(|pod| node(pod).is_none());
     if let Some(pod) = unplaced.min_by_key(|pod| scheduling::find_scheduler_message(pod).is_none())
@@ -58,19 +61,31 @@ fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
 }
 
-/// Reports a rejected Pod, unless the Job has since got the Pods that it needs.
-pub fn explain_failed_creation(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+/// Returns the message of the Job's last Event with `reason`, unless it has created a Pod since.
+fn find_current_warning<'a>(snapshot: &'a JobSnapshot, reason: &str) -> Option<&'a str> {
+    let has_reason = |event: &Event, reason: &str| event.reason.as_deref() == Some(reason);
     let latest = snapshot
         .find_events(&snapshot.job.metadata.uid)
         .into_iter()
-        .find(|event| matches!(event.reason.as_deref(), Some("FailedCreate" | "SuccessfulCreate")));
-    let Some(event) = latest.filter(|event| event.reason.as_deref() == Some("FailedCreate")) else {
-        return;
-    };
+        .find(|event| has_reason(event, reason) || has_reason(event, "SuccessfulCreate"))?;
+    has_reason(latest, reason).then(|| latest.message.as_deref().unwrap_or_default())
+}
+
+/// Reports a finished Pod whose tracking finalizer cannot be removed.
+fn explain_failed_counting(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let Some(message) = find_current_warning(snapshot, "FailedRemoveFinalizer") else { return };
+    let rejection = WebhookRejection::parse(message).map(|rejection| rejection.to_string());
+    let cause = rejection.as_deref().unwrap_or(message);
+    explanation
+        .add_cause("FailedRemoveFinalizer", format!("finished Pods cannot be counted: {cause}"));
+}
+
+/// Reports a rejected Pod, unless the Job has since got the Pods that it needs.
+pub fn explain_failed_creation(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let Some(message) = find_current_warning(snapshot, "FailedCreate") else { return };
     if !retry::needs_pods(&snapshot.job) {
         return;
     }
-    let message = event.message.as_deref().unwrap_or_default();
     let rejection = WebhookRejection::parse(message).map(|rejection| rejection.to_string());
     let cause = rejection.as_deref().unwrap_or(Status::strip_forbidden_prefix(message));
     explanation.add_cause("FailedCreate", format!("Pods cannot be created: {cause}"));

@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use kube::{Client, api::PropagationPolicy};
-use piecework_api::extensions::JobExtensions;
+use piecework_api::{extensions::JobExtensions, messages::WebhookRejection};
 use piecework_client::{
     Api,
     clock::Clock,
@@ -62,8 +62,10 @@ impl ApplyError {
     /// Returns the server's error if a retry would be rejected too.
     fn rejection(&self) -> Option<&kube::Error> {
         let ApplyError::Request { source, .. } = self else { return None };
-        matches!(&**source, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 422))
-            .then_some(source)
+        let kube::Error::Api(status) = &**source else { return None };
+        (matches!(status.code, 400 | 403 | 422)
+            || WebhookRejection::parse(&status.message).is_some())
+        .then_some(source)
     }
 }
 
