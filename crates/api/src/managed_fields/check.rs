@@ -6,7 +6,7 @@ use piecework_json::Value;
 
 use super::{
     path::PathElement,
-    shape::{self, MergeShape},
+    shape::{self, ItemType, MergeShape},
 };
 use crate::status::abbreviate;
 
@@ -40,8 +40,10 @@ fn walk(value: &Value, shape: MergeShape<'_>, path: &str, errors: &mut Vec<Strin
         (MergeShape::ListMap { element, keys }, Value::Array(list)) => {
             let mut seen = BTreeSet::new();
             for (index, item) in list.iter().enumerate() {
-                if let Some(missing) =
-                    keys.iter().find(|key| shape::key_value(element, item, key).is_none())
+                let is_missing = |key: &String| shape::key_value(element, item, key).is_none();
+                // Validation reports the rest of a partial key in a custom object.
+                if let Some(missing) = keys.iter().find(|key| is_missing(key))
+                    && (matches!(element, ItemType::BuiltIn(_)) || keys.iter().all(is_missing))
                 {
                     report(
                         errors,

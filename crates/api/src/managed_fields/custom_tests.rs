@@ -133,6 +133,14 @@ fn managed_fields_of_the_deepest_object_can_be_decoded() {
 }
 
 #[test]
+fn a_partial_key_is_left_to_validation() {
+    let kind = define("set", &json!({}));
+    let applied = apply_as(&kind, None, "a", &json!({"ports": [{}]}), false).unwrap();
+    let errors = kind.custom().unwrap().schema.validate(&applied, None).errors;
+    assert_eq!(errors[0].to_string(), "ports[0].port: Required value");
+}
+
+#[test]
 fn several_managers_share_the_status() {
     let kind = define("set", &json!({"status": {}}));
     let mut live =
