@@ -53,7 +53,8 @@ pub(crate) async fn create(
         options.dry_run,
         FieldOwner::Creator(&options.resolve_manager(&exchange.request.headers)),
     )
-    .await?;
+    .await
+    .inspect_err(|_| exchange.add_error_warnings(&decoded.warnings))?;
     let body = render::convert_stored(
         &exchange.state.storage.clock,
         kind,

@@ -59,3 +59,11 @@ pub(crate) struct Exchange<'a> {
     pub(crate) request: &'a RequestInfo,
     pub(crate) throttle: Throttle<'a>,
 }
+
+impl Exchange<'_> {
+    /// Sends `warnings` with an error response. An unknown field often explains a missing one.
+    fn add_error_warnings(&self, warnings: &[String]) {
+        let mut notes = self.request.notes.lock();
+        warnings.iter().for_each(|warning| notes.warn(warning));
+    }
+}

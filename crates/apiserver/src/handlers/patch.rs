@@ -83,6 +83,7 @@ pub(crate) async fn patch(
     if patch_type == PatchType::StrategicMerge {
         decode::normalize_integers(&mut value);
     }
+    let mut field_warnings = Vec::new();
     let (object, warnings) = update::write(
         &exchange.state.registry,
         &write,
@@ -96,12 +97,14 @@ pub(crate) async fn patch(
             let mut decoded =
                 decode::decode_object(kind, patched, duplicates.clone(), options.validation)
                     .map_err(|status| to_invalid_patch_status(kind, &value, status))?;
+            field_warnings.clone_from(&decoded.warnings);
             join(&view, &mut decoded.object, rest);
             let object = object_view::to_object(&write, old, decoded.object)?;
             Ok(DesiredState { object, warnings: decoded.warnings, applied: None })
         },
     )
-    .await?;
+    .await
+    .inspect_err(|_| exchange.add_error_warnings(&field_warnings))?;
     let body = object_view::render(exchange, &path.kind, part, &object, representation)?;
     Ok(ApiResponse::ok(body).with_warnings(warnings))
 }

@@ -57,7 +57,7 @@ pub(crate) async fn put(
     let (object, warnings) = if created {
         create::create_on_update(exchange, &write, desired, &manager).await?
     } else {
-        result?
+        result.inspect_err(|_| exchange.add_error_warnings(&decoded.warnings))?
     };
     let body = object_view::render(exchange, kind, part, &object, representation)?;
     let response = if created { ApiResponse::created(body) } else { ApiResponse::ok(body) };

@@ -145,7 +145,9 @@ async fn custom_job_gets_no_built_in_behaviour() {
     let metadata = format!("{PROTOBUF};as=PartialObjectMetadata;g=meta.k8s.io;v=v1");
     assert_eq!(server.get_as(&path, &metadata).await.headers["content-type"], PROTOBUF);
 
-    server.put(&path, &object).await.expect(422);
+    let unversioned = server.put(&path, &object).await;
+    unversioned.expect(422);
+    assert_eq!(unversioned.warnings(), created.warnings());
     let strategic = [("content-type", "application/strategic-merge-patch+json")];
     server.send("PATCH", &path, &strategic, "{}").await.expect(415);
     apply(&server, &format!("{path}?fieldManager=m"), &object).await.expect(500);
