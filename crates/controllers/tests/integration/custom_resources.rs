@@ -1,6 +1,8 @@
 //! Tests for the deletion, quota and scale of custom objects.
 
 use axum::http::Request;
+use futures::StreamExt;
+use piecework_client::untyped::{ApiClient, Silent, watcher::follow};
 use serde_json::{Value, json};
 
 use crate::cluster::{TIMEOUT, TestCluster};
@@ -105,10 +107,16 @@ impl Fixture {
     }
 
     async fn wait_for(&self, path: &str, condition: impl Fn(&Value) -> bool) {
-        let start = tokio::time::Instant::now();
+        let (collection, name) = path.rsplit_once('/').unwrap();
+        let client = ApiClient::new(self.0.client.clone(), Silent);
+        let selected = format!("{collection}?fieldSelector=metadata.name%3D{name}");
+        let mut changes = Box::pin(follow(&client, &selected));
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
         while !condition(&self.get(path).await) {
-            assert!(start.elapsed() < TIMEOUT, "timed out: {path} is {}", self.get(path).await);
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            let Ok(change) = tokio::time::timeout_at(deadline, changes.next()).await else {
+                panic!("timed out: {path} is {}", self.get(path).await);
+            };
+            change.unwrap().unwrap();
         }
     }
 
