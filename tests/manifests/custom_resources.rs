@@ -58,7 +58,7 @@ fn the_check_validates_definitions_and_their_objects() {
     for (old, new, expected) in [
         ("size: 3", "size: 30", "too many colours"),
         ("size: 3", "sise: 3", "spec.sise"),
-        ("example.com/v1", "example.com/v3", "not served in v3"),
+        ("example.com/v1", "example.com/v3", "not served in example.com/v3"),
         ("scope: Namespaced", "scope: Local", "spec.scope"),
     ] {
         check(&[&[DEFINITION, PALETTE].concat().replace(old, new), &build_job()], &[expected]);

@@ -215,8 +215,12 @@ async fn select_pods(
         return Ok(vec![object]);
     }
     let selector = workload::format_selector(&object.into()).ok_or_else(|| {
+        let reason = match resource.group.contains('.') {
+            true => "it has no Pod selector; name one of its Jobs, which `piecework history` lists",
+            false => "it has no Pods",
+        };
         Failure::usage(format!(
-            "cannot get the logs from {}/{name}: it has no Pods",
+            "cannot get the logs from {}/{name}: {reason}",
             resource.full_singular()
         ))
     })?;

@@ -46,7 +46,7 @@ pub(super) fn parse_workload(argument: &str) -> Result<Workload, &'static str> {
     parse_job(argument)
         .map(Workload::Job)
         .or_else(|_| batch::parse_cron_job(argument).map(Workload::CronJob))
-        .map_err(|_| "expected NAME, job/NAME or cronjob/NAME")
+        .map_err(|_| "expected NAME, job/NAME or cronjob/NAME; `piecework history` lists Jobs and their owners")
 }
 
 /// Suspends or resumes each workload.

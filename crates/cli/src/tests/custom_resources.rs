@@ -70,6 +70,9 @@ async fn commands_find_a_custom_kind_in_every_version() {
         expect(&server, &line.replace("FILE", &file), true, phrase).await;
     }
     assert_eq!(server.run_ok("get art -o name").await, "palette.example.com/p\n");
+    expect(&server, "logs pal/p", false, "name one of its Jobs").await;
+    let unserved = server.write_manifest("v3.yaml", &object.replace("v1", "v3"));
+    expect(&server, &format!("apply -f {unserved}"), false, "use apiVersion example.com/v2").await;
     expect(&server, "delete pal p", true, "deleted").await;
 }
 

@@ -156,6 +156,17 @@ impl Resources {
         if category.is_empty() { Ok(vec![self.find(type_name)?]) } else { Ok(category) }
     }
 
+    /// Names the version to use if the kind of `object` is served only in others.
+    pub fn explain_unserved_version(&self, object: &Value) -> Option<String> {
+        let (group, version) = object["apiVersion"].as_str()?.split_once('/')?;
+        let kind = object["kind"].as_str()?;
+        let mut served = self.0.iter().filter(|each| each.group == group && each.kind == kind);
+        let preferred = served.clone().next()?.api_version();
+        served.all(|each| each.version != version).then(|| {
+            format!("{kind} is not served in {group}/{version}; use apiVersion {preferred}")
+        })
+    }
+
     /// Finds the resource for an object's `apiVersion` and `kind`.
     ///
     /// # Errors
@@ -167,7 +178,9 @@ impl Resources {
             object["kind"].as_str().unwrap_or_default(),
         );
         self.0.iter().find(|r| r.api_version() == api_version && r.kind == kind).ok_or_else(|| {
-            let reason = piecework_api::kinds::explain_unsupported(api_version, kind)
+            let reason = self
+                .explain_unserved_version(object)
+                .or_else(|| piecework_api::kinds::explain_unsupported(api_version, kind))
                 .unwrap_or_else(|| "the server does not serve it".to_owned());
             Failure::usage(format!(
                 "no matches for kind {kind:?} in version {api_version:?}: {reason}"

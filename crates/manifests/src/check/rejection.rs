@@ -143,16 +143,9 @@ impl Creator<'_> {
 
 /// Returns a blocker if `resources` has the custom kind of `document` only in other versions.
 fn find_unserved_version(document: &Document, resources: &Resources) -> Option<Blocker> {
-    if resources.find_for_object(&document.object).is_ok()
-        || !definitions::is_custom(&document.object)
-    {
-        return None;
-    }
-    let (group, version) = document.object["apiVersion"].as_str()?.split_once('/')?;
-    let kind = document.kind();
-    let served = resources.0.iter().find(|each| each.group == group && each.kind == kind)?;
-    let message = format!("{kind} is not served in {version}; use {}", served.api_version());
-    Some(Blocker::new(Cause::Rejected, "apiVersion", message))
+    let message = resources.explain_unserved_version(&document.object)?;
+    definitions::is_custom(&document.object)
+        .then(|| Blocker::new(Cause::Rejected, "apiVersion", message))
 }
 
 fn describe_work(document: &Document, message: String) -> Blocker {
