@@ -57,7 +57,7 @@ fn an_object_may_precede_its_definition() {
 fn the_check_validates_definitions_and_their_objects() {
     for (old, new, expected) in [
         ("size: 3", "size: 30", "too many colours"),
-        ("size: 3", "sise: 3", "spec.sise"),
+        ("size: 3", "sise: 3", "did you mean \"size\""),
         ("example.com/v1", "example.com/v3", "not served in example.com/v3"),
         ("scope: Namespaced", "scope: Local", "spec.scope"),
     ] {
@@ -77,6 +77,7 @@ fn the_check_calls_no_webhook() {
     let hooks = build_webhook(&client, "*") + &DEFINITION.replace("None", &conversion);
     let output = Case::new(&[hooks.as_str(), PALETTE, &build_job()].concat()).invoke("--check");
     assert_prints(&output, "no blockers");
+    assert_prints(&output, "does not call its webhooks");
     assert_eq!(listener.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
     check(&[&hooks.replace("https:", "http:"), &build_job()], &["url", "url"]);
 }

@@ -6,7 +6,7 @@ use piecework_api::schema::{self, Definition, Type};
 const CHARACTERS_PER_EDIT: usize = 4;
 
 /// Returns the candidate that is most similar to `name`, if any is close. Case is ignored.
-fn find_similar<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn find_similar<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_lowercase();
     let (distance, closest) = candidates
         .map(|candidate| (strsim::osa_distance(&name, &candidate.to_lowercase()), candidate))

@@ -8,6 +8,7 @@ use piecework_client::{
         discovery::{Resource, Resources},
     },
 };
+use piecework_explain::spelling::find_similar;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -40,6 +41,21 @@ pub(crate) fn defines(definition: &Value, object: &Value) -> bool {
 /// Returns the last definition of the kind of `object`.
 pub(crate) fn find<'a>(documents: &'a [Document], object: &Value) -> Option<&'a Value> {
     documents.iter().map(|document| &document.object).rfind(|other| defines(other, object))
+}
+
+/// Suggests a name for the unknown field at `path`, if `documents` define the kind of `object`.
+pub(crate) fn suggest_field(documents: &[Document], object: &Value, path: &str) -> Option<String> {
+    let version = get_type(object).0.split_once('/')?.1;
+    let mut versions = items(&find(documents, object)?["spec"]["versions"]);
+    let mut schema = &versions.find(|each| each["name"] == version)?["schema"]["openAPIV3Schema"];
+    let mut segments = path.split('.');
+    let name = segments.next_back()?;
+    for segment in segments {
+        schema = &schema["properties"][segment.split('[').next()?];
+        schema = schema.get("items").unwrap_or(schema);
+    }
+    let known = schema["properties"].as_object()?.keys();
+    find_similar(name, known.map(String::as_str)).map(str::to_owned)
 }
 
 /// Returns a resource for each served version, without aliases.

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use piecework_api::extensions::JobExtensions;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources, watcher::list};
-use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers};
+use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers, text::neutralize};
 use piecework_jobs::{
     batch::{self, list_typed},
     fields::is_job,
@@ -426,6 +426,10 @@ async fn create_object(
     let (stored, mut blockers) = creator.create(document, is_dry_run).await?;
     blockers.extend(creator.find_operator_work(document).await);
     let Some(mut stored) = stored else { return Ok((None, blockers)) };
+    if adds_webhook {
+        let note = document.format_message("", "the check does not call its webhooks");
+        creator.client.report(&neutralize(&note));
+    }
     if webhooks::is_configuration(&stored) {
         blockers.extend(webhooks::find_missing_service(
             &stored,

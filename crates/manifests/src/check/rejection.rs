@@ -66,7 +66,9 @@ impl Creator<'_> {
         }
         let mut result = self.send(document, "Strict", is_dry_run).await;
         let mut blockers = match &result {
-            Err(failure) if failure.code() == 400 => find_unknown_fields(document, failure),
+            Err(failure) if failure.code() == 400 => {
+                find_unknown_fields(document, self.documents, failure)
+            }
             _ => Vec::new(),
         };
         if !blockers.is_empty() {
@@ -183,12 +185,17 @@ fn describe_kind(document: &Document) -> Blocker {
     }
 }
 
-fn find_unknown_fields(document: &Document, failure: &Failure) -> Vec<Blocker> {
+fn find_unknown_fields(
+    document: &Document,
+    documents: &[Document],
+    failure: &Failure,
+) -> Vec<Blocker> {
     let version = document.object["apiVersion"].as_str().unwrap_or_default();
     let message = read_message(failure);
     parse_unknown_fields(&message)
         .map(|path| {
-            let suggestion = spelling::suggest_field(version, document.kind(), path);
+            let suggestion = spelling::suggest_field(version, document.kind(), path)
+                .or_else(|| definitions::suggest_field(documents, &document.object, path));
             Blocker::new(Cause::Misspelled { suggestion }, path, format!("unknown field {path:?}"))
         })
         .collect()
