@@ -3,13 +3,13 @@
 //! Each webhook has its own connections, so one that hangs cannot use up those of another. No
 //! credentials are sent, and redirects are not followed.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, error::Error, io, sync::Arc, time::Duration};
 
 use axum::BoxError;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -168,9 +168,7 @@ impl WebhookClient {
             (connection, response)
         };
         let status = response.status();
-        let body = Limited::new(response.into_body(), max_response_bytes).collect().await;
-        let body =
-            body.map_err(|error| format!("failed to read the response: {error}"))?.to_bytes();
+        let body = read_body(response.into_body(), max_response_bytes).await?;
         pool.idle.lock().push((Instant::now(), connection));
         if status.is_success() {
             return Ok(body);
@@ -224,7 +222,7 @@ impl WebhookClient {
         let socket = match (tls.connect(name, socket).await, errors) {
             (Ok(socket), _) => socket,
             // If TLS itself failed, the agent has nothing to add.
-            (Err(error), Some(errors)) if error.kind() != std::io::ErrorKind::InvalidData => {
+            (Err(error), Some(errors)) if error.kind() != io::ErrorKind::InvalidData => {
                 return Err(read_tunnel_error(errors).await.unwrap_or_else(|| describe(error)));
             }
             (Err(error), _) => return Err(format!("TLS handshake failed: {error}")),
@@ -259,6 +257,27 @@ impl ConversionClient for WebhookClient {
     }
 }
 
+async fn read_body(mut body: Incoming, max_bytes: usize) -> Result<Bytes, String> {
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        match frame {
+            Ok(frame) => bytes.extend_from_slice(&frame.into_data().unwrap_or_default()),
+            // Python ends a response without TLS's close_notify. Truncated JSON fails to parse.
+            Err(error) if is_unexpected_eof(&error) => break,
+            Err(error) => return Err(describe(error)),
+        }
+        if bytes.len() > max_bytes {
+            return Err(format!("the response exceeds {max_bytes} bytes"));
+        }
+    }
+    Ok(bytes.into())
+}
+
+fn is_unexpected_eof(error: &hyper::Error) -> bool {
+    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    cause.is_some_and(|cause| cause.kind() == io::ErrorKind::UnexpectedEof)
+}
+
 fn strip_brackets(host: &str) -> &str {
     host.trim_matches(['[', ']'])
 }
@@ -266,4 +285,32 @@ fn strip_brackets(host: &str) -> &str {
 fn describe(error: impl Into<BoxError>) -> String {
     let error: BoxError = error.into();
     format_error_chain(&*error)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio_util::io::StreamReader;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn reads_a_bounded_response_that_ends_without_close_notify() {
+        for (max_bytes, expected) in [(2, Some(Bytes::from("{}"))), (1, None)] {
+            let (socket, mut server) = tokio::io::duplex(1024);
+            let (reader, writer) = tokio::io::split(socket);
+            let eof: io::Result<Bytes> = Err(io::ErrorKind::UnexpectedEof.into());
+            let reader = reader.chain(StreamReader::new(futures::stream::iter([eof])));
+            let socket = TokioIo::new(tokio::io::join(reader, writer));
+            let (mut sender, connection) =
+                http1::handshake::<_, Full<Bytes>>(socket).await.unwrap();
+            tokio::spawn(connection);
+            let response = sender.send_request(Request::default());
+            server.read_u8().await.unwrap();
+            server.write_all(b"HTTP/1.0 200 OK\r\n\r\n{}").await.unwrap();
+            server.shutdown().await.unwrap();
+            let body = response.await.unwrap().into_body();
+            assert_eq!(read_body(body, max_bytes).await.ok(), expected);
+        }
+    }
 }
