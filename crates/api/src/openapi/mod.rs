@@ -48,9 +48,8 @@ pub fn build_v3_index(kinds: &KindSet) -> Value {
 
 /// Builds the JSON document and hash for a group version, or `None` if it has no custom kinds.
 pub fn build_custom_v3(kinds: &KindSet, path: &str) -> Option<(String, String)> {
-    let mut kinds = group_custom_kinds(kinds).remove(path)?;
+    let kinds = group_custom_kinds(kinds).remove(path)?;
     let hash = hash_custom(&kinds);
-    kinds.extend(group_built_in_kinds().remove(path).unwrap_or_default());
     Some((build_document(path, &kinds, Dialect::V3).to_string(), hash))
 }
 

@@ -34,7 +34,6 @@ pub(super) struct OpenApiCache {
 }
 
 fn find_custom_v3(catalog: &Catalog, path: &str) -> Option<(Bytes, String)> {
-    catalog.kinds.custom_kinds().next()?;
     offload::compute(offload::LARGE_BYTES, || {
         // Held while building, so that concurrent requests build a document once.
         let mut documents = catalog.openapi.v3.lock();
@@ -79,10 +78,9 @@ pub(crate) fn serve_v3(
     headers: &HeaderMap,
     query: &Query,
 ) -> ApiResult<Response<Body>> {
-    let built_in =
-        || openapi::v3_text(path).map(|(text, hash)| (Bytes::from(text), hash.to_owned()));
+    let built_in = openapi::v3_text(path).map(|(text, hash)| (Bytes::from(text), hash.to_owned()));
     let (document, hash) =
-        find_custom_v3(catalog, path).or_else(built_in).ok_or(ApiError::PageNotFound)?;
+        built_in.or_else(|| find_custom_v3(catalog, path)).ok_or(ApiError::PageNotFound)?;
     let etag =
         HeaderValue::from_str(&format!("\"{hash}\"")).unwrap_or(HeaderValue::from_static("\"0\""));
     let etag_matches = headers.get(header::IF_NONE_MATCH).is_some_and(|sent| *sent == etag);
