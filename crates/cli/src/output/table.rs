@@ -3,6 +3,7 @@
 //! `tabwriter` is not used here because it forgets column widths on every flush, and a watch must
 //! keep them (test `keeps_column_widths_between_prints`).
 
+use piecework_explain::text::neutralize;
 use serde_json::Value;
 
 /// Table display options.
@@ -109,10 +110,8 @@ impl Table {
 
 fn format_cell(value: &Value) -> String {
     match value {
-        Value::String(text) => text.replace(['\n', '\t'], " "),
-        Value::Bool(true) => "True".into(),
-        Value::Bool(false) => "False".into(),
-        Value::Null => "<none>".into(),
+        Value::String(text) => neutralize(&text.replace('\n', " ")),
+        Value::Null => String::new(),
         other => other.to_string(),
     }
 }
@@ -192,13 +191,13 @@ mod tests {
             (
                 TableStyle::default(),
                 "NAME            STATUS     COMPLETIONS   SUSPENDED\n\
-                 pi              Complete   1/1           False\n\
-                 a-longer-name   Running    0/1           True\n",
+                 pi              Complete   1/1           false\n\
+                 a-longer-name   Running    0/1           true\n",
             ),
             (
                 TableStyle { wide: true, no_headers: true, ..TableStyle::default() },
-                "pi              Complete   1/1   False   perl\n\
-                 a-longer-name   Running    0/1   True    x,y\n",
+                "pi              Complete   1/1   false   perl\n\
+                 a-longer-name   Running    0/1   true    x,y\n",
             ),
             (
                 TableStyle {
@@ -209,8 +208,8 @@ mod tests {
                 },
                 "NAMESPACE   NAME                      STATUS     COMPLETIONS   SUSPENDED   \
                  LABELS\ndefault     job.batch/pi              Complete   1/1           \
-                 False       a=1,b=2\nn           job.batch/a-longer-name   Running    \
-                 0/1           True        <none>\n",
+                 false       a=1,b=2\nn           job.batch/a-longer-name   Running    \
+                 0/1           true        <none>\n",
             ),
         ] {
             let mut table = Table::default();
@@ -231,8 +230,14 @@ mod tests {
             }),
             &TableStyle::default(),
         );
-        assert_eq!(table.render(), "pi              Failed     1/1           False\n");
+        assert_eq!(table.render(), "pi              Failed     1/1           false\n");
         assert!(table.is_empty());
+    }
+
+    #[test]
+    fn cells_have_no_control_characters_or_placeholder() {
+        assert_eq!(format_cell(&json!("a\nb\r")), r"a b\r");
+        assert_eq!(format_cell(&Value::Null), "");
     }
 
     #[test]
