@@ -432,6 +432,10 @@ fn admit(
     if errors.is_empty() {
         Ok((new, warnings))
     } else {
+        // As upstream, ratcheted violations are reported also if the write fails.
+        if let Some(origin) = write.origin.filter(|_| kind.custom().is_some()) {
+            warnings.iter().for_each(|warning| origin.notes.lock().warn(warning));
+        }
         Err(Status::invalid(kind, write.name, errors).into())
     }
 }

@@ -173,6 +173,20 @@ async fn subresources_change_only_their_fields() {
 }
 
 #[tokio::test]
+async fn rejected_update_keeps_its_ratcheting_warning() {
+    let server = start_server().await;
+    server.post(V1, &build_object("v1", "a", json!({"size": 1}))).await.expect(201);
+    let mut version = build_version("v1", "size");
+    let root = &mut version["schema"]["openAPIV3Schema"];
+    root["x-kubernetes-validations"] = json!([{"rule": "false"}]);
+    root["properties"]["spec"]["x-kubernetes-validations"] = json!([{"rule": "self.size > 1"}]);
+    set_versions(&server, vec![version]).await;
+    let reply = server.merge(&format!("{V1}/a"), &json!({})).await;
+    reply.expect(422);
+    assert!(reply.warnings().concat().contains("self.size > 1"));
+}
+
+#[tokio::test]
 async fn reads_follow_the_current_schema() {
     let server = start_server().await;
     let path = format!("{V1}/a");
