@@ -48,8 +48,8 @@ pub struct ApplyResult {
 ///
 /// # Errors
 ///
-/// Returns [`typed_patch_error`] if a list has missing or duplicate keys, or 409 if a changed field
-/// belongs to another manager and `force` is false.
+/// Returns [`typed_patch_error`] for a mistyped value or for missing or duplicate list keys, or 409
+/// if a changed field belongs to another manager and `force` is false.
 pub fn apply(
     kind: &Kind,
     live: Option<&Value>,
@@ -61,7 +61,10 @@ pub fn apply(
         return Err(Status::internal(format!("no schema for {}", kind.definition)));
     };
     let config = restrict_to_subresource(kind, config, author);
-    let errors = check::check_lists(&config, shape);
+    let mut errors = check::check_lists(&config, shape);
+    if let Some(version) = kind.custom() {
+        errors.extend(version.schema.check_apply_types(&config));
+    }
     if !errors.is_empty() {
         return Err(typed_patch_error(kind, &config, &errors));
     }

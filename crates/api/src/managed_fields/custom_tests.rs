@@ -141,6 +141,15 @@ fn a_partial_key_is_left_to_validation() {
 }
 
 #[test]
+fn a_mistyped_value_is_not_a_conflict() {
+    let kind = define("atomic", &json!({}));
+    let live = apply_as(&kind, None, "a", &json!({"tags": ["a"]}), false).unwrap();
+    let error = apply_as(&kind, Some(&live), "b", &json!({"tags": "b"}), false).unwrap_err();
+    assert_eq!(error.code, 500);
+    assert!(error.message.ends_with(".tags: expected list, got string"));
+}
+
+#[test]
 fn several_managers_share_the_status() {
     let kind = define("set", &json!({"status": {}}));
     let mut live =

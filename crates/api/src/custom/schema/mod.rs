@@ -4,6 +4,7 @@
 //! Pruning and defaulting take time linear in the size of their input and output. Validation can
 //! visit a value many times, so it has a work budget.
 
+mod apply_types;
 mod constraints;
 mod defaults;
 mod embedded;
