@@ -37,7 +37,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
 }
 
 pub(crate) fn fuzz_expressions(bytes: &[u8]) {
-    let Ok(expression) = Expression::compile(&String::from_utf8_lossy(bytes), &["x"]) else {
+    let Ok(expression) =
+        Expression::compile(&String::from_utf8_lossy(bytes), &["x"], &mut Budget::new(1_000_000))
+    else {
         return;
     };
     let value = json!({"text": "abc", "list": [1, 2, 3], "map": {"a": null, "b": 1.5}});

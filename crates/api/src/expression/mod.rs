@@ -83,15 +83,15 @@ pub(crate) enum Binding<'a> {
 }
 
 impl Expression {
-    /// Compiles a boolean expression whose `variables` can have any type.
+    /// Compiles a boolean expression whose `variables` can have any type. Its source and patterns
+    /// are charged to `budget`.
     ///
     /// # Errors
     ///
     /// Returns the detail of a field error, with the position of the mistake.
-    pub fn compile(source: &str, variables: &[&str]) -> Result<Self, String> {
+    pub fn compile(source: &str, variables: &[&str], budget: &mut Budget) -> Result<Self, String> {
         let variables: Vec<_> = variables.iter().map(|name| (*name, StaticType::Dynamic)).collect();
-        let mut budget = Budget::new(MAX_EXPRESSION_COST);
-        Self::compile_typed(source, &variables, "bool", &mut budget).map_err(|error| match error {
+        Self::compile_typed(source, &variables, "bool", budget).map_err(|error| match error {
             CompileError::Invalid(message) => format!("compilation failed: {message}"),
             CompileError::WrongType(name) => format!("must evaluate to bool but got {name}"),
         })

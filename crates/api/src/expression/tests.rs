@@ -165,7 +165,7 @@ fn charges_for_steps_and_memory() {
         "sets.equivalent(x.list, x.list)",
         "lists.range(3000) != []",
     ] {
-        let expression = Expression::compile(source, &["x"]).unwrap();
+        let expression = Expression::compile(source, &["x"], &mut Budget::default()).unwrap();
         let evaluate = |cost| expression.evaluate(&[("x", &value)], &mut Budget::new(cost));
         assert_eq!(evaluate(100_000), Ok(true), "{source}");
         assert_eq!(evaluate(2_000), Err(EvaluationError::BudgetExhausted), "{source}");
@@ -177,6 +177,8 @@ fn charges_for_steps_and_memory() {
 #[test]
 fn unread_values_cost_nothing() {
     let value = json!({"list": Vec::from_iter(0..10_000)});
-    let expression = Expression::compile("x.list[size(x.list) - 1] == 9999", &["x"]).unwrap();
+    let expression =
+        Expression::compile("x.list[size(x.list) - 1] == 9999", &["x"], &mut Budget::default())
+            .unwrap();
     assert_eq!(expression.evaluate(&[("x", &value)], &mut Budget::new(50)), Ok(true));
 }

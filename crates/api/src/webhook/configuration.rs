@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use piecework_json::{Map, Value};
 
-use super::{ClientConfig, REVIEW_VERSIONS, VARIABLES};
+use super::{ClientConfig, MAX_COMPILE_COST, REVIEW_VERSIONS, VARIABLES};
 use crate::{
     defaults::{items_mut, set_default},
-    expression::Expression,
+    expression::{Budget, Expression},
     names,
     status::{FieldError, MAX_REPORTED_ERRORS},
     validation::meta::{
@@ -68,20 +68,22 @@ pub(crate) fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldE
         return errors
             .push(FieldError::too_long("webhooks[*].matchConditions", MAX_CONDITION_BYTES));
     }
-    validate_named_items(webhooks, "webhooks", errors, validate_webhook);
+    let mut budget = Budget::new(MAX_COMPILE_COST);
+    validate_named_items(webhooks, "webhooks", &mut budget, errors, validate_webhook);
 }
 
 fn validate_named_items(
     items: &[Value],
     path: &str,
+    budget: &mut Budget,
     errors: &mut Vec<FieldError>,
-    validate_item: fn(&Value, &str, &mut Vec<FieldError>),
+    validate_item: fn(&Value, &str, &mut Budget, &mut Vec<FieldError>),
 ) {
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let (path, name) = (format!("{path}[{index}]"), text(item, "name"));
         check_required(item, &path, &["name"], errors);
-        validate_item(item, &path, errors);
+        validate_item(item, &path, budget, errors);
         if !name.is_empty() && !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), name));
         }
@@ -97,7 +99,12 @@ fn validate_name(name: &str) -> Vec<String> {
     messages
 }
 
-fn validate_webhook(webhook: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_webhook(
+    webhook: &Value,
+    path: &str,
+    budget: &mut Budget,
+    errors: &mut Vec<FieldError>,
+) {
     check_format(webhook, path, "name", validate_name, errors);
     for (index, rule) in list(webhook, "rules").iter().enumerate() {
         validate_rule(rule, &format!("{path}.rules[{index}]"), errors);
@@ -124,17 +131,22 @@ fn validate_webhook(webhook: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if conditions.len() > MAX_MATCH_CONDITIONS {
         errors.push(FieldError::too_many(list_path, conditions.len(), MAX_MATCH_CONDITIONS));
     } else {
-        validate_named_items(conditions, &list_path, errors, validate_condition);
+        validate_named_items(conditions, &list_path, budget, errors, validate_condition);
     }
     let versions = list(webhook, "admissionReviewVersions");
     validate_review_versions(versions, &format!("{path}.admissionReviewVersions"), errors);
 }
 
-fn validate_condition(condition: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn validate_condition(
+    condition: &Value,
+    path: &str,
+    budget: &mut Budget,
+    errors: &mut Vec<FieldError>,
+) {
     let source = text(condition, "expression").trim();
     if source.is_empty() {
         errors.push(FieldError::required(format!("{path}.expression"), ""));
-    } else if let Err(message) = Expression::compile(source, &VARIABLES) {
+    } else if let Err(message) = Expression::compile(source, &VARIABLES, budget) {
         errors.push(FieldError::invalid(format!("{path}.expression"), source, message));
     }
     check_format(condition, path, "name", names::validate_qualified_name, errors);

@@ -5,7 +5,9 @@ use std::time::Duration;
 use piecework_json::Value;
 use serde::Deserialize;
 
-use super::{AdmissionRequest, ClientConfig, GroupVersion, REVIEW_VERSIONS, VARIABLES};
+use super::{
+    AdmissionRequest, ClientConfig, GroupVersion, MAX_COMPILE_COST, REVIEW_VERSIONS, VARIABLES,
+};
 use crate::{
     expression::{Budget, Expression},
     meta,
@@ -75,18 +77,26 @@ impl Webhook {
     /// Returns the webhooks of a defaulted and valid configuration, in order.
     pub fn parse_all(configuration: &Value, phase: Phase) -> Vec<Self> {
         let webhooks = list(configuration, "webhooks").iter();
+        let mut budget = Budget::new(MAX_COMPILE_COST);
         webhooks
-            .filter_map(|webhook| Self::parse(webhook, meta::name(configuration), phase))
+            .filter_map(|webhook| {
+                Self::parse(webhook, meta::name(configuration), phase, &mut budget)
+            })
             .collect()
     }
 
-    fn parse(webhook: &Value, configuration: &str, phase: Phase) -> Option<Self> {
+    fn parse(
+        webhook: &Value,
+        configuration: &str,
+        phase: Phase,
+        budget: &mut Budget,
+    ) -> Option<Self> {
         let mut versions =
             list(webhook, "admissionReviewVersions").iter().filter_map(Value::as_str);
         let version = versions.find(|version| REVIEW_VERSIONS.contains(version))?;
         let conditions = list(webhook, "matchConditions").iter().map(|condition| {
             let source = text(condition, "expression").trim();
-            (source.to_owned(), Expression::compile(source, &VARIABLES))
+            (source.to_owned(), Expression::compile(source, &VARIABLES, budget))
         });
         Some(Webhook {
             name: text(webhook, "name").to_owned(),

@@ -21,5 +21,8 @@ pub use response::{AdmissionResponse, MAX_RESPONSE_BYTES};
 pub const GROUP: &str = "admissionregistration.k8s.io";
 /// The versions of AdmissionReview that the server can send.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+/// Maximum cost of compiling the match conditions of one configuration, which bounds the memory
+/// that their patterns hold.
+const MAX_COMPILE_COST: usize = 1_000_000;
 /// The variables of a match condition.
 const VARIABLES: [&str; 3] = ["object", "oldObject", "request"];

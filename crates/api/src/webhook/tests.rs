@@ -43,6 +43,20 @@ fn respond(response: Value) -> Result<AdmissionResponse, String> {
 }
 
 #[test]
+fn match_conditions_share_a_compile_budget() {
+    // Each negated class counts as large when case is ignored.
+    let expression = format!("request.name.matches(r'(?i){}')", r"\D".repeat(20));
+    for (count, is_valid) in [(1, true), (10, false)] {
+        let conditions: Value = (0..count)
+            .map(|index| json!({"name": format!("c{index}"), "expression": expression}))
+            .collect();
+        let mut errors = Vec::new();
+        validate(&build_configuration(json!({"matchConditions": conditions})), None, &mut errors);
+        assert_eq!(errors.is_empty(), is_valid, "{errors:?}");
+    }
+}
+
+#[test]
 fn invalid_fields_are_reported_by_path() {
     let condition = json!({"name": "c", "expression": "authorizer == null"});
     for (fields, path) in [
