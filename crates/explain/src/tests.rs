@@ -358,6 +358,20 @@ fn names_a_webhook_that_keeps_pods_from_being_counted() {
 }
 
 #[test]
+fn tells_webhooks_of_one_name_apart_by_their_service() {
+    let message = "failed calling webhook \"a.b.c\": Post \"https://dead.n.svc:443/\": timeout";
+    let mut snapshot =
+        build_snapshot(&json!({"spec": {}, "events": [warning("j", "FailedCreate", message)]}));
+    snapshot.webhooks.extend(["healthy", "dead"].map(|name| WebhookSource {
+        name: "a.b.c".into(),
+        configuration: format!("mutatingwebhookconfiguration/{name}"),
+        service: Some(format!("n/{name}")),
+    }));
+    let text = explain(&snapshot).to_string();
+    assert!(text.contains("Service n/dead") && !text.contains("healthy"), "{text}");
+}
+
+#[test]
 fn names_a_webhook_whose_configuration_is_unknown() {
     let input = |message| json!({"spec": {}, "events": [warning("j", "FailedCreate", message)]});
     let denial = "admission webhook \"a.b.c\" denied the request: pods \"p\" is forbidden: no";

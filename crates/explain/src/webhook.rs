@@ -14,6 +14,15 @@ pub struct WebhookSource {
     pub service: Option<String>,
 }
 
+impl WebhookSource {
+    /// Returns whether `message` quotes the URL of this webhook's Service.
+    fn is_called_in(&self, message: &str) -> bool {
+        let service = self.service.as_ref().and_then(|service| service.split_once('/'));
+        service
+            .is_some_and(|(namespace, name)| message.contains(&format!("//{name}.{namespace}.svc")))
+    }
+}
+
 /// Returns a note and commands if one of `causes` quotes a webhook's rejection.
 pub fn advise(
     causes: &[StateReason],
@@ -23,8 +32,13 @@ pub fn advise(
     let rejection = causes.iter().find_map(|cause| WebhookRejection::parse(&cause.message))?;
     let (WebhookRejection::CallFailed { webhook, .. } | WebhookRejection::Denied { webhook, .. }) =
         rejection;
-    // Names are unique only within a configuration.
-    let matching = Vec::from_iter(sources.iter().filter(|source| source.name == webhook));
+    // Names are unique only within a configuration: Kueue and JobSet both have `mpod.kb.io`.
+    let mut matching = Vec::from_iter(sources.iter().filter(|source| source.name == webhook));
+    if let WebhookRejection::CallFailed { reason, .. } = rejection
+        && matching.iter().any(|source| source.is_called_in(reason))
+    {
+        matching.retain(|source| source.is_called_in(reason));
+    }
     let names = Vec::from_iter(matching.iter().map(|source| source.configuration.as_str()));
     let place =
         if names.is_empty() { String::new() } else { format!(" of {}", names.join(" or ")) };
