@@ -33,7 +33,7 @@ use crate::{
     Tasks,
     informers::Informers,
     limits,
-    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    worker::{CONFLICT_RETRY, Requeue, run_workers},
     writes::{self, is_namespace_terminating},
 };
 
@@ -94,13 +94,14 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
         endpoints: informers.endpoints.cache.clone(),
         slices: informers.endpoint_slices.cache.clone(),
     });
-    for _ in 0..limits::ENDPOINTS_WORKERS {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.wait_for_caches().await;
-            run_worker(queue, "endpoints", |key| controller.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        controller.wait_for_caches().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "endpoints", limits::ENDPOINTS_WORKERS, sync).await;
+    });
 }
 
 fn service_key(metadata: &ObjectMeta) -> Option<String> {

@@ -61,7 +61,7 @@ use crate::{
     informers::{BY_JOB, Informers},
     limits,
     metrics::Metrics,
-    worker::{RETRY, Requeue, run_worker, run_workers},
+    worker::{RETRY, Requeue, run_workers},
 };
 
 /// Source component of the Job controller's Events (spec/jobs.md 5.1).
@@ -139,13 +139,14 @@ pub(crate) fn start(
     });
     let orphans =
         Arc::new(orphans::OrphanController { client: client.clone(), jobs, pods, settings });
-    for _ in 0..limits::ORPHAN_WORKERS {
-        let (orphans, orphan_queue) = (orphans.clone(), orphan_queue.clone());
-        tasks.spawn(async move {
-            orphans.wait_for_caches().await;
-            run_worker(orphan_queue, "orphan pod", |key| orphans.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        orphans.wait_for_caches().await;
+        let sync = move |key: String| {
+            let orphans = orphans.clone();
+            async move { orphans.sync(key).await }
+        };
+        run_workers(orphan_queue, "orphan pod", limits::ORPHAN_WORKERS, sync).await;
+    });
 }
 
 /// Queues Jobs fairly by namespace and then by priority class, so that a burst delays only its own

@@ -29,7 +29,7 @@ use crate::{
     informers::Informers,
     limits,
     metrics::Metrics,
-    worker::{RETRY, Requeue, duration_until, run_worker},
+    worker::{RETRY, Requeue, duration_until, run_workers},
     writes::{self, WriteOutcome},
 };
 
@@ -63,13 +63,14 @@ pub(crate) fn start(
         clock: clock.clone(),
         metrics: options.metrics.clone(),
     });
-    for _ in 0..limits::TTL_WORKERS {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.jobs.synced().await;
-            run_worker(queue, "ttl after finished", |key| controller.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        controller.jobs.synced().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "ttl after finished", limits::TTL_WORKERS, sync).await;
+    });
 }
 
 /// Enqueues finished Jobs with a TTL on every change. An outdated timer only causes an extra check.

@@ -49,6 +49,8 @@ struct Fixture {
     _directory: tempfile::TempDir,
 }
 
+/// The deletion of a Job with such a name gets no response.
+const HANGING_PREFIX: &str = "hanging-";
 const FINISHED: &str = "2026-01-01T00:00:00Z";
 
 fn seconds_after_finish(seconds: i64) -> Timestamp {
@@ -107,6 +109,9 @@ fn record_deletes(
         async move {
             if request.method() != Method::DELETE {
                 return router.oneshot(request.map(axum::body::Body::new)).await;
+            }
+            if request.uri().path().contains(HANGING_PREFIX) {
+                std::future::pending::<()>().await;
             }
             let (parts, body) = request.into_parts();
             let bytes = body.collect_bytes().await.unwrap();
@@ -371,4 +376,16 @@ async fn confirms_expiry_with_fresh_read() {
     fixture.create("saved", json!(0)).await;
     assert_eq!(controller.sync("default/saved".into()).await.unwrap(), Requeue::No);
     assert!(fixture.jobs.get("saved").await.unwrap().metadata.deletion_timestamp.is_none());
+}
+
+#[tokio::test]
+async fn hanging_deletions_do_not_block_other_jobs() {
+    let fixture = fixture(1000).await;
+    let hanging = (0..limits::TTL_WORKERS).map(|index| format!("{HANGING_PREFIX}{index}"));
+    for name in hanging.chain(["other".to_owned()]) {
+        fixture.create(&name, json!(0)).await;
+        fixture.finish(&name).await;
+    }
+    let deletion = fixture.wait_for_deletion(&fixture.jobs, "other");
+    tokio::time::timeout(Duration::from_secs(30), deletion).await.unwrap();
 }

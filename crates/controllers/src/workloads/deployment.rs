@@ -20,7 +20,7 @@ use crate::{
     Tasks,
     informers::{BY_NAMESPACE, Informers},
     limits::{WORKLOAD_RECHECK_PERIOD, WORKLOAD_WORKERS},
-    worker::{Requeue, run_worker},
+    worker::{Requeue, run_workers},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -36,14 +36,15 @@ pub(super) fn start(informers: &mut Informers, context: Context, tasks: &mut Tas
     dependents::watch(&mut informers.replica_sets, deployments.clone(), queue.clone());
     let sets = informers.replica_sets.cache.clone();
     let controller = Arc::new(DeploymentController { context, deployments, sets });
-    for _ in 0..WORKLOAD_WORKERS {
-        let (controller, queue) = (controller.clone(), queue.clone());
-        tasks.spawn(async move {
-            controller.deployments.synced().await;
-            controller.sets.synced().await;
-            run_worker(queue, "deployments", |key| controller.sync(key)).await;
-        });
-    }
+    tasks.spawn(async move {
+        controller.deployments.synced().await;
+        controller.sets.synced().await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "deployments", WORKLOAD_WORKERS, sync).await;
+    });
 }
 
 struct DeploymentController {
