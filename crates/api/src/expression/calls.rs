@@ -139,7 +139,9 @@ fn call<'b, 'v>(
             let source = as_str(&**source).ok_or_else(build_type_error)?;
             match patterns.get(source) {
                 Some(pattern) => search(name, text, pattern, integer, meter),
-                None => search(name, text, &compile_pattern(source, meter)?, integer, meter),
+                None => {
+                    search(name, text, &compile_pattern(source, meter, &mut 0)?, integer, meter)
+                }
             }
         }
         // The crate ignores trailing text, as in `1h30`.
@@ -166,11 +168,16 @@ fn call<'b, 'v>(
     }
 }
 
-pub(super) fn compile_pattern(source: &str, meter: &Meter) -> Result<Pattern> {
+/// Compiles a pattern, charges its size and adds it to `used_bytes`.
+pub(super) fn compile_pattern(
+    source: &str,
+    meter: &Meter,
+    used_bytes: &mut usize,
+) -> Result<Pattern> {
     meter.charge(source.len())?;
-    let mut bytes = 0;
-    let pattern = Pattern::compile(source, &mut bytes);
-    meter.charge(bytes / BYTES_PER_UNIT)?;
+    let before = *used_bytes;
+    let pattern = Pattern::compile(source, used_bytes);
+    meter.charge((*used_bytes - before) / BYTES_PER_UNIT)?;
     pattern.map_err(|message| build_error(format!("error parsing regexp: {message}")))
 }
 

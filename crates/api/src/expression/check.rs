@@ -143,6 +143,7 @@ pub(super) struct Checker<'a> {
     /// The variables of the enclosing macros, innermost last.
     locals: Vec<(String, StaticType<'a>)>,
     meter: &'a Meter,
+    pattern_bytes: &'a mut usize,
     depth: usize,
     pub(super) max_depth: usize,
     pub(super) patterns: Patterns,
@@ -150,11 +151,16 @@ pub(super) struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    pub(super) fn new(variables: &'a [(&'a str, StaticType<'a>)], meter: &'a Meter) -> Self {
+    pub(super) fn new(
+        variables: &'a [(&'a str, StaticType<'a>)],
+        meter: &'a Meter,
+        pattern_bytes: &'a mut usize,
+    ) -> Self {
         Self {
             variables,
             locals: Vec::new(),
             meter,
+            pattern_bytes,
             depth: 0,
             max_depth: 0,
             patterns: Patterns::new(),
@@ -288,7 +294,7 @@ impl<'a> Checker<'a> {
         let result = match function {
             "duration" => values::to_duration(crate::duration::parse(text)).map(drop),
             "timestamp" => values::parse_timestamp(text).map(drop),
-            _ => calls::compile_pattern(text, self.meter).map(|pattern| {
+            _ => calls::compile_pattern(text, self.meter, self.pattern_bytes).map(|pattern| {
                 self.patterns.insert(text.to_owned(), pattern);
             }),
         };

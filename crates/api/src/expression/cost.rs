@@ -20,6 +20,8 @@ pub(super) const BYTES_PER_UNIT: usize = 32;
 pub struct Budget {
     /// `None` after a limit was exceeded.
     remaining: Option<usize>,
+    /// The size of the compiled pattern literals. They stay in memory, so they have a lower limit.
+    pub(super) pattern_bytes: usize,
 }
 
 impl Default for Budget {
@@ -31,7 +33,7 @@ impl Default for Budget {
 impl Budget {
     /// Creates a budget of `cost` units.
     pub fn new(cost: usize) -> Self {
-        Self { remaining: Some(cost) }
+        Self { remaining: Some(cost), pattern_bytes: 0 }
     }
 
     /// Returns true if an expression has exceeded its own limit or the budget.

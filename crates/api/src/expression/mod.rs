@@ -24,7 +24,11 @@ use piecework_json::Value;
 pub(crate) use self::check::StaticType;
 pub use self::cost::{Budget, MAX_EXPRESSION_COST, MAX_TOTAL_COST};
 use self::{calls::Patterns, check::Checker, cost::Meter};
-use crate::{custom::schema::Schema, status::abbreviate, text};
+use crate::{
+    custom::schema::{MAX_COMPILED_PATTERN_BYTES, Schema},
+    status::abbreviate,
+    text,
+};
 
 /// The maximum length of an expression.
 pub const MAX_SOURCE_BYTES: usize = 16 * 1024;
@@ -109,9 +113,11 @@ impl Expression {
         }
         let meter = budget.start();
         let result = meter.charge(source.len() * PARSE_COST_PER_BYTE).ok().and_then(|()| {
-            run_guarded(PARSER_STACK_BYTES, || Self::build(source, variables, result_type, &meter))
+            run_guarded(PARSER_STACK_BYTES, || {
+                Self::build(source, variables, result_type, &meter, &mut budget.pattern_bytes)
+            })
         });
-        if budget.settle(&meter).is_err() {
+        if budget.settle(&meter).is_err() || budget.pattern_bytes >= MAX_COMPILED_PATTERN_BYTES {
             let message = "the expressions and their patterns are too large; simplify them";
             return Err(CompileError::Invalid(message.into()));
         }
@@ -123,6 +129,7 @@ impl Expression {
         variables: &[(&str, StaticType<'_>)],
         result_type: &str,
         meter: &Meter,
+        pattern_bytes: &mut usize,
     ) -> Result<Self, CompileError> {
         let parser = library::environment().parser().max_recursion_depth(MAX_NESTING);
         let (mut tree, positions) = parser.parse_with_source_info(source).map_err(|failure| {
@@ -130,7 +137,7 @@ impl Expression {
             let ((line, column), message) = first.map_or(((1, 1), ""), |e| (e.pos, &e.msg));
             locate_error(source, line.unsigned_abs(), column.unsigned_abs(), message)
         })?;
-        let mut checker = Checker::new(variables, meter);
+        let mut checker = Checker::new(variables, meter, pattern_bytes);
         let actual_type = checker.check(&tree).map_err(|mistake| {
             let (offset, _) = positions.offset_for(mistake.node).unwrap_or_default();
             let lines = text::truncate(source, offset as usize).split('\n');

@@ -182,3 +182,13 @@ fn unread_values_cost_nothing() {
             .unwrap();
     assert_eq!(expression.evaluate(&[("x", &value)], &mut Budget::new(50)), Ok(true));
 }
+
+#[test]
+fn expressions_share_a_limit_on_pattern_memory() {
+    // About half a MiB when compiled.
+    let source = format!("x.matches('{}')", "a{1000}".repeat(20));
+    let mut budget = Budget::default();
+    Expression::compile(&source, &["x"], &mut budget).unwrap();
+    let error = (0..64).find_map(|_| Expression::compile(&source, &["x"], &mut budget).err());
+    assert!(error.unwrap().contains("patterns are too large"));
+}

@@ -30,7 +30,7 @@ pub(crate) use formats::parse_duration;
 pub(super) use formats::warn_unknown_formats;
 pub use keywords::check_status_root;
 pub use parse::SchemaParser;
-pub(crate) use pattern::Pattern;
+pub(crate) use pattern::{MAX_COMPILED_PATTERN_BYTES, Pattern};
 use piecework_json::{Text, Value};
 pub use validate::Validation;
 

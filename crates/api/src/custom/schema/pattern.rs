@@ -8,8 +8,8 @@ use regex_automata::nfa::thompson::{self, pikevm::PikeVM};
 
 /// Maximum length of one pattern.
 const MAX_PATTERN_BYTES: usize = 16 * 1024;
-/// Maximum memory for the distinct patterns of one definition.
-const MAX_COMPILED_PATTERN_BYTES: usize = 16 * 1024 * 1024;
+/// Maximum memory for the distinct patterns of one definition, and again for those in its rules.
+pub(crate) const MAX_COMPILED_PATTERN_BYTES: usize = 16 * 1024 * 1024;
 /// The charge for any pattern, and for each large class in it, which is expanded before the
 /// compiler applies its size limit.
 const BASE_BYTES: usize = 4 * 1024;
