@@ -10,7 +10,7 @@ use piecework_fixture::{Server, binary_path, eventually, text};
 use piecework_harness::host_test;
 
 use super::{
-    blockers::{build, check},
+    blockers::{MAKER, build, check},
     cases::{Case, assert_blocked, assert_prints},
 };
 
@@ -50,7 +50,21 @@ fn invoke(server: &Server, line: &str, manifest: &str) -> Output {
 fn an_object_may_precede_its_definition() {
     let output = Case::new(&[PALETTE, &build_job(), DEFINITION].concat()).run("");
     assert_prints(&output, "palette.example.com/warm created");
+    assert_prints(&output, "count as data");
     assert_prints(&output, "ran\n");
+}
+
+#[host_test]
+fn a_kind_without_a_status_is_work_where_an_operator_may_run() {
+    let manifest = [DEFINITION, PALETTE, &build_job()].concat();
+    let operator = build("Deployment", "operator", ["", "serviceAccountName: maker", ""]);
+    check(&[&manifest, MAKER, &operator], &["piecework with"]);
+    let with_database = manifest.clone() + &build("Deployment", "database", [""; 3]);
+    assert_prints(&Case::new(&with_database).invoke("--check"), "count as data");
+
+    let directory = tempfile::tempdir().unwrap();
+    let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
+    assert_blocked(&invoke(&server, "run --attach --check m.yaml", &manifest), &["piecework with"]);
 }
 
 #[host_test]

@@ -77,7 +77,7 @@ pub(crate) fn list_resources(definition: &Value) -> Vec<Resource> {
 }
 
 /// Reads the definition called `name`, which is `PLURAL.GROUP`.
-pub(crate) async fn fetch(client: &ApiClient, name: &str) -> Result<Value, Failure> {
+async fn fetch(client: &ApiClient, name: &str) -> Result<Value, Failure> {
     client.get(&format!("/apis/{GROUP}/v1/customresourcedefinitions/{}", escape(name))).await
 }
 

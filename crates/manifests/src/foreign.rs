@@ -5,7 +5,11 @@
 use piecework_api::kinds::{self, diagnose_unsupported};
 use serde_json::Value;
 
-use crate::fields::{get_type, items};
+use crate::{
+    document::Document,
+    fields::{get_type, items},
+    services::is_service,
+};
 
 /// The last words of kinds that run to completion, even if they only refer to their program.
 const WORK_SUFFIXES: &str = "Job JobSet Run Workflow Pipeline Task Batch Build Test Experiment \
@@ -32,13 +36,19 @@ pub fn may_be_work(object: &Value) -> bool {
         || (is_custom && !has_suffix(kind, PASSIVE_SUFFIXES) && !has_suffix(kind, SETTING_SUFFIXES))
 }
 
-/// Like [`may_be_work`], but a kind that has no status to report an end in needs evidence.
+/// Like [`may_be_work`], where no operator runs: a kind without a status needs evidence.
 pub fn may_be_defined_work(object: &Value, definition: &Value) -> bool {
     let has_status = items(&definition["spec"]["versions"]).any(|version| {
         version["subresources"]["status"].is_object()
             || version["schema"]["openAPIV3Schema"]["properties"]["status"].is_object()
     });
     if has_status { may_be_work(object) } else { shows_work(object) }
+}
+
+/// Returns whether `documents` may start an operator: Pods outside Jobs, and access to the API.
+pub fn may_start_operator(documents: &[Document]) -> bool {
+    documents.iter().any(|document| is_service(&document.object) || document.kind() == "Pod")
+        && documents.iter().any(|document| document.kind().ends_with("RoleBinding"))
 }
 
 fn has_suffix(kind: &str, suffixes: &str) -> bool {

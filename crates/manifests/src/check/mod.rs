@@ -16,7 +16,7 @@ mod storage;
 mod template;
 mod trial;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::LocalBoxFuture;
 use host::CheckHost;
@@ -26,6 +26,7 @@ use piecework_jobs::submit::inputs;
 
 use crate::{
     adapt::{self, Adaptations},
+    definitions::is_custom,
     error::{REJECTED, RunError},
     finding::{Finding, Report},
     limits::MAX_ADAPT_ROUNDS,
@@ -119,6 +120,7 @@ impl Check<'_> {
                     self.report_notes(&verdict.notes);
                     self.conclude(client, workload, verdict.findings, Some((host, &advisor)))
                         .await?;
+                    self.report_custom_data(workload);
                     return Ok(verdict.notes.len());
                 }
                 self.report_notes(&changes);
@@ -159,7 +161,7 @@ impl Check<'_> {
                     let (_, mut blockers) =
                         creator.create(&variables::stand_in(document), true).await?;
                     if is_followed {
-                        blockers.extend(creator.find_operator_work(document).await);
+                        blockers.extend(creator.find_operator_work(document, false));
                     }
                     findings.extend(
                         blockers.into_iter().map(|blocker| Finding { document: index, blocker }),
@@ -167,7 +169,11 @@ impl Check<'_> {
                 }
             }
             variables::explain(&workload.documents, &mut findings);
-            self.conclude(client, workload, findings, None).await
+            self.conclude(client, workload, findings, None).await?;
+            if is_followed {
+                self.report_custom_data(workload);
+            }
+            Ok(())
         })
     }
 
@@ -228,6 +234,18 @@ impl Check<'_> {
             ApiClient::new(client, self.reporter.clone())
         } else {
             ApiClient::new(client, Silent)
+        }
+    }
+
+    /// Names each custom kind that has passed the check, since only a guess tells it from work.
+    fn report_custom_data(&self, workload: &Workload) {
+        let mut kinds = BTreeSet::new();
+        for document in &workload.documents {
+            if is_custom(&document.object) && kinds.insert(document.kind()) {
+                let note = "objects of this kind count as data, so the exit code does not cover \
+                            them; if they are work for an operator, use `piecework with`";
+                self.report_notes(&[document.format_message("", note)]);
+            }
         }
     }
 

@@ -424,7 +424,7 @@ async fn create_object(
     // A bare Pod is admitted later, like that of a template.
     let is_dry_run = adds_webhook || document.kind() == "Pod";
     let (stored, mut blockers) = creator.create(document, is_dry_run).await?;
-    blockers.extend(creator.find_operator_work(document).await);
+    blockers.extend(creator.find_operator_work(document, true));
     let Some(mut stored) = stored else { return Ok((None, blockers)) };
     if adds_webhook {
         let note = document.format_message("", "the check does not call its webhooks");

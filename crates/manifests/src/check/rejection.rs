@@ -19,7 +19,7 @@ use crate::{
     apply::{apply_one, remove_resource_version},
     definitions,
     document::Document,
-    foreign::{may_be_defined_work, may_be_work},
+    foreign::{may_be_defined_work, may_be_work, may_start_operator},
 };
 
 /// Sends objects to a server in the way that `run` does.
@@ -93,19 +93,16 @@ impl Creator<'_> {
     }
 
     /// Returns a blocker if `document` is of a defined kind, and may be work for an operator.
-    pub async fn find_operator_work(&self, document: &Document) -> Option<Blocker> {
+    /// Unless the server `is_empty` before the run, any of its clients may be that operator.
+    pub fn find_operator_work(&self, document: &Document, is_empty: bool) -> Option<Blocker> {
         let object = &document.object;
         if !definitions::is_custom(object) || !may_be_work(object) {
             return None;
         }
         let is_work = match definitions::find(self.documents, object) {
+            Some(_) if !is_empty || may_start_operator(self.documents) => true,
             Some(definition) => may_be_defined_work(object, definition),
-            None => {
-                let resource = self.resources.find_for_object(object).ok()?;
-                let name = format!("{}.{}", resource.plural, resource.group);
-                let definition = definitions::fetch(self.client, &name).await.ok();
-                definition.is_none_or(|definition| may_be_defined_work(object, &definition))
-            }
+            None => self.resources.find_for_object(object).is_ok(),
         };
         let message = "it may be work for an operator, which `run` cannot follow to its end";
         is_work.then(|| describe_work(document, message.into()))
