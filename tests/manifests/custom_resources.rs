@@ -34,7 +34,11 @@ webhooks:
   sideEffects: None
   timeoutSeconds: 1
   clientConfig: {client_config}
-  rules: [{{operations: [CREATE], apiGroups: ['*'], apiVersions: ['*'], resources: ['{resource}']}}]
+  rules:
+  - operations: [CREATE, UPDATE]
+    apiGroups: ['*']
+    apiVersions: ['*']
+    resources: ['{resource}']
 "
     )
 }
@@ -131,13 +135,15 @@ fn a_run_removes_its_webhooks_from_the_server() {
 
 #[host_test]
 fn why_names_a_dead_webhook_and_its_configuration() {
-    let directory = tempfile::tempdir().unwrap();
-    let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
-    let webhook = build_webhook("{service: {namespace: default, name: gone}}", "pods");
-    assert_prints(&invoke(&server, "submit m.yaml", &(webhook + &build_job())), "created");
-    let parts = ["policy.example.com of validatingwebhookconfiguration/policy", "default/gone"];
-    eventually(|| {
-        let report = text(&invoke(&server, "why a", ""));
-        if parts.iter().all(|part| report.contains(part)) { Ok(()) } else { Err(report) }
-    });
+    for resource in ["pods", "jobs/status"] {
+        let directory = tempfile::tempdir().unwrap();
+        let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
+        let webhook = build_webhook("{service: {namespace: default, name: gone}}", resource);
+        assert_prints(&invoke(&server, "submit m.yaml", &(webhook + &build_job())), "created");
+        let parts = ["policy.example.com of validatingwebhookconfiguration/policy", "default/gone"];
+        eventually(|| {
+            let report = text(&invoke(&server, "why a", ""));
+            if parts.iter().all(|part| report.contains(part)) { Ok(()) } else { Err(report) }
+        });
+    }
 }

@@ -358,6 +358,21 @@ fn names_a_webhook_that_keeps_pods_from_being_counted() {
 }
 
 #[test]
+fn names_a_webhook_until_the_status_has_caught_up() {
+    let event = warning("j", "FailedUpdateStatus", "failed calling webhook \"a.b.c\": timeout");
+    let running = pod("Running", json!({"running": {}}));
+    let input = |active: i32| {
+        let status = json!({"startTime": EARLIER, "active": active});
+        json!({"events": [event], "pods": [running], "status": status})
+    };
+    check(&[
+        (json!({"events": [event]}), "status cannot be updated"),
+        (input(2), "Webhook a.b.c"),
+        (input(1), "!a.b.c"),
+    ]);
+}
+
+#[test]
 fn tells_webhooks_of_one_name_apart_by_their_service() {
     let message = "failed calling webhook \"a.b.c\": Post \"https://dead.n.svc:443/\": timeout";
     let mut snapshot =

@@ -35,6 +35,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if active().next().is_none() {
         explain_failed_counting(snapshot, explanation);
     }
+    explain_outdated_status(snapshot, active().count(), explanation);
     // In a backlog, the scheduler may have reported on only some of the Pods.
     let unplaced = active().filter(|pod| node(pod).is_none());
     if let Some(pod) = unplaced.min_by_key(|pod| scheduling::find_scheduler_message(pod).is_none())
@@ -78,6 +79,24 @@ fn explain_failed_counting(snapshot: &JobSnapshot, explanation: &mut Explanation
     let cause = rejection.as_deref().unwrap_or(message);
     explanation
         .add_cause("FailedRemoveFinalizer", format!("finished Pods cannot be counted: {cause}"));
+}
+
+/// Reports a webhook that has rejected the Job's status, unless the status has caught up.
+fn explain_outdated_status(
+    snapshot: &JobSnapshot,
+    active_pods: usize,
+    explanation: &mut Explanation,
+) {
+    let is_current = snapshot.job.status.as_ref().is_some_and(|status| {
+        status.start_time.is_some()
+            && (snapshot.has_more_pods
+                || usize::try_from(status.active.unwrap_or(0)) == Ok(active_pods))
+    });
+    let message = find_current_warning(snapshot, "FailedUpdateStatus");
+    if !is_current && let Some(rejection) = message.and_then(WebhookRejection::parse) {
+        let cause = format!("the Job's status cannot be updated: {rejection}");
+        explanation.add_cause("FailedUpdateStatus", cause);
+    }
 }
 
 /// Reports a rejected Pod, unless the Job has since got the Pods that it needs.

@@ -391,6 +391,12 @@ impl PlanRun<'_> {
             }
             result = metadata_only::replace_status(&self.jobs, FIELD_MANAGER, &update).await;
         }
+        if let Err(kube::Error::Api(status)) = &result
+            && WebhookRejection::parse(&status.message).is_some()
+        {
+            let message = format!("Error updating the status: {}", status.message);
+            self.publish_event(EventType::Warning, "FailedUpdateStatus", message);
+        }
         update.metadata.resource_version =
             result.map_err(request_error("write the status"))?.resource_version;
         instrumentation::record_status_write(
