@@ -11,6 +11,8 @@ use crate::{
     storage::{Storage, cache::DecodedObject, lookup},
 };
 
+const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+
 /// An address that serves one port of a Service.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Endpoint {
@@ -40,8 +42,22 @@ pub(crate) async fn pick(
     is_usable: fn(&Endpoint) -> bool,
 ) -> ApiResult<Endpoint> {
     let (name, port) = (meta::name(service), resolve_port_name(service, port)?);
-    let endpoints = get_core_object(storage, "Endpoints", meta::namespace(service), name).await;
-    let mut ready = endpoints.map(|stored| list_ready(&stored.object, port)).unwrap_or_default();
+    let namespace = meta::namespace(service);
+    let endpoints = get_core_object(storage, "Endpoints", namespace, name).await.ok();
+    let mut ready: Vec<Endpoint> = match endpoints {
+        Some(stored) => list_ready(&stored.object, port),
+        // A Service without a selector may have only slices, which take a list to find.
+        None => {
+            lookup::list_objects(storage, "discovery.k8s.io/v1", "EndpointSlice", Some(namespace))
+                .await?
+                .iter()
+                .filter(|slice| {
+                    slice.object["metadata"]["labels"][SERVICE_NAME_LABEL].as_str() == Some(name)
+                })
+                .flat_map(|slice| list_ready_in_slice(&slice.object, port))
+                .collect()
+        }
+    };
     ready.retain(is_usable);
     if ready.is_empty() {
         let message = format!("no endpoints available for service {name:?}");
@@ -66,21 +82,37 @@ fn resolve_port_name<'a>(service: &'a Value, port: Option<&'a str>) -> ApiResult
     })
 }
 
-fn list_ready<'a>(endpoints: &'a Value, port: &str) -> Vec<Endpoint> {
-    let list = |value: &'a Value| value.as_array().into_iter().flatten();
+fn list_ready(endpoints: &Value, port: &str) -> Vec<Endpoint> {
     let mut ready = Vec::new();
-    for subset in list(&endpoints["subsets"]) {
-        let has_name = |candidate: &&Value| candidate["name"].as_str().unwrap_or_default() == port;
-        let number = list(&subset["ports"]).find(has_name).and_then(|port| port["port"].as_u64());
-        let Some(Ok(port)) = number.map(u16::try_from) else { continue };
-        for address in list(&subset["addresses"]) {
-            let target = &address["targetRef"];
-            let pod = target["name"].as_str().filter(|_| target["kind"] == "Pod");
-            let host = address["ip"].as_str().unwrap_or_default().to_owned();
-            ready.push(Endpoint { pod: pod.map(str::to_owned), host, port });
+    for subset in list_items(&endpoints["subsets"]) {
+        let Some(port) = find_port(&subset["ports"], port) else { continue };
+        for address in list_items(&subset["addresses"]) {
+            ready.push(build_endpoint(&address["targetRef"], &address["ip"], port));
         }
     }
     ready
+}
+
+fn list_ready_in_slice(slice: &Value, port: &str) -> Vec<Endpoint> {
+    let Some(port) = find_port(&slice["ports"], port) else { return Vec::new() };
+    list_items(&slice["endpoints"])
+        .filter(|entry| entry["conditions"]["ready"].as_bool().unwrap_or(true))
+        .map(|entry| build_endpoint(&entry["targetRef"], &entry["addresses"][0], port))
+        .collect()
+}
+
+fn find_port(ports: &Value, name: &str) -> Option<u16> {
+    let port = list_items(ports).find(|port| port["name"].as_str().unwrap_or_default() == name)?;
+    u16::try_from(port["port"].as_u64()?).ok()
+}
+
+fn build_endpoint(target: &Value, host: &Value, port: u16) -> Endpoint {
+    let pod = target["name"].as_str().filter(|_| target["kind"] == "Pod").map(str::to_owned);
+    Endpoint { pod, host: host.as_str().unwrap_or_default().to_owned(), port }
+}
+
+fn list_items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 #[cfg(test)]

@@ -269,3 +269,36 @@ async fn a_hanging_call_does_not_block_allocations() {
     };
     assert_eq!(webhook.take_requests()[1]["object"]["spec"], stored["spec"]);
 }
+
+#[tokio::test]
+async fn a_service_without_endpoints_resolves_through_its_slices() {
+    let server = server().await;
+    let service = json!({"metadata": {"name": "hook"}, "spec": {"ports": [{"port": 443}]}});
+    server.post(SERVICES, &service).await.expect(201);
+    let webhook = TestWebhook::start(allow).await;
+    let reference = json!({"namespace": "default", "name": "hook"});
+    let client = json!({"service": reference, "caBundle": webhook.ca_bundle});
+    let fields = json!({"clientConfig": client, "rules": build_rules("batch")});
+    webhook.register(&server, VALIDATING, "a", fields).await;
+    // A slice cannot hold a loopback address, so the call gets only as far as the missing Pod.
+    for (service, is_ready, expected) in [
+        ("other", true, "no endpoints available"),
+        ("hook", false, "no endpoints available"),
+        ("hook", true, "backend"),
+    ] {
+        let slice = json!({
+            "metadata": {"generateName": "s-", "labels": {"kubernetes.io/service-name": service}},
+            "addressType": "IPv4",
+            "ports": [{"port": 8443}],
+            "endpoints": [{
+                "addresses": ["192.0.2.1"],
+                "conditions": {"ready": is_ready},
+                "targetRef": {"kind": "Pod", "name": "backend"},
+            }],
+        });
+        let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+        server.post(slices, &slice).await.expect(201);
+        let reply = server.post(JOBS, &job("j")).await;
+        assert!(reply.text.contains(expected), "{}", reply.text);
+    }
+}
