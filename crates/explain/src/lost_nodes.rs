@@ -77,5 +77,6 @@ fn list_unfinished_items(pod: &Pod) -> Vec<u32> {
         return Vec::from_iter(identify_pod(pod).index);
     };
     let progress = Progress::from_pod(pod).unwrap_or_default();
-    assigned.difference(&progress.succeeded).difference(&progress.failed).iter().collect()
+    let kept = assigned.difference(&progress.released);
+    kept.difference(&progress.succeeded).difference(&progress.failed).iter().collect()
 }

@@ -252,6 +252,7 @@ fn add_items(
     });
     (plan.items, plan.timeout) = (items.collect(), assignment.timeout);
     plan.reference_prefix = reference_prefix;
+    plan.time_slice = assignment.time_slice;
     plan.max_fails = assignment.max_fails.map(u32::from);
     Ok(())
 }

@@ -49,6 +49,8 @@ pub enum Record {
     /// The next item starts, at this many nanoseconds since the Unix epoch.
     Start(i64),
     Exit(ItemExit),
+    /// The running item is the last one, so other Pods can take the rest.
+    Release,
 }
 
 /// The result of an item.
@@ -296,6 +298,15 @@ impl JournalWriter {
             is_output_lost: self.is_output_lost,
             ..exit
         }))
+    }
+
+    /// Records that no item will start after the current one.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the journal cannot be written.
+    pub fn record_release(&mut self) -> io::Result<()> {
+        self.append(&Record::Release)
     }
 
     /// Allocates space for an item's records, so that a full disk cannot lose its result.

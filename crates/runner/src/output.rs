@@ -17,7 +17,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 /// output and for the exit.
 pub struct ItemPipes<'a> {
     pipes: [(PipeReader, PipeWriter); 2],
-    journal: &'a mut JournalWriter,
+    pub journal: &'a mut JournalWriter,
     logs: &'a [File; 2],
 }
 

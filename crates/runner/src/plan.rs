@@ -37,6 +37,8 @@ pub struct Plan {
     pub timeout: Option<Duration>,
     /// No further item starts after this many have failed.
     pub max_fails: Option<u32>,
+    /// No further item starts once this much time has passed since the first one did.
+    pub time_slice: Option<Duration>,
     /// The time between the stop signal and SIGKILL after a timeout.
     pub grace_period: Duration,
     pub stop_signal: i32,

@@ -133,7 +133,7 @@ fn run_batch(
         missing_program =
             (exit.cause == ExitCause::ProgramNotFound).then(|| exit.cause.encode(&exit.message));
         journal.record_exit(exit)?;
-        if plan.max_fails == Some(failures) {
+        if plan.max_fails == Some(failures) || supervisor.is_slice_over() {
             break;
         }
     }

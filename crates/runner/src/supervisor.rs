@@ -56,6 +56,10 @@ pub struct Supervisor<'a> {
     command: CommandTemplate,
     caller_files: Option<CallerFiles<'a>>,
     work_directory: Option<WorkDirectory<'a>>,
+    /// Whether an item has run since the working directory was reset.
+    is_directory_used: bool,
+    /// The end of the plan's time slice, until the release has been recorded.
+    release_at: Option<Duration>,
     signals: SignalFd,
     /// The signal with which the container was told to stop.
     stop_signal: Option<i32>,
@@ -88,12 +92,15 @@ impl<'a> Supervisor<'a> {
     ///
     /// # Errors
     ///
-    /// Fails if signals cannot be received.
+    /// Fails if signals cannot be received, or the working directory cannot be prepared.
     pub fn new(
         plan: &'a Plan,
         command: &[OsString],
-        work_directory: Option<WorkDirectory<'a>>,
+        mut work_directory: Option<WorkDirectory<'a>>,
     ) -> io::Result<Self> {
+        // The first copy of an upload is a cost of the Pod. As part of an item's duration, it would
+        // make batches smaller.
+        work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
         let signals = SignalFd::with_flags(&SigSet::all(), flags)?;
         let command = CommandTemplate::capture(command);
@@ -102,6 +109,8 @@ impl<'a> Supervisor<'a> {
             command,
             caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
             work_directory,
+            is_directory_used: false,
+            release_at: plan.time_slice.and_then(compute_deadline),
             signals,
             stop_signal: None,
             is_paused: false,
@@ -112,6 +121,12 @@ impl<'a> Supervisor<'a> {
     /// Returns whether the container has been told to stop.
     pub fn is_stopping(&self) -> bool {
         self.stop_signal.is_some()
+    }
+
+    /// Returns whether the batch has used up its time slice, as it always has after a release.
+    pub fn is_slice_over(&self) -> bool {
+        self.plan.time_slice.is_some()
+            && self.release_at.is_none_or(|time| time <= read_monotonic_clock())
     }
 
     /// Returns whether another item may start.
@@ -134,7 +149,9 @@ impl<'a> Supervisor<'a> {
         item: Option<&PlannedItem>,
         mut pipes: Option<ItemPipes<'_>>,
     ) -> io::Result<ItemExit> {
-        self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
+        if std::mem::replace(&mut self.is_directory_used, true) {
+            self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
+        }
         let parents = self.plan.caller_directory.as_deref().map(ParentSnapshot::take);
         if let Some(files) = &mut self.caller_files {
             for argument in self.command.list_arguments(self.plan, item) {
@@ -156,6 +173,9 @@ impl<'a> Supervisor<'a> {
         }
         while self.advance(&mut tree, pipes.as_ref())? {
             pipes.iter_mut().try_for_each(ItemPipes::copy)?;
+            if take_if_due(&mut self.release_at) {
+                pipes.iter_mut().try_for_each(|pipes| pipes.journal.record_release())?;
+            }
         }
         self.has_leftovers = !kill_descendants();
         pipes.iter_mut().try_for_each(ItemPipes::copy)?;
@@ -250,6 +270,7 @@ impl<'a> Supervisor<'a> {
         let deadline = [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at, sample_at]
             .into_iter()
             .flatten()
+            .chain(self.release_at)
             .min();
         let timeout = deadline
             .and_then(|deadline| deadline.saturating_sub(read_monotonic_clock()).try_into().ok());

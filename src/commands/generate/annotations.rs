@@ -321,6 +321,7 @@ const INTERNAL: Section = Section {
         (batch::BATCH_INDEXES_ANNOTATION, "Pod: the item indexes of its batch."),
         (batch::BATCH_INPUTS_ANNOTATION, "Pod: the input lines of its batch."),
         (batch::BATCH_MAX_FAILS_ANNOTATION, "Pod: how many failed items end its batch."),
+        (batch::BATCH_SLICE_ANNOTATION, "Pod: for how long its batch starts items."),
         (batch::ITEM_TIMEOUT_ANNOTATION, "Pod: how long each item of its batch may run."),
         ("piecework.dev/agent", "Node: the agent that owns it."),
         (network_policy::UNSUPPORTED_ANNOTATION, "Node: why it cannot enforce NetworkPolicies."),

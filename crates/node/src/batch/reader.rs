@@ -17,7 +17,7 @@ use std::{
 use jiff::Timestamp;
 use piecework_api::{
     history::{Attempt, OutputState},
-    items::batch::Progress,
+    items::{ItemIndexes, batch::Progress},
     text::truncate,
 };
 use piecework_runner::{
@@ -50,6 +50,8 @@ pub struct JournalReader {
     reported: usize,
     /// Whether each finished item succeeded, in the plan's order.
     results: Vec<bool>,
+    /// The items that the runner has given up. They are no longer in `plan`.
+    released: ItemIndexes,
     running_since: Option<Timestamp>,
     /// When the previous item ended. Items cannot overlap, so no time is charged twice.
     idle_since: Timestamp,
@@ -83,6 +85,7 @@ impl JournalReader {
             cursor,
             reported: usize::from_le_bytes(reported),
             results: Vec::new(),
+            released: ItemIndexes::default(),
             running_since: None,
             idle_since: Timestamp::UNIX_EPOCH,
             elapsed: Duration::ZERO,
@@ -96,6 +99,13 @@ impl JournalReader {
             let exit = match (self.peek_record()?, self.running_since) {
                 (Record::Start(time), None) => {
                     self.running_since = Some(to_timestamp(time).max(self.idle_since));
+                    self.line.clear();
+                    continue;
+                }
+                (Record::Release, Some(_)) if self.may_release() => {
+                    let rest = self.plan.items.drain(self.results.len() + 1..);
+                    self.released = rest.map(|item| item.index).collect();
+                    self.plan.time_slice = None;
                     self.line.clear();
                     continue;
                 }
@@ -152,6 +162,11 @@ impl JournalReader {
         }
     }
 
+    /// Returns whether the batch has a time slice whose end has not been read.
+    pub fn may_release(&self) -> bool {
+        self.plan.time_slice.is_some()
+    }
+
     /// Summarizes the records read so far.
     pub fn to_progress(&self) -> Progress {
         let select = |wanted: bool| {
@@ -163,6 +178,7 @@ impl JournalReader {
             succeeded: select(true),
             failed: select(false),
             running: running.map(|item| item.index),
+            released: self.released.clone(),
             elapsed: self.elapsed,
         }
     }

@@ -37,8 +37,12 @@ impl Batch {
         server.respond_with(200, 200);
         let directory = server.directory.path().join("batch");
         let items = (10..10 + count).map(|index| PlannedItem { index, ..Default::default() });
-        let plan =
-            Plan { items: items.collect(), max_output_bytes: MAX_OUTPUT_BYTES, ..Plan::default() };
+        let plan = Plan {
+            items: items.collect(),
+            max_output_bytes: MAX_OUTPUT_BYTES,
+            time_slice: Some(std::time::Duration::ZERO),
+            ..Plan::default()
+        };
         create_files(&directory, &plan).unwrap();
         Batch {
             reporter: server.open_reporter(1 << 20),
@@ -107,6 +111,19 @@ async fn items_share_requests() {
     assert_eq!(batch.finish(None).await, "succeeded=10-1009");
     let (requests, entries) = batch.server.take_received();
     assert_eq!((requests, entries.len(), &*decode_output(&entries[999])), (2, 1000, "999\n"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn released_items_stay_released_and_get_no_result() {
+    let mut batch = Batch::new(5);
+    batch.run_item("a", Some(0));
+    batch.run_item("b", None);
+    batch.writer.record_release().unwrap();
+    assert_eq!(batch.poll().await, "succeeded=10 released=12-14 running=11");
+    batch.tracker = BatchTracker::new(batch.directory.clone());
+    batch.writer.record_exit(ItemExit::default()).unwrap();
+    batch.run_item("forged", Some(1));
+    assert_eq!(batch.finish(Some(false)).await, "succeeded=10,11 released=12-14");
 }
 
 #[tokio::test(start_paused = true)]

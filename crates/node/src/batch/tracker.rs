@@ -80,6 +80,11 @@ impl BatchTracker {
         }
     }
 
+    /// Returns whether the runner may yet release items, for which idle slots would be waiting.
+    pub fn may_release(&self) -> bool {
+        self.reader.as_ref().is_some_and(JournalReader::may_release)
+    }
+
     /// Summarizes the reported items.
     pub fn to_progress(&self) -> Progress {
         self.reader.as_ref().map(JournalReader::to_progress).unwrap_or_default()

@@ -72,16 +72,22 @@ impl Worker {
 
     /// Takes the progress of a finished read, and schedules the next one.
     pub(super) fn finish_batch_read(&mut self, tracker: Box<BatchTracker>) {
-        let progress = tracker.to_progress();
+        let mut progress = tracker.to_progress();
         // The journal is not synced, so after a power failure it can be behind the status.
         let published = || Progress::from_pod(self.desired.last_seen()?);
         let known = self.observed.batch_progress.clone().or_else(published);
-        let rank = |progress: &Progress| (progress.count_finished(), progress.running.is_some());
+        if let Some(known) = known.as_ref().filter(|_| progress.released.is_empty()) {
+            progress.released = known.released.clone();
+        }
+        let rank = |progress: &Progress| {
+            (progress.count_finished(), progress.running.is_some(), progress.released.len())
+        };
         let has_advanced = known.is_none_or(|known| rank(&progress) > rank(&known));
         if has_advanced {
             self.observed.batch_progress = Some(progress);
         }
-        let period = if has_advanced { BATCH_POLL_PERIOD } else { IDLE_BATCH_POLL_PERIOD };
+        let is_busy = has_advanced || tracker.may_release();
+        let period = if is_busy { BATCH_POLL_PERIOD } else { IDLE_BATCH_POLL_PERIOD };
         self.batch = BatchPolling { tracker: Some(tracker), due_at: Some(Instant::now() + period) };
     }
 }

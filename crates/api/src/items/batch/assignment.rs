@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::{
     BATCH_INDEXES_ANNOTATION, BATCH_INPUTS_ANNOTATION, BATCH_MAX_FAILS_ANNOTATION,
-    ITEM_TIMEOUT_ANNOTATION, MAX_BATCH_ITEMS,
+    BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION, MAX_BATCH_ITEMS,
 };
 use crate::items::ItemIndexes;
 
@@ -22,6 +22,8 @@ pub struct Assignment {
     pub timeout: Option<Duration>,
     /// The number of failed items that is certain to fail the Job, so that no more need to start.
     pub max_fails: Option<NonZeroU32>,
+    /// How long after the first item further ones may start, in whole milliseconds.
+    pub time_slice: Option<Duration>,
 }
 
 /// One item of an [`Assignment`].
@@ -42,6 +44,8 @@ pub enum AssignmentError {
     Timeout,
     #[error("annotation {BATCH_MAX_FAILS_ANNOTATION} must be a positive number")]
     MaxFails,
+    #[error("annotation {BATCH_SLICE_ANNOTATION} must be a number of milliseconds")]
+    TimeSlice,
 }
 
 impl Assignment {
@@ -77,7 +81,10 @@ impl Assignment {
         };
         let max_fails = get(BATCH_MAX_FAILS_ANNOTATION).map(str::parse::<NonZeroU32>).transpose();
         let max_fails = max_fails.map_err(|_| AssignmentError::MaxFails)?;
-        Ok(Some(Assignment { indexes, inputs: inputs.map(str::to_owned), timeout, max_fails }))
+        let millis = get(BATCH_SLICE_ANNOTATION).map(str::parse::<u64>).transpose();
+        let time_slice = millis.map_err(|_| AssignmentError::TimeSlice)?.map(Duration::from_millis);
+        let inputs = inputs.map(str::to_owned);
+        Ok(Some(Assignment { indexes, inputs, timeout, max_fails, time_slice }))
     }
 
     /// Reads only the indexes of a Pod's assignment. Returns `None` if they are absent or invalid.
@@ -94,6 +101,9 @@ impl Assignment {
         }
         if let Some(count) = self.max_fails {
             annotations.insert(BATCH_MAX_FAILS_ANNOTATION.into(), count.to_string());
+        }
+        if let Some(slice) = self.time_slice {
+            annotations.insert(BATCH_SLICE_ANNOTATION.into(), slice.as_millis().to_string());
         }
         if let Some(timeout) = self.timeout {
             annotations.insert(ITEM_TIMEOUT_ANNOTATION.into(), timeout.as_secs().to_string());

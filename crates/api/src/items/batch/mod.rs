@@ -27,6 +27,8 @@ pub const BATCH_INPUTS_ANNOTATION: &str = "piecework.dev/batch-inputs";
 pub const ITEM_TIMEOUT_ANNOTATION: &str = "piecework.dev/item-timeout-seconds";
 /// On a Pod: the number of failed items after which its batch ends.
 pub const BATCH_MAX_FAILS_ANNOTATION: &str = "piecework.dev/batch-max-fails";
+/// On a Pod: the milliseconds after which its batch releases the items that have not started.
+pub const BATCH_SLICE_ANNOTATION: &str = "piecework.dev/batch-slice-ms";
 /// The Pod condition whose message is the batch's [`Progress`].
 pub const PROGRESS_CONDITION: &str = "piecework.dev/BatchProgress";
 /// The Job condition that lists the items that have failed and are being retried.

@@ -24,6 +24,8 @@ pub struct Progress {
     /// The item that has started and has no result. An item that is interrupted because its Pod is
     /// being stopped stays here, and fails unless [`crate::attempts::is_interrupted`].
     pub running: Option<u32>,
+    /// Items that this Pod will never start, so that others can run them before it has ended.
+    pub released: ItemIndexes,
     /// The total run time of the finished items, stored in whole milliseconds.
     pub elapsed: Duration,
 }
@@ -41,6 +43,7 @@ impl Progress {
             match term.split_once('=')? {
                 ("succeeded", value) => progress.succeeded = parse_indexes(value)?,
                 ("failed", value) => progress.failed = parse_indexes(value)?,
+                ("released", value) => progress.released = parse_indexes(value)?,
                 ("running", value) => progress.running = Some(value.parse().ok()?),
                 ("elapsedMs", value) => {
                     progress.elapsed = Duration::from_millis(value.parse().ok()?);
@@ -67,7 +70,9 @@ impl Progress {
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (key, indexes) in [("succeeded", &self.succeeded), ("failed", &self.failed)] {
+        for (key, indexes) in
+            [("succeeded", &self.succeeded), ("failed", &self.failed), ("released", &self.released)]
+        {
             if !indexes.is_empty() {
                 write!(f, "{key}={indexes} ")?;
             }

@@ -25,6 +25,7 @@ fn assignments_round_trip_through_a_pod() {
         inputs: Some("a/b.c\nd\r\n\n".into()),
         timeout: Some(Duration::from_secs(5)),
         max_fails: "2".parse().ok(),
+        time_slice: Some(Duration::from_millis(250)),
     };
     let mut pod = Pod::default();
     assert_eq!(Assignment::from_pod(&pod), Ok(None));
@@ -46,6 +47,7 @@ fn assignments_round_trip_through_a_pod() {
         (BATCH_INPUTS_ANNOTATION, "a\n", AssignmentError::Inputs),
         (ITEM_TIMEOUT_ANNOTATION, "0", AssignmentError::Timeout),
         (BATCH_MAX_FAILS_ANNOTATION, "0", AssignmentError::MaxFails),
+        (BATCH_SLICE_ANNOTATION, "1s", AssignmentError::TimeSlice),
     ] {
         let mut pod = pod.clone();
         pod.metadata.annotations.as_mut().unwrap().insert(name.into(), value.into());
@@ -57,7 +59,7 @@ fn assignments_round_trip_through_a_pod() {
 fn progress_round_trips_and_names_the_interrupted_item() {
     for (text, interrupted) in [
         ("elapsedMs=0", Some(2)),
-        ("succeeded=2-5 failed=6 running=7 elapsedMs=9", Some(7)),
+        ("succeeded=2-5 failed=6 released=8 running=7 elapsedMs=9", Some(7)),
         ("failed=2 elapsedMs=1", None),
     ] {
         let progress = Progress::parse(text).unwrap();
