@@ -64,6 +64,21 @@ fn automatic_batches_retry_only_the_failed_item() {
 }
 
 #[host_test(Root)]
+fn items_behind_a_long_one_move_to_another_pod_and_run_once() {
+    for place in ["--host", "--image busybox --here"] {
+        let workspace = Workspace::new();
+        // Item 4 ends only after all others have run.
+        let wait = "while [ $1 = 4 ] && [ $(wc -l <started) -lt 30 ]; do sleep 0.1; done";
+        workspace.write("task", &format!("echo $1 | tee -a started; {wait}"));
+        let options = "--array 0-29 --batch auto -j2 --timeout 60s";
+        let (out, _) = workspace.expect(0, &format!("run {place} {options} -- sh task {{}}"));
+        let started = fs::read_to_string(workspace.path("work/started")).unwrap();
+        assert_eq!(started.lines().count(), 30);
+        assert_eq!(sort_lines(&out), sort_lines(&started));
+    }
+}
+
+#[host_test(Root)]
 fn finished_items_of_a_lost_pod_do_not_run_again() {
     let workspace = Workspace::new();
     let mut server = Server::start_in(&workspace.path("data"), &[]);

@@ -15,7 +15,10 @@ use piecework_api::{
     },
 };
 
-use super::{BatchPod, ItemLedger, sizing::Sample};
+use super::{
+    BatchPod, ItemLedger,
+    sizing::{BatchLimits, Sample},
+};
 use crate::job::{
     indexed, items,
     observed::LoadedInputs,
@@ -48,13 +51,14 @@ impl BatchBuilder<'_> {
         let live = batches.iter().filter(|batch| !batch.has_ended);
         let busy = CompletionIndexes::default()
             .union(live.flat_map(|batch| batch.remaining.iter().copied()));
-        let size = self.choose_size(ledger, batches, &busy);
+        let BatchLimits { size, time_slice } = self.choose_limits(ledger, batches, &busy);
         let mut pods = Vec::new();
         for (failures, indexes) in group_waiting(ledger, &busy, count * size).into_iter().rev() {
             let max_fails = self.count_fatal_failures(ledger, failures);
             let mut rest = &indexes[..];
             while pods.len() < count
-                && let Some(assignment) = self.assign(&rest[..size.min(rest.len())], max_fails)
+                && let Some(assignment) =
+                    self.assign(&rest[..size.min(rest.len())], max_fails, time_slice)
             {
                 let first = rest[0];
                 rest = &rest[assignment.indexes.len() as usize..];
@@ -75,14 +79,14 @@ impl BatchBuilder<'_> {
         NonZeroU32::new(u32::try_from(left).ok()?)
     }
 
-    fn choose_size(
+    fn choose_limits(
         &self,
         ledger: &ItemLedger,
         batches: &[BatchPod<'_>],
         busy: &CompletionIndexes,
-    ) -> usize {
+    ) -> BatchLimits {
         if let Some(BatchSize::Fixed(size)) = self.extensions.batch {
-            return size as usize;
+            return BatchLimits { size: size as usize, time_slice: None };
         }
         let progress = &ledger.progress;
         let unfinished =
@@ -90,12 +94,17 @@ impl BatchBuilder<'_> {
         let [unassigned, unfinished, parallelism] =
             [unfinished - busy.len(), unfinished, self.spec.parallelism.unwrap_or(1).into()]
                 .map(|count| usize::try_from(count).unwrap_or(0));
-        Sample::collect(batches).choose_size(unassigned, unfinished, parallelism)
+        Sample::collect(batches).choose_limits(unassigned, unfinished, parallelism)
     }
 
     /// Takes as many of the first `candidates` as fit in a Pod and have their input loaded. Returns
     /// `None` if there are none.
-    fn assign(&mut self, candidates: &[i32], max_fails: Option<NonZeroU32>) -> Option<Assignment> {
+    fn assign(
+        &mut self,
+        candidates: &[i32],
+        max_fails: Option<NonZeroU32>,
+        time_slice: Option<Duration>,
+    ) -> Option<Assignment> {
         let (mut items, mut text, mut bytes) = (Vec::<u32>::new(), String::new(), 0);
         for position in candidates.iter().copied().map(Position) {
             let item = self.extensions.find_item(position)?;
@@ -124,6 +133,7 @@ impl BatchBuilder<'_> {
             inputs: self.extensions.inputs.is_some().then_some(text),
             timeout: timeout.map(|seconds| Duration::from_secs(seconds.unsigned_abs())),
             max_fails,
+            time_slice,
         })
     }
 

@@ -37,7 +37,7 @@ pub struct BatchPod<'a> {
 }
 
 impl<'a> BatchPod<'a> {
-    /// Reads a Pod, ignoring results for items that it was not given.
+    /// Reads a Pod, ignoring results for items that it was not given or has released.
     pub fn read(
         summary: PodSummary<'a>,
         spec: &JobSpec,
@@ -61,7 +61,7 @@ impl<'a> BatchPod<'a> {
         let blamed = progress
             .find_interrupted(&assigned)
             .filter(|_| batch.has_ended && !is_interrupted(pod));
-        for item in assigned.iter() {
+        for item in assigned.difference(&progress.released).iter() {
             let list = if progress.succeeded.contains(item) {
                 &mut batch.succeeded
             } else if progress.failed.contains(item) || blamed == Some(item) {

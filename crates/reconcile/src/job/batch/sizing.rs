@@ -1,4 +1,4 @@
-//! Chooses the size of the next batch for `piecework.dev/batch: auto`.
+//! Chooses the size and time slice of the next batch for `piecework.dev/batch: auto`.
 
 use std::time::Duration;
 
@@ -9,17 +9,25 @@ use super::BatchPod;
 /// Long enough to hide the cost of a Pod, and short enough to give other Jobs their turn.
 const TARGET_DURATION: Duration = Duration::from_secs(4);
 /// Batches do not shrink below this at the end of a Job, unless that would leave Pods idle.
+/// Items that take longer get a Pod each.
 const MIN_DURATION: Duration = Duration::from_millis(500);
-/// A few quick items say little about the rest, so sizes grow by at most this factor.
-const MAX_GROWTH: usize = 8;
+/// The shortest time slice, so that a brief delay does not cost another Pod.
+const MIN_SLICE: Duration = Duration::from_millis(200);
+/// Nodes report durations in multiples of this.
+const RESOLUTION: Duration = Duration::from_millis(1);
+
+/// How many items a Pod gets, and for how long it may start them.
+#[derive(Debug, Clone, Copy)]
+pub struct BatchLimits {
+    pub size: usize,
+    pub time_slice: Option<Duration>,
+}
 
 /// The finished items of the Pods that are running or have just ended.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct Sample {
     items: usize,
     elapsed: Duration,
-    /// The most items that one Pod has finished.
-    largest: usize,
 }
 
 impl Sample {
@@ -30,23 +38,37 @@ impl Sample {
             let Some(elapsed) = batch.elapsed else { continue };
             sample.items += batch.count_finished();
             sample.elapsed = sample.elapsed.saturating_add(elapsed);
-            sample.largest = sample.largest.max(batch.count_finished());
         }
         sample
     }
 
-    /// Returns the size of the next batch. `unassigned` of the Job's `unfinished` items have no
+    /// Returns the limits of the next batch. `unassigned` of the Job's `unfinished` items have no
     /// Pod.
     ///
     /// Near the end each Pod takes its share of what is unassigned, so batches shrink and finish
     /// together. This is known as guided self-scheduling.
-    pub fn choose_size(self, unassigned: usize, unfinished: usize, parallelism: usize) -> usize {
+    ///
+    /// Even one item is enough of a sample, because the time slice corrects a batch that is too
+    /// large. It ends when the batch is well overdue, or soon after the other Pods are expected to
+    /// run out of items.
+    pub fn choose_limits(
+        self,
+        unassigned: usize,
+        unfinished: usize,
+        parallelism: usize,
+    ) -> BatchLimits {
         let share = |items: usize| items.div_ceil(parallelism.max(1));
         let floor = self.count_items_within(MIN_DURATION).min(share(unfinished));
-        self.count_items_within(TARGET_DURATION)
+        if floor == 0 {
+            return BatchLimits { size: 1, time_slice: None };
+        }
+        let size = self
+            .count_items_within(TARGET_DURATION)
             .min(share(unassigned).max(floor))
-            .min(self.largest * MAX_GROWTH)
-            .clamp(1, MAX_BATCH_ITEMS as usize)
+            .min(MAX_BATCH_ITEMS as usize);
+        let slice_items = (1.5 * size as f64).min(1.1 * share(unfinished) as f64);
+        let slice = self.elapsed.max(RESOLUTION).mul_f64(slice_items / self.items as f64);
+        BatchLimits { size, time_slice: (size > 1).then_some(slice.max(MIN_SLICE)) }
     }
 
     fn count_items_within(self, duration: Duration) -> usize {
@@ -60,19 +82,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_grow_to_the_target_and_shrink_at_the_end() {
+    fn sizes_and_slices_follow_the_sample_and_shrink_at_the_end() {
         for (items, millis, unassigned, unfinished, expected) in [
-            (0, 0, 100_000, 100_000, 1),
-            (1, 0, 100_000, 100_000, 8),
-            (1, 60_000, 100_000, 100_000, 1),
-            (500, 2500, 100_000, 100_000, 800),
-            (500, 2500, 1600, 4000, 200),
-            (500, 2500, 200, 1000, 100),
-            (500, 2500, 80, 80, 10),
-            (5000, 1, 1_000_000, 1_000_000, 10_000),
+            (0, 0, 100_000, 100_000, (1, None)),
+            (1, 0, 100_000, 100_000, (4000, Some(6000))),
+            (1, 600, 100_000, 100_000, (1, None)),
+            (1, u64::MAX, 100_000, 100_000, (1, None)),
+            (500, 2500, 100_000, 100_000, (800, Some(6000))),
+            (500, 2500, 1600, 4000, (200, Some(1500))),
+            (500, 2500, 200, 1000, (100, Some(687))),
+            (500, 2500, 80, 80, (10, Some(200))),
+            (5000, 1, 1_000_000, 1_000_000, (10_000, Some(200))),
         ] {
-            let sample = Sample { items, elapsed: Duration::from_millis(millis), largest: items };
-            assert_eq!(sample.choose_size(unassigned, unfinished, 8), expected, "{sample:?}");
+            let sample = Sample { items, elapsed: Duration::from_millis(millis) };
+            let BatchLimits { size, time_slice } = sample.choose_limits(unassigned, unfinished, 8);
+            assert_eq!((size, time_slice.map(|slice| slice.as_millis())), expected, "{sample:?}");
         }
     }
 }

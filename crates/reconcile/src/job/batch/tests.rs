@@ -59,7 +59,7 @@ fn run_item(cluster: &mut TestCluster, uid: &str, succeeds: impl FnOnce(u32) -> 
         return;
     }
     let mut progress = Progress::from_pod(pod).unwrap_or_default();
-    let indexes = read_assignment(cluster, uid).indexes;
+    let indexes = read_assignment(cluster, uid).indexes.difference(&progress.released);
     let Some(item) = indexes.iter().nth(progress.count_finished() as usize) else {
         return cluster.finish_pod(uid, (!progress.failed.is_empty()).into());
     };
@@ -68,6 +68,34 @@ fn run_item(cluster: &mut TestCluster, uid: &str, succeeds: impl FnOnce(u32) -> 
     progress.running = indexes.iter().nth(progress.count_finished() as usize);
     progress.elapsed += Duration::from_millis(10);
     report(cluster, uid, &progress.to_string());
+}
+
+/// Releases the items after the running one.
+fn release_items(cluster: &mut TestCluster, uid: &str) {
+    let pod = &cluster.pods[uid];
+    let mut progress = Progress::from_pod(pod).unwrap_or_default();
+    if let Some(running) = progress.running
+        && pod.metadata.deletion_grace_period_seconds != Some(0)
+    {
+        let indexes = read_assignment(cluster, uid).indexes;
+        progress.released = indexes.iter().filter(|item| *item > running).collect();
+        report(cluster, uid, &progress.to_string());
+    }
+}
+
+#[test]
+fn released_items_move_at_once_and_outlive_their_first_pod() {
+    let mut cluster = create_job("10", 6, |_| {});
+    let first = &expect_batches(&mut cluster, &["0-5"])[0];
+    report(&mut cluster, first, "succeeded=0 released=2-5 running=1");
+    let second = &expect_batches(&mut cluster, &["0-5", "2-5"])[1];
+    report(&mut cluster, second, "succeeded=2 running=3");
+    cluster.crash();
+    expect_batches(&mut cluster, &["0-5", "2-5"]);
+    cluster.delete(first);
+    cluster.finish_pod(first, 137);
+    expect_batches(&mut cluster, &["2-5", "1"]);
+    assert_eq!(cluster.status().failed, None);
 }
 
 #[test]
@@ -206,13 +234,14 @@ fn automatic_batches_need_few_pods_and_keep_them_busy() {
         cluster.settle();
     }
     assert_eq!(cluster.counts(), (600, 0, 0, 0));
-    assert!(cluster.created.len() <= 12, "{}", cluster.created.len());
+    assert!(cluster.created.len() <= 8, "{}", cluster.created.len());
 }
 
 /// Something that happens to the Job. The operand selects a Pod or an amount.
 #[derive(Debug, Clone, Copy)]
 enum Step {
     RunItem,
+    Release,
     DeletePod,
     KillPod,
     Sync,
@@ -228,7 +257,7 @@ fn generate_step() -> impl Strategy<Value = (Step, usize)> {
     use Step::*;
     let step = prop_oneof![
         4 => prop::sample::select(vec![RunItem, Sync, ObserveJob, ObservePods]),
-        1 => prop::sample::select(vec![DeletePod, KillPod, Restart, Suspend, Scale, Wait]),
+        1 => prop::sample::select(vec![Release, DeletePod, KillPod, Restart, Suspend, Scale, Wait]),
     ];
     (step, 0..12usize)
 }
@@ -240,8 +269,9 @@ fn apply_step(
 ) {
     let live = cluster.pods.iter().filter(|(_, pod)| !pods::has_terminated(pod));
     match (step, live.cycle().nth(operand).map(|(uid, _)| uid.clone())) {
-        (Step::RunItem | Step::DeletePod | Step::KillPod, None) => {}
+        (Step::RunItem | Step::Release | Step::DeletePod | Step::KillPod, None) => {}
         (Step::RunItem, Some(uid)) => run_item(cluster, &uid, succeeds),
+        (Step::Release, Some(uid)) => release_items(cluster, &uid),
         (Step::DeletePod, Some(uid)) => cluster.delete(&uid),
         (Step::KillPod, Some(uid)) => {
             cluster.delete(&uid);
