@@ -64,10 +64,16 @@ impl SimulatedRunner {
         // Only the differences between these times affect the Job.
         let mut time = SimulatedClock::epoch().as_nanosecond() as i64;
         let mut exit = ScriptedExit::Code(0);
+        let mut slice_left = self.plan.time_slice.unwrap_or(Duration::MAX);
         for item in &self.plan.items {
             self.append(&Record::Start(time))?;
             let run_time = Duration::from_millis(random.pick(&script.run_times_ms));
-            tokio::time::sleep(run_time).await;
+            tokio::time::sleep(run_time.min(slice_left)).await;
+            if run_time > slice_left && is_running() {
+                self.append(&Record::Release)?;
+                tokio::time::sleep(run_time.saturating_sub(slice_left)).await;
+            }
+            slice_left = slice_left.saturating_sub(run_time);
             time += run_time.as_nanos() as i64;
             if !is_running() {
                 return Ok(());
@@ -84,6 +90,9 @@ impl SimulatedRunner {
             }
             let code = has_failed.into();
             self.append(&Record::Exit(ItemExit { time, code, ..ItemExit::default() }))?;
+            if slice_left.is_zero() {
+                break;
+            }
         }
         runtime.finish(&self.container_id, exit);
         Ok(())

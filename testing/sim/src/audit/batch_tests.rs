@@ -69,3 +69,14 @@ fn detects_miscounted_items() {
         assert_eq!(find_violation(&[&counted, &write]), Some(invariant));
     }
 }
+
+#[test]
+fn detects_released_items_that_are_taken_back() {
+    let build = |rest| build_pod(&format!("succeeded=0 failed=1 {rest}"), &[TRACKING_FINALIZER]);
+    let released = build("released=2");
+    assert_eq!(find_violation(&[&released]), None);
+    for rest in ["", "released=2 running=2"] {
+        let violation = find_violation(&[&released, &build(rest)]);
+        assert_eq!(violation, Some("a batch never takes back a released item"));
+    }
+}

@@ -33,21 +33,22 @@ pub struct BatchProgress {
     succeeded: BTreeSet<i64>,
     failed: BTreeSet<i64>,
     running: BTreeSet<i64>,
+    released: BTreeSet<i64>,
 }
 
 impl BatchProgress {
     fn read(pod: &Value) -> Self {
         let message = read_message(pod, "piecework.dev/BatchProgress");
-        let [succeeded, failed, running] =
-            ["succeeded=", "failed=", "running="].map(|key| parse_term(message, key));
-        BatchProgress { succeeded, failed, running }
+        let [succeeded, failed, running, released] =
+            ["succeeded=", "failed=", "running=", "released="].map(|key| parse_term(message, key));
+        BatchProgress { succeeded, failed, running, released }
     }
 }
 
 impl ItemResults {
     fn read(job: &Value, pod: &Value) -> Self {
         let annotations = &pod["metadata"]["annotations"];
-        let BatchProgress { succeeded, mut failed, running } = BatchProgress::read(pod);
+        let BatchProgress { succeeded, mut failed, running, .. } = BatchProgress::read(pod);
         let is_collected = find_true_condition(pod, "DisruptionTarget")
             .is_some_and(|target| target["reason"] == "DeletionByPodGC");
         // A Pod that ends by itself fails its running item, or its first if none has started.
@@ -96,6 +97,13 @@ impl Audit {
         if !old.succeeded.is_subset(&new.succeeded) || !old.failed.is_subset(&new.failed) {
             let details = format!("Pod {name} went from {old:?} to {new:?}");
             return fail_invariant("a batch's results are permanent", details);
+        }
+        let mut started = new.succeeded.iter().chain(&new.failed).chain(&new.running);
+        if !old.released.is_subset(&new.released)
+            || started.any(|index| new.released.contains(index))
+        {
+            let details = format!("Pod {name} went from {old:?} to {new:?}");
+            return fail_invariant("a batch never takes back a released item", details);
         }
         let Some(job_uid) = owner_job_uid(pod) else { return Ok(()) };
         let Some(job) = self.find_job(job_uid) else { return Ok(()) };
@@ -160,7 +168,7 @@ impl Audit {
         for (uid, progress) in &self.batch_progress {
             let has_succeeded = |index: &i64| successes.contains(&(uid.clone(), *index));
             if !progress.succeeded.iter().all(has_succeeded)
-                || progress.failed.iter().any(has_succeeded)
+                || progress.failed.iter().chain(&progress.released).any(has_succeeded)
             {
                 let details = format!("Pod {uid}: {progress:?}");
                 return fail_invariant("a batch reports how its items exited", details);

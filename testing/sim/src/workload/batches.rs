@@ -13,7 +13,7 @@ pub fn generate_job(seed: u64, number: u64) -> PlannedJob {
     let mut random = Random::new(seed, "batches", number);
     let mut job = generators::generate_job(seed, number);
     job.manifest["metadata"]["annotations"] = json!({
-        "piecework.dev/batch": random.pick(&["2", "4", "10", "auto"]),
+        "piecework.dev/batch": random.pick(&["2", "4", "10", "auto", "auto", "auto"]),
         "piecework.dev/backoff-base": "500ms",
         "piecework.dev/backoff-cap": "5s",
     });
