@@ -65,7 +65,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("images", &["content", "fs", "proxy", "telemetry", "tls"]),
     ("snapshot", &["content", "fs"]),
-    ("runtime", &["fs", "streaming"]),
+    ("runtime", &["fs", "logs", "streaming"]),
     ("runner", &["content", "fs", "logs", "runtime", "snapshot"]),
     (
         "node",

@@ -1,7 +1,15 @@
 //! Parses CRI log lines: `TIME STREAM TAG CONTENT`. The tag is `F` (full) or `P` (partial,
 //! continued in the stream's next line).
+//!
+//! piecework adds the tag `F:lines` for several lines in one record (ADR 0044). They are separated
+//! by the byte 0x1E, and each is one nanosecond later than the one before.
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
+
+/// The most content bytes that piecework puts in a record, as the CRI implementations do.
+pub const MAX_CONTENT_BYTES: usize = 16 << 10;
+/// Stands for a newline in a multiline record. It is ASCII's record separator.
+pub(crate) const LINE_SEPARATOR: u8 = 0x1e;
 
 /// The output stream that a line came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +25,8 @@ pub struct LogLine<'a> {
     pub time: &'a str,
     pub stream: Stream,
     pub partial: bool,
+    /// Whether `content` has several lines. [`Self::write_text`] restores their newlines.
+    pub is_multiline: bool,
     pub content: &'a [u8],
 }
 
@@ -26,14 +36,74 @@ impl LogLine<'_> {
         self.time.parse().ok()
     }
 
-    /// Appends the record to `log` in the CRI format, with its newline.
+    /// Returns the number of lines, which is 1 for a partial record.
+    pub fn count_lines(&self) -> usize {
+        if self.is_multiline {
+            memchr::memchr_iter(LINE_SEPARATOR, self.content).count() + 1
+        } else {
+            1
+        }
+    }
+
+    /// Calls `visit` with a record for each line of a multiline record, after the first `skipped`.
+    pub(crate) fn visit_lines(&self, skipped: usize, mut visit: impl FnMut(LogLine<'_>)) {
+        let (first, mut buffer) = (self.timestamp().unwrap_or_default(), String::new());
+        let lines = self.content.split(|byte| *byte == LINE_SEPARATOR);
+        for (content, number) in lines.zip(0..).skip(skipped) {
+            let time = first.checked_add(SignedDuration::from_nanos(number)).unwrap_or(first);
+            let time = format_time(time, &mut buffer);
+            visit(LogLine {
+                time,
+                stream: self.stream,
+                partial: false,
+                is_multiline: false,
+                content,
+            });
+        }
+    }
+
+    /// Appends the bytes that the container wrote to `text`.
+    pub fn write_text(&self, text: &mut Vec<u8>) {
+        let start = text.len();
+        text.reserve(self.content.len() + 1);
+        text.extend_from_slice(self.content);
+        if self.is_multiline {
+            replace_byte(&mut text[start..], LINE_SEPARATOR, b'\n');
+        }
+        if !self.partial {
+            text.push(b'\n');
+        }
+    }
+
+    /// Appends the record to `log`, with its newline.
     pub fn write_to(&self, log: &mut Vec<u8>) {
         let stream = if self.stream == Stream::Stdout { " stdout" } else { " stderr" };
-        for field in [self.time, stream, if self.partial { " P " } else { " F " }] {
+        let tag = match (self.partial, self.is_multiline) {
+            (true, _) => " P ",
+            (false, false) => " F ",
+            (false, true) => " F:lines ",
+        };
+        for field in [self.time, stream, tag] {
             log.extend_from_slice(field.as_bytes());
         }
         log.extend_from_slice(self.content);
         log.push(b'\n');
+    }
+}
+
+/// Formats `time` in `buffer`, as RFC 3339 with all nine digits.
+pub(crate) fn format_time(time: Timestamp, buffer: &mut String) -> &str {
+    static PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
+    buffer.clear();
+    // Writing to a String cannot fail.
+    let _ = PRINTER.print_timestamp(&time, &mut *buffer);
+    buffer
+}
+
+/// Replaces each `from` with `to`. Storing every byte lets the compiler vectorize the loop.
+pub(crate) fn replace_byte(bytes: &mut [u8], from: u8, to: u8) {
+    for byte in bytes {
+        *byte = if *byte == from { to } else { *byte };
     }
 }
 
@@ -48,12 +118,16 @@ pub fn parse(line: &[u8]) -> Option<LogLine<'_>> {
         _ => return None,
     };
     // The first tag may be followed by more, separated by colons.
-    let partial = match parts.next()?.split(|byte| *byte == b':').next()? {
+    let tags = parts.next()?;
+    let partial = match tags.split(|byte| *byte == b':').next()? {
         b"P" => true,
         b"F" => false,
         _ => return None,
     };
-    Some(LogLine { time, stream, partial, content: parts.next().unwrap_or_default() })
+    let content = parts.next().unwrap_or_default();
+    // An item can forge its own records, so limit what one can expand to.
+    let is_multiline = tags == b"F:lines" && content.len() <= MAX_CONTENT_BYTES;
+    Some(LogLine { time, stream, partial, is_multiline, content })
 }
 
 #[cfg(test)]

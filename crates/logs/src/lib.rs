@@ -1,9 +1,10 @@
-//! Decodes container output that is stored in the CRI log format, plain or as zstd frames.
+//! Encodes and decodes container output in the CRI log format, plain or as zstd frames.
 //!
 //! Memory use does not depend on the size of the input.
 //!
 //! | Input | Output | Use |
 //! |---|---|---|
+//! | Chunks of output | Records | [`RecordEncoder`] |
 //! | One CRI line | A record | [`parse`] |
 //! | Chunks of a CRI log | Records | [`RecordSplitter`] |
 //! | Chunks of a CRI log | Plain text | [`TextDecoder`] |
@@ -13,10 +14,12 @@
 
 mod compressed;
 pub mod cri;
+mod encoder;
 mod records;
 mod text;
 
 pub use compressed::{Decompressor, TextReader, read_last_lines};
 pub use cri::{LogLine, Stream, parse};
+pub use encoder::RecordEncoder;
 pub use records::RecordSplitter;
-pub use text::{TextDecoder, TextOptions};
+pub use text::{Format, TextDecoder, TextOptions};

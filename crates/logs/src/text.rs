@@ -7,6 +7,18 @@ use crate::{LogLine, RecordSplitter, Stream};
 /// Length in bytes above which a reassembled line is returned in pieces.
 const MAX_LINE_BYTES: usize = 1 << 20;
 
+/// The form in which a [`TextDecoder`] returns the selected output.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Format {
+    /// What the container wrote.
+    #[default]
+    Text,
+    /// Standard CRI records, each with at most one line.
+    Cri,
+    /// The records as they are, including multiline ones.
+    Stored,
+}
+
 /// Selects and formats the output of a [`TextDecoder`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TextOptions {
@@ -16,8 +28,7 @@ pub struct TextOptions {
     pub stream: Option<Stream>,
     /// Start each line with its timestamp.
     pub timestamps: bool,
-    /// Keep the selected records in the CRI format.
-    pub raw: bool,
+    pub format: Format,
     /// Stop after this much output.
     pub limit_bytes: Option<u64>,
 }
@@ -28,6 +39,8 @@ pub struct TextDecoder {
     /// `limit_bytes` counts down.
     options: TextOptions,
     records: RecordSplitter,
+    /// Lines to omit from the next record.
+    skipped_lines: usize,
     /// Buffered output of each stream that is mid-line. Only the first piece of a line gets a
     /// timestamp.
     partial_lines: [Option<Vec<u8>>; 2],
@@ -37,6 +50,11 @@ impl TextDecoder {
     /// Creates a decoder that applies `options`.
     pub fn new(options: TextOptions) -> Self {
         TextDecoder { options, ..TextDecoder::default() }
+    }
+
+    /// Omits the first `count` lines of the next record.
+    pub fn skip_lines(&mut self, count: usize) {
+        self.skipped_lines = count;
     }
 
     /// Returns `true` once [`TextOptions::limit_bytes`] is reached.
@@ -65,7 +83,9 @@ impl TextDecoder {
     pub fn mark_gap(&mut self, marker: &str) -> Vec<u8> {
         self.records = RecordSplitter::default();
         let header = match self.options {
-            TextOptions { raw: true, .. } => "1970-01-01T00:00:00.000000000Z stderr F ",
+            TextOptions { format: Format::Cri | Format::Stored, .. } => {
+                "1970-01-01T00:00:00.000000000Z stderr F "
+            }
             TextOptions { timestamps: true, .. } => "1970-01-01T00:00:00.000000000Z ",
             _ => "",
         };
@@ -75,13 +95,30 @@ impl TextDecoder {
     }
 
     fn decode_record(&mut self, record: LogLine<'_>, text: &mut Vec<u8>) {
-        let TextOptions { since, stream, timestamps, raw, .. } = self.options;
+        let TextOptions { since, stream, timestamps, format, .. } = self.options;
+        let mut skipped = std::mem::take(&mut self.skipped_lines);
+        if let Some(since) = since
+            && let Some(time) = record.timestamp()
+        {
+            // Each line takes one nanosecond.
+            let earlier = since.duration_since(time).as_nanos().max(0);
+            skipped = skipped.max(usize::try_from(earlier).unwrap_or(usize::MAX));
+        }
         if stream.is_some_and(|stream| stream != record.stream)
-            || since.is_some_and(|since| record.timestamp().is_some_and(|time| time < since))
+            || (skipped > 0 && skipped >= record.count_lines())
         {
             return;
         }
-        if raw {
+        if record.is_multiline && (skipped > 0 || timestamps || format == Format::Cri) {
+            record.visit_lines(skipped, |line| self.write_record(line, text));
+        } else {
+            self.write_record(record, text);
+        }
+    }
+
+    fn write_record(&mut self, record: LogLine<'_>, text: &mut Vec<u8>) {
+        let TextOptions { timestamps, format, .. } = self.options;
+        if format != Format::Text {
             return record.write_to(text);
         }
         let partial_line = &mut self.partial_lines[record.stream as usize];
@@ -89,10 +126,8 @@ impl TextDecoder {
             if timestamps { [record.time.as_bytes(), b" "].concat() } else { Vec::new() }
         });
         if !record.partial {
-            for slice in [piece.as_slice(), record.content, b"\n"] {
-                text.extend_from_slice(slice);
-            }
-            return;
+            text.append(&mut piece);
+            return record.write_text(text);
         }
         piece.extend_from_slice(record.content);
         if piece.len() > MAX_LINE_BYTES {

@@ -18,7 +18,7 @@ use nix::sys::{
     signalfd::SignalFd,
 };
 use piecework_content::Digest;
-use piecework_logs::{LogLine, Stream};
+use piecework_logs::{RecordEncoder, Stream};
 use piecework_runtime::{HostProcess, full_disk};
 use rustix::{
     fs::{FallocateFlags, fallocate},
@@ -193,6 +193,7 @@ pub struct JournalWriter {
     /// The allocated space after the journal's last record.
     reserved: Range<u64>,
     output: File,
+    encoder: RecordEncoder,
     /// The stored output of the current item.
     stored: Range<u64>,
     is_output_lost: bool,
@@ -217,6 +218,7 @@ impl JournalWriter {
             journal,
             reserved: 0..0,
             output,
+            encoder: RecordEncoder::default(),
             stored: 0..0,
             is_output_lost: false,
             write_error: None,
@@ -241,18 +243,12 @@ impl JournalWriter {
 
     /// Records output of the current item. A write error is reported with its exit.
     pub fn record_output(&mut self, stream: Stream, bytes: &[u8]) {
-        if self.is_output_lost {
+        if self.is_output_lost || bytes.is_empty() {
             return;
         }
-        let mut records = Vec::new();
-        // Timestamps are made unique, as in a container's log.
-        for (line, time) in bytes.split_inclusive(|byte| *byte == b'\n').zip(read_wall_clock()..) {
-            let time =
-                format!("{:.9}", Timestamp::from_nanosecond(time.into()).unwrap_or_default());
-            let content = line.strip_suffix(b"\n").unwrap_or(line);
-            let partial = content.len() == line.len();
-            LogLine { time: &time, stream, partial, content }.write_to(&mut records);
-        }
+        let now = Timestamp::from_nanosecond(read_wall_clock().into()).unwrap_or_default();
+        let mut records = Vec::with_capacity(2 * bytes.len());
+        self.encoder.encode(now, stream, bytes, &mut records);
         let write = || {
             self.output
                 .write_all_at(&records, self.stored.end)

@@ -10,9 +10,6 @@ use piecework_logs::Stream;
 
 use crate::journal::JournalWriter;
 
-/// Bytes of output that are copied at once, which is also the size limit of a log record.
-const CHUNK_BYTES: usize = 16 << 10;
-
 /// An item's stdout and stderr. The runner keeps the write ends open, so that it wakes only for
 /// output and for the exit.
 pub struct ItemPipes<'a> {
@@ -58,7 +55,7 @@ impl<'a> ItemPipes<'a> {
 
     /// Adds `bytes` to the item's output.
     pub fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        bytes.chunks(CHUNK_BYTES).for_each(|chunk| self.journal.record_output(stream, chunk));
+        self.journal.record_output(stream, bytes);
         // The history still gets the output if the runtime has stopped reading.
         let _ = (&self.logs[stream as usize]).write_all(bytes);
     }

@@ -200,7 +200,7 @@ async fn request_log(
             // The first restart is immediate and can race with this request.
             ("attempt", &attempt.restart.to_string()),
             ("whole", flag(options.retain_rotated)),
-            ("format", if options.separate_streams { "cri" } else { "" }),
+            ("format", if options.separate_streams { "stored" } else { "" }),
             ("sinceTime", &options.since.map(|time| time.to_string()).unwrap_or_default()),
             ("timestamps", flag(options.timestamps)),
             ("tailLines", &number(options.tail_lines)),
@@ -276,13 +276,15 @@ fn transform<T: Send + 'static>(
     pieces.map_ok(move |piece| stream::iter(convert(piece)).map(Ok)).try_flatten().boxed()
 }
 
-/// Adds a line or a part of one. Consecutive lines of a stream share a chunk.
-fn append(chunks: &mut Vec<Chunk>, stream: Stream, parts: &[&[u8]]) {
+/// Adds the bytes that `write` appends. Consecutive lines of a stream share a chunk.
+fn append(chunks: &mut Vec<Chunk>, stream: Stream, write: impl FnOnce(&mut Vec<u8>)) {
     match chunks.last_mut() {
-        Some(Chunk::Data(last, bytes)) if *last == stream && bytes.ends_with(b"\n") => {
-            parts.iter().for_each(|part| bytes.extend_from_slice(part));
+        Some(Chunk::Data(last, bytes)) if *last == stream && bytes.ends_with(b"\n") => write(bytes),
+        _ => {
+            let mut bytes = Vec::new();
+            write(&mut bytes);
+            chunks.push(Chunk::Data(stream, bytes));
         }
-        _ => chunks.push(Chunk::Data(stream, parts.concat())),
     }
 }
 
@@ -304,8 +306,7 @@ fn split_records(log: ByteStream) -> OutputStream {
             {
                 chunks.push(Chunk::Gap(Gap::Lost))
             }
-            content if record.partial => append(&mut chunks, record.stream, &[content]),
-            content => append(&mut chunks, record.stream, &[content, b"\n"]),
+            _ => append(&mut chunks, record.stream, |bytes| record.write_text(bytes)),
         });
         chunks
     })
@@ -328,7 +329,7 @@ fn split_text(text: ByteStream) -> OutputStream {
             {
                 held = line.to_vec();
             } else {
-                append(&mut chunks, Stream::Stdout, &[line]);
+                append(&mut chunks, Stream::Stdout, |bytes| bytes.extend_from_slice(line));
                 starts_line = line.ends_with(b"\n");
             }
         }
@@ -392,6 +393,7 @@ mod tests {
         let log = format!("T stdout F {LOG_GAP}\nT stderr F b\n{gap}\nT stdout P c\n");
         check(split_records, &log, &format!("{LOG_GAP}\nB\n#c")).await;
         check(split_records, &format!("1970-01-01T00:00:00Z stderr F {LOG_LOSS}\n"), "#").await;
+        check(split_records, "T stderr F:lines a\x1eb\nT stdout F \x1e\n", "A\nB\n\x1e\n").await;
         check(split_text, &format!("a\n{LOG_LOSS}\n"), "a\n#").await;
         let text = format!("a{LOG_GAP}\n{LOG_GAP}\n\npie\npie");
         check(split_text, &text, &format!("a{LOG_GAP}\n#\npie\npie")).await;

@@ -7,7 +7,7 @@ use std::{
 };
 
 use piecework_api::pod::LOG_LOSS;
-use piecework_logs::{TextDecoder, TextOptions};
+use piecework_logs::{Format, TextDecoder, TextOptions};
 use piecework_runtime::{full_disk, log_rotation::COMPRESSION_LEVEL};
 
 use super::segments::{self, Segment};
@@ -38,7 +38,8 @@ impl LogExport {
         let is_incomplete = full_disk::is_incomplete(&path.metadata()?);
         let mut notice = Vec::new();
         if is_incomplete {
-            let mut decoder = TextDecoder::new(TextOptions { raw: true, ..TextOptions::default() });
+            let mut decoder =
+                TextDecoder::new(TextOptions { format: Format::Cri, ..TextOptions::default() });
             notice = zstd::bulk::compress(&decoder.mark_gap(LOG_LOSS), COMPRESSION_LEVEL)?;
         }
         let segments = segments::open_range(path, 0, usize::MAX)?;

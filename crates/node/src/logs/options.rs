@@ -1,7 +1,7 @@
 //! Parses the options of a log request (`PodLogOptions` in the API reference).
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_logs::{Stream, TextOptions};
+use piecework_logs::{Format, Stream, TextOptions};
 use serde::Deserialize;
 
 /// Raw query parameters of a log request.
@@ -21,7 +21,7 @@ pub struct LogQuery {
     pub attempt: Option<u32>,
     /// piecework extension: see [`LogOptions::whole`].
     pub whole: Option<String>,
-    /// piecework extension: `text`, or `cri` for [`LogOptions::raw`].
+    /// piecework extension: `text`, `cri` or `stored`.
     pub format: Option<String>,
 }
 
@@ -37,15 +37,15 @@ pub struct LogOptions {
     pub stream: Option<Stream>,
     /// Retain rotated files while the follower lags.
     pub whole: bool,
-    /// Send CRI records instead of text. A gap is a stderr record whose content is `LOG_GAP`.
-    pub raw: bool,
+    /// Among records, a gap is a stderr record whose content is `LOG_GAP`.
+    pub format: Format,
 }
 
 impl LogOptions {
     /// Returns the options that apply to individual records.
     pub fn to_text_options(&self) -> TextOptions {
-        let LogOptions { since, stream, timestamps, raw, limit_bytes, .. } = *self;
-        TextOptions { since, stream, timestamps, raw, limit_bytes }
+        let LogOptions { since, stream, timestamps, format, limit_bytes, .. } = *self;
+        TextOptions { since, stream, timestamps, format, limit_bytes }
     }
 }
 
@@ -88,10 +88,11 @@ impl LogQuery {
             "Stderr" => Some(Stream::Stderr),
             other => return Err(format!("stream {other:?} is not one of All, Stdout, Stderr")),
         };
-        let raw = match self.format.as_deref().unwrap_or_default() {
-            "" | "text" => false,
-            "cri" => true,
-            other => return Err(format!("format {other:?} is not one of text, cri")),
+        let format = match self.format.as_deref().unwrap_or_default() {
+            "" | "text" => Format::Text,
+            "cri" => Format::Cri,
+            "stored" => Format::Stored,
+            other => return Err(format!("format {other:?} is not one of text, cri, stored")),
         };
         Ok(LogOptions {
             follow: is_true(self.follow.as_deref()),
@@ -101,7 +102,7 @@ impl LogQuery {
             limit_bytes: self.limit_bytes,
             stream,
             whole: is_true(self.whole.as_deref()),
-            raw,
+            format,
         })
     }
 }

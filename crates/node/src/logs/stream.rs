@@ -7,7 +7,7 @@ use std::{future::Future, io, path::Path};
 
 use bytes::Bytes;
 use piecework_api::pod::{LOG_GAP, LOG_LOSS};
-use piecework_logs::TextDecoder;
+use piecework_logs::{Format, TextDecoder, cri::MAX_CONTENT_BYTES};
 use piecework_runtime::linux::watch::DirectoryWatch;
 use tokio::{
     sync::mpsc,
@@ -70,7 +70,7 @@ pub(super) async fn send_watched(
     let (owned_path, owned_options) = (path.to_owned(), options.clone());
     let start =
         tokio::task::spawn_blocking(move || find_start(&owned_path, &owned_options)).await??;
-    let mut segment = SegmentReader::new(start.segment, start.offset).await?;
+    let mut segment = SegmentReader::new(start.segment, start.position.offset).await?;
     let budget = (options.whole && options.follow).then_some(budget);
     let mut reader = LogReader {
         output,
@@ -80,6 +80,10 @@ pub(super) async fn send_watched(
         next_scan: Instant::now(),
     };
     let mut decoder = TextDecoder::new(options.to_text_options());
+    decoder.skip_lines(start.position.lines);
+    // A header for each line can make a multiline record 40 times as large.
+    let adds_headers = options.timestamps || options.format == Format::Cri;
+    let step = if adds_headers { MAX_CONTENT_BYTES } else { usize::MAX };
     let (mut has_gap, mut has_exited) = (start.is_truncated, false);
     if segment.id.number < start.last_number {
         reader.backlog.refill().await?;
@@ -90,8 +94,10 @@ pub(super) async fn send_watched(
             return Ok(());
         }
         while let Some(chunk) = segment.read().await? {
-            if !reader.send(decoder.decode(&chunk)).await? || decoder.is_at_limit() {
-                return Ok(());
+            for part in chunk.chunks(step) {
+                if !reader.send(decoder.decode(part)).await? || decoder.is_at_limit() {
+                    return Ok(());
+                }
             }
         }
         if let Some(next) = reader.backlog.next() {

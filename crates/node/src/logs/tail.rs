@@ -19,11 +19,25 @@ use crate::limits::LOG_READ_BYTES;
 /// Enough bytes for the timestamp, stream and tag of a record.
 const HEADER_BYTES: u64 = 128;
 
-/// The position of the first requested record.
+/// A place between two lines of a segment.
+#[derive(Clone, Copy, Default)]
+pub struct Position {
+    /// The uncompressed bytes before a record.
+    pub offset: u64,
+    /// The lines to skip in that record.
+    pub lines: usize,
+}
+
+impl Position {
+    fn at(offset: u64) -> Self {
+        Position { offset, lines: 0 }
+    }
+}
+
+/// The position of the first requested line.
 pub struct LogStart {
     pub segment: Segment,
-    /// Uncompressed bytes to skip in `segment`.
-    pub offset: u64,
+    pub position: Position,
     /// Whether the request reaches back into deleted segments.
     pub is_truncated: bool,
     /// The number of the newest segment.
@@ -51,21 +65,21 @@ pub fn find_start(path: &Path, options: &LogOptions) -> io::Result<LogStart> {
         current_stream: None,
     });
     loop {
-        let mut offset = match &mut counter {
+        let mut position = match &mut counter {
             Some(counter) if segment.is_compressed => scan_forwards(&segment, counter)?,
             Some(counter) => scan_backwards(&mut segment.file, counter)?,
             None => None,
         };
-        if let (None, Some(since)) = (offset, options.since) {
-            offset = starts_before(&segment, since)?.then_some(0);
+        if let (None, Some(since)) = (position, options.since) {
+            position = starts_before(&segment, since)?.then_some(Position::at(0));
         }
-        let wants_more = offset.is_none() && segment.id.number > 1;
+        let wants_more = position.is_none() && segment.id.number > 1;
         if wants_more && let Some(older) = Segment::open_rotated(path, segment.id.number - 1)? {
             segment = older;
             continue;
         }
-        let offset = offset.unwrap_or(0);
-        return Ok(LogStart { segment, offset, is_truncated: wants_more, last_number });
+        let position = position.unwrap_or_default();
+        return Ok(LogStart { segment, position, is_truncated: wants_more, last_number });
     }
 }
 
@@ -76,7 +90,7 @@ fn starts_before(segment: &Segment, time: Timestamp) -> io::Result<bool> {
 }
 
 /// Like [`scan_backwards`], for a segment that can only be read from its beginning.
-fn scan_forwards(segment: &Segment, counter: &mut LineCounter) -> io::Result<Option<u64>> {
+fn scan_forwards(segment: &Segment, counter: &mut LineCounter) -> io::Result<Option<Position>> {
     let mut lines = 0;
     let first_stream = visit_line_ends(segment, counter, |_| lines += 1)?;
     counter.found += lines;
@@ -84,7 +98,7 @@ fn scan_forwards(segment: &Segment, counter: &mut LineCounter) -> io::Result<Opt
         counter.current_stream = first_stream.or(counter.current_stream);
         return Ok(None);
     }
-    let (mut surplus, mut start) = (counter.found - counter.target, 0);
+    let (mut surplus, mut start) = (counter.found - counter.target, Position::at(0));
     visit_line_ends(segment, counter, |end| {
         if surplus > 0 {
             (surplus, start) = (surplus - 1, end);
@@ -93,12 +107,12 @@ fn scan_forwards(segment: &Segment, counter: &mut LineCounter) -> io::Result<Opt
     Ok(Some(start))
 }
 
-/// Calls `visit` with the offset after each line that ends in `segment`. Returns the stream of the
+/// Calls `visit` with the position after each line that ends in `segment`. Returns the stream of the
 /// first record.
 fn visit_line_ends(
     segment: &Segment,
     counter: &LineCounter,
-    mut visit: impl FnMut(u64),
+    mut visit: impl FnMut(Position),
 ) -> io::Result<Option<Stream>> {
     let mut source = BufReader::with_capacity(LOG_READ_BYTES, segment.read_from(0)?);
     let (mut line, mut offset, mut first_stream) = (Vec::new(), 0, None);
@@ -109,24 +123,27 @@ fn visit_line_ends(
         if let Some(record) = counter.select(&line) {
             first_stream.get_or_insert(record.stream);
             if let Some((_, end)) = unfinished.filter(|(stream, _)| *stream != record.stream) {
-                visit(end);
+                visit(Position::at(end));
             }
             unfinished = record.partial.then_some((record.stream, offset));
             if !record.partial {
-                visit(offset);
+                let start = offset - line.len() as u64;
+                (1..record.count_lines())
+                    .for_each(|lines| visit(Position { offset: start, lines }));
+                visit(Position::at(offset));
             }
         }
         line.clear();
     }
     if let Some((_, end)) = unfinished.filter(|(stream, _)| Some(*stream) != counter.current_stream)
     {
-        visit(end);
+        visit(Position::at(end));
     }
     Ok(first_stream)
 }
 
-/// Scans one file backwards. Returns the start offset once enough lines are found.
-fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Result<Option<u64>> {
+/// Scans one file backwards. Returns the start once enough lines are found.
+fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Result<Option<Position>> {
     let mut position = file.seek(SeekFrom::End(0))?;
     // The part of the current line that was read from later chunks.
     let mut carry: Vec<u8> = Vec::new();
@@ -148,16 +165,17 @@ fn scan_backwards(file: &mut File, counter: &mut LineCounter) -> io::Result<Opti
             // Anything after the last newline is still being written.
             let ends_in_line_feed = !first;
             first = false;
-            if ends_in_line_feed && counter.push(&line) {
-                let start = position + index as u64 + 1;
-                return Ok(Some(start + line.len() as u64 + 1));
+            if ends_in_line_feed
+                && let Some(start) = counter.push(&line, position + index as u64 + 1)
+            {
+                return Ok(Some(start));
             }
         }
         let mut rest = chunk[..line_end].to_vec();
         rest.append(&mut carry);
         carry = rest;
     }
-    Ok((!first && counter.push(&carry)).then_some(carry.len() as u64 + 1))
+    Ok(if first { None } else { counter.push(&carry, 0) })
 }
 
 struct LineCounter {
@@ -174,13 +192,18 @@ impl LineCounter {
         cri::parse(line).filter(|record| self.stream.is_none_or(|stream| stream == record.stream))
     }
 
-    /// Counts a record; records arrive in reverse order. Returns `true` if it precedes the
-    /// requested lines.
-    fn push(&mut self, line: &[u8]) -> bool {
-        let Some(record) = self.select(line) else { return false };
+    /// Counts the record at `offset`; records arrive in reverse order. Returns the start of the
+    /// requested lines if the record has an earlier line.
+    fn push(&mut self, line: &[u8], offset: u64) -> Option<Position> {
+        let record = self.select(line)?;
         let continues = record.partial && self.current_stream == Some(record.stream);
-        self.found += u64::from(!continues);
+        let count = record.count_lines() - usize::from(continues);
+        self.found += count as u64;
         self.current_stream = Some(record.stream);
-        self.found > self.target
+        match self.found.saturating_sub(self.target) as usize {
+            0 => None,
+            lines if lines < count => Some(Position { offset, lines }),
+            _ => Some(Position::at(offset + line.len() as u64 + 1)),
+        }
     }
 }

@@ -4,8 +4,9 @@
 use std::{fs::OpenOptions, io::Write, path::Path};
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use piecework_api::pod::LOG_GAP;
-use piecework_logs::Stream;
+use piecework_logs::{Format, RecordEncoder, Stream};
 use piecework_runtime::log_rotation;
 use tokio::sync::{mpsc, oneshot};
 
@@ -108,11 +109,54 @@ async fn compression_does_not_change_results() {
                 assert_eq!(read(&rotated, &options).await, expected, "{options:?}");
             }
         }
-        assert_eq!(read(&rotated, &LogOptions { raw: true, ..LogOptions::default() }).await, log);
+        assert_eq!(
+            read(&rotated, &LogOptions { format: Format::Cri, ..LogOptions::default() }).await,
+            log
+        );
         let export = LogExport::open(&rotated).unwrap();
         log_rotation::trim(&rotated, 0).unwrap();
         assert!(!export.truncated && LogExport::open(&rotated).unwrap().truncated);
         assert_eq!(zstd::decode_all(export).unwrap(), log.as_bytes());
+    }
+}
+
+#[tokio::test]
+async fn options_apply_to_each_line_of_a_multiline_record() {
+    let directory = tempfile::tempdir().unwrap();
+    let [single, multiline] = ["0.log", "1.log"].map(|name| directory.path().join(name));
+    let append = |path: &Path, encoder: &mut RecordEncoder, stream: Stream, text: &str| {
+        let mut log = Vec::new();
+        encoder.encode(Timestamp::UNIX_EPOCH, stream, text.as_bytes(), &mut log);
+        write(path, str::from_utf8(&log).unwrap());
+    };
+    let mut encoders: [RecordEncoder; 2] = Default::default();
+    let reads = [
+        (Stream::Stdout, "a\n\nb\nc"),
+        (Stream::Stdout, "d\ne\nf"),
+        (Stream::Stderr, "g\nh\n"),
+        (Stream::Stdout, "i\nj\nk\nl"),
+    ];
+    for (stream, text) in reads {
+        text.split_inclusive('\n').for_each(|line| append(&single, &mut encoders[0], stream, line));
+        append(&multiline, &mut encoders[1], stream, text);
+        log_rotation::rotate(&multiline).unwrap();
+    }
+    log_rotation::compact(&multiline, 1 << 20).unwrap();
+    for count in 0..15_u64 {
+        let tail = LogOptions { tail_lines: Some(count), ..LogOptions::default() };
+        let since = Timestamp::from_nanosecond(count.into()).ok();
+        for options in [
+            LogOptions { since, ..LogOptions::default() },
+            LogOptions { since, ..tail },
+            LogOptions { timestamps: true, ..tail },
+            LogOptions { format: Format::Cri, ..tail },
+            LogOptions { stream: Some(Stream::Stdout), ..tail },
+            LogOptions { limit_bytes: Some(5), ..tail },
+            tail,
+        ] {
+            let expected = read(&single, &options).await;
+            assert_eq!(read(&multiline, &options).await, expected, "{options:?}");
+        }
     }
 }
 
@@ -145,7 +189,7 @@ async fn tail_spans_multiple_buffers() {
         let options = LogOptions { tail_lines: Some(expected as u64), ..LogOptions::default() };
         let start = find_start(&path, &options).unwrap();
         let before: usize = lines[..2000 - expected].iter().map(String::len).sum();
-        assert_eq!(start.offset, before as u64, "{expected}");
+        assert_eq!(start.position.offset, before as u64, "{expected}");
     }
 }
 

@@ -13,6 +13,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_logs::Stream;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::retry_on_intr,
@@ -96,7 +97,11 @@ impl SupervisedContainer {
         attach_server.connect(streams.input, streams.terminal, stdin_once);
         let output = |(reader, kind)| OutputStream {
             reader,
-            records: LogStream::new(if kind == FrameKind::Stderr { "stderr" } else { "stdout" }),
+            records: LogStream::new(if kind == FrameKind::Stderr {
+                Stream::Stderr
+            } else {
+                Stream::Stdout
+            }),
             kind,
         };
         SupervisedContainer {
@@ -120,9 +125,10 @@ impl SupervisedContainer {
             match output.reader.read(buffer) {
                 Ok(0) => return CopyResult::Eof,
                 Ok(count) => {
-                    output.records.push(&mut self.log, clock::now(), &buffer[..count]);
                     if self.is_command {
-                        output.records.finish(&mut self.log, clock::now());
+                        output.records.push_chunk(&mut self.log, clock::now(), &buffer[..count]);
+                    } else {
+                        output.records.push(&mut self.log, clock::now(), &buffer[..count]);
                     }
                     self.attach_server.broadcast(output.kind, &buffer[..count]);
                     return CopyResult::Copied(count);

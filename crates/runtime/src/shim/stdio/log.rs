@@ -1,7 +1,7 @@
 //! Writes container output in the CRI log format, `TIME STREAM F|P LINE`.
 //!
 //! Each line becomes one record, with its bytes unchanged. Long and unterminated lines produce
-//! partial (`P`) records. A record never spans two files.
+//! partial (`P`) records. A command gets multiline records instead. A record never spans two files.
 
 use std::{
     fs::{File, OpenOptions},
@@ -10,16 +10,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
+use jiff::Timestamp;
+use piecework_logs::{RecordEncoder, Stream, cri::MAX_CONTENT_BYTES};
 
 use crate::{
     full_disk,
     log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, rotate},
 };
-
-/// A line above this many bytes is cut into partial records (16 KiB, as the CRI implementations
-/// do).
-pub const MAX_RECORD_BYTES: usize = 16 * 1024;
 
 /// The log file of one container.
 pub struct LogFile {
@@ -37,14 +34,8 @@ pub struct LogFile {
     max_log_bytes: u64,
     /// The size at which a failed rotation is retried.
     retry_rotation_at: u64,
-    /// The timestamp of the previous record.
-    last_timestamp: Timestamp,
+    encoder: RecordEncoder,
 }
-
-/// RFC 3339 with all nine digits.
-static TIMESTAMP_FORMAT: DateTimePrinter = DateTimePrinter::new().precision(Some(9));
-/// A larger backward jump is treated as a clock adjustment.
-const CLOCK_STEP_THRESHOLD: SignedDuration = SignedDuration::from_secs(1);
 
 /// Opens a log for appending, creating it if needed.
 ///
@@ -68,7 +59,7 @@ impl LogFile {
     fn open_with(path: &Path, max_bytes: u64, max_log_bytes: u64) -> io::Result<Self> {
         let file = append_to(path)?;
         let size = file.metadata()?.len();
-        let buffer = Vec::with_capacity(2 * MAX_RECORD_BYTES);
+        let buffer = Vec::with_capacity(2 * MAX_CONTENT_BYTES);
         Ok(LogFile {
             path: path.to_owned(),
             file,
@@ -79,7 +70,7 @@ impl LogFile {
             max_bytes,
             max_log_bytes,
             retry_rotation_at: 0,
-            last_timestamp: Timestamp::MIN,
+            encoder: RecordEncoder::default(),
         })
     }
 
@@ -150,53 +141,47 @@ impl LogFile {
         Ok(())
     }
 
-    /// Buffers a record. Timestamps are made unique, because some readers merge records that have
-    /// the same one.
-    fn push_record(&mut self, now: Timestamp, stream: &str, complete: bool, line: &[u8]) {
-        let next = self.last_timestamp.checked_add(SignedDuration::from_nanos(1)).unwrap_or(now);
-        self.last_timestamp =
-            if now < next && next.duration_since(now) < CLOCK_STEP_THRESHOLD { next } else { now };
-        // Writing to a Vec cannot fail.
-        let _ = TIMESTAMP_FORMAT.print_timestamp(&self.last_timestamp, &mut self.buffer);
-        for text in [" ", stream, if complete { " F " } else { " P " }] {
-            self.buffer.extend_from_slice(text.as_bytes());
-        }
-        self.buffer.extend_from_slice(line);
-        self.buffer.push(b'\n');
+    fn push_record(&mut self, now: Timestamp, stream: Stream, complete: bool, line: &[u8]) {
+        self.encoder.encode_line(now, stream, !complete, line, &mut self.buffer);
     }
 }
 
 /// One of the container's output streams.
 pub struct LogStream {
-    name: &'static str,
+    stream: Stream,
     pending: Vec<u8>,
 }
 
 impl LogStream {
-    /// Creates a stream named `stdout` or `stderr`.
-    pub fn new(name: &'static str) -> Self {
-        LogStream { name, pending: Vec::new() }
+    /// Creates a stream with no pending output.
+    pub fn new(stream: Stream) -> Self {
+        LogStream { stream, pending: Vec::new() }
     }
 
-    /// Splits bytes read at `now` into records.
+    /// Logs bytes read at `now` in multiline records, without waiting for the end of a line.
+    pub fn push_chunk(&self, log: &mut LogFile, now: Timestamp, bytes: &[u8]) {
+        log.encoder.encode(now, self.stream, bytes, &mut log.buffer);
+    }
+
+    /// Splits bytes read at `now` into standard records, which log collectors can parse.
     pub fn push(&mut self, log: &mut LogFile, now: Timestamp, mut bytes: &[u8]) {
         while let Some(first) = bytes.first() {
             // Wait for the next byte before splitting, so that a line of exactly the limit stays
             // whole.
-            if self.pending.len() == MAX_RECORD_BYTES && *first != b'\n' {
-                log.push_record(now, self.name, false, &self.pending);
+            if self.pending.len() == MAX_CONTENT_BYTES && *first != b'\n' {
+                log.push_record(now, self.stream, false, &self.pending);
                 self.pending.clear();
             }
-            let window = &bytes[..bytes.len().min(MAX_RECORD_BYTES + 1 - self.pending.len())];
+            let window = &bytes[..bytes.len().min(MAX_CONTENT_BYTES + 1 - self.pending.len())];
             match window.iter().position(|byte| *byte == b'\n') {
                 Some(end) => {
                     self.pending.extend_from_slice(&window[..end]);
-                    log.push_record(now, self.name, true, &self.pending);
+                    log.push_record(now, self.stream, true, &self.pending);
                     self.pending.clear();
                     bytes = &bytes[end + 1..];
                 }
                 None => {
-                    let count = window.len().min(MAX_RECORD_BYTES - self.pending.len());
+                    let count = window.len().min(MAX_CONTENT_BYTES - self.pending.len());
                     self.pending.extend_from_slice(&window[..count]);
                     bytes = &bytes[count..];
                 }
@@ -207,7 +192,7 @@ impl LogStream {
     /// Writes an unterminated last line as a partial record, so that readers add no newline.
     pub fn finish(&mut self, log: &mut LogFile, now: Timestamp) {
         if !self.pending.is_empty() {
-            log.push_record(now, self.name, false, &self.pending);
+            log.push_record(now, self.stream, false, &self.pending);
             self.pending.clear();
         }
     }
@@ -224,7 +209,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
         let mut log = LogFile::open(&path, None).unwrap();
-        let mut stream = LogStream::new("stdout");
+        let mut stream = LogStream::new(Stream::Stdout);
         let now = Timestamp::UNIX_EPOCH;
         for chunk in chunks {
             stream.push(&mut log, now, chunk);
@@ -245,7 +230,7 @@ mod tests {
     fn rotates_and_deletes_oldest_files() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("0.log");
-        let mut stream = LogStream::new("stdout");
+        let mut stream = LogStream::new(Stream::Stdout);
         let mut log = LogFile::open_with(&path, 200, 300).unwrap();
         let line = |number: usize| format!("line {number:03}\n");
         for number in 0..60 {
@@ -289,13 +274,13 @@ mod tests {
         let (line, mut text) = ("x".repeat(1000), Vec::new());
         for _ in 0..2 {
             (0..4000).for_each(|_| {
-                log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes())
+                log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, line.as_bytes())
             });
             assert!(log.flush(|| false).is_err());
         }
         let _ = content.read_to_end(&mut text);
         assert!(!text.ends_with(b"\n"));
-        log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, line.as_bytes());
+        log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, line.as_bytes());
         log.flush(|| false).unwrap();
         let _ = content.read_to_end(&mut text);
         assert_eq!(log.size, text.len() as u64);
@@ -313,7 +298,7 @@ mod tests {
         let path = directory.path().join("0.log");
         let mut log = LogFile::open_with(&path, 100, 1000).unwrap();
         let write = |log: &mut LogFile| {
-            log.push_record(Timestamp::UNIX_EPOCH, "stdout", true, b"x");
+            log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, b"x");
             (log.flush(|| false).is_ok(), full_disk::is_incomplete(&path.metadata().unwrap()))
         };
         assert_eq!(write(&mut log), (true, false));
@@ -324,24 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn timestamps_increase_unless_clock_steps() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut log = LogFile::open(&directory.path().join("0.log"), None).unwrap();
-        let timestamp = |nanoseconds| Timestamp::from_nanosecond(nanoseconds).unwrap();
-        let mut timestamps = Vec::new();
-        for now in [10_000_000_000, 10_000_000_000, 9_999_999_999, 10_000_000_007, 5_000_000_000] {
-            log.push_record(timestamp(now), "stdout", true, b"");
-            timestamps.push(log.last_timestamp.as_nanosecond());
-        }
-        assert_eq!(
-            timestamps,
-            [10_000_000_000, 10_000_000_001, 10_000_000_002, 10_000_000_007, 5_000_000_000]
-        );
-    }
-
-    #[test]
     fn lines_become_records() {
-        const M: usize = MAX_RECORD_BYTES;
+        const M: usize = MAX_CONTENT_BYTES;
         let long = vec![b'x'; 2 * M + 5];
         let full = vec![b'x'; M];
         let full_line = [full.as_slice(), b"\n"].concat();

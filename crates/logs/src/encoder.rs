@@ -1,0 +1,125 @@
+//! Turns output into log records.
+
+use jiff::{SignedDuration, Timestamp};
+
+use crate::{
+    LogLine, Stream,
+    cri::{LINE_SEPARATOR, MAX_CONTENT_BYTES, format_time, replace_byte},
+};
+
+/// A larger backward jump is treated as a clock adjustment.
+const CLOCK_STEP_THRESHOLD: SignedDuration = SignedDuration::from_secs(1);
+
+/// Encodes the records of one log. Each line gets a unique timestamp, because some readers merge
+/// lines that have the same one.
+#[derive(Debug, Default)]
+pub struct RecordEncoder {
+    /// The earliest timestamp of the next record.
+    next: Timestamp,
+    /// The text of the current record's timestamp.
+    time: String,
+}
+
+impl RecordEncoder {
+    /// Appends one CRI record to `log`. `content` must have no newline.
+    pub fn encode_line(
+        &mut self,
+        now: Timestamp,
+        stream: Stream,
+        partial: bool,
+        content: &[u8],
+        log: &mut Vec<u8>,
+    ) {
+        let time = self.reserve_timestamps(now, 1);
+        LogLine { time, stream, partial, is_multiline: false, content }.write_to(log);
+    }
+
+    /// Appends all of `bytes` to `log`, in multiline records wherever possible.
+    pub fn encode(&mut self, now: Timestamp, stream: Stream, bytes: &[u8], log: &mut Vec<u8>) {
+        for mut rest in bytes.chunks(MAX_CONTENT_BYTES) {
+            let lines = memchr::memchr_iter(b'\n', rest).count();
+            if lines > 1
+                && memchr::memchr(LINE_SEPARATOR, rest).is_none()
+                && let Some(end) = memchr::memrchr(b'\n', rest)
+            {
+                let (time, content) = (self.reserve_timestamps(now, lines), &rest[..end]);
+                LogLine { time, stream, partial: false, is_multiline: true, content }.write_to(log);
+                let last = log.len() - 1;
+                replace_byte(&mut log[last - end..last], b'\n', LINE_SEPARATOR);
+                rest = &rest[end + 1..];
+            }
+            while let Some(end) = memchr::memchr(b'\n', rest) {
+                self.encode_line(now, stream, false, &rest[..end], log);
+                rest = &rest[end + 1..];
+            }
+            if !rest.is_empty() {
+                self.encode_line(now, stream, true, rest, log);
+            }
+        }
+    }
+
+    /// Returns the first of `count` consecutive nanoseconds.
+    fn reserve_timestamps(&mut self, now: Timestamp, count: usize) -> &str {
+        let is_taken = now < self.next && self.next.duration_since(now) < CLOCK_STEP_THRESHOLD;
+        let first = if is_taken { self.next } else { now };
+        self.next = first.checked_add(SignedDuration::from_nanos(count as i64)).unwrap_or(now);
+        format_time(first, &mut self.time)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Format, TextDecoder, TextOptions};
+
+    fn encode(bytes: &[u8], read_bytes: usize) -> Vec<u8> {
+        let (mut encoder, mut log) = (RecordEncoder::default(), Vec::new());
+        for chunk in bytes.chunks(read_bytes) {
+            encoder.encode(Timestamp::UNIX_EPOCH, Stream::Stdout, chunk, &mut log);
+        }
+        log
+    }
+
+    fn decode(log: &[u8], format: Format) -> Vec<u8> {
+        let mut decoder = TextDecoder::new(TextOptions { format, ..TextOptions::default() });
+        [decoder.decode(log), decoder.flush()].concat()
+    }
+
+    #[test]
+    fn any_bytes_come_back_unchanged() {
+        // Every sequence of six of these bytes.
+        let digit = |number: usize, place| b"a\n\x1e"[number / 3_usize.pow(place) % 3];
+        let mut bytes = b"\n\n\xff\r\n".repeat(8000);
+        bytes.extend((0..729).flat_map(|number| (0..6).map(move |place| digit(number, place))));
+        for read_bytes in [3, 6, 4096, usize::MAX] {
+            let log = encode(&bytes, read_bytes);
+            assert!(decode(&log, Format::Text) == bytes, "{read_bytes}");
+            assert!(decode(&decode(&log, Format::Cri), Format::Text) == bytes, "{read_bytes}");
+            assert!(decode(&log, Format::Stored) == log, "{read_bytes}");
+        }
+    }
+
+    #[test]
+    fn short_lines_share_a_record_but_not_a_timestamp() {
+        let bytes = b"y\n".repeat(20_000);
+        let log = encode(&bytes, usize::MAX);
+        assert!(log.len() < bytes.len() * 101 / 100);
+        assert!(decode(&log, Format::Cri) == encode(&bytes, 2));
+    }
+
+    #[test]
+    fn timestamps_increase_unless_clock_steps() -> Result<(), jiff::Error> {
+        let mut encoder = RecordEncoder::default();
+        for (now, expected) in [
+            (10_000_000_000, "10.000000000Z"),
+            (10_000_000_000, "10.000000001Z"),
+            (9_999_999_999, "10.000000002Z"),
+            (10_000_000_007, "10.000000007Z"),
+            (5_000_000_000, "05.000000000Z"),
+        ] {
+            let time = encoder.reserve_timestamps(Timestamp::from_nanosecond(now)?, 1);
+            assert!(time.ends_with(expected), "{time}");
+        }
+        Ok(())
+    }
+}
