@@ -20,7 +20,7 @@ use super::{
     segments::SegmentReader,
     tail::find_start,
 };
-use crate::limits::{LOG_POLL_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
+use crate::limits::{LOG_FOLLOW_PERIOD, LOG_POLL_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
@@ -90,6 +90,7 @@ pub(super) async fn send_watched(
     }
     tokio::pin!(exited);
     loop {
+        let next_read = Instant::now() + LOG_FOLLOW_PERIOD;
         if std::mem::take(&mut has_gap) && !reader.send(decoder.mark_gap(LOG_GAP)).await? {
             return Ok(());
         }
@@ -132,10 +133,14 @@ pub(super) async fn send_watched(
         if !may_wait {
             continue;
         }
+        let changed = async {
+            sleep_until(next_read).await;
+            wait_for_change(watch.as_ref()).await
+        };
         tokio::select! {
             biased;
             () = output.closed() => return Ok(()),
-            result = wait_for_change(watch.as_ref()) => result?,
+            result = changed => result?,
             // Loop once more to read output written before the exit.
             () = &mut exited => has_exited = true,
         }
