@@ -28,7 +28,7 @@ Examples:
   piecework run --attach --host --gpus 1 -it -- bash
   ls *.csv | piecework run --host --each-line - -j 8 -- gzip -k {}
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
-  piecework run --host --each-line files.txt --batch auto -- sha256sum {}
+  piecework run --host --each-line files.txt -- sha256sum {}
   piecework run job.yaml secrets.yaml
   piecework run --check k8s/
   piecework run --adapt --volume data=./data train.yaml

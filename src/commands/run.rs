@@ -425,6 +425,7 @@ fn build_request(
             is_ephemeral_server: connection.is_none(),
             server_url: connection.and_then(|connection| connection.url.clone()),
             detach: false,
+            has_live_output: output.line_buffer,
             original_uids: Default::default(),
             caller: Some(caller.clone()),
         },

@@ -35,6 +35,23 @@ fn each_item_has_its_own_exit_code_output_and_rerun() {
 }
 
 #[host_test(Root)]
+fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
+    let workspace = Workspace::new();
+    let expected = String::from_iter((1..=12).map(|index| format!("{index}\n")));
+    for (command, job, shares_pods) in [
+        ("run --name a --host --array 1-12 -j1 -k -- echo {}", "a", true),
+        ("rerun a --line-buffer", "a-rerun-1", false),
+        ("rerun a --batch off", "a-rerun-2", false),
+    ] {
+        assert_eq!(sort_lines(&workspace.expect(0, command).0), sort_lines(&expected));
+        let (json, _) = workspace.expect(0, &format!("logs job/{job} -o json"));
+        let page: Value = serde_json::from_str(&json).unwrap();
+        let pods = page["items"].as_array().unwrap().iter().map(|item| item["pod"].as_str());
+        assert_eq!(BTreeSet::from_iter(pods).len() < 12, shares_pods, "{command}");
+    }
+}
+
+#[host_test(Root)]
 fn max_fails_stops_a_sweep_and_a_rerun_runs_the_rest() {
     for batch in ["", "--batch 10"] {
         let workspace = Workspace::new();

@@ -17,7 +17,7 @@ use piecework_jobs::{
     manifest::{read_job, write_job},
     submit::{
         created::{CreatedJob, delete},
-        dependencies, gang,
+        default_batches, dependencies, gang,
         inputs::{self, CreatedInput},
         preflight,
         request::SubmitRequest,
@@ -133,6 +133,7 @@ impl<'a> Submission<'a> {
                 {
                     reporter.report(&warning);
                 }
+                default_batches::apply(client, &mut typed, request).await;
                 submission.transfer = TransferSettings::load(client, &typed, key_owner).await?;
                 match upload.as_ref() {
                     Some(upload) => {

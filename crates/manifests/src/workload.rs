@@ -23,7 +23,7 @@ use piecework_jobs::{
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
-    submit::{inputs, upload::Upload},
+    submit::{default_batches, inputs, upload::Upload},
 };
 use serde_json::Value;
 
@@ -224,9 +224,12 @@ impl Workload {
         self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
     }
 
-    /// Returns whether this is one Job that was made from options, including `--batch`.
+    /// Returns whether this is one Job that was made from options, and has or may get batches.
     pub fn is_batched_command(&self) -> bool {
-        self.is_command() && self.jobs().any(|job| fields::uses_batches(&job))
+        self.is_command()
+            && self
+                .jobs()
+                .any(|job| fields::uses_batches(&job) || default_batches::is_eligible(&job))
     }
 
     /// Returns whether a Job was built with `--collect`.

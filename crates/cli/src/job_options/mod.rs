@@ -9,14 +9,14 @@ mod tests;
 use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
 
 use clap::Args;
-use piecework_api::{items::batch::BatchSize, names};
+use piecework_api::names;
 use piecework_images::reference::Reference;
 use piecework_jobs::{
     build::{
         gpus::GpuRequest,
         spec::{
-            CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path, parse_cpus,
-            parse_memory, parse_timeout,
+            Batching, CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path,
+            parse_cpus, parse_memory, parse_timeout,
         },
         targets::Target,
     },
@@ -89,9 +89,9 @@ pub struct ExecutionOptions {
     #[arg(alias = "jobs")]
     pub parallelism: Option<u32>,
     /// Run up to N items one after the other in each container, which they share; auto chooses N
-    /// from their durations.
-    #[arg(long, value_name = "N|auto", conflicts_with = "max_memory")]
-    pub batch: Option<BatchSize>,
+    /// from their durations [default: auto with --host if only the speed changes, else off].
+    #[arg(long, value_name = "N|auto|off")]
+    pub batch: Option<Batching>,
     /// CPUs for each item, such as 2 or 0.5.
     #[arg(long, value_name = "N", value_parser = parse_cpus)]
     pub cpus: Option<String>,

@@ -14,6 +14,7 @@ use piecework_jobs::{
         spec::CommandSpec,
     },
     caller::Caller,
+    submit::default_batches,
 };
 use serde_json::json;
 
@@ -31,7 +32,7 @@ pub(super) fn build_objects(line: &str, input: &str) -> Result<(Vec<ConfigMap>, 
     let words = parts.next().unwrap().split(' ').chain(parts);
     let parsed = CommandLine::try_parse_from(["run"].into_iter().chain(words));
     let options: CommandSpec = parsed.map_err(|error| error.to_string())?.options.into();
-    let caller = Caller { cpus: 4, ..Caller::default() };
+    let caller = Caller { cpus: 4, directory: Some("/home".into()), ..Caller::default() };
     Grid::load(&options.sources, &|_| Ok(input.into()))
         .and_then(|grid| build(&options, grid.as_ref(), &caller, [0; 5]))
         .map_err(|error| error.to_string())
@@ -175,6 +176,7 @@ fn errors_name_the_fix() {
         ("--image i --array 9-1", "use 1-9"),
         ("--image i --array 1-2 -- a {.}", "needs --each-line"),
         ("--image i --batch 5 -- a", "use it with --each-line"),
+        ("--host --array 0-9 --batch 2 --memory 1Gi --max-memory 2Gi -- a", "remove --batch"),
         ("--image i --array 0-9 --batch 0 -- a", "from 1 to"),
         ("--image i --memory 512m", "such as 512Mi"),
         ("--image i --max-memory 1Gi", "with --memory"),
@@ -212,12 +214,34 @@ fn reruns_narrow_to_the_items_that_never_succeeded() {
 }
 
 #[test]
+fn host_items_get_batches_unless_an_option_needs_a_pod_for_each() {
+    for (options, expected) in [
+        ("--host --array 1-99", true),
+        ("--host --array 1-200000", true),
+        ("--host --array 1-99 --retries 2 --timeout 1m --cpus 1", true),
+        ("--host --array 1-99 -j50", false),
+        ("--host --array 1-99 --batch off", false),
+        ("--host --array 1-99 --max-fails 1", false),
+        ("--host --array 1-99 --memory 1Gi --max-memory 2Gi", false),
+        ("--host --array 1-99 --upload .", false),
+        ("--host --batch off", false),
+        ("--image i --array 1-99", false),
+    ] {
+        let job = build_job(&format!("{options} -- a"));
+        assert_eq!(default_batches::is_eligible(&job), expected, "{options}");
+    }
+}
+
+#[test]
 fn rerun_keeps_batches_unless_an_option_changes_them() {
     let mut job = build_job("--image i --array 0-9 --memory 1Gi --batch auto -- a");
     job.metadata.uid = Some("11111111-1111-1111-1111-111111111111".into());
-    for (flag, expected) in
-        [("-j2", Some("auto")), ("--batch=3", Some("3")), ("--max-memory=2Gi", None)]
-    {
+    for (flag, expected) in [
+        ("-j2", Some("auto")),
+        ("--batch=3", Some("3")),
+        ("--batch=off", None),
+        ("--max-memory=2Gi", None),
+    ] {
         let changes = CommandLine::parse_from(["rerun", flag]).options.execution.into();
         let next = rerun::build(&job, "b", &Portion::All, &changes, [0; 5]).unwrap();
         assert_eq!(find_annotation(&next, "piecework.dev/batch"), expected);

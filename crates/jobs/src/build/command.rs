@@ -14,7 +14,9 @@ use piecework_api::{
     extensions, host_process,
     items::{
         COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
-        Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
+        Parameters, Placeholder,
+        batch::{BATCH_ANNOTATION, MAY_BATCH_ANNOTATION},
+        raw_bytes,
     },
     names,
 };
@@ -103,6 +105,9 @@ pub fn build(
         spec.completion_mode = Some("Indexed".into());
         spec.backoff_limit_per_index = Some(0);
         execution::set_items(&mut job, &items)?;
+        if options.host {
+            set_annotation(&mut job, MAY_BATCH_ANNOTATION, "true");
+        }
     }
     if let Some(size) = options.gang {
         gang::apply(&mut job, size)?;

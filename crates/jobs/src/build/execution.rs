@@ -10,13 +10,19 @@ use piecework_api::{
         OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
         TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     },
-    items::{INDEXES_ANNOTATION, ItemIndexes, batch::BATCH_ANNOTATION},
+    items::{
+        INDEXES_ANNOTATION, ItemIndexes,
+        batch::{BATCH_ANNOTATION, MAY_BATCH_ANNOTATION},
+    },
     quantity::Quantity,
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
 use piecework_client::untyped::Failure;
 
-use super::{spec::ExecutionSpec, threads};
+use super::{
+    spec::{Batching, ExecutionSpec},
+    threads,
+};
 use crate::{
     access::{
         find_annotation, find_limit, job_spec, job_spec_mut, main_container_mut, pod_spec,
@@ -59,17 +65,7 @@ fn narrow<T>(name: &str, number: impl TryInto<T>) -> Result<T, Failure> {
 /// Fails if `--batch` or `--max-fails` has no items, or `--max-memory` no memory limit below it to
 /// start from.
 pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
-    if let Some(size) = options.batch {
-        if job_spec(job).completion_mode.as_deref() != Some("Indexed") {
-            return Err(Failure::usage(
-                "--batch needs items; use it with --each-line, --array or an Indexed Job",
-            ));
-        }
-        set_annotation(job, BATCH_ANNOTATION, size.to_string());
-    } else if options.max_memory.is_some() {
-        // Memory grows for a whole Pod, so each item of a rerun needs its own.
-        remove_annotations(job, &[BATCH_ANNOTATION]);
-    }
+    apply_batching(job, options)?;
     let spec = job_spec_mut(job);
     if let Some(parallelism) = options.parallelism {
         let completions = spec.completions.map_or(i64::MAX, i64::from);
@@ -104,6 +100,30 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
         }
     }
     apply_memory_cap(job, options)
+}
+
+fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
+    let Some(batching) = options.batch else {
+        // A rerun chooses the default anew. Memory grows for a whole Pod, so each item needs one.
+        if find_annotation(job, MAY_BATCH_ANNOTATION) == Some("true")
+            || options.max_memory.is_some()
+        {
+            remove_annotations(job, &[BATCH_ANNOTATION]);
+        }
+        return Ok(());
+    };
+    remove_annotations(job, &[BATCH_ANNOTATION, MAY_BATCH_ANNOTATION]);
+    let Batching::On(size) = batching else { return Ok(()) };
+    if job_spec(job).completion_mode.as_deref() != Some("Indexed") {
+        return Err(Failure::usage(
+            "--batch needs items; use it with --each-line, --array or an Indexed Job",
+        ));
+    }
+    if options.max_memory.is_some() {
+        return Err(Failure::usage("--max-memory needs a Pod for each item; remove --batch"));
+    }
+    set_annotation(job, BATCH_ANNOTATION, size.to_string());
+    Ok(())
 }
 
 fn set_max_fails(spec: &mut JobSpec, count: u32) -> Result<(), Failure> {

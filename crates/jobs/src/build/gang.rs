@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{
     sources::format_flags,
-    spec::{CommandSpec, ExecutionSpec},
+    spec::{Batching, CommandSpec, ExecutionSpec},
 };
 use crate::{
     access::{
@@ -65,7 +65,7 @@ pub fn check_options(options: &CommandSpec) -> Result<(), Failure> {
 pub(super) fn check_execution(options: &ExecutionSpec) -> Result<(), Failure> {
     reject_any(&[
         ("--parallelism (-j)", options.parallelism.is_some()),
-        ("--batch", options.batch.is_some()),
+        ("--batch", matches!(options.batch, Some(Batching::On(_)))),
         ("--max-fails", options.max_fails.is_some()),
         ("--max-memory", options.max_memory.is_some()),
     ])

@@ -14,7 +14,7 @@ use piecework_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION},
     items::{
         INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, MAX_CHUNK_BYTES, PARAMETERS_ANNOTATION,
-        RERUN_OF_ANNOTATION,
+        RERUN_OF_ANNOTATION, batch::MAY_BATCH_ANNOTATION,
     },
     launcher::{self, LOG_START, LOG_START_VARIABLE, Launcher},
 };
@@ -46,6 +46,7 @@ const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are sc
 const ADVISORY: &[&str] = &[
     BASE_ANNOTATION,
     CAP_ANNOTATION,
+    MAY_BATCH_ANNOTATION,
     PARAMETERS_ANNOTATION,
     PROGRAM_ANNOTATION,
     RERUN_OF_ANNOTATION,

@@ -39,7 +39,7 @@ pub struct CommandSpec {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct ExecutionSpec {
     pub parallelism: Option<u32>,
-    pub batch: Option<BatchSize>,
+    pub batch: Option<Batching>,
     pub cpus: Option<String>,
     pub gpus: Option<GpuRequest>,
     pub memory: Option<String>,
@@ -50,6 +50,25 @@ pub struct ExecutionSpec {
     pub timeout: Option<Duration>,
     pub grace_period: Option<Duration>,
     pub env: Vec<(String, String)>,
+}
+
+/// The value of `--batch`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Batching {
+    /// Each item has its own Pod.
+    Off,
+    On(BatchSize),
+}
+
+impl std::str::FromStr for Batching {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
+            "off" => Ok(Self::Off),
+            _ => text.parse().map(Self::On).map_err(|error| format!("{error}, or \"off\"")),
+        }
+    }
 }
 
 /// Options that each set one `piecework.dev/` annotation.

@@ -16,6 +16,8 @@ pub struct SubmitRequest {
     pub server_url: Option<String>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
+    /// Set if lines are printed as they are written, as with `--line-buffer`.
+    pub has_live_output: bool,
     /// Unset in the dashboard, whose own environment must not reach a Job.
     pub caller: Option<Caller>,
     /// Receives the UID of each created Job, or of its original if it is a rerun.
