@@ -212,3 +212,19 @@ fn run_without_history_hides_the_earlier_job_of_its_name() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn long_items_of_default_batches_run_at_once_and_have_live_logs() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(
+        r#"
+        piecework submit --name a --host --array 0-19 -j2 -- sh -c 'echo began {}; exec sleep 90'
+        piecework get job a -o yaml | grep 'piecework.dev/batch: auto'
+        eventually 'piecework logs job/a --index 0 | grep "began 0"'
+        eventually 'piecework logs job/a --index 1 | grep "began 1"'
+        piecework delete job a --cascade=foreground
+        "#,
+    );
+    server.stop();
+}

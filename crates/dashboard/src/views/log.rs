@@ -34,7 +34,7 @@ use crate::{ApiError, Gateway};
 const NOTICE_HEADER: &str = "x-log-notice";
 const NOT_STARTED: &str = "The container has not started yet.";
 const NEVER_STARTED: &str = "The container never started.";
-const SHARED_LOG: &str = "This is the log of the whole batch, including its other items.";
+const SHARED_LOG: &str = "This is the log of the whole batch, including any other items.";
 
 /// Returns the route of an attempt's log.
 pub fn routes() -> Router<Gateway> {

@@ -211,7 +211,9 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         if let Some(index) = self.filter.index
             && owns(&self.sources.job, pod)
             && phase(pod) == "Running"
-            && PodItems::from_pod(pod).is_some_and(|items| items.progress.running == Some(index))
+            && PodItems::from_pod(pod).is_some_and(|items| {
+                items.progress.running == Some(index) && items.assignment.indexes.len() > 1
+            })
         {
             self.warn(&format!(
                 "item {index} is still running; see the end of `piecework logs pod/{}`",
@@ -220,8 +222,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
     }
 
-    /// Returns the selected attempts of `pod` that were not printed yet. The log of a batch has
-    /// several items, so it is used only without history.
+    /// Returns the selected attempts of `pod` that were not printed yet. With history, the log of
+    /// a batch is used only while it runs a single item.
     fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
@@ -232,7 +234,11 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
                 && (attempt.failed || !self.filter.failed)
                 && self.filter.index.is_none_or(|index| attempt.index == Some(index))
                 && self.filter.container.as_ref().is_none_or(|name| attempt.container == *name)
-                && batch.as_ref().is_none_or(|batch| attempt.container != batch.container)
+                && batch.as_ref().is_none_or(|batch| {
+                    attempt.container != batch.container
+                        || (batch.assignment.indexes.len() == 1
+                            && live.phase == AttemptPhase::Running)
+                })
                 && !self.is_printed(attempt)
         });
         attempts
@@ -301,7 +307,10 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         let (options, is_previous) = (ReadOptions { follow, ..self.options }, live.is_previous);
         match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
             Ok(output) => {
-                self.printed.borrow_mut().insert(attempt.id());
+                // An item of a batch may have come from the history in the meantime.
+                if !self.printed.borrow_mut().insert(attempt.id()) {
+                    return Ok(None);
+                }
                 let mut attempt = attempt.clone();
                 if !uses_batches(&self.sources.job) {
                     self.inputs.complete(self.client, &mut attempt).await;
