@@ -252,7 +252,11 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             None => attempts.iter().for_each(|live| seen.add(job, &live.attempt)),
             Some(_) if self.sources.archive.is_some() => {}
             Some(items) => {
-                for index in items.assignment.indexes.iter() {
+                let reached = items.progress.count_finished() as usize
+                    + usize::from(
+                        items.progress.find_interrupted(&items.assignment.indexes).is_some(),
+                    );
+                for index in items.assignment.indexes.iter().take(reached) {
                     seen.add_item(Some(index), items.progress.succeeded.contains(index));
                 }
             }
