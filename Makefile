@@ -138,11 +138,15 @@ mutants: ## Check that the tests catch mutations of crates/reconcile (select wit
 	command -v cargo-mutants >/dev/null || $(CARGO) install cargo-mutants --locked
 	$(CARGO) mutants --package piecework-reconcile --gitignore=true $(if $(ONLY),--re '$(ONLY)')
 
-bench: ## Compare with HyperQueue, Kubernetes and BASELINE=OLD-BINARY (about 25 minutes)
+bench: ## Compare with GNU parallel, Kubernetes and others, or with BASELINE=OLD-BINARY
 	@scripts/setup build run bench
 	$(CARGO) build --release --locked -p piecework -p piecework-bench
-	target/release/piecework-bench compare $(if $(BASELINE),--baseline $(BASELINE)) \
-		$(if $(ONLY),--only $(ONLY)) $(if $(PAIRS),--pairs $(PAIRS))
+	compare=(target/release/piecework-bench compare $(PROGRAM:%=--program %) $(PAIRS:%=--pairs %))
+	"$${compare[@]}" $(BASELINE:%=--baseline %) $(ONLY:%=--only %)
+	if [ -n "$(PROGRAM)" ] && [ -z "$(BASELINE)$(ONLY)" ]; then
+		"$${compare[@]}" --only control-plane --baseline target/release/piecework \
+			--baseline-name 'release build'
+	fi
 
 bench-suites: ## Run the long benchmark suites and write JSON to target/bench (takes hours)
 	@scripts/setup build run bench-suites

@@ -23,9 +23,9 @@ pub struct Arguments {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Compare a piecework binary with HyperQueue, Kubernetes and an older binary.
+    /// Compare a piecework binary with other tools, or with another piecework binary.
     ///
-    /// Writes target/bench/compare.json, or --json. Needs the source checkout and
+    /// Adds to target/bench/results.json, or --json. Needs the source checkout and
     /// `scripts/setup bench`.
     Compare(CompareOptions),
     #[command(flatten)]
@@ -81,9 +81,15 @@ pub struct CompareOptions {
     /// binary].
     #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
-    /// An older piecework binary. Without it, the comparisons that use it report no ratio.
+    /// The commit that the binary was built from [default: that of the source checkout].
+    #[arg(long)]
+    pub commit: Option<String>,
+    /// Run the same workloads on this piecework binary instead of their usual references.
     #[arg(long, value_name = "PATH")]
     pub baseline: Option<PathBuf>,
+    /// What to call --baseline in the results, such as "release build".
+    #[arg(long, value_name = "NAME", default_value = "baseline")]
+    pub baseline_name: String,
     /// Run only these comparisons.
     #[arg(long, value_name = "NAME[,NAME...]", value_delimiter = ',')]
     pub only: Vec<Comparison>,

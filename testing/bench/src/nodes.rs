@@ -6,7 +6,7 @@ use anyhow::Context;
 use piecework_apiserver::pki::Pki;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::ImageStore;
-use piecework_scripted_runtime::ScriptedRuntime;
+use piecework_scripted_runtime::{Behaviour, ScriptedRuntime};
 use tempfile::TempDir;
 use tokio::{
     sync::{oneshot, watch},
@@ -17,6 +17,8 @@ use crate::directories::create_memory_dir;
 
 /// The image of every container; it has one empty layer.
 pub const IMAGE: &str = "bench.piecework.dev/empty:1";
+/// The name of the only containers that keep running.
+pub const ENDLESS_CONTAINER: &str = "endless";
 /// A Pod capacity that no workload reaches.
 pub const UNLIMITED_PODS: u32 = 10_000;
 
@@ -69,10 +71,12 @@ impl SimulatedNodes {
                 housekeeping: None,
                 host_shutdown: Default::default(),
             };
+            let runtime = ScriptedRuntime::new(clock.now()).without_start_history();
+            runtime.script(&format!("name:{ENDLESS_CONTAINER}"), Behaviour::run_forever());
             nodes.agents.spawn(piecework_node::run(
                 options,
                 client,
-                Arc::new(ScriptedRuntime::new(clock.now()).without_start_history()),
+                Arc::new(runtime),
                 images.clone(),
                 clock.clone(),
                 nodes.stop.subscribe(),

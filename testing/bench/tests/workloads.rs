@@ -42,23 +42,29 @@ async fn container_workload_reports_a_rate_and_cleans_up() {
     }
 }
 
-#[host_test(Root, Program("etcd"))]
-fn comparisons_save_their_results_and_clean_up() {
-    let directory = tempfile::tempdir().unwrap();
-    let results = tempfile::NamedTempFile::new().unwrap();
-    let mut command = Command::new(BENCH);
-    command.args(["compare", "--only=backlog,nodes,etcd", "--pairs=1", "--scale=0.002"]);
-    command.arg("--work-dir").arg(directory.path()).arg("--json").arg(results.path());
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
+#[host_test(Root, Program("etcd"), Program("parallel"))]
+fn comparisons_add_to_one_results_file_and_clean_up() {
+    let [directory, results] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let results = results.path().join("results.json");
+    let compare = |arguments: &[&str]| {
+        let mut command = Command::new(BENCH);
+        command.args(["compare", "--pairs=1", "--scale=0.002"]).args(arguments);
+        command.arg("--work-dir").arg(directory.path()).arg("--json").arg(&results);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{}", text(&output));
+    };
+    compare(&["--only=items,uneven,output,startup,queue,backlog,nodes,etcd"]);
+    let baseline = Path::new(BENCH).with_file_name("piecework");
+    compare(&["--only=items", "--baseline", baseline.to_str().unwrap()]);
 
-    let results: serde_json::Value = serde_json::from_slice(&fs::read(results).unwrap()).unwrap();
-    let rows = results["rows"].as_array().unwrap();
-    assert_eq!(rows.len(), 5, "{results}");
-    for row in rows {
+    let results: Vec<serde_json::Value> =
+        serde_json::from_slice(&fs::read(&results).unwrap()).unwrap();
+    assert_eq!(results.len(), 9, "{results:?}");
+    assert_eq!(results[8]["rows"][0]["against"], "baseline");
+    for row in results.iter().flat_map(|comparison| comparison["rows"].as_array().unwrap()) {
         let count = |field: &str| row[field].as_array().unwrap().len();
-        let has_reference = row["against"] != "baseline";
-        assert_eq!((count("subject"), count("ratios")), (1, has_reference.into()), "{row}");
+        let has_reference = row["against"] != "";
+        assert_eq!((count("subject"), count("reference")), (1, has_reference.into()), "{row}");
     }
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
     assert_no_leftovers(directory.path());

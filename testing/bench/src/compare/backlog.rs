@@ -3,7 +3,7 @@
 //! The Jobs queue up while the nodes are cordoned. The nodes then run only a few Pods at a time, so
 //! that the rest keep waiting for capacity.
 
-use std::{collections::BTreeSet, ops::Range, path::Path};
+use std::{collections::BTreeSet, ops::Range};
 
 use anyhow::ensure;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -34,35 +34,31 @@ const SMALL_BACKLOG: u32 = 500;
 /// The small backlog is filled and drained this many times. The same total number of Jobs is
 /// drained from the large one.
 const REFILLS: u32 = 6;
-const NODES: u32 = 4;
-const PODS_PER_NODE: u32 = 8;
+pub const NODES: u32 = 4;
+pub const PODS_PER_NODE: u32 = 8;
 const CONCURRENT_CREATES: usize = 32;
 
 const MEMORY: Metric =
-    Metric { name: "20,000 waiting Jobs: anonymous memory", unit: "MiB", against: "baseline" };
+    Metric { name: "20,000 waiting Jobs: anonymous memory", unit: "MiB", against: "" };
 const DRAIN_RATE: Metric =
     Metric { name: "20,000 waiting Jobs: drain rate", unit: "Jobs/s", against: "500 Jobs" };
 
-/// Measures a large backlog. The references are the memory of the baseline, and the drain rate of a
-/// small backlog on the binary under test.
+/// Measures a large backlog. The reference is the drain rate of a small one.
 pub(super) async fn measure(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
     // A rate needs at least two completions.
     let small = testbed.scale(SMALL_BACKLOG).max(2);
     let large = testbed.scale(LARGE_BACKLOG).max(small * REFILLS);
     let mut sample = Sample::new();
-    if let Some(binary) = testbed.select_binary(side) {
-        run_on_new_cluster(testbed, binary, async |backlog| {
+    if side == Side::Subject {
+        run_on_new_cluster(testbed, async |backlog| {
             backlog.fill(0..large).await?;
             sample.push((MEMORY, backlog.server.read_memory_mib("RssAnon")));
-            if side == Side::Subject {
-                sample.push((DRAIN_RATE, 1.0 / backlog.drain(small * REFILLS).await?));
-            }
+            sample.push((DRAIN_RATE, 1.0 / backlog.drain(small * REFILLS).await?));
             Ok(())
         })
         .await?;
-    }
-    if side == Side::Reference {
-        run_on_new_cluster(testbed, &testbed.program, async |backlog| {
+    } else {
+        run_on_new_cluster(testbed, async |backlog| {
             let mut intervals = 0.0;
             for refill in 0..REFILLS {
                 backlog.fill(refill * small..(refill + 1) * small).await?;
@@ -78,35 +74,42 @@ pub(super) async fn measure(testbed: &Testbed, side: Side) -> anyhow::Result<Sam
 
 async fn run_on_new_cluster(
     testbed: &Testbed,
-    binary: &Path,
     work: impl AsyncFnOnce(&Backlog) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let server = testbed.start_server(binary, &["--no-agent"])?;
-    let client = server.process.connect().await?;
-    let backlog = Backlog {
-        server: &server.process,
-        jobs: Api::default_namespaced(client.clone()),
-        pods: Api::default_namespaced(client.clone()),
-        nodes: Api::all(client),
-    };
+    let server = testbed.start_server(&["--no-agent"])?;
+    let backlog = Backlog::connect(&server.process).await?;
     let nodes = server.connect_nodes(NODES).await?;
     testbed.run_with_nodes(nodes, PODS_PER_NODE, work(&backlog)).await
 }
 
 /// The waiting Jobs of one server.
-struct Backlog<'a> {
+pub(super) struct Backlog<'a> {
     server: &'a ServerProcess,
     jobs: Api<Job>,
     pods: Api<Pod>,
     nodes: Api<Node>,
 }
 
-impl Backlog<'_> {
-    /// Cordons the nodes and creates the Jobs with these numbers. Returns when each has a Pod and
-    /// the server is idle.
+impl<'a> Backlog<'a> {
+    /// Connects to the server's default namespace.
+    pub async fn connect(server: &'a ServerProcess) -> anyhow::Result<Self> {
+        let client = server.connect().await?;
+        Ok(Backlog {
+            server,
+            jobs: Api::default_namespaced(client.clone()),
+            pods: Api::default_namespaced(client.clone()),
+            nodes: Api::all(client),
+        })
+    }
+
     async fn fill(&self, numbers: Range<u32>) -> anyhow::Result<()> {
         self.set_cordoned(true).await?;
-        let total = i64::from(numbers.end);
+        self.create_jobs(numbers).await
+    }
+
+    /// Creates the Jobs `waiting-NUMBER`. Returns when each has a Pod and the server is idle.
+    pub async fn create_jobs(&self, numbers: Range<u32>) -> anyhow::Result<()> {
+        let total = self.count_pods().await? + i64::from(numbers.end - numbers.start);
         let create = |number: u32| async move {
             let job = build_job(&format!("waiting-{number}"), 1, 1, "NonIndexed")?;
             self.jobs.create(&PostParams::default(), &job).await?;
@@ -118,7 +121,7 @@ impl Backlog<'_> {
         }
         wait_until_idle(&[self.server.pid()]).await;
         let pods = self.count_pods().await?;
-        ensure!(pods == total, "{total} Jobs have {pods} Pods");
+        ensure!(pods == total, "expected {total} Pods, but found {pods}");
         Ok(())
     }
 

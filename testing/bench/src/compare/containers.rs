@@ -22,7 +22,7 @@ use tokio::{
 use super::{
     Sample, Side,
     results::Metric,
-    testbed::{POLL_INTERVAL, Testbed, wait_until_idle},
+    testbed::{POLL_INTERVAL, Testbed, read_stdout, wait_until_idle},
 };
 use crate::{directories::create_memory_dir, peers, workloads::jobs::time_job};
 
@@ -49,22 +49,21 @@ pub(super) async fn measure_tasks(testbed: &Testbed, side: Side) -> anyhow::Resu
     let count = testbed.scale(TASKS);
     let seconds = match side {
         Side::Subject => {
-            run_on_new_host(testbed, &testbed.program, async |host| host.time_tasks(count).await)
-                .await?
+            run_on_new_host(testbed, async |host| host.time_tasks(count).await).await?
         }
         Side::Reference => testbed.supervise(time_hyperqueue(count)).await?,
     };
-    let metric = Metric { name: "20,000 tiny tasks", unit: "tasks/s", against: "HyperQueue" };
+    let metric =
+        Metric { name: "tiny tasks in containers", unit: "tasks/s", against: "HyperQueue" };
     Ok(vec![(metric, f64::from(count) / seconds)])
 }
 
 /// Measures the rate of Pods that run [`POD_SCRIPT`] under a memory limit.
-pub(super) async fn measure_pods(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
-    let Some(binary) = testbed.select_binary(side) else { return Ok(Sample::new()) };
+pub(super) async fn measure_pods(testbed: &Testbed) -> anyhow::Result<Sample> {
     let count = testbed.scale(PODS);
     let seconds =
-        run_on_new_host(testbed, binary, async |host| host.time_pods("pods", count).await).await?;
-    let metric = Metric { name: "realistic Pods", unit: "Pods/s", against: "baseline" };
+        run_on_new_host(testbed, async |host| host.time_pods("pods", count).await).await?;
+    let metric = Metric { name: "realistic Pods", unit: "Pods/s", against: "" };
     Ok(vec![(metric, f64::from(count) / seconds)])
 }
 
@@ -83,13 +82,12 @@ async fn time_hyperqueue(count: u32) -> anyhow::Result<f64> {
 /// Runs `work` on a new server that has the busybox image, then removes all containers.
 async fn run_on_new_host(
     testbed: &Testbed,
-    binary: &Path,
     work: impl AsyncFnOnce(&Host) -> anyhow::Result<f64>,
 ) -> anyhow::Result<f64> {
     let layout = testbed.busybox_layout().await?;
-    let server = testbed.start_server(binary, &[])?;
+    let server = testbed.start_server(&[])?;
     let jobs = Api::default_namespaced(server.process.connect().await?);
-    let host = Host { binary, data_dir: server.directory.path(), jobs };
+    let host = Host { testbed, data_dir: server.directory.path(), jobs };
     let trial = async {
         read_stdout(host.build_command(&["image", "import"]).arg(layout)).await?;
         // The first Pod also creates the bridge and the nftables rules.
@@ -107,7 +105,7 @@ async fn run_on_new_host(
 
 /// A server with a node agent.
 struct Host<'a> {
-    binary: &'a Path,
+    testbed: &'a Testbed,
     data_dir: &'a Path,
     jobs: Api<Job>,
 }
@@ -202,18 +200,10 @@ impl Host<'_> {
     }
 
     fn build_command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(self.binary);
-        command.env("PIECEWORK_CONFIG", "/dev/null").env_remove("KUBECONFIG");
+        let mut command = self.testbed.build_command();
         command.args(arguments).arg("--data-dir").arg(self.data_dir);
         command
     }
-}
-
-async fn read_stdout(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.kill_on_drop(true).output().await?;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{:?}: {}: {stderr}", command.as_std(), output.status);
-    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Returns whether `indexes` has each number below `count` exactly once, and nothing else.

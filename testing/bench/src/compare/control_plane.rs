@@ -38,7 +38,7 @@ pub(super) async fn measure_nodes(testbed: &Testbed, side: Side) -> anyhow::Resu
         Side::Subject => testbed.scale(MANY_NODES),
         Side::Reference => FEW_NODES,
     };
-    let server = testbed.start_server(&testbed.program, &["--no-agent"])?;
+    let server = testbed.start_server(&["--no-agent"])?;
     let (process, nodes) = (&server.process, server.connect_nodes(nodes).await?);
     let cost = run_job(testbed, &process.kubeconfig, &[process.pid()], nodes, 5000).await?;
     let metric = Metric { name: "1,000 nodes: server's CPU", unit: "ms/Pod", against: "4 nodes" };
@@ -46,15 +46,14 @@ pub(super) async fn measure_nodes(testbed: &Testbed, side: Side) -> anyhow::Resu
 }
 
 /// Measures the throughput of a server whose store is one etcd member on the same disk.
-pub(super) async fn measure_etcd(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
-    let Some(binary) = testbed.select_binary(side) else { return Ok(Sample::new()) };
+pub(super) async fn measure_etcd(testbed: &Testbed) -> anyhow::Result<Sample> {
     let etcd = Etcd::start_in(testbed.create_dir()?, 1, None);
     let store = format!("--store=etcd={}", etcd.urls().join(","));
-    let server = testbed.start_server(binary, &["--no-agent", &store])?;
+    let server = testbed.start_server(&["--no-agent", &store])?;
     let processes = [etcd.processes(), vec![server.process.pid()]].concat();
     let nodes = server.connect_nodes(FEW_NODES).await?;
     let cost = run_job(testbed, &server.process.kubeconfig, &processes, nodes, 3000).await?;
-    let metric = |name, unit| Metric { name, unit, against: "baseline" };
+    let metric = |name, unit| Metric { name, unit, against: "" };
     Ok(vec![
         (metric("etcd: rate", "Pods/s"), cost.pods_per_second),
         (metric("etcd: CPU of server and etcd", "ms/Pod"), cost.cpu_millis_per_pod),
@@ -66,7 +65,7 @@ pub(super) async fn measure_kubernetes(testbed: &Testbed, side: Side) -> anyhow:
     let (server, upstream);
     let (kubeconfig, processes) = match side {
         Side::Subject => {
-            server = testbed.start_server(&testbed.program, &["--no-agent"])?;
+            server = testbed.start_server(&["--no-agent"])?;
             (server.process.kubeconfig.clone(), vec![server.process.pid()])
         }
         Side::Reference => {

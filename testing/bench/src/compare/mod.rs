@@ -1,43 +1,61 @@
 //! The comparisons that `make bench` runs.
 //!
 //! Each consists of pairs of trials: one of the subject and one of its reference, in alternating
-//! order. Every trial starts a new server in its own process and verifies the outcome.
+//! order. Every trial runs piecework in its own processes and verifies the outcome.
 
 mod backlog;
 mod containers;
 mod control_plane;
+mod queue;
 mod results;
+mod shell;
 mod testbed;
 mod upload;
+mod versions;
 
 use std::{fs, path::Path};
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use piecework_fixture::{has_kubernetes, repository};
+use piecework_fixture::repository;
 use tokio::time::Instant;
 
 use self::{
-    results::{Metric, Results},
+    queue::Queue,
+    results::{Baseline, Conditions, Metric, Results, count_cores, format_header},
     testbed::Testbed,
+    versions::{Tool, describe_checkout, hash_file},
 };
-use crate::cli::{BenchOptions, CompareOptions};
+use crate::{
+    cli::{BenchOptions, CompareOptions},
+    server::find_binary,
+};
 
 /// A workload and the reference that it is measured against.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Comparison {
+    /// 1,000 tiny host items with no tuning, against GNU parallel and xargs.
+    Items,
+    /// 4,000 tiny and 48 slow host items, against xargs.
+    Uneven,
+    /// 119 MB of output into a pipe, against GNU parallel.
+    Output,
+    /// One host command from start to exit, against GNU parallel.
+    Startup,
+    /// `why`, `queue`, `history` and the dashboard with 20,000 waiting Jobs, against 200.
+    Queue,
     /// 20,000 tiny tasks in batches, against HyperQueue (needs root).
     Tasks,
-    /// 500 Pods that write files and use the network, against --baseline (needs root).
+    /// 500 Pods that write files and use the network (needs root).
     Pods,
-    /// 20,000 waiting Jobs: memory against --baseline, and drain rate against 500 Jobs.
+    /// 20,000 waiting Jobs: memory, and drain rate against 500 Jobs.
     Backlog,
     /// The server's CPU time for 5,000 completions on 1,000 nodes, against 4 nodes.
     Nodes,
-    /// 3,000 completions on etcd, against --baseline.
+    /// 3,000 completions on etcd.
     Etcd,
     /// 1,000 completions, against the control plane of Kubernetes.
-    Kubernetes,
+    ControlPlane,
     /// Uploading 10,000 files against rsync, and again after one has changed.
     Upload,
 }
@@ -54,31 +72,59 @@ type Sample = Vec<(Metric, f64)>;
 
 impl Comparison {
     fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        self.to_possible_value().expect("no variant is hidden").get_name().to_owned()
     }
 
-    /// Returns what this host lacks to run the comparison.
-    fn find_missing_requirement(self) -> Option<&'static str> {
-        match self {
-            Self::Tasks | Self::Pods if !piecework::data_dir::is_root() => Some("root"),
-            Self::Tasks if !containers::find_hyperqueue_python().exists() => {
-                Some("HyperQueue (run scripts/setup bench)")
+    /// Returns the versions of the tools that the comparison runs, or fails if it cannot run here.
+    async fn check_requirements(self, has_baseline: bool) -> anyhow::Result<Vec<String>> {
+        let needs_root = matches!(self, Self::Tasks | Self::Pods);
+        ensure!(!needs_root || piecework::data_dir::is_root(), "it needs root");
+        let tools: &[Tool] = match self {
+            Self::Etcd => &[Tool::Etcd],
+            _ if has_baseline => &[],
+            Self::Items | Self::Uneven => &[Tool::Parallel, Tool::Xargs],
+            Self::Output | Self::Startup => &[Tool::Parallel],
+            Self::Tasks => &[Tool::HyperQueue],
+            Self::ControlPlane => &[Tool::Kubernetes, Tool::Etcd],
+            Self::Upload => &[Tool::Rsync],
+            Self::Queue | Self::Pods | Self::Backlog | Self::Nodes => &[],
+        };
+        futures::future::try_join_all(tools.iter().map(|tool| tool.read_version())).await
+    }
+}
+
+/// Runs the trials of one side of a comparison.
+struct Contender<'a> {
+    testbed: &'a Testbed,
+    /// Whose workload to run. A baseline runs that of the subject.
+    workload: Side,
+    queue: Option<Queue>,
+}
+
+impl Contender<'_> {
+    async fn run_trial(&mut self, comparison: Comparison) -> anyhow::Result<Sample> {
+        let (testbed, side) = (self.testbed, self.workload);
+        ensure!(!testbed.is_interrupted(), "interrupted");
+        match comparison {
+            Comparison::Items => shell::measure_items(testbed, side).await,
+            Comparison::Uneven => shell::measure_uneven(testbed, side).await,
+            Comparison::Output => shell::measure_output(testbed, side).await,
+            Comparison::Startup => shell::measure_startup(testbed, side).await,
+            Comparison::Queue => {
+                let queue = match self.queue.take() {
+                    Some(queue) => queue,
+                    None => testbed.supervise(Queue::fill(testbed, side)).await?,
+                };
+                testbed.supervise(self.queue.insert(queue).measure(testbed)).await
             }
-            Self::Kubernetes if !has_kubernetes() => Some("Kubernetes (run scripts/kubernetes)"),
-            Self::Upload if !upload::has_rsync() => Some("rsync (run scripts/setup bench)"),
-            _ => None,
-        }
-    }
-
-    async fn run_trial(self, testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
-        match self {
-            Self::Tasks => containers::measure_tasks(testbed, side).await,
-            Self::Pods => containers::measure_pods(testbed, side).await,
-            Self::Backlog => backlog::measure(testbed, side).await,
-            Self::Nodes => control_plane::measure_nodes(testbed, side).await,
-            Self::Upload => upload::measure(testbed, side).await,
-            Self::Etcd => control_plane::measure_etcd(testbed, side).await,
-            Self::Kubernetes => control_plane::measure_kubernetes(testbed, side).await,
+            Comparison::Pods | Comparison::Etcd if side == Side::Reference => Ok(Sample::new()),
+            Comparison::Tasks => containers::measure_tasks(testbed, side).await,
+            Comparison::Pods => containers::measure_pods(testbed).await,
+            Comparison::Backlog => backlog::measure(testbed, side).await,
+            Comparison::Nodes => control_plane::measure_nodes(testbed, side).await,
+            Comparison::Upload => upload::measure(testbed, side).await,
+            Comparison::Etcd => control_plane::measure_etcd(testbed).await,
+            Comparison::ControlPlane => control_plane::measure_kubernetes(testbed, side).await,
         }
     }
 }
@@ -91,7 +137,14 @@ impl Comparison {
 /// run before an error is returned.
 pub async fn run(options: &CompareOptions, common: &BenchOptions) -> anyhow::Result<()> {
     ensure!(common.rounds == 1, "--rounds does not apply to comparisons: use --pairs");
-    let testbed = Testbed::new(options, common.work_dir.clone())?;
+    let create_testbed = |path: &Path| Testbed::new(path, options.scale, common.work_dir.clone());
+    let testbed = create_testbed(&options.program.clone().map_or_else(find_binary, Ok)?)?;
+    let baseline = options.baseline.as_deref().map(create_testbed).transpose()?;
+    let conditions = read_conditions(options, &testbed.program).await?;
+    let reference = match &baseline {
+        Some(baseline) => (baseline, Side::Subject),
+        None => (&testbed, Side::Reference),
+    };
     // Other systems inherit this setting, and must run with the host's default.
     let _ = nix::sys::prctl::set_thp_disable(false);
     let path = match &common.json {
@@ -99,10 +152,10 @@ pub async fn run(options: &CompareOptions, common: &BenchOptions) -> anyhow::Res
         None => {
             let directory = repository().join("target/bench");
             fs::create_dir_all(&directory)?;
-            directory.join("compare.json")
+            directory.join("results.json")
         }
     };
-    let mut results = Results::new(options.scale);
+    let mut table = format_header();
     let mut failed = Vec::new();
     for &comparison in Comparison::value_variants() {
         let is_requested = options.only.contains(&comparison);
@@ -110,45 +163,69 @@ pub async fn run(options: &CompareOptions, common: &BenchOptions) -> anyhow::Res
             continue;
         }
         let name = comparison.name();
-        if let Some(requirement) = comparison.find_missing_requirement() {
-            results.add_problem(format!("{name} was skipped: it needs {requirement}"));
-            failed.extend(is_requested.then_some(name));
-        } else if let Err(error) =
-            run_pairs(comparison, &testbed, options.pairs, &mut results, &path).await
-        {
+        let tools = match comparison.check_requirements(baseline.is_some()).await {
+            Ok(tools) => tools,
+            Err(error) => {
+                table += &format!("{name} was skipped: {error}\n");
+                failed.extend(is_requested.then_some(name));
+                continue;
+            }
+        };
+        let mut results = Results::new(name.clone(), Conditions { tools, ..conditions.clone() });
+        let mut contenders = [(&testbed, Side::Subject), reference]
+            .map(|(testbed, workload)| Contender { testbed, workload, queue: None });
+        let outcome = run_pairs(comparison, &mut contenders, options.pairs, &mut results, &path);
+        if let Err(error) = outcome.await {
             eprintln!("{name} failed: {error:#}");
-            results.add_problem(format!("{name} failed: {error:#}"));
+            results.error = Some(format!("{error:#}"));
             failed.push(name);
         }
+        for queue in contenders.into_iter().filter_map(|contender| contender.queue) {
+            queue.nodes.stop().await?;
+        }
+        results.save(&path)?;
+        table += &results.to_string();
     }
-    println!("\n{results}");
-    results.write(&path)?;
-    println!("wrote {}", path.display());
+    println!("\n{table}\nresults at scale {} are in {}", options.scale, path.display());
     ensure!(!testbed.is_interrupted(), "interrupted");
     ensure!(failed.is_empty(), "these comparisons did not finish: {}", failed.join(", "));
     Ok(())
 }
 
+async fn read_conditions(options: &CompareOptions, program: &Path) -> anyhow::Result<Conditions> {
+    let name = options.baseline_name.clone();
+    Ok(Conditions {
+        commit: options.commit.clone().or(describe_checkout().await),
+        sha256: hash_file(program).await?,
+        baseline: match &options.baseline {
+            Some(path) => Some(Baseline { name, sha256: hash_file(path).await? }),
+            None => None,
+        },
+        tools: Vec::new(),
+        cores: count_cores(),
+        scale: options.scale,
+    })
+}
+
 async fn run_pairs(
     comparison: Comparison,
-    testbed: &Testbed,
+    [subject, reference]: &mut [Contender<'_>; 2],
     pairs: u32,
     results: &mut Results,
     path: &Path,
 ) -> anyhow::Result<()> {
-    let mut order = [Side::Subject, Side::Reference];
+    let mut order = [(Side::Subject, subject), (Side::Reference, reference)];
     for pair in 1..=pairs {
-        for side in order {
-            ensure!(!testbed.is_interrupted(), "interrupted");
+        for (side, contender) in &mut order {
             let label = format!("{} {pair}/{pairs}, {side:?}", comparison.name()).to_lowercase();
             let start = Instant::now();
-            let sample = comparison.run_trial(testbed, side).await.context(label.clone())?;
-            for (metric, value) in sample {
-                println!("{label} ({:.0?}): {value:.2} {}", start.elapsed(), metric.unit);
-                results.add(metric, side, value);
+            let sample = Box::pin(contender.run_trial(comparison)).await.context(label.clone())?;
+            for (Metric { name, unit, .. }, value) in &sample {
+                println!("{label} ({:.0?}): {name}: {value:.2} {unit}", start.elapsed());
             }
+            results.add(*side, sample);
         }
-        results.write(path)?;
+        results.save(path)?;
         // Neither side always inherits the other's dirty pages and kernel cleanup.
         order.reverse();
     }

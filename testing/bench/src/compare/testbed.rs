@@ -1,4 +1,4 @@
-//! What all trials share: the binaries, the sizes, and ways to start servers and nodes.
+//! What all trials share: the binary, the sizes, and ways to start servers and nodes.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,17 +12,16 @@ use piecework_apiserver::pki::Pki;
 use piecework_client::throttle::with_limits;
 use tempfile::TempDir;
 use tokio::{
+    process::Command,
     sync::{OnceCell, watch},
     time::{Instant, sleep, timeout},
 };
 
-use super::Side;
 use crate::{
     busybox::build_busybox_layout,
-    cli::CompareOptions,
     directories::create_work_dir,
     nodes::{SimulatedNodes, format_node_name},
-    server::{ServerProcess, find_binary},
+    server::ServerProcess,
     usage::read_cpu_seconds,
     workloads::run_until_interrupted,
 };
@@ -37,11 +36,10 @@ const IDLE_CORES: f64 = 0.2;
 /// Load that lasts longer than this is permanent, and so belongs in the measurement.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The settings of one run of comparisons.
+/// The settings of the trials of one binary.
 pub struct Testbed {
     /// The `piecework` binary under test.
     pub program: PathBuf,
-    baseline: Option<PathBuf>,
     scale: f64,
     work_dir: Option<PathBuf>,
     busybox_layout: OnceCell<TempDir>,
@@ -53,28 +51,25 @@ impl Testbed {
     ///
     /// # Errors
     ///
-    /// Fails if a binary does not exist or the scale is not positive.
-    pub fn new(options: &CompareOptions, work_dir: Option<PathBuf>) -> anyhow::Result<Self> {
-        ensure!(options.scale > 0.0, "--scale must be greater than 0");
-        let resolve = |path: &PathBuf| {
-            path.canonicalize().with_context(|| format!("failed to find {}", path.display()))
-        };
+    /// Fails if the binary does not exist or the scale is not positive.
+    pub fn new(program: &Path, scale: f64, work_dir: Option<PathBuf>) -> anyhow::Result<Self> {
+        ensure!(scale > 0.0, "--scale must be greater than 0");
         Ok(Testbed {
-            program: options.program.as_ref().map_or_else(find_binary, resolve)?,
-            baseline: options.baseline.as_ref().map(resolve).transpose()?,
-            scale: options.scale,
+            program: program
+                .canonicalize()
+                .with_context(|| format!("failed to find {}", program.display()))?,
+            scale,
             work_dir,
             busybox_layout: OnceCell::new(),
             interrupted: signals::listen_for_shutdown()?,
         })
     }
 
-    /// Returns the binary for one side of a comparison with the baseline, if there is one.
-    pub(super) fn select_binary(&self, side: Side) -> Option<&Path> {
-        match side {
-            Side::Subject => Some(&self.program),
-            Side::Reference => self.baseline.as_deref(),
-        }
+    /// Returns a command for the binary under test that ignores the user's configuration.
+    pub fn build_command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.env("PIECEWORK_CONFIG", "/dev/null").env_remove("KUBECONFIG");
+        command
     }
 
     /// Applies `--scale` to a size. The result is at least 1.
@@ -110,9 +105,9 @@ impl Testbed {
     /// # Errors
     ///
     /// Fails if the server does not become ready.
-    pub fn start_server(&self, binary: &Path, flags: &[&str]) -> anyhow::Result<TrialServer> {
+    pub fn start_server(&self, flags: &[&str]) -> anyhow::Result<TrialServer> {
         let directory = self.create_dir()?;
-        let process = ServerProcess::start_in_new_group(binary, directory.path(), flags)?;
+        let process = ServerProcess::start_in_new_group(&self.program, directory.path(), flags)?;
         Ok(TrialServer { process, directory })
     }
 
@@ -176,6 +171,14 @@ impl TrialServer {
         };
         (0..count).map(connect).collect()
     }
+}
+
+/// Returns the output of a command, which must succeed.
+pub(super) async fn read_stdout(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.kill_on_drop(true).output().await?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{:?}: {}: {stderr}", command.as_std(), output.status);
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// Returns the total CPU time of `processes`, in seconds.

@@ -26,13 +26,9 @@ const FILES: u32 = 10_000;
 const FILE_BYTES: usize = 50_000;
 const FILES_PER_DIRECTORY: u32 = 100;
 const FIRST: Metric =
-    Metric { name: "Upload of 10,000 files, 500 MB", unit: "s", against: "rsync" };
-const SECOND: Metric = Metric { name: "After one change", unit: "% of the first", against: "" };
-
-/// Returns whether rsync is installed.
-pub fn has_rsync() -> bool {
-    std::process::Command::new("rsync").arg("--version").output().is_ok()
-}
+    Metric { name: "upload of 10,000 files, 500 MB", unit: "s", against: "rsync" };
+const SECOND: Metric =
+    Metric { name: "upload after one change", unit: "% of the first", against: "" };
 
 /// Measures two uploads or, as the reference, one run of rsync.
 pub(super) async fn measure(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
@@ -64,10 +60,10 @@ async fn time_uploads(
     cache: &Path,
     count: u32,
 ) -> anyhow::Result<Sample> {
-    let server = testbed.start_server(&testbed.program, &["--no-agent"])?;
+    let server = testbed.start_server(&["--no-agent"])?;
     wait_until_idle(&[server.process.pid()]).await;
-    let mut command = Command::new(&testbed.program);
-    command.env("XDG_CACHE_HOME", cache).env("PIECEWORK_CONFIG", "/dev/null");
+    let mut command = testbed.build_command();
+    command.env("XDG_CACHE_HOME", cache);
     command.args(["submit", "--kubeconfig"]).arg(&server.process.kubeconfig);
     command.arg("--upload").arg(source).args([
         "--image",

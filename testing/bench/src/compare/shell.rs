@@ -1,0 +1,154 @@
+//! Measures `piecework run --host` against GNU parallel and xargs, from start to exit.
+
+use std::{fs, process::Stdio};
+
+use anyhow::{Context, ensure};
+use tempfile::TempDir;
+use tokio::{io::AsyncReadExt, process::Command, time::Instant};
+
+use super::{
+    Sample, Side,
+    results::{Metric, count_cores},
+    testbed::Testbed,
+};
+
+const PARALLEL: &str = "GNU parallel";
+const XARGS: &str = "xargs";
+/// One start is too short to time reliably, so a trial reports the mean of this many.
+const STARTS: u32 = 10;
+
+/// Measures 1,000 `echo` items. Every tool runs one at a time on each core.
+pub(super) async fn measure_items(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
+    let numbers = format_sequence(testbed.scale(1000));
+    let shell = Shell::prepare(testbed, side, &numbers, &numbers).await?;
+    let shell = Shell { allows_any_order: true, ..shell };
+    let [parallel, xargs] = match side {
+        Side::Subject => [shell.time_piecework("--each-line - -- /bin/echo").await?; 2],
+        Side::Reference => [
+            shell.time_tool("parallel", "/bin/echo").await?,
+            shell.time_tool("xargs", &format!("-n 1 -P {} /bin/echo", count_cores())).await?,
+        ],
+    };
+    let metric = |against| Metric { name: "1,000 tiny items", unit: "s", against };
+    Ok(vec![(metric(PARALLEL), parallel), (metric(XARGS), xargs)])
+}
+
+/// Measures `sleep` over a list whose few slow items are next to each other.
+pub(super) async fn measure_uneven(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
+    let groups = [("0\n", 3000), ("1\n", 48), ("0\n", 1000)];
+    let input = groups.map(|(line, count)| line.repeat(testbed.scale(count) as usize)).concat();
+    let shell = Shell::prepare(testbed, side, &input, "").await?;
+    let seconds = match side {
+        Side::Subject => shell.time_piecework("--batch auto -j 8 --each-line - -- sleep").await?,
+        Side::Reference => shell.time_tool("xargs", "-n 1 -P 8 sleep").await?,
+    };
+    let minimum = f64::from(testbed.scale(48).div_ceil(8));
+    ensure!(seconds >= minimum, "{seconds:.2} s is too short to run every item, 8 at a time");
+    Ok(vec![(Metric { name: "4,048 uneven items", unit: "s", against: XARGS }, seconds)])
+}
+
+/// Measures eight items that print 15 MB each. Both tools keep each item's output together.
+pub(super) async fn measure_output(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
+    let lines = testbed.scale(2_000_000);
+    let [input, output] = [format!("{lines}\n"), format_sequence(lines)].map(|text| text.repeat(8));
+    let shell = Shell::prepare(testbed, side, &input, &output).await?;
+    let [default, batched] = match side {
+        Side::Subject => [
+            shell.time_piecework("--each-line - -- seq").await?,
+            shell.time_piecework("--batch 4 --each-line - -- seq").await?,
+        ],
+        Side::Reference => [shell.time_tool("parallel", "seq").await?; 2],
+    };
+    let metric = |name| Metric { name, unit: "s", against: PARALLEL };
+    Ok(vec![
+        (metric("119 MB of output"), default),
+        (metric("119 MB of output, in batches"), batched),
+    ])
+}
+
+/// Measures a single `echo`.
+pub(super) async fn measure_startup(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
+    let shell = Shell::prepare(testbed, side, "", "hello\n").await?;
+    let (starts, mut seconds) = (testbed.scale(STARTS), 0.0);
+    for _ in 0..starts {
+        seconds += match side {
+            Side::Subject => shell.time_piecework("-- /bin/echo hello").await?,
+            Side::Reference => shell.time_tool("parallel", "/bin/echo ::: hello").await?,
+        };
+    }
+    let metric = Metric { name: "one command, start to exit", unit: "ms", against: PARALLEL };
+    Ok(vec![(metric, 1000.0 * seconds / f64::from(starts))])
+}
+
+/// Runs commands that get the same input and must print the same output.
+struct Shell<'a> {
+    testbed: &'a Testbed,
+    /// Holds the state of all tools, so that the user's settings do not apply.
+    home: TempDir,
+    input: &'a str,
+    output: &'a str,
+    allows_any_order: bool,
+}
+
+impl<'a> Shell<'a> {
+    /// Runs one command first, because piecework and GNU parallel create files on their first use.
+    async fn prepare(
+        testbed: &'a Testbed,
+        side: Side,
+        input: &'a str,
+        output: &'a str,
+    ) -> anyhow::Result<Self> {
+        let home = testbed.create_dir()?;
+        let shell = Shell { testbed, home, input: "", output: "", allows_any_order: false };
+        match side {
+            Side::Subject => shell.time_piecework("-- true").await?,
+            Side::Reference => shell.time_tool("parallel", "true ::: 1").await?,
+        };
+        Ok(Shell { input, output, ..shell })
+    }
+
+    async fn time_piecework(&self, arguments: &str) -> anyhow::Result<f64> {
+        let mut command = self.testbed.build_command();
+        command.args(["run", "--host", "--data-dir"]).arg(self.home.path().join("data"));
+        self.testbed.supervise(self.time(command.args(arguments.split(' ')))).await
+    }
+
+    async fn time_tool(&self, program: &str, arguments: &str) -> anyhow::Result<f64> {
+        self.testbed.supervise(self.time(Command::new(program).args(arguments.split(' ')))).await
+    }
+
+    /// Returns the seconds until the command has exited and its output has been read from a pipe.
+    async fn time(&self, command: &mut Command) -> anyhow::Result<f64> {
+        let [stdin, stderr] = ["stdin", "stderr"].map(|name| self.home.path().join(name));
+        fs::write(&stdin, self.input)?;
+        command.env("HOME", self.home.path()).env_remove("PARALLEL").stdout(Stdio::piped());
+        command.stdin(fs::File::open(stdin)?).stderr(fs::File::create(&stderr)?);
+        // Page faults in the reader would hide some of the faster tool's lead.
+        let mut output = vec![1_u8; self.output.len() + 4096];
+        output.clear();
+
+        let start = Instant::now();
+        let mut child = command.spawn()?;
+        child.stdout.take().context("stdout is not a pipe")?.read_to_end(&mut output).await?;
+        let status = child.wait().await?;
+        let seconds = start.elapsed().as_secs_f64();
+
+        let (command, output) = (command.as_std(), String::from_utf8(output)?);
+        ensure!(status.success(), "{command:?}: {status}: {}", fs::read_to_string(stderr)?);
+        let is_correct = output == self.output
+            || (self.allows_any_order && sort_lines(&output) == sort_lines(self.output));
+        ensure!(is_correct, "{command:?} printed the wrong output ({} bytes)", output.len());
+        Ok(seconds)
+    }
+}
+
+/// Returns the output of `seq COUNT`.
+fn format_sequence(count: u32) -> String {
+    (1..=count).map(|number| number.to_string() + "\n").collect()
+}
+
+fn sort_lines(text: &str) -> Vec<&str> {
+    let mut lines: Vec<_> = text.split_inclusive('\n').collect();
+    lines.sort_unstable();
+    lines
+}
