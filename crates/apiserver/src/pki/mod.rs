@@ -1,6 +1,6 @@
-//! Manages the cluster CA, server and client certificates and kubeconfigs under `DIR/pki`.
+//! Manages the cluster CA in `DIR/pki`, server and client certificates, and kubeconfigs.
 //!
-//! The CA is created once; other certificates are reused and renewed as needed. Private keys are
+//! The CA is created once; other certificates are issued in memory and renewed. Private keys are
 //! readable only by their owner, and TLS configurations trust only the cluster CA.
 
 mod bundle;
@@ -30,7 +30,6 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     server::ResolvesServerCert,
 };
-use sha2::{Digest, Sha256};
 use tls::ClientAuth;
 pub(crate) use token_key::ALGORITHM as TOKEN_ALGORITHM;
 pub use token_key::TokenKey;
@@ -184,8 +183,7 @@ impl Pki {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Invalid`] if a name is not a host name or address, and [`Error::File`] if
-    /// the certificate files cannot be read or written.
+    /// Returns [`Error::Invalid`] if a name is not a host name or address.
     pub fn build_server_config(&self, names: &[String]) -> Result<rustls::ServerConfig, Error> {
         self.build_listener_config(names, ClientAuth::Optional)
     }
@@ -213,31 +211,15 @@ impl Pki {
         )
     }
 
-    /// Starts with the certificate on disk if it is still valid. Renewals stay in memory; the next
-    /// startup issues its own.
     fn build_server_resolver(&self, names: &[String]) -> Result<Arc<RenewingCertificate>, Error> {
         let mut all_names: Vec<String> =
             LOOPBACK_NAMES.iter().map(|name| (*name).to_owned()).collect();
         all_names.extend(names.iter().cloned());
         all_names.sort();
         all_names.dedup();
-        let base = self.directory.join(format!("server-{}", self.fingerprint(&all_names)));
-        let (certificate, key) = (base.with_extension("crt"), base.with_extension("key"));
-        let cached = files::read(&certificate)?.zip(files::read(&key)?);
-        let cached = cached
-            .and_then(|pems| IssuedCertificate::parse(&pems).ok())
-            .filter(|cached| !cached.needs_renewal(clock::now()));
         let pki = self.clone();
         let sign = move |now: Timestamp| pki.sign(&issue::build_server_params(&all_names, now)?);
-        let initial = match cached {
-            Some(cached) => cached,
-            None => {
-                let pems = sign(clock::now())?;
-                files::write_private(&key, &pems.1)?;
-                files::write_private(&certificate, &pems.0)?;
-                IssuedCertificate::parse(&pems)?
-            }
-        };
+        let initial = IssuedCertificate::parse(&sign(clock::now())?)?;
         Ok(Arc::new(RenewingCertificate::new(initial, sign)))
     }
 
@@ -283,17 +265,6 @@ impl Pki {
         certificates: Arc<dyn ResolvesServerCert>,
     ) -> Result<rustls::ServerConfig, Error> {
         tls::build_server_config(bundle::parse(ca_pem)?, certificates, ClientAuth::Required)
-    }
-
-    /// Hashes the CA and `names`, so that a change to either selects a different certificate file.
-    fn fingerprint(&self, names: &[String]) -> String {
-        let mut hash = Sha256::new();
-        hash.update(self.ca_pem.as_bytes());
-        for name in names {
-            hash.update(name.as_bytes());
-            hash.update([0]);
-        }
-        hex::encode(&hash.finalize()[..8])
     }
 }
 

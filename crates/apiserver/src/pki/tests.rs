@@ -35,42 +35,12 @@ fn creates_private_files_once_and_reuses_them() {
         files
     };
     let before = list_files();
-    assert_eq!(before.len(), 4, "CA and server: certificate and key each");
+    assert_eq!(before.len(), 2, "the certificate and key of the CA");
     for (name, _) in &before {
         assert_eq!(mode(&pki.join(name)), 0o600, "{name}");
     }
-    reopened.build_server_config(&["example.internal".into()]).unwrap();
-    assert_eq!(before, list_files(), "the certificate is reused");
     reopened.build_server_config(&["other.internal".into()]).unwrap();
-    assert_eq!(list_files().len(), 6);
-}
-
-#[test]
-fn regenerates_damaged_server_certificate() {
-    let dir = tempfile::tempdir().unwrap();
-    let pki = Pki::open(dir.path()).unwrap();
-    pki.build_server_config(&[]).unwrap();
-    let key = std::fs::read_dir(dir.path().join("pki"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .find(|path| {
-            path.file_name().unwrap().to_string_lossy().starts_with("server-")
-                && path.extension().unwrap() == "key"
-        })
-        .unwrap();
-    let mismatched_key = KeyPair::generate().unwrap().serialize_pem();
-    for damaged in [mismatched_key.as_str(), "not a key", ""] {
-        std::fs::write(&key, damaged).unwrap();
-        let served = pki.build_server_resolver(&[]).unwrap().get_or_renew(clock::now());
-        let key_pem = std::fs::read_to_string(&key).unwrap();
-        let certificate_pem = std::fs::read_to_string(key.with_extension("crt")).unwrap();
-        assert_ne!(key_pem, damaged, "the key was not replaced");
-        assert_eq!(served.cert[0], parse_certificate_pem(&certificate_pem).unwrap());
-        assert!(
-            IssuedCertificate::parse(&(certificate_pem, key_pem)).is_ok(),
-            "the stored key does not match the stored certificate"
-        );
-    }
+    assert_eq!(before, list_files());
 }
 
 #[test]
