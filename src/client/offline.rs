@@ -28,7 +28,7 @@ pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Clie
     // and removing them on return means that a killed command leaves nothing behind.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
     let scratch = scratch.context("failed to create a temporary directory")?;
-    let pki = Pki::open(&scratch.path().join("pki"))?;
+    let pki = Pki::open_temporary(&scratch.path().join("pki"))?;
     let (user, groups) = ADMINISTRATOR;
     let options = Options {
         store: StoreConfig::Temporary.open(scratch.path()).await?,

@@ -117,10 +117,10 @@ impl ControlPlane {
         let listener = bind(config.listen)?;
         let address = listener.local_addr()?;
         let directory = config.state_dir.join("pki");
-        let pki = if is_store_shared {
-            Pki::open_shared(&directory, &*store).await
-        } else {
-            Pki::open(&directory)
+        let pki = match config.store {
+            StoreConfig::Embedded => Pki::open(&directory),
+            StoreConfig::Temporary => Pki::open_temporary(&directory),
+            StoreConfig::Etcd(_) => Pki::open_shared(&directory, &*store).await,
         };
         let pki = pki.context("certificates")?;
         let apiserver = start_apiserver(&config, store, address, &pki).await?;
@@ -283,7 +283,10 @@ impl ControlPlane {
             cluster: Some(cluster),
             tls,
             registration: Registration {
-                identity: data_dir::load_or_create_id(&config.state_dir)?,
+                identity: match config.store {
+                    StoreConfig::Temporary => generate_process_identity(),
+                    _ => data_dir::load_or_create_id(&config.state_dir)?,
+                },
                 address,
                 port: config.agent_port,
                 labels: node_runtime.build_labels(),

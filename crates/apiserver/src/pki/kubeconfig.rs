@@ -107,7 +107,7 @@ impl KubeconfigFile {
         }
         let (text, period) =
             self.pki.generate_kubeconfig_at(&self.server, self.user.0, self.user.1, now)?;
-        files::write_private(&self.path, &text)?;
+        files::write_private(&self.path, &text, self.pki.durability)?;
         self.validity = Some(period);
         Ok(true)
     }

@@ -24,6 +24,7 @@ pub use error::Error;
 use error::invalid;
 use jiff::Timestamp;
 pub use kubeconfig::KubeconfigFile;
+use piecework_fs::Durability;
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use renewal::{IssuedCertificate, RenewingCertificate};
 use rustls::{
@@ -49,6 +50,7 @@ pub struct Pki {
     pub ca_pem: String,
     directory: PathBuf,
     ca_key_pem: String,
+    durability: Durability,
 }
 
 impl Pki {
@@ -60,8 +62,21 @@ impl Pki {
     /// Returns [`Error::File`] on I/O errors, and [`Error::Directory`] if the key is missing or the
     /// CA is invalid or about to expire.
     pub fn open(dir: &Path) -> Result<Self, Error> {
+        Self::open_with(dir, Durability::Synced)
+    }
+
+    /// Like [`Pki::open`], for a cluster that does not survive a power loss. No file is synced.
+    ///
+    /// # Errors
+    ///
+    /// Fails under the same conditions as [`Pki::open`].
+    pub fn open_temporary(dir: &Path) -> Result<Self, Error> {
+        Self::open_with(dir, Durability::Unsynced)
+    }
+
+    fn open_with(dir: &Path, durability: Durability) -> Result<Self, Error> {
         let directory = dir.join("pki");
-        files::create_private_directory(&directory)?;
+        files::create_private_directory(&directory, durability)?;
         let (certificate, key) = (directory.join("ca.crt"), directory.join("ca.key"));
         // The certificate is written last: without it, the key was never used.
         let (ca_pem, ca_key_pem) = match files::read(&certificate)? {
@@ -80,7 +95,7 @@ impl Pki {
                 // but the key cannot, so back it up.
                 if let Some(old) = files::read(&key)? {
                     let backup = directory.join("ca.key.old");
-                    files::write_private(&backup, &old)?;
+                    files::write_private(&backup, &old, durability)?;
                     tracing::warn!(
                         "{} is missing; generating a new CA and saving the old key as {}",
                         certificate.display(),
@@ -88,8 +103,8 @@ impl Pki {
                     );
                 }
                 let (ca_pem, key_pem) = issue::generate_ca(CA_NAME, clock::now())?;
-                files::write_private(&key, &key_pem)?;
-                files::write_private(&certificate, &ca_pem)?;
+                files::write_private(&key, &key_pem, durability)?;
+                files::write_private(&certificate, &ca_pem, durability)?;
                 (ca_pem, key_pem)
             }
         };
@@ -101,7 +116,7 @@ impl Pki {
             ))
         };
         let ca_pem = bundle::normalize(&ca_pem, &ca_key_pem).map_err(with_hint)?;
-        let pki = Pki { ca_pem, directory: directory.clone(), ca_key_pem };
+        let pki = Pki { ca_pem, directory: directory.clone(), ca_key_pem, durability };
         pki.load_issuer().map_err(with_hint)?;
         if issue::ValidityPeriod::from_certificate(&parse_certificate_pem(&pki.ca_pem)?)?
             .expires_soon(clock::now())
@@ -138,7 +153,7 @@ impl Pki {
             Some(pem) => pem,
             None => {
                 let pem = TokenKey::generate()?;
-                files::write_private(&path, &pem)?;
+                files::write_private(&path, &pem, self.durability)?;
                 pem
             }
         };

@@ -6,6 +6,7 @@
 
 use std::path::Path;
 
+use piecework_fs::Durability;
 use piecework_store::{Error as StoreError, Expect, Op, Store, Transaction};
 
 use super::{CA_NAME, Error, Pki, TokenKey, files, issue};
@@ -42,14 +43,14 @@ impl Pki {
                         directory.display()
                     )));
                 }
-                files::create_private_directory(&directory)?;
+                files::create_private_directory(&directory, Durability::Synced)?;
                 for name in FILES {
                     let text = text(name).ok_or_else(|| {
                         Error::Directory(format!("the CA in the store is missing {name}"))
                     })?;
                     // Skip unchanged files, because the disk may be full.
                     if files::read(&directory.join(name))?.as_ref() != Some(&text) {
-                        files::write_private(&directory.join(name), &text)?;
+                        files::write_private(&directory.join(name), &text, Durability::Synced)?;
                     }
                 }
                 return Pki::open(dir);

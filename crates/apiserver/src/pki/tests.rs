@@ -11,6 +11,17 @@ use super::*;
 use crate::authn;
 
 #[test]
+fn temporary_ca_is_private_and_can_be_reopened() {
+    let dir = tempfile::tempdir().unwrap();
+    let pki = Pki::open_temporary(dir.path()).unwrap();
+    for (name, mode) in [("pki", 0o700), ("pki/ca.key", 0o600)] {
+        let permissions = std::fs::metadata(dir.path().join(name)).unwrap().permissions();
+        assert_eq!(permissions.mode() & 0o777, mode, "{name}");
+    }
+    assert_eq!(Pki::open(dir.path()).unwrap().ca_pem, pki.ca_pem);
+}
+
+#[test]
 fn creates_private_files_once_and_reuses_them() {
     let dir = tempfile::tempdir().unwrap();
     let first = Pki::open(dir.path()).unwrap();

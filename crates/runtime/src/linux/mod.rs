@@ -33,6 +33,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use piecework_fs::Durability;
 
 pub use privileges::check_privileges;
 
@@ -127,7 +128,11 @@ impl LinuxRuntime {
         let directories = Directories::new(root);
         state::relocation::check(&directories, &layout)?;
         cgroup::hierarchy::prepare(&layout, &directories.cgroup_root())?;
-        let intents = IntentFiles::new(directories.intents());
+        let durability = match options.lifetime {
+            Lifetime::Persistent => Durability::Synced,
+            Lifetime::Temporary { .. } => Durability::Unsynced,
+        };
+        let intents = IntentFiles::new(directories.intents(), durability);
         state::tmpfs::open(&directories, &intents)?;
         create_base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;

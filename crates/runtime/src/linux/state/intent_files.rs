@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use piecework_fs::Durability;
 
 use super::{
     checksum,
@@ -33,6 +34,7 @@ const MAX_POOLED_BYTES: usize = 4 * BLOCK_BYTES;
 #[derive(Debug)]
 pub struct IntentFiles {
     directory: PathBuf,
+    pub(super) durability: Durability,
     files: Mutex<IntentFileTable>,
 }
 
@@ -52,9 +54,10 @@ struct IntentFile {
 }
 
 impl IntentFiles {
-    /// Creates a handle without reading `directory`.
-    pub fn new(directory: PathBuf) -> Self {
-        IntentFiles { directory, files: Mutex::default() }
+    /// Creates a handle without reading `directory`. Intents may be unsynced only if no agent
+    /// starts containers from this runtime after a reboot.
+    pub fn new(directory: PathBuf, durability: Durability) -> Self {
+        IntentFiles { directory, durability, files: Mutex::default() }
     }
 
     /// Adopts the files of a previous run and returns the intents from earlier boots.
@@ -107,7 +110,7 @@ impl IntentFiles {
             .filter(|file| file.path.exists())
             .map_or_else(|| self.create(), Ok)
             .context(step)?;
-        let result = file.write_durably(content);
+        let result = file.write(content, self.durability);
         // Track the file even on error, since it may be partly written.
         self.files.lock().used.insert(intent.spec.id.clone(), file);
         result.context(step)
@@ -168,16 +171,20 @@ impl IntentFile {
         file.write_all(&content).map(|()| file)
     }
 
-    fn write_durably(&mut self, content: Vec<u8>) -> io::Result<()> {
+    fn write(&mut self, content: Vec<u8>, durability: Durability) -> io::Result<()> {
         let before = self.synced_bytes.take();
         let bytes = content.len().next_multiple_of(BLOCK_BYTES).max(before.unwrap_or(0));
         let file = self.overwrite(content, bytes)?;
-        if before.is_some() {
-            file.sync_data()?;
-        } else {
+        if before.is_none() {
             file.set_len(bytes as u64)?;
-            file.sync_all()?;
-            records::sync_directory(&self.path)?;
+        }
+        match durability {
+            Durability::Unsynced => {}
+            Durability::Synced if before.is_some() => file.sync_data()?,
+            Durability::Synced => {
+                file.sync_all()?;
+                records::sync_directory(&self.path)?;
+            }
         }
         self.synced_bytes = Some(bytes);
         Ok(())

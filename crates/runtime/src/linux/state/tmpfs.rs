@@ -7,6 +7,7 @@
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
 use parking_lot::Mutex;
+use piecework_fs::Durability;
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::{
@@ -35,12 +36,12 @@ static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 /// Fails if the directories, the tmpfs or the records cannot be set up.
 pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
     let _guard = MOUNT_LOCK.lock();
-    let is_new = !directories.intents().exists();
+    let needs_sync = intents.durability == Durability::Synced && !directories.intents().exists();
     for directory in [directories.live(), directories.intents(), directories.roots()] {
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
     }
     // An intent is durable only if its parent directories are.
-    for directory in directories.intents().ancestors().take(if is_new { 2 } else { 0 }) {
+    for directory in directories.intents().ancestors().take(if needs_sync { 2 } else { 0 }) {
         records::sync_directory(directory).context(|| format!("sync {}", directory.display()))?;
     }
     for intent in intents.adopt()? {
@@ -200,7 +201,7 @@ mod tests {
     fn uses_default_size_and_unmounts_when_empty() {
         let root = tempfile::tempdir().unwrap();
         let directories = Directories::new(fs::canonicalize(root.path()).unwrap());
-        let intents = IntentFiles::new(directories.intents());
+        let intents = IntentFiles::new(directories.intents(), Durability::Synced);
         open(&directories, &intents).unwrap();
         create_sandbox_directory(&directories, &directories.containers("p").unwrap()).unwrap();
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();

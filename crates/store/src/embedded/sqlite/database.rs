@@ -113,12 +113,13 @@ pub(crate) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
             Connection::open(file)?
         };
         connection.busy_timeout(BUSY_TIMEOUT)?;
+        // First, because the next settings write to a new file.
+        connection.pragma_update(None, "synchronous", if synced { "FULL" } else { "OFF" })?;
         if read_pragma(&connection, "page_count")? == 0 {
             connection.pragma_update(None, "page_size", PAGE_BYTES as i64)?;
             connection.pragma_update(None, "auto_vacuum", "INCREMENTAL")?;
         }
         connection.pragma_update(None, "journal_mode", "WAL")?;
-        connection.pragma_update(None, "synchronous", if synced { "FULL" } else { "OFF" })?;
         connection.pragma_update(None, "cache_size", -CACHE_KIB)?;
         // Checkpoints run on a dedicated thread.
         connection.pragma_update(None, "wal_autocheckpoint", 0)?;
