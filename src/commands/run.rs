@@ -330,6 +330,7 @@ async fn run_on_temporary_server(
     let shares_stdin =
         request.submit.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
             && dashboard.is_none();
+    let is_host_only = workload.is_command() && workload.uses_host() && dashboard.is_none();
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: options.history.to_config(&base, HistoryMode::Temporary),
@@ -338,7 +339,7 @@ async fn run_on_temporary_server(
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         host_processes: options.allow_host_processes,
-        lifetime: Lifetime::Temporary { shares_stdin },
+        lifetime: Lifetime::Temporary { shares_stdin, is_host_only },
         rlimits: options.default_ulimit,
         cdi_spec_dirs: options.devices.cdi_spec_dir,
         device_lock_dir: Some(data_dir::device_lock_path(&base)),

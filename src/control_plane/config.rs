@@ -109,7 +109,7 @@ impl ControlPlaneConfig {
             runtime: RuntimeChoice::Embedded,
             host_image: false,
             host_processes: false,
-            lifetime: Lifetime::Temporary { shares_stdin: false },
+            lifetime: Lifetime::Temporary { shares_stdin: false, is_host_only: false },
             cni: None,
             rlimits: Vec::new(),
             cdi_spec_dirs: Vec::new(),

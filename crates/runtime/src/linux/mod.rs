@@ -80,6 +80,9 @@ pub enum Lifetime {
         /// The only container reads this process's standard input directly, so what
         /// it leaves unread remains for the caller.
         shares_stdin: bool,
+        /// Only host processes are expected, so nothing is prepared for containers, and
+        /// NetworkPolicies are rejected.
+        is_host_only: bool,
     },
 }
 
@@ -100,6 +103,7 @@ struct RuntimeState {
     rlimits: Vec<Rlimit>,
     /// See [`state::records::StartIntent::owner`].
     owner: Option<process::ProcessIdentity>,
+    is_host_only: bool,
     trash: Trash,
     locks: Locks,
     /// A cache of sandbox IDs by container ID. The directories are authoritative.
@@ -137,10 +141,10 @@ impl LinuxRuntime {
         create_base_layer(&directories.base())?;
         fs::create_dir_all(directories.mount_point()).context(step)?;
         let spawner = Spawner::new(&options, directories.root());
-        if privileges::can_mount() {
-            // Start the spawner now so that it initializes during recovery.
-            spawner.start()?;
-        }
+        let is_host_only = !privileges::can_mount()
+            || matches!(options.lifetime, Lifetime::Temporary { is_host_only: true, .. });
+        // Start the spawner now so that it initializes while the agent does.
+        spawner.start(is_host_only)?;
         let owner = (options.lifetime != Lifetime::Persistent)
             .then(|| process::ProcessIdentity::from_pid(std::process::id() as i32))
             .transpose()
@@ -156,6 +160,7 @@ impl LinuxRuntime {
             cni: options.cni,
             rlimits: options.rlimits,
             owner,
+            is_host_only,
             trash: Trash::default(),
             locks: Locks::default(),
             index: Mutex::default(),
@@ -350,7 +355,7 @@ impl Runtime for LinuxRuntime {
     }
 
     fn packet_filter_unsupported_reason(&self) -> Option<&'static str> {
-        if !privileges::can_mount() {
+        if self.shared.is_host_only {
             return Some("it runs only host processes");
         }
         packet_filter::find_unsupported_reason(self.shared.cni.is_some())

@@ -110,17 +110,21 @@ impl Spawner {
         }
     }
 
-    /// Starts the spawner unless it is running. Blocking.
+    /// Starts the spawner of host processes or of containers, unless it is running. Blocking.
     ///
     /// # Errors
     ///
     /// Fails if the log cannot be opened or the process cannot be spawned.
-    pub fn start(&self) -> Result<(), Error> {
-        let mut process = self.process.lock();
+    pub fn start(&self, is_host: bool) -> Result<(), Error> {
+        let mut process = self.select(is_host).lock();
         if process.is_none() {
-            *process = Some(self.spawn(false)?);
+            *process = Some(self.spawn(is_host)?);
         }
         Ok(())
+    }
+
+    fn select(&self, is_host: bool) -> &Mutex<Option<SpawnerProcess>> {
+        if is_host { OUTSIDE.get().unwrap_or(&self.host_process) } else { &self.process }
     }
 
     /// Assigns a container to an idle or new shim and returns its report socket. Blocking.
@@ -130,7 +134,7 @@ impl Spawner {
     /// Fails if the request cannot be sent to the spawner.
     pub fn start_container(&self, container: &ContainerHandle) -> Result<UnixStream, Error> {
         let spec = &container.intent.spec;
-        let shares_stdin = self.lifetime == Lifetime::Temporary { shares_stdin: true };
+        let shares_stdin = matches!(self.lifetime, Lifetime::Temporary { shares_stdin: true, .. });
         if shares_stdin && *self.stdin_reader.get_or_init(|| spec.id.clone()) != spec.id {
             return Err(Error::Failed(
                 "an earlier attempt has read the standard input; run the command again".into(),
@@ -215,9 +219,7 @@ impl Spawner {
         let step = || {
             format!("start a shim through {} (see {})", self.program.display(), self.log.display())
         };
-        let slot =
-            if is_host { OUTSIDE.get().unwrap_or(&self.host_process) } else { &self.process };
-        let mut process = slot.lock();
+        let mut process = self.select(is_host).lock();
         let mut last_error = None;
         for _ in 0..MAX_ATTEMPTS {
             let running = match process.take() {
