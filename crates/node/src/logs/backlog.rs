@@ -103,6 +103,7 @@ mod tests {
             options::LogOptions,
             stream::send_watched,
             tests::{LOG, next_chunk, rotate, write},
+            watch::LogWatch,
         },
         *,
     };
@@ -125,7 +126,9 @@ mod tests {
                 let (followed, budget) = (path.clone(), Arc::clone(&budget));
                 let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
                 tokio::spawn(async move {
-                    send_watched(&followed, &options, &budget, None, async {}, &sender).await
+                    // Polls, because the paused clock does not wait for inotify.
+                    let watch = LogWatch::new(&followed.join("missing/0.log"));
+                    send_watched(&followed, &options, &budget, watch, async {}, &sender).await
                 });
                 for number in [1, 2, 3] {
                     tokio::time::sleep(LOG_POLL_PERIOD * 4).await;

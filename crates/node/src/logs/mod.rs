@@ -13,6 +13,7 @@ pub mod stream;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod watch;
 
 pub use backlog::RetentionBudget;
 pub use stream::read_last_bytes;

@@ -1,14 +1,12 @@
 //! Streams a container's output from its rotated CRI log files.
 //!
-//! Chunks go through a bounded channel, which applies the client's backpressure. Following uses
-//! inotify and falls back to polling when no watch is available.
+//! Chunks go through a bounded channel, which applies the client's backpressure.
 
 use std::{future::Future, io, path::Path};
 
 use bytes::Bytes;
 use piecework_api::pod::{LOG_GAP, LOG_LOSS};
 use piecework_logs::{Format, TextDecoder, cri::MAX_CONTENT_BYTES};
-use piecework_runtime::linux::watch::DirectoryWatch;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
@@ -19,8 +17,9 @@ use super::{
     options::LogOptions,
     segments::SegmentReader,
     tail::find_start,
+    watch::LogWatch,
 };
-use crate::limits::{LOG_FOLLOW_PERIOD, LOG_POLL_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
+use crate::limits::{LOG_FOLLOW_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
@@ -37,33 +36,15 @@ pub async fn send_log(
     exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    // Set up the watch before the first read, so that no change is missed.
-    let directory = path.parent().unwrap_or(Path::new("."));
-    // Wake up when the file grows or is replaced.
-    let mask = libc::IN_MODIFY | libc::IN_CLOSE_WRITE | libc::IN_MOVED_TO;
-    let watch = if options.follow {
-        none_if_exhausted(DirectoryWatch::new(directory, mask))?
-    } else {
-        None
-    };
-    send_watched(path, options, budget, watch, exited, output).await
+    send_watched(path, options, budget, LogWatch::new(path), exited, output).await
 }
 
-/// Maps inotify exhaustion to `None`. The limits are per user and shared with other processes.
-pub(super) fn none_if_exhausted<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENOSPC)) => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-/// Implements [`send_log`] with a watch on the log's directory. Without one, polls every
-/// `LOG_POLL_PERIOD`.
+/// Implements [`send_log`] with the given watch.
 pub(super) async fn send_watched(
     path: &Path,
     options: &LogOptions,
     budget: &RetentionBudget,
-    watch: Option<DirectoryWatch>,
+    watch: LogWatch,
     exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
@@ -76,7 +57,7 @@ pub(super) async fn send_watched(
         output,
         backlog: Backlog::new(path, segment.id),
         budget,
-        watch: watch.as_ref(),
+        watch,
         next_scan: Instant::now(),
     };
     let mut decoder = TextDecoder::new(options.to_text_options());
@@ -135,7 +116,7 @@ pub(super) async fn send_watched(
         }
         let changed = async {
             sleep_until(next_read).await;
-            wait_for_change(watch.as_ref()).await
+            reader.watch.changed().await
         };
         tokio::select! {
             biased;
@@ -153,7 +134,7 @@ struct LogReader<'a> {
     backlog: Backlog<'a>,
     /// `None` if no files are retained for this client.
     budget: Option<&'a RetentionBudget>,
-    watch: Option<&'a DirectoryWatch>,
+    watch: LogWatch,
     next_scan: Instant,
 }
 
@@ -174,7 +155,7 @@ impl LogReader<'_> {
             };
             let changed = async {
                 sleep_until(self.next_scan).await;
-                wait_for_change(self.watch).await
+                self.watch.changed().await
             };
             tokio::select! {
                 biased;
@@ -189,16 +170,6 @@ impl LogReader<'_> {
         }
         self.backlog.release_retained();
         Ok(sending.await.is_ok())
-    }
-}
-
-async fn wait_for_change(watch: Option<&DirectoryWatch>) -> io::Result<()> {
-    match watch {
-        Some(watch) => watch.changed().await,
-        None => {
-            tokio::time::sleep(LOG_POLL_PERIOD).await;
-            Ok(())
-        }
     }
 }
 

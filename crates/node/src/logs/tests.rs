@@ -15,7 +15,7 @@ use super::{
     export::LogExport,
     options::LogOptions,
     read_last_bytes, segments,
-    stream::{none_if_exhausted, send_log, send_watched},
+    stream::send_log,
     tail::find_start,
 };
 
@@ -229,37 +229,6 @@ async fn rotated_files_are_read_as_one() {
         assert_eq!(read(&path, &options).await, expected, "{options:?}");
     }
     assert_eq!(read_last_bytes(&path, 2, 100).await.unwrap(), "two\nthree\n");
-}
-
-#[tokio::test(start_paused = true)]
-async fn follow_polls_without_inotify() {
-    for (code, is_tolerated) in [(libc::EMFILE, true), (libc::ENOSPC, true), (libc::ENOENT, false)]
-    {
-        let failure: std::io::Result<()> = Err(std::io::Error::from_raw_os_error(code));
-        assert_eq!(none_if_exhausted(failure).is_ok(), is_tolerated, "{code}");
-    }
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("0.log");
-    write(&path, "2024-01-01T00:00:01Z stdout F one\n");
-    let (sender, mut receiver) = mpsc::channel(1);
-    let followed = path.clone();
-    let reader = tokio::spawn(async move {
-        let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_watched(
-            &followed,
-            &options,
-            &RetentionBudget::new(0),
-            None,
-            std::future::pending(),
-            &sender,
-        )
-        .await
-    });
-    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "one\n");
-    write(&path, "2024-01-01T00:00:02Z stdout F two\n");
-    assert_eq!(next_chunk(&mut receiver).await.unwrap(), "two\n");
-    drop(receiver);
-    reader.await.unwrap().unwrap();
 }
 
 #[tokio::test]
