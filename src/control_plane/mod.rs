@@ -21,7 +21,7 @@ use anyhow::{Context, bail};
 use k8s_openapi::api::core::v1::Namespace;
 use piecework_api::cluster_ip;
 use piecework_apiserver::{
-    ApiServer, AuditLog, Identity, StaticTokens,
+    ApiServer, AuditLog, Identity, MemoryLimit, StaticTokens,
     pki::{KubeconfigFile, Pki},
     system_clock,
 };
@@ -108,10 +108,11 @@ impl ControlPlane {
             None => None,
         };
         let is_store_shared = matches!(config.store, StoreConfig::Etcd(_));
+        let memory_limit = memory_limit::resolve(config.memory_limit);
         let store = config
             .store
             .clone()
-            .with_memory_limit(memory_limit::resolve(config.memory_limit).map(|limit| limit.bytes))
+            .with_memory_limit(memory_limit.as_ref().map(|limit| limit.bytes))
             .open(&config.state_dir)
             .await?;
         let listener = bind(config.listen)?;
@@ -123,7 +124,7 @@ impl ControlPlane {
             StoreConfig::Etcd(_) => Pki::open_shared(&directory, &*store).await,
         };
         let pki = pki.context("certificates")?;
-        let apiserver = start_apiserver(&config, store, address, &pki).await?;
+        let apiserver = start_apiserver(&config, store, address, &pki, memory_limit).await?;
         if config.run_agent {
             claim_directory(&config, &apiserver).await?;
         }
@@ -480,6 +481,7 @@ async fn start_apiserver(
     store: Arc<dyn Store>,
     address: SocketAddr,
     pki: &Pki,
+    memory_limit: Option<MemoryLimit>,
 ) -> anyhow::Result<ApiServer> {
     let kubelet_client =
         pki.build_client_config("system:piecework:apiserver", &["system:masters"])?;
@@ -491,7 +493,7 @@ async fn start_apiserver(
     };
     let apiserver = ApiServer::new(options).await?;
     apiserver.limit_store(config.store_limit);
-    if let Some(limit) = memory_limit::resolve(config.memory_limit) {
+    if let Some(limit) = memory_limit {
         apiserver.limit_memory(limit);
     }
     if let Ok((files, _)) =

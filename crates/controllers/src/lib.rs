@@ -82,7 +82,8 @@ pub struct Options {
     /// The number of Jobs synced concurrently.
     pub job_workers: usize,
     /// The time zone for CronJobs without `timeZone`. Defaults to the host's (spec/jobs.md 7.1).
-    pub local_zone: jiff::tz::TimeZone,
+    /// It is looked up on use, because that lists the time zone database.
+    pub local_zone: fn() -> jiff::tz::TimeZone,
     /// Time without a heartbeat after which a node's status becomes `Unknown`.
     pub node_monitor_grace_period: Duration,
     /// How often node health is checked.
@@ -112,7 +113,7 @@ impl Default for Options {
             scope: Scope::default(),
             job_backoff_cap: limits::JOB_BACKOFF_CAP,
             job_workers: limits::JOB_WORKERS,
-            local_zone: cronjob::system_time_zone(),
+            local_zone: cronjob::system_time_zone,
             node_monitor_grace_period: limits::NODE_MONITOR_GRACE_PERIOD,
             node_monitor_period: limits::NODE_MONITOR_PERIOD,
             scheduling_order: SchedulingOrder::default(),

@@ -6,18 +6,24 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use piecework_api::rbac::aggregate_rules;
 use piecework_json::Value;
 
-/// Returns the role's aggregated rules, or `None` if it is not aggregated or is up to date.
-pub fn compute_changed_rules(
-    role: &ClusterRole,
-    roles: &[Arc<ClusterRole>],
-) -> Option<Vec<PolicyRule>> {
-    role.aggregation_rule.as_ref()?;
-    let to_json = |role: &ClusterRole| piecework_codec::to_value(role).ok();
-    let others: Vec<Value> = roles.iter().map(Arc::as_ref).filter_map(to_json).collect();
-    let rules = aggregate_rules(&to_json(role)?, &others.iter().collect::<Vec<_>>())?;
-    let rules: Vec<PolicyRule> =
-        rules.into_iter().filter_map(|rule| piecework_codec::from_value(&rule).ok()).collect();
-    (rules != role.rules.clone().unwrap_or_default()).then_some(rules)
+/// Returns each aggregated role that is out of date, with its new rules.
+pub fn compute_changes(roles: &[Arc<ClusterRole>]) -> Vec<(&ClusterRole, Vec<PolicyRule>)> {
+    let encoded: Vec<(&ClusterRole, Value)> = roles
+        .iter()
+        .map(Arc::as_ref)
+        .filter_map(|role: &ClusterRole| Some((role, piecework_codec::to_value(role).ok()?)))
+        .collect();
+    let all: Vec<&Value> = encoded.iter().map(|(_, value)| value).collect();
+    let mut changes = Vec::new();
+    for (role, value) in &encoded {
+        let Some(rules) = aggregate_rules(value, &all) else { continue };
+        let rules: Vec<PolicyRule> =
+            rules.iter().filter_map(|rule| piecework_codec::from_value(rule).ok()).collect();
+        if rules != role.rules.as_deref().unwrap_or_default() {
+            changes.push((*role, rules));
+        }
+    }
+    changes
 }
 
 #[cfg(test)]
@@ -42,9 +48,9 @@ mod tests {
             }))
         };
         let roles = [part.clone(), sum(json!([]))];
-        assert_eq!(compute_changed_rules(&roles[1], &roles), part.rules);
-        assert_eq!(compute_changed_rules(&sum(json!([rule])), &roles), None);
-        assert_eq!(compute_changed_rules(&sum(json!([rule])), &[]), Some(vec![]));
-        assert_eq!(compute_changed_rules(&part, &roles), None);
+        assert_eq!(compute_changes(&roles), [(&*roles[1], part.rules.clone().unwrap())]);
+        let roles = [part, sum(json!([rule]))];
+        assert!(compute_changes(&roles).is_empty());
+        assert_eq!(compute_changes(&roles[1..]), [(&*roles[1], Vec::<PolicyRule>::new())]);
     }
 }

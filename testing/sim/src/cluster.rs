@@ -318,7 +318,7 @@ impl SimulatedCluster {
         self.controller_starts += 1;
         let identity = format!("{}-{}", CONTROLLERS[index], self.controller_starts);
         let options = ControllerOptions {
-            local_zone: jiff::tz::TimeZone::UTC,
+            local_zone: || jiff::tz::TimeZone::UTC,
             webhooks: self.webhooks.to_options(),
             scheduling_order: self.scheduling_order,
             recent_decoded_objects: Random::new(self.seed, "packing", 0).pick(&DECODED_OBJECTS),

@@ -50,8 +50,7 @@ impl RoleAggregationController {
     async fn sync(&self) -> Result<Requeue, kube::Error> {
         let api: Api<ClusterRole> = Api::all(self.client.clone());
         let roles = self.roles.list();
-        for role in &roles {
-            let Some(rules) = aggregation::compute_changed_rules(role, &roles) else { continue };
+        for (role, rules) in aggregation::compute_changes(&roles) {
             let name = role.metadata.name.as_deref().unwrap_or_default();
             let document = json!({
                 "metadata": {"resourceVersion": role.metadata.resource_version},

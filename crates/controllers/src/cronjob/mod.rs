@@ -42,7 +42,8 @@ pub const COMPONENT: &str = "cronjob-controller";
 
 /// Returns the host's time zone, or UTC if it is unknown. Used for CronJobs without `timeZone`.
 pub fn system_time_zone() -> TimeZone {
-    TimeZone::try_system().unwrap_or(TimeZone::UTC)
+    static ZONE: std::sync::OnceLock<TimeZone> = std::sync::OnceLock::new();
+    ZONE.get_or_init(|| TimeZone::try_system().unwrap_or(TimeZone::UTC)).clone()
 }
 
 pub(crate) fn start(
@@ -52,7 +53,6 @@ pub(crate) fn start(
     options: &Options,
     tasks: &mut Tasks,
 ) {
-    let settings = Settings { local_zone: options.local_zone.clone() };
     let queue: Workqueue<String> = Workqueue::new(RETRY);
     tasks.requeue_on_clock_jump(&queue);
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
@@ -62,7 +62,7 @@ pub(crate) fn start(
         cron_jobs: informers.cron_jobs.cache.clone(),
         jobs: informers.jobs.cache.clone(),
         clock: clock.clone(),
-        settings,
+        local_zone: options.local_zone,
         records_edits: matches!(options.scope, Scope::Workloads),
         applier: CronJobApplier::new(
             client.clone(),
@@ -90,7 +90,7 @@ struct CronJobController {
     cron_jobs: Cache<CronJob>,
     jobs: Cache<Job>,
     clock: Arc<dyn Clock>,
-    settings: Settings,
+    local_zone: fn() -> TimeZone,
     /// Set if the controller must record schedule edits itself, because the API server may be
     /// kube-apiserver, which does not.
     records_edits: bool,
@@ -132,7 +132,8 @@ impl CronJobController {
         }
         let missing = self.find_missing_jobs(&cron_job, &jobs).await?;
         let now = self.clock.now();
-        let plan = cron::reconcile(&cron_job, &jobs, &missing, &self.settings, now);
+        let settings = Settings { local_zone: (self.local_zone)() };
+        let plan = cron::reconcile(&cron_job, &jobs, &missing, &settings, now);
         let requeue_at = plan.requeue_at;
         if self.applier.apply(&cron_job, plan).await? {
             return Ok(Requeue::After(

@@ -107,7 +107,7 @@ async fn setup(client: &Client, policy: &str) -> (CronJobController, ManualClock
         cron_jobs: frozen_cache(client).await,
         jobs: frozen_cache(client).await,
         clock: shared,
-        settings: Settings { local_zone: TimeZone::UTC },
+        local_zone: || TimeZone::UTC,
         records_edits: false,
         applier: CronJobApplier::new(client.clone(), recorder, write_cache.clone(), Arc::default()),
         write_cache,
