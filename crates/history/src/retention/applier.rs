@@ -45,12 +45,12 @@ const STAGES: [Stage; 2] = [
 ];
 
 pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) -> Result<()> {
-    let (jobs, actual, generation) =
-        database.read(|db| Ok((measure_jobs(db)?, measure_files(db)?, db.generation.clone())))?;
+    let disk = database.directory.as_deref().map(DiskSpace::measure).transpose()?;
+    let ((jobs, actual), generation) = database
+        .read(|db| Ok((measure_candidates(db, retention, disk, now)?, db.generation.clone())))?;
     if let Some(generation) = generation {
         generation.expire_damage(|time| retention.has_expired(time, true, now))?;
     }
-    let disk = database.directory.as_deref().map(DiskSpace::measure).transpose()?;
     let plan = policy::plan_archive(jobs, retention, actual, disk, now);
     for (job, target) in plan.shrink {
         shrink(database, job, target as i64)?;
@@ -67,16 +67,35 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
     removal::erase(database)
 }
 
-/// Omits undecodable records, which retention leaves alone.
-fn measure_jobs(db: &Connection) -> Result<Vec<JobUsage>> {
+/// Returns the records that a limit may affect, and their size on disk if known. Every `run` waits
+/// for this, so recent records are not decoded while the archive is far from full.
+fn measure_candidates(
+    db: &Connection,
+    retention: &Retention,
+    disk: Option<DiskSpace>,
+    now: Timestamp,
+) -> Result<(Vec<JobUsage>, Option<u64>)> {
+    let actual = measure_files(db)?;
+    let least_budget = retention.compute_budget(0, 0, disk);
+    let has_room = actual.is_some_and(|bytes| bytes + EMPTY_DATABASE_BYTES < least_budget / 2);
+    let with_own_limits = r#"SELECT 1 FROM jobs WHERE snapshot GLOB '*"limits"*'"#;
+    if !has_room || db.exists(with_own_limits, [])? {
+        return Ok((measure_jobs(db, None)?, actual));
+    }
+    let max_age = i64::try_from(retention.max_age.as_micros()).unwrap_or(i64::MAX);
+    Ok((measure_jobs(db, Some(now.as_microsecond().saturating_sub(max_age)))?, None))
+}
+
+/// Omits undecodable records, which retention leaves alone. `ended_by` is in Unix microseconds.
+fn measure_jobs(db: &Connection, ended_by: Option<i64>) -> Result<Vec<JobUsage>> {
     let sql = "SELECT id, ended, snapshot,
-            ? + length(snapshot)
+            ?1 + length(snapshot)
                 + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
                 + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0),
             attempt_bytes, run,
             coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{}')
-        FROM jobs WHERE NOT removed";
-    let jobs = db.query_all(sql, [RECORD_BYTES], |row| {
+        FROM jobs WHERE NOT removed AND (?2 IS NULL OR ended <= ?2)";
+    let jobs = db.query_all(sql, (RECORD_BYTES, ended_by), |row| {
         let Ok(Json(JobSnapshot { record, .. })) = row.get(2) else { return Ok(None) };
         let Ok(Json(limits)) = row.get(6) else { return Ok(None) };
         let ended: Option<i64> = row.get(1)?;
