@@ -70,8 +70,8 @@ book: ## Build the user guide in target/book and check its links
 	@scripts/setup book
 	scripts/book
 
-chart: ## Redraw the README's chart from testing/bench/results
-	scripts/chart > docs/images/latency.svg
+chart: ## Regenerate the chart and table of results from testing/bench/results.json
+	scripts/chart
 
 test: ## Test every feature on one host, and run the demo
 	@scripts/setup build check run test ui browser

@@ -5,15 +5,13 @@ mod links;
 pub mod page;
 pub mod transcripts;
 
-use std::{fs, process::Command};
+use std::process::Command;
 
 use piecework_fixture::repository;
 use piecework_harness::host_test;
 
 #[host_test(Program("python3"))]
-fn chart_matches_benchmark_results() {
-    let output = Command::new(repository().join("scripts/chart")).output().unwrap();
+fn chart_and_table_match_benchmark_results() {
+    let output = Command::new(repository().join("scripts/chart")).arg("--check").output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let committed = fs::read(repository().join("docs/images/latency.svg")).unwrap();
-    assert!(output.stdout == committed, "the chart is out of date: run `make chart`");
 }
