@@ -1,20 +1,11 @@
-//! HTTPS clients for the API server, with keepalives and timeouts that detect network failures.
-//! Tokens are only sent after the server's certificate is verified.
+//! HTTPS clients for the API server. Tokens are only sent after its certificate is verified.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc};
 
-use http::{HeaderValue, Request, Response, Uri, header::AUTHORIZATION};
-use http_body_util::{BodyExt, Either, Full};
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::{
-    client::legacy::{Client as HttpClient, connect::HttpConnector},
-    rt::{TokioExecutor, TokioTimer},
-};
+use http::{HeaderValue, Request, Uri, header::AUTHORIZATION};
 use kube::{Client, client::Body};
-use parking_lot::Mutex;
 use piecework_api::bootstrap_token::Token;
-use piecework_client::throttle::is_watch;
-use piecework_proxy::{Proxy, ProxyConnector};
+use piecework_proxy::Proxy;
 use piecework_telemetry::format_error_chain;
 use rustls::{
     ClientConfig, RootCertStore,
@@ -22,9 +13,8 @@ use rustls::{
     crypto::{CryptoProvider, ring},
     pki_types::{CertificateDer, pem::PemObject},
 };
-use tower::BoxError;
 
-use crate::{Error, limits};
+use crate::{Error, transport::Transport};
 
 /// An API server's address: `https://host:port`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,7 +75,7 @@ fn create_crypto_provider() -> Arc<CryptoProvider> {
 }
 
 /// Starts a TLS configuration that trusts only `ca_pem`.
-fn create_tls_builder(
+pub(crate) fn create_tls_builder(
     ca_pem: &str,
 ) -> Result<rustls::ConfigBuilder<ClientConfig, rustls::client::WantsClientCert>, Error> {
     let invalid = |error: String| Error::Config(format!("invalid CA certificate: {error}"));
@@ -113,7 +103,7 @@ pub fn build_token_client(server: &Server, ca_pem: &str, token: &Token) -> Resul
     Ok(build_client(server, create_tls_builder(ca_pem)?.with_no_client_auth(), Some(header)))
 }
 
-/// Creates a client that presents the latest certificate from `current` on each new connection.
+/// Creates a client that presents the certificate in `current`, and reconnects when it changes.
 ///
 /// # Errors
 ///
@@ -131,22 +121,7 @@ pub(crate) fn build_client(
     tls: ClientConfig,
     authorization: Option<HeaderValue>,
 ) -> Client {
-    let mut connector = HttpConnector::new();
-    connector.set_nodelay(true);
-    connector.set_connect_timeout(Some(limits::CONNECT_TIMEOUT));
-    connector.set_keepalive(Some(limits::KEEPALIVE_IDLE));
-    connector.set_keepalive_interval(Some(limits::KEEPALIVE_INTERVAL));
-    connector.set_keepalive_retries(Some(limits::KEEPALIVE_RETRIES));
-    connector.set_tcp_user_timeout(Some(limits::TCP_USER_TIMEOUT));
-    let https = HttpsConnectorBuilder::new()
-        .with_tls_config(tls)
-        .https_only()
-        .enable_http1()
-        .wrap_connector(ProxyConnector::new(connector, Proxy::find_for_api_server(&server.url())));
-    let mut builder = HttpClient::builder(TokioExecutor::new());
-    builder.pool_timer(TokioTimer::new()).pool_idle_timeout(limits::POOL_IDLE_TIMEOUT);
-    let new_pool = Arc::new(move || builder.build::<_, Body>(https.clone()));
-    let pool = Arc::new(Mutex::new(new_pool()));
+    let transport = Arc::new(Transport::new(tls, Proxy::find_for_api_server(&server.url())));
     let authority = server.authority.clone();
     let service = tower::service_fn(move |mut request: Request<Body>| {
         let path = request.uri().path_and_query().cloned();
@@ -154,47 +129,17 @@ pub(crate) fn build_client(
         parts.scheme = Some(http::uri::Scheme::HTTPS);
         parts.authority = Some(authority.clone());
         parts.path_and_query = path;
-        let (pool, new_pool) = (Arc::clone(&pool), Arc::clone(&new_pool));
+        let transport = Arc::clone(&transport);
         let authorization = authorization.clone();
         async move {
             *request.uri_mut() = Uri::from_parts(parts)?;
             if let Some(authorization) = authorization {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
-            let http: HttpClient<_, Body> = pool.lock().clone();
-            let is_streaming = is_watch(&request);
-            let response = async {
-                let (head, mut body) = with_timeout(http.request(request)).await??.into_parts();
-                if is_streaming {
-                    return Ok(Response::from_parts(head, Either::Left(body)));
-                }
-                let mut bytes = Vec::new();
-                while let Some(frame) = with_timeout(body.frame()).await? {
-                    bytes.extend_from_slice(frame?.data_ref().map_or(&[], |data| data));
-                }
-                Ok::<_, BoxError>(Response::from_parts(head, Either::Right(Full::from(bytes))))
-            };
-            response.await.inspect_err(|error| {
-                // Drop the pool. A load balancer may keep connections to a dead server open, and
-                // each would time out in turn.
-                if error.is::<io::Error>() {
-                    *pool.lock() = new_pool();
-                }
-            })
+            transport.send(request).await
         }
     });
     Client::new(service, "default")
-}
-
-/// Applies the response timeout to the headers or to one body frame.
-async fn with_timeout<T>(future: impl Future<Output = T>) -> io::Result<T> {
-    let timed_out = |_| {
-        io::Error::new(
-            io::ErrorKind::TimedOut,
-            format!("no response after {} s", limits::RESPONSE_TIMEOUT.as_secs()),
-        )
-    };
-    tokio::time::timeout(limits::RESPONSE_TIMEOUT, future).await.map_err(timed_out)
 }
 
 /// Classifies a failed request as permanent or retryable.

@@ -174,7 +174,7 @@ impl IdentityResolver {
 
 impl ResolvesClientCert for IdentityResolver {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.get().map(|identity| identity.key)
+        self.identity.borrow().as_ref().map(|identity| Arc::clone(&identity.key))
     }
 
     fn has_certs(&self) -> bool {

@@ -8,6 +8,7 @@
 //!
 //! - [`trust`]: CA discovery and pinning.
 //! - [`connection`]: API clients that authenticate with a token or a certificate.
+//! - `transport`: their connections, and the timeouts that detect network failures.
 //! - `csr`, `renewal`: requesting and rotating certificates.
 //! - [`identity`], `cert_store`: certificates and keys, in memory and on disk.
 //!
@@ -40,6 +41,7 @@ pub mod limits;
 mod renewal;
 #[cfg(test)]
 mod tests;
+mod transport;
 pub mod trust;
 
 use std::{net::IpAddr, path::PathBuf, sync::Arc};

@@ -18,7 +18,20 @@ pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 pub const KEEPALIVE_RETRIES: u32 = 3;
 /// How long sent data may remain unacknowledged before the connection is dropped.
 pub const TCP_USER_TIMEOUT: Duration = Duration::from_secs(12);
-/// How long idle connections stay in the pool.
+/// Idle time before an HTTP/2 ping, which unlike a TCP probe passes through proxies. Longer than
+/// the default interval of heartbeats, so that a healthy connection needs none.
+pub const PING_IDLE: Duration = Duration::from_secs(15);
+/// Concurrent requests on the HTTP/2 connection, besides open watches. Servers should allow at
+/// least 100 streams (RFC 9113).
+pub const MAX_MULTIPLEXED_REQUESTS: usize = 80;
+/// The largest request body on the HTTP/2 connection. All of them together fit into the 1 MiB that
+/// the server buffers for a connection.
+pub const MAX_MULTIPLEXED_BODY_BYTES: u64 = 12 << 10;
+/// How much of a response the server may send before it is read.
+pub const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// Covers every stream, so that unread watches cannot block other responses.
+pub const CONNECTION_WINDOW_BYTES: u32 = 256 * STREAM_WINDOW_BYTES;
+/// How long idle HTTP/1 connections stay in the pool.
 pub const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout in seconds of each watch on a CertificateSigningRequest.
 pub const REQUEST_WATCH_SECONDS: u32 = 240;

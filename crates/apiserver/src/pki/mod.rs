@@ -171,7 +171,6 @@ impl Pki {
     /// # Errors
     ///
     /// Returns [`Error::Rejected`] if `user` is empty or there are too many groups.
-    #[cfg(test)]
     pub fn issue_client_certificate(
         &self,
         user: &str,
