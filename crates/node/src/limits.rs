@@ -87,6 +87,10 @@ pub const FIRST_STATUS_DELAY: Duration = Duration::from_millis(50);
 /// slow each other down.
 pub const STATUS_DELAY_PER_POD: Duration = Duration::from_millis(25);
 
+/// Status delay as a multiple of the server's latency, up to `BURST_STATUS_DELAY`. Pods start
+/// slowly on a busy server, and reporting each of their steps would make it busier.
+pub const STATUS_DELAY_ROUND_TRIPS: u32 = 10;
+
 /// Status delay while there are more new Pods than can start concurrently.
 pub const BURST_STATUS_DELAY: Duration = Duration::from_secs(1);
 

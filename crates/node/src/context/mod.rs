@@ -3,6 +3,7 @@
 pub mod events;
 pub mod permits;
 pub mod root_ca;
+pub mod server_latency;
 mod shared_reads;
 pub mod status_delay;
 
@@ -14,6 +15,7 @@ use piecework_client::{clock::Clock, recorder::Recorder};
 use piecework_images::server::ServerImage;
 use piecework_runtime::Runtime;
 use root_ca::RootCaCache;
+use server_latency::ServerLatency;
 use shared_reads::SharedReads;
 use status_delay::NewPods;
 use tokio::sync::{OnceCell, watch};
@@ -62,6 +64,7 @@ pub struct Context {
     pub evictions: watch::Sender<BTreeMap<String, PodEviction>>,
     /// Number of new Pods with no status update yet.
     pub new_pods: NewPods,
+    pub server_latency: ServerLatency,
     /// Current node pressure conditions.
     pub pressures: watch::Sender<Pressures>,
     /// Maximum number of Pods on the node.
@@ -125,6 +128,7 @@ impl Context {
             permits: Permits::default(),
             evictions: watch::Sender::default(),
             new_pods: NewPods::default(),
+            server_latency: ServerLatency::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
             huge_pages: host_info.huge_pages.clone(),

@@ -1,8 +1,8 @@
 //! Delays the first status update of a new Pod, so that a short-lived Pod needs one write instead
 //! of three.
 //!
-//! The delay grows with the number of new Pods on the node, up to a fixed limit. A terminal status
-//! is written immediately.
+//! The delay grows with the number of new Pods on the node and with the server's latency, up to a
+//! fixed limit. A terminal status is written immediately.
 
 use std::{
     sync::{
@@ -14,8 +14,10 @@ use std::{
 
 use tokio::time::Instant;
 
+use super::server_latency::ServerLatency;
 use crate::limits::{
     BURST_STATUS_DELAY, CONCURRENT_STARTS, FIRST_STATUS_DELAY, STATUS_DELAY_PER_POD,
+    STATUS_DELAY_ROUND_TRIPS,
 };
 
 /// Number of Pods on the node with no status update yet.
@@ -36,9 +38,10 @@ impl StatusDelay {
     }
 
     /// Returns when the delay expires, or `None` if it was ended.
-    pub fn deadline(&self) -> Option<Instant> {
+    pub fn deadline(&self, latency: &ServerLatency) -> Option<Instant> {
         let waiting = self.new_pods.as_ref()?.load(Ordering::Relaxed);
-        Some(self.since + compute_delay(waiting))
+        let for_server = (latency.estimate() * STATUS_DELAY_ROUND_TRIPS).min(BURST_STATUS_DELAY);
+        Some(self.since + compute_delay(waiting).max(for_server))
     }
 
     /// Ends the delay. Idempotent.
@@ -83,16 +86,36 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn delay_is_longer_during_a_burst() {
-        let new_pods = NewPods::default();
+        let (new_pods, latency) = (NewPods::default(), ServerLatency::default());
         let mut first = StatusDelay::begin(&new_pods);
-        assert_eq!(first.deadline(), Some(Instant::now() + FIRST_STATUS_DELAY));
+        assert_eq!(first.deadline(&latency), Some(Instant::now() + FIRST_STATUS_DELAY));
         let others: Vec<StatusDelay> =
             (0..CONCURRENT_STARTS).map(|_| StatusDelay::begin(&new_pods)).collect();
-        assert_eq!(first.deadline(), Some(Instant::now() + BURST_STATUS_DELAY));
+        assert_eq!(first.deadline(&latency), Some(Instant::now() + BURST_STATUS_DELAY));
         first.end();
         first.end();
-        assert_eq!((first.deadline(), new_pods.load(Ordering::Relaxed)), (None, CONCURRENT_STARTS));
+        assert_eq!(
+            (first.deadline(&latency), new_pods.load(Ordering::Relaxed)),
+            (None, CONCURRENT_STARTS)
+        );
         drop((first, others));
         assert_eq!(new_pods.load(Ordering::Relaxed), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn delay_is_longer_while_the_server_is_slow() {
+        let latency = ServerLatency::default();
+        let get_delay =
+            || StatusDelay::begin(&NewPods::default()).deadline(&latency).unwrap() - Instant::now();
+        let round_trip = Duration::from_millis(20);
+        let request = latency.time_request();
+        tokio::time::advance(round_trip).await;
+        assert_eq!(get_delay(), round_trip * STATUS_DELAY_ROUND_TRIPS);
+        tokio::time::advance(Duration::from_secs(60)).await;
+        drop(request);
+        drop(latency.time_request());
+        assert_eq!(get_delay(), BURST_STATUS_DELAY);
+        tokio::time::advance(BURST_STATUS_DELAY).await;
+        assert_eq!(get_delay(), FIRST_STATUS_DELAY);
     }
 }

@@ -116,6 +116,7 @@ async fn query(
     if exact.is_none() {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let lookup = ServerImage::resolve(&context.client, namespace, reference);
+        let _timer = context.server_latency.time_request();
         let tagged = context.image_tags.get(&format!("{namespace}/{reference}"), lookup).await?;
         exact = tagged.map(|image| image.to_string());
         if exact.is_some() && is_command {

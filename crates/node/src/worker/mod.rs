@@ -404,7 +404,8 @@ impl Worker {
         }
         let mut wake: Option<Instant> = None;
         // Read this once, so that a delayed status always has a matching wake-up.
-        let delayed_until = self.status_delay.deadline().filter(|time| *time > instant);
+        let delayed_until =
+            self.status_delay.deadline(&self.context.server_latency).filter(|time| *time > instant);
         let mut actions = match delayed_until {
             Some(_) => step_with_status_delayed(pod.as_deref(), &self.observed, now),
             None => step(pod.as_deref(), &self.observed, now),

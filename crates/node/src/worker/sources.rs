@@ -121,6 +121,7 @@ async fn fetch_config_map(
     }
     let config_maps: Api<ConfigMap> = Api::namespaced(context.client.clone(), namespace);
     let read = async { Ok::<_, kube::Error>(find(&config_maps, name).await?.map(Arc::new)) };
+    let _timer = context.server_latency.time_request();
     let config_map = context.config_maps.get(&format!("{namespace}/{name}"), read).await?;
     if let Some(config_map) = config_map.as_ref().filter(|_| is_root_ca) {
         context.root_ca.insert(namespace, config_map);
@@ -167,6 +168,7 @@ async fn request_token(
         }),
         ..TokenRequest::default()
     };
+    let _timer = context.server_latency.time_request();
     let response = accounts
         .create_token_request(account.unwrap_or(DEFAULT_ACCOUNT), &PostParams::default(), &request)
         .await?;
