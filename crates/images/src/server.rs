@@ -64,9 +64,15 @@ impl ServerImage {
             return Ok(Some(image));
         }
         let Ok(name) = Reference::parse(reference) else { return Ok(None) };
-        for namespace in [namespace.to_owned(), SHARED_NAMESPACE.to_owned()] {
-            let blobs = ApiBlobs::new(client.clone(), &namespace);
-            match blobs.get_tag(&name.to_string()).await {
+        let name = name.to_string();
+        let [own, shared] =
+            [namespace, SHARED_NAMESPACE].map(|namespace| ApiBlobs::new(client.clone(), namespace));
+        // Most images are in neither, so ask for both in one round trip.
+        let (own, shared) = futures::future::join(own.get_tag(&name), shared.get_tag(&name)).await;
+        for (namespace, found) in
+            [(namespace.to_owned(), own), (SHARED_NAMESPACE.to_owned(), shared)]
+        {
+            match found {
                 Ok(Some(tag)) => return Ok(Some(Self { namespace, root: tag.root })),
                 Ok(None) => {}
                 Err(ContentError::Refused(_)) if is_kubernetes(client).await => break,

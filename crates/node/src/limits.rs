@@ -107,8 +107,8 @@ pub const CONCURRENT_PULLS_PER_ACCOUNT: usize = 6;
 /// Maximum concurrent pulls per image. They share one download.
 pub const CONCURRENT_PULLS_PER_IMAGE: usize = 4;
 
-/// How long the root CA ConfigMap is cached.
-pub const ROOT_CA_TTL: Duration = Duration::from_secs(1);
+/// How long the root CA ConfigMap is cached. In a large cluster, a node starts Pods seconds apart.
+pub const ROOT_CA_TTL: Duration = Duration::from_secs(20);
 /// Refresh interval for the ConfigMap and Secret volumes of running containers (the kubelet's
 /// syncFrequency is one minute).
 pub const VOLUME_REFRESH_PERIOD: Duration = Duration::from_secs(30);
