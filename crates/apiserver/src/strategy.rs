@@ -96,6 +96,7 @@ const WORKLOAD: KindStrategy = KindStrategy {
 };
 
 const EVENT: KindStrategy = KindStrategy {
+    admission: &[Plugin::EventRateLimit],
     quota: QuotaPolicy::Exempt,
     relaxed_durability: true,
     converted_on_read: true,
@@ -348,6 +349,8 @@ pub(crate) enum Plugin {
     BarePodUpload,
     /// Adds tolerations for nodes that are not ready or unreachable.
     DefaultTolerations,
+    /// Limits the rate of Normal Events from nodes.
+    EventRateLimit,
     /// Rejects a NetworkPolicy that a node cannot enforce.
     NetworkPolicy,
     /// Applies default container requests and limits.

@@ -10,6 +10,7 @@ mod accounts;
 pub(crate) mod certificates;
 mod cluster_ips;
 pub(crate) mod definition_names;
+mod event_rate;
 mod job_webhooks;
 mod limit_ranges;
 mod membership;
@@ -44,7 +45,7 @@ use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
 pub use tolerations::NodeLossTolerations;
 
-use self::{quota::QuotaLocks, webhooks::Webhooks};
+use self::{event_rate::EventRateLimit, quota::QuotaLocks, webhooks::Webhooks};
 use crate::{
     authn::Authenticator,
     authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
@@ -72,6 +73,7 @@ pub(crate) struct Admission {
     /// Unset if this server stores no content.
     pub(crate) content: OnceLock<Arc<Content>>,
     pub(crate) webhooks: Webhooks,
+    event_rate: EventRateLimit,
     quota_locks: QuotaLocks,
     /// Serializes allocations of cluster IPs, node ports, Pod CIDRs and custom resource names.
     allocation_lock: tokio::sync::Mutex<()>,
@@ -96,6 +98,7 @@ impl Admission {
             webhook_check: OnceLock::new(),
             content: OnceLock::new(),
             webhooks: Webhooks::new(webhook_client),
+            event_rate: EventRateLimit::default(),
             quota_locks: QuotaLocks::default(),
             allocation_lock: tokio::sync::Mutex::default(),
         }
@@ -287,6 +290,9 @@ pub(crate) async fn mutate_early(
             Plugin::AccountPod => accounts::confine_pod(review, object).await?,
             Plugin::AccountRequests => accounts::default_requests(object),
             Plugin::CertificateRequest => certificates::record_requester(review, object),
+            Plugin::EventRateLimit => {
+                review.admission.event_rate.admit(review.requester, object)?
+            }
             _ => apply_policy_defaults(*plugin, review, object).await?,
         }
     }

@@ -326,3 +326,33 @@ async fn event_names_sort_chronologically() {
     let listed: Vec<&str> = events.iter().map(|event| event["message"].as_str().unwrap()).collect();
     assert_eq!(listed, published);
 }
+
+#[tokio::test(start_paused = true)]
+async fn writes_only_warnings_while_the_server_asks_for_a_pause() {
+    let server = FakeServer::default();
+    let client = server.client();
+    let mut rejection = Some(json!({
+        "status": "Failure", "message": "", "reason": "TooManyRequests", "code": 429,
+        "details": {"retryAfterSeconds": 20},
+    }));
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let (client, rejection) = (client.clone(), rejection.take());
+        async move {
+            let Some(status) = rejection else { return client.send(request).await };
+            let body = kube::client::Body::from(status.to_string().into_bytes());
+            Ok(http::Response::builder().status(429).body(body).unwrap())
+        }
+    });
+    let recorder = Recorder::new(kube::Client::new(service, "ns"), "kubelet", ManualClock::new());
+    let normal = |message: &str| EventNote { event_type: EventType::Normal, ..note("pi", message) };
+    for note in [normal("rejected"), normal("paused"), note("pi", "warning")] {
+        recorder.publish(note);
+    }
+    recorder.flush().await;
+    tokio::time::advance(Duration::from_secs(20)).await;
+    recorder.publish(normal("resumed"));
+    recorder.flush().await;
+    let messages = Vec::from_iter(stored_events(&server).into_iter().map(|event| event.0));
+    assert_eq!(messages, ["resumed", "warning"]);
+    assert_eq!(recorder.dropped(), 2);
+}

@@ -15,10 +15,10 @@ use k8s_openapi::{
 };
 use kube::{Client, Error};
 use serde_json::json;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    EventNote, MESSAGE_LIMIT,
+    EventNote, EventType, MESSAGE_LIMIT,
     aggregate::Aggregator,
     dedup::{DedupCache, EventKey, StoredEvent, hash_object},
 };
@@ -53,6 +53,8 @@ pub(super) struct EventWriter {
     aggregator: Aggregator,
     /// The timestamp of the latest Event name. Strictly increasing, so names are unique.
     last_name_micros: u64,
+    /// Normal Events are dropped until this time, because the server has asked for a pause.
+    paused_until: Instant,
 }
 
 impl EventWriter {
@@ -65,6 +67,7 @@ impl EventWriter {
             dedup: DedupCache::default(),
             aggregator: Aggregator::default(),
             last_name_micros: 0,
+            paused_until: Instant::now(),
         }
     }
 
@@ -85,6 +88,11 @@ impl EventWriter {
 
     /// Writes one Event. `now` is the time it was published.
     pub(super) async fn write(&mut self, mut note: EventNote, now: Timestamp) {
+        let is_normal = note.event_type == EventType::Normal;
+        if is_normal && Instant::now() < self.paused_until {
+            self.dropped.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
         let key = self.aggregator.combine(&mut note, now);
         truncate(&mut note.message, MESSAGE_LIMIT);
         // Reuse the name on retries, so that a lost response does not cause a duplicate.
@@ -96,7 +104,16 @@ impl EventWriter {
                 EVENT_WRITE_TIMEOUT,
                 self.try_write(&note, key, name_micros, now, attempt > 0),
             );
-            let reason = match request.await {
+            let result = request.await;
+            if is_normal
+                && let Ok(Err(error)) = &result
+                && let Some(pause) = find_requested_pause(error)
+            {
+                self.paused_until = Instant::now() + pause;
+                self.dropped.fetch_add(1, Ordering::Relaxed);
+                return;
+            }
+            let reason = match result {
                 Ok(Ok(stored)) => return self.dedup.insert(key, now, stored),
                 Ok(Err(error)) if !is_transient(&error) => {
                     return self.record_drop(&note, &error.to_string());
@@ -212,6 +229,13 @@ impl EventWriter {
         stem.truncate(stem.trim_end_matches(['.', '-']).len());
         format!("{stem}.{name_micros:013x}{:03x}", hash.0 & 0xfff)
     }
+}
+
+/// Returns the delay that a 429 response asks for, if it is too long to wait for a retry.
+fn find_requested_pause(error: &Error) -> Option<Duration> {
+    let Error::Api(status) = error else { return None };
+    let pause = Duration::from_secs(status.details.as_ref()?.retry_after_seconds.into());
+    (status.code == 429 && pause > EVENT_RETRY.cap).then_some(pause)
 }
 
 fn resolve_namespace(namespace: Option<&str>) -> &str {
