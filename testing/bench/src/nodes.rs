@@ -1,8 +1,13 @@
 //! Simulated nodes: real agents whose scripted containers exit immediately.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering},
+};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use http::{Method, Request, StatusCode};
+use kube::client::Body;
 use piecework_apiserver::pki::Pki;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::ImageStore;
@@ -25,6 +30,56 @@ pub const UNLIMITED_PODS: u32 = 10_000;
 /// Returns the name of a simulated node.
 pub fn format_node_name(index: u32) -> String {
     format!("simulated-{index}")
+}
+
+/// Counts the writes of nodes that fail. Agents retry them, so a Job's result does not show them.
+#[derive(Default)]
+pub struct FailedWrites {
+    status_updates: Arc<AtomicU32>,
+    heartbeats: Arc<AtomicU32>,
+}
+
+impl FailedWrites {
+    /// Returns a client whose failures are counted.
+    pub fn observe(&self, client: kube::Client) -> kube::Client {
+        let (status_updates, heartbeats) = (self.status_updates.clone(), self.heartbeats.clone());
+        let service = tower::service_fn(move |request: Request<Body>| {
+            let counter = match request.uri().path() {
+                _ if request.method() == Method::GET => None,
+                path if path.ends_with("/status") => Some(status_updates.clone()),
+                path if path.contains("/leases") => Some(heartbeats.clone()),
+                _ => None,
+            };
+            let client = client.clone();
+            async move {
+                let result = client.send(request).await;
+                // A node's first heartbeat finds no Lease, and then creates it.
+                let is_answered = result.as_ref().is_ok_and(|response| {
+                    response.status().is_success() || response.status() == StatusCode::NOT_FOUND
+                });
+                if let Some(counter) = counter.filter(|_| !is_answered) {
+                    counter.fetch_add(1, Ordering::Relaxed);
+                }
+                result
+            }
+        });
+        kube::Client::new(service, "default")
+    }
+
+    /// Checks that no write has failed.
+    ///
+    /// # Errors
+    ///
+    /// Fails with both counts otherwise.
+    pub fn ensure_none(&self) -> anyhow::Result<()> {
+        let [updates, heartbeats] =
+            [&self.status_updates, &self.heartbeats].map(|count| count.load(Ordering::Relaxed));
+        ensure!(
+            updates + heartbeats == 0,
+            "{updates} status updates and {heartbeats} heartbeats failed"
+        );
+        Ok(())
+    }
 }
 
 /// Agents that run in this process.

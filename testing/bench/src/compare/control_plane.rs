@@ -16,7 +16,7 @@ use super::{
     testbed::{POLL_INTERVAL, Testbed, sum_cpu_seconds, wait_until_idle},
 };
 use crate::{
-    nodes::UNLIMITED_PODS,
+    nodes::{FailedWrites, UNLIMITED_PODS},
     usage::read_memory_mib,
     workloads::jobs::{build_job, time_job},
 };
@@ -32,7 +32,8 @@ struct JobCost {
     anonymous_mib: f64,
 }
 
-/// Measures the server's CPU time per Pod with many nodes or, as the reference, with few.
+/// Measures the server's CPU time per Pod with many nodes or, as the reference, with few. Fails
+/// if a status update or a heartbeat does.
 pub(super) async fn measure_nodes(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
     let nodes = match side {
         Side::Subject => testbed.scale(MANY_NODES),
@@ -40,7 +41,10 @@ pub(super) async fn measure_nodes(testbed: &Testbed, side: Side) -> anyhow::Resu
     };
     let server = testbed.start_server(&["--no-agent"])?;
     let (process, nodes) = (&server.process, server.connect_nodes(nodes).await?);
+    let failures = FailedWrites::default();
+    let nodes = nodes.into_iter().map(|client| failures.observe(client)).collect();
     let cost = run_job(testbed, &process.kubeconfig, &[process.pid()], nodes, 5000).await?;
+    failures.ensure_none()?;
     let metric = Metric { name: "1,000 nodes: server's CPU", unit: "ms/Pod", against: "4 nodes" };
     Ok(vec![(metric, cost.cpu_millis_per_pod)])
 }

@@ -6,10 +6,9 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use kube::config::Kubeconfig;
 use piecework::{client::kubeconfig::load_config, process::signals};
 use piecework_apiserver::pki::Pki;
-use piecework_client::throttle::with_limits;
+use piecework_join::connection::{Server, build_certificate_client};
 use tempfile::TempDir;
 use tokio::{
     process::Command,
@@ -151,7 +150,7 @@ pub struct TrialServer {
 
 impl TrialServer {
     /// Returns clients for `count` nodes. Like a joined agent, each has its own certificate and
-    /// connections, and passes through the node authorizer.
+    /// connection, and passes through the node authorizer.
     ///
     /// # Errors
     ///
@@ -159,15 +158,11 @@ impl TrialServer {
     pub async fn connect_nodes(&self, count: u32) -> anyhow::Result<Vec<kube::Client>> {
         let pki = Pki::open(&self.directory.path().join("pki"))?;
         let admin = load_config(&self.process.kubeconfig).await?;
-        let url = admin.cluster_url.to_string();
+        let server = Server::parse(&admin.cluster_url.to_string())?;
         let connect = |index| {
             let user = format!("system:node:{}", format_node_name(index));
-            let text = pki.generate_kubeconfig(&url, &user, &["system:nodes"])?;
-            let entry = Kubeconfig::from_yaml(&text)?.auth_infos.pop();
-            let mut config = admin.clone();
-            config.auth_info =
-                entry.and_then(|entry| entry.auth_info).context("the kubeconfig has no user")?;
-            Ok(with_limits(kube::Client::try_from(config)?))
+            let tls = pki.build_client_config(&user, &["system:nodes"])?;
+            Ok(build_certificate_client(&server, &pki.ca_pem, tls.client_auth_cert_resolver)?)
         };
         (0..count).map(connect).collect()
     }
