@@ -49,6 +49,11 @@ def find_substitute(package, packages):
                 return files
     if "Apache-2.0" in (package["license"] or "").split(" OR "):
         return {"LICENSE": (ROOT / "LICENSE").read_text("utf-8")}
+    if package["license"] == "MIT":
+        # serde's copy of these terms names no copyright holder.
+        serde = next(other for other in packages if other["name"] == "serde")
+        holders = ", ".join([*package["authors"], f"the contributors to {package['repository']}"])
+        return {"LICENSE": f"Copyright (c) {holders}\n\n{find_files(serde)[Path('LICENSE-MIT')]}"}
     sys.exit(f"the crate {package['name']} has no licence file; handle it in {__file__}")
 
 
