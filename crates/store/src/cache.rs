@@ -12,6 +12,7 @@ use crate::{
     history::{History, HistoryLimits},
     model::{Change, Entry, Page, Revision, StoreUsage},
     record::{ChangeLocation, RecordedChange, RevisionGap, StoredEntry},
+    term_index::{TermExtractor, TermIndex},
     usage::UsageTracker,
     watch::{ReplayBatch, Watch, WatchFilter},
     watchers::Watchers,
@@ -44,6 +45,8 @@ pub(super) struct Cache {
     current: BTreeMap<Arc<str>, StoredEntry>,
     /// The memory usage of `current`.
     usage_tracker: UsageTracker,
+    /// Indexes of `current`, by prefix.
+    indexes: BTreeMap<String, TermIndex>,
     revision: Revision,
     /// The oldest revision that can still be read.
     compacted: Revision,
@@ -59,6 +62,7 @@ impl Cache {
         Cache {
             current: BTreeMap::new(),
             usage_tracker: UsageTracker::default(),
+            indexes: BTreeMap::new(),
             revision,
             compacted,
             gaps,
@@ -97,6 +101,26 @@ impl Cache {
         self.current
             .iter()
             .for_each(|(key, stored)| self.usage_tracker.update(key, None, Some(&stored.entry)));
+        for (prefix, index) in std::mem::take(&mut self.indexes) {
+            self.add_index(&prefix, index.extract);
+        }
+    }
+
+    pub(super) fn add_index(&mut self, prefix: &str, extract: TermExtractor) {
+        let mut index = TermIndex::new(extract);
+        for (key, stored) in self.current.iter().filter(|(key, _)| key.starts_with(prefix)) {
+            index.update(key, None, Some(&stored.entry));
+        }
+        self.indexes.insert(prefix.to_owned(), index);
+    }
+
+    pub(super) fn list_by_term(&self, prefix: &str, term: &[u8]) -> Result<Option<Page>, Error> {
+        let revision = self.revision()?;
+        let index = self.indexes.iter().find(|(indexed, _)| prefix.starts_with(indexed.as_str()));
+        let Some(keys) = index.and_then(|(_, index)| index.find(prefix, term)) else {
+            return Ok(None);
+        };
+        Ok(Some(build_page(keys.into_iter().filter_map(|key| self.entry(key)), 0, revision)))
     }
 
     fn set_current(&mut self, recorded: &RecordedChange) {
@@ -108,11 +132,13 @@ impl Cache {
             ),
             None => self.current.remove(&change.key),
         };
-        self.usage_tracker.update(
-            &change.key,
-            replaced.as_ref().map(|replaced| &replaced.entry),
-            change.entry.as_ref(),
-        );
+        let before = replaced.as_ref().map(|replaced| &replaced.entry);
+        self.usage_tracker.update(&change.key, before, change.entry.as_ref());
+        for (prefix, index) in &mut self.indexes {
+            if change.key.starts_with(prefix.as_str()) {
+                index.update(&change.key, before, change.entry.as_ref());
+            }
+        }
     }
 
     pub(super) fn usage(&self, directory: &str) -> StoreUsage {

@@ -3,6 +3,7 @@
 use crate::{
     error::Error,
     model::{Committed, Entry, Op, Page, Revision, StoreUsage, Transaction},
+    term_index::TermExtractor,
     watch::{Watch, WatchFilter},
 };
 
@@ -36,6 +37,18 @@ pub trait Store: Send + Sync + 'static {
         limit: usize,
         at_revision: Option<Revision>,
     ) -> Result<Page, Error>;
+    /// Indexes the entries under `prefix` in this process's memory, for [`Store::list_by_term`].
+    /// Replaces an index of the same prefix, and must not overlap with any other.
+    fn add_index(&self, _prefix: &str, _extract: TermExtractor) {}
+    /// Lists the latest entries under `prefix` that have `term`, and possibly others, in key order.
+    /// Returns `None` if no index covers `prefix`, or if the entries are too many for one page.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is closed or unavailable.
+    async fn list_by_term(&self, _prefix: &str, _term: &[u8]) -> Result<Option<Page>, Error> {
+        Ok(None)
+    }
     /// Applies a transaction. If the future is dropped, an attempt in flight may still be applied,
     /// but no new attempt starts.
     ///

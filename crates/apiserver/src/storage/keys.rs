@@ -15,6 +15,11 @@ use super::{
 };
 use crate::{error::ApiResult, strategy::KindStrategy};
 
+/// The prefix of all Pods.
+pub(crate) const PODS: &str = "/core/pods/";
+/// The prefix of all Events.
+pub(crate) const EVENTS: &str = "/core/events/";
+
 /// Returns the prefix of all keys of a kind, in one namespace or in all. It ends with a slash.
 pub(crate) fn build_prefix(kind: &Kind, namespace: Option<&str>) -> String {
     build_key(kind, namespace, "")

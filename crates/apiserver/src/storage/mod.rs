@@ -20,6 +20,7 @@ mod removal_times;
 pub(crate) mod revisions;
 pub(crate) mod scan;
 pub(crate) mod served_kinds;
+mod uid_index;
 
 use std::sync::{Arc, OnceLock};
 
@@ -53,6 +54,7 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub(crate) async fn open(store: Arc<dyn Store>, clock: Clock) -> ApiResult<Self> {
+        uid_index::register(&*store);
         Ok(Storage {
             startup_revision: store.revision().await?,
             store,

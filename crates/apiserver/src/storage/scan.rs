@@ -12,7 +12,7 @@ use super::{
     conversion, keys,
     list_item::ListItem,
     list_options::{ListOptions, VersionMatch},
-    revisions,
+    revisions, uid_index,
 };
 use crate::{
     error::{ApiError, ApiResult},
@@ -81,11 +81,16 @@ pub(crate) async fn visit_at(
         (limit, false) => limit.max(SELECTOR_CHUNK),
     };
     loop {
-        let page = storage
-            .store
-            .list(&prefix, start.as_deref(), chunk, revision)
-            .await
-            .map_err(|error| map_list_error(error, options))?;
+        let indexed = if start.is_none() && revision.is_none() {
+            uid_index::list(&*storage.store, &prefix, options).await?
+        } else {
+            None
+        };
+        let page = match indexed {
+            Some(page) => page,
+            None => (storage.store.list(&prefix, start.as_deref(), chunk, revision).await)
+                .map_err(|error| map_list_error(error, options))?,
+        };
         revision = Some(page.revision);
         let limit_index =
             visit_page(storage, kind, &page.entries, options, &mut count, visitor).await?;

@@ -6,6 +6,7 @@ mod accounts;
 mod admission;
 mod authorization;
 mod authorization_matrix;
+mod backlog;
 mod bootstrap;
 mod certificates;
 mod client_compatibility;

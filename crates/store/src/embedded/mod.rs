@@ -42,6 +42,7 @@ use crate::{
     error::Error,
     model::{Committed, Entry, Page, Revision, StoreUsage, Transaction},
     store::Store,
+    term_index::TermExtractor,
     watch::{HistorySource, Watch, WatchFilter},
 };
 
@@ -151,6 +152,14 @@ impl Store for EmbeddedStore {
             }
             read_through = through;
         }
+    }
+
+    fn add_index(&self, prefix: &str, extract: TermExtractor) {
+        self.cache.write().add_index(prefix, extract);
+    }
+
+    async fn list_by_term(&self, prefix: &str, term: &[u8]) -> Result<Option<Page>, Error> {
+        self.cache.read().list_by_term(prefix, term)
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {

@@ -51,6 +51,7 @@ use crate::{
     error::Error,
     model::{Committed, Entry, Op, Page, Revision, StoreUsage, Transaction},
     store::{Store, reject_duplicate_keys},
+    term_index::TermExtractor,
     watch::{Watch, WatchFilter},
 };
 
@@ -273,6 +274,15 @@ impl Store for EtcdStore {
             None => self.prepare_read().await?,
         }
         self.shared.cache.read().list(prefix, start, limit, at_revision, &PreviousStates::new())
+    }
+
+    fn add_index(&self, prefix: &str, extract: TermExtractor) {
+        self.shared.cache.write().add_index(prefix, extract);
+    }
+
+    async fn list_by_term(&self, prefix: &str, term: &[u8]) -> Result<Option<Page>, Error> {
+        self.prepare_read().await?;
+        self.shared.cache.read().list_by_term(prefix, term)
     }
 
     async fn commit(&self, transaction: Transaction) -> Result<Committed, Error> {

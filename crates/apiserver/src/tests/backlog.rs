@@ -1,0 +1,54 @@
+//! Tests that the indexes for a long queue follow every write.
+
+use super::*;
+
+const EVENTS: &str = "/api/v1/namespaces/default/events";
+const UID: &str = "4354b252-49c9-486e-aa89-86c3e5310a32";
+const LABEL: &str = "batch.kubernetes.io/controller-uid";
+
+fn list_names(list: &Value) -> Vec<&str> {
+    list["items"].as_array().unwrap().iter().map(piecework_api::meta::name).collect()
+}
+
+fn build_rejection(name: &str, uid: &str) -> Value {
+    json!({
+        "metadata": {"name": name},
+        "involvedObject": {"kind": "Job", "namespace": "default", "name": "j", "uid": uid},
+        "reason": "FailedCreate",
+        "message": "pods \"p\" is forbidden: exceeded quota: q, requested: pods=1",
+    })
+}
+
+#[tokio::test]
+async fn selects_the_pods_of_a_job_after_relabelling() {
+    let server = server().await;
+    for (name, field) in [("a", "labels"), ("b", "annotations"), ("c", "labels"), ("d", "labels")] {
+        server.post(PODS, &pod(name)).await.expect(201);
+        let mut patch = json!({});
+        patch["metadata"][field][LABEL] = json!(UID);
+        server.merge(&format!("{PODS}/{name}"), &patch).await.expect(200);
+    }
+    server.merge(&format!("{PODS}/c"), &json!({"metadata": {"labels": null}})).await.expect(200);
+    let indexed = server.store.list_by_term("/core/pods/", UID.as_bytes()).await.unwrap();
+    assert_eq!(indexed.unwrap().entries.len(), 3);
+
+    let query = format!("labelSelector={LABEL}={UID}&limit=1");
+    let first = server.get(&format!("{PODS}?{query}")).await.expect(200);
+    let token = first["metadata"]["continue"].as_str().unwrap();
+    let second = server.get(&format!("{PODS}?{query}&continue={token}")).await.expect(200);
+    assert_eq!([list_names(&first), list_names(&second)], [["a"], ["d"]]);
+    let other = server.get(&format!("/api/v1/namespaces/a/pods?{query}")).await.expect(200);
+    assert!(list_names(&other).is_empty());
+}
+
+#[tokio::test]
+async fn selects_the_events_of_an_object() {
+    let server = server().await;
+    for (name, uid) in [("a", UID), ("b", "other")] {
+        server.post(EVENTS, &build_rejection(name, uid)).await.expect(201);
+    }
+    for (operator, expected) in [("=", "a"), ("!=", "b")] {
+        let path = format!("{EVENTS}?fieldSelector=involvedObject.uid{operator}{UID}");
+        assert_eq!(list_names(&server.get(&path).await.expect(200)), [expected]);
+    }
+}
