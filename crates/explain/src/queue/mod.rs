@@ -1,7 +1,7 @@
 //! Summarizes who uses a cluster and who waits for it.
 //!
-//! A [`QueueBuilder`] takes objects one at a time, so a backlog need not be held in memory. Pods
-//! and Events must be added before their Jobs.
+//! A [`QueueBuilder`] takes objects one at a time, so they need not be held in memory. A server
+//! keeps a [`Backlog`] up to date instead, and summarizes it for each request.
 //!
 //! # Examples
 //!
@@ -22,15 +22,19 @@
 //! assert_eq!(view.waiting[0].reason, WaitReason::Suspension);
 //! ```
 
+mod backlog;
 mod builder;
 pub(crate) mod devices;
 pub(crate) mod reason;
+mod summary;
 #[cfg(test)]
 mod tests;
 mod view;
 
+pub use backlog::{Backlog, Update};
 pub use builder::QueueBuilder;
 pub use reason::WaitReason;
+pub use summary::ClusterObjects;
 pub use view::{DeviceHolder, DeviceUsage, NamespaceUsage, QueueView, WaitingJob};
 
 /// The field selector of the Pods that run or wait.

@@ -47,7 +47,7 @@ pub enum WaitReason {
 }
 
 /// A reason with its details.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Wait {
     pub reason: WaitReason,
     /// Completes "waits for". Other users see it unless `WaitingJob::redact` replaces it.

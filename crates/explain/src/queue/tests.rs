@@ -76,6 +76,7 @@ fn a_quota_event_counts_only_while_pods_are_missing() {
         [(json!({}), Some("room in quota q")), (json!({"active": 1}), None), (failing, None)]
     {
         let event = json!({
+            "metadata": {"namespace": "a"},
             "involvedObject": {"uid": "j"},
             "reason": "FailedCreate",
             "message": "pods \"p\" is forbidden: exceeded quota: q, requested: pods=1",

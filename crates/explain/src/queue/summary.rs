@@ -1,0 +1,209 @@
+//! Combines a [`Backlog`] with the Pods on nodes into a [`QueueView`].
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
+use piecework_api::{
+    pod::{is_ready, node},
+    share_weight,
+};
+use piecework_reconcile::ownership;
+use piecework_scheduler::{
+    filter::NodeInfo,
+    requests::{Amounts, Demand},
+    shares,
+};
+
+use super::{
+    Backlog, NamespaceUsage, QueueView, WaitReason, WaitingJob,
+    backlog::{JobEntry, JobSummary},
+    devices,
+    reason::Wait,
+};
+use crate::startup::has_running_container;
+
+/// What a view needs besides the backlog.
+pub struct ClusterObjects<'a> {
+    /// The unfinished Pods on nodes.
+    pub placed: &'a [Pod],
+    /// Empty if unknown.
+    pub nodes: &'a [Arc<Node>],
+    /// Empty if unknown.
+    pub namespaces: &'a [Arc<Namespace>],
+}
+
+/// The Pods that a Job has on nodes.
+#[derive(Default)]
+struct PlacedPods {
+    running: usize,
+    starting: usize,
+    /// Why one of them is not running.
+    startup: Option<Wait>,
+}
+
+/// A waiting Job. Only those that are listed are copied.
+struct Candidate<'a> {
+    namespace: &'a str,
+    job: &'a JobSummary,
+    entry: &'a JobEntry,
+    placed: &'a PlacedPods,
+    wait: &'a Wait,
+}
+
+type Usages<'a> = BTreeMap<&'a str, NamespaceUsage>;
+
+impl Backlog {
+    /// Returns the view of one namespace or of all, which lists at most `max_jobs` waiting Jobs.
+    pub fn summarize(
+        &self,
+        cluster: &ClusterObjects<'_>,
+        namespace: Option<&str>,
+        max_jobs: usize,
+    ) -> QueueView {
+        let is_selected = |name: &str| namespace.is_none_or(|selected| selected == name);
+        let (mut usages, by_job) = count_placed(cluster.placed);
+        let (no_pods, mut groups) = (PlacedPods::default(), Vec::new());
+        for (namespace, part) in self.namespaces.iter().filter(|(name, _)| is_selected(name)) {
+            if part.unplaced_pods == 0 && part.entries.values().all(|entry| entry.job.is_none()) {
+                continue;
+            }
+            let usage = usages.entry(namespace.as_str()).or_default();
+            usage.waiting_pods += part.unplaced_pods;
+            let mut by_reason: BTreeMap<WaitReason, Vec<Candidate<'_>>> = BTreeMap::new();
+            for (uid, entry) in &part.entries {
+                let Some(job) = &entry.job else { continue };
+                let placed = by_job.get(&(namespace.as_str(), &**uid)).unwrap_or(&no_pods);
+                usage.running_jobs += usize::from(placed.running > 0);
+                if let Some(wait) = find_wait(job, entry, placed) {
+                    let candidate = Candidate { namespace, job, entry, placed, wait };
+                    by_reason.entry(wait.reason).or_default().push(candidate);
+                }
+            }
+            usage.waiting_for =
+                by_reason.iter().map(|(reason, jobs)| (*reason, jobs.len())).collect();
+            usage.waiting_jobs = usage.waiting_for.values().sum();
+            groups.extend(by_reason.into_values());
+        }
+        usages.retain(|name, _| is_selected(name));
+        let sizes = Vec::from_iter(
+            cluster.nodes.iter().map(|node| NodeInfo::new(node.clone()).allocatable),
+        );
+        QueueView {
+            namespaces: add_shares(usages, cluster),
+            omitted_jobs: groups.iter().map(Vec::len).sum::<usize>().saturating_sub(max_jobs),
+            waiting: select_jobs(groups, max_jobs).iter().map(|job| job.describe(&sizes)).collect(),
+            devices: devices::summarize(cluster.nodes.iter().map(|node| &**node), cluster.placed),
+            allocated_milli: sum_by_node(cluster.placed),
+            notes: Vec::new(),
+        }
+    }
+}
+
+impl Candidate<'_> {
+    /// `sizes` are the allocatable resources of the nodes.
+    fn describe(&self, sizes: &[Amounts]) -> WaitingJob {
+        let Wait { reason, mut message, shortages } = self.wait.clone();
+        let fits = |size: &Amounts| shortages.iter().all(|(name, n)| size.get(name) >= Some(n));
+        if !sizes.is_empty() && !sizes.iter().any(fits) {
+            message += " (more than any node has)";
+        }
+        let unplaced: usize = self.entry.waits.iter().map(|(_, pods)| pods).sum();
+        WaitingJob {
+            namespace: self.namespace.to_owned(),
+            name: self.job.name.to_string(),
+            owner: self.job.submitter.as_deref().map(str::to_owned),
+            created: self.job.created,
+            running_pods: self.placed.running,
+            waiting_pods: self.placed.starting + unplaced,
+            reason,
+            message,
+        }
+    }
+}
+
+/// Counts Pods by namespace, and by the namespace and UID of their Job.
+fn count_placed(pods: &[Pod]) -> (Usages<'_>, BTreeMap<(&str, &str), PlacedPods>) {
+    let (mut usages, mut by_job) = (Usages::new(), BTreeMap::<_, PlacedPods>::new());
+    for pod in pods {
+        let is_stopping = pod.metadata.deletion_timestamp.is_some();
+        let is_running = is_stopping || is_ready(pod) || has_running_container(pod);
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let usage = usages.entry(namespace).or_default();
+        usage.running_pods += usize::from(is_running);
+        usage.waiting_pods += usize::from(!is_running);
+        let Some(owner) = ownership::controller(&pod.metadata) else { continue };
+        let placed = by_job.entry((namespace, owner.uid.as_str())).or_default();
+        if is_running {
+            placed.running += 1;
+        } else {
+            placed.starting += 1;
+            placed.startup.get_or_insert_with(|| Wait::from_starting_pod(pod));
+        }
+    }
+    (usages, by_job)
+}
+
+fn find_wait<'a>(
+    job: &'a JobSummary,
+    entry: &'a JobEntry,
+    placed: &'a PlacedPods,
+) -> Option<&'a Wait> {
+    let rejection = entry.rejections.values().next_back().map(|wait| &**wait);
+    // Among equal reasons, a message with a suffix, such as a reservation, sorts last.
+    let unplaced = entry.waits.iter().rev().map(|(wait, _)| &**wait).min_by_key(|wait| wait.reason);
+    (job.hold.as_deref())
+        .or(placed.startup.as_ref().filter(|_| placed.running == 0))
+        // A rejected Pod explains why the rest of its gang waits.
+        .or(rejection.filter(|_| job.idle.is_some()))
+        .or(unplaced)
+        .or(job.idle.as_deref().filter(|_| placed.running == 0))
+        .filter(|_| !job.is_ending)
+}
+
+fn add_shares(mut usages: Usages<'_>, cluster: &ClusterObjects<'_>) -> Vec<NamespaceUsage> {
+    let ClusterObjects { placed, nodes, namespaces } = *cluster;
+    let mut shares = shares::compute(nodes, placed, namespaces);
+    for (&name, usage) in &mut usages {
+        let held = shares.remove(name);
+        usage.name = name.to_owned();
+        usage.share = (!nodes.is_empty()).then(|| held.as_ref().map_or(0.0, |held| held.share));
+        usage.dominant_resource = held.and_then(|held| held.dominant_resource);
+    }
+    for namespace in namespaces {
+        if let Some(usage) = usages.get_mut(namespace.metadata.name.as_deref().unwrap_or_default())
+        {
+            usage.weight = Some(share_weight::from_namespace(namespace));
+        }
+    }
+    usages.into_values().collect()
+}
+
+fn sum_by_node(pods: &[Pod]) -> BTreeMap<String, BTreeMap<String, i64>> {
+    let mut totals: BTreeMap<&str, Amounts> = BTreeMap::new();
+    for pod in pods {
+        Demand::from_pod(pod).add_to(totals.entry(node(pod).unwrap_or_default()).or_default());
+    }
+    let totals = totals.into_iter().map(|(node, amounts)| {
+        let amounts = amounts.into_iter().map(|(name, amount)| (name, amount.milli()));
+        (node.to_owned(), amounts.collect())
+    });
+    totals.collect()
+}
+
+/// Takes the oldest Jobs of each namespace and reason in turn, so that a backlog hides no others.
+fn select_jobs<'a>(groups: Vec<Vec<Candidate<'a>>>, limit: usize) -> Vec<Candidate<'a>> {
+    let age = |&Candidate { job, .. }: &Candidate<'a>| (job.created, &*job.name);
+    let mut ranked = Vec::new();
+    for mut group in groups {
+        if group.len() > limit {
+            group.select_nth_unstable_by_key(limit, age);
+            group.truncate(limit);
+        }
+        group.sort_unstable_by_key(age);
+        ranked.extend(group.into_iter().enumerate());
+    }
+    ranked.sort_unstable_by_key(|(rank, candidate)| (*rank, age(candidate), candidate.namespace));
+    let mut selected = Vec::from_iter(ranked.into_iter().take(limit).map(|(_, job)| job));
+    selected.sort_unstable_by_key(|candidate| (candidate.namespace, age(candidate)));
+    selected
+}
