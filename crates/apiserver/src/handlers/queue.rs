@@ -18,36 +18,33 @@ use piecework_api::{
     status::Status,
 };
 use piecework_codec::Codec;
-use piecework_explain::queue::{
-    PLACED_PODS, QueueBuilder, QueueView, REJECTION_EVENTS, UNFINISHED_PODS, WaitingJob,
-};
+use piecework_explain::queue::{Backlog, ClusterObjects, QueueView, WaitingJob};
 
 use super::Exchange;
 use crate::{
     authz::{self, Attributes, ResourceAttributes},
     codec::response,
     error::{ApiError, ApiResult},
-    request::query::Query,
     storage::{
-        Storage, keys,
-        list_options::{self, ListMode},
-        lookup,
-        object_json::TypeMeta,
-        scan,
+        Storage, keys, list_options::ListOptions, lookup, object_json::TypeMeta, queue_index, scan,
     },
 };
 
 /// The number of waiting Jobs in the response to a request without `limit`.
 const DEFAULT_LISTED_JOBS: i64 = 100;
+/// The typical size of a waiting Job in the response.
+const LISTED_JOB_BYTES: usize = 256;
 
 pub(super) async fn serve(exchange: &Exchange<'_>) -> ApiResult<Response<Body>> {
     let (storage, query) = (&exchange.state.storage, &exchange.request.query);
     let limit = usize::try_from(query.parse_integer("limit")?.unwrap_or(DEFAULT_LISTED_JOBS))
         .map_err(|_| Status::bad_request("limit must not be negative"))?;
     let sources = [find_kind::<Job>()?, find_kind::<Pod>()?, find_kind::<Event>()?];
-    let sizes =
-        sources.map(|kind| storage.store.usage(&keys::build_prefix(kind, None)).in_directory);
-    exchange.throttle.acquire_list_seat(sizes.iter().sum::<usize>()).await?;
+    let stored = [find_kind::<Node>()?, find_kind::<Namespace>()?]
+        .map(|kind| storage.store.usage(&keys::build_prefix(kind, None)).in_directory);
+    let computed = [queue_index::estimate_bytes(storage), limit.saturating_mul(LISTED_JOB_BYTES)];
+    let bytes = stored.into_iter().chain(computed).fold(0, usize::saturating_add);
+    exchange.throttle.acquire_list_seat(bytes).await?;
 
     let with_waiting = query.parse_bool("waiting").unwrap_or(true);
     let namespace = query.get_non_empty("namespace");
@@ -71,24 +68,12 @@ async fn build_view(
     if let Some(name) = namespace {
         lookup::get_object(storage, find_kind::<Namespace>()?, None, name).await?;
     }
-    let mut builder = QueueBuilder::new(limit);
-    let fields = if with_waiting { UNFINISHED_PODS } else { PLACED_PODS };
-    visit(storage, namespace, fields, |pod: Pod| builder.add_pod(&pod)).await?;
-    if with_waiting {
-        let add_event = |event: Event| builder.add_event(&event);
-        visit(storage, namespace, REJECTION_EVENTS, add_event).await?;
-        visit(storage, namespace, "", |job: Job| builder.add_job(&job)).await?;
-    }
-    if let Some(name) = namespace {
-        let fields = format!("{PLACED_PODS},metadata.namespace!={name}");
-        visit(storage, None, &fields, |pod: Pod| builder.add_pod(&pod)).await?;
-    }
-    let (mut nodes, mut namespaces) = (Vec::new(), Vec::new());
-    visit(storage, None, "", |node: Node| nodes.push(Arc::new(node))).await?;
-    visit(storage, None, "", |object: Namespace| namespaces.push(Arc::new(object))).await?;
-    let mut view = builder.finish(&nodes, &namespaces);
-    view.namespaces.retain(|usage| namespace.is_none_or(|name| name == usage.name));
-    Ok(view)
+    let (nodes, namespaces) = (list::<Node>(storage).await?, list::<Namespace>(storage).await?);
+    let index = queue_index::read(storage).await?;
+    let placed = index.decode_placed();
+    let cluster = ClusterObjects { placed: &placed, nodes: &nodes, namespaces: &namespaces };
+    let backlog = if with_waiting { &index.backlog } else { &Backlog::default() };
+    Ok(backlog.summarize(&cluster, namespace, limit))
 }
 
 /// Returns whether the caller may list each of `sources` in a namespace.
@@ -113,25 +98,17 @@ fn find_kind<T: Resource>() -> ApiResult<&'static Kind> {
     kinds::by_kind(T::API_VERSION, T::KIND).ok_or(ApiError::PageNotFound)
 }
 
-/// Calls `visitor` with each stored object that matches the field selector.
-async fn visit<T: Codec + Resource>(
-    storage: &Storage,
-    namespace: Option<&str>,
-    fields: &str,
-    mut visitor: impl FnMut(T) + Send,
-) -> ApiResult<()> {
-    let (kind, mut query, mut text) = (find_kind::<T>()?, Query::parse(None), Vec::new());
-    query.prepend("fieldSelector", fields);
-    let options = list_options::parse(&query, kind, ListMode::List)?;
-    scan::visit(storage, kind, namespace, &options, &mut |item| {
+async fn list<T: Codec + Resource + Send + Sync>(storage: &Storage) -> ApiResult<Vec<Arc<T>>> {
+    let (kind, mut objects, mut text) = (find_kind::<T>()?, Vec::new(), Vec::new());
+    scan::visit(storage, kind, None, &ListOptions::default(), &mut |item| {
         text.clear();
         item.write_json(&mut text, TypeMeta::Include)?;
         // The decoder's error could quote another user's object.
         let object = T::from_json(&String::from_utf8_lossy(&text))
             .map_err(|_| Status::internal(format!("failed to decode a stored {}", T::KIND)))?;
-        visitor(object);
+        objects.push(Arc::new(object));
         Ok(())
     })
     .await?;
-    Ok(())
+    Ok(objects)
 }

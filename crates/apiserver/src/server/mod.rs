@@ -32,7 +32,7 @@ use crate::{
         Registry,
         bootstrap::{self, restore, roles},
     },
-    storage::{Storage, cache, capacity::MemoryLimit, event_expiry, served_kinds},
+    storage::{Storage, cache, capacity::MemoryLimit, event_expiry, queue_index, served_kinds},
     transport::{audit::AuditLog, in_process::InProcess, listener, pipeline::Pipeline},
 };
 
@@ -137,6 +137,7 @@ impl ApiServer {
             .map_err(StartError::create_failed("the initial objects"))?;
         roles::seed(&registry).await.map_err(StartError::create_failed("the default roles"))?;
         event_expiry::spawn(&storage);
+        queue_index::spawn(&storage);
         restore::start(&registry).await;
         spawn_cache_eviction(&storage, &pipeline.authorizer, webhook_client);
         Ok(ApiServer { pipeline, registry, storage })

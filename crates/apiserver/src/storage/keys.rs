@@ -15,6 +15,8 @@ use super::{
 };
 use crate::{error::ApiResult, strategy::KindStrategy};
 
+/// The prefix of all Jobs.
+pub(crate) const JOBS: &str = "/batch/jobs/";
 /// The prefix of all Pods.
 pub(crate) const PODS: &str = "/core/pods/";
 /// The prefix of all Events.

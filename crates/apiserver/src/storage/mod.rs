@@ -6,6 +6,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod capacity;
+pub(crate) mod changes;
 mod continue_token;
 pub(crate) mod conversion;
 pub(crate) mod deletion;
@@ -16,6 +17,7 @@ pub(crate) mod list_options;
 pub(crate) mod lookup;
 pub(crate) mod object_json;
 mod prefilter;
+pub(crate) mod queue_index;
 mod removal_times;
 pub(crate) mod revisions;
 pub(crate) mod scan;
@@ -27,11 +29,11 @@ use std::sync::{Arc, OnceLock};
 use jiff::Timestamp;
 use piecework_api::strategy;
 use piecework_store::{Revision, Store};
-use tokio::sync::Semaphore;
+use tokio::sync::{Mutex, Semaphore};
 
 use self::{
     cache::DecodeCache, capacity::MemoryLimit, conversion::ConversionClient,
-    removal_times::RemovalTimes, served_kinds::ServedKinds,
+    queue_index::QueueIndex, removal_times::RemovalTimes, served_kinds::ServedKinds,
 };
 use crate::{clock::Clock, error::ApiResult};
 
@@ -47,6 +49,7 @@ pub(crate) struct Storage {
     pub(crate) memory_limit: OnceLock<MemoryLimit>,
     /// The store revision at startup. Older entries may lack this version's defaults.
     startup_revision: Revision,
+    queue: Mutex<QueueIndex>,
     removal_times: RemovalTimes,
     /// Bounds the reads that wait for a future revision.
     revision_waiters: Semaphore,
@@ -64,6 +67,7 @@ impl Storage {
             conversion_client: OnceLock::new(),
             store_limit: OnceLock::new(),
             memory_limit: OnceLock::new(),
+            queue: Mutex::default(),
             removal_times: RemovalTimes::default(),
             revision_waiters: Semaphore::new(revisions::MAX_REVISION_WAITERS),
         })

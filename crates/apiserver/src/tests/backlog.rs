@@ -52,3 +52,42 @@ async fn selects_the_events_of_an_object() {
         assert_eq!(list_names(&server.get(&path).await.expect(200)), [expected]);
     }
 }
+
+/// Returns the reason and the number of waiting Pods of each waiting Job.
+async fn read_waits(server: &TestServer) -> Value {
+    let view = server.get("/apis/piecework.dev/v1/queue").await.expect(200);
+    let jobs = view["waiting"].as_array().unwrap().iter();
+    jobs.map(|job| json!([job["reason"], job["waitingPods"]])).collect()
+}
+
+#[tokio::test]
+async fn the_queue_shows_each_write_at_once() {
+    let server = server().await;
+    assert_eq!(read_waits(&server).await, json!([]));
+    let created = server.post(JOBS, &job("j")).await.expect(201);
+    let uid = piecework_api::meta::uid(&created);
+    server.post(EVENTS, &build_rejection("e", uid)).await.expect(201);
+    assert_eq!(read_waits(&server).await, json!([["Quota", 0]]));
+
+    server.delete(&format!("{EVENTS}/e"), None).await.expect(200);
+    for name in ["a", "b"] {
+        let mut pod = pod(name);
+        pod["metadata"]["ownerReferences"] = json!([
+            {"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": uid, "controller": true},
+        ]);
+        server.post(PODS, &pod).await.expect(201);
+    }
+    assert_eq!(read_waits(&server).await, json!([["Turn", 2]]));
+
+    let binding = json!({"metadata": {"name": "a"}, "target": {"kind": "Node", "name": "n"}});
+    server.post(&format!("{PODS}/a/binding"), &binding).await.expect(201);
+    assert_eq!(read_waits(&server).await, json!([["Startup", 2]]));
+    let failed = json!({"status": {"phase": "Failed"}});
+    server.merge(&format!("{PODS}/a/status"), &failed).await.expect(200);
+    assert_eq!(read_waits(&server).await, json!([["Turn", 1]]));
+
+    let options = json!({"propagationPolicy": "Background"});
+    server.delete(&format!("{JOBS}/j"), Some(options)).await.expect(200);
+    server.post(JOBS, &job("j")).await.expect(201);
+    assert_eq!(read_waits(&server).await, json!([["Turn", 0]]));
+}
