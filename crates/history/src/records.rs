@@ -201,9 +201,16 @@ pub(crate) fn list(
     let [created, recorded, id] = query.page.parse_position()?.unwrap_or([i64::MAX; 3]);
     let by_name = if query.name.is_some() { "name = ?4" } else { "?4 IS NULL" };
     let by_original = if query.rerun_of.is_some() { "rerun_of = ?5" } else { "?5 IS NULL" };
-    let by_outcome = if query.outcome == Some(JobOutcome::Active) { "ended IS NULL" } else { "1" };
+    let by_outcome = match query.outcome {
+        Some(JobOutcome::Active) => "ended IS NULL",
+        Some(_) => "ended IS NOT NULL",
+        None => "1",
+    };
+    // Repeats the scope in a form that can use an index, unless a narrower index applies.
+    let is_narrow = query.name.is_some() || query.rerun_of.is_some();
+    let by_namespace = if scope.namespace.is_some() && !is_narrow { "namespace = ?1" } else { "1" };
     let mut statement = db.sqlite.prepare_cached(&format!(
-        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND {by_original}
+        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND {by_original} AND {by_namespace}
          AND NOT removed AND (created, recorded, id) <= (?6, ?7, ?8) ORDER BY {NEWEST_FIRST}",
         Scope::SQL
     ))?;

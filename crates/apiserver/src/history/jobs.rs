@@ -17,8 +17,8 @@ use piecework_json::Value;
 use piecework_store::Revision;
 
 use super::{
-    CatchUpState, History, HistoryMode, executor::Pool, find_condition, find_kind, has_code,
-    parse_time,
+    CatchUpState, History, HistoryMode, changed_jobs::ChangedJobs, executor::Pool, find_condition,
+    find_kind, has_code, parse_time,
 };
 use crate::{error::ApiResult, storage::keys};
 
@@ -89,7 +89,7 @@ impl History {
     }
 
     /// Records a Job unless its record is current or was purged.
-    async fn refresh_job(&self, job: &Value) -> ApiResult<()> {
+    pub(super) async fn refresh_job(&self, job: &Value) -> ApiResult<()> {
         let result = match self.get_summary(meta::uid(job)).await {
             Ok(summary) if summary.revision >= parse_revision(job) => self.record_inputs(job).await,
             _ => self.record_job(job).await,
@@ -137,7 +137,7 @@ impl History {
     }
 
     /// Marks a record as deleted if it is this server's. Its Job must not be in the store.
-    async fn record_missed_removal(&self, record: JobRecord) -> ApiResult<()> {
+    pub(super) async fn record_missed_removal(&self, record: JobRecord) -> ApiResult<()> {
         let summary = self.get_summary(&record.metadata.uid).await?;
         if self.backlog.affects(&record.metadata.uid)
             || summary.origin != self.resolve_origin(&record.metadata.namespace).await?
@@ -148,7 +148,7 @@ impl History {
         self.store_record(mark_deleted(record, self.storage.now()), summary.revision + 1).await
     }
 
-    async fn interrupt_abandoned_runs(&self) {
+    pub(super) async fn interrupt_abandoned_runs(&self) {
         let now = self.storage.now();
         let _ = self
             .executor
@@ -169,13 +169,15 @@ impl History {
         let failures = self.executor.failures.get();
         // Read before the store, so that a Job that is missing there must have been removed.
         let active = self.list_active().await?;
-        let read_notices =
-            |archive: &Archive| Ok([archive.damage_notice(), archive.loss_notice(Timestamp::MIN)]);
-        let notices = self.executor.run(Pool::Read, read_notices).await?;
+        let notices = self.read_notices().await?;
         let is_intact = caught_up.failures == failures && caught_up.notices == notices;
         let since = if is_intact { caught_up.revision } else { 0 };
         let kind = find_kind("batch/v1", "Job")?;
         let jobs = self.storage.store.list(&keys::build_prefix(kind, None), None, 0, None).await?;
+        let watch = match self.mode {
+            HistoryMode::Server => self.storage.store.watch(keys::JOBS, jobs.revision).await.ok(),
+            _ => None,
+        };
         let (mut unchanged_keys, mut changed_uids) = (BTreeSet::new(), BTreeSet::new());
         for entry in jobs.entries.iter() {
             if entry.mod_revision <= since {
@@ -193,8 +195,15 @@ impl History {
                 self.record_missed_removal(record).await?;
             }
         }
-        *caught_up = CatchUpState { revision: jobs.revision, failures, notices };
+        let changed = ChangedJobs::new(watch);
+        *caught_up = CatchUpState { revision: jobs.revision, failures, notices, changed };
         Ok(())
+    }
+
+    pub(super) async fn read_notices(&self) -> ApiResult<[Option<String>; 2]> {
+        let read =
+            |archive: &Archive| Ok([archive.damage_notice(), archive.loss_notice(Timestamp::MIN)]);
+        self.executor.run(Pool::Read, read).await
     }
 
     /// Lists the active records in the namespaces of this store.
@@ -240,9 +249,14 @@ pub(super) fn strip_managed_fields(object: &Value) -> Value {
 }
 
 fn build_record(job: &Value) -> JobRecord {
-    let (metadata, (outcome, finished_at)) = (&job["metadata"], find_outcome(job));
     let mut manifest = (&strip_managed_fields(job)).into();
     restore_original_ttls(&mut manifest);
+    JobRecord { job: Some(manifest), ..build_summary(job) }
+}
+
+/// Builds a record without its manifest.
+pub(super) fn build_summary(job: &Value) -> JobRecord {
+    let (metadata, (outcome, finished_at)) = (&job["metadata"], find_outcome(job));
     JobRecord {
         metadata: RecordMetadata {
             name: meta::name(job).to_owned(),
@@ -270,7 +284,6 @@ fn build_record(job: &Value) -> JobRecord {
             succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),
             ..JobTotals::default()
         },
-        job: Some(manifest),
         ..JobRecord::default()
     }
 }

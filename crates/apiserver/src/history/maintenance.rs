@@ -13,7 +13,10 @@ use super::{
     executor::{ArchiveExecutor, Pool},
     unreported::PodEvent,
 };
-use crate::error::ApiResult;
+use crate::{
+    error::ApiResult,
+    storage::{changes::spawn_refresher, keys},
+};
 
 /// How long writes are collected before they are synced to disk.
 pub const SYNC_DELAY: Duration = Duration::from_secs(1);
@@ -32,6 +35,8 @@ impl History {
         if self.mode == HistoryMode::Server {
             let history = self.clone();
             self.executor.record(async move { history.catch_up().await }).await;
+            let weak = Arc::downgrade(self);
+            spawn_refresher(&self.storage, &[keys::JOBS], weak, Self::review_changed_jobs);
         }
         if self.mode != HistoryMode::Offline && !self.executor.archive.is_in_memory() {
             tokio::spawn(run_maintenance(Arc::downgrade(self), self.executor.clone()));

@@ -4,6 +4,7 @@
 //! by [`executor::RECORD_TIMEOUT`] until it responds again.
 
 mod backlog;
+mod changed_jobs;
 pub(crate) mod executor;
 mod hooks;
 mod inputs;
@@ -32,7 +33,7 @@ use piecework_json::Value;
 use piecework_store::{Op, Revision, Transaction};
 use tokio::sync::Mutex;
 
-use self::{backlog::Backlog, executor::ArchiveExecutor};
+use self::{backlog::Backlog, changed_jobs::ChangedJobs, executor::ArchiveExecutor};
 use crate::{
     error::{ApiError, ApiResult},
     identity::{Identity, is_superuser},
@@ -59,6 +60,8 @@ struct CatchUpState {
     failures: u64,
     /// These change when the archive discards damaged data, which need not fail any call.
     notices: [Option<String>; 2],
+    /// The later changes that a list may still lack.
+    changed: ChangedJobs,
 }
 
 /// Keeps an archive up to date with the store.

@@ -545,3 +545,24 @@ async fn forged_times_are_charged_only_within_the_life_of_the_job() {
     let periods = Vec::from_iter(rows.iter().map(|row| format!("{:.0} {:.0}", row.start, row.end)));
     assert_eq!(periods, ["2026-01-01T00:00:00Z 2026-01-01T01:00:00Z"]);
 }
+
+#[tokio::test]
+async fn a_list_records_only_the_changes_that_it_shows() {
+    let (server, archive) = server_with_archive().await;
+    let created = server.post(JOBS, &job("j")).await.expect(201);
+    let path = format!("{JOBS}/j/status");
+    server.merge(&path, &json!({"status": {"active": 1}})).await.expect(200);
+    server.get(RECORDS).await.expect(200);
+    let recorded = archive.get_summary(&get_uid(&created)).unwrap();
+    assert_eq!(recorded.revision, parse_resource_version(&created));
+
+    server.merge(&path, &json!({"status": {"succeeded": 1}})).await.expect(200);
+    let list = server.get(RECORDS).await.expect(200);
+    assert_eq!(list["items"][0]["totals"]["succeededItems"], json!(1));
+
+    // Another server removes the Job, and stops before it has recorded that.
+    let (key, expect) = ("/batch/jobs/default/j".into(), piecework_store::Expect::Anything);
+    let ops = vec![piecework_store::Op::Delete { key, expect }];
+    server.store.commit(piecework_store::Transaction { ops, relaxed: false }).await.unwrap();
+    assert_eq!(server.get(RECORDS).await.expect(200)["items"][0]["outcome"], "Interrupted");
+}

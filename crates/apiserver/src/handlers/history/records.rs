@@ -80,7 +80,7 @@ impl RecordSelector {
     ) -> ApiResult<Page<JobRecord>> {
         if page.continue_token.is_none() {
             // A full archive must stay readable. The response warns about the failure.
-            let _ = request.history.catch_up().await;
+            let _ = request.history.prepare_list().await;
         }
         let outcome = self.find_required("outcome").map(|name| serde_json::from_value(name.into()));
         let query = RecordQuery {
