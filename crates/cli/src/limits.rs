@@ -20,6 +20,8 @@ pub const MAX_CONCURRENT_WAITS: usize = 64;
 pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often `wait` reads the record of a Job that it cannot watch.
 pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Jobs in the table of `history` without `--limit`.
+pub const HISTORY_DEFAULT_JOBS: usize = 100;
 /// Waiting Jobs that `queue` lists without `--limit`.
 pub const QUEUE_DEFAULT_JOBS: usize = 20;
 /// Maximum length of a reason in the table of `queue`.

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use super::select::resolve_namespace;
 use crate::{
     Context,
+    limits::HISTORY_DEFAULT_JOBS,
     options::Scope,
     output::{self, align::align},
     since::Since,
@@ -47,9 +48,10 @@ pub struct HistoryOptions {
     /// Show only Jobs that were active since then, e.g. `7d` or `2026-01-31`.
     #[arg(long, value_name = "TIME", conflicts_with_all = ["job", "purge"])]
     pub since: Option<Since>,
-    /// Show at most this many Jobs or attempts.
+    /// Show at most this many Jobs or attempts, or all for 0 [default: 100 in an unfiltered table
+    /// of Jobs, otherwise all].
     #[arg(long, value_name = "N")]
-    pub limit: Option<std::num::NonZeroUsize>,
+    pub limit: Option<usize>,
     /// Show only failed Jobs, or only the failed attempts of JOB.
     #[arg(long)]
     pub failed: bool,
@@ -66,7 +68,7 @@ pub struct HistoryOptions {
 
 impl HistoryOptions {
     fn max_rows(&self) -> usize {
-        self.limit.map_or(usize::MAX, usize::from)
+        self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX)
     }
 }
 
@@ -121,14 +123,28 @@ async fn list_jobs(
         let end = record.finished_at.or(record.deleted_at);
         std::future::ready(end.is_none_or(|end| Some(end.as_second()) >= since))
     };
-    let records =
-        history.list(namespace, labels, fields).try_filter(is_recent).take(options.max_rows());
+    let mut records = history
+        .list(namespace, labels, fields)
+        .try_filter(is_recent)
+        .take(options.max_rows())
+        .fuse();
     if options.output.is_some() {
         return print_json(&context.terminal, &json!({}), "items", records).await;
     }
-    let rows = records.map_ok(|record| tables::format_job(&record, namespace.is_none(), now));
+    let is_filtered = options.failed || since.is_some() || !labels.is_empty();
+    let shown =
+        if options.limit.is_some() || is_filtered { usize::MAX } else { HISTORY_DEFAULT_JOBS };
+    let rows = records
+        .by_ref()
+        .take(shown)
+        .map_ok(|record| tables::format_job(&record, namespace.is_none(), now));
     let if_empty = format!("No Jobs found in the history of {}.", describe_scope(namespace));
-    print_table(&context.terminal, rows, &if_empty).await
+    print_table(&context.terminal, rows, &if_empty).await?;
+    if records.try_next().await?.is_some() {
+        let note = format!("Only the newest {shown} Jobs are shown; list all with --limit 0.");
+        context.terminal.write_stderr_line(&note);
+    }
+    Ok(())
 }
 
 async fn show_job(
