@@ -52,13 +52,15 @@ impl FailedWrites {
             };
             let client = client.clone();
             async move {
+                let is_heartbeat = request.uri().path().contains("/leases");
+                let mut write = PendingWrite { failures: counter };
                 let result = client.send(request).await;
                 // A node's first heartbeat finds no Lease, and then creates it.
-                let is_answered = result.as_ref().is_ok_and(|response| {
-                    response.status().is_success() || response.status() == StatusCode::NOT_FOUND
-                });
-                if let Some(counter) = counter.filter(|_| !is_answered) {
-                    counter.fetch_add(1, Ordering::Relaxed);
+                if result.as_ref().is_ok_and(|response| {
+                    response.status().is_success()
+                        || (is_heartbeat && response.status() == StatusCode::NOT_FOUND)
+                }) {
+                    write.failures.take();
                 }
                 result
             }
@@ -66,7 +68,7 @@ impl FailedWrites {
         kube::Client::new(service, "default")
     }
 
-    /// Checks that no write has failed.
+    /// Checks that no write has failed. Call it before the nodes stop, when they abandon theirs.
     ///
     /// # Errors
     ///
@@ -79,6 +81,19 @@ impl FailedWrites {
             "{updates} status updates and {heartbeats} heartbeats failed"
         );
         Ok(())
+    }
+}
+
+/// Counts a failure when it is dropped, so that a request that the agent abandons is one too.
+struct PendingWrite {
+    failures: Option<Arc<AtomicU32>>,
+}
+
+impl Drop for PendingWrite {
+    fn drop(&mut self) {
+        if let Some(failures) = &self.failures {
+            failures.fetch_add(1, Ordering::Relaxed);
+        }
     }
 }
 

@@ -43,8 +43,9 @@ pub(super) async fn measure_nodes(testbed: &Testbed, side: Side) -> anyhow::Resu
     let (process, nodes) = (&server.process, server.connect_nodes(nodes).await?);
     let failures = FailedWrites::default();
     let nodes = nodes.into_iter().map(|client| failures.observe(client)).collect();
-    let cost = run_job(testbed, &process.kubeconfig, &[process.pid()], nodes, 5000).await?;
-    failures.ensure_none()?;
+    let cost =
+        run_job(testbed, &process.kubeconfig, &[process.pid()], nodes, 5000, Some(&failures))
+            .await?;
     let metric = Metric { name: "1,000 nodes: server's CPU", unit: "ms/Pod", against: "4 nodes" };
     Ok(vec![(metric, cost.cpu_millis_per_pod)])
 }
@@ -56,7 +57,7 @@ pub(super) async fn measure_etcd(testbed: &Testbed) -> anyhow::Result<Sample> {
     let server = testbed.start_server(&["--no-agent", &store])?;
     let processes = [etcd.processes(), vec![server.process.pid()]].concat();
     let nodes = server.connect_nodes(FEW_NODES).await?;
-    let cost = run_job(testbed, &server.process.kubeconfig, &processes, nodes, 3000).await?;
+    let cost = run_job(testbed, &server.process.kubeconfig, &processes, nodes, 3000, None).await?;
     let metric = |name, unit| Metric { name, unit, against: "" };
     Ok(vec![
         (metric("etcd: rate", "Pods/s"), cost.pods_per_second),
@@ -82,7 +83,7 @@ pub(super) async fn measure_kubernetes(testbed: &Testbed, side: Side) -> anyhow:
     for _ in 0..FEW_NODES {
         nodes.push(with_limits(load_client(&kubeconfig).await?));
     }
-    let cost = run_job(testbed, &kubeconfig, &processes, nodes, 1000).await?;
+    let cost = run_job(testbed, &kubeconfig, &processes, nodes, 1000, None).await?;
     let metric = |name, unit| Metric { name, unit, against: "Kubernetes" };
     Ok(vec![
         (metric("control plane: rate", "Pods/s"), cost.pods_per_second),
@@ -98,6 +99,7 @@ async fn run_job(
     processes: &[u32],
     nodes: Vec<kube::Client>,
     completions: u32,
+    failures: Option<&FailedWrites>,
 ) -> anyhow::Result<JobCost> {
     let completions = i32::try_from(testbed.scale(completions))?;
     let client = load_client(kubeconfig).await?;
@@ -115,6 +117,7 @@ async fn run_job(
             status.succeeded == Some(completions) && status.failed.unwrap_or(0) == 0,
             "expected {completions} successes and no failure, but the Job reports {status:?}"
         );
+        failures.map(FailedWrites::ensure_none).transpose()?;
         Ok(JobCost {
             pods_per_second: f64::from(completions) / seconds,
             cpu_millis_per_pod: 1000.0 * cpu_seconds / f64::from(completions),

@@ -52,10 +52,11 @@ pub(super) async fn measure_output(testbed: &Testbed, side: Side) -> anyhow::Res
     let lines = testbed.scale(2_000_000);
     let [input, output] = [format!("{lines}\n"), format_sequence(lines)].map(|text| text.repeat(8));
     let shell = Shell::prepare(testbed, side, &input, &output).await?;
+    let batch = 8_usize.div_ceil(count_cores());
     let [default, batched] = match side {
         Side::Subject => [
             shell.time_piecework("--each-line - -- seq").await?,
-            shell.time_piecework("--batch 4 --each-line - -- seq").await?,
+            shell.time_piecework(&format!("--batch {batch} --each-line - -- seq")).await?,
         ],
         Side::Reference => [shell.time_tool("parallel", "seq").await?; 2],
     };

@@ -71,6 +71,8 @@ pub async fn run(
     let mut control_plane = ControlPlane::start(ControlPlaneConfig {
         image_dir,
         run_agent: true,
+        // Unlike a temporary server, a permanent one syncs before it starts a container.
+        lifetime: Default::default(),
         history: (!options.no_history)
             .then(|| HistoryConfig::new(ephemeral.path(), HistoryMode::Server)),
         host_image,
