@@ -28,3 +28,17 @@ pub fn format_restart_delay(delay: &str, container: &str, pod: &str) -> String {
 pub fn parse_restart_delay(message: &str) -> Option<SignedDuration> {
     duration::parse(message.strip_prefix("back-off ")?.split(' ').next()?)
 }
+
+const IMAGE_PRESENT: &str = "already present on machine";
+
+/// Formats the message of a `Pulled` Event for an image that needed no pull.
+pub fn format_image_present(reference: &str) -> String {
+    format!("Container image {reference:?} {IMAGE_PRESENT}")
+}
+
+/// Returns whether a node's Event accompanies every start of a container, and so adds nothing to
+/// the Pod's status.
+pub fn is_routine_event(reason: &str, message: &str) -> bool {
+    matches!(reason, "Created" | "Started")
+        || (reason == "Pulled" && message.contains(IMAGE_PRESENT))
+}

@@ -328,7 +328,7 @@ async fn event_names_sort_chronologically() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn writes_only_warnings_while_the_server_asks_for_a_pause() {
+async fn drops_routine_events_while_the_server_asks_for_a_pause() {
     let server = FakeServer::default();
     let client = server.client();
     let mut rejection = Some(json!({
@@ -344,13 +344,13 @@ async fn writes_only_warnings_while_the_server_asks_for_a_pause() {
         }
     });
     let recorder = Recorder::new(kube::Client::new(service, "ns"), "kubelet", ManualClock::new());
-    let normal = |message: &str| EventNote { event_type: EventType::Normal, ..note("pi", message) };
-    for note in [normal("rejected"), normal("paused"), note("pi", "warning")] {
+    let routine = |message: &str| EventNote { reason: "Started".into(), ..note("pi", message) };
+    for note in [routine("rejected"), routine("paused"), note("pi", "warning")] {
         recorder.publish(note);
     }
     recorder.flush().await;
     tokio::time::advance(Duration::from_secs(20)).await;
-    recorder.publish(normal("resumed"));
+    recorder.publish(routine("resumed"));
     recorder.flush().await;
     let messages = Vec::from_iter(stored_events(&server).into_iter().map(|event| event.0));
     assert_eq!(messages, ["resumed", "warning"]);

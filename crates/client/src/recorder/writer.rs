@@ -14,11 +14,12 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
 use kube::{Client, Error};
+use piecework_api::messages::kubelet::is_routine_event;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    EventNote, EventType, MESSAGE_LIMIT,
+    EventNote, MESSAGE_LIMIT,
     aggregate::Aggregator,
     dedup::{DedupCache, EventKey, StoredEvent, hash_object},
 };
@@ -53,7 +54,7 @@ pub(super) struct EventWriter {
     aggregator: Aggregator,
     /// The timestamp of the latest Event name. Strictly increasing, so names are unique.
     last_name_micros: u64,
-    /// Normal Events are dropped until this time, because the server has asked for a pause.
+    /// Routine Events are dropped until this time, because the server has asked for a pause.
     paused_until: Instant,
 }
 
@@ -88,8 +89,8 @@ impl EventWriter {
 
     /// Writes one Event. `now` is the time it was published.
     pub(super) async fn write(&mut self, mut note: EventNote, now: Timestamp) {
-        let is_normal = note.event_type == EventType::Normal;
-        if is_normal && Instant::now() < self.paused_until {
+        let is_routine = is_routine_event(&note.reason, &note.message);
+        if is_routine && Instant::now() < self.paused_until {
             self.dropped.fetch_add(1, Ordering::Relaxed);
             return;
         }
@@ -105,7 +106,7 @@ impl EventWriter {
                 self.try_write(&note, key, name_micros, now, attempt > 0),
             );
             let result = request.await;
-            if is_normal
+            if is_routine
                 && let Ok(Err(error)) = &result
                 && let Some(pause) = find_requested_pause(error)
             {

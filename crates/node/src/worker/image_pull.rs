@@ -120,7 +120,7 @@ async fn find_or_pull(
                 pod,
                 &container.name,
                 "Pulled",
-                format!("Container image {reference:?} already present on machine"),
+                piecework_api::messages::kubelet::format_image_present(&reference),
             );
             return Observation::ImageReady { container: container.name.clone() };
         }
