@@ -121,7 +121,8 @@ impl Destination {
 }
 
 impl CollatorHandle {
-    fn start_output(&self, attempt: &Attempt, prefix: String) -> AttemptOutput {
+    /// Creates the empty output of an attempt whose ending is not known yet.
+    pub fn start_output(&self, attempt: &Attempt, prefix: String) -> AttemptOutput {
         AttemptOutput {
             index: attempt.index.unwrap_or(0),
             created_at: attempt.created_at,
@@ -132,13 +133,19 @@ impl CollatorHandle {
         }
     }
 
-    async fn send(&self, output: AttemptOutput) {
+    /// Passes a finished output to the collator.
+    pub async fn send(&self, output: AttemptOutput) {
         // The collator is dropped together with the reader tasks.
         let _ = self.attempts.send(output).await;
     }
 
     /// A batch's log does not show where an item begins, so one item stands for all of it.
-    async fn send_batch(&self, container: &Attempt, mut log: AttemptOutput, progress: &Progress) {
+    pub async fn send_batch(
+        &self,
+        container: &Attempt,
+        mut log: AttemptOutput,
+        progress: &Progress,
+    ) {
         let Progress { succeeded, failed, running, .. } = progress;
         if !succeeded.is_empty() && (running.is_some() || (self.has_retries && !failed.is_empty()))
         {

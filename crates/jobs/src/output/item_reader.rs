@@ -1,17 +1,23 @@
 //! Reads the items of a batch from history as they finish, each on its own.
 //!
-//! The container's log cannot serve this purpose, because it does not show where an item begins.
+//! The container's log does not show where an item begins, so it only supplies the rest of a batch
+//! for which the history has no room.
 
 use futures::TryStreamExt;
-use piecework_api::history::OutputState;
+use piecework_api::{
+    history::{AttemptEntry, OutputState},
+    items::{ItemIndexes, batch::Progress},
+};
 use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::count;
 use tokio::sync::{Semaphore, watch};
 
 use super::{
+    collator::Ending,
     destination::{Destination, PodState},
     line_writer::LogItem,
-    log_reader::LogSource,
+    log_reader::{LogReader, LogSink, LogSource},
+    prefix::PrefixStyle,
 };
 use crate::{
     history::{AttemptFilter, HistoryClient},
@@ -25,12 +31,19 @@ pub struct ItemReader {
     /// The position in the batch of the next item to print.
     next: u32,
     printed: u32,
+    /// The printed bytes of each stream, while the container's log can supply the rest.
+    offsets: Option<[u64; 2]>,
 }
 
 impl ItemReader {
     /// Creates a reader of the items in `source.batch`.
     pub fn new(source: LogSource, destination: Destination) -> Self {
-        Self { source, destination, next: 0, printed: 0 }
+        // Items that are printed as one unit have one prefix and one place in the order.
+        let batch = &source.batch;
+        let is_range =
+            batch.iter().zip(batch.iter().skip(1)).all(|(index, next)| index + 1 == next);
+        let offsets = (is_range && destination.style == PrefixStyle::None).then_some([0; 2]);
+        Self { source, destination, next: 0, printed: 0, offsets }
     }
 
     /// Prints items as `pod` shows them finished, and the rest when that channel closes.
@@ -60,10 +73,15 @@ impl ItemReader {
             if has_ended && (self.next >= expected || retries == LOG_ATTEMPTS) {
                 break expected;
             } else if has_ended {
+                let state = pod.borrow().clone();
+                if Box::pin(self.print_rest_from_log(client, state)).await {
+                    return;
+                }
                 retries += 1;
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
         };
+        self.offsets = None;
         let cause = match self.read(&history, expected, true).await {
             Ok(()) if self.printed >= expected => return,
             Ok(()) => format!("history lacks {}", count((expected - self.printed).into(), "item")),
@@ -71,6 +89,57 @@ impl ItemReader {
         };
         let note = format!("failed to read the output of pod/{}: {cause}", self.source.attempt.pod);
         self.destination.queue.send(LogItem::Incomplete(note)).await;
+    }
+
+    /// Prints an item. Returns `false` instead if a part is missing that the log may still have.
+    async fn print(&mut self, history: &HistoryClient, entry: &AttemptEntry) -> bool {
+        let Self { source, destination, offsets, .. } = self;
+        let (Some(offsets), Some(collator)) = (offsets, &destination.collator) else {
+            destination.replay(history, source, entry).await;
+            return true;
+        };
+        if entry.attempt.output == OutputState::Truncated {
+            return false;
+        }
+        let mut whole = collator.start_output(&entry.attempt, String::new());
+        let reader = LogReader::new(source, LogSink::Spool(&mut whole.output, &destination.queue));
+        let Some([stdout, stderr]) = reader.try_replay(history, entry).await else { return false };
+        *offsets = [offsets[0] + stdout, offsets[1] + stderr];
+        whole.output.finish().await;
+        whole.ending = Ending::from_archived(&entry.attempt);
+        destination.queue.report_activity();
+        collator.send(whole).await;
+        true
+    }
+
+    /// Tries once to print the remaining items of an ended Pod as one unit. That needs a whole log
+    /// in which each attempt is its item's last.
+    async fn print_rest_from_log(&mut self, client: &ApiClient, pod: PodState) -> bool {
+        let Self { source, destination, offsets, next, .. } = self;
+        let (Some(offsets), Some(collator)) = (offsets.take(), &destination.collator) else {
+            return false;
+        };
+        let Some(first) = source.batch.iter().nth(*next as usize) else { return false };
+        let earlier = ItemIndexes::from_count(first);
+        let rest = Progress {
+            succeeded: pod.progress.succeeded.difference(&earlier),
+            failed: pod.progress.failed.difference(&earlier),
+            ..pod.progress
+        };
+        if !matches!(pod.ending, Ending::Succeeded | Ending::Failed)
+            || rest.running.is_some()
+            || (collator.has_retries && !rest.failed.is_empty())
+        {
+            return false;
+        }
+        let mut log = collator.start_output(&source.attempt, String::new());
+        let reader = LogReader::new(source, LogSink::Spool(&mut log.output, &destination.queue));
+        if !reader.read_from(client, offsets).await {
+            return false;
+        }
+        log.output.finish().await;
+        collator.send_batch(&source.attempt, log, &rest).await;
+        true
     }
 
     /// Prints the first `finished` items, up to one that its node has yet to report. The final read
@@ -81,7 +150,7 @@ impl ItemReader {
         finished: u32,
         is_final: bool,
     ) -> Result<(), Failure> {
-        let batch = &self.source.batch;
+        let batch = self.source.batch.clone();
         let end = if is_final { batch.len() } else { finished };
         if self.next >= end {
             return Ok(());
@@ -101,7 +170,9 @@ impl ItemReader {
             if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
                 continue;
             }
-            self.destination.replay(history, &self.source, &entry).await;
+            if !self.print(history, &entry).await {
+                break;
+            }
             self.next = position + 1;
             self.printed += u32::from(position < finished);
         }

@@ -89,6 +89,23 @@ impl<'a> LogReader<'a> {
         self.describe_problem(entry.attempt.index, result)
     }
 
+    /// Like [`Self::replay`], but returns the bytes of each stream, or `None` if a part is missing.
+    pub async fn try_replay(
+        mut self,
+        history: &HistoryClient,
+        entry: &AttemptEntry,
+    ) -> Option<[u64; 2]> {
+        self.read_archived(history, entry).await.ok()?;
+        self.gap.is_none().then_some(self.written)
+    }
+
+    /// Copies the node's log after `offsets` bytes of each stream. Returns whether it is whole.
+    pub async fn read_from(mut self, client: &ApiClient, offsets: [u64; 2]) -> bool {
+        self.written = offsets;
+        let result = self.read_with_retries(client, false).await;
+        result.is_ok() && self.gap.is_none() && self.position == self.written
+    }
+
     fn describe_problem(&self, index: Option<u32>, result: Result<(), Failure>) -> Option<String> {
         if result.is_ok() && self.gap.is_none() {
             return None;

@@ -1,4 +1,4 @@
-//! Puts host items into batches where that changes only their speed (ADR 0050).
+//! Puts host items into batches if all options still hold for each item (ADR 0050).
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
