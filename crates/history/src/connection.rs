@@ -24,7 +24,8 @@ use crate::{
     salvage, usage,
 };
 
-const SCHEMA_VERSION: i64 = 1;
+/// Version 2 differs from 1 only in that its outputs can have multiline records.
+const SCHEMA_VERSION: i64 = 2;
 /// How long to wait for another process to finish its transaction.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint, which blocks writers, waits for readers.
@@ -77,6 +78,12 @@ impl Connection {
         sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
         match sqlite.query_row("PRAGMA user_version", [], |row| row.get(0))? {
             SCHEMA_VERSION => {}
+            1 => {
+                // The archive must stay readable on a full disk. The next connection tries again.
+                if let Err(error) = sqlite.pragma_update(None, "user_version", SCHEMA_VERSION) {
+                    tracing::warn!(%error, "failed to update the version of the history archive");
+                }
+            }
             0 if initialized => return Err(Error::Damaged("the database is empty".to_owned())),
             0 => {
                 fs::set_permissions(&path, Permissions::from_mode(0o600))?;

@@ -287,7 +287,9 @@ fn build_record_path(namespace: &str, reference: &str) -> String {
 
 fn build_subresource_path(record: &JobRecord, subresource: &str, query: &[(&str, &str)]) -> String {
     let path = build_record_path(&record.metadata.namespace, &record.metadata.uid);
-    append_query(&format!("{path}/{subresource}"), query)
+    let mut query = query.to_vec();
+    query.extend((subresource == "log").then_some(("multiline", "true")));
+    append_query(&format!("{path}/{subresource}"), &query)
 }
 
 fn build_attempts_path(record: &JobRecord, subresource: &str, filter: &AttemptFilter) -> String {

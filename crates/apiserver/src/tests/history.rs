@@ -257,7 +257,9 @@ async fn nodes_report_only_their_own_pods_and_never_read() {
     let output = vec![7; MAX_BODY_BYTES + 1];
     server.send_as(b, "PUT", &log, "x").await.expect(403);
     server.send_as(a, "PUT", &log, output.clone()).await.expect(200);
-    assert!(server.get(&format!("{RECORDS}{log}")).await.bytes == output);
+    server.get(&format!("{RECORDS}{log}")).await.expect(400);
+    server.get(&format!("{RECORDS}/{uid}/log")).await.expect(400);
+    assert!(server.get(&format!("{RECORDS}{log}&multiline=true")).await.bytes == output);
     for path in ["", "/pi", &attempts, &log, "/pi/failures", "/pi/inputs", "/pi/statistics"] {
         server.send_as(a, "GET", path, "").await.expect(403);
     }
@@ -283,7 +285,9 @@ async fn viewers_read_and_editors_purge() {
     server.send("PUT", &log, &[], output).await.expect(200);
     assert_eq!(server.get(&format!("{log}&format=text")).await.text, "private\n");
 
-    for path in ["", "/pi", "/pi/attempts", "/pi/log", "/pi/failures", "/pi/statistics"] {
+    for path in
+        ["", "/pi", "/pi/attempts", "/pi/log?multiline=true", "/pi/failures", "/pi/statistics"]
+    {
         server.send_as("view", "GET", path, "").await.expect(200);
         server.send_as("nobody", "GET", path, "").await.expect(403);
     }

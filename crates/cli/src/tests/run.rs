@@ -99,7 +99,8 @@ async fn prints_logs_of_completed_job() {
     // A single Pod's lines are printed once, without a prefix.
     assert_eq!(
         output.out,
-        "first line of pi-1\nquery container=pi&follow=true&attempt=0&whole=true&format=stored\n"
+        "first line of pi-1\n\
+         query container=pi&follow=true&attempt=0&whole=true&format=cri&multiline=true\n"
     );
     assert!(
         output.err.contains("job.batch/pi created\n")

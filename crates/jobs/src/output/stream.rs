@@ -200,7 +200,8 @@ async fn request_log(
             // The first restart is immediate and can race with this request.
             ("attempt", &attempt.restart.to_string()),
             ("whole", flag(options.retain_rotated)),
-            ("format", if options.separate_streams { "stored" } else { "" }),
+            ("format", if options.separate_streams { "cri" } else { "" }),
+            ("multiline", flag(options.separate_streams)),
             ("sinceTime", &options.since.map(|time| time.to_string()).unwrap_or_default()),
             ("timestamps", flag(options.timestamps)),
             ("tailLines", &number(options.tail_lines)),

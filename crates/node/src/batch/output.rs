@@ -19,7 +19,7 @@ use crate::history::output::Output;
 const MAX_BUFFERED_BYTES: u64 = 256 << 10;
 
 /// Returns how many bytes of an item's log records are kept: the disk space that the log of its own
-/// container could take.
+/// container could take. That log is compressed and these records are not, so they hold less.
 pub fn compute_output_limit(max_log_bytes: Option<u64>) -> u64 {
     max_log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES).saturating_add(2 * MAX_FILE_BYTES)
 }

@@ -21,8 +21,10 @@ pub struct LogQuery {
     pub attempt: Option<u32>,
     /// piecework extension: see [`LogOptions::whole`].
     pub whole: Option<String>,
-    /// piecework extension: `text`, `cri` or `stored`.
+    /// piecework extension: `text` or `cri`.
     pub format: Option<String>,
+    /// piecework extension: the client of `format=cri` understands multiline records.
+    pub multiline: Option<String>,
 }
 
 /// Validated options for reading a log.
@@ -90,9 +92,9 @@ impl LogQuery {
         };
         let format = match self.format.as_deref().unwrap_or_default() {
             "" | "text" => Format::Text,
+            "cri" if is_true(self.multiline.as_deref()) => Format::Stored,
             "cri" => Format::Cri,
-            "stored" => Format::Stored,
-            other => return Err(format!("format {other:?} is not one of text, cri, stored")),
+            other => return Err(format!("format {other:?} is not one of text, cri")),
         };
         Ok(LogOptions {
             follow: is_true(self.follow.as_deref()),

@@ -105,7 +105,11 @@ async fn get(
         (Some("statistics"), _) => attempts::get_statistics(request, uid).await?,
         (Some("failures"), _) => attempts::list_failures(request, uid, reference).await?,
         (Some("inputs"), _) => records::get_input(request, uid).await?,
-        (Some(other), _) => attempts::list(request, uid, other == "log").await?,
+        (Some("log"), None) => {
+            output::require_multiline(request)?;
+            attempts::list(request, uid, true).await?
+        }
+        (Some(_), _) => attempts::list(request, uid, false).await?,
     };
     let (executor, created) = (&request.history.executor, record.metadata.creation_timestamp);
     let uid = record.metadata.uid.clone();

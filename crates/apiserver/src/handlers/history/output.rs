@@ -25,13 +25,25 @@ pub const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of the chunks of a download, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
+/// Rejects a client that would take a multiline record for one line, and print wrong bytes.
+pub(super) fn require_multiline(request: &HistoryRequest<'_>) -> ApiResult<()> {
+    if request.exchange.request.query.is_enabled("multiline") {
+        return Ok(());
+    }
+    let message = "the output may have multiline records; upgrade piecework, or set multiline=true";
+    Err(Status::bad_request(message).into())
+}
+
 pub(super) async fn download(
     request: &HistoryRequest<'_>,
     uid: String,
     id: String,
 ) -> ApiResult<Response<Body>> {
     let (is_text, content_type) = match request.get_parameter("format").as_deref() {
-        None | Some("zstd") => (false, "application/zstd"),
+        None | Some("zstd") => {
+            require_multiline(request)?;
+            (false, "application/zstd")
+        }
         Some("text") => (true, "text/plain"),
         Some(_) => return Err(Status::bad_request("format must be zstd or text").into()),
     };
