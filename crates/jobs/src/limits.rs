@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Capacity of the log queue of `run`. A full queue blocks the readers.
-pub const LOG_QUEUE_CHUNKS: usize = 128;
+pub const LOG_QUEUE_CHUNKS: usize = 64;
 
 /// Log lines longer than this are read in chunks.
 pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
@@ -12,7 +12,7 @@ pub const MAX_LOG_LINE_BYTES: usize = 64 << 10;
 pub const SPOOL_MEMORY_BYTES: usize = 16 << 20;
 
 /// Output of a running item that `run` collects before it writes to the temporary file.
-pub const SPOOL_BLOCK_BYTES: usize = 128 << 10;
+pub const SPOOL_BLOCK_BYTES: usize = 256 << 10;
 
 /// Open and waiting log readers above which `run` stops observing new Pods.
 pub const MAX_PENDING_LOGS: usize = 4096;

@@ -283,9 +283,9 @@ pub const NODE_RETRY_CAP: Duration = Duration::from_secs(5);
 pub const NODE_WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Bytes read from a log file at a time.
-pub const LOG_READ_BYTES: usize = 64 * 1024;
+pub const LOG_READ_BYTES: usize = 256 * 1024;
 /// Log chunks buffered for a slow client before reading pauses.
-pub const LOG_CHUNKS_QUEUED: usize = 16;
+pub const LOG_CHUNKS_QUEUED: usize = 4;
 /// Maximum rotated 10 MiB files that a node keeps open for lagging followers that requested a
 /// complete log.
 pub const MAX_RETAINED_LOG_FILES: usize = 100;

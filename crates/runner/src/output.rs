@@ -7,6 +7,7 @@ use std::{
 };
 
 use piecework_logs::Stream;
+use piecework_runtime::pipe_pacing;
 
 use crate::journal::JournalWriter;
 
@@ -44,12 +45,15 @@ impl<'a> ItemPipes<'a> {
     ///
     /// Fails if a pipe cannot be read.
     pub fn copy(&mut self) -> io::Result<()> {
+        let mut copied = 0;
         for stream in [Stream::Stdout, Stream::Stderr] {
             let mut pipe = &self.pipes[stream as usize].0;
             let mut bytes = vec![0; rustix::io::ioctl_fionread(pipe)? as usize];
             pipe.read_exact(&mut bytes)?;
             self.write(stream, &bytes);
+            copied += bytes.len();
         }
+        pipe_pacing::pause_after_read(copied);
         Ok(())
     }
 

@@ -55,6 +55,7 @@ pub mod mounts;
 mod namespace_scope;
 pub mod packet_filter;
 pub mod pids;
+pub mod pipe_pacing;
 pub mod resolver;
 mod session;
 pub mod shim;

@@ -119,14 +119,13 @@ impl SegmentReader {
     /// Fails if the file cannot be read or is damaged.
     pub async fn read(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut source = std::mem::replace(&mut self.source, Box::new(io::empty()));
-        let (count, mut chunk, source) = spawn_blocking(move || {
-            let mut chunk = vec![0; LOG_READ_BYTES];
-            (source.read(&mut chunk), chunk, source)
+        let (count, chunk, source) = spawn_blocking(move || {
+            let mut chunk = Vec::with_capacity(LOG_READ_BYTES);
+            ((&mut source).take(LOG_READ_BYTES as u64).read_to_end(&mut chunk), chunk, source)
         })
         .await?;
         self.source = source;
-        chunk.truncate(count?);
-        Ok((!chunk.is_empty()).then_some(chunk))
+        Ok((count? > 0).then_some(chunk))
     }
 }
 

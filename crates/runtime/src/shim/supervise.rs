@@ -38,6 +38,7 @@ use crate::{
     error::Context as _,
     full_disk,
     linux::{peak_memory::MemorySampler, process},
+    pipe_pacing,
 };
 
 /// Bytes read from a pipe at once (the kernel's default pipe size).
@@ -208,12 +209,15 @@ pub fn run_until_exit(
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGKILL);
         }
         container.child.serve_listener(ready.listener);
+        let (mut copied, mut closed) = (0, Vec::new());
         // Read stdout first, so that errors appear after the output that led to them.
-        let closed: Vec<usize> = ready
-            .outputs
-            .into_iter()
-            .filter(|index| container.copy(*index, &mut buffer) == CopyResult::Eof)
-            .collect();
+        for index in ready.outputs {
+            match container.copy(index, &mut buffer) {
+                CopyResult::Copied(count) => copied += count,
+                CopyResult::WouldBlock => {}
+                CopyResult::Eof => closed.push(index),
+            }
+        }
         // Remove in reverse to keep the indexes valid.
         for index in closed.into_iter().rev() {
             container.outputs.remove(index).records.finish(&mut container.log, clock::now());
@@ -229,6 +233,7 @@ pub fn run_until_exit(
         if ready.exited {
             break;
         }
+        pipe_pacing::pause_after_read(copied);
     }
     let (exit_code, signal, usage) =
         reap(container.child.pid).context(|| "reap the container".into())?;
@@ -328,7 +333,6 @@ fn wait(
     })
 }
 
-#[derive(PartialEq)]
 enum CopyResult {
     /// The number of bytes copied.
     Copied(usize),

@@ -13,6 +13,9 @@ use tokio::sync::{mpsc, watch};
 use super::bar;
 use crate::terminal::Terminal;
 
+/// Larger output is cheaper to write on its own than to copy.
+const MAX_COALESCED_BYTES: usize = 64 << 10;
+
 /// A unit of output for the printer thread.
 pub enum PrinterMessage {
     /// Bytes for stdout.
@@ -140,6 +143,9 @@ impl PrinterThread {
                 else {
                     return false;
                 };
+                if previous.len() + next.len() > MAX_COALESCED_BYTES {
+                    return false;
+                }
                 previous.append(next);
                 true
             });
