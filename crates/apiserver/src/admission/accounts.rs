@@ -23,8 +23,12 @@ use crate::{
 };
 
 /// The Pod annotations by which the Job controller describes a Pod to the scheduler.
-const CONTROLLER_ANNOTATIONS: [&str; 3] =
-    [gang::MIN_COUNT_ANNOTATION, batch::BATCH_INDEXES_ANNOTATION, batch::ITEM_TIMEOUT_ANNOTATION];
+const CONTROLLER_ANNOTATIONS: [&str; 4] = [
+    gang::MIN_COUNT_ANNOTATION,
+    batch::BATCH_INDEXES_ANNOTATION,
+    batch::BATCH_SLICE_ANNOTATION,
+    batch::ITEM_TIMEOUT_ANNOTATION,
+];
 
 /// Returns the account of the request's namespace. A malformed one denies the write.
 pub(super) async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {

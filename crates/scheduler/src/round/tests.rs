@@ -5,7 +5,7 @@
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use piecework_api::{
     files::COLLECT_ANNOTATION,
-    items::batch::{BATCH_INDEXES_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
     share_weight,
     usage::{UsageReport, UsageRow},
 };
@@ -321,11 +321,13 @@ fn build_reserved_node() -> Cluster {
 }
 
 #[test]
-fn batch_is_backfilled_if_all_its_items_are_short_together() {
-    for (indexes, expected) in [("0-5,9", 1), ("0-99", 0)] {
+fn batch_is_backfilled_if_all_its_items_or_its_slice_are_short() {
+    for (indexes, key, expected) in
+        [("0-5,9", "other", 1), ("0-99", "other", 0), ("0-999", BATCH_SLICE_ANNOTATION, 1)]
+    {
         let mut cluster = build_reserved_node();
         let annotations =
-            json!({BATCH_INDEXES_ANNOTATION: indexes, ITEM_TIMEOUT_ANNOTATION: "600"});
+            json!({BATCH_INDEXES_ANNOTATION: indexes, ITEM_TIMEOUT_ANNOTATION: "600", key: "6000"});
         let metadata = json!({"namespace": "a", "annotations": annotations});
         cluster.queue.insert(&pod("batch", "1", "0", json!({"metadata": metadata})));
         assert_eq!(cluster.settle().len(), expected, "{indexes}");
