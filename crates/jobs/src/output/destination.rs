@@ -89,12 +89,12 @@ impl Destination {
         let Some(collator) = self.find_collator(attempt) else {
             let mut lines = LineWriter::new(self.queue.clone(), prefix);
             let reader = LogReader::new(source, LogSink::Lines(&mut lines));
-            let problem = Box::pin(reader.follow(client, is_previous)).await;
+            let problem = Box::pin(reader.follow(client, is_previous, &pod)).await;
             return self.finish_lines(lines, problem).await;
         };
         let mut whole = collator.start_output(attempt, prefix);
         let reader = LogReader::new(source, LogSink::Spool(&mut whole.output, &self.queue));
-        whole.problem = Box::pin(reader.follow(client, is_previous)).await;
+        whole.problem = Box::pin(reader.follow(client, is_previous, &pod)).await;
         whole.output.finish().await;
         drop(permit);
         while pod.changed().await.is_ok() {}

@@ -9,8 +9,10 @@ use piecework_client::untyped::{
     ApiClient, Failure,
     limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY},
 };
+use tokio::sync::watch;
 
 use super::{
+    destination::PodState,
     line_writer::{LineWriter, OutputQueue},
     missing::describe_gap,
     spool::SpooledOutput,
@@ -70,17 +72,32 @@ impl<'a> LogReader<'a> {
 
     /// Follows the log to its end, and returns a message if a part is missing. `is_previous` is set
     /// if the container has since been restarted.
-    pub async fn follow(mut self, client: &ApiClient, is_previous: bool) -> Option<String> {
+    pub async fn follow(
+        mut self,
+        client: &ApiClient,
+        is_previous: bool,
+        pod: &watch::Receiver<PodState>,
+    ) -> Option<String> {
         let mut result = self.read_with_retries(client, is_previous).await;
         if let Err(failure) = &result
             && let Ok(found @ 1..) = self.resume_from_history(client).await
             // A batch whose Pod still exists may run more items.
-            && (failure.is_not_found() || found >= self.source.batch.len())
+            && (failure.is_not_found() || found >= self.count_expected_items(pod))
         {
             result = Ok(());
         }
         let attempt = &self.source.attempt;
         self.describe_problem(attempt.index.filter(|_| self.source.batch.is_empty()), result)
+    }
+
+    /// Returns the most items that the log can hold. `pod` closes when the Pod has ended.
+    fn count_expected_items(&self, pod: &watch::Receiver<PodState>) -> u32 {
+        let has_ended = pod.has_changed().is_err();
+        let state = pod.borrow();
+        match state.progress.count_finished() {
+            finished @ 1.. if has_ended && state.progress.running.is_none() => finished,
+            _ => self.source.batch.len().saturating_sub(state.progress.released.len()),
+        }
     }
 
     /// Copies archived output, and returns a message if a part is missing.
