@@ -54,11 +54,11 @@ fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
 #[host_test(Root)]
 fn batches_print_output_for_which_the_history_has_no_room() {
     let workspace = Workspace::new();
-    let options = "--host --each size=5,3000000,7,3000000 --batch 4 --history-max-size 2Mi";
-    let line = format!("run {options} -- head -c {{size}} /dev/urandom");
+    let options = "--host --array 5,7,3000000,3000002 --batch 4 --history-max-size 2Mi";
+    let line = format!("run {options} -- head -c {{}} /dev/urandom");
     let output = workspace.command(&line).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(output.stdout.len(), 6_000_012);
+    assert_eq!(output.stdout.len(), 6_000_014);
 }
 
 #[host_test(Root)]

@@ -33,6 +33,8 @@ pub struct CollatorHandle {
     pub spool: Arc<Spool>,
     /// Whether the Job repeats failed items.
     pub has_retries: bool,
+    /// Whether items are printed by index.
+    pub keep_order: bool,
 }
 
 /// Where the output of a Job goes.

@@ -38,11 +38,8 @@ pub struct ItemReader {
 impl ItemReader {
     /// Creates a reader of the items in `source.batch`.
     pub fn new(source: LogSource, destination: Destination) -> Self {
-        // Items that are printed as one unit have one prefix and one place in the order.
-        let batch = &source.batch;
-        let is_range =
-            batch.iter().zip(batch.iter().skip(1)).all(|(index, next)| index + 1 == next);
-        let offsets = (is_range && destination.style == PrefixStyle::None).then_some([0; 2]);
+        // Items that are printed as one unit would have one prefix.
+        let offsets = (destination.style == PrefixStyle::None).then_some([0; 2]);
         Self { source, destination, next: 0, printed: 0, offsets }
     }
 
@@ -113,7 +110,7 @@ impl ItemReader {
     }
 
     /// Tries once to print the remaining items of an ended Pod as one unit. That needs a whole log
-    /// in which each attempt is its item's last.
+    /// in which each attempt is its item's last, and no other item that must come between them.
     async fn print_rest_from_log(&mut self, client: &ApiClient, pod: PodState) -> bool {
         let Self { source, destination, offsets, next, .. } = self;
         let (Some(offsets), Some(collator)) = (offsets.take(), &destination.collator) else {
@@ -126,8 +123,11 @@ impl ItemReader {
             failed: pod.progress.failed.difference(&earlier),
             ..pod.progress
         };
+        let last = rest.succeeded.last().max(rest.failed.last()).unwrap_or(first);
+        let has_gaps = last - first >= rest.count_finished();
         if !matches!(pod.ending, Ending::Succeeded | Ending::Failed)
             || rest.running.is_some()
+            || (collator.keep_order && has_gaps)
             || (collator.has_retries && !rest.failed.is_empty())
         {
             return false;

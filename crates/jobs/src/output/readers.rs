@@ -263,6 +263,7 @@ impl LogReaders {
             attempts,
             spool: Arc::new(Spool::new(SPOOL_MEMORY_BYTES)),
             has_retries: has_retries(job),
+            keep_order,
         });
         let queue = self.queue.clone();
         let collator = Collator::new(job, queue.clone(), keep_order);
