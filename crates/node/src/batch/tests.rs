@@ -169,7 +169,9 @@ async fn long_output_is_truncated_and_freed() {
     batch.poll().await;
     let (_, entries) = batch.server.take_received();
     assert_eq!(entries[0].attempt.output, OutputState::Truncated);
-    assert!(decode_output(&entries[0]) == line.repeat(208));
+    // The cut is between records, which can be within a line.
+    let kept = decode_output(&entries[0]);
+    assert!(kept.ends_with(&line.repeat(205)) && line.repeat(209).ends_with(&kept));
     assert_eq!((&*decode_output(&entries[1]), measure_mib()), ("next", 0));
 }
 
