@@ -104,7 +104,7 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
 
 fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     let Some(batching) = options.batch else {
-        // A rerun chooses the default anew. Memory grows for a whole Pod, so each item needs one.
+        // A rerun chooses the default again. Memory grows for a whole Pod, so each item needs one.
         if find_annotation(job, MAY_BATCH_ANNOTATION) == Some("true")
             || options.max_memory.is_some()
         {
