@@ -2,6 +2,7 @@
 
 Usage: compare.py UPSTREAM_KUBECONFIG OUR_KUBECONFIG CERTIFICATES CASES.yaml...
 
+kube-apiserver must run with --watch-cache=false.
 CERTIFICATES is a directory with ca.crt, and member.crt and member.key for 127.0.0.1.
 
 A file maps the names of cases to steps. Each case has its own API group and namespace, written
@@ -70,8 +71,7 @@ class Client:
             cert_file=settings.cert_file,
             key_file=settings.key_file,
             timeout=TIMEOUT_SECONDS,
-            # kube-apiserver answers 429 until it has filled the cache of a new kind.
-            retries=urllib3.Retry(10, read=False, status_forcelist=[429]),
+            retries=False,
         )
 
     def send(self, action, path, body=None, form=None):

@@ -14,11 +14,15 @@ use piecework_harness::guard;
 
 use crate::clients::{LIBRARIES, python};
 
+/// kube-apiserver first tries a write on its cached copy of the object. If that is stale, webhooks
+/// get an extra review (`findings/webhook-reviews-stale-object.sh`).
+const UNCACHED: &[[&str; 2]] = &[["--watch-cache", "false"]];
+
 /// Returns the trials, each with its own pair of servers.
 pub fn trials() -> [Trial; 2] {
-    let trial = |name: &str, compare: fn(&Path, &Path)| {
+    let trial = |name: &str, flags: &'static [[&str; 2]], compare: fn(&Path, &Path)| {
         Trial::test(format!("upstream::custom_resources::{name}"), move || {
-            let upstream = Kubernetes::without_controllers(Etcd::start(1, None));
+            let upstream = Kubernetes::with_api_server_flags(Etcd::start(1, None), flags);
             let directory = tempfile::tempdir()?;
             let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
             compare(&upstream.kubeconfig(), &server.kubeconfig());
@@ -26,8 +30,8 @@ pub fn trials() -> [Trial; 2] {
         })
     };
     [
-        guard(trial("responses and reviews match upstream", compare_cases), &[LIBRARIES]),
-        trial("Helm and kubectl behave as on upstream", compare_tools),
+        guard(trial("responses and reviews match upstream", UNCACHED, compare_cases), &[LIBRARIES]),
+        trial("Helm and kubectl behave as on upstream", &[], compare_tools),
     ]
 }
 
