@@ -8,6 +8,7 @@
 //! | One CRI line | A record | [`parse`] |
 //! | Chunks of a CRI log | Records | [`RecordSplitter`] |
 //! | Chunks of a CRI log | Plain text | [`TextDecoder`] |
+//! | Chunks of a CRI log | A part of that log | [`LogSlicer`] |
 //! | Chunks of zstd frames | Chunks of a CRI log | [`Decompressor`] |
 //! | A reader of zstd frames | Plain text | [`TextReader`] |
 //! | A reader of zstd frames | The last lines | [`read_last_lines`] |
@@ -16,10 +17,12 @@ mod compressed;
 pub mod cri;
 mod encoder;
 mod records;
+mod slicer;
 mod text;
 
 pub use compressed::{Decompressor, TextReader, read_last_lines};
 pub use cri::{LogLine, Stream, parse};
 pub use encoder::RecordEncoder;
 pub use records::RecordSplitter;
+pub use slicer::{LogSlicer, StreamOffsets};
 pub use text::{Format, TextDecoder, TextOptions};

@@ -18,7 +18,7 @@ use nix::sys::{
     signalfd::SignalFd,
 };
 use piecework_content::Digest;
-use piecework_logs::{RecordEncoder, Stream};
+use piecework_logs::{RecordEncoder, Stream, StreamOffsets};
 use piecework_runtime::{HostProcess, full_disk};
 use rustix::{
     fs::{FallocateFlags, fallocate},
@@ -69,6 +69,8 @@ pub struct ItemExit {
     pub peak_memory_bytes: Option<u64>,
     /// The offset at which this item's output ends and that of the next one starts.
     pub output_end: u64,
+    /// The same place in the container's own output. Runners of older versions omit it.
+    pub log_end: Option<StreamOffsets>,
     /// Whether some output could not be written.
     pub is_output_lost: bool,
     /// The root of its collected files, which have been stored.
@@ -196,6 +198,8 @@ pub struct JournalWriter {
     encoder: RecordEncoder,
     /// The stored output of the current item.
     stored: Range<u64>,
+    /// The output of all items so far, stored or not.
+    log_end: StreamOffsets,
     is_output_lost: bool,
     /// The last error in writing the current item's output, even if a repetition succeeded.
     write_error: Option<io::ErrorKind>,
@@ -220,6 +224,7 @@ impl JournalWriter {
             output,
             encoder: RecordEncoder::default(),
             stored: 0..0,
+            log_end: [0; 2],
             is_output_lost: false,
             write_error: None,
             max_output_bytes,
@@ -243,6 +248,7 @@ impl JournalWriter {
 
     /// Records output of the current item. A write error is reported with its exit.
     pub fn record_output(&mut self, stream: Stream, bytes: &[u8]) {
+        self.log_end[stream as usize] += bytes.len() as u64;
         if self.is_output_lost || bytes.is_empty() {
             return;
         }
@@ -291,6 +297,7 @@ impl JournalWriter {
             time: read_wall_clock(),
             message: exit.message.chars().take(MAX_MESSAGE_LENGTH).collect(),
             output_end: self.stored.end,
+            log_end: Some(self.log_end),
             is_output_lost: self.is_output_lost,
             ..exit
         }))

@@ -18,10 +18,17 @@ use crate::history::output::Output;
 /// Longer output is compressed as a stream.
 const MAX_BUFFERED_BYTES: u64 = 256 << 10;
 
-/// Returns how many bytes of an item's log records are kept: the disk space that the log of its own
-/// container could take. That log is compressed and these records are not, so they hold less.
+/// Returns how many bytes of an item's log records the runner keeps: the disk space that the
+/// container's log can take. That log is compressed, so it may still have all of a longer output.
 pub fn compute_output_limit(max_log_bytes: Option<u64>) -> u64 {
     max_log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES).saturating_add(2 * MAX_FILE_BYTES)
+}
+
+/// Compresses `records` as the output is read.
+pub(super) fn compress_stream(records: impl Read + Send + 'static) -> io::Result<Output> {
+    let mut encoder = Encoder::new(records, COMPRESSION_LEVEL)?;
+    encoder.include_checksum(true)?;
+    Output::from_reader(encoder)
 }
 
 /// The log records of one item.
@@ -70,9 +77,7 @@ impl ItemOutput {
         if records.get_ref().is_truncated {
             records.skip_until(b'\n')?;
         }
-        let mut encoder = Encoder::new(records, COMPRESSION_LEVEL)?;
-        encoder.include_checksum(true)?;
-        Output::from_reader(encoder)
+        compress_stream(records)
     }
 
     fn count_bytes(&self) -> u64 {

@@ -20,6 +20,7 @@ use piecework_api::{
     items::{ItemIndexes, batch::Progress},
     text::truncate,
 };
+use piecework_logs::StreamOffsets;
 use piecework_runner::{
     journal::{
         ExitCause, ItemExit, JOURNAL_FILE, MAX_RECORD_BYTES, OUTPUT_FILE, Record, TIMEOUT_MESSAGE,
@@ -29,7 +30,7 @@ use piecework_runner::{
 };
 
 use super::output::ItemOutput;
-use crate::{files::outbox, limits::STATUS_TEXT_BYTES};
+use crate::{files::outbox, limits::STATUS_TEXT_BYTES, logs::item::ItemEnd};
 
 /// Holds the number of items that have been reported. The container has no access to it.
 const CURSOR_FILE: &str = "reported";
@@ -50,6 +51,8 @@ pub struct JournalReader {
     reported: usize,
     /// Whether each finished item succeeded, in the plan's order.
     results: Vec<bool>,
+    /// [`ItemExit::log_end`] of each recorded exit.
+    log_ends: Vec<Option<StreamOffsets>>,
     /// The items that the runner has given up. They are no longer in `plan`.
     released: ItemIndexes,
     running_since: Option<Timestamp>,
@@ -85,6 +88,7 @@ impl JournalReader {
             cursor,
             reported: usize::from_le_bytes(reported),
             results: Vec::new(),
+            log_ends: Vec::new(),
             released: ItemIndexes::default(),
             running_since: None,
             idle_since: Timestamp::UNIX_EPOCH,
@@ -116,6 +120,7 @@ impl JournalReader {
             let (mut attempt, mut output) =
                 self.describe_running(add_exit(identity, &exit), exit.output_end)?;
             self.finished_output.end = output.range.end;
+            self.log_ends.push(exit.log_end);
             self.finish_running(exit.has_succeeded(), attempt.finished_at);
             if matches!(exit.cause, ExitCause::StartError | ExitCause::ProgramNotFound) {
                 attempt.started_at = None;
@@ -165,6 +170,13 @@ impl JournalReader {
     /// Returns whether the batch has a time slice whose end has not been read.
     pub fn may_release(&self) -> bool {
         self.plan.time_slice.is_some()
+    }
+
+    /// Lists the items whose exits have been read, and the next one.
+    pub(crate) fn list_log_ends(&self) -> impl Iterator<Item = ItemEnd> + '_ {
+        let next = (!self.log_ends.contains(&None)).then_some(None);
+        let ends = self.log_ends.iter().copied().take_while(Option::is_some).chain(next);
+        self.plan.items.iter().map(|item| item.index).zip(ends)
     }
 
     /// Summarizes the records read so far.

@@ -67,7 +67,8 @@ impl Batch {
     }
 
     async fn poll(&mut self) -> String {
-        self.tracker.poll(&self.reporter, &build_killed_container()).await;
+        let log = self.directory.join("0.log");
+        self.tracker.poll(&self.reporter, &build_killed_container(), &log).await;
         self.format_progress()
     }
 

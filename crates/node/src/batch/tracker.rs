@@ -3,18 +3,28 @@
 //! Progress covers only items whose reports are delivered or spooled, so a client that sees an item
 //! as finished can read its output.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
-use piecework_api::{history::Attempt, items::batch::Progress};
+use piecework_api::{
+    history::{Attempt, OutputState},
+    items::batch::Progress,
+};
 use piecework_runtime::log_rotation::COMPRESSION_LEVEL;
 use tokio::time::Instant;
 use zstd::bulk::Compressor;
 
-use super::{output::ItemOutput, reader::JournalReader};
+use super::{
+    output::{ItemOutput, compress_stream},
+    reader::JournalReader,
+};
 use crate::{
     history::{Report, reporter::Reporter},
     host::disk,
     limits::{BATCH_POLL_PERIOD, MAX_BATCH_REPORT_BYTES},
+    logs::item::{ItemRecords, ItemSlice, save_ends},
 };
 
 /// An upper bound for the JSON of an attempt, without its input, message and output.
@@ -45,9 +55,9 @@ impl BatchTracker {
 
     /// Reports newly finished items of a running container. It stops after a while even if more
     /// remain, so that progress keeps being published.
-    pub async fn poll(&mut self, reporter: &Reporter, identity: &Report) {
+    pub async fn poll(&mut self, reporter: &Reporter, identity: &Report, log: &Path) {
         let deadline = Instant::now() + BATCH_POLL_PERIOD;
-        while self.report_page(reporter, identity).await && Instant::now() < deadline {}
+        while self.report_page(reporter, identity, log).await && Instant::now() < deadline {}
     }
 
     /// Reports all remaining items of a container that has ended. If none has started, reports the
@@ -62,9 +72,12 @@ impl BatchTracker {
         has_succeeded: Option<bool>,
         log: PathBuf,
     ) {
-        while self.report_page(reporter, &container).await {}
-        let exit = container.attempt.clone();
+        while self.report_page(reporter, &container, &log).await {}
+        let (exit, path) = (container.attempt.clone(), log.clone());
         let interrupted = self.with_reader(move |reader| {
+            if let Err(error) = save_ends(&path, &Vec::from_iter(reader.list_log_ends())) {
+                tracing::debug!(log = %path.display(), %error, "failed to save the ends of items");
+            }
             let interrupted = reader.read_interrupted(&exit);
             if let Some(result) = has_succeeded {
                 reader.finish_running(result, exit.finished_at);
@@ -72,7 +85,7 @@ impl BatchTracker {
             Ok(interrupted)
         });
         match interrupted.await.flatten() {
-            Some(item) => report_alone(reporter, &container, item).await,
+            Some(item) => self.report_alone(reporter, &container, item, &log).await,
             None if self.to_progress().count_finished() == 0 => {
                 reporter.report(container, log).await;
             }
@@ -91,15 +104,38 @@ impl BatchTracker {
     }
 
     /// Returns whether the journal may have further results.
-    async fn report_page(&mut self, reporter: &Reporter, identity: &Report) -> bool {
+    async fn report_page(&mut self, reporter: &Reporter, identity: &Report, log: &Path) -> bool {
         let shared = identity.attempt.clone();
         let page = self.with_reader(move |reader| read_page(reader, &shared)).await;
         let ItemPage { inline, large, has_more } = page.unwrap_or_default();
         reporter.report_many(identity, inline).await;
         if let Some(item) = large {
-            report_alone(reporter, identity, item).await;
+            self.report_alone(reporter, identity, item, log).await;
         }
         has_more
+    }
+
+    /// Takes the output from `log` if only that has all of it.
+    async fn report_alone(
+        &self,
+        reporter: &Reporter,
+        job: &Report,
+        (attempt, output): (Attempt, ItemOutput),
+        log: &Path,
+    ) {
+        let (directory, log) = (self.directory.clone(), log.to_owned());
+        let open = move |attempt: &mut Attempt| {
+            if attempt.output == OutputState::Truncated
+                && let Some(index) = attempt.index
+                && let Ok(item) = ItemSlice::open(&directory, &log, index)
+                && let Ok(whole) = ItemRecords::open(&log, item).and_then(compress_stream)
+            {
+                attempt.output = OutputState::Complete;
+                return whole;
+            }
+            output.open(attempt)
+        };
+        reporter.report_with(job.with_attempt(attempt), open).await;
     }
 
     /// Runs `read` on a blocking thread. After an error, the next call opens the files again.
@@ -148,8 +184,4 @@ fn read_page(reader: &mut JournalReader, identity: &Attempt) -> io::Result<ItemP
         page.has_more = page.large.is_some() || bytes >= MAX_BATCH_REPORT_BYTES;
     }
     Ok(page)
-}
-
-async fn report_alone(reporter: &Reporter, job: &Report, (attempt, output): (Attempt, ItemOutput)) {
-    reporter.report_with(job.with_attempt(attempt), move |attempt| output.open(attempt)).await;
 }

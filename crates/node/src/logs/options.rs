@@ -17,8 +17,9 @@ pub struct LogQuery {
     pub limit_bytes: Option<u64>,
     pub stream: Option<String>,
     /// piecework extension: selects the attempt with this `restartCount`, if it has a log. The
-    /// latest attempt can change while a request is in flight.
-    pub attempt: Option<u32>,
+    /// latest attempt can change while a request is in flight. `RESTART.INDEX` selects one item of
+    /// a batch; an older node would ignore a separate parameter, and send the whole batch.
+    pub attempt: Option<String>,
     /// piecework extension: see [`LogOptions::whole`].
     pub whole: Option<String>,
     /// piecework extension: `text` or `cri`.
@@ -55,6 +56,23 @@ impl LogQuery {
     /// Returns `true` if the log of the previous attempt is requested.
     pub fn wants_previous(&self) -> bool {
         is_true(self.previous.as_deref())
+    }
+
+    /// Returns the `restartCount` and the item's index in `attempt`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a message if it is malformed or conflicts with `tailLines`.
+    pub fn parse_attempt(&self) -> Result<(Option<u32>, Option<u32>), String> {
+        let Some(text) = &self.attempt else { return Ok((None, None)) };
+        let mut numbers = text.splitn(2, '.').map(str::parse::<u32>);
+        match (numbers.next().transpose(), numbers.next().transpose()) {
+            (_, Ok(Some(_))) if self.tail_lines.is_some() => {
+                Err("tailLines cannot be combined with the attempt of an item".into())
+            }
+            (Ok(restart), Ok(index)) => Ok((restart, index)),
+            _ => Err(format!("attempt {text:?} is neither RESTART nor RESTART.INDEX")),
+        }
     }
 
     /// Validates the query, resolving `sinceSeconds` relative to `now`.

@@ -14,34 +14,38 @@ use tokio::{
 
 use super::{
     backlog::{Backlog, RetentionBudget},
+    item::ItemSlice,
     options::LogOptions,
     segments::SegmentReader,
     tail::find_start,
     watch::LogWatch,
 };
-use crate::limits::{LOG_FOLLOW_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
+use crate::limits::{BATCH_POLL_PERIOD, LOG_FOLLOW_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
 /// [`LogOptions::whole`]. The line [`LOG_GAP`] stands for requested output that was deleted, and
-/// the last line is [`LOG_LOSS`] if some could not be written.
+/// the last line is [`LOG_LOSS`] if some could not be written. With `item`, only its output is
+/// sent, and following ends with it.
 ///
 /// # Errors
 ///
 /// Fails if the log cannot be opened, read or watched.
 pub async fn send_log(
     path: &Path,
+    item: Option<ItemSlice>,
     options: &LogOptions,
     budget: &RetentionBudget,
     exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    send_watched(path, options, budget, LogWatch::new(path), exited, output).await
+    send_watched(path, item, options, budget, LogWatch::new(path), exited, output).await
 }
 
 /// Implements [`send_log`] with the given watch.
 pub(super) async fn send_watched(
     path: &Path,
+    mut item: Option<ItemSlice>,
     options: &LogOptions,
     budget: &RetentionBudget,
     watch: LogWatch,
@@ -49,8 +53,14 @@ pub(super) async fn send_watched(
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let (owned_path, owned_options) = (path.to_owned(), options.clone());
-    let start =
-        tokio::task::spawn_blocking(move || find_start(&owned_path, &owned_options)).await??;
+    let (start, mut item) = tokio::task::spawn_blocking(move || {
+        let start = match &mut item {
+            Some(item) => item.find_start(&owned_path),
+            None => find_start(&owned_path, &owned_options),
+        };
+        start.map(|start| (start, item))
+    })
+    .await??;
     let mut segment = SegmentReader::new(start.segment, start.position.offset).await?;
     let budget = (options.whole && options.follow).then_some(budget);
     let mut reader = LogReader {
@@ -69,29 +79,51 @@ pub(super) async fn send_watched(
     if segment.id.number < start.last_number {
         reader.backlog.refill().await?;
     }
+    let is_finished =
+        |item: &Option<ItemSlice>| item.as_ref().is_some_and(|item| item.slicer.is_finished());
     tokio::pin!(exited);
     loop {
         let next_read = Instant::now() + LOG_FOLLOW_PERIOD;
         if std::mem::take(&mut has_gap) && !reader.send(decoder.mark_gap(LOG_GAP)).await? {
             return Ok(());
         }
-        while let Some(chunk) = segment.read().await? {
+        while !is_finished(&item) {
+            let chunk = segment.read().await?;
+            if let Some(item) = &mut item {
+                item.update_end().await?;
+            }
+            let Some(mut chunk) = chunk else { break };
+            if let Some(item) = &mut item {
+                chunk = item.slicer.cut(&chunk);
+            }
             for part in chunk.chunks(step) {
                 if !reader.send(decoder.decode(part)).await? || decoder.is_at_limit() {
                     return Ok(());
                 }
             }
         }
+        if is_finished(&item) {
+            if reader.send(decoder.flush()).await? && segment.has_lost_output(path).await {
+                reader.send(decoder.mark_gap(LOG_LOSS)).await?;
+            }
+            return Ok(());
+        }
+        // The last bytes of an item that has ended can still be on their way to the log.
+        let lacks_end = item.as_ref().is_some_and(|item| item.slicer.end.is_some());
+        let follows = options.follow || lacks_end;
         if let Some(next) = reader.backlog.next() {
             has_gap = next.id.number > segment.id.number + 1;
+            if has_gap && let Some(item) = &mut item {
+                item.skip_to(path, next.id.number).await?;
+            }
             segment = SegmentReader::new(next, 0).await?;
             continue;
         }
         // A newer segment means that this one is complete. Read it to the end once more before
         // moving on.
         let expects_more =
-            segment.id.number < start.last_number || (options.follow && segment.is_compressed);
-        if (options.follow || expects_more) && reader.backlog.refill().await? {
+            segment.id.number < start.last_number || (follows && segment.is_compressed);
+        if (follows || expects_more) && reader.backlog.refill().await? {
             continue;
         }
         if expects_more {
@@ -105,8 +137,8 @@ pub(super) async fn send_watched(
         if !reader.send(rest).await? || decoder.is_at_limit() {
             return Ok(());
         }
-        if has_exited || !options.follow {
-            if segment.has_lost_output(path).await {
+        if has_exited || !follows {
+            if lacks_end || segment.has_lost_output(path).await {
                 reader.send(decoder.mark_gap(LOG_LOSS)).await?;
             }
             return Ok(());
@@ -122,6 +154,8 @@ pub(super) async fn send_watched(
             biased;
             () = output.closed() => return Ok(()),
             result = changed => result?,
+            // An item can end without a change to the log.
+            () = sleep_until(next_read + BATCH_POLL_PERIOD), if item.is_some() => {}
             // Loop once more to read output written before the exit.
             () = &mut exited => has_exited = true,
         }
@@ -182,8 +216,9 @@ impl LogReader<'_> {
 pub async fn read_last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
     let options = LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
     let (sender, mut receiver) = mpsc::channel(1);
-    let sending =
-        async move { send_log(path, &options, &RetentionBudget::new(0), async {}, &sender).await };
+    let sending = async move {
+        send_log(path, None, &options, &RetentionBudget::new(0), async {}, &sender).await
+    };
     let mut last: Vec<u8> = Vec::new();
     let receiving = async {
         while let Some(chunk) = receiver.recv().await {

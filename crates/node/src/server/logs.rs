@@ -13,8 +13,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::state::{ServerState, list_attempts};
 use crate::{
+    batch,
     limits::LOG_CHUNKS_QUEUED,
     logs::{
+        item::ItemSlice,
         options::LogQuery,
         selection::{self, LogUnavailable},
         stream::send_log,
@@ -50,13 +52,15 @@ async fn open(
     let options = query
         .to_options(state.context.clock.now())
         .map_err(|message| LogUnavailable { code: 422, message })?;
+    let (restart, index) =
+        query.parse_attempt().map_err(|message| LogUnavailable { code: 400, message })?;
     let directory = state.context.paths.container_logs(&pod, container);
     let files = list_attempts(&directory).await;
     // The Pod may have changed since the client decided that its attempt is the previous one.
-    let has_requested = query.attempt.is_some_and(|requested| files.contains(&requested));
+    let has_requested = restart.is_some_and(|requested| files.contains(&requested));
     let previous = query.wants_previous() && !has_requested;
     let selected = selection::select_attempt(&pod, container, previous, &files)?;
-    let attempt = match query.attempt {
+    let attempt = match restart {
         Some(requested) if has_requested => requested,
         Some(requested) if requested < selected => {
             return Err(LogUnavailable {
@@ -67,8 +71,20 @@ async fn open(
         _ => selected,
     };
     let path = state.context.paths.log(&pod, container, attempt);
-    let id =
-        build_container_id(pod.metadata.uid.as_deref().unwrap_or_default(), container, attempt);
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let id = build_container_id(uid, container, attempt);
+    let mut item = None;
+    if let Some(index) = index {
+        if attempt == 0 && batch::find_container(&pod) == Some(container) {
+            let (directory, log) = (state.context.paths.batch(uid), path.clone());
+            let open = move || ItemSlice::open(&directory, &log, index).ok();
+            item = tokio::task::spawn_blocking(open).await.ok().flatten();
+        }
+        if item.is_none() {
+            let message = format!("the log of pod {name:?} has no item {index}");
+            return Err(LogUnavailable { code: 404, message });
+        }
+    }
     let state = state.clone();
     let (sender, receiver) = mpsc::channel(LOG_CHUNKS_QUEUED);
     tokio::spawn(async move {
@@ -79,7 +95,7 @@ async fn open(
             exit::wait(&state.context, &id).await;
             has_exited.store(true, Ordering::Relaxed);
         };
-        match send_log(&path, &options, &state.retention_budget, exited, &sender).await {
+        match send_log(&path, item, &options, &state.retention_budget, exited, &sender).await {
             Ok(()) if has_exited.load(Ordering::Relaxed) && !sender.is_closed() => {
                 state.wait_for_exit_status(&pod, &id).await
             }

@@ -190,7 +190,7 @@ impl Worker {
             if is_final {
                 tracker.finish(&context.history, report, has_succeeded, log).await;
             } else {
-                tracker.poll(&context.history, &report).await;
+                tracker.poll(&context.history, &report, &log).await;
             }
             Completion::Reported(Some(tracker))
         });

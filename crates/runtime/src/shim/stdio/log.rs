@@ -11,11 +11,11 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_logs::{RecordEncoder, Stream, cri::MAX_CONTENT_BYTES};
+use piecework_logs::{RecordEncoder, Stream, StreamOffsets, cri::MAX_CONTENT_BYTES};
 
 use crate::{
     full_disk,
-    log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, rotate},
+    log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, record_offsets, rotate},
 };
 
 /// The log file of one container.
@@ -35,6 +35,9 @@ pub struct LogFile {
     /// The size at which a failed rotation is retried.
     retry_rotation_at: u64,
     encoder: RecordEncoder,
+    /// The output that [`LogStream::push_chunk`] has added, and the part of it before `buffer`.
+    pushed: StreamOffsets,
+    flushed: StreamOffsets,
 }
 
 /// Opens a log for appending, creating it if needed.
@@ -71,6 +74,8 @@ impl LogFile {
             max_log_bytes,
             retry_rotation_at: 0,
             encoder: RecordEncoder::default(),
+            pushed: [0; 2],
+            flushed: [0; 2],
         })
     }
 
@@ -93,6 +98,7 @@ impl LogFile {
     pub fn flush(&mut self, wait: impl Fn() -> bool) -> io::Result<()> {
         let may_wait = !self.is_incomplete;
         let result = self.write_buffer(|| may_wait && wait());
+        self.flushed = self.pushed;
         self.is_incomplete |= result.is_err();
         result.and(self.mark_loss())
     }
@@ -108,7 +114,12 @@ impl LogFile {
             && new_size > self.retry_rotation_at
         {
             match rotate(&self.path) {
-                Ok(file) => (self.file, self.size, self.retry_rotation_at) = (file, 0, 0),
+                Ok(file) => {
+                    (self.file, self.size, self.retry_rotation_at) = (file, 0, 0);
+                    if self.flushed != [0; 2] {
+                        let _ = record_offsets(&self.path, self.flushed);
+                    }
+                }
                 // An oversized file is better than lost output.
                 Err(error) => {
                     self.retry_rotation_at = new_size + self.max_bytes / 10;
@@ -160,6 +171,7 @@ impl LogStream {
 
     /// Logs bytes read at `now` in multiline records, without waiting for the end of a line.
     pub fn push_chunk(&self, log: &mut LogFile, now: Timestamp, bytes: &[u8]) {
+        log.pushed[self.stream as usize] += bytes.len() as u64;
         log.encoder.encode(now, self.stream, bytes, &mut log.buffer);
     }
 
