@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::{BufRead, BufReader},
+    io::{BufRead, BufReader, Read},
     process::Stdio,
 };
 
@@ -54,11 +54,35 @@ fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
 #[host_test(Root)]
 fn batches_print_output_for_which_the_history_has_no_room() {
     let workspace = Workspace::new();
-    let options = "--host --array 5,7,3000000,3000002 --batch 4 --history-max-size 2Mi";
-    let line = format!("run {options} -- head -c {{}} /dev/urandom");
-    let output = workspace.command(&line).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    assert_eq!(output.stdout.len(), 6_000_014);
+    let mut noise = vec![0; 3_000_000];
+    fs::File::open("/dev/urandom").unwrap().read_exact(&mut noise).unwrap();
+    fs::write(workspace.path("work/noise"), &noise).unwrap();
+    // Items 1 and 3 are retried, so their second batch is not consecutive.
+    let script = "printf $1; echo err$1 >&2
+        case $1 in 1|3) cat noise; ! mkdir $2$1 2>/dev/null;; esac";
+    workspace.write("task", script);
+    let [batched, alone] = ["5", "off"].map(|batch| {
+        let options = "--host --array 0-4 -k --prefix --retries 1 --history-max-size 2Mi";
+        let line = format!("run {options} --batch {batch} -- sh task {{}} {batch}");
+        let output = workspace.command(&line).output().unwrap();
+        let err = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && err.matches("[3] err3\n").count() == 2, "{err}");
+        output.stdout
+    });
+    assert!(batched == alone && alone.len() > 2 * noise.len());
+}
+
+#[host_test(Root)]
+fn the_log_limit_applies_to_the_compressed_output_of_an_item() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &["--container-log-max-size=1Mi"]);
+    let options = "--attach --name a --host --array 11000000,23000000,23000001 --batch 3 -k";
+    let line = format!("run {options} -- sh -c 'printf {{}}; head -c {{}} /dev/zero'");
+    let expected = [11_000_000, 23_000_000, 23_000_001].map(|n| format!("{n}{}", "\0".repeat(n)));
+    assert!(workspace.expect(0, &line).0 == expected.concat());
+    Kubectl::new(&newest_kubectl(), &server, "default").ok(&["delete", "pods", "--all"]);
+    assert!(workspace.expect(0, "logs job/a --index 23000000").0 == expected[1]);
+    server.stop();
 }
 
 #[host_test(Root)]

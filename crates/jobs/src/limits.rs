@@ -32,6 +32,9 @@ pub const LOG_ATTEMPTS: u32 = 5;
 /// Delay between attempts to open a log.
 pub const LOG_RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// How long a batch shows no progress before `run` follows its running item in the Pod's log.
+pub const ITEM_FOLLOW_DELAY: Duration = Duration::from_secs(1);
+
 /// Maximum concurrent log streams of `logs -f` or `run`.
 pub const MAX_LOG_STREAMS: usize = 64;
 

@@ -33,8 +33,6 @@ pub struct CollatorHandle {
     pub spool: Arc<Spool>,
     /// Whether the Job repeats failed items.
     pub has_retries: bool,
-    /// Whether items are printed by index.
-    pub keep_order: bool,
 }
 
 /// Where the output of a Job goes.
@@ -55,21 +53,35 @@ impl Destination {
 
     /// Copies the archived output of one item.
     pub async fn replay(&self, history: &HistoryClient, source: &LogSource, entry: &AttemptEntry) {
+        if let Some(collator) = self.find_collator(&entry.attempt) {
+            return collator
+                .send(self.spool_archived(collator, history, source, entry).await)
+                .await;
+        }
+        let prefix = self.style.format_item(&entry.attempt, &self.parameters);
+        let mut lines = LineWriter::new(self.queue.clone(), prefix);
+        let reader = LogReader::new(source, LogSink::Lines(&mut lines));
+        let problem = reader.replay(history, entry).await;
+        self.finish_lines(lines, problem).await;
+    }
+
+    /// Reads the archived output of one item for `collator`, without sending it.
+    pub async fn spool_archived(
+        &self,
+        collator: &CollatorHandle,
+        history: &HistoryClient,
+        source: &LogSource,
+        entry: &AttemptEntry,
+    ) -> AttemptOutput {
         let attempt = &entry.attempt;
         let prefix = self.style.format_item(attempt, &self.parameters);
-        let Some(collator) = self.find_collator(attempt) else {
-            let mut lines = LineWriter::new(self.queue.clone(), prefix);
-            let reader = LogReader::new(source, LogSink::Lines(&mut lines));
-            let problem = reader.replay(history, entry).await;
-            return self.finish_lines(lines, problem).await;
-        };
         let mut whole = collator.start_output(attempt, prefix);
         let sink = LogSink::Spool(&mut whole.output, &self.queue);
         whole.problem = LogReader::new(source, sink).replay(history, entry).await;
         whole.output.finish().await;
         whole.ending = Ending::from_archived(attempt);
         self.queue.report_activity();
-        collator.send(whole).await;
+        whole
     }
 
     /// Copies a container's log, holding one of `permits` while it is open. `is_previous` is set if
@@ -141,13 +153,8 @@ impl CollatorHandle {
         let _ = self.attempts.send(output).await;
     }
 
-    /// A batch's log does not show where an item begins, so one item stands for all of it.
-    pub async fn send_batch(
-        &self,
-        container: &Attempt,
-        mut log: AttemptOutput,
-        progress: &Progress,
-    ) {
+    /// Without a history, a batch's log is read as a whole, and one item stands for all of it.
+    async fn send_batch(&self, container: &Attempt, mut log: AttemptOutput, progress: &Progress) {
         let Progress { succeeded, failed, running, .. } = progress;
         if !succeeded.is_empty() && (running.is_some() || (self.has_retries && !failed.is_empty()))
         {

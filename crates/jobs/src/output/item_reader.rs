@@ -1,86 +1,97 @@
 //! Reads the items of a batch from history as they finish, each on its own.
 //!
-//! The container's log does not show where an item begins, so it only supplies the rest of a batch
-//! for which the history has no room.
+//! The Pod's log needs a request for each item. It supplies those that the history lacks, and those
+//! that run for long, whose output may outgrow what the node keeps.
 
 use futures::TryStreamExt;
 use piecework_api::{
-    history::{AttemptEntry, OutputState},
-    items::{ItemIndexes, batch::Progress},
+    history::{Attempt, AttemptEntry, OutputState},
+    items::batch::Assignment,
 };
 use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::count;
-use tokio::sync::{Semaphore, watch};
+use tokio::{
+    sync::{Semaphore, watch},
+    time::timeout,
+};
 
 use super::{
-    collator::Ending,
+    collator::{AttemptOutput, Ending},
     destination::{Destination, PodState},
     line_writer::LogItem,
     log_reader::{LogReader, LogSink, LogSource},
-    prefix::PrefixStyle,
 };
 use crate::{
     history::{AttemptFilter, HistoryClient},
-    limits::LOG_ATTEMPTS,
+    limits::{ITEM_FOLLOW_DELAY, LOG_ATTEMPTS, MAX_LOG_STREAMS},
 };
 
 /// Copies the output of one Pod's items to a destination, once and in order.
 pub struct ItemReader {
+    client: ApiClient,
     source: LogSource,
+    assignment: Assignment,
     destination: Destination,
+    pod: watch::Receiver<PodState>,
     /// The position in the batch of the next item to print.
     next: u32,
     printed: u32,
-    /// The printed bytes of each stream, while the container's log can supply the rest.
-    offsets: Option<[u64; 2]>,
+    /// The lowest index for which the Pod's log is still worth trying.
+    first_untried: u32,
 }
 
 impl ItemReader {
-    /// Creates a reader of the items in `source.batch`.
-    pub fn new(source: LogSource, destination: Destination) -> Self {
-        // Items that are printed as one unit would have one prefix.
-        let offsets = (destination.style == PrefixStyle::None).then_some([0; 2]);
-        Self { source, destination, next: 0, printed: 0, offsets }
+    /// Creates a reader of the items in `assignment`.
+    pub fn new(
+        client: ApiClient,
+        source: LogSource,
+        assignment: Assignment,
+        destination: Destination,
+        pod: watch::Receiver<PodState>,
+    ) -> Self {
+        Self { client, source, assignment, destination, pod, next: 0, printed: 0, first_untried: 0 }
     }
 
-    /// Prints items as `pod` shows them finished, and the rest when that channel closes.
+    /// Prints items as the Pod shows them finished, and the rest when its channel closes.
     /// If the server keeps no history, follows the container's log instead.
     ///
-    /// Holds one of `permits` only while reading, so that a slow batch does not block others.
-    pub async fn follow(
-        mut self,
-        client: &ApiClient,
-        permits: &Semaphore,
-        mut pod: watch::Receiver<PodState>,
-    ) {
+    /// Holds one of `permits` only while reading. Running items get at most half of them, so that
+    /// slow batches do not block others.
+    pub async fn follow(mut self, permits: &Semaphore) {
         let mut permit = permits.acquire().await;
-        if let Ok(None) = HistoryClient::discover(client).await {
+        if let Ok(None) = HistoryClient::discover(&self.client).await {
             drop(permit);
-            return self.destination.follow(client, permits, &self.source, false, pod).await;
+            let Self { client, source, destination, pod, .. } = self;
+            return destination.follow(&client, permits, &source, false, pod).await;
         }
-        let history = HistoryClient::new(client);
+        let history = HistoryClient::new(&self.client);
         let mut retries = 0;
         let expected = loop {
             drop(permit);
-            let has_ended = pod.changed().await.is_err();
+            let change = timeout(ITEM_FOLLOW_DELAY, self.pod.changed()).await;
+            let (has_ended, is_slow) = (matches!(change, Ok(Err(_))), change.is_err());
             permit = permits.acquire().await;
-            let expected = pod.borrow_and_update().progress.count_finished();
+            let progress = self.pod.borrow_and_update().progress.clone();
+            let expected = progress.count_finished();
             // The final read reports an error that persists.
             let _ = self.read(&history, expected, false).await;
+            let follows_running = is_slow
+                && progress.running.is_some()
+                && permits.available_permits() >= MAX_LOG_STREAMS / 2;
+            while self.next < expected + u32::from(follows_running)
+                && Box::pin(self.print_next_from_log(&history)).await
+            {}
             if has_ended && (self.next >= expected || retries == LOG_ATTEMPTS) {
                 break expected;
             } else if has_ended {
-                let state = pod.borrow().clone();
-                if Box::pin(self.print_rest_from_log(client, state)).await {
-                    return;
-                }
                 retries += 1;
                 tokio::time::sleep(RECONNECT_DELAY).await;
             }
         };
-        self.offsets = None;
-        let cause = match self.read(&history, expected, true).await {
-            Ok(()) if self.printed >= expected => return,
+        let result = self.read(&history, expected, true).await;
+        let has_result = matches!(self.pod.borrow().ending, Ending::Succeeded | Ending::Failed);
+        let cause = match result {
+            _ if self.printed >= expected && (result.is_ok() || has_result) => return,
             Ok(()) => format!("history lacks {}", count((expected - self.printed).into(), "item")),
             Err(failure) => failure.to_string(),
         };
@@ -88,58 +99,63 @@ impl ItemReader {
         self.destination.queue.send(LogItem::Incomplete(note)).await;
     }
 
-    /// Prints an item. Returns `false` instead if a part is missing that the log may still have.
-    async fn print(&mut self, history: &HistoryClient, entry: &AttemptEntry) -> bool {
-        let Self { source, destination, offsets, .. } = self;
-        let (Some(offsets), Some(collator)) = (offsets, &destination.collator) else {
-            destination.replay(history, source, entry).await;
-            return true;
+    /// Prints an archived item, from the Pod's log if only that has all of its output.
+    async fn print(&mut self, history: &HistoryClient, entry: &AttemptEntry) {
+        let Some(collator) = self.destination.collator.clone() else {
+            return self.destination.replay(history, &self.source, entry).await;
         };
-        if entry.attempt.output == OutputState::Truncated {
-            return false;
+        let mut whole =
+            self.destination.spool_archived(&collator, history, &self.source, entry).await;
+        if whole.problem.is_some()
+            && let Some(logged) = Box::pin(self.read_log(&entry.attempt)).await
+        {
+            whole = AttemptOutput { ending: whole.ending, ..logged };
         }
-        let mut whole = collator.start_output(&entry.attempt, String::new());
-        let reader = LogReader::new(source, LogSink::Spool(&mut whole.output, &destination.queue));
-        let Some([stdout, stderr]) = reader.try_replay(history, entry).await else { return false };
-        *offsets = [offsets[0] + stdout, offsets[1] + stderr];
-        whole.output.finish().await;
-        whole.ending = Ending::from_archived(&entry.attempt);
-        destination.queue.report_activity();
         collator.send(whole).await;
+    }
+
+    /// Prints the next item once it has ended. Returns `false` if the Pod's log cannot supply it.
+    async fn print_next_from_log(&mut self, history: &HistoryClient) -> bool {
+        let Some(item) = self.assignment.items().nth(self.next as usize) else { return false };
+        let (index, input, position) = (item.index, item.input.map(str::to_owned), self.next);
+        let attempt = Attempt { index: Some(index), input, ..self.source.attempt.clone() };
+        let Some(mut whole) = self.read_log(&attempt).await else { return false };
+        // The clone leaves these updates unseen for the caller.
+        let mut pod = self.pod.clone();
+        let has_finished = |state: &PodState| state.progress.count_finished() > position;
+        let has_succeeded =
+            pod.wait_for(has_finished).await.map(|state| state.progress.succeeded.contains(index));
+        whole.ending = match has_succeeded {
+            Ok(true) => Ending::Succeeded,
+            Ok(false) => Ending::Failed,
+            // The Pod's end may have cut the log short, so the history comes first.
+            Err(_) => match history.get_attempt(&self.source.record, &attempt.id()).await {
+                Ok(entry) if entry.attempt.output == OutputState::Complete => return false,
+                Ok(entry) => Ending::from_archived(&entry.attempt),
+                Err(_) => Ending::Interrupted,
+            },
+        };
+        self.next += 1;
+        self.printed += u32::from(has_succeeded.is_ok());
+        if let Some(collator) = &self.destination.collator {
+            collator.send(whole).await;
+        }
         true
     }
 
-    /// Tries once to print the remaining items of an ended Pod as one unit. That needs a whole log
-    /// in which each attempt is its item's last, and no other item that must come between them.
-    async fn print_rest_from_log(&mut self, client: &ApiClient, pod: PodState) -> bool {
-        let Self { source, destination, offsets, next, .. } = self;
-        let (Some(offsets), Some(collator)) = (offsets.take(), &destination.collator) else {
-            return false;
-        };
-        let Some(first) = source.batch.iter().nth(*next as usize) else { return false };
-        let earlier = ItemIndexes::from_count(first);
-        let rest = Progress {
-            succeeded: pod.progress.succeeded.difference(&earlier),
-            failed: pod.progress.failed.difference(&earlier),
-            ..pod.progress
-        };
-        let last = rest.succeeded.last().max(rest.failed.last()).unwrap_or(first);
-        let has_gaps = last - first >= rest.count_finished();
-        if !matches!(pod.ending, Ending::Succeeded | Ending::Failed)
-            || rest.running.is_some()
-            || (collator.keep_order && has_gaps)
-            || (collator.has_retries && !rest.failed.is_empty())
-        {
-            return false;
-        }
-        let mut log = collator.start_output(&source.attempt, String::new());
-        let reader = LogReader::new(source, LogSink::Spool(&mut log.output, &destination.queue));
-        if !reader.read_from(client, offsets).await {
-            return false;
-        }
-        log.output.finish().await;
-        collator.send_batch(&source.attempt, log, &rest).await;
-        true
+    /// Returns an item's output if the Pod's log has all of it. That needs a collator, because
+    /// lines that have been printed cannot be taken back.
+    async fn read_log(&mut self, attempt: &Attempt) -> Option<AttemptOutput> {
+        let Destination { collator, queue, style, parameters, .. } = &self.destination;
+        let index = attempt.index.filter(|index| *index >= self.first_untried)?;
+        let mut whole =
+            collator.as_ref()?.start_output(attempt, style.format_item(attempt, parameters));
+        let reader = LogReader::new(&self.source, LogSink::Spool(&mut whole.output, queue));
+        let result = reader.follow_item(&self.client, index).await;
+        self.first_untried = if result.is_ok() { index.saturating_add(1) } else { u32::MAX };
+        whole.output.finish().await;
+        queue.report_activity();
+        result.ok()?.then_some(whole)
     }
 
     /// Prints the first `finished` items, up to one that its node has yet to report. The final read
@@ -170,9 +186,7 @@ impl ItemReader {
             if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
                 continue;
             }
-            if !self.print(history, &entry).await {
-                break;
-            }
+            self.print(history, &entry).await;
             self.next = position + 1;
             self.printed += u32::from(position < finished);
         }

@@ -263,7 +263,6 @@ impl LogReaders {
             attempts,
             spool: Arc::new(Spool::new(SPOOL_MEMORY_BYTES)),
             has_retries: has_retries(job),
-            keep_order,
         });
         let queue = self.queue.clone();
         let collator = Collator::new(job, queue.clone(), keep_order);
@@ -351,10 +350,10 @@ impl LogReaders {
         let inputs = (logs.has_prefix && !logs.uses_batches).then(|| logs.inputs.clone());
         let destination = self.build_destination(job);
         let is_collated = destination.find_collator(&source.attempt).is_some();
-        let splits_batch =
-            !source.batch.is_empty() && (is_collated || destination.style != PrefixStyle::None);
+        let splits_batch = is_collated || destination.style != PrefixStyle::None;
+        let assignment = items.filter(|_| splits_batch).map(|items| items.assignment.clone());
         let (sender, pod) = watch::channel(PodState::default());
-        if is_collated || splits_batch {
+        if is_collated || assignment.is_some() {
             self.pod_states.insert(source.attempt.pod_uid.clone(), sender);
         }
         let (client, permits) = (self.client.clone(), self.permits.clone());
@@ -362,8 +361,9 @@ impl LogReaders {
             if let Some(inputs) = inputs {
                 Box::pin(inputs.complete(&client, &mut source.attempt)).await;
             }
-            if splits_batch {
-                Box::pin(ItemReader::new(source, destination).follow(&client, &permits, pod)).await;
+            if let Some(assignment) = assignment {
+                let reader = ItemReader::new(client, source, assignment, destination, pod);
+                Box::pin(reader.follow(&permits)).await;
             } else {
                 Box::pin(destination.follow(&client, &permits, &source, is_previous, pod)).await;
             }

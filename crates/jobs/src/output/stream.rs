@@ -66,6 +66,8 @@ pub struct ReadOptions {
     pub follow: bool,
     /// Ask the node to keep rotated files while a follower lags.
     pub retain_rotated: bool,
+    /// The index of the only item to read from the live log of a batch.
+    pub item: Option<u32>,
 }
 
 /// Opens the log on the attempt's node. `is_previous` comes from its `PodAttempt`.
@@ -80,6 +82,14 @@ pub async fn open_live(
     is_previous: bool,
     options: ReadOptions,
 ) -> Result<OutputStream, Failure> {
+    if let (Some(_), Some(tail)) = (options.item, options.tail_lines) {
+        // A node counts lines only from the end of a whole log.
+        let all = ReadOptions { tail_lines: None, limit_bytes: None, ..options };
+        let open = |options| request_bytes(client, namespace, attempt, is_previous, options);
+        let (so_far, _) = open(ReadOptions { follow: false, ..all }).await?;
+        let skipped = count_lines(so_far).await?.saturating_sub(tail);
+        return Ok(split_text(skip_lines(open(all).await?.0, skipped)));
+    }
     let (output, is_cri) = request_log(client, namespace, attempt, is_previous, options).await?;
     if !attempt.marks_log_start || attempt.reason == "StartError" {
         if is_cri || !options.separate_streams || !options.follow {
@@ -189,6 +199,26 @@ async fn request_log(
     is_previous: bool,
     options: ReadOptions,
 ) -> Result<(OutputStream, bool), Failure> {
+    let (bytes, is_cri) = request_bytes(client, namespace, attempt, is_previous, options).await?;
+    let output = if is_cri {
+        split_records(bytes)
+    } else if options.separate_streams {
+        // A kubelet marks no gaps.
+        bytes.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed()
+    } else {
+        split_text(bytes)
+    };
+    Ok((output, is_cri))
+}
+
+async fn request_bytes(
+    client: &ApiClient,
+    namespace: &str,
+    attempt: &Attempt,
+    is_previous: bool,
+    options: ReadOptions,
+) -> Result<(ByteStream, bool), Failure> {
+    let item = options.item.map(|index| format!(".{index}")).unwrap_or_default();
     let flag = |is_set| if is_set { "true" } else { "" };
     let number = |value: Option<usize>| value.map(|value| value.to_string()).unwrap_or_default();
     let path = append_query(
@@ -198,7 +228,7 @@ async fn request_log(
             ("previous", flag(is_previous)),
             ("follow", flag(options.follow && !is_previous)),
             // The first restart is immediate and can race with this request.
-            ("attempt", &attempt.restart.to_string()),
+            ("attempt", &format!("{}{item}", attempt.restart)),
             ("whole", flag(options.retain_rotated)),
             ("format", if options.separate_streams { "cri" } else { "" }),
             ("multiline", flag(options.separate_streams)),
@@ -224,15 +254,7 @@ async fn request_log(
         source.consume_unpin(bytes.len());
         Ok((!bytes.is_empty()).then_some((bytes, source)))
     });
-    let output = if is_cri {
-        split_records(bytes.boxed())
-    } else if options.separate_streams {
-        // A kubelet marks no gaps.
-        bytes.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed()
-    } else {
-        split_text(bytes.boxed())
-    };
-    Ok((output, is_cri))
+    Ok((bytes.boxed(), is_cri))
 }
 
 /// Opens the output that the history has of an attempt.
