@@ -86,6 +86,28 @@ fn the_log_limit_applies_to_the_compressed_output_of_an_item() {
 }
 
 #[host_test(Root)]
+fn logs_show_only_the_selected_item_while_it_runs() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    let wait = "while [ $1 = 1 ] && [ ! -e go ]; do sleep 0.1; done";
+    workspace.write("task", &format!("echo a$1; echo b$1; {wait}; printf c$1"));
+    workspace.expect(0, "submit --name a --host --array 0-2 --batch 3 --timeout 60s -- sh task {}");
+    k.wait("jsonpath={.status.succeeded}=1", "job/a");
+    let mut command = workspace.command("logs job/a --index 1 -f");
+    let mut follower = command.stdout(Stdio::piped()).spawn().unwrap();
+    let mut start = [0; 6];
+    follower.stdout.as_mut().unwrap().read_exact(&mut start).unwrap();
+    assert_eq!(&start, b"a1\nb1\n");
+    assert_eq!(workspace.expect(0, "logs job/a --index 1 --tail 1").0, "b1\n");
+    assert_eq!(workspace.expect(0, "logs job/a --all").0, "a0\nb0\nc0a1\nb1\n");
+    workspace.write("go", "");
+    let rest = follower.wait_with_output().unwrap();
+    assert_eq!((rest.status.code(), rest.stdout), (Some(0), b"c1".to_vec()));
+    server.stop();
+}
+
+#[host_test(Root)]
 fn max_fails_stops_a_sweep_and_a_rerun_runs_the_rest() {
     for batch in ["", "--batch 10"] {
         let workspace = Workspace::new();

@@ -11,9 +11,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
-    history::{Attempt, AttemptEntry, OutputState},
+    history::{Attempt, AttemptEntry, ContainerRole, OutputState},
     items::ItemIndexes,
-    pod::phase,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;
@@ -68,6 +67,8 @@ pub struct JobLogReader<'a, S> {
     printed: RefCell<BTreeSet<String>>,
     /// How many items of each batch have been read, by the UID of its Pod.
     read_items: RefCell<BTreeMap<String, u32>>,
+    /// The number of items of each batch whose Pod was seen, by its UID. Empty without history.
+    batch_sizes: RefCell<BTreeMap<String, u32>>,
     /// The last observed state of the Job.
     job: RefCell<Job>,
     seen: RefCell<SeenAttempts>,
@@ -92,6 +93,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             inputs: InputLookup::new(&sources.job),
             printed: RefCell::default(),
             read_items: RefCell::default(),
+            batch_sizes: RefCell::default(),
             job: RefCell::new(sources.job.clone()),
             seen: RefCell::default(),
             missing: RefCell::default(),
@@ -134,7 +136,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Prints lines until the Job ends, from up to `MAX_LOG_STREAMS` containers at a time. The
-    /// items of a batch are printed when they finish.
+    /// items of a batch that were not seen running are printed when they finish.
     ///
     /// # Errors
     ///
@@ -148,8 +150,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             .and_then(|change| async move {
                 let mut attempts = Vec::new();
                 for pod in &change.into_existing() {
-                    self.print_finished_items(pod).await?;
                     attempts.extend(self.select_unprinted(pod));
+                    self.print_finished_items(pod).await?;
                 }
                 Ok(stream::iter(attempts).map(Ok::<_, Failure>))
             })
@@ -206,39 +208,38 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         Ok(())
     }
 
-    /// Points to the container's log if the selected item is still running in a batch.
-    fn note_running_item(&self, pod: &Pod) {
-        if let Some(index) = self.filter.index
-            && owns(&self.sources.job, pod)
-            && phase(pod) == "Running"
-            && PodItems::from_pod(pod).is_some_and(|items| {
-                items.progress.running == Some(index) && items.assignment.indexes.len() > 1
-            })
-        {
-            self.warn(&format!(
-                "item {index} is still running; see the end of `piecework logs pod/{}`",
-                pod.metadata.name.as_deref().unwrap_or_default()
-            ));
-        }
+    /// Returns the size of the batch to which an item belongs, if its Pod was seen.
+    fn find_batch_size(&self, attempt: &Attempt) -> Option<u32> {
+        let size = self.batch_sizes.borrow().get(&attempt.pod_uid).copied();
+        size.filter(|_| attempt.container_role == ContainerRole::Main)
     }
 
-    /// Returns the selected attempts of `pod` that were not printed yet. With history, the log of
-    /// a batch is used only while it runs a single item.
+    /// Returns the selected attempts of `pod` that were not printed yet. With history, a batch
+    /// contributes only its running item.
     fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
         self.note_attempts(pod, &attempts);
+        if let Some(PodItems { assignment, progress, container }) = &batch {
+            let uid = pod.metadata.uid.clone().unwrap_or_default();
+            self.batch_sizes.borrow_mut().insert(uid, assignment.indexes.len());
+            let current = progress.find_interrupted(&assignment.indexes);
+            let item = assignment.items().find(|item| Some(item.index) == current);
+            attempts.retain_mut(|PodAttempt { attempt, phase, .. }| {
+                if attempt.container != *container {
+                    return true;
+                }
+                attempt.index = current;
+                attempt.input = item.and_then(|item| item.input).map(str::to_owned);
+                item.is_some() && *phase == AttemptPhase::Running && attempt.restart == 0
+            });
+        }
         attempts.retain(|live @ PodAttempt { attempt, .. }| {
             live.has_started()
                 && owns(&self.sources.job, pod)
                 && (attempt.failed || !self.filter.failed)
                 && self.filter.index.is_none_or(|index| attempt.index == Some(index))
                 && self.filter.container.as_ref().is_none_or(|name| attempt.container == *name)
-                && batch.as_ref().is_none_or(|batch| {
-                    attempt.container != batch.container
-                        || (batch.assignment.indexes.len() == 1
-                            && live.phase == AttemptPhase::Running)
-                })
                 && !self.is_printed(attempt)
         });
         attempts
@@ -281,7 +282,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             };
             for pod in page["items"].as_array().into_iter().flatten() {
                 let pod = &decode(pod)?;
-                self.note_running_item(pod);
                 attempts.extend(self.select_unprinted(pod));
             }
         }
@@ -308,7 +308,9 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             return Ok(None);
         }
         let follow = follow && live.phase == AttemptPhase::Running;
-        let (options, is_previous) = (ReadOptions { follow, ..self.options }, live.is_previous);
+        let item = attempt.index.filter(|_| self.find_batch_size(attempt) > Some(1));
+        let (options, is_previous) =
+            (ReadOptions { follow, item, ..self.options }, live.is_previous);
         match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
             Ok(output) => {
                 // An item of a batch may have come from the history in the meantime.
@@ -325,13 +327,20 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
     }
 
-    /// Prints an attempt from the history, unless it was printed before.
+    /// Prints an attempt from the history, unless it was printed before. An item of a batch comes
+    /// from its Pod if the history lacks its output.
     ///
     /// # Errors
     ///
     /// Fails if the sink is closed.
     pub async fn print_archived(&self, entry: &AttemptEntry) -> Result<(), Failure> {
         self.seen.borrow_mut().add(&self.sources.job, &entry.attempt);
+        if !matches!(entry.attempt.output, OutputState::Complete | OutputState::Truncated)
+            && self.find_batch_size(&entry.attempt).is_some()
+        {
+            let (attempt, phase) = (entry.attempt.clone(), AttemptPhase::Exited);
+            self.try_print_live(&PodAttempt { attempt, phase, is_previous: false }, false).await?;
+        }
         if !self.printed.borrow_mut().insert(entry.attempt.id()) {
             return Ok(());
         }

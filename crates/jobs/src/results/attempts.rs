@@ -54,6 +54,14 @@ impl FoundAttempt {
             ReadOptions { separate_streams: true, retain_rotated: true, ..ReadOptions::default() };
         let attempt = &self.entry.attempt;
         let needs_log = !matches!(attempt.output, OutputState::Complete | OutputState::Truncated);
+        if needs_log && uses_batches(&self.sources.job) {
+            let options = ReadOptions { item: attempt.index, ..options };
+            let log = open_live(client, &self.sources.namespace, attempt, false, options).await;
+            // Without the Pod, the history says why the output is missing.
+            if log.is_ok() {
+                return log;
+            }
+        }
         match &self.sources.archive {
             Some((history, record)) if !(needs_log && self.has_log) => {
                 open_archived(history, record, &self.entry, options).await
@@ -145,7 +153,7 @@ async fn list_live(
     sources: &JobSources,
 ) -> Result<BTreeMap<Option<u32>, Vec<PodAttempt>>, Failure> {
     let mut attempts = BTreeMap::<_, Vec<_>>::new();
-    // The log of a batch does not tell its items apart.
+    // Only the history has the exit codes and times of the items of a batch.
     if uses_batches(&sources.job) {
         return Ok(attempts);
     }
