@@ -52,6 +52,23 @@ fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
 }
 
 #[host_test(Root)]
+fn a_default_memory_limit_gives_each_host_item_a_pod() {
+    let workspace = Workspace::new();
+    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    for (resource, limit, batch) in [("cpu", "1", "auto"), ("memory", "1Gi", "")] {
+        k.apply(&format!(
+            "apiVersion: v1\nkind: LimitRange\nmetadata: {{name: {resource}}}\n\
+             spec: {{limits: [{{type: Container, max: {{{resource}: '{limit}'}}}}]}}"
+        ));
+        workspace.expect(0, &format!("submit --name {resource} --host --array 1-5 -j1 -- true"));
+        let format = r"jsonpath={.metadata.annotations.piecework\.dev/batch}";
+        assert_eq!(k.ok(&["get", "job", resource, "-o", format]), batch);
+    }
+    server.stop();
+}
+
+#[host_test(Root)]
 fn batches_print_output_for_which_the_history_has_no_room() {
     let workspace = Workspace::new();
     let mut noise = vec![0; 3_000_000];

@@ -91,6 +91,7 @@ impl_codec! {
     api::core::v1::ConfigMap,
     api::core::v1::Endpoints,
     api::core::v1::Event,
+    api::core::v1::LimitRange,
     api::core::v1::Namespace,
     api::core::v1::Node,
     api::core::v1::PersistentVolume,

@@ -1,16 +1,17 @@
 //! Puts host items into batches if all options still hold for each item (ADR 0050).
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::LimitRange};
 use kube::ResourceExt;
 use piecework_api::{
     items::batch::{BATCH_ANNOTATION, BatchSize, MAY_BATCH_ANNOTATION, find_conflicts},
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
-use piecework_client::untyped::ApiClient;
+use piecework_client::{path::escape, untyped::ApiClient};
 
 use super::request::SubmitRequest;
 use crate::{
     access::{find_annotation, job_spec, main_container, set_annotation},
+    batch::list_typed,
     fields::{encode, uses_batches, uses_host, uses_work_directory},
     history::HistoryClient,
 };
@@ -46,13 +47,23 @@ pub async fn apply(client: &ApiClient, job: &mut Job, request: &SubmitRequest) {
         && is_eligible(job)
         && !request.has_live_output
         && can_read_history(client, job).await
+        && !has_default_memory_limit(client, job).await
     {
         set_annotation(job, BATCH_ANNOTATION, BatchSize::Auto.to_string());
     }
 }
 
-/// Only the history tells the items of a batch apart.
+/// Only the history has the exit code and times of each item of a batch.
 async fn can_read_history(client: &ApiClient, job: &Job) -> bool {
     let Ok(Some(history)) = HistoryClient::discover(client).await else { return false };
     history.find(&job.namespace().unwrap_or_default(), &job.name_any()).await.is_ok()
+}
+
+/// Returns whether a LimitRange has the effect of `--memory` on the Job's Pods.
+async fn has_default_memory_limit(client: &ApiClient, job: &Job) -> bool {
+    let namespace = job.namespace().unwrap_or_default();
+    let path = format!("/api/v1/namespaces/{}/limitranges", escape(&namespace));
+    let ranges = list_typed::<LimitRange>(client, &path).await.unwrap_or_default();
+    let limits = ranges.iter().flat_map(|range| &range.spec).flat_map(|spec| &spec.limits);
+    limits.flat_map(|limit| &limit.default).any(|default| default.contains_key("memory"))
 }
