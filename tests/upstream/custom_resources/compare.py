@@ -208,6 +208,11 @@ class Case:
         if answer["code"] < 300:
             path = f"/apis/{self.group}/{versions[0]['name']}/widgets"
             self.wait_for(marker, "list", path, form="Table")
+            # Upstream serves a kind before it is established, which freezes its scope. Discovery
+            # follows that, and another controller adds the versions to their group one by one.
+            for served in (f"{self.group}/{v['name']}" for v in versions if v["served"]):
+                self.wait_for('"widgets"', "list", f"/apis/{served}")
+                self.wait_for(f'"{served}"', "list", "/apis")
         return answer
 
     def convert(self, review):
