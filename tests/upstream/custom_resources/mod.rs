@@ -15,14 +15,15 @@ use piecework_harness::guard;
 use crate::clients::{LIBRARIES, python};
 
 /// kube-apiserver first tries a write on its cached copy of the object. If that is stale, webhooks
-/// get an extra review (`findings/webhook-reviews-stale-object.sh`).
+/// get an extra review (`findings/webhook-reviews-stale-object.sh`). Helm's wait also starts from
+/// the cache, and could miss that an object is no longer ready.
 const UNCACHED: &[[&str; 2]] = &[["--watch-cache", "false"]];
 
 /// Returns the trials, each with its own pair of servers.
 pub fn trials() -> [Trial; 2] {
-    let trial = |name: &str, flags: &'static [[&str; 2]], compare: fn(&Path, &Path)| {
+    let trial = |name: &str, compare: fn(&Path, &Path)| {
         Trial::test(format!("upstream::custom_resources::{name}"), move || {
-            let upstream = Kubernetes::with_api_server_flags(Etcd::start(1, None), flags);
+            let upstream = Kubernetes::with_api_server_flags(Etcd::start(1, None), UNCACHED);
             let directory = tempfile::tempdir()?;
             let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
             compare(&upstream.kubeconfig(), &server.kubeconfig());
@@ -30,8 +31,8 @@ pub fn trials() -> [Trial; 2] {
         })
     };
     [
-        guard(trial("responses and reviews match upstream", UNCACHED, compare_cases), &[LIBRARIES]),
-        trial("Helm and kubectl behave as on upstream", &[], compare_tools),
+        guard(trial("responses and reviews match upstream", compare_cases), &[LIBRARIES]),
+        trial("Helm and kubectl behave as on upstream", compare_tools),
     ]
 }
 
@@ -43,10 +44,11 @@ fn compare_cases(upstream: &Path, ours: &Path) {
 }
 
 fn compare_tools(upstream: &Path, ours: &Path) {
-    let [expected, actual] = [upstream, ours].map(|kubeconfig| {
+    // Upstream publishes a definition in the background. piecework must do so with the write.
+    let [expected, actual] = [(upstream, "120"), (ours, "0")].map(|(kubeconfig, lag_seconds)| {
         let home = tempfile::tempdir().unwrap();
         run(Command::new("bash")
-            .arg("tools.sh")
+            .args(["tools.sh", lag_seconds])
             .env_clear()
             .env("PATH", format!("{}:/usr/bin:/bin", program("").display()))
             .env("HOME", home.path())
