@@ -118,6 +118,30 @@ a webhook converts between versions:
 - {merge: {spec: {count: 3}}, version: v2}
 - {apply: {spec: {size: 4}}, code: 409}
 
+apply removes a renamed field that it omits:
+- *converted
+- apply: {metadata: {labels: {a: b}}, spec: {size: 1, fault: "{}"}}
+- {apply: {spec: {fault: "{}"}}, version: v2}
+- {apply: {spec: {count: 2}}, version: v2}
+- apply: {spec: {size: 3}}
+- {apply: {spec: {count: 3}}, version: v2, ignore: [time]}
+
+apply keeps a renamed field that has another owner:
+- *converted
+- apply: {spec: {size: 1, fault: "{}"}}
+# Upstream records no time for an apply that changes only the owners.
+- {apply: {spec: {count: 1}}, version: v2, query: fieldManager=second, ignore: [time]}
+- {apply: {spec: {fault: "{}"}}, ignore: [time]}
+- {apply: {spec: {size: 1, fault: "{}"}}, ignore: [time]}
+- {apply: {}, version: v2, ignore: [time]}
+
+apply in another version keeps a field without an owner:
+- *converted
+- mutate:
+  - {rule: {operations: [CREATE]}, reply: {patch: [{op: add, path: /spec/size, value: 7}]}}
+- apply: {spec: {fault: "{}"}}
+- {apply: {spec: {fault: "{ }"}}, version: v2}
+
 a conversion may change labels but not identity:
 - <<: *converted
   definition: {conversion: {strategy: Webhook, webhook: {conversionReviewVersions: [v1beta1]}}}

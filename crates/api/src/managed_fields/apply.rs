@@ -17,7 +17,7 @@ use super::{
     remove::remove,
     set::FieldSet,
     shape::MergeShape,
-    strip_unowned,
+    strip_unowned, versions,
 };
 use crate::{
     decode::{self, FieldValidation},
@@ -42,6 +42,8 @@ pub struct ApplyResult {
     pub force: bool,
     entries: Vec<ManagedFieldsEntry>,
     applier: ManagedFieldsEntry,
+    /// The applier's earlier entry, if the fields that it now omits are still in `object`.
+    unpruned: Option<ManagedFieldsEntry>,
 }
 
 /// Merges `config` into `live`. With `force`, conflicting fields are taken over.
@@ -88,11 +90,11 @@ pub fn apply(
     }
     let live = live.unwrap_or(&empty_object);
     let mut applier = new_entry(kind, author, Operation::Apply);
-    let mut applied_before = FieldSet::default();
+    let mut previous = None;
     entries.retain(|other| {
         let is_applier = other.has_same_owner(&applier);
         if is_applier {
-            applied_before = other.decode_fields();
+            previous = Some(other.clone());
             applier.time.clone_from(&other.time);
         }
         !is_applier
@@ -105,11 +107,24 @@ pub fn apply(
     for other in &entries {
         retained.extend(&other.decode_fields());
     }
+    let applied_before =
+        previous.as_ref().map(ManagedFieldsEntry::decode_fields).unwrap_or_default();
     let mut abandoned = applied_before.with_named_parents(shape);
     abandoned.subtract(&retained.with_named_parents(shape));
     // `metadata` itself must never be pruned.
     super::disown_metadata(&mut abandoned);
-    remove(&mut merged, &abandoned, shape);
+    let unpruned = previous.filter(|previous| {
+        let has_other_paths =
+            |entry: &ManagedFieldsEntry| versions::may_have_other_paths(kind, entry);
+        if kind.has_api_version(&previous.api_version) {
+            !abandoned.is_empty() && entries.iter().any(has_other_paths)
+        } else {
+            has_other_paths(previous)
+        }
+    });
+    if unpruned.is_none() {
+        remove(&mut merged, &abandoned, shape);
+    }
 
     // An empty value for a previously absent field is not a change.
     empty::drop_unless_in(Some(live), &mut merged, kind);
@@ -127,25 +142,62 @@ pub fn apply(
             return Err(conflicts.into_status());
         }
     }
-    for other in &mut entries {
-        let touched = fields_v1::touches(&other.fields, &changed)
-            || fields_v1::touches(&other.fields, &comparison.removed);
-        if touched {
-            let mut set = other.decode_fields();
-            set.subtract(&changed);
-            set.subtract(&comparison.removed);
-            other.fields = fields_v1::encode(&set);
-        }
-    }
+    disown(&mut entries, &changed);
+    disown(&mut entries, &comparison.removed);
     applier.fields = fields_v1::encode(&applied_fields);
     empty::drop_empty(&mut merged, kind);
     if author.manager == MIGRATING_MANAGER {
         update_last_applied(&mut merged, &config);
     }
-    Ok(ApplyResult { object: merged, force, entries, applier })
+    Ok(ApplyResult { object: merged, force, entries, applier, unpruned })
 }
 
 impl ApplyResult {
+    /// Returns the versions in which to call [`Self::prune`], ending with that of `kind`. There are
+    /// none unless a conversion webhook may have renamed an omitted field.
+    ///
+    /// Fields are removed in the version in which they were applied. Each version then restores
+    /// what its managers own, and the first one what the applier never owned.
+    pub fn list_pruning_versions(&self, kind: &Kind) -> Vec<Kind> {
+        let Some(previous) = &self.unpruned else { return Vec::new() };
+        let mut owners = Vec::from_iter(self.entries.iter().chain([&self.applier]));
+        owners.sort_by(|one, other| one.api_version.cmp(&other.api_version));
+        let mut route = [vec![previous], owners, vec![previous, &self.applier]].concat();
+        route.dedup_by(|one, other| one.api_version == other.api_version);
+        route.into_iter().filter_map(|entry| versions::find_version(kind, entry)).collect()
+    }
+
+    /// Returns `merged` without the omitted fields. `merged` is [`Self::object`] and `pruned` the
+    /// result of the previous call, both converted to `version`.
+    pub fn prune(&self, version: &Kind, merged: &Value, pruned: Option<&Value>) -> Value {
+        let mut object = merged.clone();
+        let (Some(previous), Some(shape)) = (&self.unpruned, super::root_shape(version)) else {
+            return object;
+        };
+        let decode = |entry: &ManagedFieldsEntry| entry.decode_fields().with_named_parents(shape);
+        let mut abandoned = match pruned.map(|pruned| compare(merged, pruned, shape).removed) {
+            None => decode(previous),
+            Some(missing) if version.has_api_version(&previous.api_version) => {
+                missing.intersection(&decode(previous))
+            }
+            Some(missing) => missing,
+        };
+        for owner in self.entries.iter().chain([&self.applier]) {
+            if version.has_api_version(&owner.api_version) {
+                abandoned.subtract(&decode(owner));
+            }
+        }
+        super::disown_metadata(&mut abandoned);
+        remove(&mut object, &abandoned, shape);
+        object
+    }
+
+    /// Releases the fields that are missing from the last result of [`Self::prune`].
+    pub fn disown_pruned(&mut self, kind: &Kind, pruned: &Value) {
+        let Some(shape) = super::root_shape(kind) else { return };
+        disown(&mut self.entries, &compare(&self.object, pruned, shape).removed);
+    }
+
     /// Writes `managedFields` into the final object. The applier's timestamp only advances if
     /// something else changed, so repeating an apply is a no-op.
     pub fn write_managed_fields(self, new: &mut Value, old: Option<&Value>, author: &Author<'_>) {
@@ -166,6 +218,14 @@ impl ApplyResult {
             applier.time = author.time.into();
             super::set_managed_fields(new, serialize_with(applier));
         }
+    }
+}
+
+fn disown(entries: &mut [ManagedFieldsEntry], fields: &FieldSet) {
+    for entry in entries.iter_mut().filter(|entry| fields_v1::touches(&entry.fields, fields)) {
+        let mut set = entry.decode_fields();
+        set.subtract(fields);
+        entry.fields = fields_v1::encode(&set);
     }
 }
 

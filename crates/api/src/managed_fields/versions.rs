@@ -5,8 +5,13 @@
 
 use piecework_json::Value;
 
-use super::{compare::compare, conflict::Conflicts, entries, fields_v1};
-use crate::{kind::Kind, status::Status};
+use super::{
+    compare::compare,
+    conflict::Conflicts,
+    entries::{self, ManagedFieldsEntry},
+    fields_v1,
+};
+use crate::{custom::Conversion, kind::Kind, status::Status};
 
 /// Returns the other versions of a custom kind in which fields of `object` are owned.
 pub fn find_other_versions(kind: &Kind, object: &Value) -> Vec<Kind> {
@@ -16,6 +21,18 @@ pub fn find_other_versions(kind: &Kind, object: &Value) -> Vec<Kind> {
         .filter_map(|version| kind.with_version(&version.name))
         .filter(|other| entries.iter().any(|entry| other.has_api_version(&entry.api_version)))
         .collect()
+}
+
+/// Returns the version of a custom kind that `entry` uses, if it still exists.
+pub(super) fn find_version(kind: &Kind, entry: &ManagedFieldsEntry) -> Option<Kind> {
+    kind.with_version(entry.api_version.strip_prefix(&*kind.group)?.strip_prefix('/')?)
+}
+
+/// Returns whether a webhook converts between the versions of `kind` and `entry`.
+pub(super) fn may_have_other_paths(kind: &Kind, entry: &ManagedFieldsEntry) -> bool {
+    let conversion = kind.custom_definition().map(|definition| &definition.conversion);
+    matches!(conversion, Some(Conversion::Webhook { .. }))
+        && find_version(kind, entry).is_some_and(|other| other.version != kind.version)
 }
 
 /// Removes the fields that differ between `old` and `new` from those entries of `object` that use

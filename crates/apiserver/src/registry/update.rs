@@ -125,6 +125,9 @@ pub(crate) async fn write(
         let old = &decoded.object;
         nodes::check_pod_ownership(write.caller, write.kind, old)?;
         let mut desired = mutate(old)?;
+        if conversion::uses_webhook(write.kind) {
+            Box::pin(prune_across_versions(registry, write.kind, &mut desired)).await?;
+        }
         let mut unmutated = None;
         if let Some(chain) = chain.as_ref().filter(|chain| chain.mutates()) {
             unmutated =
@@ -297,6 +300,26 @@ pub(crate) async fn write(
         }
     }
     Err(Status::object_modified(write.kind, write.name).into())
+}
+
+/// Removes the fields that an apply omits, if that takes conversions.
+async fn prune_across_versions(
+    registry: &Registry,
+    kind: &Kind,
+    desired: &mut DesiredState,
+) -> ApiResult<()> {
+    let Some(applied) = &mut desired.applied else { return Ok(()) };
+    let mut pruned: Option<Value> = None;
+    for other in applied.list_pruning_versions(kind) {
+        let pair = std::iter::once(applied.object.clone()).chain(pruned).collect();
+        let pair = conversion::convert(&registry.storage, kind, pair, &other.version).await?;
+        pruned = Some(applied.prune(&other, &pair[0], pair.get(1)));
+    }
+    if let Some(pruned) = pruned {
+        applied.disown_pruned(kind, &pruned);
+        desired.object = pruned;
+    }
+    Ok(())
 }
 
 /// Takes the changed fields from the managers that own them in other versions. Without `force`,
