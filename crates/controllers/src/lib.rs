@@ -43,6 +43,7 @@ mod volumes;
 pub mod webhook;
 mod worker;
 mod workloads;
+mod write_pool;
 mod writes;
 
 use std::{future::Future, sync::Arc, time::Duration};

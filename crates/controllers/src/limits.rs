@@ -15,6 +15,9 @@ pub const JOB_WORKERS: usize = 64;
 pub const SPARE_SYNC_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum number of such syncs: enough to keep that pace during the longest webhook timeout.
 pub const MAX_SPARE_SYNCS: usize = 320;
+/// Time without a finished write after which the scheduler or the volume controller leaves the rest
+/// of a batch to the background.
+pub const WRITE_STALL_TIMEOUT: Duration = Duration::from_millis(250);
 /// Concurrent Job syncs at which a new Job's first status write is deferred for batching.
 pub const HIGH_LOAD_JOBS: usize = 8;
 /// Pods per Job, excluding counted successes, at which its syncs are paced.
@@ -81,6 +84,8 @@ pub const POD_GC_NEW_PODS: usize = 4000;
 pub const REQUESTS_PER_STAGE: usize = 64;
 /// Conflicts after which a live Pod is marked as a disruption target without a version check.
 pub const DISRUPTION_CONFLICTS: usize = 3;
+/// Pods whose ephemeral claims are created concurrently, as upstream.
+pub const EPHEMERAL_VOLUME_WORKERS: usize = 5;
 /// Concurrent volume deletions. Each can occupy a shared blocking thread for minutes.
 pub const MAX_CONCURRENT_VOLUME_DELETES: usize = 8;
 /// Initial backoff after a failed sync (spec/jobs.md 4.1).
@@ -129,6 +134,8 @@ pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
 /// How long capacity stays reserved for a binding with an unknown outcome before the API server is
 /// queried.
 pub const UNCONFIRMED_BINDING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a Pod leaves its place to others after an admission webhook has stopped its placement.
+pub const REJECTED_PLACEMENT_PAUSE: Duration = Duration::from_secs(10);
 /// Maximum backoff between binding attempts.
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);
 /// How often to recheck a volume's claim, or a claim's Pod, that exists but is not cached.

@@ -1,5 +1,7 @@
 //! The API calls of the fair order: loading past usage, and ending backfill (spec/scheduling.md).
 
+use std::sync::Arc;
+
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
@@ -10,8 +12,11 @@ use piecework_client::{Api, patch::is_not_found, recorder::EventType};
 use piecework_reconcile::ownership::ObjectRef;
 use piecework_scheduler::{Memory, SCHEDULER_NAME, SchedulingOrder};
 
-use super::Scheduler;
-use crate::{limits, worker::log_sync_error, writes};
+use super::{
+    Scheduler,
+    writer::{PodAction, PodWriter},
+};
+use crate::{limits, writes};
 
 /// The age in half-lives beyond which usage is not loaded. Under 1% of it would be left.
 const LOADED_HALF_LIVES: u32 = 7;
@@ -39,21 +44,20 @@ impl Scheduler {
         self.client.request(request).await
     }
 
-    /// Evicts the backfilled Pods that have delayed a holder for as long as they may.
-    pub(super) async fn evict_overdue_backfill(&self, now: Timestamp) -> kube::Result<()> {
-        let mut result = Ok(());
-        for pod in self.memory.list_overdue_backfill(now) {
-            if pod.metadata.deletion_grace_period_seconds.is_none_or(|seconds| seconds > 1)
-                && let Err(error) = self.evict_backfilled_pod(pod).await
-            {
-                log_sync_error("scheduling", &pod.metadata.name, &error);
-                result = Err(error);
-            }
-        }
-        result
+    /// Plans to evict the backfilled Pods that have delayed a holder for as long as they may.
+    pub(super) fn plan_backfill_evictions(&self, now: Timestamp) -> Vec<(Arc<Pod>, PodAction)> {
+        let overdue = self.memory.list_overdue_backfill(now).into_iter();
+        overdue
+            .filter(|pod| {
+                pod.metadata.deletion_grace_period_seconds.is_none_or(|seconds| seconds > 1)
+            })
+            .map(|pod| (pod.clone(), PodAction::EndBackfill))
+            .collect()
     }
+}
 
-    async fn evict_backfilled_pod(&self, pod: &Pod) -> kube::Result<()> {
+impl PodWriter {
+    pub(super) async fn evict_backfilled_pod(&self, pod: &Pod) -> kube::Result<()> {
         let message = format!(
             "{SCHEDULER_NAME}: the pod has used reserved capacity for longer than its timeout and \
              grace period"

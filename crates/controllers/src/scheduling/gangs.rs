@@ -20,7 +20,10 @@ use piecework_reconcile::{
 use piecework_scheduler::{GangQuorums, SCHEDULER_NAME, SchedulingDecision, Snapshot, gang};
 use tokio::{sync::Notify, time::Instant};
 
-use super::Scheduler;
+use super::{
+    Scheduler,
+    writer::{PodAction, PodWriter},
+};
 use crate::{informers::Informers, limits};
 
 /// The gangs that want Pods.
@@ -116,9 +119,13 @@ impl GangTracker {
 }
 
 impl Scheduler {
-    /// Releases the gangs that have been stalled for too long, and returns the longest acceptable
-    /// delay until the next round.
-    pub(super) async fn release_stalled_gangs(&mut self, snapshot: &Snapshot<'_>) -> Duration {
+    /// Adds `actions` that release the gangs that have been stalled for too long, and returns the
+    /// longest acceptable delay until the next round.
+    pub(super) fn release_stalled_gangs(
+        &mut self,
+        snapshot: &Snapshot<'_>,
+        actions: &mut Vec<(Arc<Pod>, PodAction)>,
+    ) -> Duration {
         let previous = std::mem::take(&mut self.gangs.release_times);
         let mut delay = limits::UNSCHEDULABLE_RETRY;
         if snapshot.quorums.is_empty() {
@@ -135,7 +142,8 @@ impl Scheduler {
         for gang in stalled {
             let mut due = previous.get(&gang.job_uid).copied().unwrap_or(later);
             if due <= now {
-                self.release_members(&gang.bound).await;
+                actions
+                    .extend(gang.bound.into_iter().map(|pod| (pod, PodAction::ReleaseGangMember)));
                 // If an eviction failed, the gang stays stalled and is released again.
                 due = later;
             }
@@ -143,21 +151,6 @@ impl Scheduler {
             self.gangs.release_times.insert(gang.job_uid, due);
         }
         delay
-    }
-
-    async fn release_members(&self, pods: &[Arc<Pod>]) {
-        let message = format!("{SCHEDULER_NAME}: the rest of the pod's gang cannot be placed");
-        for pod in pods {
-            match self.evict(pod, RELEASE_REASON, &message).await {
-                Ok(true) => {
-                    self.publish_event(pod, EventType::Warning, "GangReleased", message.clone())
-                }
-                Ok(false) => {}
-                Err(error) => {
-                    crate::worker::log_sync_error("scheduling", &pod.metadata.name, &error)
-                }
-            }
-        }
     }
 
     /// Repeats on the Job what its Pods are about to report if their gang can never fit.
@@ -176,12 +169,22 @@ impl Scheduler {
         }
         for (job, diagnosis) in diagnoses {
             let Some(job) = self.gangs.get_job(job) else { continue };
-            self.recorder.publish(EventNote {
+            self.writer.recorder.publish(EventNote {
                 object: object_reference(&*job),
                 event_type: EventType::Warning,
                 reason: "FailedScheduling".into(),
                 message: diagnosis.to_string(),
             });
         }
+    }
+}
+
+impl PodWriter {
+    pub(super) async fn release_member(&self, pod: &Pod) -> kube::Result<()> {
+        let message = format!("{SCHEDULER_NAME}: the rest of the pod's gang cannot be placed");
+        if self.evict(pod, RELEASE_REASON, &message).await? {
+            self.publish_event(pod, EventType::Warning, "GangReleased", message);
+        }
+        Ok(())
     }
 }

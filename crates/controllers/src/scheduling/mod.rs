@@ -2,7 +2,7 @@
 //!
 //! Each round handles many pending Pods: it binds them, selects their volumes, preempts for them or
 //! marks them unschedulable. Bindings are assumed until the watch confirms them, so no Pod is bound
-//! twice.
+//! twice. A round does not wait for writes that hang (ADR 0064).
 
 mod cluster;
 mod deferred_reports;
@@ -13,48 +13,45 @@ mod pacing;
 mod reports;
 mod round;
 mod storage;
+mod writer;
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::AtomicUsize},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use cluster::ClusterTracker;
 use deferred_reports::{DeferredReports, limit_reservation_reports};
-use futures::{StreamExt, stream};
 use gangs::GangTracker;
 use k8s_openapi::api::{
-    core::v1::{Binding, Namespace, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
+    core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, Pod},
     policy::v1::PodDisruptionBudget,
     storage::v1::StorageClass,
 };
-use kube::{Client, api::PropagationPolicy};
+use kube::Client;
 use metrics::SchedulerMetrics;
 use pacing::Pacing;
 use parking_lot::Mutex;
+use piecework_api::messages::WebhookRejection;
 use piecework_client::{
     Api,
     backoff::{Backoff, RetryLimits},
     clock::Clock,
     informer::{Cache, Delta},
-    owner::object_reference,
     patch::{is_conflict, is_not_found},
     path::find,
-    recorder::{EventNote, EventType, Recorder},
+    recorder::Recorder,
 };
 use piecework_reconcile::ownership::{self, ObjectRef};
 use piecework_scheduler::{
     FairPolicy, Memory, SCHEDULER_NAME, SchedulingDecision, SchedulingOrder, Snapshot,
     pods::{PlacedPod, PodIndex},
-    preemption, schedule,
+    schedule,
 };
 use reports::UnschedulableReport;
 use round::Round;
 use storage::{VolumeSelector, WriteOverlay};
 use tokio::{sync::Notify, time::Instant};
+use writer::{PodAction, PodOutcome, PodWriter};
 
-use crate::{Tasks, informers::Informers, limits, metrics::Metrics, writes};
+use crate::{Tasks, informers::Informers, limits, metrics::Metrics, write_pool::WritePool, writes};
 
 const RETRY: RetryLimits =
     RetryLimits { base: limits::SCHEDULING_RETRY_BASE, cap: limits::SCHEDULING_RETRY_CAP };
@@ -106,7 +103,7 @@ pub(crate) fn start(
     // Affinities select namespaces by their labels, and an annotation holds the share weight.
     let wake = changed.clone();
     informers.namespaces.informer.add_handler(move |_: &Delta<Namespace>| wake.notify_one());
-    let mut scheduler = Scheduler {
+    let writer = Arc::new(PodWriter {
         storage: VolumeSelector {
             client: client.clone(),
             claims: informers.claims.cache.clone(),
@@ -119,6 +116,13 @@ pub(crate) fn start(
         client: client.clone(),
         clock: clock.clone(),
         recorder: Recorder::new(client.clone(), SCHEDULER_NAME, clock.clone()),
+    });
+    let wake = changed.clone();
+    let mut scheduler = Scheduler {
+        client: client.clone(),
+        clock: clock.clone(),
+        writer,
+        pool: WritePool::new(limits::BINDING_WORKERS, move || wake.notify_one()),
         metrics,
         pods,
         pod_cache: informers.pods.cache.clone(),
@@ -130,9 +134,10 @@ pub(crate) fn start(
         gangs: GangTracker::new(informers, changed.clone()),
         assumed: BTreeMap::new(),
         unconfirmed: BTreeMap::new(),
+        paused: BTreeMap::new(),
         reported: BTreeMap::new(),
         deferred_reports: DeferredReports::default(),
-        repeats: AtomicUsize::new(0),
+        repeats: 0,
         pacing: Pacing::new(),
         backoff: Backoff::new(RETRY),
     };
@@ -143,7 +148,7 @@ pub(crate) fn start(
         scheduler.pod_cache.synced().await;
         nodes.synced().await;
         scheduler.namespaces.synced().await;
-        scheduler.storage.wait_for_caches().await;
+        scheduler.writer.storage.wait_for_caches().await;
         scheduler.budgets.synced().await;
         // Only now is the server known to be ready.
         scheduler.load_usage().await;
@@ -152,6 +157,7 @@ pub(crate) fn start(
             let delay = scheduler
                 .unconfirmed
                 .values()
+                .chain(scheduler.paused.values())
                 .map(|until| until.duration_since(Instant::now()))
                 .fold(delay, Duration::min);
             tokio::select! {
@@ -168,28 +174,31 @@ pub(crate) fn start(
 struct Scheduler {
     client: Client,
     clock: Arc<dyn Clock>,
-    recorder: Recorder,
+    writer: Arc<PodWriter>,
+    /// Keyed by Pod UID.
+    pool: WritePool<PodOutcome>,
     metrics: Arc<SchedulerMetrics>,
     /// Hold this lock briefly, because it blocks the informer.
     pods: Arc<Mutex<PodIndex>>,
     pod_cache: Cache<Pod>,
     namespaces: Cache<Namespace>,
-    storage: VolumeSelector,
     budgets: Cache<PodDisruptionBudget>,
     order: SchedulingOrder,
     policy: FairPolicy,
     memory: Memory,
     gangs: GangTracker,
-    /// Bound Pods that the watch has not confirmed yet, by UID.
+    /// Pods whose binding is in flight or has not been confirmed by the watch, by UID.
     assumed: BTreeMap<String, Arc<PlacedPod>>,
     /// Assumed Pods whose binding has an unknown outcome, with the time at which to query the
     /// server.
     unconfirmed: BTreeMap<String, Instant>,
+    /// Pods whose placement a webhook has stopped, with the time at which to try again.
+    paused: BTreeMap<String, Instant>,
     /// The last reported reason for each unschedulable Pod.
     reported: BTreeMap<String, UnschedulableReport>,
     deferred_reports: DeferredReports,
     /// The number of repeated reports in this round.
-    repeats: AtomicUsize,
+    repeats: usize,
     pacing: Pacing,
     backoff: Backoff,
 }
@@ -200,8 +209,11 @@ impl Scheduler {
         self.verify_unconfirmed_bindings(cluster).await;
         let Some(round) = self.prepare_round(cluster) else { return limits::UNSCHEDULABLE_RETRY };
         let started_at = Instant::now();
-        let (namespaces, claims, budgets) =
-            (self.namespaces.list(), self.storage.snapshot(&round.pods), self.budgets.list());
+        let (namespaces, claims, budgets) = (
+            self.namespaces.list(),
+            self.writer.storage.snapshot(&round.pods),
+            self.budgets.list(),
+        );
         let snapshot = Snapshot {
             now: self.clock.now(),
             order: self.order,
@@ -215,9 +227,11 @@ impl Scheduler {
             quorums: &self.gangs.collect_quorums(&round.pods),
             wave_remainders: &self.gangs.collect_wave_remainders(&round.pods),
         };
-        let gang_delay = self.release_stalled_gangs(&snapshot).await;
+        let mut actions = Vec::new();
+        let gang_delay = self.release_stalled_gangs(&snapshot, &mut actions);
         let mut decisions = schedule(&snapshot, &mut self.memory);
-        let mut failed = self.evict_overdue_backfill(snapshot.now).await.is_err();
+        actions.extend(self.plan_backfill_evictions(snapshot.now));
+        actions.retain(|(pod, _)| !self.pool.is_busy(ownership::uid(&pod.metadata)));
         let timer = self.memory.find_next_round(snapshot.now);
         let next_round_at = self.finish_round(&round, &decisions);
         let unschedulable_count = decisions
@@ -236,37 +250,22 @@ impl Scheduler {
             |uid| self.pods.lock().queue.contains(uid),
         );
         self.report_oversized_gangs(&decisions);
-        *self.repeats.get_mut() = 0;
-        let scheduler = &*self;
-        let outcomes: Vec<DecisionOutcome> = stream::iter(decisions)
-            .map(|decision| scheduler.apply(decision, &round))
-            .buffered(limits::BINDING_WORKERS)
-            .collect()
-            .await;
+        self.repeats = 0;
+        for decision in decisions {
+            let pod = decision.pod().clone();
+            actions.extend(self.plan_action(decision, &round, cluster).map(|action| (pod, action)));
+        }
+        let batch =
+            actions.into_iter().map(|(pod, action)| self.writer.plan(pod, action)).collect();
+        self.pool.run(batch).await;
         self.metrics.record_round(started_at.elapsed());
         self.metrics.record_attempts("unschedulable", unschedulable_count);
-        for outcome in outcomes {
-            match outcome {
-                DecisionOutcome::Bound(placed) => {
-                    self.metrics.record_attempts("scheduled", 1);
-                    self.assume(placed, cluster);
-                }
-                DecisionOutcome::Unconfirmed(placed) => {
-                    self.metrics.record_attempts("error", 1);
-                    let uid = ownership::uid(&placed.pod.metadata).to_owned();
-                    self.unconfirmed
-                        .insert(uid, Instant::now() + limits::UNCONFIRMED_BINDING_TIMEOUT);
-                    self.assume(placed, cluster);
-                }
-                DecisionOutcome::Reported { pod_uid, reported } => {
-                    self.reported.insert(pod_uid, reported);
-                }
-                DecisionOutcome::Unchanged => {}
-                DecisionOutcome::Failed => {
-                    self.metrics.record_attempts("error", 1);
-                    failed = true;
-                }
-            }
+        let paused_count = self.paused.len();
+        let failed = self.record_outcomes(cluster);
+        if self.paused.len() > paused_count {
+            // Other Pods may be waiting for the capacity.
+            self.pacing.restart_reviews();
+            return Duration::ZERO;
         }
         let delay = next_round_at
             .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
@@ -315,138 +314,91 @@ impl Scheduler {
         }
     }
 
-    fn assume(&mut self, placed: Arc<PlacedPod>, cluster: &mut ClusterTracker) {
-        let uid = ownership::uid(&placed.pod.metadata).to_owned();
-        cluster.set_pod(&uid, Some(&placed));
-        self.assumed.insert(uid, placed);
-    }
-
-    async fn apply(&self, decision: SchedulingDecision, round: &Round) -> DecisionOutcome {
-        let pod = decision.pod().clone();
-        let outcome = match decision {
-            SchedulingDecision::Bind { pod, node } => self.bind(pod, node).await,
+    /// Returns what to write for a decision, if anything. A binding takes its capacity at once.
+    fn plan_action(
+        &mut self,
+        decision: SchedulingDecision,
+        round: &Round,
+        cluster: &mut ClusterTracker,
+    ) -> Option<PodAction> {
+        let uid = ownership::uid(&decision.pod().metadata).to_owned();
+        match decision {
+            SchedulingDecision::Bind { pod, node } => {
+                let placed = Arc::new(PlacedPod::new(node.clone(), pod));
+                cluster.set_pod(&uid, Some(&placed));
+                self.assumed.insert(uid, placed);
+                Some(PodAction::Bind { node })
+            }
+            // The end of the earlier write triggers another round.
+            _ if self.pool.is_busy(&uid) => None,
             SchedulingDecision::Select { node, claims, .. } => {
-                self.storage.select(&node, &claims).await.map(|()| DecisionOutcome::Unchanged)
+                Some(PodAction::Select { node, claims })
             }
             SchedulingDecision::Unschedulable { pod, diagnosis, keeps_nomination } => {
-                let message = diagnosis.to_string();
                 let nominated = (!keeps_nomination).then_some("");
-                self.report_unschedulable(&pod, message, nominated, round.gets_events(&pod)).await
+                self.plan_report(&pod, diagnosis.to_string(), nominated, round.gets_events(&pod))
+                    .map(PodAction::Report)
             }
             SchedulingDecision::Preempt { pod, node, victims, diagnosis } => {
                 self.metrics.record_preemption();
-                self.preempt(pod, node, &victims, diagnosis.to_string()).await
-            }
-        };
-        match outcome {
-            Ok(outcome) => outcome,
-            // The Pod was deleted or bound by another client, and the watch will report it.
-            Err(error) if is_not_found(&error) || is_conflict(&error) => DecisionOutcome::Unchanged,
-            Err(error) => {
-                crate::worker::log_sync_error("scheduling", &pod.metadata.name, &error);
-                DecisionOutcome::Failed
+                let report = self.plan_report(&pod, diagnosis.to_string(), Some(&node), true);
+                Some(PodAction::Preempt { node, victims, report })
             }
         }
     }
 
-    async fn bind(&self, pod: Arc<Pod>, node: String) -> Result<DecisionOutcome, kube::Error> {
-        let namespace = pod.metadata.namespace.clone().unwrap_or_default();
-        let name = pod.metadata.name.clone().unwrap_or_default();
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &namespace);
-        let mut binding = Binding {
-            target: ObjectReference {
-                kind: Some("Node".into()),
-                api_version: Some("v1".into()),
-                name: Some(node.clone()),
-                ..ObjectReference::default()
-            },
-            ..Binding::default()
-        };
-        binding.metadata.name = Some(name.clone());
-        binding.metadata.namespace = Some(namespace.clone());
-        binding.metadata.uid = pod.metadata.uid.clone();
-        match api
-            .create_subresource::<serde_json::Value>(
-                "binding",
-                &name,
-                &writes::post_params(),
-                &binding,
-            )
-            .await
-        {
-            Ok(_) => {}
+    /// Takes note of the finished writes, and returns whether one needs a retry.
+    fn record_outcomes(&mut self, cluster: &mut ClusterTracker) -> bool {
+        let mut failed = false;
+        for PodOutcome { pod, action, result } in self.pool.take_outcomes() {
+            let uid = ownership::uid(&pod.metadata);
+            match (result, action) {
+                (Err(error), action) => failed |= self.record_error(&pod, &action, &error, cluster),
+                (Ok(()), PodAction::Bind { .. }) => self.metrics.record_attempts("scheduled", 1),
+                (
+                    Ok(()),
+                    PodAction::Report(report) | PodAction::Preempt { report: Some(report), .. },
+                ) if self.pods.lock().queue.contains(uid) => {
+                    self.reported.insert(uid.to_owned(), report.summary);
+                }
+                _ => {}
+            }
+        }
+        failed
+    }
+
+    /// Takes note of a failed write, and returns whether it needs a retry.
+    fn record_error(
+        &mut self,
+        pod: &Pod,
+        action: &PodAction,
+        error: &kube::Error,
+        cluster: &mut ClusterTracker,
+    ) -> bool {
+        let (uid, now) = (ownership::uid(&pod.metadata), Instant::now());
+        // The Pod was deleted or bound by another client, and the watch will report it.
+        let is_obsolete = is_not_found(error) || is_conflict(error);
+        if !is_obsolete {
+            crate::worker::log_sync_error("scheduling", &pod.metadata.name, error);
+            self.metrics.record_attempts("error", 1);
+        }
+        if matches!(action, PodAction::Bind { .. }) && self.assumed.contains_key(uid) {
             // Keep the capacity reserved, or the node could be overcommitted and reject a Pod.
-            Err(error) if writes::has_unknown_outcome(&error) => {
-                crate::worker::log_sync_error("scheduling", &name, &error);
-                return Ok(DecisionOutcome::Unconfirmed(Arc::new(PlacedPod::new(node, pod))));
+            if writes::has_unknown_outcome(error) {
+                self.unconfirmed.insert(uid.to_owned(), now + limits::UNCONFIRMED_BINDING_TIMEOUT);
+                return false;
             }
-            Err(error) => return Err(error),
+            self.assumed.remove(uid);
+            cluster.set_pod(uid, None);
         }
-        self.publish_event(
-            &pod,
-            EventType::Normal,
-            "Scheduled",
-            format!("Successfully assigned {namespace}/{name} to {node}"),
-        );
-        Ok(DecisionOutcome::Bound(Arc::new(PlacedPod::new(node, pod))))
-    }
-
-    /// Nominates `node` for the Pod, then evicts the victims. This order keeps other Pods from
-    /// taking the freed capacity.
-    async fn preempt(
-        &self,
-        pod: Arc<Pod>,
-        node: String,
-        victims: &[Arc<Pod>],
-        message: String,
-    ) -> Result<DecisionOutcome, kube::Error> {
-        let outcome = self.report_unschedulable(&pod, message, Some(&node), true).await?;
-        let explanation =
-            format!("{SCHEDULER_NAME}: preempting to accommodate a higher priority pod");
-        for victim in victims.iter().filter(|victim| victim.metadata.deletion_timestamp.is_none()) {
-            if !self.evict(victim, preemption::REASON, &explanation).await? {
-                continue;
-            }
-            let preemptor_uid = pod.metadata.uid.as_deref().unwrap_or_default();
-            self.publish_event(
-                victim,
-                EventType::Normal,
-                "Preempted",
-                format!("Preempted by pod {preemptor_uid} on node {node}"),
-            );
+        // Otherwise the Pod would take the same capacity in every round.
+        if matches!(action, PodAction::Bind { .. } | PodAction::Select { .. })
+            && WebhookRejection::parse(&writes::format_error_message(error)).is_some()
+            && !self.assumed.contains_key(uid)
+            && self.pods.lock().queue.contains(uid)
+        {
+            self.paused.insert(uid.to_owned(), now + limits::REJECTED_PLACEMENT_PAUSE);
         }
-        Ok(outcome)
+        !is_obsolete
     }
-
-    /// Marks a Pod as disrupted and deletes it. Returns `false` if it has finished or is gone.
-    async fn evict(&self, pod: &Pod, reason: &str, message: &str) -> Result<bool, kube::Error> {
-        let reference = ObjectRef::from_meta(&pod.metadata);
-        let api: Api<Pod> = Api::namespaced(self.client.clone(), &reference.namespace);
-        let (generation, now) = (pod.metadata.generation, self.clock.now());
-        let target = writes::build_disruption_target(generation, reason, message, now);
-        match writes::mark_disrupted(&api, &reference, target).await {
-            Ok(true) => {}
-            Err(error) if is_not_found(&error) || is_conflict(&error) => return Ok(false),
-            other => return other,
-        }
-        writes::delete(&api, &reference, PropagationPolicy::Background).await?;
-        Ok(true)
-    }
-
-    fn publish_event(&self, pod: &Pod, event_type: EventType, reason: &str, message: String) {
-        self.recorder.publish(EventNote {
-            object: object_reference(pod),
-            event_type,
-            reason: reason.to_owned(),
-            message,
-        });
-    }
-}
-
-enum DecisionOutcome {
-    Bound(Arc<PlacedPod>),
-    Unconfirmed(Arc<PlacedPod>),
-    Reported { pod_uid: String, reported: UnschedulableReport },
-    Unchanged,
-    Failed,
 }

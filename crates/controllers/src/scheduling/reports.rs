@@ -1,9 +1,6 @@
 //! Reports why a Pod is unschedulable, in its condition and in Events.
 
-use std::{
-    hash::{DefaultHasher, Hash, Hasher},
-    sync::atomic::Ordering,
-};
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -13,37 +10,39 @@ use piecework_reconcile::ownership;
 use piecework_scheduler::preemption;
 use serde_json::{Value, json};
 
-use super::{DecisionOutcome, Scheduler};
+use super::{Scheduler, writer::PodWriter};
 use crate::{limits, writes::FIELD_MANAGER};
 
+/// The writes that mark a Pod unschedulable.
+pub(super) struct PlannedReport {
+    status_patch: Option<Patch>,
+    event_message: Option<String>,
+    pub summary: UnschedulableReport,
+}
+
 impl Scheduler {
-    /// Marks a Pod unschedulable. `nominated` sets `nominatedNodeName`: an empty string clears it,
-    /// and `None` leaves it unchanged.
-    pub(super) async fn report_unschedulable(
-        &self,
+    /// Returns `None` if there is nothing new to report. `nominated` sets `nominatedNodeName`: an
+    /// empty string clears it, and `None` leaves it unchanged.
+    pub(super) fn plan_report(
+        &mut self,
         pod: &Pod,
         message: String,
         nominated: Option<&str>,
         gets_events: bool,
-    ) -> Result<DecisionOutcome, kube::Error> {
+    ) -> Option<PlannedReport> {
         let pod_uid = ownership::uid(&pod.metadata).to_owned();
         let nominated =
             nominated.filter(|node| preemption::nominated_node(pod).unwrap_or_default() != *node);
         let (previous, now) = (self.reported.get(&pod_uid), self.clock.now());
         let duplicate =
             previous.filter(|reported| reported.has_message(&message) && nominated.is_none());
-        if duplicate.is_some_and(|reported| {
-            !gets_events
-                || !reported.is_due(now)
-                || self.repeats.fetch_add(1, Ordering::Relaxed) >= limits::REPEATS_PER_ROUND
-        }) {
-            return Ok(DecisionOutcome::Unchanged);
+        if let Some(reported) = duplicate {
+            if !gets_events || !reported.is_due(now) || self.repeats >= limits::REPEATS_PER_ROUND {
+                return None;
+            }
+            self.repeats += 1;
         }
-        if duplicate.is_none() {
-            let api: Api<Pod> = Api::namespaced(
-                self.client.clone(),
-                pod.metadata.namespace.as_deref().unwrap_or_default(),
-            );
+        let status_patch = duplicate.is_none().then(|| {
             let condition = build_unschedulable_condition(pod, previous.is_some(), &message, now);
             let mut document =
                 json!({"metadata": {"uid": pod_uid}, "status": {"conditions": [condition]}});
@@ -51,15 +50,29 @@ impl Scheduler {
                 document["status"]["nominatedNodeName"] =
                     if node.is_empty() { Value::Null } else { json!(node) };
             }
+            Patch::Strategic(document)
+        });
+        let summary = UnschedulableReport::new(&message, now);
+        Some(PlannedReport { status_patch, event_message: gets_events.then_some(message), summary })
+    }
+}
+
+impl PodWriter {
+    pub(super) async fn report_unschedulable(
+        &self,
+        pod: &Pod,
+        report: &PlannedReport,
+    ) -> kube::Result<()> {
+        if let Some(patch) = &report.status_patch {
+            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
             let name = pod.metadata.name.as_deref().unwrap_or_default();
-            metadata_only::patch_status(&api, name, FIELD_MANAGER, &Patch::Strategic(document))
-                .await?;
+            metadata_only::patch_status(&api, name, FIELD_MANAGER, patch).await?;
         }
-        let reported = UnschedulableReport::new(&message, now);
-        if gets_events {
-            self.publish_event(pod, EventType::Warning, "FailedScheduling", message);
+        if let Some(message) = &report.event_message {
+            self.publish_event(pod, EventType::Warning, "FailedScheduling", message.clone());
         }
-        Ok(DecisionOutcome::Reported { pod_uid, reported })
+        Ok(())
     }
 }
 

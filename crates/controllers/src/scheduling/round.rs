@@ -25,7 +25,7 @@ pub(super) struct Round {
     /// Its `front` is sorted by UID.
     selection: Selection,
     scope: Scope,
-    /// The number of Pods in the queue that are not assumed.
+    /// The number of Pods in the queue that are neither assumed nor paused.
     waiting: usize,
 }
 
@@ -69,11 +69,15 @@ impl Scheduler {
         let (now, order, policy) = (self.clock.now(), self.order, self.policy);
         let before = Snapshot { now, policy, cluster: &cluster.state, ..Snapshot::default() };
         self.memory.record_usage(&before);
+        // This round is the retry of the writes that have failed in the background.
+        self.record_outcomes(cluster);
+        self.paused.retain(|_, until| *until > Instant::now());
         cluster.update_nodes();
         let mut index = self.pods.lock();
         for uid in index.take_changed() {
             self.assumed.remove(&uid);
             self.unconfirmed.remove(&uid);
+            self.paused.remove(&uid);
             self.reported.remove(&uid);
             let placed = index.placed.get(&uid);
             if let (Some(ended), None) = (cluster.set_pod(&uid, placed), placed) {
@@ -81,7 +85,7 @@ impl Scheduler {
             }
         }
         let queue = &mut index.queue;
-        let waiting = queue.len().saturating_sub(self.assumed.len());
+        let waiting = queue.len().saturating_sub(self.assumed.len() + self.paused.len());
         if waiting == 0 {
             (self.reported, self.deferred_reports) = Default::default();
             self.gangs.clear_timers();
@@ -89,7 +93,8 @@ impl Scheduler {
         }
         let scope = self.pacing.choose_scope(queue, !self.deferred_reports.is_empty());
         let snapshot = Snapshot { now, order, cluster: &cluster.state, ..Snapshot::default() };
-        let is_pending = |uid: &str| !self.assumed.contains_key(uid);
+        let is_pending =
+            |uid: &str| !self.assumed.contains_key(uid) && !self.paused.contains_key(uid);
         let selection =
             queue.select(limits::QUEUE_HEAD, scope, &snapshot, &self.memory, is_pending);
         drop(index);
