@@ -21,7 +21,8 @@ use piecework_reconcile::volumes::ephemeral;
 use crate::{
     Tasks,
     informers::Informers,
-    worker::{CONFLICT_RETRY, Requeue, run_worker},
+    limits,
+    worker::{CONFLICT_RETRY, Requeue, run_workers},
     writes::{self, format_error_message, is_namespace_terminating},
 };
 
@@ -57,16 +58,20 @@ pub(crate) fn start(
         }
     });
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
-    let controller = EphemeralVolumeController {
+    let controller = Arc::new(EphemeralVolumeController {
         client: client.clone(),
         recorder,
         pods: informers.pods.cache.clone(),
         claims: informers.claims.cache.clone(),
-    };
+    });
     tasks.spawn(async move {
         controller.pods.synced().await;
         controller.claims.synced().await;
-        run_worker(queue, "ephemeral volumes", |key| controller.sync(key)).await;
+        let sync = move |key: String| {
+            let controller = controller.clone();
+            async move { controller.sync(key).await }
+        };
+        run_workers(queue, "ephemeral volumes", limits::EPHEMERAL_VOLUME_WORKERS, sync).await;
     });
 }
 

@@ -22,7 +22,7 @@ use std::{
 };
 
 use dirty::{DirtyKey, DirtySet, RelatedObjects, StorageCaches};
-use futures::{StreamExt, TryFutureExt, stream};
+use futures::{FutureExt, TryFutureExt};
 use k8s_openapi::api::{
     core::v1::{
         Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, ObjectReference,
@@ -55,6 +55,7 @@ use crate::{
     informers::Informers,
     limits,
     worker::{CONFLICT_RETRY, Requeue, run_worker},
+    write_pool::{PlannedWrite, WritePool},
     writes::{self, FIELD_MANAGER},
 };
 
@@ -113,7 +114,9 @@ pub(crate) fn start(
     });
     let eraser = controller.clone();
     tasks.spawn(async move {
-        run_worker(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all()).await
+        let pool = create_pool(&eraser.erasures, limits::MAX_CONCURRENT_VOLUME_DELETES);
+        run_worker(eraser.erasures.queue.clone(), "volumes to erase", |()| eraser.erase_all(&pool))
+            .await;
     });
     tasks.spawn(async move {
         controller.wait_for_cache_sync().await;
@@ -122,14 +125,24 @@ pub(crate) fn start(
         if controller.host.is_some() {
             default_class_queue.add(());
         }
+        let pool = create_pool(&controller.dirty, limits::REQUESTS_PER_STAGE);
         tokio::join!(
             run_worker(default_class_queue, "default storage class", |()| controller
                 .ensure_classes(&class_aliases)
                 .map_ok(|()| Requeue::No)),
-            run_worker(controller.dirty.queue.clone(), "volumes", |()| controller.sync()),
+            run_worker(controller.dirty.queue.clone(), "volumes", |()| controller.sync(&pool)),
             controller.repeat_events()
         );
     });
+}
+
+/// The steps that one worker has in flight.
+type StepPool = tokio::sync::Mutex<WritePool<Result<(), StepError>>>;
+
+/// Creates the pool for the worker of `dirty`.
+fn create_pool(dirty: &DirtySet, concurrency: usize) -> StepPool {
+    let queue = dirty.queue.clone();
+    StepPool::new(WritePool::new(concurrency, move || queue.add(())))
 }
 
 /// Returns `true` if the change affects how the Pod uses its claims.
@@ -161,25 +174,31 @@ fn compute_claim_usage(pod: &Pod) -> ClaimUsage {
     }
 }
 
-/// Returns the keys to mark dirty so that `step` is planned again.
-fn collect_dirty_keys(step: &VolumeStep) -> Vec<DirtyKey> {
+/// Returns the claim or volume that `step` is for. Only a claim has a namespace.
+fn get_target(step: &VolumeStep) -> &ObjectRef {
     match step {
-        // An unbound claim may have selected this volume.
-        VolumeStep::PatchVolume { volume, .. } => {
-            vec![DirtyKey::Volume(volume.name.clone()), DirtyKey::Unbound]
-        }
-        VolumeStep::VolumeStatus { volume, .. }
+        VolumeStep::PatchVolume { volume, .. }
+        | VolumeStep::VolumeStatus { volume, .. }
         | VolumeStep::Erase { volume, .. }
-        | VolumeStep::Release { volume, .. } => {
-            vec![DirtyKey::Volume(volume.name.clone())]
-        }
+        | VolumeStep::Release { volume, .. } => volume,
         VolumeStep::PatchClaim { claim, .. }
         | VolumeStep::Unprotect { claim, .. }
         | VolumeStep::ClaimStatus { claim, .. }
         | VolumeStep::Provision { claim, .. }
-        | VolumeStep::EmitEvent { claim, .. } => {
-            vec![DirtyKey::Claim(claim_key(claim))]
+        | VolumeStep::EmitEvent { claim, .. } => claim,
+    }
+}
+
+/// Returns the keys to mark dirty so that `step` is planned again.
+fn collect_dirty_keys(step: &VolumeStep) -> Vec<DirtyKey> {
+    let target = get_target(step);
+    match step {
+        // An unbound claim may have selected this volume.
+        VolumeStep::PatchVolume { .. } => {
+            vec![DirtyKey::Volume(target.name.clone()), DirtyKey::Unbound]
         }
+        _ if target.namespace.is_empty() => vec![DirtyKey::Volume(target.name.clone())],
+        _ => vec![DirtyKey::Claim(claim_key(target))],
     }
 }
 
@@ -311,7 +330,7 @@ impl VolumeController {
         self.nodes.synced().await;
     }
 
-    async fn sync(&self) -> Result<Requeue, StepError> {
+    async fn sync(self: &Arc<Self>, pool: &StepPool) -> Result<Requeue, StepError> {
         let (planned, mut steps) = (self.plan(self.dirty.take()), Vec::new());
         let in_use = in_use::fetch_used_keys(&self.client, &planned).await;
         let may_be_used =
@@ -327,11 +346,10 @@ impl VolumeController {
                 VolumeStep::Unprotect { ref claim, .. } if may_be_used(claim) => {
                     self.dirty.recheck_later(collect_dirty_keys(&step))
                 }
-                step => steps.push(self.apply_or_requeue(step, &self.dirty)),
+                step => steps.push(step),
             }
         }
-        // Apply concurrently, because each write waits for an fsync.
-        writes::run_all(steps).await?;
+        self.apply_all(steps, &self.dirty, pool).await?;
         in_use?;
         Ok(Requeue::No)
     }
@@ -346,18 +364,35 @@ impl VolumeController {
         }
     }
 
-    async fn erase_all(&self) -> Result<Requeue, StepError> {
-        let erasures = self
-            .plan(self.erasures.take())
-            .into_iter()
-            .filter(|step| matches!(step, VolumeStep::Erase { .. }));
-        let erasures: Vec<_> =
-            erasures.map(|step| self.apply_or_requeue(step, &self.erasures)).collect();
-        let outcomes: Vec<_> = stream::iter(erasures)
-            .buffer_unordered(limits::MAX_CONCURRENT_VOLUME_DELETES)
-            .collect()
-            .await;
-        outcomes.into_iter().collect::<Result<(), _>>().map(|()| Requeue::No)
+    async fn erase_all(self: &Arc<Self>, pool: &StepPool) -> Result<Requeue, StepError> {
+        let mut steps = self.plan(self.erasures.take());
+        steps.retain(|step| matches!(step, VolumeStep::Erase { .. }));
+        self.apply_all(steps, &self.erasures, pool).await.map(|()| Requeue::No)
+    }
+
+    /// Applies steps concurrently, because each write waits for an fsync. Returns the first error
+    /// since the last call.
+    async fn apply_all(
+        self: &Arc<Self>,
+        steps: Vec<VolumeStep>,
+        retry_set: &DirtySet,
+        pool: &StepPool,
+    ) -> Result<(), StepError> {
+        let mut pool = pool.lock().await;
+        let (earlier, mut batch) = (pool.take_outcomes(), Vec::new());
+        for step in steps {
+            let ObjectRef { uid: key, namespace: lane, .. } = get_target(&step).clone();
+            if pool.is_busy(&key) {
+                // The end of the earlier step wakes the worker.
+                retry_set.defer(collect_dirty_keys(&step));
+                continue;
+            }
+            let (controller, retry_set) = (self.clone(), retry_set.clone());
+            let requests = async move { controller.apply_or_requeue(step, &retry_set).await };
+            batch.push(PlannedWrite { key, lane, requests: requests.boxed() });
+        }
+        pool.run(batch).await;
+        earlier.into_iter().chain(pool.take_outcomes()).collect()
     }
 
     fn plan(&self, dirty: BTreeSet<DirtyKey>) -> Vec<VolumeStep> {

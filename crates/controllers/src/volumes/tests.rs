@@ -7,6 +7,13 @@ use piecework_reconcile::volumes::PROVISIONED_BY;
 use super::*;
 use crate::job::applier_tests::start_api_server;
 
+/// Syncs once, and waits even for slow writes.
+async fn sync_fully(controller: &Arc<VolumeController>) {
+    let pool = create_pool(&controller.dirty, 1);
+    controller.sync(&pool).await.unwrap();
+    pool.into_inner().join().await;
+}
+
 /// One of two released volumes is switched to `Retain` while the caches are stale.
 #[tokio::test]
 async fn does_not_erase_volume_switched_to_retain() {
@@ -36,7 +43,7 @@ async fn does_not_erase_volume_switched_to_retain() {
     let host = HostVolumes { directory: root.path().to_owned(), node: "n".into() };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
-    let controller = VolumeController::new(&mut informers, &client, &clock, Some(host));
+    let controller = Arc::new(VolumeController::new(&mut informers, &client, &clock, Some(host)));
     informers.run(&mut tasks);
     controller.wait_for_cache_sync().await;
     // Freeze the caches.
@@ -44,12 +51,14 @@ async fn does_not_erase_volume_switched_to_retain() {
     let keep = Patch::Merge(json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
     patch(&api, "kept", "test", &keep).await.unwrap();
     controller.dirty.add([DirtyKey::Everything]);
-    controller.sync().await.unwrap();
+    sync_fully(&controller).await;
     assert!(
         in_root("kept").exists() && in_root("erased").exists(),
         "the main worker should not erase volumes"
     );
-    controller.erase_all().await.unwrap();
+    let pool = create_pool(&controller.erasures, 1);
+    controller.erase_all(&pool).await.unwrap();
+    pool.into_inner().join().await;
     assert!(in_root("kept").exists() && !in_root("erased").exists());
     assert!(
         api.get_opt("erased").await.unwrap().is_none()
@@ -153,7 +162,7 @@ async fn expands_dirty_keys_to_related_objects() {
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
-    let controller = VolumeController::new(&mut informers, &client, &clock, None);
+    let controller = Arc::new(VolumeController::new(&mut informers, &client, &clock, None));
     informers.run(&mut tasks);
     controller.wait_for_cache_sync().await;
     let all_steps = controller.plan([DirtyKey::Everything].into());
@@ -214,11 +223,11 @@ async fn releases_volume_of_uncached_claim() {
         .unwrap();
     let (clock, mut informers): (Arc<dyn Clock>, _) =
         (Arc::new(SystemClock), Informers::new(&client));
-    let controller = VolumeController::new(&mut informers, &client, &clock, None);
+    let controller = Arc::new(VolumeController::new(&mut informers, &client, &clock, None));
     tokio::spawn(informers.volumes.informer.run());
     controller.storage.volumes.synced().await;
     let phase_after_sync = async || {
-        controller.sync().await.unwrap();
+        sync_fully(&controller).await;
         volumes.get("v").await.unwrap().status.unwrap().phase.unwrap()
     };
     controller.dirty.defer([DirtyKey::Everything]);
@@ -260,11 +269,11 @@ async fn protects_claim_used_by_uncached_pod() {
     pods.create(&writes::post_params(), &piecework_codec::from_value(pod).unwrap()).await.unwrap();
     let (clock, mut informers): (Arc<dyn Clock>, _) =
         (Arc::new(SystemClock), Informers::new(&client));
-    let controller = VolumeController::new(&mut informers, &client, &clock, None);
+    let controller = Arc::new(VolumeController::new(&mut informers, &client, &clock, None));
     tokio::spawn(informers.claims.informer.run());
     controller.storage.claims.synced().await;
     let remaining_after_sync = async || {
-        controller.sync().await.unwrap();
+        sync_fully(&controller).await;
         claims
             .list(&Default::default())
             .await

@@ -15,3 +15,4 @@ mod quota;
 mod scheduling;
 mod service_accounts;
 mod services;
+mod stalled_writes;
