@@ -63,15 +63,13 @@ class Client:
         settings = config.new_client_from_config(kubeconfig).configuration
         self.url = settings.host
         self.headers = {auth["key"]: auth["value"] for auth in settings.auth_settings().values()}
+        # The fixture's CA has no key identifier, which newer Pythons demand by default.
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(settings.ssl_ca_cert)
+        if settings.cert_file:
+            context.load_cert_chain(settings.cert_file, settings.key_file)
         self.pool = urllib3.PoolManager(
-            maxsize=CONCURRENT_CASES,
-            # The fixture's CA has no key identifier, which newer Pythons demand by default.
-            ssl_context=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
-            ca_certs=settings.ssl_ca_cert,
-            cert_file=settings.cert_file,
-            key_file=settings.key_file,
-            timeout=TIMEOUT_SECONDS,
-            retries=False,
+            maxsize=CONCURRENT_CASES, ssl_context=context, timeout=TIMEOUT_SECONDS, retries=False
         )
 
     def send(self, action, path, body=None, form=None):
