@@ -59,7 +59,7 @@ REQUESTS = {
 
 
 class Client:
-    def __init__(self, kubeconfig):
+    def __init__(self, kubeconfig, retries):
         settings = config.new_client_from_config(kubeconfig).configuration
         self.url = settings.host
         self.headers = {auth["key"]: auth["value"] for auth in settings.auth_settings().values()}
@@ -69,7 +69,7 @@ class Client:
         if settings.cert_file:
             context.load_cert_chain(settings.cert_file, settings.key_file)
         self.pool = urllib3.PoolManager(
-            maxsize=CONCURRENT_CASES, ssl_context=context, timeout=TIMEOUT_SECONDS, retries=False
+            maxsize=CONCURRENT_CASES, ssl_context=context, timeout=TIMEOUT_SECONDS, retries=retries
         )
 
     def send(self, action, path, body=None, form=None):
@@ -344,7 +344,9 @@ def check_step(step, upstream, ours):
 
 
 def main(upstream, ours, certificates, *files):
-    clients = [Client(upstream), Client(ours)]
+    # While kube-apiserver replaces the handler of a kind, it refuses requests with Retry-After.
+    when_asked = urllib3.Retry(10, read=False, other=0, allowed_methods=None)
+    clients = [Client(upstream, retries=when_asked), Client(ours, retries=False)]
     webhooks = WebhookServer(Path(certificates))
 
     def compare(case):
