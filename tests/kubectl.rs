@@ -308,9 +308,10 @@ fn logs(k: &Kubectl) {
 }
 
 fn logs_follow(k: &Kubectl) {
-    k.apply(&job("slow", "", "Never", "for i in 1 2 3; do echo line $i; sleep 1; done"));
+    let script = "echo line 1; until [ -e /go ]; do sleep 0.1; done; echo line 2; echo line 3";
+    k.apply(&job("slow", "", "Never", script));
     k.wait("jsonpath={.status.phase}=Running", &wait_for_first_pod(k, "slow"));
-    let followed = k.ok(&["logs", "-f", "job/slow"]);
+    let followed = k.follow_gated_log("job/slow");
     assert_eq!(followed, "line 1\nline 2\nline 3\n");
     k.wait("condition=complete", "job/slow");
 }

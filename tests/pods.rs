@@ -538,15 +538,15 @@ fn external_name_service(k: &Kubectl) {
 
 /// Reads a log that spans more than three 10 MiB files.
 fn rotated_logs(k: &Kubectl) {
-    let script = "sleep 2; i=0; while [ $i -lt 340 ]; do yes $(printf %1023d $i | tr ' ' x) | \
+    let script = "echo start; until [ -e /go ]; do sleep 0.1; done; \
+         i=0; while [ $i -lt 340 ]; do yes $(printf %1023d $i | tr ' ' x) | \
          head -n 100; i=$((i+1)); done; echo end";
     k.apply(&job("chatty", "Never", &[], &[container("app", script, "")], ""));
     k.wait("jsonpath={.status.ready}=1", "job/chatty");
-    let followed = k.ok(&["logs", "-f", "job/chatty"]);
+    let followed = k.follow_gated_log("job/chatty");
     k.wait("condition=complete", "job/chatty");
-    let expected: String =
-        (0..340).map(|number| format!("{number:x>1023}\n").repeat(100)).collect::<String>()
-            + "end\n";
+    let lines: String = (0..340).map(|number| format!("{number:x>1023}\n").repeat(100)).collect();
+    let expected = format!("start\n{lines}end\n");
     assert!(followed == expected, "{} of {} bytes were followed", followed.len(), expected.len());
     let read = k.ok(&["logs", "job/chatty"]);
     assert!(read == expected, "{} of {} bytes were read", read.len(), expected.len());
