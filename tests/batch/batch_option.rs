@@ -54,7 +54,7 @@ fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
 #[host_test(Root)]
 fn a_default_memory_limit_gives_each_host_item_a_pod() {
     let workspace = Workspace::new();
-    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let mut server = Server::start_in(&workspace.path("data"), &["--allow-host-processes"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     for (resource, limit, batch) in [("cpu", "1", "auto"), ("memory", "1Gi", "")] {
         k.apply(&format!(
@@ -92,7 +92,10 @@ fn batches_print_output_for_which_the_history_has_no_room() {
 #[host_test(Root)]
 fn the_log_limit_applies_to_the_compressed_output_of_an_item() {
     let workspace = Workspace::new();
-    let mut server = Server::start_in(&workspace.path("data"), &["--container-log-max-size=1Mi"]);
+    let mut server = Server::start_in(
+        &workspace.path("data"),
+        &["--allow-host-processes", "--container-log-max-size=1Mi"],
+    );
     let options = "--attach --name a --host --array 11000000,23000000,23000001 --batch 3 -k";
     let line = format!("run {options} -- sh -c 'printf {{}}; head -c {{}} /dev/zero'");
     let expected = [11_000_000, 23_000_000, 23_000_001].map(|n| format!("{n}{}", "\0".repeat(n)));
@@ -105,7 +108,7 @@ fn the_log_limit_applies_to_the_compressed_output_of_an_item() {
 #[host_test(Root)]
 fn logs_show_only_the_selected_item_while_it_runs() {
     let workspace = Workspace::new();
-    let mut server = Server::start_in(&workspace.path("data"), &[]);
+    let mut server = Server::start_in(&workspace.path("data"), &["--allow-host-processes"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     let wait = "while [ $1 = 1 ] && [ ! -e go ]; do sleep 0.1; done";
     workspace.write("task", &format!("echo a$1; echo b$1; {wait}; printf c$1"));
