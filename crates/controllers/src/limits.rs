@@ -134,8 +134,6 @@ pub const SCHEDULING_RETRY_BASE: Duration = Duration::from_secs(1);
 /// How long capacity stays reserved for a binding with an unknown outcome before the API server is
 /// queried.
 pub const UNCONFIRMED_BINDING_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a Pod leaves its place to others after an admission webhook has stopped its placement.
-pub const REJECTED_PLACEMENT_PAUSE: Duration = Duration::from_secs(10);
 /// Maximum backoff between binding attempts.
 pub const SCHEDULING_RETRY_CAP: Duration = Duration::from_secs(10);
 /// How often to recheck a volume's claim, or a claim's Pod, that exists but is not cached.

@@ -24,6 +24,8 @@ pub struct PlannedWrite<T> {
     pub key: String,
     /// Writes that are likely to hang together, such as those of one namespace, share a lane.
     pub lane: String,
+    /// If the lane is full, the write is dropped without an outcome instead of queued.
+    pub is_optional: bool,
     /// Must not own the pool, or dropping the controller would not cancel it.
     pub requests: BoxFuture<'static, T>,
 }
@@ -94,7 +96,7 @@ impl<T: Send + 'static> WritePool<T> {
     }
 
     fn enqueue(&mut self, write: PlannedWrite<T>) -> BoxFuture<'static, ()> {
-        let PlannedWrite { key, lane, requests } = write;
+        let PlannedWrite { key, lane, is_optional, requests } = write;
         let key = self.keys.get_or_create(key, 1);
         let lane = self.lanes.get_or_create(lane, self.concurrency);
         // A later batch may start its write for this key before this batch does.
@@ -102,6 +104,9 @@ impl<T: Send + 'static> WritePool<T> {
         let finished = self.finished.clone();
         async move {
             let _turn = if turn.is_some() { turn } else { key.clone().acquire_owned().await.ok() };
+            if is_optional && lane.available_permits() == 0 {
+                return;
+            }
             let _slot = lane.acquire_owned().await;
             let outcome = requests.await;
             finished.lock().push(FinishedWrite { outcome, _key: key });
@@ -161,7 +166,12 @@ mod tests {
             sleep(Duration::from_millis(milliseconds)).await;
             milliseconds
         };
-        PlannedWrite { key: key.into(), lane: lane.into(), requests: requests.boxed() }
+        PlannedWrite {
+            key: key.into(),
+            lane: lane.into(),
+            is_optional: false,
+            requests: requests.boxed(),
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -184,5 +194,16 @@ mod tests {
         assert_eq!(pool.take_outcomes(), [3]);
         pool.join().await;
         assert_eq!(pool.take_outcomes(), [30_000, 1, 20]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_optional_write_does_not_hold_its_key_behind_a_full_lane() {
+        let mut pool = WritePool::new(1, || {});
+        for key in ["a", "b"] {
+            pool.run(vec![PlannedWrite { is_optional: true, ..plan(key, "x", 30_000) }]).await;
+        }
+        pool.run(vec![plan("b", "y", 1)]).await;
+        pool.join().await;
+        assert_eq!(pool.take_outcomes(), [1, 30_000]);
     }
 }

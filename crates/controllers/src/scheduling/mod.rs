@@ -134,6 +134,7 @@ pub(crate) fn start(
         gangs: GangTracker::new(informers, changed.clone()),
         assumed: BTreeMap::new(),
         unconfirmed: BTreeMap::new(),
+        first_rejections: BTreeMap::new(),
         paused: BTreeMap::new(),
         reported: BTreeMap::new(),
         deferred_reports: DeferredReports::default(),
@@ -192,7 +193,9 @@ struct Scheduler {
     /// Assumed Pods whose binding has an unknown outcome, with the time at which to query the
     /// server.
     unconfirmed: BTreeMap<String, Instant>,
-    /// Pods whose placement a webhook has stopped, with the time at which to try again.
+    /// When a webhook first stopped the placement of each waiting Pod.
+    first_rejections: BTreeMap<String, Instant>,
+    /// Pods that it has stopped repeatedly, with the time at which to try again.
     paused: BTreeMap<String, Instant>,
     /// The last reported reason for each unschedulable Pod.
     reported: BTreeMap<String, UnschedulableReport>,
@@ -265,6 +268,7 @@ impl Scheduler {
         if self.paused.len() > paused_count {
             // Other Pods may be waiting for the capacity.
             self.pacing.restart_reviews();
+            self.backoff.reset();
             return Duration::ZERO;
         }
         let delay = next_round_at
@@ -397,7 +401,13 @@ impl Scheduler {
             && !self.assumed.contains_key(uid)
             && self.pods.lock().queue.contains(uid)
         {
-            self.paused.insert(uid.to_owned(), now + limits::REJECTED_PLACEMENT_PAUSE);
+            // A single failure must not cost a gang or a preemptor its place.
+            if let Some(first) = self.first_rejections.get(uid) {
+                let pause = now.duration_since(*first).clamp(RETRY.base, RETRY.cap);
+                self.paused.insert(uid.to_owned(), now + pause);
+            } else {
+                self.first_rejections.insert(uid.to_owned(), now);
+            }
         }
         !is_obsolete
     }

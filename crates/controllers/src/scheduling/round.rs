@@ -77,6 +77,7 @@ impl Scheduler {
         for uid in index.take_changed() {
             self.assumed.remove(&uid);
             self.unconfirmed.remove(&uid);
+            self.first_rejections.remove(&uid);
             self.paused.remove(&uid);
             self.reported.remove(&uid);
             let placed = index.placed.get(&uid);

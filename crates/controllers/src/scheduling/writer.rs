@@ -49,8 +49,11 @@ impl PodWriter {
         let resource = match action {
             PodAction::Bind { .. } => "binding",
             PodAction::Select { .. } => "claims",
-            _ => "status",
+            PodAction::Report(_) => "status",
+            _ => "eviction",
         };
+        // A queue of reports would hold up the bindings of their Pods. Reviews plan them again.
+        let is_optional = matches!(action, PodAction::Report(_));
         let lane = format!("{}/{resource}", pod.metadata.namespace.as_deref().unwrap_or_default());
         let (key, writer) = (ownership::uid(&pod.metadata).to_owned(), self.clone());
         let requests = async move {
@@ -58,7 +61,7 @@ impl PodWriter {
             let result = Box::pin(writer.apply(&pod, &action)).await;
             PodOutcome { pod, action, result }
         };
-        PlannedWrite { key, lane, requests: requests.boxed() }
+        PlannedWrite { key, lane, is_optional, requests: requests.boxed() }
     }
 
     async fn apply(&self, pod: &Pod, action: &PodAction) -> kube::Result<()> {

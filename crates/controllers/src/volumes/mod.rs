@@ -389,7 +389,7 @@ impl VolumeController {
             }
             let (controller, retry_set) = (self.clone(), retry_set.clone());
             let requests = async move { controller.apply_or_requeue(step, &retry_set).await };
-            batch.push(PlannedWrite { key, lane, requests: requests.boxed() });
+            batch.push(PlannedWrite { key, lane, is_optional: false, requests: requests.boxed() });
         }
         pool.run(batch).await;
         earlier.into_iter().chain(pool.take_outcomes()).collect()
