@@ -75,7 +75,7 @@ fn batches_print_output_for_which_the_history_has_no_room() {
     fs::File::open("/dev/urandom").unwrap().read_exact(&mut noise).unwrap();
     fs::write(workspace.path("work/noise"), &noise).unwrap();
     // Items 1 and 3 are retried, so their second batch is not consecutive.
-    let script = "printf $1; echo err$1 >&2
+    let script = "printf $1 >/proc/$PPID/fd/1; echo err$1 >&2
         case $1 in 1|3) cat noise; ! mkdir $2$1 2>/dev/null;; esac";
     workspace.write("task", script);
     let [batched, alone] = ["5", "off"].map(|batch| {

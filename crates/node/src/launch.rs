@@ -209,6 +209,7 @@ fn build_plan(context: &Context, inputs: &ContainerInputs<'_>, spec: &ContainerS
         max_output_bytes: compute_output_limit(context.max_log_bytes),
         termination_message_path: spec.termination_message_path.clone(),
         is_command: spec.is_command,
+        has_exact_log: spec.is_command && context.runtime.has_exact_logs(),
         umask: find_annotation(inputs.pod, UMASK_ANNOTATION).and_then(parse_umask),
         caller_directory: spec.find_caller_directory().map(Path::to_owned),
         scratch_volumes: list_scratch_volumes(spec),

@@ -69,8 +69,8 @@ pub struct ItemExit {
     pub peak_memory_bytes: Option<u64>,
     /// The offset at which this item's output ends and that of the next one starts.
     pub output_end: u64,
-    /// The same place in the container's own output. Runners of older versions omit it.
-    pub log_end: Option<StreamOffsets>,
+    /// The same place in the container's own output.
+    pub log_end: StreamOffsets,
     /// Whether some output could not be written.
     pub is_output_lost: bool,
     /// The root of its collected files, which have been stored.
@@ -297,7 +297,7 @@ impl JournalWriter {
             time: read_wall_clock(),
             message: exit.message.chars().take(MAX_MESSAGE_LENGTH).collect(),
             output_end: self.stored.end,
-            log_end: Some(self.log_end),
+            log_end: self.log_end,
             is_output_lost: self.is_output_lost,
             ..exit
         }))

@@ -48,6 +48,8 @@ pub struct Plan {
     /// Follows the rules of a shell instead of a container's: signals reach all of an item's
     /// processes, and those that outlive the first one get the grace period to finish.
     pub is_command: bool,
+    /// Whether byte counts can locate an item's output in the container's log.
+    pub has_exact_log: bool,
     pub umask: Option<u32>,
     /// The working directory, if it is the only part of its parents that outlives the container.
     pub caller_directory: Option<PathBuf>,

@@ -1,6 +1,12 @@
 //! Runs a single item or a batch, and reports the results.
 
-use std::{ffi::OsString, io, os::fd::AsFd, path::Path};
+use std::{
+    ffi::OsString,
+    fs::File,
+    io,
+    os::fd::{AsFd, AsRawFd, BorrowedFd},
+    path::Path,
+};
 
 use nix::sys::{
     prctl,
@@ -106,10 +112,18 @@ fn run_batch(
     message: Option<&TerminationMessage>,
 ) -> io::Result<u8> {
     let mut journal = JournalWriter::open(|name| files.locate(name), plan.max_output_bytes)?;
-    let logs = [
+    let logs: [File; 2] = [
         io::stdout().as_fd().try_clone_to_owned()?.into(),
         io::stderr().as_fd().try_clone_to_owned()?.into(),
     ];
+    // Writes to `/proc/1/fd/1` must be counted too, or they would shift later items in the log.
+    let redirect = |outputs: [BorrowedFd<'_>; 2]| -> io::Result<()> {
+        if plan.has_exact_log {
+            nix::unistd::dup2(outputs[0].as_raw_fd(), libc::STDOUT_FILENO)?;
+            nix::unistd::dup2(outputs[1].as_raw_fd(), libc::STDERR_FILENO)?;
+        }
+        Ok(())
+    };
     let (oom_kills, mut failures) = (OomCounter::open(files), 0_u32);
     let mut missing_program = None;
     for item in &plan.items {
@@ -117,8 +131,11 @@ fn run_batch(
             return Ok(1);
         }
         journal.record_start()?;
-        let mut exit =
-            supervisor.run_item(Some(item), Some(ItemPipes::new(&mut journal, &logs)?))?;
+        let pipes = ItemPipes::new(&mut journal, &logs)?;
+        redirect(pipes.writers())?;
+        let exit = supervisor.run_item(Some(item), Some(pipes));
+        redirect(logs.each_ref().map(File::as_fd))?;
+        let mut exit = exit?;
         if (supervisor.is_stopping() && exit.cause.is_own_exit())
             || oom_kills.as_ref().is_some_and(OomCounter::has_increased)
         {

@@ -52,7 +52,7 @@ pub struct JournalReader {
     /// Whether each finished item succeeded, in the plan's order.
     results: Vec<bool>,
     /// [`ItemExit::log_end`] of each recorded exit.
-    log_ends: Vec<Option<StreamOffsets>>,
+    log_ends: Vec<StreamOffsets>,
     /// The items that the runner has given up. They are no longer in `plan`.
     released: ItemIndexes,
     running_since: Option<Timestamp>,
@@ -172,11 +172,10 @@ impl JournalReader {
         self.plan.time_slice.is_some()
     }
 
-    /// Lists the items whose exits have been read, and the next one.
+    /// Lists the items whose exits have been read, and the next one. Empty if the log is not exact.
     pub(crate) fn list_log_ends(&self) -> impl Iterator<Item = ItemEnd> + '_ {
-        let next = (!self.log_ends.contains(&None)).then_some(None);
-        let ends = self.log_ends.iter().copied().take_while(Option::is_some).chain(next);
-        self.plan.items.iter().map(|item| item.index).zip(ends)
+        let ends = self.log_ends.iter().copied().map(Some).chain([None]);
+        self.plan.items.iter().filter(|_| self.plan.has_exact_log).map(|item| item.index).zip(ends)
     }
 
     /// Summarizes the records read so far.

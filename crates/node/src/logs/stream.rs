@@ -109,8 +109,8 @@ pub(super) async fn send_watched(
             return Ok(());
         }
         // The last bytes of an item that has ended can still be on their way to the log.
-        let lacks_end = item.as_ref().is_some_and(|item| item.slicer.end.is_some());
-        let follows = options.follow || lacks_end;
+        let awaits_last_bytes = item.as_ref().is_some_and(|item| item.slicer.end.is_some());
+        let follows = options.follow || awaits_last_bytes;
         if let Some(next) = reader.backlog.next() {
             has_gap = next.id.number > segment.id.number + 1;
             if has_gap && let Some(item) = &mut item {
@@ -138,7 +138,7 @@ pub(super) async fn send_watched(
             return Ok(());
         }
         if has_exited || !follows {
-            if lacks_end || segment.has_lost_output(path).await {
+            if awaits_last_bytes || segment.has_lost_output(path).await {
                 reader.send(decoder.mark_gap(LOG_LOSS)).await?;
             }
             return Ok(());

@@ -13,7 +13,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::state::{ServerState, list_attempts};
 use crate::{
-    batch,
     limits::LOG_CHUNKS_QUEUED,
     logs::{
         item::ItemSlice,
@@ -75,7 +74,9 @@ async fn open(
     let id = build_container_id(uid, container, attempt);
     let mut item = None;
     if let Some(index) = index {
-        if attempt == 0 && batch::find_container(&pod) == Some(container) {
+        // The cache drops the annotations of a finished Pod, so only its files show a batch.
+        let main = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+        if attempt == 0 && main.is_some_and(|main| main.name == container) {
             let (directory, log) = (state.context.paths.batch(uid), path.clone());
             let open = move || ItemSlice::open(&directory, &log, index).ok();
             item = tokio::task::spawn_blocking(open).await.ok().flatten();

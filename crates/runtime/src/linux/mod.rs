@@ -247,6 +247,10 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 
 #[async_trait::async_trait]
 impl Runtime for LinuxRuntime {
+    fn has_exact_logs(&self) -> bool {
+        true
+    }
+
     fn version(&self) -> String {
         concat!("piecework://", env!("CARGO_PKG_VERSION")).to_owned()
     }
