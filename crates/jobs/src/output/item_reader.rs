@@ -1,7 +1,7 @@
 //! Reads the items of a batch from history as they finish, each on its own.
 //!
-//! The Pod's log needs a request for each item. It supplies those that the history lacks, and those
-//! that run for long, whose output may outgrow what the node keeps.
+//! The Pod's log supplies those that the history lacks. A slow item is also copied from there while
+//! it runs, in case its output outgrows what the node keeps.
 
 use futures::TryStreamExt;
 use piecework_api::{
@@ -74,12 +74,12 @@ impl ItemReader {
             let progress = self.pod.borrow_and_update().progress.clone();
             let expected = progress.count_finished();
             // The final read reports an error that persists.
-            let _ = self.read(&history, expected, false).await;
+            let readable = self.read(&history, expected, false).await.is_ok().then_some(&history);
             let follows_running = is_slow
                 && progress.running.is_some()
                 && permits.available_permits() >= MAX_LOG_STREAMS / 2;
             while self.next < expected + u32::from(follows_running)
-                && Box::pin(self.print_next_from_log(&history)).await
+                && Box::pin(self.print_next_from_log(readable)).await
             {}
             if has_ended && (self.next >= expected || retries == LOG_ATTEMPTS) {
                 break expected;
@@ -99,23 +99,33 @@ impl ItemReader {
         self.destination.queue.send(LogItem::Incomplete(note)).await;
     }
 
-    /// Prints an archived item, from the Pod's log if only that has all of its output.
-    async fn print(&mut self, history: &HistoryClient, entry: &AttemptEntry) {
+    /// Prints an archived item, from the Pod's log if only that has all of its output. `logged`
+    /// is that copy, if it has been read already.
+    async fn print(
+        &mut self,
+        history: &HistoryClient,
+        entry: &AttemptEntry,
+        mut logged: Option<AttemptOutput>,
+    ) {
         let Some(collator) = self.destination.collator.clone() else {
             return self.destination.replay(history, &self.source, entry).await;
         };
         let mut whole =
             self.destination.spool_archived(&collator, history, &self.source, entry).await;
-        if whole.problem.is_some()
-            && let Some(logged) = Box::pin(self.read_log(&entry.attempt)).await
-        {
-            whole = AttemptOutput { ending: whole.ending, ..logged };
+        if whole.problem.is_some() && logged.is_none() {
+            logged = Box::pin(self.read_log(&entry.attempt)).await;
+        }
+        if let Some(mut other) = logged {
+            if whole.problem.take().is_some() {
+                std::mem::swap(&mut whole.output, &mut other.output);
+            }
+            other.output.discard().await;
         }
         collator.send(whole).await;
     }
 
     /// Prints the next item once it has ended. Returns `false` if the Pod's log cannot supply it.
-    async fn print_next_from_log(&mut self, history: &HistoryClient) -> bool {
+    async fn print_next_from_log(&mut self, history: Option<&HistoryClient>) -> bool {
         let Some(item) = self.assignment.items().nth(self.next as usize) else { return false };
         let (index, input, position) = (item.index, item.input.map(str::to_owned), self.next);
         let attempt = Attempt { index: Some(index), input, ..self.source.attempt.clone() };
@@ -128,16 +138,15 @@ impl ItemReader {
         whole.ending = match has_succeeded {
             Ok(true) => Ending::Succeeded,
             Ok(false) => Ending::Failed,
-            // The Pod's end may have cut the log short, so the history comes first.
-            Err(_) => match history.get_attempt(&self.source.record, &attempt.id()).await {
-                Ok(entry) if entry.attempt.output == OutputState::Complete => return false,
-                Ok(entry) => Ending::from_archived(&entry.attempt),
-                Err(_) => Ending::Interrupted,
-            },
+            Err(_) => Ending::Interrupted,
         };
         self.next += 1;
         self.printed += u32::from(has_succeeded.is_ok());
-        if let Some(collator) = &self.destination.collator {
+        if let Some(history) = history
+            && let Ok(entry) = history.get_attempt(&self.source.record, &attempt.id()).await
+        {
+            self.print(history, &entry, Some(whole)).await;
+        } else if let Some(collator) = &self.destination.collator {
             collator.send(whole).await;
         }
         true
@@ -186,7 +195,7 @@ impl ItemReader {
             if attempt.output == OutputState::Unreported || (!is_final && position != self.next) {
                 continue;
             }
-            self.print(history, &entry).await;
+            self.print(history, &entry, None).await;
             self.next = position + 1;
             self.printed += u32::from(position < finished);
         }
