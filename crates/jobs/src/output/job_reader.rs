@@ -136,7 +136,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Prints lines until the Job ends, from up to `MAX_LOG_STREAMS` containers at a time. The
-    /// items of a batch that were not seen running are printed when they finish.
+    /// items before the last of a batch are printed when they finish.
     ///
     /// # Errors
     ///
@@ -150,7 +150,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             .and_then(|change| async move {
                 let mut attempts = Vec::new();
                 for pod in &change.into_existing() {
-                    attempts.extend(self.select_unprinted(pod));
+                    attempts.extend(self.select_unprinted(pod, self.filter.index.is_none()));
                     self.print_finished_items(pod).await?;
                 }
                 Ok(stream::iter(attempts).map(Ok::<_, Failure>))
@@ -215,8 +215,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Returns the selected attempts of `pod` that were not printed yet. With history, a batch
-    /// contributes only its running item.
-    fn select_unprinted(&self, pod: &Pod) -> Vec<PodAttempt> {
+    /// contributes only its running item. `only_last` omits one that later items could overtake.
+    fn select_unprinted(&self, pod: &Pod, only_last: bool) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
         self.note_attempts(pod, &attempts);
@@ -224,6 +224,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             let uid = pod.metadata.uid.clone().unwrap_or_default();
             self.batch_sizes.borrow_mut().insert(uid, assignment.indexes.len());
             let current = progress.find_interrupted(&assignment.indexes);
+            let is_last = !progress.released.is_empty() || current == assignment.indexes.last();
+            let current = current.filter(|_| is_last || !only_last);
             let item = assignment.items().find(|item| Some(item.index) == current);
             attempts.retain_mut(|PodAttempt { attempt, phase, .. }| {
                 if attempt.container != *container {
@@ -282,7 +284,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             };
             for pod in page["items"].as_array().into_iter().flatten() {
                 let pod = &decode(pod)?;
-                attempts.extend(self.select_unprinted(pod));
+                attempts.extend(self.select_unprinted(pod, false));
             }
         }
         attempts.sort_by_key(|live| (live.attempt.index, live.attempt.created_at));
@@ -291,6 +293,13 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     async fn print_live(&self, live: &PodAttempt) -> Result<(), Failure> {
         let Some(failure) = self.try_print_live(live, false).await? else { return Ok(()) };
+        // Not every node can cut a running item out of its batch's log.
+        if let (Some(index), Some(2..)) = (live.attempt.index, self.find_batch_size(&live.attempt))
+        {
+            let command = format!("piecework logs pod/{}", live.attempt.pod);
+            self.warn(&format!("item {index} is still running; see the end of `{command}`"));
+            return Ok(());
+        }
         self.printed.borrow_mut().insert(live.attempt.id());
         self.record_failure(&live.attempt, &failure);
         Ok(())
