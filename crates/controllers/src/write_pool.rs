@@ -65,6 +65,11 @@ impl<T: Send + 'static> WritePool<T> {
         self.keys.get(key).is_some()
     }
 
+    /// Returns whether no key is busy.
+    pub fn is_idle(&self) -> bool {
+        self.keys.0.values().all(|key| key.strong_count() == 0)
+    }
+
     /// Starts the writes in order. Returns when all have finished, or when none has for
     /// [`WRITE_STALL_TIMEOUT`].
     pub async fn run(&mut self, writes: Vec<PlannedWrite<T>>) {
@@ -112,6 +117,11 @@ impl<T: Send + 'static> WritePool<T> {
             finished.lock().push(FinishedWrite { outcome, _key: key });
         }
         .boxed()
+    }
+
+    /// Returns whether [`Self::take_outcomes`] would return any.
+    pub fn has_outcomes(&self) -> bool {
+        !self.finished.lock().is_empty()
     }
 
     /// Returns the outcomes of the writes that have finished since the last call.
@@ -178,9 +188,9 @@ mod tests {
     async fn waits_for_a_batch_that_makes_progress() {
         let mut pool = WritePool::new(1, || {});
         pool.run(vec![plan("a", "x", 200), plan("b", "y", 150), plan("c", "z", 100)]).await;
-        assert!(pool.is_busy("a"));
+        assert!(pool.is_busy("a") && !pool.is_idle());
         assert_eq!(pool.take_outcomes(), [200, 150, 100]);
-        assert!(!pool.is_busy("a"));
+        assert!(!pool.is_busy("a") && pool.is_idle());
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,7 +15,11 @@ mod round;
 mod storage;
 mod writer;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use cluster::ClusterTracker;
 use deferred_reports::{DeferredReports, limit_reservation_reports};
@@ -117,7 +121,8 @@ pub(crate) fn start(
         clock: clock.clone(),
         recorder: Recorder::new(client.clone(), SCHEDULER_NAME, clock.clone()),
     });
-    let wake = changed.clone();
+    let written = Arc::new(Notify::new());
+    let wake = written.clone();
     let mut scheduler = Scheduler {
         client: client.clone(),
         clock: clock.clone(),
@@ -138,6 +143,7 @@ pub(crate) fn start(
         paused: BTreeMap::new(),
         reported: BTreeMap::new(),
         deferred_reports: DeferredReports::default(),
+        unwritten_reports: BTreeSet::new(),
         repeats: 0,
         pacing: Pacing::new(),
         backoff: Backoff::new(RETRY),
@@ -155,19 +161,7 @@ pub(crate) fn start(
         scheduler.load_usage().await;
         loop {
             let delay = scheduler.run_round(&mut cluster).await;
-            let delay = scheduler
-                .unconfirmed
-                .values()
-                .chain(scheduler.paused.values())
-                .map(|until| until.duration_since(Instant::now()))
-                .fold(delay, Duration::min);
-            tokio::select! {
-                biased;
-                () = changed.notified() => scheduler.pacing.restart_reviews(),
-                () = tokio::time::sleep(delay) => if delay >= limits::UNSCHEDULABLE_RETRY {
-                    scheduler.pacing.restart_reviews();
-                },
-            }
+            scheduler.wait_for_round(delay, &changed, &written, &mut cluster).await;
         }
     });
 }
@@ -200,6 +194,8 @@ struct Scheduler {
     /// The last reported reason for each unschedulable Pod.
     reported: BTreeMap<String, UnschedulableReport>,
     deferred_reports: DeferredReports,
+    /// The UIDs of the Pods whose report is in the pool or was dropped by it.
+    unwritten_reports: BTreeSet<String>,
     /// The number of repeated reports in this round.
     repeats: usize,
     pacing: Pacing,
@@ -281,8 +277,48 @@ impl Scheduler {
             self.pacing.restart_reviews();
             return self.backoff.record_failure().min(delay);
         }
-        self.backoff.reset();
+        if self.pool.is_idle() {
+            self.backoff.reset();
+        }
         if self.deferred_reports.is_empty() { delay } else { Duration::ZERO }
+    }
+
+    /// Waits for `delay`, a change or a write in the background. A failed one first backs off.
+    async fn wait_for_round(
+        &mut self,
+        delay: Duration,
+        changed: &Notify,
+        written: &Notify,
+        cluster: &mut ClusterTracker,
+    ) {
+        let now = Instant::now();
+        let timers = self.unconfirmed.values().chain(self.paused.values()).copied();
+        let mut deadline = timers.fold(now + delay, Instant::min);
+        let mut is_backing_off = false;
+        loop {
+            tokio::select! {
+                biased;
+                () = changed.notified() => return self.pacing.restart_reviews(),
+                () = tokio::time::sleep_until(deadline) => break,
+                () = written.notified() => self.pacing.restart_reviews(),
+            }
+            // One call below may take the outcomes of several notifications.
+            if is_backing_off && !self.pool.has_outcomes() {
+                continue;
+            }
+            let timer_count = self.unconfirmed.len() + self.paused.len();
+            self.record_usage(cluster);
+            let failed = self.record_outcomes(cluster);
+            if !failed || self.unconfirmed.len() + self.paused.len() > timer_count {
+                return;
+            }
+            if !std::mem::replace(&mut is_backing_off, true) {
+                deadline = deadline.min(Instant::now() + self.backoff.record_failure());
+            }
+        }
+        if deadline >= now + limits::UNSCHEDULABLE_RETRY {
+            self.pacing.restart_reviews();
+        }
     }
 
     /// Queries the server for overdue unconfirmed bindings, since the watch may just be lagging.
@@ -340,8 +376,10 @@ impl Scheduler {
             }
             SchedulingDecision::Unschedulable { pod, diagnosis, keeps_nomination } => {
                 let nominated = (!keeps_nomination).then_some("");
-                self.plan_report(&pod, diagnosis.to_string(), nominated, round.gets_events(&pod))
-                    .map(PodAction::Report)
+                let message = diagnosis.to_string();
+                let report = self.plan_report(&pod, message, nominated, round.gets_events(&pod))?;
+                self.unwritten_reports.insert(uid);
+                Some(PodAction::Report(report))
             }
             SchedulingDecision::Preempt { pod, node, victims, diagnosis } => {
                 self.metrics.record_preemption();
@@ -356,6 +394,7 @@ impl Scheduler {
         let mut failed = false;
         for PodOutcome { pod, action, result } in self.pool.take_outcomes() {
             let uid = ownership::uid(&pod.metadata);
+            self.unwritten_reports.remove(uid);
             match (result, action) {
                 (Err(error), action) => failed |= self.record_error(&pod, &action, &error, cluster),
                 (Ok(()), PodAction::Bind { .. }) => self.metrics.record_attempts("scheduled", 1),

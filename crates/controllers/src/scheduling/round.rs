@@ -63,13 +63,19 @@ impl Round {
 }
 
 impl Scheduler {
+    /// Charges the placed Pods for the time until now. Call it before any of them is removed.
+    pub(super) fn record_usage(&mut self, cluster: &ClusterTracker) {
+        let (now, policy) = (self.clock.now(), self.policy);
+        let before = Snapshot { now, policy, cluster: &cluster.state, ..Snapshot::default() };
+        self.memory.record_usage(&before);
+    }
+
     /// Updates `cluster` and selects Pods from the same state of the watch. Returns `None` if there
     /// is nothing to do until the next change.
     pub(super) fn prepare_round(&mut self, cluster: &mut ClusterTracker) -> Option<Round> {
-        let (now, order, policy) = (self.clock.now(), self.order, self.policy);
-        let before = Snapshot { now, policy, cluster: &cluster.state, ..Snapshot::default() };
-        self.memory.record_usage(&before);
-        // This round is the retry of the writes that have failed in the background.
+        let (now, order) = (self.clock.now(), self.order);
+        self.record_usage(cluster);
+        // A round that starts for another reason also retries the failed writes.
         self.record_outcomes(cluster);
         self.paused.retain(|_, until| *until > Instant::now());
         cluster.update_nodes();
@@ -79,6 +85,7 @@ impl Scheduler {
             self.unconfirmed.remove(&uid);
             self.first_rejections.remove(&uid);
             self.paused.remove(&uid);
+            self.unwritten_reports.remove(&uid);
             self.reported.remove(&uid);
             let placed = index.placed.get(&uid);
             if let (Some(ended), None) = (cluster.set_pod(&uid, placed), placed) {
@@ -86,6 +93,12 @@ impl Scheduler {
             }
         }
         let queue = &mut index.queue;
+        // While writes hang, the periodic reviews plan dropped reports again at a slower pace.
+        if self.pool.is_idle() {
+            for uid in std::mem::take(&mut self.unwritten_reports) {
+                queue.request_review(&uid);
+            }
+        }
         let waiting = queue.len().saturating_sub(self.assumed.len() + self.paused.len());
         if waiting == 0 {
             (self.reported, self.deferred_reports) = Default::default();

@@ -99,6 +99,11 @@ impl SchedulingQueue {
         }
     }
 
+    /// Makes the Pod with this UID due for a review, if it is waiting.
+    pub fn request_review(&mut self, uid: &str) {
+        self.unreviewed.extend(self.by_uid.get(uid).cloned());
+    }
+
     /// Records that a round has tried all Pods of `selection`.
     pub fn mark_reviewed(&mut self, selection: &Selection) {
         for pod in selection.iter() {
