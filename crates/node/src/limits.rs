@@ -228,7 +228,9 @@ pub const SERVICES_WAIT: Duration = Duration::from_secs(10);
 pub const POLICY_WAIT: Duration = Duration::from_secs(30);
 /// How long the first rule sync waits for the initial Pod and Node lists.
 pub const FIRST_RULES_WAIT: Duration = Duration::from_secs(5);
-/// Minimum interval between Service rule updates. Changes in between are batched.
+/// How long a new Pod waits for pending Service rules before it starts without them.
+pub const SERVICE_RULES_WAIT: Duration = Duration::from_secs(5);
+/// Minimum interval between Service rule updates, unless a new Pod waits for one.
 pub const FORWARDING_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between checks that the rules still exist. A firewall restart flushes them.
 pub const FORWARDING_CHECK_INTERVAL: Duration = Duration::from_secs(30);

@@ -3,6 +3,7 @@
 //! The network is set up lazily, when a Pod or node port first needs it. Apart from load balancer
 //! health checks, its listeners serve only local Pods and the host.
 
+mod backlog;
 mod dns;
 mod health;
 mod host_pods;

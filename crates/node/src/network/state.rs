@@ -34,7 +34,9 @@ use tokio::{
 };
 
 use super::{
-    API_SERVICE_PORT, ClusterDns, ClusterNetwork, DOMAIN, dns,
+    API_SERVICE_PORT, ClusterDns, ClusterNetwork, DOMAIN,
+    backlog::ServiceBacklog,
+    dns,
     dns::zone::Zone,
     host_pods,
     plan::{self, LoopbackPort},
@@ -53,6 +55,7 @@ pub struct Network {
     /// `None` disables cluster networking (simulations).
     pub cluster: Option<ClusterNetwork>,
     pub policies: Arc<PolicyEnforcer>,
+    pub(crate) backlog: Arc<ServiceBacklog>,
     pub(super) pods: Cache<Pod>,
     /// The latest Services from the API.
     pub(super) services: watch::Sender<Arc<Services>>,
@@ -102,6 +105,7 @@ impl Network {
             node,
             cluster,
             policies: Arc::default(),
+            backlog: Arc::default(),
             pods,
             services: watch::Sender::default(),
             routes: watch::Sender::default(),

@@ -1,8 +1,8 @@
 //! Watches Services, EndpointSlices and Nodes, and keeps the host's forwarding rules and routes in
 //! sync.
 //!
-//! Rules are updated at most once per `FORWARDING_INTERVAL`. Kinds that the server does not serve
-//! are not watched.
+//! Rules are updated at most once per `FORWARDING_INTERVAL`, or when a new Pod needs them. Kinds
+//! that the server does not serve are not watched.
 
 use std::{convert::Infallible, net::IpAddr, sync::Arc};
 
@@ -160,10 +160,14 @@ async fn sync_services(
         Informer::new(Api::<Service>::all(client.clone()), ListParams::default());
     let (mut slices, all_slices) =
         Informer::new(Api::<EndpointSlice>::all(client), ListParams::default());
-    let notify = Arc::clone(&changed);
-    services.add_handler(move |_| notify.notify_one());
-    let notify = Arc::clone(&changed);
-    slices.add_handler(move |_| notify.notify_one());
+    let (backlog, notify) = (Arc::clone(&network.backlog), Arc::clone(&changed));
+    let on_service = move || {
+        backlog.record_change();
+        notify.notify_one();
+    };
+    let on_slice = on_service.clone();
+    services.add_handler(move |_| on_service());
+    slices.add_handler(move |_| on_slice());
     let applying = async {
         tokio::join!(all_services.synced(), all_slices.synced());
         publish_services(network, &all_services, &all_slices);
@@ -210,21 +214,24 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
                 }
                 continue;
             }
-            () = changed.notified() => publish(),
+            () = changed.notified() => {}
         }
-        let pause = match network.apply().await {
+        let update = async {
+            publish();
+            network.apply().await
+        };
+        match network.backlog.apply(update).await {
             Ok(()) => {
                 backoff.reset();
-                FORWARDING_INTERVAL
+                network.backlog.pause().await;
             }
             Err(error) => {
                 let pause = backoff.record_failure();
                 tracing::warn!(error, ?pause, "failed to sync Service rules");
                 changed.notify_one();
-                pause
+                sleep(pause).await;
             }
-        };
-        sleep(pause).await;
+        }
     }
 }
 

@@ -32,6 +32,7 @@ pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -
             at: context.clock.now(),
         },
         Some(Ok(SandboxStatus { ip, created_at, .. })) => {
+            context.network.backlog.flush().await;
             Observation::SandboxReady { ip, created_at }
         }
         Some(Err(message)) => {
