@@ -68,6 +68,9 @@ fn run_redis_cli(k: &Kubectl, pod: &str, command: &[&str]) -> String {
 fn start_queue(k: &Kubectl, example: &str, list: &str) {
     apply_file(k, example, "redis.yaml");
     k.wait("condition=Ready", "pod/redis-master");
+    // As on Kubernetes, the Service's endpoints follow the Pod's readiness.
+    let ping = "for i in $(seq 300); do redis-cli -h redis PING && exit; sleep 0.2; done; exit 1";
+    k.ok(&["exec", "redis-master", "--", "sh", "-c", ping]);
     let mut command = vec!["RPUSH", list];
     command.extend(ITEMS);
     assert_eq!(run_redis_cli(k, "fill", &command).trim(), "8");
