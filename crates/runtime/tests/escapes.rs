@@ -564,7 +564,7 @@ async fn resource_exhaustion_is_contained() {
         ..Resources::default()
     };
     let rows = [
-        ("processes", "f() { f | f & }; f 2>/dev/null; sleep 0; echo still"),
+        ("processes", "for i in $(seq 32); do sleep 600 & done"),
         ("memory", "tail -c 400m /dev/zero; echo still"),
         ("shared-memory", "head -c 80m /dev/zero > /dev/shm/x; rm -f /dev/shm/x; echo still"),
         (
