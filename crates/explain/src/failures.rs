@@ -20,6 +20,12 @@ const MAX_LINE_BYTES: usize = 300;
 /// Longer inputs are cut in the text form.
 const MAX_INPUT_BYTES: usize = 80;
 const OOM_KILLED: &str = "OOMKilled";
+/// How a shell reports a program that SIGPIPE has ended.
+const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
+const SIGPIPE_NOTE: &str = "Exit code 141 is SIGPIPE: a program wrote to a pipe whose reader, such \
+    as head, had stopped. --shell sets pipefail, which makes that a failure. To allow it, write \
+    `{ PROGRAM || [ $? = 141 ]; } | head`, or start the script with `set +o pipefail;` to count \
+    only the last stage of each pipeline.";
 const MEBIBYTE: u64 = 1 << 20;
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
@@ -38,6 +44,10 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     if matches!(explanation.state, JobState::Failed | JobState::Cancelled | JobState::Interrupted) {
         suggest_rerun(snapshot, explanation);
+    }
+    let is_sigpipe = |group: &FailureGroup| group.example.exit_code == Some(SIGPIPE_EXIT_CODE);
+    if snapshot.is_from_options() && snapshot.failures.iter().any(is_sigpipe) {
+        explanation.notes.push(SIGPIPE_NOTE.into());
     }
     let describe_denial = |group| seccomp::describe_denial(&snapshot.job, group);
     explanation.notes.extend(snapshot.failures.iter().find_map(describe_denial));

@@ -11,8 +11,21 @@ fn any_file_name_passes_through_a_pipeline() {
         names=("it's; a" $'two\nlines' $'caf\xe9')
         for name in "${names[@]}"; do echo text > "$name.txt"; done
         printf '%s\0' *.txt | piecework run $MODE -0 --each-line - --each to=out \
-            --shell -- 'yes | head -1 && cat {1} | cat > "{1.}.{to}"'
+            --shell -- 'cat {1} | cat > "{1.}.{to}"'
         for name in "${names[@]}"; do cmp "$name.txt" "$name.out"; done
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn failure_by_sigpipe_shows_remedies_that_work() {
+    Shell::with_busybox(Account::Root).check_all_modes(
+        r#"
+        run="piecework run $MODE --array 1 --shell --"
+        exits 1 $run 'yes | head -1'
+        grep -F '{ PROGRAM || [ $? = 141 ]; } | head' err
+        grep -F 'set +o pipefail;' err
+        exits 0 $run '{ yes || [ $? = 141 ]; } | head -1 && set +o pipefail && yes | head -1'
         "#,
     );
 }

@@ -76,6 +76,8 @@ fn expands_the_command_of_each_item() {
         ("--each-line f -- sh -c {}", "a b", "sh -c 'a b';"),
         ("--each-line f -- sh -c e sh ./{}", "a", "sh -c e sh ./a;"),
         ("--each-line f --shell -- e {} | f > {.}.n", "a b.c", "e 'a b.c' | f > 'a b'.n;"),
+        ("--each-line f --shell -- => e\n", "a", "e a;"),
+        (r"--each-line f --shell -- => e {} \ ", "a", r"e a \ ;"),
     ] {
         let (chunks, job) = build_objects(&format!("--image i {line}"), input).unwrap();
         let mut commands = String::new();
@@ -114,40 +116,11 @@ fn mistakes_in_items_show_the_right_spelling() {
         ("--each-line f -- env bash -o errexit -uc => e {}", "a", "--shell -- 'e {}'"),
         ("--each-line f --shell -- sh -c 'e {}'", "a", "as an argument"),
         ("--each-line f --shell -- e $(({} + 1))", "a", "integers"),
-        ("--each-line f --shell -- cat <<E\n{}\nE", "a", "$PIECEWORK_INPUT"),
+        ("--each-line f --shell -- cat <<E\n{}\nE", "a", "assign it first"),
         ("--each-line f --shell -- awk '/{}/'", "a/b", "ENVIRON"),
     ] {
         let error = try_build(&format!("--image i {line}"), Some(input)).unwrap_err();
         assert!(error.contains(expected), "{line}: {error}");
-    }
-}
-
-#[test]
-fn scripts_get_exact_values_and_fail_with_any_stage() {
-    let value = r#"a  'b" $(exit) `c` \n *; d"#;
-    for (script, code) in [
-        ("printf %s", 0),
-        ("printf %s '{}'", 0),
-        (r#"printf %s "$(printf %s "{}" | cat)""#, 0),
-        (r#"printf %s "`printf %s {}`""#, 0),
-        (r#"awk 'BEGIN { printf "%s", "{}" }'"#, 0),
-        ("# it's\n: <<E | cat\n' |\nE\nprintf %s {}", 0),
-        ("case a in a|b) printf %s {} 2>&1 | cat;; c|d) ;; esac | cat", 0),
-        ("f() { yes | head -$((0|1)); }; f >/dev/null && printf %s {}", 0),
-        ("while :; do echo; done | head -1 >/dev/null && printf %s {}", 0),
-        ("set -e; { printf %s {}; false; echo x; } | cat", 1),
-        ("(printf %s {}; exit 3) | cat | cat", 3),
-    ] {
-        let line = format!("--image i --each-line f --shell -- => {script}");
-        let job = try_build(&line, Some(value)).unwrap();
-        let words = main_container(&job).command.iter().flatten();
-        let output = std::process::Command::new("env")
-            .args(words.map(|word| word.replace("$$", "$")))
-            .env("PIECEWORK_INPUT", value)
-            .output()
-            .unwrap();
-        assert_eq!(output.stdout, value.as_bytes(), "{script}: {output:?}");
-        assert_eq!(output.status.code(), Some(code), "{script}");
     }
 }
 

@@ -10,7 +10,7 @@ use piecework_api::{
 use piecework_explain::text::quote;
 
 use super::{
-    script,
+    interpreters, script,
     sources::{Column, Grid, ValueClass},
     spec::CommandSpec,
     template::{TemplateParser, Token},
@@ -29,7 +29,7 @@ pub fn translate(
 ) -> Result<(Vec<String>, BTreeMap<String, Placeholder>), String> {
     reject_source_separators(options)?;
     let mut parser = build_parser(options, grid);
-    let script = [options.command.join(" ").trim_end().to_owned()];
+    let script = [options.command.join(" ")];
     let texts = if options.shell { &script[..] } else { &options.command[..] };
     let mut words: Vec<Vec<Token>> =
         texts.iter().map(|text| parser.parse(text)).collect::<Result<_, _>>()?;
@@ -42,14 +42,18 @@ pub fn translate(
             .into());
     }
     if !has_placeholder {
-        if let Some(suspicion) = parser.suspicion {
+        if let Some(suspicion) = parser.suspicion.take() {
             return Err(suspicion);
         }
         if grid.is_some() && !(options.shell && script[0].contains(&input_variable)) {
-            if options.shell && script[0].ends_with([';', '&', '|']) {
+            if options.shell && script[0].trim_end().ends_with([';', '&', '|']) {
                 return Err(
                     "--shell would run the values as a command; write {} where they belong".into(),
                 );
+            }
+            if options.shell {
+                // After a final newline, the values would be a command of their own.
+                words[0] = parser.parse(script[0].trim_end())?;
             }
             words.push(all_values.clone());
         }
@@ -77,7 +81,8 @@ pub fn translate(
     if options.keep_entrypoint {
         reject_entrypoint_script(&words, texts)?;
     }
-    let arguments = if options.shell { format_script(&words) } else { format_words(&words, texts) };
+    let arguments =
+        if options.shell { format_script(&words, options) } else { format_words(&words, texts) };
     Ok((arguments?, variables))
 }
 
@@ -87,8 +92,10 @@ pub fn describe_command(container: &Container) -> String {
     launcher::remove_from_container(&mut container);
     let words = find_command(&container).iter().chain(container.args.iter().flatten());
     let words = Vec::from_iter(words.map(|word| word.replace("$$", "$")));
+    if let Some(text) = script::find_in_command(&words) {
+        return text.to_owned();
+    }
     match &words[..] {
-        [_, _, launcher, _, text] if launcher == script::LAUNCHER => text.clone(),
         [shell, flag, text] if shell == "sh" && flag == "-c" => text.clone(),
         _ => Vec::from_iter(words.iter().map(|word| quote(word))).join(" "),
     }
@@ -137,7 +144,7 @@ fn reject_entrypoint_script(words: &[Vec<Token>], texts: &[String]) -> Result<()
     let mut preceding = vec!["sh".to_owned()];
     for (word, text) in words.iter().zip(texts) {
         let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));
-        if has_text && is_command_line(word) && script::expects_script(&preceding) {
+        if has_text && is_command_line(word) && interpreters::expects_script(&preceding) {
             return Err(format!(
                 "the entrypoint may run the values in {text:?} as code; pass them as separate \
                  arguments, or use --shell instead of --keep-entrypoint"
@@ -157,15 +164,16 @@ fn is_command_line(word: &[Token]) -> bool {
     word.contains(&Token::Literal(' ')) && !word.iter().all(is_literal)
 }
 
-fn format_script(words: &[Vec<Token>]) -> Result<Vec<String>, String> {
+fn format_script(words: &[Vec<Token>], options: &CommandSpec) -> Result<Vec<String>, String> {
     let tokens: Vec<Token> = words.join(&Token::Separator);
-    if !tokens.iter().any(is_literal) {
+    if !tokens.iter().any(|token| matches!(token, Token::Literal(c) if !c.is_whitespace())) {
         return Err("--shell needs a script after --; to run each value as a command, remove \
                     --shell and use -- sh -c {}"
             .into());
     }
     let text = script::write(&tokens)?;
-    Ok(["sh", "-c", script::LAUNCHER, "sh", text.as_str()].map(escape).into())
+    let shell = if options.host { script::BASH } else { script::BASH_OR_SH };
+    Ok(shell.iter().copied().chain([text.as_str()]).map(escape).collect())
 }
 
 /// Writes `$(VARIABLE)` references, which the node expands once. `texts` are the words as typed.
@@ -182,7 +190,7 @@ fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, S
     let mut arguments = Vec::new();
     for (number, word) in words.iter().enumerate() {
         let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));
-        if has_text && script::forwards_to_shell(&texts[..number]) {
+        if has_text && interpreters::forwards_to_shell(&texts[..number]) {
             return Err(
                 "this command passes values with special characters to a shell; send them \
                         as input instead, as in --shell -- 'printf %s {} | ssh HOST xargs -0 wc'"
@@ -191,7 +199,7 @@ fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, S
         }
         if !word.iter().any(is_literal) {
             arguments.extend(word.split(|token| *token == Token::Separator).map(format_word));
-        } else if word.iter().any(is_input) && script::expects_script(&texts[..number]) {
+        } else if word.iter().any(is_input) && interpreters::expects_script(&texts[..number]) {
             return Err(format!(
                 "the shell would run the values in this script as code; to have them quoted, use \
                  --shell -- '{}'",

@@ -7,6 +7,7 @@ pub mod files;
 pub mod gang;
 pub mod gpus;
 pub mod host;
+mod interpreters;
 pub mod portability;
 pub mod preview;
 pub mod references;

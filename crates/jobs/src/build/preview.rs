@@ -4,7 +4,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::items::{InputChunk, ItemIndexes, Placeholder, raw_bytes};
 use piecework_client::untyped::Failure;
 
-use super::script::{LAUNCHER, STAGE_WRAPPER};
+use super::script;
 use crate::{access::main_container, fields::find_inputs};
 
 /// Passes the command of each item to `print`, in order. `chunks` hold the Job's input lines.
@@ -52,16 +52,16 @@ fn format_command(words: &[String], values: &[(&str, String)]) -> String {
     let mut references = vec![("$$".to_owned(), "$".to_owned())];
     references.extend(values.iter().map(|(name, value)| (format!("$({name})"), value.clone())));
     let words = Vec::from_iter(words.iter().map(|word| replace_all(word, &references)));
-    match &words[..] {
-        [_, _, launcher, _, script] if launcher == LAUNCHER => format_script(script, values),
-        _ => Vec::from_iter(words.iter().map(|word| quote(word))).join(" "),
+    match script::find_in_command(&words) {
+        Some(script) => format_script(script, values),
+        None => Vec::from_iter(words.iter().map(|word| quote(word))).join(" "),
     }
 }
 
 fn format_script(script: &str, values: &[(&str, String)]) -> String {
-    let mut references = Vec::from(STAGE_WRAPPER.map(|text| (text.to_owned(), String::new())));
-    references
-        .extend(values.iter().map(|(name, value)| (format!("\"${{{name}}}\""), quote(value))));
+    let references = Vec::from_iter(
+        values.iter().map(|(name, value)| (format!("\"${{{name}}}\""), quote(value))),
+    );
     let script = replace_all(script, &references);
     let remaining = values.iter().filter(|(name, _)| script.contains(*name));
     let exports = remaining.map(|(name, value)| format!("export {name}={}; ", quote(value)));
