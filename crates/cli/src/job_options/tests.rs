@@ -151,6 +151,7 @@ fn errors_name_the_fix() {
         ("--image i --batch 5 -- a", "use it with --each-line"),
         ("--host --array 0-9 --batch 2 --memory 1Gi --max-memory 2Gi -- a", "remove --batch"),
         ("--image i --array 0-9 --batch 0 -- a", "from 1 to"),
+        ("--image i --env a.b=1 --shell -- a", "env a.b=VALUE"),
         ("--image i --memory 512m", "such as 512Mi"),
         ("--image i --max-memory 1Gi", "with --memory"),
         ("--image i --mount .:data", "such as /data"),

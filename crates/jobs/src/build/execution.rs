@@ -20,13 +20,14 @@ use piecework_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
+    script,
     spec::{Batching, ExecutionSpec},
     threads,
 };
 use crate::{
     access::{
-        find_annotation, find_limit, job_spec, job_spec_mut, main_container_mut, pod_spec,
-        pod_spec_mut, remove_annotations, set_annotation, set_resource,
+        find_annotation, find_limit, job_spec, job_spec_mut, main_container, main_container_mut,
+        pod_spec, pod_spec_mut, remove_annotations, set_annotation, set_resource,
     },
     fields::{escape, is_command_job},
 };
@@ -99,6 +100,7 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
             set_annotation(job, annotation, delay);
         }
     }
+    script::check_variables(main_container(job)).map_err(Failure::usage)?;
     apply_memory_cap(job, options)
 }
 

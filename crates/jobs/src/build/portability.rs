@@ -22,7 +22,7 @@ use piecework_client::untyped::{Failure, Reporter};
 
 use super::{
     command::find_flag,
-    gang,
+    gang, script,
     sources::{Source, format_flags},
     targets::Target,
     transfer,
@@ -202,16 +202,10 @@ fn find_launcher_obstacle(job: &Job, sources: &[Source], launcher: &Launcher) ->
     } else if launcher.indexes.to_string().len() > MAX_LAUNCHER_INDEXES_BYTES {
         format!("with a list of indexes longer than {} KiB", MAX_LAUNCHER_INDEXES_BYTES >> 10)
     } else {
-        let mut names = main_container(job).env.iter().flatten().map(|variable| &variable.name);
-        let name = names.find(|name| !is_shell_name(name))?;
+        let name = script::find_unportable_variable(main_container(job))?;
         return Some(format!("--env {name} (`sh` may drop such a name)"));
     };
     Some(format!("{source} {problem}"))
-}
-
-fn is_shell_name(name: &str) -> bool {
-    !name.starts_with(|first: char| first.is_ascii_digit())
-        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// Adds an init container that cannot start. Only piecework's Job controller leaves it out.

@@ -7,9 +7,11 @@ mod scanner;
 #[cfg(test)]
 mod tests;
 
+use k8s_openapi::api::core::v1::Container;
 use scanner::{Quoting, Scanner, Scope};
 
 use super::{interpreters, sources::ValueClass, template::Token};
+use crate::fields::escape;
 
 /// Runs the script that follows. Starting bash through `sh` would lose exported functions, because
 /// dash drops variables whose names are not identifiers.
@@ -32,6 +34,27 @@ const TIGHT_AWK_OPERATORS: [char; 6] = ['+', '-', '*', '/', '%', '^'];
 pub(super) fn find_in_command(words: &[String]) -> Option<&str> {
     let (script, shell) = words.split_last()?;
     (shell == BASH || shell == BASH_OR_SH).then_some(script)
+}
+
+/// Returns the name of a variable that `sh` may drop because it is not an identifier.
+pub(super) fn find_unportable_variable(container: &Container) -> Option<&str> {
+    container.env.iter().flatten().map(|variable| variable.name.as_str()).find(|name| {
+        name.starts_with(|first: char| first.is_ascii_digit())
+            || name.contains(|c: char| !c.is_ascii_alphanumeric() && c != '_')
+    })
+}
+
+/// Fails if the container's script starts through `sh`, and may lose a variable on the way.
+pub(super) fn check_variables(container: &Container) -> Result<(), String> {
+    let launcher = Vec::from_iter(BASH_OR_SH.iter().map(|word| escape(word)));
+    let uses_sh = container.command.as_ref().is_some_and(|words| words.starts_with(&launcher));
+    match find_unportable_variable(container) {
+        Some(name) if uses_sh => Err(format!(
+            "--shell starts the image's `sh`, which may drop --env {name}; set it in the script, \
+             as in env {name}=VALUE PROGRAM"
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the script for `tokens`, or explains why a placeholder is unsafe where it stands.
