@@ -538,8 +538,7 @@ fn pod_dns(k: &Kubectl) {
 }
 
 fn host_port(k: &Kubectl) {
-    // A port that was free a moment ago.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = piecework_harness::reserve_port();
     k.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{name: web}}\nspec:\n  \
          terminationGracePeriodSeconds: 0\n  containers:\n  - name: main\n    image: busybox\n    \

@@ -8,7 +8,7 @@ use libtest_mimic::{Failed, Trial};
 use piecework_api::kinds;
 use piecework_fixture::{
     Kubectl, Server, binary_path,
-    etcd::{Etcd, find_free_port},
+    etcd::Etcd,
     import_busybox, job,
     kubernetes::{Kubernetes, Process, program},
     text,
@@ -91,7 +91,7 @@ fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
 
     let credentials = ["", "authentication-", "authorization-"]
         .map(|purpose| format!("--{purpose}kubeconfig={}", kubeconfig.display()));
-    let port = format!("--secure-port={}", find_free_port());
+    let port = format!("--secure-port={}", piecework_harness::reserve_port());
     let flags = [
         port.as_str(),
         "--bind-address=127.0.0.1",

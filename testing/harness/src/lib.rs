@@ -20,6 +20,7 @@
 //! Suites that build their list of tests at run time call [`guard`] on each one, and pass them to
 //! [`run_with`].
 
+mod port;
 mod requirement;
 
 use std::{env, panic, thread};
@@ -28,6 +29,7 @@ use std::{env, panic, thread};
 pub use inventory;
 use libtest_mimic::{Arguments, Trial};
 pub use piecework_harness_macros::host_test;
+pub use port::reserve_port;
 pub use requirement::Requirement;
 
 /// A test that [`host_test`] has registered.

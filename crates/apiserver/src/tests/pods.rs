@@ -168,9 +168,7 @@ async fn logs_come_from_the_node_agent() {
 #[tokio::test]
 async fn an_unreachable_node_agent_is_an_internal_error() {
     let server = server().await;
-    let closed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = closed.local_addr().unwrap().port();
-    drop(closed);
+    let port = piecework_harness::reserve_port();
     create_running_pod(&server, port).await;
     let status = server.get(&format!("{PODS}/p/log")).await.expect(500);
     assert_eq!(status["reason"], "InternalError");

@@ -36,7 +36,7 @@ fn start() -> TestRegistry {
 /// Starts a registry with `extra_config` appended to its configuration.
 pub(super) fn start_with(extra_config: &str) -> TestRegistry {
     let directory = tempfile::tempdir().unwrap();
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = piecework_harness::reserve_port();
     let address = format!("127.0.0.1:{port}");
     let config = format!(
         r"version: 0.1
@@ -186,9 +186,7 @@ async fn pulls_from_a_registry() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn error_names_unreachable_registry() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
+    let address = format!("127.0.0.1:{}", piecework_harness::reserve_port());
     let temp_dir = tempfile::tempdir().unwrap();
     let store = ImageStore::open(temp_dir.path()).unwrap();
     let error = store.pull(&format!("{address}/perl")).await.unwrap_err().to_string();

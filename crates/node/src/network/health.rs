@@ -197,7 +197,8 @@ mod tests {
 
     #[tokio::test]
     async fn reports_local_endpoints() {
-        let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        let address =
+            std::net::SocketAddr::from((Ipv4Addr::LOCALHOST, piecework_harness::reserve_port()));
         let (changed, services) = watch::channel(Arc::default());
         let server = tokio::spawn(run(services));
         let rows = [

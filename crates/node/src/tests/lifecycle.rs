@@ -239,7 +239,7 @@ async fn a_failed_post_start_hook_ends_the_container() {
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
     // A closed port.
-    let port = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().port();
+    let port = piecework_harness::reserve_port();
     let hook =
         json!({"lifecycle": {"postStart": {"httpGet": {"host": "127.0.0.1", "port": port}}}});
     cluster

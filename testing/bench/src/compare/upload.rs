@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::ensure;
-use piecework_fixture::{etcd::find_free_port, kubernetes::Process};
+use piecework_fixture::kubernetes::Process;
 use tokio::{
     net::TcpStream,
     process::Command,
@@ -78,7 +78,7 @@ async fn time_uploads(
 }
 
 async fn time_rsync(source: &Path, scratch: &Path) -> anyhow::Result<f64> {
-    let (port, config) = (find_free_port(), scratch.join("rsyncd.conf"));
+    let (port, config) = (piecework_harness::reserve_port(), scratch.join("rsyncd.conf"));
     // As root, the daemon would change to nobody.
     let user = if scratch.metadata()?.uid() == 0 { "uid = 0\ngid = 0\n" } else { "" };
     let settings = format!(

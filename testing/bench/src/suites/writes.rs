@@ -4,7 +4,6 @@
 
 use std::{
     future::Future,
-    net::TcpListener,
     process::{Child, Command, Stdio},
     sync::{
         Arc,
@@ -145,7 +144,7 @@ struct EtcdMember {
 
 impl EtcdMember {
     fn start(tls: bool) -> Self {
-        let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = piecework_harness::reserve_port;
         let (directory, scheme) =
             (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
         let (url, peer) =

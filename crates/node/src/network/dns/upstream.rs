@@ -136,7 +136,7 @@ mod tests {
             server.send_to(&buffer[..length], from).await.unwrap();
         });
         // The kernel reports this port as unreachable.
-        let closed_port = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let closed_port = SocketAddr::from(([127, 0, 0, 1], piecework_harness::reserve_port()));
         assert_eq!(
             query(&[closed_port, address], b"id\0\0question", true).await.unwrap(),
             b"id\0\0question"
