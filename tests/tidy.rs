@@ -202,11 +202,41 @@ fn selects_are_biased() {
     );
 }
 
+fn is_test(path: &Path) -> bool {
+    path.components().any(|part| part.as_os_str().to_string_lossy().contains("tests"))
+}
+
+/// Lists the lines of end-to-end tests that `is_violation` accepts, given the three before them.
+fn find_test_lines(is_violation: impl Fn(&[&str], &str) -> bool) -> Vec<String> {
+    let mut violations = Vec::new();
+    for (path, text) in read_sources() {
+        if !path.starts_with("tests") || path == Path::new("tests/tidy.rs") {
+            continue;
+        }
+        let lines = Vec::from_iter(text.lines());
+        for (number, line) in lines.iter().enumerate() {
+            if is_violation(&lines[number.saturating_sub(3)..number], line) {
+                violations.push(format!("{}:{}", path.display(), number + 1));
+            }
+        }
+    }
+    violations
+}
+
+#[test]
+fn test_scripts_check_exit_codes() {
+    let violations = find_test_lines(|_, line| {
+        let condition = line.split_once("[ ").unwrap_or_default().1;
+        condition.split("$(").skip(1).any(|rest| {
+            let command = rest.split(')').next().unwrap_or_default();
+            ["piecework ", "kubectl ", "$RUN ", "$run "].iter().any(|name| command.contains(name))
+        })
+    });
+    assert_no_violations("`[ $(COMMAND) ... ]` ignores a failure; pipe it to `equals`", violations);
+}
+
 #[test]
 fn tests_do_not_sleep() {
-    let is_test = |path: &Path| {
-        path.components().any(|part| part.as_os_str().to_string_lossy().contains("tests"))
-    };
     // Unit tests may sleep on a paused clock, which takes no real time.
     let sleeps_inline = |text: &str| {
         let tests = text.split_once("#[cfg(test)]\nmod tests {").unwrap_or_default().1;

@@ -47,8 +47,9 @@ impl Home {
 
     fn shell(&self, script: &str) -> Command {
         let home = self.0.path();
-        let mut command = Command::new("/bin/sh");
-        command.args(["-ec", script]).current_dir(home).uid(USER).gid(USER).stdin(Stdio::null());
+        let mut command = Command::new("/bin/bash");
+        command.args(["-eo", "pipefail", "-c", script]);
+        command.current_dir(home).uid(USER).gid(USER).stdin(Stdio::null());
         command.env_clear().env("HOME", home);
         command.env("PATH", format!("{}:/usr/bin:/bin", home.display()));
         command

@@ -77,7 +77,7 @@ impl WithEnv {
             command.arg(repository().join("testing/fixture/unprivileged-user")).arg(self.path());
         }
         command
-            .args(["sh", "-ec", script])
+            .args(["bash", "-eo", "pipefail", "-c", script])
             .current_dir(self.path())
             .env("PATH", format!("{}:/usr/bin:/bin:/usr/sbin:/sbin", self.path().display()))
             .env("HOME", self.path())

@@ -117,14 +117,14 @@ impl Login {
         Self { uid, home, name: name.to_owned(), directory: directory.to_owned() }
     }
 
-    /// Builds a command that runs `script` in the account's home with `sh -e`, for two minutes at
+    /// Builds a command that runs `script` in the account's home with `set -e`, for two minutes at
     /// most. `piecework` and `kubectl` are in `PATH`; kubectl works after `piecework kubeconfig`.
     fn command(&self, script: &str) -> Command {
         let id = self.uid.to_string();
         let mut command = Command::new("timeout");
         command
             .args(["--kill-after=5", "120", "setpriv", "--reuid", &id, "--regid", &id])
-            .args(["--init-groups", "sh", "-ec", script])
+            .args(["--init-groups", "bash", "-eo", "pipefail", "-c", script])
             .env_clear()
             .env("HOME", &self.home)
             .env("USER", &self.name)

@@ -40,7 +40,7 @@ exits 1 piecework run --attach "${job[@]}"
 grep -qF 'out/*.txt' ../log
 [ "$(cat out/*.txt)" = 'result 1' ]
 codes='{range .items[*]}{.status.containerStatuses[0].state.terminated.exitCode}{"\n"}{end}'
-[ "$(kubectl get pods -l job-name=files -o jsonpath="$codes" | sort | xargs)" = '0 1 7' ]
+kubectl get pods -l job-name=files -o jsonpath="$codes" | sort | xargs | equals '0 1 7'
 kubectl get secrets -o jsonpath='{..ownerReferences[*].name}' | grep -w files
 kubectl get job/files -o yaml > ../job.yaml
 exits 1 grep AWS_ ../job.yaml

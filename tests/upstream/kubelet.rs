@@ -119,9 +119,10 @@ pub fn run_script(home: &Path, script: &str) -> String {
     fs::create_dir_all(home.join("work")).unwrap();
     let programs = [binary_path().into(), program("kubectl")];
     let directories = programs.iter().filter_map(|program| program.parent());
+    let prelude = include_str!("../prelude.bash");
     let output = Command::new("timeout")
-        .args(["--kill-after=15", "240", "bash", "-eo", "pipefail", "-c"])
-        .arg(format!("trap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n{script}"))
+        .args(["--kill-after=15", "240", "bash", "-c"])
+        .arg(format!("{prelude}trap 'echo \"failed: $BASH_COMMAND\" >&2' ERR\n{script}"))
         .env_clear()
         .env("PATH", env::join_paths(directories.chain(SYSTEM_PATH.map(Path::new))).unwrap())
         .env("HOME", home)

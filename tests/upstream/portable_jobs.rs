@@ -29,7 +29,7 @@ const EXPORTS_THE_SAME_ITEMS: &str = r#"
     exits 0 piecework run --dry-run --name export --image busybox --array 7,10 -- echo {}
     kubectl create -f out
     exits 0 piecework wait job/export
-    [ "$(kubectl logs -l job-name=export | sort -n)" = $'7\n10' ]
+    kubectl logs -l job-name=export | sort -n | equals $'7\n10'
 "#;
 
 const CANCELS_A_JOB_THAT_CAN_RUN_AGAIN: &str = r#"
@@ -52,7 +52,7 @@ const READS_SEVERAL_CONFIG_MAPS: &str = r#"
     for n in 1 2; do printf '%020000d\n' $n; done | tr 0 '\1' > lines
     attach 0 chunks -k --each-line lines -- echo {}
     cmp out lines
-    [ "$(kubectl get configmaps -o name | grep -c /chunks-)" = 2 ]
+    kubectl get configmaps -o name | grep -c /chunks- | equals 2
 "#;
 
 const NAMES_A_MISSING_SHELL: &str = r#"
@@ -110,7 +110,7 @@ const EXPLAINS_A_PARTLY_PLACED_GANG: &str = r#"
 "#;
 
 const PASSES_STANDARD_INPUT: &str = r#"
-    [ "$(echo hello | timeout 120 piecework run --attach --image busybox -i -- cat)" = hello ]
+    echo hello | timeout 120 piecework run --attach --image busybox -i -- cat | equals hello
 "#;
 
 const CONNECTS_THE_MEMBERS_OF_A_GANG: &str = r#"

@@ -64,7 +64,7 @@ fn inherited_variables_are_not_recorded() {
         r#"
         piecework get secrets | grep a-env-
         piecework delete job a a-rerun-1
-        eventually '! piecework get secrets | grep -e -env-'
+        eventually 'piecework get secrets > list && ! grep -e -env- list'
         "#,
     );
     server.stop();
@@ -96,7 +96,7 @@ fn servers_run_commands_as_their_caller() {
         show='id -u; id -G; umask; pwd; echo $SEED; stat -c %u / > /dev/stdout'
         for batch in '' '--array 1 --batch 2'; do
             piecework run --attach --host $batch -- sh -c "$show" | diff - <(sh -c "$show")
-            [ "$(piecework run --attach --host $batch -- ls /proc/self/fd | xargs)" = "0 1 2 3" ]
+            piecework run --attach --host $batch -- ls /proc/self/fd | xargs | equals "0 1 2 3"
         done
         piecework submit --name idle --host -- sleep 999
         "#,
@@ -180,8 +180,8 @@ fn only_allocated_devices_are_usable() {
         r#"
         probe='for d in fuse kmsg; do (: < /dev/$d) && echo open; done
             echo "[$CUDA_VISIBLE_DEVICES]"'
-        [ "$(piecework run --attach --host -- sh -c "$probe" | xargs)" = '[]' ]
-        [ "$(piecework run --attach --host --gpus 1 -- sh -c "$probe" | xargs)" = 'open [0]' ]
+        piecework run --attach --host -- sh -c "$probe" | xargs | equals '[]'
+        piecework run --attach --host --gpus 1 -- sh -c "$probe" | xargs | equals 'open [0]'
         piecework run --attach --host --gpus 2 -- sh -c "$probe" | xargs | grep -F 'open open [0,1]'
         "#,
     );
@@ -193,11 +193,11 @@ fn thread_counts_follow_the_cpus_unless_they_are_set() {
     Shell::new(Account::Root).check(
         r#"
         show=(-- sh -c 'echo $OMP_NUM_THREADS,$MKL_NUM_THREADS,$GOMAXPROCS')
-        [ $(piecework run --name a --host "${show[@]}") = ,, ]
-        [ $(piecework rerun a --cpus 0.5) = 1,1,1 ]
-        [ $(nproc) = 1 ] || [ $(piecework rerun a-rerun-1 --cpus 1.2) = 2,2,2 ]
-        [ $(piecework run --host --cpus 1 -e OMP_NUM_THREADS=5 "${show[@]}") = 5,,1 ]
-        [ $(GOMAXPROCS=7 piecework run --host --cpus 1 "${show[@]}") = 1,1,7 ]
+        piecework run --name a --host "${show[@]}" | equals ,,
+        piecework rerun a --cpus 0.5 | equals 1,1,1
+        [ $(nproc) = 1 ] || piecework rerun a-rerun-1 --cpus 1.2 | equals 2,2,2
+        piecework run --host --cpus 1 -e OMP_NUM_THREADS=5 "${show[@]}" | equals 5,,1
+        GOMAXPROCS=7 piecework run --host --cpus 1 "${show[@]}" | equals 1,1,7
         "#,
     );
 }

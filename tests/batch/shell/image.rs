@@ -121,7 +121,7 @@ fn exported_manifest_computes_the_same_items() {
         for batch in '' '--batch 2'; do
             exits 0 piecework run --dry-run --image busybox --array 10-12 $batch -- echo {}
             if [ "$batch" ]; then grep 'fails on Kubernetes' err; else [ ! -s err ]; fi
-            [ "$(piecework run - < out | sort | xargs)" = '10 11 12' ]
+            piecework run - < out | sort | xargs | equals '10 11 12'
         done
         exits 0 piecework run --dry-run --image busybox --array 0-2 -- echo {}
         [ ! -s err ]
@@ -201,7 +201,7 @@ fn removing_an_image_keeps_only_a_pinned_version() {
         grep "image rm $kept" err
         timeout 60 piecework rerun pinned
         piecework image rm "$kept"
-        [ -z "$(piecework image ls -q)" ]
+        piecework image ls -q | equals ''
         "#,
     );
 }

@@ -25,7 +25,7 @@ fn piped_input_reaches_every_attempt_of_a_single_item() {
         head -c 3000000 /dev/urandom > random
         cat random | $RUN -- cat > copy
         cmp random copy
-        yes | exits 0 $RUN -- head -1
+        exits 0 $RUN -- head -1 < <(yes)
         grep y out
         seq 5 | exits 0 $RUN -- true
         seq 5 | exits 0 $RUN --retries 1 -- sh -c 'wc -l; ! mkdir once'
@@ -35,7 +35,7 @@ fn piped_input_reaches_every_attempt_of_a_single_item() {
         
         seq 5 | $RUN --name a$$ -- wc -l
         exits 2 piecework rerun a$$
-        [ $(seq 7 | piecework rerun a$$) = 7 ]
+        seq 7 | piecework rerun a$$ | equals 7
         "#,
     );
 }

@@ -31,10 +31,7 @@ const WITHOUT_USER_NAMESPACES: &str = r#"unshare --map-user=1000 --map-group=100
     sh -c 'echo 0 > /proc/sys/user/max_user_namespaces &&
     exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#;
 /// Functions for the scripts of [`Shell::check`].
-const PRELUDE: &str = r#"set -eux
-exits() { local want=$1 got=0; shift; "$@" >out 2>err || got=$?; cat out err; [ $got = $want ]; }
-eventually() { timeout 60 bash -c 'until eval "$0"; do sleep 0.05; done' "$*"; }
-"#;
+const PRELUDE: &str = concat!(include_str!("../../prelude.bash"), "set -x\n");
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Account {

@@ -44,7 +44,8 @@ fn files_that_exceed_the_store_leave_no_job_or_blob() {
             fallocate -l 10M ../data/content/filler
             truncate -s 8M source/input
             refuses 'content store has room for only'
-            [ -z "$(piecework get jobs -o name; find ../data/content -path '*/blobs/*')" ]
+            piecework get jobs -o name | equals ''
+            find ../data/content -path '*/blobs/*' | equals ''
 
             mv source/input original; touch source/input
             run="timeout 60 piecework run --attach --host --upload source --collect copy"
@@ -137,7 +138,7 @@ fn transfers_can_be_repeated_after_the_client_or_agent_is_killed() {
         touch stall
         $submit &
         kill_in_transfer $!
-        [ -z "$(piecework get jobs -o name)" ]
+        piecework get jobs -o name | equals ''
         eventually '! find ../data/content -name "*#*" | grep .'
 
         touch stall
