@@ -227,7 +227,7 @@ fn suspend_and_resume(k: &Kubectl) {
         "held",
         "  suspend: true\n  parallelism: 2\n  completions: 2\n  activeDeadlineSeconds: 60\n",
         "Never",
-        "sleep 1",
+        "true",
     ));
     k.wait("jsonpath={.status.conditions[?(@.type==\"Suspended\")].status}=True", "job/held");
     let status = get_object(k, &["job", "held"])["status"].clone();

@@ -164,15 +164,15 @@ fn readiness_and_liveness(k: &Kubectl) {
          1}\n        livenessProbe: {httpGet: {port: 8080, path: /live}, periodSeconds: 1, \
          failureThreshold: 2}\n        startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, \
          failureThreshold: 60}\n        ports: [{name: web, containerPort: 8080}]\n";
-    // After a failed readiness probe, the second container makes readiness pass and later makes
-    // liveness fail.
+    // After a failed readiness probe, the second container makes readiness pass.
     let steps = "until grep -q response:404 /shared/log; do sleep 0.2; done; \
-         echo ok > /shared/ready; sleep 3; rm /shared/live; sleep 300";
+         echo ok > /shared/ready; sleep 300";
     let web = container("web", serve, &format!("{probes}{SHARED_MOUNT}"));
     let changes = container("changes", steps, SHARED_MOUNT);
     k.apply(&job("probed", "OnFailure", &[], &[web, changes], SHARED_VOLUME));
     k.wait("jsonpath={.status.ready}=1", "job/probed");
     let name = get_job_pod(k, "probed")["metadata"]["name"].as_str().unwrap().to_owned();
+    k.ok(&["exec", &name, "-c", "changes", "--", "rm", "/shared/live"]);
     k.wait(
         "jsonpath={.status.containerStatuses[?(@.name==\"web\")].restartCount}=1",
         &format!("pod/{name}"),
@@ -221,6 +221,7 @@ fn probe_interrupted_by_exit(k: &Kubectl) {
 }
 
 fn exec_hooks_and_probes(k: &Kubectl) {
+    // The pause lets the child outlive its hook.
     let extra = "        readinessProbe: {exec: {command: [test, -e, /shared/started]}, \
          periodSeconds: 1}\n        lifecycle:\n          \
          postStart: {exec: {command: [sh, -c, '(sleep 1; echo late; touch /shared/started; \

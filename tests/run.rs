@@ -229,7 +229,7 @@ fn can_be_interrupted_while_stdout_is_blocked() {
 #[host_test(Root)]
 fn ignored_sighup_does_not_interrupt() {
     let env = RunEnv::new();
-    let manifest = job("steady", "", "Never", "echo started; sleep 1; echo done");
+    let manifest = job("steady", "", "Never", "echo started; echo done");
     let mut child = env
         .command_with_hangup("ignore", &manifest)
         .stdout(Stdio::piped())
@@ -240,6 +240,9 @@ fn ignored_sighup_does_not_interrupt() {
     let mut output = String::new();
     stdout.read_line(&mut output).unwrap();
     nix::sys::signal::kill(Pid::from_raw(child.id() as i32), Signal::SIGHUP).unwrap();
+    // The kernel has discarded the signal if it is still ignored, however soon the Job ends.
+    let status = procfs::process::Process::new(child.id() as i32).unwrap().status().unwrap();
+    assert_eq!(status.sigign & 1, 1);
     stdout.read_to_string(&mut output).unwrap();
     assert_eq!((child.wait().unwrap().code(), output.as_str()), (Some(0), "started\ndone\n"));
 }

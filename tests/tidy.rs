@@ -260,6 +260,20 @@ fn tests_do_not_sleep() {
     assert_no_violations("tests wait for events, not for time", violations);
 }
 
+/// A long `sleep` only keeps a container running. A short one probably orders two events.
+#[test]
+fn test_scripts_do_not_order_events_by_time() {
+    let violations = find_test_lines(|before, line| {
+        let is_short = line.split("sleep ").skip(1).any(|rest| {
+            let duration = rest.split([' ', ';', '"', '\'', ')', ']']).next().unwrap_or_default();
+            duration.parse::<f64>().is_ok_and(|seconds| seconds < 10.0)
+        });
+        let mut words = before.iter().chain([&line]).flat_map(|line| line.split_whitespace());
+        is_short && !words.any(|word| word == "do" || word.starts_with("pause"))
+    });
+    assert_no_violations("wait for a condition, or explain the pause in a comment", violations);
+}
+
 /// Returns a crate's dependencies, excluding dev-dependencies.
 fn read_dependencies(directory: &Path) -> BTreeSet<String> {
     let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap();

@@ -26,6 +26,7 @@ fn suspension_neither_repeats_successes_nor_hides_failures() {
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     for (name, batch) in JOBS {
         let options = format!("--name {name} --image busybox --array 0-39 -j4 {batch}");
+        // The pause makes it likelier that a suspension interrupts an item.
         let script = "sleep 0.05; exit $((JOB_COMPLETION_INDEX % 2))";
         workspace.expect(0, &format!("submit {options} -- sh -c '{script}'"));
         let job = format!("job/{name}");

@@ -184,7 +184,7 @@ fn waits_only_while_a_pod_can_create_the_secret() {
     let maker = |container| build("Job", "maker", ["", "serviceAccountName: maker", container]);
     check(&[MAKER, &maker(NEEDS_SECRET)], &["\"made\""]);
     let user = build("Job", "user", ["", "", NEEDS_SECRET]);
-    // The provider outlasts the time for which a missing object is tolerated.
+    // The provider's pause outlasts the time for which a missing object is tolerated.
     let slow = maker("").replace("[echo, ran]", "[sh, -c, sleep 5; echo ran]");
     let output = Case::new(&[MAKER, &slow, &user].concat()).run("");
     assert_blocked(&output, &["job/user: Secret \"made\" not found"]);

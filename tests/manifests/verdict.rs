@@ -107,6 +107,7 @@ fn the_verdict_counts_what_a_service_might_provide() {
 #[host_test(Root)]
 fn the_result_of_a_bare_pod_counts() {
     for code in [0, 1] {
+        // With the pause, the Pod usually ends after the Job. Either order must count.
         let pod = format!(
             "apiVersion: v1\nkind: Pod\nmetadata: {{name: p}}\nspec:\n  restartPolicy: Never
   containers: [{{name: c, image: busybox, command: [sh, -c, sleep 1; exit {code}]}}]\n"

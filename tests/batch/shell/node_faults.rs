@@ -9,6 +9,8 @@ fn check_on_small_disk(script: &str) {
     run_with_small_disk(Account::Root, "../data", 200, |shell| {
         shell.check("chmod 700 ../data; ln -s ../data disk");
         shell.check("echo 'cat /dev/zero > disk/filler 2> /dev/null' > fill");
+        let waiter = include_str!("await_failed_writes.sh");
+        std::fs::write(shell.path("home/work/await_failed_writes"), waiter).unwrap();
         // With any threshold, the item could be evicted while the disk is full.
         let options = ["--allow-host-processes", "--eviction-hard="];
         let mut server = shell.start_server(Account::Root, &options);
@@ -23,7 +25,7 @@ fn output_waits_for_disk_space() {
         { head -c 500000 /dev/urandom; printf 'a\r\n\rb'; } > bytes
         for batch in '' '--array 0-0 --batch 2'; do
             piecework run --attach --host $batch -- \
-                sh -c 'sh fill; cat bytes & sleep 0.5; rm disk/filler; wait' > copy
+                sh -c 'sh fill; cat bytes & sh await_failed_writes $PPID; rm disk/filler; wait' > copy
             cmp bytes copy
         done
     "#;
@@ -48,7 +50,8 @@ fn killed_runner_does_not_fail_its_item() {
 #[host_test(Root)]
 fn item_that_loses_output_runs_again() {
     let script = r#"
-        (eventually test -e failed; sleep 2; rm disk/filler) &
+        # The sticky bit marks a log that has lost output.
+        (eventually 'find disk/ -type f -perm -1000 | grep .'; rm disk/filler) &
         piecework run --attach --name a --host --array 0-1 -j1 -- sh -c \
             'test -e failed || { sh fill; echo first; touch failed; exit 3; }; echo whole' > copy
         [ "$(xargs < copy)" = 'whole whole' ]

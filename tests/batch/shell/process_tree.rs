@@ -9,6 +9,7 @@ fn interrupt_reaches_every_process_and_says_how_to_continue() {
     Shell::with_busybox(Account::Root).check_all_modes(
         r#"
         echo '[ $1 = 1 -o -e again ] || sh inner; echo $1 >> sent' > outer
+        # The pause stands for slow cleanup, which must not be cut short.
         echo 'for s in INT TERM; do trap "sleep 0.2; echo $s > got; exit 1" $s; done' > inner
         echo 'sleep 999 & touch up; wait' >> inner
         for signal in INT TERM; do
@@ -42,6 +43,7 @@ fn grace_period_bounds_the_stop() {
 fn background_processes_finish_or_are_reported() {
     Shell::with_busybox(Account::Rootless).check_all_modes(
         r#"
+        # The pause lets the child outlive its parent.
         exits 0 piecework run $MODE --array 1-2 -- sh -c '(sleep 0.3; echo {} | tee {}) &'
         [ "$(sort out 1 2 | xargs)" = '1 1 2 2' ]
         run="piecework run --name a $MODE --array 1 --grace-period 2s"

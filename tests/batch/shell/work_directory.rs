@@ -77,7 +77,7 @@ fn transfer_resumes_after_the_server_is_killed() {
         count() { head -qc4 ../data/node/volumes/*/batch.d/$1 | tr -d '\0' | wc -c; }
         export -f count
         eventually '[ $(count request) = 2 ]'
-        # The server runs in short steps until it has stored a part of the file.
+        # The server runs for one short pause at a time, until it has stored a part of the file.
         step() { kill -CONT $(cat pid); sleep 0.01; kill -STOP $(cat pid); }
         export -f step
         eventually 'step; find ../data -path "*/blobs/*" -size +1M | grep .'
