@@ -63,7 +63,8 @@ pub struct RunOptions {
     /// List what would keep the Job from running, and start nothing. Needs no privileges.
     #[arg(long, conflicts_with = "dry_run")]
     pub check: bool,
-    /// Fail if something is missing, even if a Pod of the run is allowed to create it.
+    /// Also fail if only a Pod of the run could create what is missing, a hook needs what Helm
+    /// creates later, or a Secret holds a placeholder.
     #[arg(long, conflicts_with_all = ["attach", "dry_run"])]
     pub strict: bool,
     #[command(flatten)]

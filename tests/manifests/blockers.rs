@@ -215,3 +215,23 @@ fn an_unavailable_image_ends_the_run() {
     let service = build("Deployment", "db", ["", "", "imagePullPolicy: Never"]);
     assert_blocked(&Case::new(&(service + &job)).invoke(""), &["deployment/db: ErrImageNeverPull"]);
 }
+
+/// Builds a hook Job and the Secret `made`, which it reads.
+pub fn build_hook_with_secret(name: &str, phase: &str, secret_annotations: &str) -> String {
+    let metadata = format!("metadata: {{annotations: {{helm.sh/hook: {phase}}}, name");
+    let job = build("Job", name, ["", "", NEEDS_SECRET]).replace("metadata: {name", &metadata);
+    format!(
+        "{job}---\napiVersion: v1\nkind: Secret\nstringData: {{word: a}}
+metadata: {{name: made, annotations: {{{secret_annotations}}}}}\n"
+    )
+}
+
+#[host_test(Root)]
+fn a_hook_that_helm_would_block_runs_with_a_warning_unless_strict() {
+    let case = Case::new(&build_hook_with_secret("a", "pre-install", ""));
+    let problem = "job/a: it needs secret/made, which Helm creates only after this hook";
+    assert_prints(&case.run(""), &format!("Warning: m.yaml:4: {problem}"));
+    assert_blocked(&case.invoke("--strict"), &[problem]);
+    assert_blocked(&case.invoke("--strict --adapt --secret made=env"), &[problem]);
+    assert_prints(&case.invoke("--strict --skip secret/made --secret made=env"), "ran\n");
+}

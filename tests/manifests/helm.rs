@@ -1,21 +1,31 @@
 //! Installs charts with real Helm.
 
-use std::{path::Path, process::Command};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Output},
+};
 
 use piecework_fixture::{Kubectl, Server, has_kubernetes, newest_kubectl, repository, text};
 use piecework_harness::host_test;
 
-/// Runs Helm in `directory`, asserts success and returns its output.
-#[track_caller]
-fn run_helm(server: &Server, directory: &Path, arguments: &str) -> String {
-    let output = Command::new(repository().join("target/kubernetes/bin/helm"))
+use super::{blockers::build_hook_with_secret, cases::Case};
+
+fn invoke_helm(server: &Server, directory: &Path, arguments: &str) -> Output {
+    Command::new(repository().join("target/kubernetes/bin/helm"))
         .env_clear()
         .env("HOME", server.data.with_file_name("home"))
         .env("KUBECONFIG", server.kubeconfig())
         .current_dir(directory)
         .args(arguments.split(' '))
         .output()
-        .unwrap();
+        .unwrap()
+}
+
+/// Runs Helm in `directory`, asserts success and returns its output.
+#[track_caller]
+fn run_helm(server: &Server, directory: &Path, arguments: &str) -> String {
+    let output = invoke_helm(server, directory, arguments);
     assert!(output.status.success(), "helm {arguments}: {}", text(&output));
     text(&output)
 }
@@ -66,4 +76,49 @@ fn installs_the_chart_of_helm_create() {
     }
     helm("uninstall web");
     assert_eq!(k.ok(&["get", "deployments,ingresses,hpa", "--output=name"]), "");
+}
+
+#[host_test(Root, Tool("Helm (scripts/kubernetes)", has_kubernetes))]
+fn a_strict_check_passes_the_charts_that_helm_can_install() {
+    let server = Server::start();
+    let hook = "helm.sh/hook: pre-install";
+    let temporary = format!("{hook}, helm.sh/hook-delete-policy: hook-succeeded");
+    // The name and phase of a Job, and the annotations of the Secret `made`, which it reads.
+    let charts = [
+        ("z", "pre-install", "", false),
+        ("a", "post-install", "", true),
+        ("a", "pre-install", hook, false),
+        ("made", "pre-install", hook, true),
+        ("a", "pre-install", &format!("{hook}, helm.sh/hook-weight: '-1'"), true),
+        ("z", "pre-install", &temporary, true),
+        ("z", "post-install", &temporary, false),
+        (
+            "z",
+            "post-install",
+            &temporary.replace("pre-install", "'pre-install,post-install'"),
+            true,
+        ),
+    ];
+    for (number, (name, phase, annotations, installs)) in charts.into_iter().enumerate() {
+        let manifest = build_hook_with_secret(name, phase, annotations);
+        let case = Case::new("");
+        let chart = case.path().join("local");
+        fs::create_dir(chart.join("templates")).unwrap();
+        fs::write(chart.join("Chart.yaml"), "{apiVersion: v2, name: c, version: 1.0.0}").unwrap();
+        fs::write(chart.join("templates/all.yaml"), &manifest).unwrap();
+        let rendered = invoke_helm(&server, &chart, "template .");
+        fs::write(case.path().join("m.yaml"), rendered.stdout).unwrap();
+        let check = case.invoke("--check --strict");
+        assert_eq!(check.status.success(), installs, "{manifest}{}", text(&check));
+        assert_eq!(text(&check).contains("it needs secret/made"), !installs, "{}", text(&check));
+
+        // The hook fails at once without the Secret, so that Helm need not time out.
+        let probe = manifest
+            .replace("{name: made}}]", "{name: made, optional: true}}]")
+            .replace("[echo, ran]", "[sh, -c, 'test $word']");
+        fs::write(chart.join("templates/all.yaml"), probe).unwrap();
+        let install = format!("install r . --create-namespace --namespace=chart-{number}");
+        let output = invoke_helm(&server, &chart, &install);
+        assert_eq!(output.status.success(), installs, "{manifest}{}", text(&output));
+    }
 }

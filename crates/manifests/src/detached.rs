@@ -93,13 +93,7 @@ pub async fn submit_manifest(
         let message = "the manifest contains no Job or CronJob; add one, or use `piecework apply`";
         return Err(Failure::usage(message).into());
     }
-    let workload = Workload {
-        documents,
-        cron_jobs: Vec::new(),
-        is_generated: false,
-        sources: Vec::new(),
-        upload: None,
-    };
+    let workload = Workload { documents, ..Workload::default() };
     create(client, &build_request(namespace), workload, is_dry_run).await
 }
 

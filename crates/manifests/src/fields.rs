@@ -1,5 +1,6 @@
 //! Reads common fields of objects that have not been validated.
 
+use base64::{Engine, prelude::BASE64_STANDARD};
 use piecework_api::owner::GroupKind;
 use serde_json::Value;
 
@@ -42,4 +43,18 @@ pub fn list_containers(workload: &Value) -> impl Iterator<Item = &Value> {
 pub fn matches_selector(service: &Value, has_label: impl Fn(&str, &Value) -> bool) -> bool {
     let Some(selector) = service["spec"]["selector"].as_object() else { return false };
     !selector.is_empty() && selector.iter().all(|(key, value)| has_label(key, value))
+}
+
+/// Returns the keys and decoded values of a ConfigMap or Secret. Invalid base64 is kept as it is.
+pub fn read_data(object: &Value) -> impl Iterator<Item = (&str, String)> {
+    ["data", "stringData"].into_iter().flat_map(move |field| {
+        let is_encoded = field == "data" && object["kind"] == "Secret";
+        object[field].as_object().into_iter().flatten().map(move |(key, value)| {
+            let text = value.as_str().unwrap_or_default();
+            match BASE64_STANDARD.decode(text) {
+                Ok(bytes) if is_encoded => (key.as_str(), String::from_utf8_lossy(&bytes).into()),
+                _ => (key.as_str(), text.to_owned()),
+            }
+        })
+    })
 }

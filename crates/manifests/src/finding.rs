@@ -21,13 +21,14 @@ pub struct Finding {
 }
 
 /// The findings of one or more rehearsals.
-#[derive(Default)]
+#[derive(Debug, Clone, Default)]
 pub struct Report {
     entries: Vec<Entry>,
     /// Arguments that remove warnings. They only join a command that has others.
     pub optional: Vec<Argument>,
 }
 
+#[derive(Debug, Clone)]
 struct Entry {
     title: String,
     field: String,
@@ -78,6 +79,17 @@ impl Report {
     /// Adds the report of other documents.
     pub fn append(&mut self, other: Self) {
         self.entries.extend(other.entries);
+    }
+
+    /// Formats each finding as a warning on one line.
+    pub fn format_warnings(&self) -> Vec<String> {
+        let format = |Entry { cause, help, .. }: &Entry| format!("Warning: {cause}; {help}");
+        self.entries.iter().map(format).collect()
+    }
+
+    /// Returns whether there are no findings.
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty()
     }
 
     fn has_unsolved(&self, new: &Entry) -> bool {

@@ -33,6 +33,7 @@ use crate::{
     document::Document,
     error::RunError,
     filter::ObjectFilter,
+    finding::Report,
     foreign::may_be_work,
     read::read,
     remedy::command::format_command,
@@ -72,11 +73,13 @@ impl ReadOptions {
 }
 
 /// At least one Job, and the objects to create before it.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Workload {
     pub documents: Vec<Document>,
     /// The CronJobs that were replaced by Jobs. They are validated, but not created.
     pub(crate) cron_jobs: Vec<Document>,
+    /// What the hooks would lack under Helm, which does not see the edits of a run.
+    pub(crate) hook_report: Report,
     /// Set if the Job was built from this process's command line.
     pub(crate) is_generated: bool,
     /// The options of that command line that gave its items.
@@ -89,7 +92,7 @@ impl Workload {
     /// Wraps objects that come from no file.
     pub(crate) fn from_objects(objects: Vec<Value>, is_generated: bool) -> Self {
         let documents = objects.into_iter().map(Document::from).collect();
-        Self { documents, cron_jobs: Vec::new(), is_generated, sources: Vec::new(), upload: None }
+        Self { documents, is_generated, ..Self::default() }
     }
 
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
@@ -204,7 +207,9 @@ impl Workload {
         }
         // Reports invalid ordering annotations before a server is started.
         stages::plan(&documents)?;
-        Ok(Self { documents, cron_jobs, is_generated: false, sources: Vec::new(), upload: None })
+        let mut hook_report = Report::default();
+        hook_report.add(&documents, &stages::hook_needs::find_unmet(&documents)?, &[]);
+        Ok(Self { documents, cron_jobs, hook_report, ..Self::default() })
     }
 
     /// Returns the Job if it has a name and is the only object apart from its inputs.

@@ -47,7 +47,8 @@ pub struct Check<'a> {
     /// Set for `--check`. Otherwise server warnings are left to the run that follows, and a Job
     /// built from the command line is not rehearsed.
     pub is_standalone: bool,
-    /// Set for `--strict`: a blocker counts even if a Pod of the run may remove it.
+    /// Set for `--strict`: a blocker counts even if a Pod of the run may remove it, or if the run
+    /// could go ahead with a warning.
     pub is_strict: bool,
     pub reporter: Arc<dyn Reporter + Send + Sync>,
 }
@@ -203,7 +204,11 @@ impl Check<'_> {
                     .extend(blockers.into_iter().map(|blocker| Finding { document, blocker }));
             }
         }
-        if findings.is_empty() && cron_findings.is_empty() {
+        let mut warnings = workload.hook_report.clone();
+        if !self.is_strict {
+            self.report_notes(&std::mem::take(&mut warnings).format_warnings());
+        }
+        if findings.is_empty() && cron_findings.is_empty() && warnings.is_empty() {
             return Ok(());
         }
         let (mut report, mut cron_report) = (Report::default(), Report::default());
@@ -223,6 +228,7 @@ impl Check<'_> {
         };
         cron_report.add(cron_jobs, &cron_findings, &[]);
         report.append(cron_report);
+        report.append(warnings);
         let literals = variables::find_literals(documents).into_keys();
         report.optional.extend(literals.map(|name| Argument::input("--var", name, "VALUE")));
         let message = report.format("nothing was started", &hide_values(words, documents));

@@ -1,6 +1,6 @@
 //! `--only` and `--skip`: chooses the objects of a manifest by kind and name.
 
-mod needs;
+pub(crate) mod needs;
 #[cfg(test)]
 mod tests;
 

@@ -1,11 +1,10 @@
 //! Guesses from a Job's commands, environment and configuration whether it connects to a Service.
 
-use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_client::{path::escape, untyped::ApiClient};
 use piecework_jobs::{fields::encode, submit::created::CreatedJob};
 use serde_json::Value;
 
-use crate::fields::{items, list_containers};
+use crate::fields::{items, list_containers, read_data};
 
 /// Parts of the variable names, options and commands that a host name follows.
 const HOST_MARKERS: [&str; 4] = ["host", "addr", "server", "nslookup"];
@@ -39,10 +38,8 @@ pub fn list_settings(job: &Value, namespace: &str, objects: &[&Value]) -> Vec<St
         values.extend(items(&container["env"]).map(|variable| variable["value"].clone()));
     }
     for reference in list_references(job) {
-        let kind = if reference.resource == "secrets" { "Secret" } else { "ConfigMap" };
-        for object in objects.iter().filter(|object| object["kind"] == kind) {
-            let metadata = &object["metadata"];
-            if metadata["name"] == *reference.name && metadata["namespace"] == namespace {
+        for object in objects {
+            if reference.matches(object) && object["metadata"]["namespace"] == namespace {
                 values.extend(reference.read(object).into_iter().map(|(_, value)| value));
             }
         }
@@ -51,17 +48,25 @@ pub fn list_settings(job: &Value, namespace: &str, objects: &[&Value]) -> Vec<St
 }
 
 /// A Job's use of a ConfigMap or Secret.
-struct Reference<'a> {
+pub struct Reference<'a> {
     resource: &'static str,
     name: &'a Value,
     /// The keys in use, or empty for all.
     keys: Vec<&'a Value>,
     /// The variable that receives the value, if it is not named after the key.
     variable: Option<&'a Value>,
+    pub is_optional: bool,
 }
 
 impl Reference<'_> {
-    fn names_host(&self, object: &Value, host: &str) -> bool {
+    /// Returns whether `object` has the referenced kind and name.
+    pub fn matches(&self, object: &Value) -> bool {
+        let kind = if self.resource == "secrets" { "Secret" } else { "ConfigMap" };
+        object["kind"] == kind && object["metadata"]["name"] == *self.name
+    }
+
+    /// Returns whether a value that the Job takes from `object` has `host` as an address.
+    pub fn names_host(&self, object: &Value, host: &str) -> bool {
         let entries = self.read(object);
         entries
             .iter()
@@ -70,22 +75,13 @@ impl Reference<'_> {
 
     /// Returns the keys in use with their decoded values.
     fn read(&self, object: &Value) -> Vec<(Value, Value)> {
-        let entries =
-            object["data"].as_object().into_iter().flatten().filter_map(|(key, value)| {
-                let (key, mut value) = (Value::from(key.as_str()), value.clone());
-                if self.resource == "secrets" {
-                    let bytes =
-                        STANDARD.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
-                    value = String::from_utf8_lossy(&bytes).into();
-                }
-                let is_used = self.keys.is_empty() || self.keys.contains(&&key);
-                is_used.then_some((key, value))
-            });
-        entries.collect()
+        let entries = read_data(object).map(|(key, value)| (Value::from(key), Value::from(value)));
+        entries.filter(|(key, _)| self.keys.is_empty() || self.keys.contains(&key)).collect()
     }
 }
 
-fn list_references(job: &Value) -> Vec<Reference<'_>> {
+/// Returns the uses of ConfigMaps and Secrets in variables and volumes.
+pub fn list_references(job: &Value) -> Vec<Reference<'_>> {
     let mut references = Vec::new();
     for (resource, field) in [("configmaps", "configMap"), ("secrets", "secret")] {
         let mut sources = Vec::new();
@@ -105,7 +101,8 @@ fn list_references(job: &Value) -> Vec<Reference<'_>> {
         references.extend(sources.into_iter().filter_map(|(source, variable)| {
             let name = source.get("name").or(source.get("secretName"))?;
             let keys = items(&source["items"]).chain([source]).filter_map(|item| item.get("key"));
-            Some(Reference { resource, name, keys: keys.collect(), variable })
+            let is_optional = source["optional"] == true;
+            Some(Reference { resource, name, keys: keys.collect(), variable, is_optional })
         }));
     }
     references
@@ -113,7 +110,7 @@ fn list_references(job: &Value) -> Vec<Reference<'_>> {
 
 /// Returns whether the Job uses `host` as a network address. The name alone is not enough, since
 /// an application's Service is often named like its program, directory and database.
-fn names_host(job: &Value, host: &str) -> bool {
+pub fn names_host(job: &Value, host: &str) -> bool {
     list_containers(job).any(|container| {
         let command = items(&container["command"]).chain(items(&container["args"]));
         contains_address(command, host)
@@ -129,12 +126,13 @@ fn contains_address<'a>(texts: impl IntoIterator<Item = &'a Value>, host: &str) 
         .flat_map(|text| text.split(|c: char| c.is_whitespace() || "\"'=,;()".contains(c)))
         .filter(|word| !word.is_empty())
         .collect();
+    let variable = format!("{}_SERVICE_HOST", host.to_uppercase().replace('-', "_"));
     words.iter().enumerate().any(|(index, &word)| {
         let location = word.split_once("://").map_or(word, |(_, rest)| rest);
         let authority = location.split('/').next().unwrap_or_default();
         let address = authority.rsplit('@').next().unwrap_or_default();
         if address.split([':', '.']).next() != Some(host) {
-            return false;
+            return word.split(['$', '{', '}', ':', '/']).any(|part| part == variable);
         }
         let previous = words[..index].last().unwrap_or(&"").to_ascii_lowercase();
         let port = address.split(':').nth(1).or(words.get(index + 1).copied());
@@ -148,6 +146,7 @@ fn contains_address<'a>(texts: impl IntoIterator<Item = &'a Value>, host: &str) 
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine, engine::general_purpose::STANDARD};
     use serde_json::json;
 
     use super::*;
@@ -161,7 +160,8 @@ mod tests {
         }}}});
         let references = list_references(&job);
         assert!(references[0].names_host(&json!({"data": {"app.yaml": "host: db"}}), "db"));
-        let secret = json!({"data": {"a": STANDARD.encode("db"), "b": STANDARD.encode("web:80")}});
+        let data = json!({"a": STANDARD.encode("db"), "b": STANDARD.encode("web:80")});
+        let secret = json!({"kind": "Secret", "data": data});
         assert!(references[1].names_host(&secret, "db"));
         assert!(!references[1].names_host(&secret, "web"));
     }

@@ -8,6 +8,7 @@ use crate::document::Document;
 
 const HELM_HOOK: &str = "helm.sh/hook";
 const HELM_WEIGHT: &str = "helm.sh/hook-weight";
+const HELM_DELETE_POLICY: &str = "helm.sh/hook-delete-policy";
 const ARGO_HOOK: &str = "argocd.argoproj.io/hook";
 const ARGO_WAVE: &str = "argocd.argoproj.io/sync-wave";
 const WERF_WEIGHT: &str = "werf.io/weight";
@@ -97,6 +98,11 @@ pub struct Rule {
 pub struct OrderAnnotations {
     pub rank: Rank,
     pub is_hook: bool,
+    pub is_helm_hook: bool,
+    /// All phases of an installation in which a hook is created.
+    pub phases: Vec<Phase>,
+    /// Set if Helm deletes the hook at the end of each phase.
+    pub is_temporary: bool,
     pub has_weight: bool,
     /// Why the object is not part of a run.
     pub skip_reason: Option<String>,
@@ -144,7 +150,8 @@ fn parse(document: &Document, failures: &mut Vec<Failure>) -> OrderAnnotations {
         .into_iter()
         .find(|&key| is_set(key) && (key != HELM_WEIGHT || hook_key.is_some()));
     (order.is_hook, order.has_weight) = (hook_key.is_some(), weight_key.is_some());
-    if hook_key == Some(HELM_HOOK) && is_job(&document.object) {
+    order.is_helm_hook = hook_key == Some(HELM_HOOK);
+    if order.is_helm_hook && is_job(&document.object) {
         order.rank.hook_name = document.name().to_owned();
     }
     for (key, value) in annotations.iter().filter(|(key, _)| is_set(key)) {
@@ -157,6 +164,10 @@ fn parse(document: &Document, failures: &mut Vec<Failure>) -> OrderAnnotations {
             _ if Some(key) == hook_key => order.set_hook(key, &text),
             _ if Some(key) == weight_key => {
                 text.parse().map(|weight| order.rank.weight = weight).or(Err("an integer".into()))
+            }
+            HELM_DELETE_POLICY if order.is_helm_hook => {
+                order.is_temporary = split_list(&text).any(|policy| policy == "hook-succeeded");
+                Ok(())
             }
             DEPENDS_ON => split_list(&text).try_for_each(|item| order.add_dependency(&field, item)),
             LOCAL_CONFIG if text != "false" => {
@@ -184,16 +195,15 @@ fn parse(document: &Document, failures: &mut Vec<Failure>) -> OrderAnnotations {
 impl OrderAnnotations {
     fn set_hook(&mut self, key: &str, text: &str) -> Result<(), String> {
         let table = if key == HELM_HOOK { HELM_HOOKS } else { ARGO_HOOKS };
-        let mut phases = Vec::new();
         for name in split_list(text) {
             let Some((_, phase)) = table.iter().find(|hook| hook.0.eq_ignore_ascii_case(name))
             else {
                 let names = Vec::from_iter(table.iter().map(|hook| hook.0));
                 return Err(format!("any of {}", names.join(", ")));
             };
-            phases.extend(*phase);
+            self.phases.extend(*phase);
         }
-        match phases.into_iter().min() {
+        match self.phases.iter().copied().min() {
             Some(phase) => self.rank.phase = phase,
             None => {
                 self.skip_reason = Some(format!("a {text} hook does not run at installation"));

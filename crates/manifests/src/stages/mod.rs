@@ -4,6 +4,7 @@
 //! object is in the earliest stage that the annotations allow, so a manifest without any has one.
 
 pub mod annotations;
+pub(crate) mod hook_needs;
 #[cfg(test)]
 mod tests;
 

@@ -103,3 +103,68 @@ fn bad_values_and_cycles_are_located() {
         assert!(message.contains(expected), "{message}");
     }
 }
+
+const EARLY: &str = "helm.sh/hook: pre-install, helm.sh/hook-weight: '-1'";
+const READS_SECRET: &str = "containers: [{envFrom: [{secretRef: {name: db}}]}]";
+
+/// Formats an object named `db`.
+fn format_object(kind: &str, annotations: &str, fields: &str) -> String {
+    let version = if matches!(kind, "Deployment" | "StatefulSet") { "apps/v1" } else { "v1" };
+    format!(
+        "---\napiVersion: {version}\nkind: {kind}
+metadata: {{name: db, annotations: {{{annotations}}}}}\n{fields}\n"
+    )
+}
+
+fn count_unmet(annotations: &str, pod: &str, others: &str) -> usize {
+    let job = format!(
+        "apiVersion: batch/v1\nkind: Job\nmetadata: {{name: job, annotations: {{{annotations}}}}}
+spec: {{template: {{spec: {{{pod}}}}}}}\n"
+    );
+    hook_needs::find_unmet(&parse_for_test(&(job + others))).unwrap().len()
+}
+
+#[test]
+fn a_pre_install_hook_finds_only_earlier_hooks() {
+    let account = "serviceAccountName: db";
+    let binding = "subjects: [{name: db}]\nroleRef: {name: db}";
+    let client = "containers: [{args: [psql, -h, db]}]";
+    let labels = "spec: {template: {metadata: {labels: {a: b}}}}";
+    for (pod, kind, fields, helper) in [
+        (READS_SECRET, "Secret", "", None),
+        ("imagePullSecrets: [{name: db}]", "Secret", "", None),
+        ("volumes: [{projected: {sources: [{configMap: {name: db}}]}}]", "ConfigMap", "", None),
+        ("volumes: [{persistentVolumeClaim: {claimName: db}}]", "PersistentVolumeClaim", "", None),
+        ("priorityClassName: db", "PriorityClass", "", None),
+        (account, "ServiceAccount", "", None),
+        (account, "RoleBinding", binding, None),
+        (account, "Role", "", Some(("RoleBinding", binding))),
+        (client, "Service", "", None),
+        ("containers: [{args: ['ping $DB_SERVICE_HOST']}]", "Service", "", None),
+        ("containers: [{args: ['db-0.all:80']}]", "StatefulSet", "", None),
+        (READS_SECRET, "Service", "", Some(("Secret", "stringData: {URL: 'pg://db/a'}"))),
+        (client, "Deployment", labels, Some(("Service", "spec: {selector: {a: b}}"))),
+    ] {
+        let helper = helper.map(|(kind, fields)| format_object(kind, EARLY, fields));
+        let late = format_object(kind, "", fields) + &helper.unwrap_or_default();
+        let both = format_object(kind, EARLY, fields) + &late;
+        for (hook, pod, others, expected) in [
+            ("helm.sh/hook: pre-install", pod, &late, 1),
+            ("argocd.argoproj.io/hook: PreSync", pod, &late, 1),
+            ("helm.sh/hook: pre-install", pod, &both, 0),
+            ("helm.sh/hook: pre-install", "containers: [{args: [db, migrate]}]", &late, 0),
+            ("helm.sh/hook: post-install", pod, &late, 0),
+            ("helm.sh/hook: pre-upgrade", pod, &late, 0),
+        ] {
+            assert_eq!(count_unmet(hook, pod, others), expected, "{hook}, {pod}: {others}");
+        }
+    }
+}
+
+#[test]
+fn a_hook_does_not_wait_for_optional_objects_or_other_charts() {
+    let secret = format_object("Secret", "", "");
+    assert_eq!(count_unmet(EARLY, &READS_SECRET.replace("db", "db, optional: true"), &secret), 0);
+    let foreign = secret.replace("---", "---\n# Source: other/templates/db.yaml");
+    assert_eq!(count_unmet(EARLY, READS_SECRET, &foreign), 0);
+}
