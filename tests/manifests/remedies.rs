@@ -5,7 +5,7 @@ use std::{fs, process::Output};
 use piecework_harness::host_test;
 
 use super::{
-    blockers::build,
+    blockers::{NEEDS_SECRET, build},
     cases::{Case, assert_blocked, assert_prints},
 };
 
@@ -103,4 +103,58 @@ spec:
     assert_prints(&output, "to policy/v1, and dropped selector");
     assert_prints(&output, "to rbac.authorization.k8s.io/v1\n");
     assert_prints(&output, "ingress/a: skipped");
+}
+
+const SECRET: &str = "---\napiVersion: v1\nkind: Secret\nmetadata: {name: made}\n";
+const PLACEHOLDER: &str = "stringData: {word: <YOUR_PASSWORD>}\n";
+const ENCRYPTED: &str =
+    "data: {word: 'ENC[AES256_GCM,data:YQ==,type:str]'}\nsops: {version: 3.9.0}\n";
+
+fn build_secret_reader() -> String {
+    build("Job", "a", ["", "", NEEDS_SECRET]).replace("echo, ran", "echo, 'got $(word)'")
+}
+
+#[host_test(Root)]
+fn only_a_file_with_real_values_is_suggested_for_a_secret() {
+    for (file, fields, help) in [
+        ("db.yaml", "stringData: {word: x}", "add db.yaml"),
+        ("db.yaml", PLACEHOLDER, "placeholders"),
+        ("db.yaml", "data: {word: Y2hhbmdlbWU=}", "placeholders"),
+        ("db.yaml", "stringData: {word: ''}", "placeholders"),
+        ("db.example.yaml", "stringData: {word: abc}", "placeholders"),
+        ("db.yaml", ENCRYPTED, "is encrypted"),
+    ] {
+        let case = Case::new(&build_secret_reader());
+        fs::write(case.path().join(file), [SECRET, fields].concat()).unwrap();
+        let output = case.invoke("--check");
+        assert_blocked(&output, &[help]);
+        let added = read_suggestion(&output);
+        assert_eq!(added.contains(file), help.starts_with("add"), "{added}");
+        assert_prints(&case.run(&added), "got x\n");
+    }
+}
+
+#[host_test]
+fn a_suggested_file_is_added_without_its_placeholders() {
+    let env = "envFrom: [{configMapRef: {name: settings}}, {secretRef: {name: made}}]";
+    let case = Case::new(&build("Job", "a", ["", "", env]));
+    fs::write(case.path().join("rest.yaml"), [SETTINGS, SECRET, PLACEHOLDER].concat()).unwrap();
+    assert_eq!(assert_converges(&case), "rest.yaml --skip secret/made --secret made=env");
+}
+
+#[host_test(Root)]
+fn a_placeholder_in_a_secret_is_a_warning_and_ciphertext_a_blocker() {
+    for (fields, problem, code) in [
+        (PLACEHOLDER, "the key \"word\" holds a placeholder", 0),
+        (ENCRYPTED, "it is encrypted", 2),
+        ("stringData: {word: 'ENC[AES256_GCM,data:YQ==]'}", "it is encrypted", 2),
+    ] {
+        let case = Case::new(&[&build_secret_reader(), SECRET, fields].concat());
+        let output = case.invoke("--check --adapt");
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(problem), "{output:?}");
+        let output = case.invoke("--check --strict");
+        assert_blocked(&output, &[problem]);
+        assert_prints(&case.run(&read_suggestion(&output)), "got x\n");
+    }
 }

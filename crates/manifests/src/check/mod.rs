@@ -12,6 +12,7 @@ pub(crate) mod providers;
 mod redefinitions;
 mod rehearsal;
 pub(super) mod rejection;
+pub(crate) mod secrets;
 mod storage;
 mod template;
 mod trial;
@@ -170,6 +171,7 @@ impl Check<'_> {
                 }
             }
             variables::explain(&workload.documents, &mut findings);
+            secrets::explain_encrypted(&workload.documents, &mut findings);
             self.conclude(client, workload, findings, None).await?;
             if is_followed {
                 self.report_custom_data(workload);
@@ -204,7 +206,9 @@ impl Check<'_> {
                     .extend(blockers.into_iter().map(|blocker| Finding { document, blocker }));
             }
         }
-        let mut warnings = workload.hook_report.clone();
+        let mut warnings = Report::default();
+        warnings.add(documents, &secrets::find_placeholders(documents, &findings), &[]);
+        warnings.append(workload.hook_report.clone());
         if !self.is_strict {
             self.report_notes(&std::mem::take(&mut warnings).format_warnings());
         }

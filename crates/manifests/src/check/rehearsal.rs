@@ -23,6 +23,7 @@ use super::{
     providers::{can_provide, find_kind},
     redefinitions,
     rejection::{Creator, find_volume_name, read_message},
+    secrets,
     template::{Template, has_pods},
 };
 use crate::{
@@ -104,6 +105,7 @@ pub async fn rehearse(
     devices::explain(documents, &mut rehearsal.findings);
     variables::explain(documents, &mut rehearsal.findings);
     exported::explain(documents, &mut rehearsal.findings);
+    secrets::explain_encrypted(documents, &mut rehearsal.findings);
     Ok(Verdict { findings: rehearsal.findings, notes })
 }
 

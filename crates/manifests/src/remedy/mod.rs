@@ -11,7 +11,7 @@ use piecework_explain::{Argument, Blocker, Cause, Remedy, text::quote};
 
 use crate::{
     adapt::{self, overrides, volumes},
-    check::providers::find_kind,
+    check::{providers::find_kind, secrets},
     data_usage::DataKind,
     document::Document,
     fields::get_namespace,
@@ -235,18 +235,26 @@ impl<'a> Advisor<'a> {
         let suggest = |file: &Sibling| {
             let (path, objects) = (&file.path, file.documents());
             let named = objects.iter().filter(|each| each.kind() == kind && each.name() == name);
-            let home = named.map(|each| self.locate(each)).min_by_key(|home| *home != namespace)?;
+            let definition = named.min_by_key(|each| self.locate(each) != namespace)?;
+            let home = self.locate(definition);
             let mut arguments = Vec::new();
             let moves = is_namespaced && home != namespace;
-            let help = if moves && !can_move {
+            let help = if objects.iter().any(secrets::is_encrypted) {
+                format!("{path} defines it but is encrypted, so pass a decrypted copy")
+            } else if secrets::may_be_template(definition, path) {
+                format!("{path} seems to have placeholders for it, so pass a completed copy")
+            } else if moves && !can_move {
                 format!("{path} defines it in the namespace {home} instead of {namespace}")
             } else if let Some(other) = objects.iter().find(|each| conflicts(each)) {
                 format!("copy it from {path}, which also has another {}", other.title())
             } else {
                 arguments.push(Argument::File(path.clone()));
                 arguments.extend(moves.then(|| Argument::Value("--namespace", home.to_owned())));
-                let work = objects.iter().filter(|each| is_work(each));
-                arguments.extend(work.map(|each| Argument::Value("--skip", each.title())));
+                let unwanted = objects.iter().filter(|each| {
+                    let is_new = documents.iter().all(|old| old.title() != each.title());
+                    is_work(each) || (is_new && secrets::may_be_template(each, path))
+                });
+                arguments.extend(unwanted.map(|each| Argument::Value("--skip", each.title())));
                 let services = objects.iter().filter(|each| is_service(&each.object));
                 let started =
                     String::from_iter(services.map(|each| format!(" and starts {}", each.title())));

@@ -43,6 +43,13 @@ static HELM_ACTION: LazyLock<Regex> = LazyLock::new(|| {
     compile(r#"\{\{[^}\n]*(\.(Values|Release|Chart|Capabilities)\.|(include|template) ")"#)
 });
 
+/// Text that asks the reader for a value.
+static PROMPT: LazyLock<Regex> = LazyLock::new(|| {
+    compile(
+        r"(CHANGE|REPLACE|FILL).?(ME|THIS|WITH)|YOUR[ _-]|PLACEHOLDER|^(TODO|XXX+|<[^<>]*[^/>]>)$",
+    )
+});
+
 fn compile(pattern: &str) -> Regex {
     Regex::new(pattern).unwrap_or_else(|error| unreachable!("the pattern is constant: {error}"))
 }
@@ -75,6 +82,23 @@ impl<'a> Placeholder<'a> {
 /// Returns whether `text` refers to the values or helpers of a Helm chart.
 pub fn has_helm_action(text: &str) -> bool {
     text.contains("{{") && HELM_ACTION.is_match(text)
+}
+
+/// Returns whether the value of a Secret has evidently not been filled in. Several lines or XML
+/// are a file, whose variables are left to the program that reads it.
+pub fn is_placeholder(value: &str) -> bool {
+    let value = value.trim();
+    let rest = replace(value, |found| {
+        let is_evident = match found.syntax {
+            Syntax::Bare => false,
+            Syntax::Delimited("<" | "{{") => true,
+            _ if found.text.starts_with("${") => true,
+            _ => found.text == value && !value.contains(char::is_lowercase),
+        };
+        is_evident.then(String::new)
+    });
+    let is_file = value.contains(['\n', char::REPLACEMENT_CHARACTER]) || value.contains("</");
+    !is_file && (rest != value || PROMPT.is_match(value))
 }
 
 /// Replaces each placeholder for which `edit` returns a text, which is not searched again.

@@ -78,3 +78,17 @@ fn a_value_is_not_searched_for_variables() {
     explain(&documents, &mut findings);
     assert!(findings.is_empty(), "{findings:?}");
 }
+
+#[test]
+fn tells_placeholders_from_passwords_and_files() {
+    let unfilled = "<YOUR_PASSWORD>,<key (base64)>,${word},$WORD,{{ word }},__WORD__,REPLACE_ME,\
+                    YOUR_KEY_HERE,pg://app:<password>@db,TODO\n";
+    for value in unfilled.split(',') {
+        assert!(syntax::is_placeholder(value), "{value}");
+    }
+    for value in
+        ["$ecret", "pa$WORD", "ABC_123", "a%AB%CD", "<a>b</a>", "<a b='c'/>", "cd\nls ${A}"]
+    {
+        assert!(!syntax::is_placeholder(value), "{value}");
+    }
+}
