@@ -158,3 +158,32 @@ fn a_placeholder_in_a_secret_is_a_warning_and_ciphertext_a_blocker() {
         assert_prints(&case.run(&read_suggestion(&output)), "got x\n");
     }
 }
+
+#[host_test]
+fn the_suggestion_for_an_unusable_service_address_works() {
+    for (fields, expected) in [
+        ("clusterIP: 198.51.100.7", "--adapt"),
+        ("clusterIPs: [198.51.100.7]", "--adapt"),
+        ("clusterIP: 198.51.100.7, clusterIPs: [198.51.100.7]", "--adapt"),
+        ("clusterIP: 'fd00::7', ipFamilies: [IPv6]", "--adapt"),
+        ("clusterIP: none", "--set service/db:spec.clusterIP=<VALUE>"),
+    ] {
+        let service = format!(
+            "apiVersion: v1\nkind: Service\nmetadata: {{name: db}}
+spec: {{ports: [{{port: 80}}], {fields}}}\n"
+        );
+        let case = Case::new(&(service + &build("Job", "a", [""; 3])));
+        let added = read_suggestion(&case.invoke("--check"));
+        assert_eq!(added, expected, "{fields}");
+        let flags = format!("--check {}", added.replace("<VALUE>", "None"));
+        assert_prints(&case.invoke(&flags), "no blockers found");
+    }
+}
+
+#[host_test]
+fn a_field_that_the_server_derives_is_not_suggested() {
+    let job = build("Job", "a", [""; 3]).replace("{app: a}", "{app: a b}");
+    let output = Case::new(&job).invoke("--check");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert!(!String::from_utf8_lossy(&output.stderr).contains("--set"), "{output:?}");
+}

@@ -1,6 +1,6 @@
 //! `--adapt`: removes the blockers that only tie a manifest to another cluster.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use piecework_api::volume_binding::PROVISIONER;
 use piecework_explain::{Blocker, Cause};
@@ -147,11 +147,25 @@ fn edit(object: &mut Value, blocker: &Blocker) -> Option<String> {
             use_local_storage(template)?;
             Some(format!("{claim} uses an empty local directory instead of {replaced}"))
         }
+        Cause::Rejected
+            if object["kind"] == "Service" && blocker.field.split('.').any(is_address_field) =>
+        {
+            let spec = object.get_mut("spec")?.as_object_mut()?;
+            let address = spec.get("clusterIP").or_else(|| spec.get("clusterIPs")?.get(0))?;
+            // Any other text may be meant as `None`.
+            let address: IpAddr = address.as_str()?.parse().ok()?;
+            spec.retain(|key, _| !is_address_field(key));
+            Some(format!("dropped clusterIP {address}, so the Service gets a local address"))
+        }
         Cause::InsufficientResource { resource, requested, available } => {
             requests::cap(find_pod_spec_mut(object)?, resource, *requested, *available)
         }
         _ => None,
     }
+}
+
+fn is_address_field(name: &str) -> bool {
+    name.starts_with("clusterIP") || name.starts_with("ipFamil")
 }
 
 /// Has a claim provisioned locally. Returns `None` if that changes nothing.

@@ -230,12 +230,29 @@ pub fn describe_rejection(object: &Value, failure: &Failure) -> Vec<Blocker> {
     }
     let describe = |message: &String| {
         let field = message.split_once(": ").map_or("", |(field, _)| field);
+        let field = find_written_field(object, field);
         let volume = find_volume_name(object, field)
             .filter(|_| RejectionReason::parse(message) == Some(RejectionReason::Unimplemented));
         let cause = volume.map_or(Cause::Rejected, |name| Cause::UnusableVolume { name });
         Blocker::new(cause, field, message)
     };
     causes.iter().map(describe).collect()
+}
+
+/// Returns the field that the server has copied into `field`, or else `field` itself.
+fn find_written_field<'a>(object: &Value, field: &'a str) -> &'a str {
+    match field {
+        "spec.clusterIPs" | "spec.clusterIPs[0]" if object["spec"]["clusterIPs"].is_null() => {
+            "spec.clusterIP"
+        }
+        "metadata.labels" if object["metadata"]["labels"].is_null() => {
+            "spec.template.metadata.labels"
+        }
+        // Validation omits `metadata` from these paths.
+        "spec.template.labels" => "spec.template.metadata.labels",
+        "spec.template.annotations" => "spec.template.metadata.annotations",
+        _ => field,
+    }
 }
 
 /// Returns the name of the volume that contains `field`.
