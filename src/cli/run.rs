@@ -131,6 +131,23 @@ pub struct TargetOptions {
 }
 
 impl TargetOptions {
+    /// Catches the `-n 2` of xargs. `words` are the user's arguments.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the namespace is a number, unless the option is spelled out.
+    pub fn reject_argument_count(&self, words: &[String]) -> Result<(), String> {
+        let mut options = words.iter().take_while(|word| *word != "--");
+        let is_spelled_out = options.any(|word| word.starts_with("--namespace"));
+        match &self.namespace {
+            Some(count) if count.parse::<u32>().is_ok() && !is_spelled_out => Err(format!(
+                "-n is a namespace here, not a number of arguments as in xargs; remove it to pass \
+                 one item to each command, or write --namespace {count}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the query for `names` in this namespace.
     pub fn build_job_query<'a>(
         &self,

@@ -110,9 +110,6 @@ pub async fn run(
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
     let upload = job.upload.clone();
-    let words = std::env::args_os().skip(1);
-    let command_line = Vec::from_iter(words.map(|word| raw_bytes::encode(word.as_encoded_bytes())));
-    let files = ManifestSources { command_line: command_line.clone(), ..files };
     let loading = load(files, job, &mut caller, &target, true);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     let connection =
@@ -126,7 +123,7 @@ pub async fn run(
     let changes = Adaptations::from(changes);
     let check = Check {
         options: &changes,
-        command_line: &command_line,
+        command_line: &read_command_line(),
         namespace: &request.submit.namespace,
         is_standalone: check,
         is_strict: strict,
@@ -482,6 +479,10 @@ async fn unless_interrupted<T>(
     }
 }
 
+fn read_command_line() -> Vec<String> {
+    std::env::args_os().skip(1).map(|word| raw_bytes::encode(word.as_encoded_bytes())).collect()
+}
+
 async fn load(
     files: ManifestSources,
     job: CommandOptions,
@@ -489,6 +490,10 @@ async fn load(
     target: &TargetOptions,
     is_followed: bool,
 ) -> Result<Workload, RunError> {
+    let files = ManifestSources { command_line: read_command_line(), ..files };
+    if files.files.is_empty() {
+        target.reject_argument_count(&files.command_line).map_err(RunError::rejected)?;
+    }
     let mut workload = run::load_workload(files, job, caller.clone()).await?;
     // Loading may have read it.
     caller.stdin = inspect_stdin();

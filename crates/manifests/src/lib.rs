@@ -20,6 +20,7 @@ pub mod filter;
 mod finding;
 mod foreign;
 pub mod gpus;
+pub mod item_input;
 pub mod json;
 pub mod limits;
 pub mod origin;

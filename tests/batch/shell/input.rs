@@ -112,3 +112,62 @@ fn prompts_and_loops_work_on_a_terminal() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn piped_input_with_a_placeholder_needs_one_of_two_spellings() {
+    Shell::new(Account::Root).check(
+        r#"
+        printf 'a\nb\n' > list
+        exits 2 piecework run --host -j4 -- touch {}.done < <(cat list)
+        cat list | eval "$(grep -e --each-line err)"
+        [ "$(echo *.done)" = 'a.done b.done' ]
+
+        exits 2 piecework run --host -- xargs -I{} echo "{} @@" < list
+        cat list | eval "$(tail -1 err)" > once
+        [ "$(xargs < once)" = 'a @@ b @@' ]
+
+        for words in '-- echo {/.}' '-I % -- echo %' '-i -- echo {}' '--shell -- echo a{3}{}'; do
+            for verb in run submit; do
+                : | exits 2 piecework $verb --host $words
+                grep -e '--each-line -' err
+            done
+        done
+        piecework run --host -- echo '{print}' '{"a":{}}' '[0-9]{1}' '${A}' < list
+        piecework run --host -- find list -exec cat {} + > copy
+        cmp list copy
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn the_argument_count_of_xargs_is_not_taken_for_a_namespace() {
+    Shell::new(Account::Root).check(
+        r#"
+        for option in '-n 2' -n2 -kn2; do
+            exits 2 piecework run --host --array 1-2 $option -- echo --namespace
+            grep xargs err
+        done
+        piecework run --host --array 1-2 $(grep -o -e '--namespace.*' err) -- true
+        piecework run --host --array 1-2 -n team2 -- true
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_dependent_job_says_that_its_list_is_read_now() {
+    Shell::new(Account::Root).check(
+        r#"
+        seq 3 > parts
+        submit() { piecework submit --dry-run --host "$@" -- echo; }
+        for options in '--after p --each-line' '--after-any p --each-row'; do
+            exits 0 submit $options parts
+            grep 'parts is read now, not after job/p' err
+        done
+        exits 2 submit --after p --each-line missing
+        grep 'missing is read now' err
+        submit --after p --array 1-2 2> notes
+        submit --each-line parts 2>> notes
+        exits 1 grep 'read now' notes
+        "#,
+    );
+}

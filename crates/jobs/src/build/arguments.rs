@@ -86,6 +86,15 @@ pub fn translate(
     Ok((arguments?, variables))
 }
 
+/// Returns whether the command has a place for the values of `grid`.
+pub fn has_placeholder(options: &CommandSpec, grid: Option<&Grid>) -> bool {
+    let mut parser = build_parser(options, grid);
+    options.command.iter().any(|word| match parser.parse(word) {
+        Ok(tokens) => !tokens.iter().all(is_literal),
+        Err(_) => word.contains("{}"),
+    })
+}
+
 /// Formats a container's command for reading, without the escapes and launchers.
 pub fn describe_command(container: &Container) -> String {
     let mut container = container.clone();

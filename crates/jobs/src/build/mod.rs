@@ -21,4 +21,4 @@ mod threads;
 pub(crate) mod transfer;
 mod validate;
 
-pub use arguments::describe_command;
+pub use arguments::{describe_command, has_placeholder};

@@ -7,7 +7,7 @@ use crate::{document::Document, fields::list_containers};
 
 const HIDDEN_VALUE: &str = "=<VALUE>";
 
-/// Replaces the values of `--var` and `--set` that may be secret, since reports end up in logs.
+/// Replaces the values of `--var`, `--set` and `--env` that may be secret, as reports get logged.
 pub fn hide_values(words: &[String], documents: &[Document]) -> Vec<String> {
     let names = documents.iter().flat_map(|each| {
         let images = list_containers(&each.object).filter_map(|each| each["image"].as_str());
@@ -24,13 +24,15 @@ pub fn hide_values(words: &[String], documents: &[Document]) -> Vec<String> {
             || value.parse::<u8>().is_ok()
             || (option == "--set" && target.ends_with("Policy"))
             || names.iter().any(|name| name.contains(value));
-        (matches!(option, "--var" | "--set") && !is_public)
+        (matches!(option, "--var" | "--set" | "--env" | "-e") && !is_public)
             .then(|| format!("{}{HIDDEN_VALUE}", &word[..word.len() - value.len() - 1]))
     };
     let previous = std::iter::once("").chain(words.iter().map(String::as_str));
+    let end = words.iter().position(|word| word == "--").unwrap_or(words.len());
     previous
-        .zip(words)
+        .zip(&words[..end])
         .map(|(previous, word)| hide(previous, word).unwrap_or_else(|| word.clone()))
+        .chain(words[end..].iter().cloned())
         .collect()
 }
 
@@ -78,6 +80,12 @@ mod tests {
             format_command(&hide_values(&words, &[]), &[]),
             "piecework --var A=<VALUE> --set=secret:b=<VALUE> --var N=2"
         );
+    }
+
+    #[test]
+    fn hides_variables_but_not_the_arguments_of_a_program() {
+        let words = ["-e", "A=x", "--", "grep", "-e", "A=x"].map(String::from);
+        assert_eq!(hide_values(&words, &[]).join(" "), "-e A=<VALUE> -- grep -e A=x");
     }
 
     #[test]

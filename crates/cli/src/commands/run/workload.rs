@@ -8,6 +8,7 @@ use piecework_manifests::{
     adapt::{Adaptations, FieldOverride},
     error::{COMPLETE, RunError},
     filter::{ObjectFilter, ObjectPattern},
+    item_input,
     json::format_pretty,
     read::read_on_thread,
     workload::{ReadOptions, Workload},
@@ -122,7 +123,12 @@ pub async fn load_workload(
             (Some(_), true) => {
                 Workload::read_manifests(&files, &reading, &Terminal::standard()).map(Some)
             }
-            (None, false) => Workload::from_command(&options.into(), &caller),
+            (None, false) => {
+                let spec = options.into();
+                item_input::require_source(&spec, &caller, &reading.command_line)?;
+                item_input::warn_about_early_read(&spec, &Terminal::standard());
+                Workload::from_command(&spec, &caller)
+            }
             (Some(file), false) if options.upload.is_some() || !options.collect.is_empty() => {
                 Err(Failure::usage(format!(
                     "--upload and --collect cannot be combined with the manifest {file:?}; put -- \
