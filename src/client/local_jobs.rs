@@ -50,8 +50,9 @@ pub struct Submission {
 }
 
 impl LocalHistory {
-    /// Returns `None` if the directory has no history.
+    /// Returns `None` if the directory has no history, or is another user's.
     pub fn open(data_dir: &Path) -> Option<Self> {
+        crate::data_dir::check_owner(data_dir).ok()?;
         data_dir.join("history").is_dir().then(|| Self { data_dir: data_dir.into() })
     }
 

@@ -188,6 +188,7 @@ async fn select_file(file: &Path, flags: &ServerFlags) -> anyhow::Result<Selecti
 }
 
 async fn select_directory(path: PathBuf) -> anyhow::Result<Selection> {
+    data_dir::check_owner(&path)?;
     if path.join("kubeconfig").exists() {
         return probe_directory(path).await;
     }
@@ -206,6 +207,7 @@ async fn select_default() -> anyhow::Result<Selection> {
     let configured = data_dir::find_configured_path()?;
     let standard = || data_dir::standard_path().ok().filter(|path| path.exists());
     let path = configured.or_else(standard);
+    path.as_deref().map(data_dir::check_owner).transpose()?;
     let stopped_url = match &path {
         Some(path) if path.join("kubeconfig").exists() => {
             match probe_directory(path.clone()).await? {
@@ -254,7 +256,7 @@ async fn select_team(login: Login) -> anyhow::Result<Selection> {
 
 /// Returns whether the server of a data directory is running.
 pub async fn is_running(data_dir: &Path) -> bool {
-    matches!(probe_directory(data_dir.into()).await, Ok(Selection::Server(_)))
+    matches!(select_directory(data_dir.into()).await, Ok(Selection::Server(_)))
 }
 
 fn read_variable() -> Option<PathBuf> {

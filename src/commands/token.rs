@@ -47,15 +47,17 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
              0-9, ':' and '-'"
         );
     }
-    let config =
-        match options.kubeconfig.or(options.data_dir.map(|directory| directory.join("kubeconfig")))
-        {
-            Some(file) => load_config(&file).await,
-            None if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => {
-                infer_config().await
-            }
-            None => load_config(&data_dir::default_path()?.join("kubeconfig")).await,
-        };
+    let config = match (options.kubeconfig, options.data_dir) {
+        (Some(file), _) => load_config(&file).await,
+        (_, None) if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => {
+            infer_config().await
+        }
+        (_, directory) => {
+            let directory = directory.map_or_else(data_dir::default_path, Ok)?;
+            data_dir::check_owner(&directory)?;
+            load_config(&directory.join("kubeconfig")).await
+        }
+    };
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = format_pin_flags(config.root_cert.as_deref().unwrap_or_default())?;

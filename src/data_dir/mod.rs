@@ -120,13 +120,30 @@ pub(crate) fn find_rejection_reason(path: &Path) -> Option<String> {
     }
     // Files created by root would lock out the owner, and root cannot see the owner's rootless
     // containers.
-    let owner = ["instance", "images/content.lock"]
-        .iter()
-        .find_map(|file| fs::metadata(path.join(file)).ok())?
-        .uid();
-    (owner != nix::unistd::geteuid().as_raw()).then(|| {
-        format!("it belongs to user {owner}; run as that user or pass a different --data-dir")
-    })
+    list_other_owners(&path).next().map(describe_owner)
+}
+
+/// Checks that a client can trust the directory, whose kubeconfig and records can name programs.
+///
+/// # Errors
+///
+/// Fails if it belongs to a user other than the caller and root.
+pub fn check_owner(path: &Path) -> anyhow::Result<()> {
+    if let Some(owner) = list_other_owners(path).find(|owner| *owner != 0) {
+        bail!("cannot use data directory {}: {}", path.display(), describe_owner(owner));
+    }
+    Ok(())
+}
+
+fn list_other_owners(path: &Path) -> impl Iterator<Item = u32> {
+    ["instance", "images/content.lock", "history", "kubeconfig", "store"]
+        .into_iter()
+        .filter_map(|file| Some(path.join(file).symlink_metadata().ok()?.uid()))
+        .filter(|owner| *owner != nix::unistd::geteuid().as_raw())
+}
+
+fn describe_owner(uid: u32) -> String {
+    format!("it belongs to user {uid}; run as that user or pass a different --data-dir")
 }
 
 fn check_writable(path: &Path) -> std::io::Result<()> {
