@@ -101,6 +101,23 @@ fn transfer_resumes_after_the_server_is_killed() {
 }
 
 #[host_test(Root)]
+fn variables_of_root_do_not_reach_a_rootless_node() {
+    let shell = Shell::new(Account::Rootless);
+    let mut server = shell.start_server(Account::Rootless, &[]);
+    shell.check_as(
+        Account::Root,
+        r#"
+        mkdir source; touch source/input
+        MARK=secret exits 0 piecework run --attach --kubeconfig ../data/kubeconfig \
+            --host --upload source -- sh -c 'echo "$(id -u) mark=$MARK"'
+        grep -x '65534 mark=' out
+        grep 'without the variables' err
+        "#,
+    );
+    server.stop();
+}
+
+#[host_test(Root)]
 fn working_directory_counts_as_ephemeral_storage() {
     let shell = Shell::new(Account::Root);
     let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);

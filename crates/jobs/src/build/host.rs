@@ -39,8 +39,14 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 
 /// Returns whether `job` is a host command that runs as `caller`, and so may get their variables.
 pub fn runs_as(job: &Job, caller: &Caller) -> bool {
-    let user = pod_spec(job).security_context.as_ref().and_then(|context| context.run_as_user);
-    uses_host(job) && user == Some(caller.user.uid.into())
+    let pod = pod_spec(job);
+    let default = pod.security_context.as_ref().and_then(|context| context.run_as_user);
+    let mut containers = pod.containers.iter().chain(pod.init_containers.iter().flatten());
+    uses_host(job)
+        && containers.all(|container| {
+            let user = container.security_context.as_ref().and_then(|context| context.run_as_user);
+            user.or(default) == Some(caller.user.uid.into())
+        })
 }
 
 /// Looks up the program as the caller's shell would, and records where it is. Returns a warning if

@@ -14,9 +14,9 @@ use piecework_client::untyped::{Failure, Reporter};
 
 use super::preflight::{HOST_REFUSED, find_boot_id, read_label};
 use crate::{
-    access::{job_spec, main_container, pod_spec_mut},
+    access::{job_spec, main_container, main_container_mut, pod_spec_mut},
     build::{command, gang::uses_gang, host},
-    caller::{Caller, UnixUser},
+    caller::Caller,
     fields::HOSTNAME_LABEL,
 };
 
@@ -37,12 +37,13 @@ pub(super) fn place(
         nodes.retain(|node| read_label(node, HOST_PROCESSES_LABEL) == "true");
         requirements.push(require(HOST_PROCESSES_LABEL, vec!["true".into()]));
         owners.insert(caller.user.uid.to_string());
-        if caller.user.uid == 0 {
-            owners.extend(nodes.iter().map(read_owner));
-        } else if !nodes.iter().any(|node| owners.contains(&read_owner(node))) {
-            // User 0 stands for the owner of a rootless node. It must never reach another node.
+        if !nodes.iter().any(|node| owners.contains(&read_owner(node))) {
+            // The default user is the owner of a rootless node. It must never reach another node.
             owners = nodes.iter().map(read_owner).collect();
-            command::set_user(job, &UnixUser::default());
+            pod_spec_mut(job).security_context = None;
+            if let Some(context) = &mut main_container_mut(job).security_context {
+                context.run_as_user = None;
+            }
         }
     } else if !nodes.iter().any(is_local) {
         // The server fills in the account, whose IDs need not be those on this machine.
@@ -70,6 +71,8 @@ pub(super) fn place(
         command::select_node(job, read_label(&node, HOSTNAME_LABEL));
     }
     if !host::runs_as(job, caller) {
+        // A rerun would get a copy of the earlier variables.
+        host::set_secret(job, None);
         reporter.report(
             "this Job runs as an account of the nodes, without the variables of this shell; pass \
              them with --env",
@@ -108,24 +111,31 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{access::pod_spec, batch::decode, fields::encode};
+    use crate::{access::pod_spec, batch::decode, caller::UnixUser, fields::encode};
 
     #[test]
-    fn an_unprivileged_caller_never_becomes_root() {
-        let user = UnixUser { uid: 1000, ..UnixUser::default() };
-        let caller = Caller { user, ..Caller::default() };
-        for (root_allows_host, uid, owners) in
-            [("true", 1000, json!(["0", "1000"])), ("false", 0, json!(["7"]))]
-        {
+    fn other_users_nodes_get_no_variables_and_nobody_becomes_root() {
+        for (uid, root_allows_host, runs_as_caller, owners) in [
+            (1000, "true", true, json!(["0", "1000"])),
+            (1000, "false", false, json!(["7"])),
+            (0, "true", true, json!(["0"])),
+            (0, "false", false, json!(["7"])),
+        ] {
+            let caller =
+                Caller { user: UnixUser { uid, ..UnixUser::default() }, ..Caller::default() };
             let nodes = [("0", root_allows_host), ("7", "true")].map(|(owner, allows_host)| {
                 let labels = json!({ROOT_UID_LABEL: owner, HOST_PROCESSES_LABEL: allows_host});
                 decode::<Node>(&json!({"metadata": {"labels": labels}})).unwrap()
             });
-            let mut job = Job::default();
+            let labels = json!({"app.kubernetes.io/managed-by": "piecework"});
+            let mut job: Job = decode(&json!({"metadata": {"labels": labels}})).unwrap();
+            main_container_mut(&mut job).image = Some(piecework_api::host_process::IMAGE.into());
+            host::set_secret(&mut job, Some("earlier"));
             command::set_user(&mut job, &caller.user);
             place(&mut job, nodes.into(), &caller, false, &Silent).unwrap();
             let pod = encode(pod_spec(&job)).unwrap();
-            assert_eq!(pod["securityContext"]["runAsUser"], uid);
+            assert_eq!(host::runs_as(&job, &caller), runs_as_caller);
+            assert_eq!(host::find_secret(&job).is_some(), runs_as_caller);
             let required =
                 &pod["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
             assert_eq!(required["nodeSelectorTerms"][0]["matchExpressions"][1]["values"], owners);
