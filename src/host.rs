@@ -3,7 +3,18 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use anyhow::Context;
+use piecework_api::team::AccountId;
 use piecework_client::clock::{Clock, SystemClock};
+
+/// Returns the account that runs this process on the host, unless that is root.
+pub fn find_rootless_account() -> Option<AccountId> {
+    let uid = piecework_runtime::rootless::read_host_uid();
+    if uid == 0 {
+        return None;
+    }
+    let user = nix::unistd::User::from_uid(uid.into()).ok().flatten();
+    Some(AccountId { name: user.map_or_else(|| uid.to_string(), |user| user.name), uid })
+}
 
 /// Returns the hostname, sanitized to be a valid Node name and label value.
 pub fn default_node_name() -> String {

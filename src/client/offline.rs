@@ -37,6 +37,9 @@ pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Clie
         token_key: pki.load_token_key()?,
     };
     let apiserver = ApiServer::new(options).await?;
+    if let Some(account) = crate::host::find_rootless_account() {
+        apiserver.set_account(account);
+    }
     apiserver.publish_root_ca(&pki.ca_pem).await?;
     if let Some(data_dir) = data_dir {
         HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;

@@ -259,11 +259,11 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         );
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
-    let preparing = run::prepare_rerun(client, &selection, &request);
+    let preparing = run::prepare_rerun(client, &selection, &mut request);
     let Some(mut workload) = unless_interrupted(preparing, &mut interrupts).await? else {
         return Ok(COMPLETE);
     };
-    if !target.dry_run {
+    if !target.dry_run && request.submit.caller.is_some() {
         workload.connect_caller(&caller, true, &Terminal::standard())?;
     }
     request.submit.detach &= !workload.reads_stdin();

@@ -517,6 +517,9 @@ async fn start_apiserver(
     if let Some(tolerations) = config.tolerations {
         apiserver.tolerate_lost_nodes(tolerations);
     }
+    if let Some(account) = crate::host::find_rootless_account() {
+        apiserver.set_account(account);
+    }
     apiserver.publish_root_ca(&pki.ca_pem).await?;
     Ok(apiserver)
 }

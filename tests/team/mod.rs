@@ -7,6 +7,7 @@ mod guide;
 mod identity;
 mod images;
 mod queue;
+mod records;
 
 use std::{
     fs,

@@ -205,7 +205,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "batch",
         "Job",
         KindStrategy {
-            admission: &[Plugin::JobWebhook(""), Plugin::Upload("")],
+            admission: &[Plugin::AccountJob, Plugin::JobWebhook(""), Plugin::Upload("")],
             default_orphan_warning: Some(JOB_ORPHAN_WARNING),
             history: Some(HistoryRole::Job),
             ..WORKLOAD
@@ -329,6 +329,8 @@ pub(crate) enum Plugin {
     AccountBudget,
     /// Keeps a member's claim from binding the volumes of others.
     AccountClaim,
+    /// Records a Job's account, and keeps its reruns to it.
+    AccountJob,
     /// Keeps a namespace with unconfined Pods from getting an account.
     AccountNamespace,
     /// Confines a Pod to the account of its namespace.

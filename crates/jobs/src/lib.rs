@@ -8,6 +8,7 @@
 //! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`snapshot`].
 
 pub mod access;
+pub mod authorship;
 pub mod batch;
 pub mod build;
 pub mod caller;

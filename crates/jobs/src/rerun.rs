@@ -52,7 +52,8 @@ pub struct Rerun<'a> {
     /// The new Job, including any fields of the earlier one that are unknown to this version.
     pub manifest: Value,
     job: Job,
-    earlier: Job,
+    /// The Job that it repeats.
+    pub earlier: Job,
     source: JobSource<'a>,
 }
 

@@ -109,9 +109,10 @@ pub async fn submit_rerun(
     failed_only: bool,
     changes: ExecutionSpec,
 ) -> Result<Vec<Job>, SubmitError> {
-    let request = build_request(namespace);
+    let mut request = build_request(namespace);
     let spec = RerunSpec { job: job.to_owned(), failed_only, image: None, changes };
-    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), None, &request).await? else {
+    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), None, &mut request).await?
+    else {
         return Ok(Vec::new());
     };
     validate(client, namespace, &workload.documents).await?;

@@ -6,9 +6,11 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{files::UPLOAD_ANNOTATION, items::INPUTS_LABEL};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
+    authorship::find_other_user,
     batch::decode,
     build::{files::request_upload, references},
-    fields::uses_work_directory,
+    collect::collects_files,
+    fields::{reads_stdin, uses_work_directory},
     manifest::write_job,
     rerun::{RerunSpec, plan},
     submit::{
@@ -26,19 +28,29 @@ use crate::{
 };
 
 /// Builds a rerun with the objects in `files`, except those that are work. Reports a note and
-/// returns `None` if no item is left. `directory` replaces the Job's snapshot.
+/// returns `None` if no item is left. `directory` replaces the Job's snapshot. If the Job is
+/// another user's, this removes the caller from `request`.
 ///
 /// # Errors
 ///
-/// Fails if the Job is unknown or unfinished, or if something that it needs is unavailable.
+/// Fails if the Job is unknown or unfinished, if something that it needs is unavailable, or if
+/// another user's Job would act with the caller's rights.
 pub async fn prepare(
     client: &ApiClient,
     spec: &RerunSpec,
     files: Vec<String>,
     directory: Option<PathBuf>,
-    request: &SubmitRequest,
+    request: &mut SubmitRequest,
 ) -> Result<Option<Workload>, Failure> {
     let Some(rerun) = plan(client, &request.namespace, spec).await? else { return Ok(None) };
+    if let Some(caller) = &request.caller
+        && let Some(user) = find_other_user(client, &rerun.earlier, caller).await?
+    {
+        if let Some(risk) = find_risk(&rerun.earlier, request, directory.is_some()) {
+            return Err(Failure::usage(format!("job/{} belongs to {user}, and {risk}", spec.job)));
+        }
+        request.caller = None;
+    }
     let mut job = rerun.manifest.clone();
     let mut objects = read_supplied(client.clone(), files).await?;
     if request.is_ephemeral_server {
@@ -64,6 +76,23 @@ pub async fn prepare(
     objects.extend(inputs);
     objects.push(job);
     Ok(Some(Workload { upload, ..Workload::from_objects(objects, false) }))
+}
+
+/// Says how a rerun of another user's Job would use the caller's rights, and what to do instead.
+fn find_risk(job: &Job, request: &SubmitRequest, has_upload: bool) -> Option<&'static str> {
+    if request.is_ephemeral_server {
+        Some("would run with your rights here; rerun it on its own server, or ask them to")
+    } else if reads_stdin(job) {
+        Some("would read your standard input; ask them to rerun it")
+    } else if has_upload {
+        Some("its command could select your ignored files; remove --upload")
+    } else if collects_files(job) && !request.detach {
+        Some(
+            "would write to your directory; remove --attach, then use `piecework results --dir DIR`",
+        )
+    } else {
+        None
+    }
 }
 
 async fn replace_upload(

@@ -7,11 +7,16 @@ use std::{
     pin::{Pin, pin},
 };
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{
     ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
 };
 use piecework_jobs::{
+    authorship::find_other_user,
+    batch::decode,
     build::{host, rerun::find_original_uid},
+    caller::Caller,
+    collect::collects_files,
     fields::{is_job, reads_stdin},
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
@@ -62,6 +67,8 @@ pub struct Submission<'a> {
     bare_pods: Vec<SelectedObject>,
     /// Set if the manifest has webhooks, and services that may answer them.
     serves_webhooks: bool,
+    /// Set if the caller has named the directory to which collected files return.
+    has_upload: bool,
 }
 
 impl Drop for Submission<'_> {
@@ -92,6 +99,7 @@ impl<'a> Submission<'a> {
             resources: Resources::discover(client).await?,
             inputs: Vec::new(),
             transfer: None,
+            has_upload: upload.is_some(),
             all_jobs: Vec::new(),
             jobs: Vec::new(),
             services: Services::default(),
@@ -260,8 +268,9 @@ impl<'a> Submission<'a> {
         mut job: Value,
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
-        let (client, caller) = (self.client, self.request.caller.as_ref());
+        let client = self.client;
         if let Some(mut typed) = read_job(&job) {
+            let caller = self.check_caller(&job, &typed, reporter).await?;
             gang::assign_port(client, &mut typed).await?;
             inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
             if let Some(transfer) = &self.transfer {
@@ -278,6 +287,37 @@ impl<'a> Submission<'a> {
         self.all_jobs.push(created.clone());
         self.jobs.push(created.clone());
         Ok(gang::create_service(client, &created).await?)
+    }
+
+    /// Returns the caller, unless their variables would go to another user. Fails if that user's
+    /// files would go to the current directory.
+    async fn check_caller(
+        &self,
+        manifest: &Value,
+        job: &Job,
+        reporter: &dyn Reporter,
+    ) -> Result<Option<&'a Caller>, RunError> {
+        let Some(caller) = &self.request.caller else { return Ok(None) };
+        let writes_here = collects_files(job) && !self.request.detach && !self.has_upload;
+        if self.request.is_ephemeral_server || !(writes_here || host::runs_as(job, caller)) {
+            return Ok(Some(caller));
+        }
+        // Unlike reading the Namespace, this needs no further permission.
+        let admitted = self.post(manifest, "All").await.map_err(describe_rejection)?;
+        match find_other_user(self.client, &decode(&admitted)?, caller).await? {
+            None => Ok(Some(caller)),
+            Some(user) if writes_here => Err(RunError::rejected(format!(
+                "this Job would belong to {user}, and write to your directory; use `piecework \
+                 submit`, then `piecework results --dir DIR`"
+            ))),
+            Some(user) => {
+                reporter.report(&format!(
+                    "this Job belongs to {user}, so it runs without the variables of this shell; \
+                     pass them with --env"
+                ));
+                Ok(None)
+            }
+        }
     }
 
     async fn post(&self, object: &Value, dry_run: &str) -> Result<Value, Failure> {

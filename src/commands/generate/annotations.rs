@@ -209,8 +209,8 @@ const NAMESPACE: Section = Section {
         ),
         (
             team::ACCOUNT_ANNOTATION,
-            "The Unix account that the namespace's Pods run as, such as `alice:1001`. See \
-             [Team servers](../spec/team.md).",
+            "The Unix account that the namespace's Pods run as, such as `alice:1001`. The server \
+             also sets it on Jobs. See [Team servers](../spec/team.md).",
         ),
         (
             "piecework.dev/tag-filter",

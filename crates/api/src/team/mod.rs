@@ -13,7 +13,7 @@ use piecework_json::Value;
 pub use queue::{MAX_GRACE_SECONDS, check_queueing};
 pub use requests::{default_requests, raise_requests};
 
-/// The [`AccountId`] that owns a Namespace. Admission copies it to the Pods and claims there.
+/// The [`AccountId`] that owns a Namespace. Admission copies it to its Jobs, Pods and claims.
 pub const ACCOUNT_ANNOTATION: &str = "piecework.dev/account";
 /// The API group of every authenticated member.
 pub const MEMBERS_GROUP: &str = "piecework:members";

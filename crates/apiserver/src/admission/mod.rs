@@ -11,6 +11,7 @@ pub(crate) mod certificates;
 mod cluster_ips;
 pub(crate) mod definition_names;
 mod event_rate;
+mod job_account;
 mod job_webhooks;
 mod limit_ranges;
 mod membership;
@@ -39,6 +40,7 @@ use std::sync::{Arc, OnceLock};
 
 use piecework_api::{
     defaults, kinds::Kind, node_port, status::Status, strategy::apply_pod_admission_defaults,
+    team::AccountId,
 };
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
@@ -72,6 +74,10 @@ pub(crate) struct Admission {
     pub(crate) webhook_check: OnceLock<job_webhooks::WebhookCheck>,
     /// Unset if this server stores no content.
     pub(crate) content: OnceLock<Arc<Content>>,
+    /// Unset if this server runs as root.
+    pub(crate) server_account: OnceLock<AccountId>,
+    /// Whether this server shows the records of other servers' namespaces.
+    pub(crate) shares_history: OnceLock<bool>,
     pub(crate) webhooks: Webhooks,
     event_rate: EventRateLimit,
     quota_locks: QuotaLocks,
@@ -97,6 +103,8 @@ impl Admission {
             tolerations: OnceLock::new(),
             webhook_check: OnceLock::new(),
             content: OnceLock::new(),
+            server_account: OnceLock::new(),
+            shares_history: OnceLock::new(),
             webhooks: Webhooks::new(webhook_client),
             event_rate: EventRateLimit::default(),
             quota_locks: QuotaLocks::default(),
@@ -339,6 +347,7 @@ pub(crate) async fn mutate(
             Plugin::ServiceAccount => {
                 namespace_defaults = service_account::mutate(review, object).await?
             }
+            Plugin::AccountJob => job_account::mutate(review, object).await?,
             Plugin::ParentJob => parent_job::mutate(review, object).await,
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {

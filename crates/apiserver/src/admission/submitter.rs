@@ -5,7 +5,7 @@
 use piecework_api::{
     extensions::SUBMITTER_ANNOTATION,
     kinds::{self, Kind},
-    meta,
+    meta, team,
     usage::find_submitter,
 };
 use piecework_json::Value;
@@ -15,7 +15,7 @@ use crate::{
     error::ApiResult,
     identity::{Identity, is_control_plane},
     storage::lookup,
-    strategy::KindStrategy,
+    strategy::{KindStrategy, Plugin},
 };
 
 /// Sets the submitter of a new object.
@@ -31,16 +31,27 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> 
     Ok(())
 }
 
-/// Undoes any change of the submitter in an update.
+/// Undoes any change of the submitter, or of a Job's account, in an update.
 pub(crate) fn preserve(kind: &Kind, new: &mut Value, old: &Value) {
-    if find_submitter(new) == find_submitter(old) || !KindStrategy::for_kind(kind).has_submitter {
+    let strategy = KindStrategy::for_kind(kind);
+    if strategy.has_submitter {
+        set_annotation(new, SUBMITTER_ANNOTATION, find_submitter(old));
+    }
+    if strategy.admission.contains(&Plugin::AccountJob) {
+        set_annotation(new, team::ACCOUNT_ANNOTATION, team::read_annotation(old));
+    }
+}
+
+/// Sets or removes an annotation. An object that needs no change is not copied.
+pub(super) fn set_annotation(object: &mut Value, key: &str, value: Option<&str>) {
+    if object["metadata"]["annotations"][key].as_str() == value {
         return;
     }
-    let annotations = &mut new["metadata"]["annotations"];
-    if let Some(submitter) = find_submitter(old) {
-        annotations[SUBMITTER_ANNOTATION] = Value::from(submitter.to_owned());
+    let annotations = &mut object["metadata"]["annotations"];
+    if let Some(value) = value {
+        annotations[key] = Value::from(value.to_owned());
     } else if let Some(annotations) = annotations.as_object_mut() {
-        annotations.remove(SUBMITTER_ANNOTATION);
+        annotations.remove(key);
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use axum::{Router, extract::Request};
+use piecework_api::team::AccountId;
 use piecework_history::Archive;
 use tokio::{net::TcpListener, sync::watch};
 
@@ -213,6 +214,12 @@ impl ApiServer {
         let _ = self.pipeline.authenticator.team.set(team);
     }
 
+    /// Names the unprivileged account that runs this server, which its Jobs record. Only the first
+    /// call has an effect.
+    pub fn set_account(&self, account: AccountId) {
+        let _ = self.registry.admission.server_account.set(account);
+    }
+
     /// Records subsequent requests in an audit log. Only the first call has an effect.
     pub fn set_audit_log(&self, log: AuditLog) {
         let _ = self.pipeline.audit.set(log);
@@ -221,6 +228,7 @@ impl ApiServer {
     /// Records Jobs in `archive`, starting with those that exist, and serves it as `jobrecords`
     /// (spec/history.md). Only the first call has an effect.
     pub async fn set_history(&self, archive: Arc<Archive>, mode: HistoryMode) {
+        let _ = self.registry.admission.shares_history.set(mode != HistoryMode::Server);
         // A server that reopens the store of a killed run must be able to add to its records.
         let store_id = crate::history::find_store_id(&self.storage).await;
         let run_id = store_id.unwrap_or_else(|| self.registry.identifiers.generate_uid());

@@ -1,8 +1,13 @@
 //! Tests of admission in a namespace that belongs to an account, and of granted priorities.
 
-use piecework_api::team::{ACCOUNT_ANNOTATION, read_annotation};
+use piecework_api::{
+    extensions::SUBMITTER_ANNOTATION,
+    items::RERUN_OF_ANNOTATION,
+    team::{ACCOUNT_ANNOTATION, read_annotation},
+};
 
 use super::*;
+use crate::HistoryMode;
 
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";
@@ -172,4 +177,38 @@ async fn an_operator_creates_only_what_the_member_could() {
     let service = json!({"metadata": {"name": "s"}, "spec": spec}).to_string();
     let reply = server.send("POST", &format!("{NAMESPACE}/services"), &headers, service).await;
     assert_forbidden(&reply, "NodePort");
+}
+
+fn build_rerun(key: &str, value: &str) -> Value {
+    let mut rerun = job("rerun");
+    let annotations = &mut rerun["metadata"]["annotations"];
+    annotations[RERUN_OF_ANNOTATION] = json!("5d3c1c2e-8f0b-4a57-9d0e-0c6f3b1a7e42");
+    annotations[key] = json!(value);
+    rerun
+}
+
+#[tokio::test]
+async fn a_job_and_its_reruns_keep_their_account() {
+    let server = start_with_account().await;
+    let mut forged = job("j");
+    forged["metadata"]["annotations"][ACCOUNT_ANNOTATION] = json!("root:0");
+    server.post(JOBS, &forged).await.expect(201);
+    for patch in [build_annotation("root:0"), json!({"metadata": {"annotations": null}})] {
+        let stored = server.merge(&format!("{JOBS}/j"), &patch).await.expect(200);
+        assert_eq!(read_annotation(&stored), Some("alice:1001"));
+    }
+    let refused = server.post(JOBS, &build_rerun(ACCOUNT_ANNOTATION, "bob:1002")).await;
+    assert_forbidden(&refused, "account bob:1002");
+    server.post(JOBS, &build_rerun(ACCOUNT_ANNOTATION, "alice:1001")).await.expect(201);
+}
+
+#[tokio::test]
+async fn a_temporary_server_refuses_to_rerun_another_users_job_without_an_account() {
+    for (mode, code) in [(HistoryMode::Server, 201), (HistoryMode::Temporary, 403)] {
+        let server = server().await;
+        let directory = tempfile::tempdir().unwrap();
+        let archive = piecework_history::Archive::open(directory.path(), Default::default());
+        server.api.set_history(archive.into(), mode).await;
+        server.post(JOBS, &build_rerun(SUBMITTER_ANNOTATION, "alice")).await.expect(code);
+    }
 }

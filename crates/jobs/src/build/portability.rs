@@ -17,6 +17,7 @@ use piecework_api::{
         RERUN_OF_ANNOTATION, batch::MAY_BATCH_ANNOTATION,
     },
     launcher::{self, LOG_START, LOG_START_VARIABLE, Launcher},
+    team::ACCOUNT_ANNOTATION,
 };
 use piecework_client::untyped::{Failure, Reporter};
 
@@ -30,7 +31,7 @@ use super::{
 use crate::{
     access::{
         find_annotation, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
-        pod_spec, pod_spec_mut,
+        pod_spec, pod_spec_mut, remove_annotations,
     },
     fields::{find_inputs, has_retries, has_terminal, is_command_job, uses_host},
     limits::{MAX_LAUNCHER_CHUNKS, MAX_LAUNCHER_INDEXES_BYTES},
@@ -44,6 +45,7 @@ const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are sc
 
 /// Ignoring these does not change what runs.
 const ADVISORY: &[&str] = &[
+    ACCOUNT_ANNOTATION,
     BASE_ANNOTATION,
     CAP_ANNOTATION,
     MAY_BATCH_ANNOTATION,
@@ -77,6 +79,8 @@ pub fn translate(
 
 /// Translates a Job for a manifest, or else warns and makes it fail on Kubernetes.
 pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
+    // Users have other names on other servers.
+    remove_annotations(job, &[SUBMITTER_ANNOTATION]);
     // Only a submission can connect these to a bucket.
     let transfers = [(UPLOAD_ANNOTATION, "--upload"), (COLLECT_ANNOTATION, "--collect")]
         .into_iter()

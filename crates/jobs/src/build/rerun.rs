@@ -22,14 +22,14 @@ use crate::{
 };
 
 const NAME_INFIX: &str = "-rerun-";
-/// Annotations that describe how the earlier Job was created or stopped.
-const STALE_ANNOTATIONS: [&str; 6] = [
+/// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
+/// stay, for the server to check and replace.
+const STALE_ANNOTATIONS: [&str; 5] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
     extensions::CANCEL_ANNOTATION,
     extensions::ORIGINAL_DEADLINE_ANNOTATION,
-    extensions::SUBMITTER_ANNOTATION,
 ];
 /// Labels and annotations that tie a Job or its Pods to one admission by Kueue.
 const KUEUE_ADMISSION_KEYS: [&str; 5] = [

@@ -18,7 +18,7 @@ pub struct SubmitRequest {
     pub detach: bool,
     /// Set if lines are printed as they are written, as with `--line-buffer`.
     pub has_live_output: bool,
-    /// Unset in the dashboard, whose own environment must not reach a Job.
+    /// Unset in the dashboard and for another user's Job, which this environment must not reach.
     pub caller: Option<Caller>,
     /// Receives the UID of each created Job, or of its original if it is a rerun.
     pub original_uids: Arc<OnceLock<Vec<String>>>,

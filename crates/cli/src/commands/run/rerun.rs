@@ -36,7 +36,7 @@ pub struct RerunSelection {
     pub changes: ExecutionOptions,
 }
 
-/// Builds the rerun. Prints a message and returns `None` if no item is left.
+/// Builds the rerun with [`prepare`]. Prints a message and returns `None` if no item is left.
 ///
 /// # Errors
 ///
@@ -44,12 +44,12 @@ pub struct RerunSelection {
 pub fn prepare_rerun<'a>(
     client: kube::Client,
     selection: &'a RerunSelection,
-    request: &'a RunRequest,
+    request: &'a mut RunRequest,
 ) -> LocalBoxFuture<'a, Result<Option<Workload>, RunError>> {
     Box::pin(async move {
         let RerunSelection { job, failed, image, filename, upload, changes } = selection.clone();
         let spec = RerunSpec { job, failed_only: failed, image, changes: changes.into() };
-        prepare(&Context::new(client).client, &spec, filename, upload, &request.submit)
+        prepare(&Context::new(client).client, &spec, filename, upload, &mut request.submit)
             .await
             .map_err(|failure| {
                 let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());

@@ -1,0 +1,82 @@
+//! Tells the caller's own Jobs from those that another user controls (spec/team.md).
+
+use k8s_openapi::api::{
+    authentication::v1::{SelfSubjectReview, UserInfo},
+    batch::v1::Job,
+};
+use kube::ResourceExt;
+use piecework_api::{
+    extensions::SUBMITTER_ANNOTATION,
+    team::{ACCOUNT_ANNOTATION, AccountId},
+};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_explain::text::neutralize;
+
+use crate::{access::find_annotation, batch::decode, caller::Caller, fields::encode};
+
+const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+
+/// Returns the printable name of the user whom `job` belongs to, unless that is the caller or the
+/// server records none, as on Kubernetes. The Job must come from the server or its history.
+///
+/// # Errors
+///
+/// Fails if the server cannot say who the caller is.
+pub async fn find_other_user(
+    client: &ApiClient,
+    job: &Job,
+    caller: &Caller,
+) -> Result<Option<String>, Failure> {
+    if find_annotation(job, SUBMITTER_ANNOTATION).is_none() {
+        return Ok(None);
+    }
+    let review = client.post(REVIEW_PATH, &encode(&SelfSubjectReview::default())?).await?;
+    let user = decode::<SelfSubjectReview>(&review)?.status.and_then(|status| status.user_info);
+    Ok(compare_user(job, user.unwrap_or_default(), caller.user.uid).as_deref().map(neutralize))
+}
+
+fn compare_user(job: &Job, user: UserInfo, uid: u32) -> Option<String> {
+    let is_in = |group: &str| user.groups.iter().flatten().any(|each| each == group);
+    // A Pod's Jobs have the submitter of that Pod.
+    if is_in(&format!("system:serviceaccounts:{}", job.namespace().unwrap_or_default())) {
+        return None;
+    }
+    let submitter = find_annotation(job, SUBMITTER_ANNOTATION)?;
+    if user.username.as_deref() != Some(submitter) {
+        return Some(submitter.to_owned());
+    }
+    // The administrators of all data directories have the same name.
+    let account: AccountId = find_annotation(job, ACCOUNT_ANNOTATION)?.parse().ok()?;
+    (is_in("system:masters") && account.uid != uid).then_some(account.name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::access::set_annotation;
+
+    #[test]
+    fn users_are_compared_by_name_and_administrators_also_by_uid() {
+        let alice = Some("alice:1001");
+        for (submitter, account, name, group, uid, expected) in [
+            ("alice", alice, "alice", "piecework:members", 501, None),
+            ("alice", alice, "bob", "piecework:members", 1001, Some("alice")),
+            ("alice", None, "admin", "system:masters", 0, Some("alice")),
+            ("admin", alice, "admin", "system:masters", 0, Some("alice")),
+            ("admin", alice, "admin", "system:masters", 1001, None),
+            ("admin", None, "admin", "system:masters", 1001, None),
+            ("alice", alice, "robot", "system:serviceaccounts:lab", 0, None),
+            ("alice", alice, "robot", "system:serviceaccounts:bob", 0, Some("alice")),
+        ] {
+            let mut job = Job::default();
+            job.metadata.namespace = Some("lab".into());
+            set_annotation(&mut job, SUBMITTER_ANNOTATION, submitter);
+            if let Some(account) = account {
+                set_annotation(&mut job, ACCOUNT_ANNOTATION, account);
+            }
+            let groups = Some(vec![group.into()]);
+            let user = UserInfo { username: Some(name.into()), groups, ..UserInfo::default() };
+            assert_eq!(compare_user(&job, user, uid).as_deref(), expected, "{name} {group} {uid}");
+        }
+    }
+}
