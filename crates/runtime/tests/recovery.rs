@@ -18,7 +18,7 @@ use piecework_runtime::{
     linux::{
         LinuxRuntime,
         process::ProcessIdentity,
-        state::{checksum, records},
+        state::{checksum, directories::Directories, records},
     },
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
@@ -292,10 +292,10 @@ async fn moved_root_requires_no_pods_and_leaks_nothing() {
     node.runtime.close_empty().await.unwrap();
     // Leave a bridge behind, as a killed server would.
     node.runtime.ensure_pod_network("10.96.0.0/12".parse().unwrap()).await.unwrap();
-    assert!(!support::list_leftovers(&node.root).is_empty());
+    let bridge = format!("interface {}", Directories::new(node.root.join("runtime")).bridge());
     fs::rename(&node.root, &destination).unwrap();
     let moved = reopen(&destination).await;
-    assert_eq!(support::list_leftovers(&node.root), Vec::<String>::new());
+    assert!(support::list_leftovers(&destination).contains(&bridge));
     moved.create_sandbox("p", true).await;
     moved.finish(&["p"]).await;
 }

@@ -228,3 +228,28 @@ fn long_items_of_default_batches_run_at_once_and_have_live_logs() {
     );
     server.stop();
 }
+
+#[host_test(Root)]
+fn another_directory_at_the_same_path_leaves_a_servers_processes_alone() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(
+        r#"
+        mkfifo finish
+        piecework submit --name first --host -- sh -c 'touch started; cat finish'
+        eventually test -e started
+        mkdir -p empty copy/runtime
+        cp ../data/runtime/identity.json copy/runtime
+        for other in empty copy; do
+            unshare --mount sh -ec 'mount --bind $0 ../data
+                exec piecework server --listen 127.0.0.1:0' $other >$other.log 2>&1 &
+            eventually grep ^ready $other.log
+            kill $!
+            wait $!
+        done
+        timeout 60 tee finish
+        piecework wait job/first
+        "#,
+    );
+    server.stop();
+}

@@ -47,10 +47,12 @@ use crate::{
         network::Network,
         run_blocking,
         sandbox::dial,
-        state::directories::Directories,
+        state::{directories::Directories, identity::RootIdentity},
     },
 };
 
+/// The subdirectory of the root with the files of each Pod.
+const PODS_DIRECTORY: &str = "cri";
 /// Timeout of a graceful `StopContainer`. It is long because the node agent decides when to send
 /// SIGKILL.
 const STOP_TIMEOUT_SECONDS: i64 = 24 * 3600;
@@ -97,10 +99,10 @@ impl CriRuntime {
             )));
         }
         std::fs::create_dir_all(root).context(|| format!("create {}", root.display()))?;
-        let directories = Directories::new(
-            std::fs::canonicalize(root).context(|| format!("open {}", root.display()))?,
-        );
-        let root = directories.cgroup_root().rsplit('/').next().unwrap_or_default().to_owned();
+        let path = std::fs::canonicalize(root).context(|| format!("open {}", root.display()))?;
+        let identity = RootIdentity::establish(&path, &path.join(PODS_DIRECTORY), true)?;
+        let directories = Directories::new(path);
+        let root = format!("{:016x}", identity.cri_id);
         let states = relist::start(client.clone(), root.clone());
         let version = format!("{}://{}", version.runtime_name, version.runtime_version);
         let existing = list_sandboxes(&client, &root, None).await?;
@@ -168,7 +170,7 @@ impl CriRuntime {
 
     /// Returns the directory that has an entry for every Pod that may hold host resources.
     fn pods_directory(&self) -> PathBuf {
-        self.directories.root().join("cri")
+        self.directories.root().join(PODS_DIRECTORY)
     }
 
     fn files(&self, sandbox: &str) -> Result<PodFiles, Error> {

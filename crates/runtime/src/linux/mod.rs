@@ -42,7 +42,9 @@ use self::{
     network::Network,
     sandbox::{HostContext, trash::Trash},
     shims::spawner::Spawner,
-    state::{directories::Directories, intent_files::IntentFiles, locks::Locks},
+    state::{
+        directories::Directories, identity::RootIdentity, intent_files::IntentFiles, locks::Locks,
+    },
 };
 use crate::{
     ContainerSpec, ContainerStats, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit,
@@ -129,8 +131,8 @@ impl LinuxRuntime {
         fs::create_dir_all(&options.root).context(step)?;
         let root = fs::canonicalize(&options.root).context(step)?;
         fs::set_permissions(&root, fs::Permissions::from_mode(0o700)).context(step)?;
+        RootIdentity::establish(&root, &Directories::new(root.clone()).sandboxes(), false)?;
         let directories = Directories::new(root);
-        state::relocation::check(&directories, &layout)?;
         cgroup::hierarchy::prepare(&layout, &directories.cgroup_root())?;
         let durability = match options.lifetime {
             Lifetime::Persistent => Durability::Synced,

@@ -204,7 +204,7 @@ impl Network {
                     None => {
                         let routes = read_routes()?;
                         let excluded = [&[service_range][..], taken].concat();
-                        Subnet::choose((self.directories.hash() >> 24) ^ salt, &routes, &excluded)
+                        Subnet::choose((self.directories.id() >> 24) ^ salt, &routes, &excluded)
                             .ok_or_else(no_free_subnet_error)?
                     }
                 };
@@ -349,13 +349,20 @@ impl Network {
             None => {
                 let routes = read_routes()?;
                 let service_range: Vec<AddressRange> = state.service_range.into_iter().collect();
-                let subnet = Subnet::choose(self.directories.hash() >> 24, &routes, &service_range)
+                let subnet = Subnet::choose(self.directories.id() >> 24, &routes, &service_range)
                     .ok_or_else(no_free_subnet_error)?;
                 self.save_subnet(state, subnet)?;
                 subnet
             }
         };
         if state.bridge.is_none() {
+            let own = self.directories.bridge();
+            if let Some(other) = subnet.list_interfaces(&read_routes()?).find(|name| *name != own) {
+                tracing::warn!(
+                    "Pods may be unreachable, because {other} also has their network; if this data \
+                     directory is a copy, stop the original or run `ip link delete {other}`"
+                );
+            }
             state.bridge = Some(self.create_bridge(subnet)?);
         }
         Ok(subnet)

@@ -47,6 +47,13 @@ impl Subnet {
         })
     }
 
+    /// Returns the interfaces in `routes`, the text of `/proc/net/route`, that lead to this subnet.
+    pub fn list_interfaces(self, routes: &str) -> impl Iterator<Item = &str> {
+        let destination = format!("{:08X}", u32::from_ne_bytes(self.network.octets()));
+        let rows = routes.lines().filter_map(|line| line.split_once('\t'));
+        rows.filter(move |(_, rest)| rest.starts_with(&destination)).map(|(name, _)| name)
+    }
+
     /// Returns the first subnet that overlaps none of the `(network, mask)` pairs.
     fn find_first_free(hash: u64, taken: &[(u32, u32)]) -> Option<Self> {
         (0..CANDIDATES)
@@ -134,6 +141,13 @@ mod tests {
 
     const HEAD: &str =
         "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n";
+
+    #[test]
+    fn finds_the_interfaces_with_the_same_network() {
+        let subnet = Subnet::from_range("10.200.4.0/22".parse().unwrap());
+        let routes = "Iface\tDestination\neth0\t00000000\t0004C80A\npw1b\t0004C80A\t00000000\n";
+        assert_eq!(Vec::from_iter(subnet.list_interfaces(routes)), ["pw1b"]);
+    }
 
     #[test]
     fn free_networks_are_found() {

@@ -4,6 +4,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::identity::RootIdentity;
 use crate::Error;
 
 /// Letters that mark a veth's naming scheme. They differ because earlier versions delete
@@ -21,14 +22,16 @@ pub const CGROUP_TOP: &str = "/piecework";
 #[derive(Debug, Clone)]
 pub struct Directories {
     root: PathBuf,
-    hash: u64,
+    id: u64,
 }
 
 impl Directories {
-    /// Creates the names for `root`, which must exist and be canonical.
+    /// Reads the names for `root`, which must be canonical. Those of host resources are final once
+    /// a runtime has opened it.
     pub fn new(root: PathBuf) -> Self {
-        let hash = hash_fnv1a(root.as_os_str().as_encoded_bytes());
-        Directories { root, hash }
+        let identity = RootIdentity::read(&root).ok().flatten();
+        let id = identity.map_or_else(|| hash_path(&root), |identity| identity.id);
+        Directories { root, id }
     }
 
     /// Returns the runtime root.
@@ -36,9 +39,9 @@ impl Directories {
         &self.root
     }
 
-    /// Returns the hash that makes this root's names unique on the host.
-    pub fn hash(&self) -> u64 {
-        self.hash
+    /// Returns the ID that makes this root's names unique on the host.
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
     /// Returns the tmpfs mount point for state that does not survive a reboot.
@@ -115,7 +118,7 @@ impl Directories {
 
     /// Returns the parent of this root's sandbox cgroups.
     pub fn cgroup_root(&self) -> String {
-        format!("{CGROUP_TOP}/{:016x}", self.hash)
+        format!("{CGROUP_TOP}/{:016x}", self.id)
     }
 
     /// Returns the cgroup shared by unprivileged containers. It is a sibling of `cgroup_root`,
@@ -142,7 +145,7 @@ impl Directories {
 
     /// Returns the bridge's name, within the 15-character limit for interfaces.
     pub fn bridge(&self) -> String {
-        format!("pw{:06x}b", self.hash & 0xff_ffff)
+        format!("pw{:06x}b", self.id & 0xff_ffff)
     }
 
     /// Returns the bridge's fixed, locally administered unicast MAC address.
@@ -150,8 +153,8 @@ impl Directories {
     /// By default a bridge adopts its lowest port address, which changes as Pods come and go. Stale
     /// ARP entries would then cut Pods off from the API server and DNS for ten seconds or more.
     pub fn bridge_address(&self) -> [u8; 6] {
-        let hash = self.hash.to_be_bytes();
-        [0x02, b'p', b'w', hash[5], hash[6], hash[7]]
+        let id = self.id.to_be_bytes();
+        [0x02, b'p', b'w', id[5], id[6], id[7]]
     }
 
     /// Returns whether `name` is one of this root's host-side veths.
@@ -160,7 +163,7 @@ impl Directories {
     }
 
     fn veth_prefix(&self, kind: char) -> String {
-        format!("pw{:06x}{kind}", self.hash & 0xff_ffff)
+        format!("pw{:06x}{kind}", self.id & 0xff_ffff)
     }
 
     /// Returns the common prefix of the names from [`Self::namespace_veth`].
@@ -182,7 +185,7 @@ impl Directories {
 
     /// Returns the name of the nftables table.
     pub fn nft_table(&self) -> String {
-        format!("piecework_{:06x}", self.hash & 0xff_ffff)
+        format!("piecework_{:06x}", self.id & 0xff_ffff)
     }
 }
 
@@ -204,9 +207,9 @@ pub fn validate_id(id: &str) -> Result<&str, Error> {
     }
 }
 
-/// FNV-1a, 64 bits: names need a stable hash, not a strong one.
-fn hash_fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+/// Returns the ID that earlier versions used: the path's 64-bit FNV-1a hash.
+pub(super) fn hash_path(root: &Path) -> u64 {
+    root.as_os_str().as_encoded_bytes().iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
@@ -230,7 +233,7 @@ mod tests {
     fn names_fit_and_differ() {
         let a = Directories::new("/var/lib/piecework/runtime".into());
         let b = Directories::new("/tmp/other".into());
-        assert_ne!(a.hash(), b.hash());
+        assert_ne!(a.id(), b.id());
         assert_ne!(a.bridge(), b.bridge());
         assert!(
             !a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())),

@@ -7,10 +7,10 @@
 
 pub mod checksum;
 pub mod directories;
+pub(crate) mod identity;
 pub(super) mod intent_files;
 pub mod leftovers;
 pub(super) mod locks;
 pub mod records;
 pub(super) mod recovery;
-pub(super) mod relocation;
 pub(super) mod tmpfs;

@@ -100,28 +100,16 @@ pub fn recover(
     Ok(network)
 }
 
-/// Removes the shared resources if no sandboxes remain.
+/// Removes the root's network and parent cgroups if no sandboxes remain.
 ///
 /// # Errors
 ///
-/// Fails if sandboxes cannot be listed or [`remove_common`] fails.
+/// Fails if sandboxes cannot be listed or a resource cannot be removed.
 pub fn close_empty(host: HostContext<'_>) -> Result<(), Error> {
     if !list_names(&host.directories.sandboxes())?.is_empty() {
         return Ok(());
     }
-    remove_common(host.directories, host.layout, host.network)
-}
-
-/// Removes a root's network and parent cgroups. No sandboxes may remain.
-///
-/// # Errors
-///
-/// Fails if one of them cannot be removed.
-pub fn remove_common(
-    directories: &Directories,
-    layout: &CgroupLayout,
-    network: &Network,
-) -> Result<(), Error> {
+    let HostContext { directories, layout, network, .. } = host;
     network.remove()?;
     for cgroup in [directories.cgroup_root(), directories.cgroup_shared()] {
         hierarchy::remove(layout, &cgroup)?;
