@@ -7,6 +7,7 @@ CARGO ?= cargo
 export PATH := $(CURDIR)/target/kubectl:$(PATH)
 # Keeps the settings of an installed server away from tests. See also .cargo/config.toml.
 unexport $(filter-out PIECEWORK_PROGRAM PIECEWORK_BINARY,$(filter PIECEWORK_%,$(.VARIABLES)))
+unexport CUDA_VISIBLE_DEVICES ROCR_VISIBLE_DEVICES
 # One feature set for all test targets, so that they share build artifacts.
 WORKSPACE := --workspace --features piecework/crash-points --locked
 # Builds target/debug/piecework. Including one small test gives the dependencies the features that

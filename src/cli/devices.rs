@@ -1,8 +1,11 @@
 //! The device flags of the commands that run a node agent.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
+use piecework_node::{DeviceConfig, VisibleGpus};
+
+use crate::team;
 
 #[derive(Debug, Clone, Args)]
 pub struct DeviceOptions {
@@ -15,4 +18,27 @@ pub struct DeviceOptions {
         default_value = "/etc/cdi,/var/run/cdi"
     )]
     pub cdi_spec_dir: Vec<PathBuf>,
+}
+
+impl DeviceOptions {
+    /// Returns the settings of a server or agent, which has the GPUs that this process sees.
+    pub fn to_config(&self, data_dir: &Path, is_team: bool) -> DeviceConfig {
+        let directories = self.cdi_spec_dir.iter().map(PathBuf::as_path).chain([data_dir]);
+        let scopes = directories.map(|path| path.canonicalize().unwrap_or_else(|_| path.into()));
+        let read_variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into());
+        let has_only_amd_driver =
+            Path::new("/dev/kfd").exists() && !Path::new("/dev/nvidiactl").exists();
+        DeviceConfig {
+            spec_dirs: self.cdi_spec_dir.clone(),
+            visible: VisibleGpus::new(read_variable, has_only_amd_driver),
+            lock_dir: Some(data_dir.join("device-locks")),
+            scopes: scopes.chain(is_team.then(team::find_socket_path)).collect(),
+            is_temporary: false,
+        }
+    }
+
+    /// Returns the settings of a temporary server, which also looks for the host's team server.
+    pub fn to_temporary_config(&self, data_dir: &Path) -> DeviceConfig {
+        DeviceConfig { is_temporary: true, ..self.to_config(data_dir, true) }
+    }
 }

@@ -210,8 +210,7 @@ fn build_node_options(
         registration,
         registered: Some(registered),
         max_pods: DEFAULT_MAX_PODS,
-        cdi_spec_dirs: options.node.devices.cdi_spec_dir.clone(),
-        device_lock_dir: Some(data_dir::device_lock_path(state_dir)),
+        devices: options.node.devices.to_config(state_dir, false),
         housekeeping: Some(options.node.to_housekeeping()?),
         host_shutdown,
     })

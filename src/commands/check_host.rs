@@ -7,12 +7,16 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_manifests::{
     check::host::{CheckHost, PodReferences},
     error::{FAILED, RunError},
+    workload::Workload,
 };
-use piecework_node::{find_host_limitations, preview};
+use piecework_node::{DeviceConfig, find_host_limitations, preview};
 use piecework_telemetry::format_error_chain;
 
 use crate::{
-    cli::run::TemporaryServerOptions, client::offline, data_dir, host::default_node_name,
+    cli::run::TemporaryServerOptions,
+    client::{offline, print_note},
+    data_dir,
+    host::default_node_name,
     node::runtime::build_node_labels,
 };
 
@@ -20,8 +24,9 @@ use crate::{
 pub struct LocalHost {
     node: Arc<Node>,
     data_dir: PathBuf,
+    devices: DeviceConfig,
     /// A message for each CDI spec that the agent would skip.
-    pub skipped_specs: Vec<String>,
+    skipped_specs: Vec<String>,
 }
 
 impl LocalHost {
@@ -30,9 +35,31 @@ impl LocalHost {
         let data_dir =
             options.directory.clone().or_else(|| data_dir::default_path().ok()).unwrap_or_default();
         let labels = build_node_labels(options.allow_host_image, options.allow_host_processes);
-        let (devices, skipped_specs) = preview::count_devices(&options.devices.cdi_spec_dir);
-        let node = Arc::new(preview::build_node(default_node_name(), labels, &devices, &data_dir));
-        Self { node, data_dir, skipped_specs }
+        let devices = options.devices.to_temporary_config(&data_dir);
+        let (counts, skipped_specs) = preview::count_devices(&devices);
+        let node = Arc::new(preview::build_node(default_node_name(), labels, &counts, &data_dir));
+        Self { node, data_dir, devices, skipped_specs }
+    }
+
+    /// Checks that the workload may use the devices that it requests.
+    ///
+    /// # Errors
+    ///
+    /// See [`preview::check_devices`].
+    pub fn check_devices(&self, workload: &Workload) -> Result<(), RunError> {
+        (workload.iter_pod_specs())
+            .try_for_each(|spec| preview::check_devices(&self.devices, &spec))
+            .map_err(|error| RunError::rejected(error.to_string()))
+    }
+
+    /// Prints what may explain a lack of devices.
+    pub fn print_device_notes(&self) {
+        for message in &self.skipped_specs {
+            print_note(&format!("Warning: {message}"));
+        }
+        for (name, value) in self.devices.visible.iter() {
+            print_note(&format!("only the GPUs in {name}={value} are offered"));
+        }
     }
 }
 

@@ -141,9 +141,10 @@ pub async fn run(
                 let verdict = check.rehearse(&mut workload, &host).await;
                 // If a server starts, its agent reports them.
                 if verdict.is_err() || check.is_standalone || target.dry_run {
-                    for message in &host.skipped_specs {
-                        print_note(&format!("Warning: {message}"));
-                    }
+                    host.print_device_notes();
+                }
+                if !target.dry_run {
+                    host.check_devices(&workload)?;
                 }
                 verdict
             }
@@ -275,6 +276,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         _ if target.dry_run => print_manifest(workload, &target),
         Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
         None => {
+            LocalHost::new(&temporary).check_devices(&workload)?;
             temporary.allow_host_image |= workload.uses_host_image();
             temporary.allow_host_processes |= workload.uses_host();
             run_on_temporary_server(workload, request, temporary, None, interrupts).await
@@ -293,24 +295,21 @@ async fn request_gpus(
     target: &TargetOptions,
 ) -> Result<(), RunError> {
     let Some(gpus) = gpus else { return Ok(()) };
-    let mut skipped_specs = Vec::new();
+    let host = temporary.filter(|_| connection.is_none()).map(LocalHost::new);
     let on_server = |client| GpuSource::Server(ApiClient::new(client, Terminal::standard()));
-    let source = match (connection, temporary) {
+    let source = match (connection, &host) {
         (Some(connection), _) => on_server(connection.client.clone()),
-        (None, Some(options)) => {
-            let host = LocalHost::new(options);
-            skipped_specs.clone_from(&host.skipped_specs);
-            GpuSource::Machine(host.node().clone())
-        }
+        (None, Some(host)) => GpuSource::Machine(host.node().clone()),
         (None, None) if gpus.kind.is_some() => GpuSource::Unknown,
         (None, None) => (connect(server).await)
             .map_or(GpuSource::Unknown, |connection| on_server(connection.client)),
     };
-    workload.request_gpus(gpus, source, target.dry_run, &Terminal::standard()).await.inspect_err(
-        |_| {
-            skipped_specs.iter().for_each(|message| print_note(&format!("Warning: {message}")));
-        },
-    )
+    let result = workload.request_gpus(gpus, source, target.dry_run, &Terminal::standard()).await;
+    if let Some(host) = host.filter(|_| result.is_err()) {
+        host.print_device_notes();
+        print_note("to use the GPUs of a running server, use `piecework run --attach`");
+    }
+    result
 }
 
 async fn run_on_temporary_server(
@@ -338,8 +337,7 @@ async fn run_on_temporary_server(
         host_processes: options.allow_host_processes,
         lifetime: Lifetime::Temporary { shares_stdin, is_host_only },
         rlimits: options.default_ulimit,
-        cdi_spec_dirs: options.devices.cdi_spec_dir,
-        device_lock_dir: Some(data_dir::device_lock_path(&base)),
+        devices: options.devices.to_temporary_config(&base),
         ..ControlPlaneConfig::ephemeral(
             ephemeral.path().to_path_buf(),
             StoreConfig::Temporary,

@@ -34,7 +34,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let name = options.node_name.or(saved_name).unwrap_or_else(default_node_name);
     let config = ControlPlaneConfig {
         image_dir: state_dir.join("images"),
-        device_lock_dir: Some(data_dir::device_lock_path(&state_dir)),
+        devices: options.node.devices.to_config(&state_dir, options.team.is_some()),
         history: options.history.to_config(&state_dir, HistoryMode::Server),
         content: ContentConfig {
             location: options
@@ -73,7 +73,6 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         lifetime: piecework_runtime::linux::Lifetime::Persistent,
         cni: options.node.cni_paths(),
         rlimits: options.node.default_ulimit.clone(),
-        cdi_spec_dirs: options.node.devices.cdi_spec_dir.clone(),
         extra_sans: options.tls_san,
         node_ip: options.node_ip,
         agent_port: options.agent_port,

@@ -8,7 +8,7 @@ use std::{
 
 use piecework_apiserver::{HistoryMode, NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::registry::RegistryConfig;
-use piecework_node::{EvictionOptions, Housekeeping};
+use piecework_node::{DeviceConfig, EvictionOptions, Housekeeping};
 use piecework_runtime::{
     Rlimit,
     linux::{Lifetime, cni::CniPaths},
@@ -61,10 +61,7 @@ pub struct ControlPlaneConfig {
     pub cni: Option<CniPaths>,
     /// Resource limits of every container.
     pub rlimits: Vec<Rlimit>,
-    /// Directories of CDI specs. Later ones take precedence.
-    pub cdi_spec_dirs: Vec<PathBuf>,
-    /// Agents with the same directory allocate different devices. `None` ignores other agents.
-    pub device_lock_dir: Option<PathBuf>,
+    pub devices: DeviceConfig,
     /// The audit log file.
     pub audit_log: Option<PathBuf>,
     /// The Unix group whose accounts may sign in.
@@ -112,8 +109,7 @@ impl ControlPlaneConfig {
             lifetime: Lifetime::Temporary { shares_stdin: false, is_host_only: false },
             cni: None,
             rlimits: Vec::new(),
-            cdi_spec_dirs: Vec::new(),
-            device_lock_dir: None,
+            devices: DeviceConfig::default(),
             audit_log: None,
             team: None,
             token_file: None,

@@ -295,8 +295,7 @@ impl ControlPlane {
             },
             registered: Some(registered),
             max_pods: DEFAULT_MAX_PODS,
-            cdi_spec_dirs: config.cdi_spec_dirs,
-            device_lock_dir: config.device_lock_dir,
+            devices: config.devices,
             housekeeping: Some(config.housekeeping),
             host_shutdown: self.host_shutdown.clone(),
         };

@@ -172,11 +172,6 @@ pub fn load_or_create_id(state_dir: &Path) -> anyhow::Result<String> {
     }
 }
 
-/// Returns the directory in which all agents that use the data directory lock their devices.
-pub fn device_lock_path(base: &Path) -> PathBuf {
-    base.join("device-locks")
-}
-
 /// Returns the mount point of the host image.
 pub fn host_image_path(state_dir: &Path) -> PathBuf {
     state_dir.join("host-image")

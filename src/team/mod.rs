@@ -23,7 +23,8 @@ pub struct Login {
     pub credentials: MemberCredentials,
 }
 
-fn find_socket_path() -> PathBuf {
+/// Returns where the team server listens, if the host has one.
+pub fn find_socket_path() -> PathBuf {
     let path = std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty());
     path.map_or_else(|| "/run/piecework/team.sock".into(), PathBuf::from)
 }

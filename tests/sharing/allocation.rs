@@ -66,7 +66,10 @@ fn devices_stay_exclusive_across_a_crash_and_a_forced_deletion() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     import_busybox(&data);
-    let (mut server, k) = start_server(&data, &vendor_specs());
+    // A server would keep other tests from using the devices of a shared directory.
+    let specs = directory.path();
+    fs::copy(vendor_specs().join("nvidia.yaml"), specs.join("nvidia.yaml")).unwrap();
+    let (mut server, k) = start_server(&data, specs);
     wait_for_allocatable(&k, NVIDIA, "2");
     // Its process ignores SIGTERM, and so outlives the forced deletion.
     let marker = format!("sleep 9{}1", server.pid());
@@ -74,7 +77,7 @@ fn devices_stay_exclusive_across_a_crash_and_a_forced_deletion() {
     k.wait("condition=Ready", "pod/holder");
     server.kill();
 
-    let (_server, k) = start_server(&data, &vendor_specs());
+    let (_server, k) = start_server(&data, specs);
     let script = "test \"$(echo /dev/nvidia*)\" = '/dev/nvidia1 /dev/nvidiactl'
                   test -s /opt/driver/libcuda.so.1";
     let init = [
@@ -83,14 +86,6 @@ fn devices_stay_exclusive_across_a_crash_and_a_forced_deletion() {
     ];
     create_pod(&k, "second", json!({NVIDIA: 1}), script, json!({"initContainers": init}));
     assert_eq!(wait_for_end(&k, "second"), "Succeeded nvidia.com/gpu=1");
-
-    // A temporary server with the same data directory also avoids the holder's device.
-    let mut run = Command::new(binary_path());
-    run.args(["run", "--data-dir"]).arg(&data).arg("--cdi-spec-dir").arg(vendor_specs());
-    run.args(["--image", "busybox", "--gpus", "nvidia.com/gpu=1"]);
-    run.args(["--", "test", "-e", "/dev/nvidia1"]).env_remove("KUBECONFIG");
-    let output = run.env("HOME", directory.path()).stdin(Stdio::null()).output().unwrap();
-    assert!(output.status.success(), "{}", text(&output));
 
     let node = k.jsonpath(&["pod", "holder"], "{.spec.nodeName}");
     for (name, resource) in [("excess", NVIDIA), ("unknown", "example.com/fpga")] {

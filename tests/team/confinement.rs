@@ -160,6 +160,10 @@ fn only_the_allocated_device_opens_and_hooks_miss_host_paths() {
     });
     fs::write(devices.path().join("gpu.json"), spec.to_string()).unwrap();
     let team = Team::start(&["--cdi-spec-dir", path]);
+    for login in [&team.bob, &team.eve] {
+        let error = login.fails("CUDA_VISIBLE_DEVICES=1 piecework run --host --gpus 1 -- true");
+        assert!(error.contains("server allocates nvidia.com/gpu=1"), "{error}");
+    }
     let container = format!("--image busybox --mount {path}:/mnt");
     for (options, expected) in [
         ("--host".to_owned(), 0),

@@ -8,7 +8,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ContainerEdits, spec::DeviceEntry};
+use crate::ContainerEdits;
 
 /// Recognizes a device, even after its spec has been rewritten.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,16 @@ impl DeviceId {
         self.name == other.name || self.contains(other) || other.contains(self)
     }
 
+    /// Returns whether both are names of one device.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name || (self.contains(other) && other.contains(self))
+    }
+
+    /// Returns the name without its kind.
+    pub(crate) fn short_name(&self) -> &str {
+        self.name.split_once('=').map_or(&self.name, |(_, name)| name)
+    }
+
     /// Returns whether `other` has nodes, and this device has all of them.
     pub(crate) fn contains(&self, other: &Self) -> bool {
         !other.nodes.is_empty() && other.nodes.is_subset(&self.nodes)
@@ -38,21 +48,37 @@ pub struct Device {
     pub id: DeviceId,
     /// Whether new Pods can have it.
     pub is_offered: bool,
+    /// The entry of [`crate::VisibleGpus`] that means this device.
+    pub(crate) selector: Option<String>,
     pub(crate) edits: ContainerEdits,
     /// Shared by the devices of one file.
     spec_edits: Arc<ContainerEdits>,
 }
 
 impl Device {
-    pub(crate) fn new(kind: &str, entry: DeviceEntry, spec_edits: Arc<ContainerEdits>) -> Self {
-        let edits = entry.container_edits;
+    pub(crate) fn new(
+        kind: &str,
+        name: &str,
+        edits: ContainerEdits,
+        spec_edits: Arc<ContainerEdits>,
+    ) -> Self {
         let nodes = edits.device_nodes.iter().map(|node| node.host_path().to_owned()).collect();
         Self {
-            id: DeviceId { name: format!("{kind}={}", entry.name), nodes },
+            id: DeviceId { name: format!("{kind}={name}"), nodes },
             is_offered: true,
+            selector: None,
             edits,
             spec_edits,
         }
+    }
+
+    pub(crate) fn without_spec(kind: &str, name: &str) -> Self {
+        Self::new(kind, name, ContainerEdits::default(), Arc::default())
+    }
+
+    /// Returns false for a GPU that only a variable names, which no container can use.
+    pub fn has_spec(&self) -> bool {
+        self.edits != ContainerEdits::default()
     }
 
     /// Returns the nodes that must exist on the host, including those common to its spec.

@@ -30,9 +30,9 @@ pub enum SpecError {
 /// The distinct devices of a host, by kind.
 #[derive(Debug, Clone, Default)]
 pub struct Inventory {
-    kinds: BTreeMap<String, Vec<Device>>,
+    pub(crate) kinds: BTreeMap<String, Vec<Device>>,
     /// Every entry of the specs, including aliases and groups.
-    entries: Vec<DeviceId>,
+    pub(crate) entries: Vec<DeviceId>,
 }
 
 impl Inventory {
@@ -54,7 +54,12 @@ impl Inventory {
             let devices = kinds.entry(spec.kind.clone()).or_default();
             let spec_edits = Arc::new(spec.container_edits);
             for entry in spec.devices {
-                let device = Device::new(&spec.kind, entry, Arc::clone(&spec_edits));
+                let device = Device::new(
+                    &spec.kind,
+                    &entry.name,
+                    entry.container_edits,
+                    Arc::clone(&spec_edits),
+                );
                 let name = device.id.name.clone();
                 match origins.get(&name) {
                     None => {
@@ -85,10 +90,18 @@ impl Inventory {
         self.kinds.values().flatten()
     }
 
+    /// Returns all names of a device, starting with its own.
+    pub fn list_aliases<'a>(&'a self, device: &'a Device) -> impl Iterator<Item = &'a DeviceId> {
+        let others = self.entries.iter().filter(|id| **id != device.id && id.is_same(&device.id));
+        std::iter::once(&device.id).chain(others)
+    }
+
     /// Stops offering the hardware with this CDI name, under all its names. Returns false if there
     /// is none.
     pub fn withdraw(&mut self, name: &str) -> bool {
-        let Some(entry) = self.entries.iter().find(|id| id.name == name) else { return false };
+        let ids = self.iter_devices().map(|device| &device.id);
+        let entry = ids.chain(&self.entries).find(|id| id.name == name).cloned();
+        let Some(entry) = entry else { return false };
         let mut found = false;
         for device in self.kinds.values_mut().flatten() {
             let partition = device.id.name.strip_prefix(name);

@@ -29,7 +29,9 @@ mod inventory;
 mod spec;
 #[cfg(test)]
 mod tests;
+mod visible;
 
 pub use device::{Device, DeviceId, merge_edits};
 pub use edits::{ContainerEdits, DeviceNode, Hook, HookStage, Mount, NodeType};
 pub use inventory::{Inventory, SpecError, SpecFile};
+pub use visible::VisibleGpus;

@@ -116,3 +116,90 @@ fn skips_an_invalid_file_and_names_it() {
         assert!(message.contains("bad.yaml") && message.contains(expected), "{message}");
     }
 }
+
+const NVIDIA: &str = "nvidia.com/gpu";
+const AMD: &str = "amd.com/gpu";
+const GPUS: &str = "0=a 1=b 2=c 3:0=d,m0 3:1=d,m1 GPU-aa=a GPU-ab=b MIG-x=d,m0 MIG-y=d,m1";
+
+/// Builds an inventory as [`build_file`] does, or one without a spec if `devices` is empty.
+fn build_gpus(kind: &str, devices: &str) -> Inventory {
+    if devices.is_empty() {
+        return Inventory::default();
+    }
+    let file = build_file("a.json", 0, devices);
+    Inventory::build(&[SpecFile { text: file.text.replace(KIND, kind), ..file }]).0
+}
+
+fn select_cuda(devices: &str, value: &str) -> Inventory {
+    let mut inventory = build_gpus(NVIDIA, devices);
+    let visible = VisibleGpus::new(|name| name.starts_with("CUDA").then(|| value.into()), false);
+    inventory.select_visible(&visible, |node| node.starts_with("/dev/denied"));
+    inventory
+}
+
+#[test]
+fn offers_exactly_the_visible_gpus() {
+    // A question mark means that no container can use the GPU.
+    for (devices, value, expected) in [
+        (GPUS, "2,1", "1 2"),
+        (GPUS, "", ""),
+        (GPUS, "-1", ""),
+        (GPUS, "0, 2,-1,1", "0 2"),
+        (GPUS, "GPU-ab,1", "1"),
+        (GPUS, "MIG-y", "3:1"),
+        (GPUS, "GPU-a", "GPU-a?"),
+        (GPUS, "3", "3?"),
+        (GPUS, "0,GPU-new", "0? GPU-new?"),
+        ("0=a 1=b GPU-1234=b", "GPU-12", "1"),
+        ("0=denied/a 1=b 2=denied/c 3=d", "0,1", "1 3"),
+        ("", "2,3,2,", "2? 3?"),
+        ("", "NoDevFiles", ""),
+        ("", "MIG-GPU-aa/1/0", "MIG-GPU-aa/1/0?"),
+    ] {
+        let inventory = select_cuda(devices, value);
+        let offered = inventory.iter_devices().filter(|device| device.is_offered).map(|device| {
+            format!("{}{}", device.id.short_name(), if device.has_spec() { "" } else { "?" })
+        });
+        assert_eq!(Vec::from_iter(offered).join(" "), expected, "{value:?} of {devices:?}");
+    }
+}
+
+#[test]
+fn gpus_in_both_variables_count_once() {
+    for (mut inventory, has_only_amd_driver, expected) in [
+        (Inventory::default(), false, NVIDIA),
+        (Inventory::default(), true, AMD),
+        (build_gpus(NVIDIA, GPUS), true, NVIDIA),
+        (build_gpus(AMD, GPUS), false, AMD),
+    ] {
+        let visible = VisibleGpus::new(|_| Some("1,2".into()), has_only_amd_driver);
+        inventory.select_visible(&visible, |_| false);
+        assert_eq!(inventory.count(), [(expected.to_owned(), 2)].into());
+    }
+}
+
+#[test]
+fn a_gpu_without_a_spec_can_be_withdrawn() {
+    let mut inventory = select_cuda("", "2,3");
+    assert!(inventory.withdraw("nvidia.com/gpu=2"));
+    assert_eq!(inventory.count()[NVIDIA], 1);
+}
+
+#[test]
+fn variables_name_gpus_as_the_process_sees_them() {
+    for (inventory, allocated, unrestricted, restricted) in [
+        (select_cuda(GPUS, "1,2"), "2", "2", "0"),
+        (select_cuda(GPUS, "GPU-ab"), "1", "GPU-ab", "GPU-ab"),
+        (select_cuda("0=denied/a 1=b 2=c", "0,1"), "2", "1", "0"),
+        (select_cuda("", "2,3"), "3", "3", "3"),
+        (select_cuda("", "-1"), "none", "", ""),
+        (build_gpus(NVIDIA, GPUS), "3:1", "MIG-y", "MIG-y"),
+    ] {
+        for (is_restricted, value) in [(false, unrestricted), (true, restricted)] {
+            assert_eq!(
+                inventory.build_gpu_variables(&[format!("{NVIDIA}={allocated}")], is_restricted),
+                [("CUDA_VISIBLE_DEVICES".to_owned(), value.to_owned())]
+            );
+        }
+    }
+}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, PodSpec};
 use piecework_client::untyped::{ApiClient, Failure, Reporter, watcher::list};
 use piecework_jobs::{
     batch,
@@ -10,7 +10,7 @@ use piecework_jobs::{
     manifest::{read_job, write_job},
 };
 
-use crate::{error::RunError, workload::Workload};
+use crate::{adapt::objects::find_pod_spec, error::RunError, workload::Workload};
 
 /// Where a Job gets its GPUs.
 pub enum GpuSource {
@@ -44,6 +44,11 @@ impl GpuSource {
 }
 
 impl Workload {
+    /// Returns the valid specs of its Pods and Pod templates.
+    pub fn iter_pod_specs(&self) -> impl Iterator<Item = PodSpec> {
+        self.objects().filter_map(|object| batch::decode(find_pod_spec(object)?).ok())
+    }
+
     /// Sets the GPUs of the Job. The kind defaults to the one that the Job already uses, and then
     /// to the one that `source` has.
     ///

@@ -91,6 +91,7 @@ use agent::device_monitor::DeviceMonitor;
 #[doc(hidden)]
 pub use batch::reader::JournalReader;
 use context::Context;
+pub use devices::{config::DeviceConfig, manager::DeviceError};
 pub use error::Error;
 pub use history::remaining::report_remaining;
 use host::{info::HostInfo, paths::Paths};
@@ -101,6 +102,7 @@ use kube::api::ListParams;
 use network::{prerequisites::Prerequisites, state::Network};
 use node_status::{heartbeat::Heartbeat, node::NodeInfo};
 pub use options::{EvictionOptions, Housekeeping, Options};
+pub use piecework_cdi::VisibleGpus;
 use piecework_client::{Api, clock::Clock, informer::Informer};
 use piecework_runtime::Runtime;
 use registration::Registration;
@@ -188,8 +190,8 @@ async fn run_agent(
         clock,
         network,
     ));
-    context.devices.restore(options.device_lock_dir.clone()).await?;
-    let mut device_monitor = DeviceMonitor::start(&context, options.cdi_spec_dirs.clone()).await;
+    context.devices.restore().await?;
+    let mut device_monitor = DeviceMonitor::start(&context).await;
     let prerequisites = Prerequisites::new(&options, client.clone());
     let retention_budget = Arc::new(logs::RetentionBudget::new(limits::MAX_RETAINED_LOG_FILES));
     let router = server::build_router(server::ServerState {

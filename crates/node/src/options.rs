@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use tokio::sync::oneshot;
 
-use crate::{host_shutdown, limits, network, pressure, registration::Registration};
+use crate::{DeviceConfig, host_shutdown, limits, network, pressure, registration::Registration};
 
 /// Options for [`run`](crate::run).
 pub struct Options {
@@ -21,10 +21,7 @@ pub struct Options {
     pub registered: Option<oneshot::Sender<()>>,
     /// The node's Pod capacity.
     pub max_pods: u32,
-    /// Directories of CDI specs. Later ones take precedence.
-    pub cdi_spec_dirs: Vec<PathBuf>,
-    /// Agents with the same directory allocate different devices. `None` ignores other agents.
-    pub device_lock_dir: Option<PathBuf>,
+    pub devices: DeviceConfig,
     /// `None` disables eviction and image garbage collection, so Pods may fill the disks.
     pub housekeeping: Option<Housekeeping>,
     /// Makes the agent terminate its Pods before it stops.

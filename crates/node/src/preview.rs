@@ -1,28 +1,24 @@
 //! Predicts what the agent would do on this host, without privileges or side effects.
 
-use std::{
-    collections::BTreeMap,
-    io::ErrorKind,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, io::ErrorKind, path::Path, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
-    ConfigMap, Container, Node, Pod, ProjectedVolumeSource, Secret, Volume,
+    ConfigMap, Container, Node, Pod, PodSpec, ProjectedVolumeSource, Secret, Volume,
 };
-use piecework_api::driver_volume::DriverVolume;
+use piecework_api::{driver_volume::DriverVolume, host_process::is_host_pod};
 use piecework_images::{host::is_reserved, reference::Reference};
 use piecework_runtime::packet_filter::find_unsupported_reason;
 use tokio::sync::SetOnce;
 
 use crate::{
-    devices::discovery::{SpecSnapshot, withdraw_missing},
+    DeviceConfig, DeviceError,
+    devices::discovery::SpecSnapshot,
     host::info::HostInfo,
     images::volumes::HOST_IMAGE_REFUSAL,
     limits::DEFAULT_MAX_PODS,
     node_status::node::{NodeInfo, add_devices},
-    pod::spec::all_containers,
+    pod::{devices::compute_requests, spec::all_containers},
     registration::Registration,
     resolve::{
         downward::NodeFacts,
@@ -34,11 +30,26 @@ use crate::{
     volumes::setup,
 };
 
-/// Returns the number of CDI devices of each kind, and a message for everything skipped.
-pub fn count_devices(cdi_spec_dirs: &[PathBuf]) -> (BTreeMap<String, usize>, Vec<String>) {
-    let (mut inventory, mut errors) = SpecSnapshot::read(cdi_spec_dirs).parse();
-    errors.extend(withdraw_missing(&mut inventory));
+/// Returns the number of devices of each kind, and a message for everything skipped.
+pub fn count_devices(config: &DeviceConfig) -> (BTreeMap<String, usize>, Vec<String>) {
+    let (mut inventory, mut errors) = SpecSnapshot::read(&config.spec_dirs).parse();
+    errors.extend(config.restrict(&mut inventory));
     (inventory.count(), errors)
+}
+
+/// Checks that a Pod may use the kinds of device that it requests.
+///
+/// # Errors
+///
+/// Fails if a server allocates them, or if a container would get one without a CDI spec.
+pub fn check_devices(config: &DeviceConfig, spec: &PodSpec) -> Result<(), DeviceError> {
+    let requests = compute_requests(spec);
+    if requests.is_empty() {
+        return Ok(());
+    }
+    let (mut inventory, _) = SpecSnapshot::read(&config.spec_dirs).parse();
+    config.restrict(&mut inventory);
+    config.check_usable(&inventory, &requests, is_host_pod(spec))
 }
 
 /// Builds the Node that an agent with default options would register. `data_dir` need not exist.

@@ -156,6 +156,10 @@ pub struct HostProcess {
     pub soft_limits: Vec<(String, u64)>,
     /// The node's CDI devices that are not allocated to this process.
     pub withheld_devices: Devices,
+    /// The variables that select its GPUs.
+    pub gpu_variables: Vec<(String, String)>,
+    /// Replaces `gpu_variables` if the cgroup denies `withheld_devices`, which renumbers the rest.
+    pub restricted_gpu_variables: Vec<(String, String)>,
 }
 
 impl HostProcess {

@@ -92,8 +92,7 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         host_processes: options.allow_host_processes
             || piecework_runtime::rootless::read_host_uid() != 0,
         rlimits: options.default_ulimit,
-        cdi_spec_dirs: options.devices.cdi_spec_dir,
-        device_lock_dir: Some(data_dir::device_lock_path(base)),
+        devices: options.devices.to_temporary_config(base),
         ..ControlPlaneConfig::ephemeral(directory.into(), StoreConfig::Temporary, controllers)
     }
 }

@@ -136,8 +136,7 @@ impl SimulatedNodes {
                 registration: Default::default(),
                 registered: Some(registered),
                 max_pods,
-                cdi_spec_dirs: Vec::new(),
-                device_lock_dir: None,
+                devices: piecework_node::DeviceConfig::default(),
                 housekeeping: None,
                 host_shutdown: Default::default(),
             };

@@ -12,7 +12,7 @@ use piecework_controllers::{
     Options as ControllerOptions, SchedulingOrder, limits::RECENT_DECODED_OBJECTS,
 };
 use piecework_history::Archive;
-use piecework_node::Options as NodeOptions;
+use piecework_node::{DeviceConfig, Options as NodeOptions};
 use piecework_store::EmbeddedStore;
 use tokio::{
     sync::watch,
@@ -354,8 +354,10 @@ impl SimulatedCluster {
             registration: Default::default(),
             registered: None,
             max_pods: node.max_pods,
-            cdi_spec_dirs: self.cdi_spec_dirs.clone(),
-            device_lock_dir: None,
+            devices: DeviceConfig {
+                spec_dirs: self.cdi_spec_dirs.clone(),
+                ..DeviceConfig::default()
+            },
             housekeeping: None,
             host_shutdown: Default::default(),
         };

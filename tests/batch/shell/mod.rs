@@ -3,6 +3,7 @@
 mod effects;
 mod everyday;
 mod gnu_parallel;
+mod gpus;
 mod host;
 mod image;
 mod input;

@@ -1,7 +1,7 @@
 //! Rejects Jobs that the chosen server would run incorrectly or never, and adapts commands to its
 //! nodes and their namespace.
 
-use std::{ffi::OsStr, path::Path};
+use std::path::Path;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::ResourceExt;
@@ -13,7 +13,7 @@ use piecework_client::untyped::{ApiClient, Failure, watcher::list};
 
 use super::{host_nodes, namespace_policy::NamespacePolicy, shell_probe};
 use crate::{
-    access::{find_limit, main_container, pod_spec},
+    access::{main_container, pod_spec},
     batch::decode,
     build::{command, portability, sources::Source},
     caller::{Caller, UnixUser},
@@ -93,7 +93,6 @@ pub async fn check(
     if is_ephemeral_server {
         check_capacity(job, &node)?;
         check_mounts(job)?;
-        caller.map_or(Ok(()), |caller| check_gpu_selection(job, caller))?;
     }
     if let Some(caller) = caller.filter(|_| policy.has_account && fields::uses_here(job)) {
         // The node adds the account's groups. Their numbers mean other groups in the container.
@@ -172,23 +171,6 @@ fn place_on_local_node(
     }
     command::select_node(job, read_label(&node, fields::HOSTNAME_LABEL));
     Ok(node)
-}
-
-/// A temporary server knows nothing of the GPUs that a user or another scheduler has chosen.
-fn check_gpu_selection(job: &Job, caller: &Caller) -> Result<(), Failure> {
-    for (kind, variable) in
-        [("nvidia.com/gpu", "CUDA_VISIBLE_DEVICES"), ("amd.com/gpu", "ROCR_VISIBLE_DEVICES")]
-    {
-        if fields::uses_host(job)
-            && find_limit(main_container(job), kind).is_some()
-            && caller.variables.contains_key(OsStr::new(variable))
-        {
-            return Err(Failure::usage(format!(
-                "--gpus would override your {variable}; remove one of the two"
-            )));
-        }
-    }
-    Ok(())
 }
 
 fn check_mounts(job: &Job) -> Result<(), Failure> {

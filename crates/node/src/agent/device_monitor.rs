@@ -1,6 +1,6 @@
 //! Keeps the device inventory up to date, and reports each unusable spec or device once.
 
-use std::{convert::Infallible, path::PathBuf};
+use std::convert::Infallible;
 
 use k8s_openapi::api::core::v1::Node;
 use piecework_api::extensions::DISABLED_DEVICES_ANNOTATION;
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::{
     context::{Context, events},
-    devices::discovery::{SpecSnapshot, withdraw_missing},
+    devices::{advertisement::Advertisements, discovery::SpecSnapshot},
     host::disk,
     limits::{CDI_RELOAD_PERIOD, RUNTIME_RESPONSE_TIMEOUT},
 };
@@ -21,7 +21,7 @@ type Warning = (&'static str, String);
 /// Polls the spec directories, which may not exist until a driver is loaded.
 #[derive(Default)]
 pub struct DeviceMonitor {
-    directories: Vec<PathBuf>,
+    advertisements: Advertisements,
     /// The specs behind `inventory`, or `None` if they must be parsed again.
     parsed: Option<SpecSnapshot>,
     /// All devices of the specs, including missing and disabled ones.
@@ -34,15 +34,15 @@ pub struct DeviceMonitor {
 
 impl DeviceMonitor {
     /// Loads the specs for the first time.
-    pub async fn start(context: &Context, directories: Vec<PathBuf>) -> Self {
-        let mut monitor = Self { directories, ..Self::default() };
+    pub async fn start(context: &Context) -> Self {
+        let mut monitor = Self::default();
         monitor.reload(context).await;
         monitor
     }
 
     /// Reloads the specs periodically.
     pub async fn run(mut self, context: &Context) -> Infallible {
-        if self.directories.is_empty() {
+        if context.devices.config.spec_dirs.is_empty() {
             return std::future::pending().await;
         }
         loop {
@@ -51,16 +51,21 @@ impl DeviceMonitor {
         }
     }
 
-    /// Offers the devices that are in a spec, on the host and not disabled.
+    /// Offers the devices that are visible, on the host and not disabled.
     pub async fn reload(&mut self, context: &Context) {
         self.read_specs(context).await;
         let mut inventory = self.inventory.clone();
         let mut warnings: Vec<Warning> =
             self.spec_errors.iter().map(|error| ("CDISpecSkipped", error.clone())).collect();
-        if !inventory.count().is_empty() {
-            let check = disk::run_blocking(move || (withdraw_missing(&mut inventory), inventory));
+        let config = &context.devices.config;
+        if !inventory.count().is_empty() || config.visible.iter().next().is_some() {
+            let owned = config.clone();
+            let check = disk::run_blocking(move || (owned.restrict(&mut inventory), inventory));
             let Ok((missing, present)) = check.await else { return };
             inventory = present;
+            if !config.is_temporary {
+                self.advertisements.update(&config.scopes, &inventory);
+            }
             warnings.extend(missing.into_iter().map(|message| ("DeviceMissing", message)));
             self.read_annotation(context).await;
             let names = self.disabled.split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -77,7 +82,7 @@ impl DeviceMonitor {
     }
 
     async fn read_specs(&mut self, context: &Context) {
-        let directories = self.directories.clone();
+        let directories = context.devices.config.spec_dirs.clone();
         let read = disk::run_blocking(move || SpecSnapshot::read(&directories));
         let Ok(snapshot) = read.await else { return };
         if self.parsed.as_ref() == Some(&snapshot) {

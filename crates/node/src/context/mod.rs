@@ -111,7 +111,7 @@ impl Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
             uploads: UploadCache::open(paths.uploads()),
             runner_command: OnceCell::new(),
-            devices: DeviceManager::new(paths.clone()),
+            devices: DeviceManager::new(paths.clone(), options.devices.clone()),
             client,
             runtime,
             images,

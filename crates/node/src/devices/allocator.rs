@@ -18,6 +18,16 @@ pub enum DeviceError {
     Contended,
     #[error("device {0} is no longer in a CDI spec; restore the spec or delete the Pod")]
     Vanished(String),
+    #[error(
+        "a piecework server allocates {0} on this host; queue for it with `piecework run --attach` \
+         or `piecework submit`"
+    )]
+    OfferedByServer(String),
+    #[error(
+        "a container needs a CDI spec that names every GPU in CUDA_VISIBLE_DEVICES or \
+         ROCR_VISIBLE_DEVICES; generate one and check --cdi-spec-dir, or use --host"
+    )]
+    NoSpec,
     #[error("failed to record the device allocation: {0}")]
     Record(String),
 }

@@ -64,7 +64,7 @@ impl SpecSnapshot {
 /// Stops offering the devices that lack a node on the host, and returns a message for each. Blocks.
 pub fn withdraw_missing(inventory: &mut Inventory) -> Vec<String> {
     let mut missing = Vec::new();
-    for device in inventory.iter_devices() {
+    for device in inventory.iter_devices().filter(|device| device.is_offered) {
         let path = device.list_host_nodes().find(|path| matches!(path.try_exists(), Ok(false)));
         missing.extend(path.map(|path| (device.id.name.clone(), path.to_owned())));
     }

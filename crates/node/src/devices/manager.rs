@@ -8,9 +8,10 @@ use std::{
 
 use k8s_openapi::api::core::v1::PodSpec;
 use parking_lot::Mutex;
+use piecework_api::host_process::is_host_pod;
 use piecework_cdi::Inventory;
 use piecework_fs::{Durability, write_atomic};
-use piecework_runtime::Devices;
+use piecework_runtime::{Devices, HostProcess};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{Notify, watch},
@@ -18,7 +19,7 @@ use tokio::{
 };
 
 pub use super::allocator::DeviceError;
-use super::{allocator::Allocator, edits, locks::DeviceLocks};
+use super::{allocator::Allocator, config::DeviceConfig, edits, locks::DeviceLocks};
 use crate::{
     Error,
     host::{disk, paths::Paths},
@@ -30,6 +31,7 @@ use crate::{
 /// The node's CDI devices and their allocations.
 pub struct DeviceManager {
     paths: Paths,
+    pub config: DeviceConfig,
     allocator: Mutex<Allocator>,
     /// Notifies when a device may have become free. A watch would wake Pods in random order.
     freed: Notify,
@@ -40,9 +42,10 @@ pub struct DeviceManager {
 
 impl DeviceManager {
     /// Creates a manager without devices.
-    pub fn new(paths: Paths) -> Self {
+    pub fn new(paths: Paths, config: DeviceConfig) -> Self {
         Self {
             paths,
+            config,
             allocator: Mutex::default(),
             freed: Notify::new(),
             capacity: watch::Sender::default(),
@@ -50,16 +53,16 @@ impl DeviceManager {
     }
 
     /// Loads the state of the previous agent process, and from now on coordinates with the other
-    /// agents that use `lock_dir`.
+    /// agents that use its lock directory.
     ///
     /// # Errors
     ///
     /// Fails if a record is unreadable, since its devices could then be allocated twice.
-    pub async fn restore(&self, lock_dir: Option<PathBuf>) -> Result<(), Error> {
+    pub async fn restore(&self) -> Result<(), Error> {
         let kinds: BTreeSet<String> = read_record(&self.paths.device_kinds())?;
         self.capacity.send_replace(kinds.into_iter().map(|kind| (kind, 0)).collect());
-        let mut allocator =
-            Allocator { locks: lock_dir.map(DeviceLocks::new), ..Allocator::default() };
+        let locks = self.config.lock_dir.clone().map(DeviceLocks::new);
+        let mut allocator = Allocator { locks, ..Allocator::default() };
         for name in disk::list_names(self.paths.device_allocations()).await {
             if let Some(uid) = name.strip_suffix(".json") {
                 let allocation: Allocation = read_record(&self.paths.device_allocation(uid))?;
@@ -119,7 +122,7 @@ impl DeviceManager {
     /// # Errors
     ///
     /// Fails if too few devices become free within [`DEVICE_RELEASE_TIMEOUT`], if an allocated one
-    /// has vanished, or if the allocation cannot be written.
+    /// has vanished, if the Pod may not use them, or if the allocation cannot be written.
     pub async fn acquire(
         &self,
         uid: &str,
@@ -131,6 +134,7 @@ impl DeviceManager {
         if requests.is_empty() {
             return Ok(Devices::default());
         }
+        self.config.check_usable(&self.allocator.lock().inventory, &requests, is_host_pod(spec))?;
         let allocation = self.allocate(uid, &requests).await?;
         // Each container writes it, because the write for another may be pending or have failed.
         let path = self.paths.device_allocation(uid);
@@ -146,10 +150,12 @@ impl DeviceManager {
         Ok(edits::build_runtime_devices(&devices))
     }
 
-    /// Returns the names and nodes of all devices except `allocated`.
-    pub fn list_others(&self, allocated: &Devices) -> Devices {
+    /// Withholds all devices except `allocated` from a host process.
+    pub fn confine(&self, host: &mut HostProcess, allocated: &Devices) {
         let inventory = &self.allocator.lock().inventory;
-        let mut others = Devices::default();
+        host.gpu_variables = inventory.build_gpu_variables(&allocated.names, false);
+        host.restricted_gpu_variables = inventory.build_gpu_variables(&allocated.names, true);
+        let others = &mut host.withheld_devices;
         for device in inventory.iter_devices() {
             if !allocated.names.contains(&device.id.name) {
                 // Merging would drop nodes that have the same path in a container.
@@ -158,7 +164,6 @@ impl DeviceManager {
                 others.nodes.extend(nodes);
             }
         }
-        others
     }
 
     async fn allocate(

@@ -4,7 +4,9 @@
 //! keeps them until its sandbox is removed. The scheduler frees capacity earlier than that, so the
 //! next Pod may have to wait briefly.
 
+pub mod advertisement;
 mod allocator;
+pub mod config;
 pub mod discovery;
 mod edits;
 mod locks;

@@ -6,6 +6,8 @@ use futures::FutureExt;
 use serde_json::json;
 
 use super::{
+    advertisement::Advertisements,
+    config::DeviceConfig,
     discovery::SpecSnapshot,
     manager::{DeviceError, DeviceManager},
 };
@@ -20,8 +22,9 @@ async fn open(directory: &Path) -> DeviceManager {
 async fn open_agent(directory: &Path, name: &str, uses_locks: bool) -> DeviceManager {
     let paths = Paths::new(directory.join(name));
     fs::create_dir_all(paths.device_allocations()).unwrap();
-    let manager = DeviceManager::new(paths);
-    manager.restore(uses_locks.then(|| directory.join("locks"))).await.unwrap();
+    let lock_dir = uses_locks.then(|| directory.join("locks"));
+    let manager = DeviceManager::new(paths, DeviceConfig { lock_dir, ..DeviceConfig::default() });
+    manager.restore().await.unwrap();
     manager
 }
 
@@ -108,4 +111,24 @@ fn reports_unusable_files_but_not_unrelated_ones() {
     for (error, name) in errors.iter().zip(["a.json", "b.yml", "c.yaml"]) {
         assert!(error.contains(name), "{error}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_temporary_agent_avoids_the_devices_that_are_advertised_in_its_scope() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let mut run = open(path).await;
+    run.config.is_temporary = true;
+    run.config.scopes = vec![path.join("data"), path.join("specs")];
+    install(&run, path, &[("0", "/a"), ("GPU-a", "/a")]).await;
+    let (inventory, _) = SpecSnapshot::read(&[path.into()]).parse();
+    let mut server = Advertisements::default();
+    server.update(&[path.join("specs")], &inventory);
+
+    install(&run, path, &[("1", "/b")]).await;
+    assert_eq!(acquire(&run, "other", "1").await.unwrap(), "/b");
+    install(&run, path, &[("GPU-a", "/a")]).await;
+    assert!(matches!(acquire(&run, "alias", "1").await, Err(DeviceError::OfferedByServer(_))));
+    run.config.scopes.pop();
+    assert_eq!(acquire(&run, "alias", "1").await.unwrap(), "/a");
 }

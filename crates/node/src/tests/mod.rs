@@ -90,8 +90,7 @@ impl TestCluster {
             registration: Default::default(),
             registered: None,
             max_pods: DEFAULT_MAX_PODS,
-            cdi_spec_dirs: Vec::new(),
-            device_lock_dir: None,
+            devices: crate::DeviceConfig::default(),
             housekeeping: Some(Housekeeping { files_in_memory: false, ..Housekeeping::default() }),
             host_shutdown: Default::default(),
         };

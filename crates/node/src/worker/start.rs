@@ -339,7 +339,13 @@ async fn try_start(
         _ => create_error(error.to_string()),
     })?;
     if let Some(host) = &mut runtime_spec.host {
-        host.withheld_devices = context.devices.list_others(&devices);
+        context.devices.confine(host, &devices);
+        for (name, value) in context.devices.config.visible.iter() {
+            // Without the variable, a process that is not confined would use any GPU.
+            if runtime_spec.env.iter().all(|(existing, _)| existing != name) {
+                runtime_spec.env.push((name.into(), value.into()));
+            }
+        }
         // These prepare a container's root filesystem.
         devices.hooks.clear();
     }

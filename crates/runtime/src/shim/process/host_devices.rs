@@ -3,17 +3,17 @@
 //! The host already has the drivers, so the mounts and hooks of a CDI spec do not apply. The cgroup
 //! denies the other devices where possible, and variables tell GPU libraries which ones to use.
 
-use std::{io, path::Path};
+use std::{fs, io, path::Path};
 
 use nix::sched::{CloneFlags, unshare};
 use rustix::{
-    fs::{Access, AtFlags, CWD, Gid, Uid, accessat},
+    fs::{Access, AtFlags, CWD, Gid, Uid, access, accessat},
     io::Errno,
     mount::{MountFlags, MountPropagationFlags, mount_bind, mount_change},
 };
 
 use crate::{
-    Devices, Error,
+    DeviceNode, Devices, Error,
     account::PodAccount,
     error::Context as _,
     linux::{
@@ -27,10 +27,6 @@ use crate::{
         rootfs::device_nodes::ResolvedNode,
     },
 };
-
-/// The prefix of a vendor's CDI names, and the variable that selects among those devices.
-const SELECTORS: [(&str, &str); 2] =
-    [("nvidia.com/gpu=", "CUDA_VISIBLE_DEVICES"), ("amd.com/gpu=", "ROCR_VISIBLE_DEVICES")];
 
 /// On the user's own temporary server, a process that requests no device keeps them all.
 fn find_withheld(intent: &StartIntent) -> Option<&Devices> {
@@ -48,7 +44,22 @@ pub fn restrict(intent: &StartIntent, layout: &CgroupLayout) -> Result<bool, Err
     let allowed = [build_rules(&intent.spec.devices), confinement::build_device_rules()].concat();
     let mut denied = find_withheld(intent).map(build_rules).unwrap_or_default();
     denied.retain(|rule| !allowed.contains(rule));
+    if intent.spec.host.as_ref().is_some_and(|host| !host.gpu_variables.is_empty()) {
+        denied.extend(build_rules(&list_denied_gpus()));
+    }
     Ok(!denied.is_empty() && hierarchy::deny_devices(layout, &intent.cgroup, &denied)?)
+}
+
+/// Returns the GPUs that the node's own cgroup denies. The process leaves that cgroup, and its
+/// indexes would mean other GPUs if it could then open these.
+fn list_denied_gpus() -> Devices {
+    let entries = ["/dev", "/dev/dri"].into_iter().flat_map(fs::read_dir).flatten().flatten();
+    let nodes = entries
+        .map(|entry| entry.path().to_string_lossy().into_owned())
+        .filter(|path| path.starts_with("/dev/nvidia") || path.starts_with("/dev/dri/"))
+        .filter(|path| access(path, Access::READ_OK) == Err(Errno::PERM))
+        .map(|path| DeviceNode { path, ..DeviceNode::default() });
+    Devices { nodes: nodes.collect(), ..Devices::default() }
 }
 
 /// Lets the calling process use its allocated devices where their modes exclude `account`.
@@ -102,18 +113,14 @@ fn build_rules(devices: &Devices) -> Vec<DeviceRule> {
 }
 
 /// Returns the variables that name the allocated devices. `is_restricted` comes from [`restrict`].
-pub fn build_variables(intent: &StartIntent, is_restricted: bool) -> Vec<(&'static str, String)> {
-    let (allocated, mut variables) = (&intent.spec.devices.names, Vec::new());
-    let Some(withheld) = find_withheld(intent) else { return variables };
-    for (prefix, variable) in SELECTORS {
-        if allocated.iter().chain(&withheld.names).any(|name| name.starts_with(prefix)) {
-            let ids = allocated.iter().filter_map(|name| name.strip_prefix(prefix)).enumerate();
-            // The libraries number the devices that they can open from 0.
-            let ids = ids
-                .map(|(position, id)| if is_restricted { position.to_string() } else { id.into() });
-            variables.push((variable, Vec::from_iter(ids).join(",")));
-        }
-    }
+pub fn build_variables(intent: &StartIntent, is_restricted: bool) -> Vec<(&str, String)> {
+    let Some(host) = find_withheld(intent).and(intent.spec.host.as_ref()) else {
+        return Vec::new();
+    };
+    let gpus = if is_restricted { &host.restricted_gpu_variables } else { &host.gpu_variables };
+    let mut variables =
+        Vec::from_iter(gpus.iter().map(|(name, value)| (name.as_str(), value.clone())));
+    let allocated = &intent.spec.devices.names;
     if !allocated.is_empty() {
         // CDI names follow this order. CUDA's default is the fastest first.
         variables.push(("CUDA_DEVICE_ORDER", "PCI_BUS_ID".into()));

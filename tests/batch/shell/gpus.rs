@@ -1,0 +1,138 @@
+//! A command uses only the GPUs that its caller may use.
+
+use std::fs;
+
+use piecework_fixture::{Server, repository};
+use piecework_harness::host_test;
+
+use super::{Account, Shell};
+
+/// Returns a shell with a spec of two GPUs in `specs`, and the Job `gpu` in `gpu.yaml`.
+fn prepare(account: Account) -> Shell {
+    let shell = Shell::with_busybox(account);
+    shell.check("mkdir specs");
+    for (source, target) in [
+        ("tests/sharing/specs/nvidia.yaml", "home/work/specs/nvidia.yaml"),
+        ("tests/manifests/cases/gpu.yaml", "home/work/gpu.yaml"),
+    ] {
+        fs::write(shell.path(target), fs::read(repository().join(source)).unwrap()).unwrap();
+    }
+    shell
+}
+
+fn start_server(shell: &Shell, visible: &str, specs: &str) -> Server {
+    let mut command = shell.enter(Account::Root);
+    command.args(["piecework", "server"]).env("CUDA_VISIBLE_DEVICES", visible);
+    let arguments = ["--allow-host-processes", "--cdi-spec-dir", specs];
+    Server::launch(command, &shell.path("home/data"), "127.0.0.1:0", &arguments)
+}
+
+#[host_test(Root)]
+fn host_items_divide_the_visible_gpus_without_a_spec() {
+    for account in [Account::Root, Account::Rootless] {
+        prepare(account).check(
+            r#"
+        run="piecework run --cdi-spec-dir $PWD/none"
+        for name in ROCR_VISIBLE_DEVICES CUDA_VISIBLE_DEVICES; do
+            env $name=2,3 $run --host --gpus 1 --array 1-2 -j2 --timeout 1m -- sh -c \
+                'touch gpu$(printenv $0); until ls gpu2 gpu3; do sleep 0.05; done' $name
+            rm gpu2 gpu3
+        done
+        export CUDA_VISIBLE_DEVICES=2,3
+        exits 0 $run --host -- printenv CUDA_VISIBLE_DEVICES
+        grep -x 2,3 out
+        exits 2 $run --host --gpus 3 -- true
+        grep CUDA_VISIBLE_DEVICES=2,3 err
+        exits 2 $run --image busybox --gpus 1 -- true
+        grep 'needs a CDI spec' err
+        exits 2 $run --check gpu.yaml
+        grep 'needs a CDI spec' err
+        exits 0 $run --name a --host --gpus 1 -- printenv CUDA_VISIBLE_DEVICES
+        CUDA_VISIBLE_DEVICES=5 exits 0 piecework rerun a --cdi-spec-dir "$PWD/none"
+        grep -x 5 out
+        "#,
+        );
+    }
+}
+
+#[host_test(Root)]
+fn a_spec_offers_only_the_visible_gpus() {
+    prepare(Account::Rootless).check(
+        r#"
+        run='piecework run --cdi-spec-dir specs --gpus 1'
+        export CUDA_VISIBLE_DEVICES
+        for CUDA_VISIBLE_DEVICES in 1 GPU-1111; do
+            exits 0 $run --image busybox -- sh -c 'echo /dev/nvidia? $CUDA_VISIBLE_DEVICES'
+            grep -x /dev/nvidia1 out
+            exits 0 $run --host -- printenv CUDA_VISIBLE_DEVICES
+            grep -x $CUDA_VISIBLE_DEVICES out
+        done
+        for CUDA_VISIBLE_DEVICES in '' -1; do
+            exits 2 $run --image busybox -- true
+            grep 'no GPUs' err
+        done
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_node_selects_from_its_own_gpus_instead_of_the_submitters() {
+    let shell = Shell::new(Account::Root);
+    let mut server = start_server(&shell, "3", ".");
+    shell.check(
+        r#"
+        export CUDA_VISIBLE_DEVICES=0
+        exits 0 piecework run --attach --host --gpus 1 -- printenv CUDA_VISIBLE_DEVICES
+        grep -x 3 out
+        exits 0 piecework run --attach --host -- printenv CUDA_VISIBLE_DEVICES
+        grep -x '' out
+        "#,
+    );
+    server.stop();
+}
+
+#[host_test(Root)]
+fn local_runs_leave_the_gpus_of_a_server_alone() {
+    let shell = prepare(Account::Root);
+    let rerun = "piecework rerun a --data-dir other --cdi-spec-dir specs";
+    let run = "piecework run --data-dir other --cdi-spec-dir specs";
+    shell.check(&format!("{run} --name a --host --gpus 1 -- true"));
+    let mut server = start_server(&shell, "0", "specs");
+    shell.check(&format!(
+        r#"
+        refused() {{ exits 2 "$@"; grep 'server allocates nvidia.com/gpu=0.*--attach' err; }}
+        refused {run} --host --gpus 1 -- true
+        refused {run} gpu.yaml
+        refused {run} --check gpu.yaml
+        refused {rerun}
+        CUDA_VISIBLE_DEVICES=0 refused piecework run --cdi-spec-dir . --host --gpus 1 -- true
+        CUDA_VISIBLE_DEVICES=1 {run} --host --gpus 1 -- true
+        {run} --host -- true
+        {run} --host --gpus 1 --dry-run -- true
+        {run} --check --no-devices gpu.yaml
+        "#
+    ));
+    server.stop();
+    shell.check(rerun);
+}
+
+/// The outer run stands in for a batch system that allocates GPU 1 and renumbers it.
+#[host_test(Root, KernelFile("/dev/kmsg"), KernelFile("/dev/fuse"))]
+fn indexes_keep_their_meaning_inside_a_device_cgroup() {
+    prepare(Account::Root).check(
+        r#"
+        sed -i 's|/dev/zero|/dev/fuse|; s|/dev/full|/dev/kmsg|' specs/nvidia.yaml
+        mkdir dev
+        CUDA_VISIBLE_DEVICES=1 exits 0 unshare --mount sh -exc '
+            mount -t tmpfs tmpfs dev
+            cp -ax /dev/. dev
+            cp -a /dev/fuse dev/nvidia0
+            mount --bind dev /dev
+            run="piecework run --gpus 1 --cdi-spec-dir"
+            outer="$run specs --data-dir outer --host --"
+            $outer $run specs --image busybox -- ls /dev/nvidia1
+            $outer $run . --host -- sh -c "! head -c0 /dev/nvidia0"'
+        grep 'nvidia0.*not permitted' err
+        "#,
+    );
+}
