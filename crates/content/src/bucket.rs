@@ -9,7 +9,7 @@ use std::{
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, future::try_join, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, future::try_join, stream};
 use jiff::{SignedDuration, Timestamp};
 use object_store::{
     GetResultPayload, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
@@ -205,6 +205,35 @@ impl Bucket {
         Ok(())
     }
 
+    /// Sends a blob in parts. Garage cancels the upload if another write of `key` ends first,
+    /// which has stored the same bytes. The stream is still read to its end, which verifies it.
+    async fn write_parts(
+        &self,
+        key: &str,
+        upload: Box<dyn MultipartUpload>,
+        stream: BlobStream,
+        part_bytes: u64,
+    ) -> Result<()> {
+        let mut guard = AbortOnDrop(None);
+        let upload = guard.0.insert(upload);
+        let mut reader: Reader = Box::new(StreamReader::new(stream));
+        let mut part = read_part(&mut reader, part_bytes).await?;
+        let mut accepted = Some(());
+        while accepted.is_some() && !part.is_empty() {
+            // Concurrent uploads have passed the first check with the same free space.
+            self.check_disk_space(part.len() as u64)?;
+            let sending = upload.put_part(part.into()).map(allow_missing);
+            (accepted, part) = try_join(sending, read_part(&mut reader, part_bytes)).await?;
+        }
+        if accepted.is_some() && allow_missing(upload.complete().await)?.is_some() {
+            guard.0.take();
+            return Ok(());
+        }
+        tokio::io::copy(&mut reader, &mut tokio::io::sink()).await?;
+        let message = format!("the bucket cancelled the upload of {key}; try again");
+        self.find(key).await?.map(drop).ok_or(Error::Unavailable(message))
+    }
+
     /// Escapes each part of `key`, so that it cannot leave the prefix.
     fn locate(&self, key: &str) -> ObjectPath {
         let parts = key.split('/').filter(|part| !part.is_empty());
@@ -285,20 +314,8 @@ impl BlobStore for Bucket {
         if size <= part_bytes {
             return self.write(&key, collect(stream).await?).await;
         }
-        let mut guard = AbortOnDrop(None);
-        let upload = guard.0.insert(store.put_multipart(&self.locate(&key)).await?);
-        let mut reader: Reader = Box::new(StreamReader::new(stream));
-        let mut part = read_part(&mut reader, part_bytes).await?;
-        while !part.is_empty() {
-            // Concurrent uploads have passed the first check with the same free space.
-            self.check_disk_space(part.len() as u64)?;
-            let sending = upload.put_part(part.into());
-            let sending = async { sending.await.map_err(Error::from) };
-            part = try_join(sending, read_part(&mut reader, part_bytes)).await?.1;
-        }
-        upload.complete().await?;
-        guard.0.take();
-        Ok(())
+        let upload = store.put_multipart(&self.locate(&key)).await?;
+        self.write_parts(&key, upload, stream, part_bytes).await
     }
 
     async fn get(&self, digest: &Digest) -> Result<Blob> {
@@ -368,6 +385,48 @@ mod tests {
             let bucket = bucket.clone().with_renewal(written + age);
             assert!(bucket.find_missing(&[digest]).await.unwrap().is_empty());
             assert_eq!(bucket.find(&key).await.unwrap().unwrap().modified > written, is_renewed);
+        }
+    }
+
+    /// An upload that the service forgets after this many parts.
+    #[derive(Debug)]
+    struct CancelledUpload(i32);
+
+    fn fail<T>() -> object_store::Result<T> {
+        Err(object_store::Error::NotFound { path: String::new(), source: "NoSuchUpload".into() })
+    }
+
+    #[async_trait]
+    impl MultipartUpload for CancelledUpload {
+        fn put_part(&mut self, _: object_store::PutPayload) -> object_store::UploadPart {
+            self.0 -= 1;
+            std::future::ready(if self.0 < 0 { fail() } else { Ok(()) }).boxed()
+        }
+
+        async fn complete(&mut self) -> object_store::Result<object_store::PutResult> {
+            fail()
+        }
+
+        async fn abort(&mut self) -> object_store::Result<()> {
+            fail()
+        }
+    }
+
+    #[tokio::test]
+    async fn an_overtaken_upload_succeeds_if_its_blob_is_stored() {
+        let digest = Digest::of(b"text");
+        for parts in [0, 2, 4] {
+            let bucket = Bucket::in_memory();
+            let upload = async |text: &'static str| {
+                let chunks = stream::iter(text.bytes().map(|byte| Ok(Bytes::from(vec![byte]))));
+                let stream = verify(digest, 4, chunks.boxed());
+                let upload = Box::new(CancelledUpload(parts));
+                bucket.write_parts(&build_blob_key(&digest), upload, stream, 1).await
+            };
+            assert!(upload("text").await.unwrap_err().is_transient());
+            bucket.put_bytes("text".into()).await.unwrap();
+            upload("text").await.unwrap();
+            assert!(matches!(upload("evil").await, Err(Error::Mismatch(_))));
         }
     }
 }
