@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::{
-    BlobStore, Digest, Error, Repository, Result,
+    BlobStore, Bucket, Digest, Error, Repository, Result,
     bucket::{BLOBS, CONCURRENCY, build_blob_key},
     hold::{HOLDS, Holds},
     read_root,
@@ -41,7 +41,7 @@ pub struct Collection {
     /// Blobs and leases from before this time have no protection.
     cutoff: Timestamp,
     stored: BTreeSet<Digest>,
-    roots: BTreeSet<Digest>,
+    marked: BTreeSet<Digest>,
     garbage: BTreeSet<Digest>,
     applied_leases: BTreeSet<String>,
     holds: Holds,
@@ -65,7 +65,7 @@ impl Repository {
             repository: self.clone(),
             cutoff: now - if is_busy && !needs_room { BUSY_GRACE } else { GRACE },
             stored: BTreeSet::new(),
-            roots: BTreeSet::new(),
+            marked: BTreeSet::new(),
             garbage: BTreeSet::new(),
             applied_leases: BTreeSet::new(),
             holds: Holds::list(&self.bucket, now - GRACE).await?,
@@ -118,7 +118,7 @@ impl Collection {
     ///
     /// The text is not parsed, so references in fields and formats of later versions count too.
     pub fn mark(&mut self, text: &[u8]) {
-        self.roots.extend(find_digests(text).filter(|digest| self.stored.contains(digest)));
+        self.marked.extend(find_digests(text).filter(|digest| self.stored.contains(digest)));
     }
 
     /// Like [`Self::mark`], for a part of a Job's record. Also keeps what is
@@ -132,14 +132,14 @@ impl Collection {
     ///
     /// # Errors
     ///
-    /// Fails if the bucket does. No blob is deleted unless every tag, root and lease was read.
+    /// Fails if the bucket does, or a root is damaged or in an unknown format. No blob is deleted
+    /// unless every tag, root and lease was read.
     pub async fn sweep(mut self) -> Result<()> {
         let held = std::mem::take(&mut self.holds).release(&self.repository.bucket).await?;
         if self.garbage.is_empty() {
             return Ok(());
         }
-        self.roots.extend(held);
-        self.apply_roots().await?;
+        self.apply_roots(held.into_iter().collect()).await?;
         while !self.garbage.is_empty() {
             let (count, deadline) = (self.garbage.len(), Instant::now() + SWEEP_DURATION);
             // Even a full disk usually accepts an empty file.
@@ -156,14 +156,14 @@ impl Collection {
         Ok(())
     }
 
-    async fn apply_roots(&mut self) -> Result<()> {
-        let repository = &self.repository;
-        for tag in repository.list_tags().await? {
-            self.roots.insert(tag.root);
-        }
-        let roots = std::mem::take(&mut self.roots);
+    async fn apply_roots(&mut self, mut roots: BTreeSet<Digest>) -> Result<()> {
+        roots.extend(self.repository.list_tags().await?.into_iter().map(|tag| tag.root));
+        // Reading through the repository would remove a damaged root, and so release its blobs.
+        let bucket = &self.repository.bucket;
         // Few at once, because roots can be large.
-        let mut lists = stream::iter(roots).map(|root| list_needed(repository, root)).buffered(4);
+        let mut lists = stream::iter(&roots | &self.marked)
+            .map(|digest| list_needed(bucket, digest, roots.contains(&digest), &self.stored))
+            .buffered(4);
         while let Some(needed) = lists.try_next().await? {
             for digest in needed {
                 self.garbage.remove(&digest);
@@ -210,13 +210,38 @@ impl Collection {
     }
 }
 
-async fn list_needed(repository: &Repository, root: Digest) -> Result<Vec<Digest>> {
-    let mut needed = match read_root(repository, &root).await {
-        Err(Error::Invalid(_) | Error::NotFound(_)) => Vec::new(),
+/// Returns `digest` and the blobs that it may need. A mark can name a blob that is not a root.
+async fn list_needed(
+    bucket: &Bucket,
+    digest: Digest,
+    is_root: bool,
+    stored: &BTreeSet<Digest>,
+) -> Result<Vec<Digest>> {
+    let mut needed = match read_root(bucket, &digest).await {
+        Err(Error::NotFound(_)) => Vec::new(),
+        Err(Error::Invalid(_)) if !is_root => search_blob(bucket, &digest, stored).await?,
         other => other?,
     };
-    needed.push(root);
+    needed.push(digest);
     Ok(needed)
+}
+
+/// Returns those of `wanted` that occur in a blob of any size.
+async fn search_blob(
+    bucket: &Bucket,
+    blob: &Digest,
+    wanted: &BTreeSet<Digest>,
+) -> Result<Vec<Digest>> {
+    let mut chunks = bucket.get(blob).await?.stream;
+    let mut found = BTreeSet::new();
+    let mut text = Vec::new();
+    while let Some(chunk) = chunks.try_next().await? {
+        text.extend_from_slice(&chunk);
+        found.extend(find_digests(&text).filter(|digest| wanted.contains(digest)));
+        // A digest can continue in the next chunk.
+        text.drain(..text.len().saturating_sub(blob.to_string().len()));
+    }
+    Ok(found.into_iter().collect())
 }
 
 /// Returns the digests that occur anywhere in `text`.

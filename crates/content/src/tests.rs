@@ -166,3 +166,34 @@ async fn concurrent_tags_respect_the_limit_and_a_damaged_one_can_be_replaced() {
     assert_ne!(first.is_ok(), second.is_ok());
     store.set_tag(&damaged).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_marked_blob_in_an_unknown_format_keeps_the_digests_in_it() {
+    let (directory, store) = open(None);
+    let file = store.put_bytes("file".into()).await.unwrap();
+    let unused = store.put_bytes("unused".into()).await.unwrap();
+    // The digest spans two chunks.
+    let padding = " ".repeat((256 << 10) - 30);
+    let root = store.put_bytes(format!("{padding}{file}").into()).await.unwrap();
+    let mut collection = store.start_collection(backdate(&directory)).await.unwrap().unwrap();
+    collection.mark(root.to_string().as_bytes());
+    collection.sweep().await.unwrap();
+    assert_eq!(store.find_missing(&[root, file, unused]).await.unwrap(), [unused]);
+}
+
+#[tokio::test]
+async fn a_damaged_or_unknown_root_stops_every_collection() {
+    for content in ["a later format", "damaged"] {
+        let (directory, store) = open(None);
+        let file = store.put_bytes("file".into()).await.unwrap();
+        let root = store.put_bytes("a later format".into()).await.unwrap();
+        fs::write(directory.path().join("blobs").join(root.hex()), content).unwrap();
+        let tag = Tag { name: "a".into(), root, created: Timestamp::UNIX_EPOCH };
+        store.write_tag(&tag).await.unwrap();
+        let now = backdate(&directory);
+        for _ in 0..2 {
+            store.start_collection(now).await.unwrap().unwrap().sweep().await.unwrap_err();
+        }
+        assert_eq!(store.find_missing(&[root, file]).await.unwrap(), []);
+    }
+}

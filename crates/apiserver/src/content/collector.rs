@@ -11,7 +11,7 @@ use piecework_history::Archive;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Content, LOCAL, find_namespace_uid, get_namespace_uid, split_directory};
-use crate::{error::ApiResult, history::HistoryMode, storage::keys, strategy::KindStrategy};
+use crate::{error::ApiResult, history::HistoryMode, storage::keys};
 
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Lets interrupted uploads resume after the server was stopped.
@@ -19,7 +19,7 @@ const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
 const PAGE_OBJECTS: usize = 500;
 /// An empty object whose age tells runs when the last of them collected garbage.
 const STAMP: &str = "collected";
-/// Starts the name of the object that lists the digests in a temporary server's workloads.
+/// Starts the name of the object that lists the digests in a temporary server's objects.
 const REFERENCES_PREFIX: &str = "references.";
 /// Far less than the time for which admission protects an upload.
 const REFERENCES_INTERVAL: Duration = Duration::from_secs(60);
@@ -169,15 +169,18 @@ impl Content {
         Ok(collection.sweep().await?)
     }
 
-    /// Passes the stored text of Pods, and of the objects that create them, to `visit`.
+    /// Passes to `visit` the stored text of each object that a controller could make a Pod from:
+    /// those of the namespace except Events and Leases, and cluster-scoped custom objects.
     async fn visit_objects(
         &self,
         namespace: Option<&str>,
         visit: &mut (dyn FnMut(&[u8]) + Send),
     ) -> ApiResult<()> {
         let prefixes: Vec<String> = kinds::served_kinds()
-            .filter(|kind| KindStrategy::for_kind(kind).has_submitter)
+            .filter(|kind| kind.is_namespaced() && !keys::is_relaxed(kind))
             .map(|kind| keys::build_prefix(kind, namespace))
+            // Includes the kinds that this server cannot serve.
+            .chain([keys::CUSTOM_PREFIX.to_owned()])
             .collect();
         // At one revision, because references pass from owners to the objects that they create.
         let (store, mut revision) = (&self.storage.store, None);
@@ -186,7 +189,10 @@ impl Content {
             loop {
                 let page = store.list(&prefix, start.as_deref(), PAGE_OBJECTS, revision).await?;
                 for entry in &page.entries {
-                    visit(&entry.value);
+                    let owner = keys::parse_custom_namespace(&entry.key);
+                    if namespace.is_none() || owner.is_none() || owner == namespace {
+                        visit(&entry.value);
+                    }
                 }
                 (start, revision) = (page.next, Some(page.revision));
                 if start.is_none() {

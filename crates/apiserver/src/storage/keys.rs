@@ -32,13 +32,22 @@ pub(crate) fn build_key(kind: &Kind, namespace: Option<&str>, name: &str) -> Str
     // Events of both groups are the same objects.
     let group =
         if kind.group.is_empty() || kind.group == events::GROUP { "core" } else { &kind.group };
-    let root = if kind.custom().is_some() { "/custom/" } else { "/" };
+    let root = if kind.custom().is_some() { CUSTOM_PREFIX } else { "/" };
     match namespace {
         Some(namespace) if kind.is_namespaced() => {
             [root, group, "/", &kind.plural, "/", namespace, "/", name].concat()
         }
         _ => [root, group, "/", &kind.plural, "/", name].concat(),
     }
+}
+
+/// Starts the keys of all custom objects.
+pub(crate) const CUSTOM_PREFIX: &str = "/custom/";
+
+/// Returns the namespace in `key`, if it is that of a namespaced custom object.
+pub(crate) fn parse_custom_namespace(key: &str) -> Option<&str> {
+    let (directory, _name) = key.strip_prefix(CUSTOM_PREFIX)?.rsplit_once('/')?;
+    directory.split('/').nth(2)
 }
 
 /// Returns the object name in `key`.

@@ -253,3 +253,30 @@ async fn the_upload_of_a_bare_pod_survives_other_runs_until_its_own_ends() {
     get_content(&other).collect_garbage().await;
     assert_eq!(blobs.find_missing(&upload).await.unwrap(), upload);
 }
+
+#[tokio::test]
+async fn an_upload_stays_while_an_object_of_any_kind_waits_with_it() {
+    use piecework_store::{Expect, Op, Store, Transaction};
+
+    let server = start().await;
+    let blobs = connect(&server, "default");
+    let mut uploads = Vec::new();
+    // The custom kinds have no definition, like those that the server cannot compile.
+    for (key, is_kept) in [
+        ("/custom/example.com/plans/default/a", true),
+        ("/custom/example.com/clusterplans/a", true),
+        ("/core/podtemplates/default/a", true),
+        ("/apps/controllerrevisions/default/a", true),
+        ("/custom/example.com/plans/other/a", false),
+    ] {
+        let upload = put_old_root(&server, &blobs, key).await;
+        let value = build_job(upload[0]).to_string().into();
+        let ops = vec![Op::Put { key: key.into(), expect: Expect::Absent, value }];
+        server.store.commit(Transaction { ops, relaxed: false }).await.unwrap();
+        uploads.push((key, upload, is_kept));
+    }
+    get_content(&server).collect_garbage().await;
+    for (key, upload, is_kept) in uploads {
+        assert_eq!(blobs.find_missing(&upload).await.unwrap().is_empty(), is_kept, "{key}");
+    }
+}
