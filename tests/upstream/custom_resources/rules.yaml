@@ -91,3 +91,114 @@ invalid rules are refused with the definition:
 - {propose: {x-kubernetes-validations: [{rule: "true", reason: Other}]}, <<: *refused}
 - propose: {<<: *list, items: {type: integer, x-kubernetes-validations: *immutable}}
   <<: *refused
+
+# The reasons keep the causes distinct, because only upstream repeats an identical one.
+named formats give the same messages:
+- define:
+    <<: &texts {type: array, maxItems: 64}
+    items:
+      <<: &text {type: string, maxLength: 99}
+      x-kubernetes-validations:
+      - rule: format.named('uuid').value() == format.uuid() && !format.named(self).hasValue()
+      - rule: "!format.dns1123Label().validate(self).hasValue()"
+        messageExpression: format.dns1123Label().validate(self).value()[0]
+      - rule: "!format.dns1123Subdomain().validate(self).hasValue()"
+        messageExpression: format.dns1123Subdomain().validate(self).value()[0]
+      - rule: "!format.dns1035Label().validate(self).hasValue()"
+        messageExpression: format.dns1035Label().validate(self).value()[0]
+      - rule: "!format.dns1123LabelPrefix().validate(self).hasValue()"
+        messageExpression: format.dns1123LabelPrefix().validate(self).value()[0]
+        reason: FieldValueForbidden
+      - rule: "!format.dns1123SubdomainPrefix().validate(self).hasValue()"
+        messageExpression: format.dns1123SubdomainPrefix().validate(self).value()[0]
+        reason: FieldValueForbidden
+      - rule: "!format.dns1035LabelPrefix().validate(self).hasValue()"
+        messageExpression: format.dns1035LabelPrefix().validate(self).value()[0]
+        reason: FieldValueForbidden
+      - rule: "!format.qualifiedName().validate(self).hasValue()"
+        messageExpression: format.qualifiedName().validate(self).value()[0]
+      - rule: "!format.labelValue().validate(self).hasValue()"
+        messageExpression: format.labelValue().validate(self).value()[0]
+      - rule: "!format.uuid().validate(self).hasValue()"
+        messageExpression: format.uuid().validate(self).value()[0]
+      - rule: "!format.byte().validate(self).hasValue()"
+        messageExpression: format.byte().validate(self).value()[0]
+      - rule: "!format.date().validate(self).hasValue()"
+        messageExpression: format.date().validate(self).value()[0]
+      - rule: "!format.datetime().validate(self).hasValue()"
+        messageExpression: format.datetime().validate(self).value()[0]
+- create:
+    spec: ["", a, 1a, A, a-, a_-, é-, "-", a.b, a.-, a.b/C, /a, a/b/c, aGk=, aGk, "2027-01-03",
+           "2027-02-30", "2027-01-03T00:00:00Z", 00000000-0000-4000-A000-000000000000]
+  code: 422
+- {propose: {x-kubernetes-validations: [{rule: "format.other() == format.uri()"}]}, <<: *refused}
+
+URLs are not repaired:
+- define:
+    <<: *texts
+    items:
+      <<: *text
+      x-kubernetes-validations:
+      - rule: isURL(self)
+      - rule: "!format.uri().validate(self).hasValue()"
+- create:
+    spec: ["", "*", "*?", a, /a, //a b, /%zz, "/?%zz", "/#%zz", ":a", "a:", "a:%zz", "a:/%zz", 1a:b,
+           é:b, " http://a", "http://a ", "http://a\nb", "http://a/\t", http://a/%zz, http://a/b c,
+           http://, http://:80, "http://a:", http://a:99999, http://a:b, http://a:1:2, "http://a#b",
+           "http://a/#b", http://%61, http://%c3%a9, http://%25, http://é, http://a<b, 'http://a\b',
+           http://u:p@a, http://u@v@a, http://é@a, http://u%zz@a, http://u@, "http://[::1]:80",
+           "http://[::1", "http://[::1]a", "http://[fe80::1%25e]", "http://[fe80::1%e]",
+           "http://[a]", "http://[]", "http://[1.2.3.4]", "http://[::ffff:1.2.3.4]", "http://a]",
+           "http://a[", "http://[::1%25]", "http://[::1]]"]
+  code: 422
+
+results keep their list type, item type and offset:
+- define:
+    properties:
+      maps:
+        <<: *list
+        items: {<<: *map, items: {type: object, required: [id], properties: {id: *integer}}}
+      set: *set
+      other: *set
+      time: {type: string, format: date-time}
+      waits: {<<: *list, items: {type: string, format: duration}}
+      ratios: {<<: *list, items: {type: number}}
+    x-kubernetes-validations:
+    - rule: self.maps[0] + self.maps[1] == self.maps[1]
+    - rule: size(self.maps[0] + self.maps[1] + self.maps[1]) == 2
+    - rule: self.set + self.other == [3, 2, 1]
+    - rule: (self.set + self.other)[2] == 3
+    - rule: string(self.time) == '2027-01-03T00:30:00.5+02:00'
+    - rule: string(self.time + duration('9.5s')) == '2027-01-03T00:30:10+02:00'
+    - rule: string(timestamp('2027-01-03T00:00:00-01:30')) == '2027-01-03T00:00:00-01:30'
+    - rule: string(timestamp('2027-01-03T00:00:00+00:00')) == '2027-01-03T00:00:00Z'
+    - rule: self.time.getDate() == 2 && self.time.getMilliseconds() == 500
+    - rule: self.waits.sum() == duration('0s')
+    - rule: (self.waits + self.waits).sum() == duration('0s')
+    - rule: self.set.filter(n, n > 9).map(n, duration('1s')).sum() < duration('1s')
+    - rule: self.set.filter(n, n > 9).map(n, double(n)).sum() + 0.5 == 0.5
+    - rule: self.ratios.sum() + 0.5 == 0.5
+    - rule: "!optional.ofNonZeroValue(timestamp('0001-01-01T00:00:00Z')).hasValue()"
+    - rule: optional.ofNonZeroValue(timestamp('1970-01-01T00:00:00Z')).hasValue()
+- create:
+    spec:
+      maps: [[{id: 1}, {id: 2}], [{id: 2}, {id: 1}]]
+      set: [1, 2]
+      other: [3, 1]
+      time: "2027-01-03T00:30:00.50+02:00"
+      waits: []
+      ratios: []
+
+rules are checked less strictly than upstream:
+- propose:
+    type: array
+    items: *integer
+    x-kubernetes-validations: [{rule: "self.all(a, self.all(b, a == b))"}]
+  <<: &accepted {code: 422, ours: 201}
+- {propose: {type: string, x-kubernetes-validations: [{rule: self != null}]}, <<: *accepted}
+- propose: {properties: {a: *integer}, x-kubernetes-validations: [{rule: "self['a'] == 1"}]}
+  <<: *accepted
+- propose:
+    properties: {a: {x-kubernetes-preserve-unknown-fields: true}}
+    x-kubernetes-validations: [{rule: has(self.a)}]
+  <<: *accepted

@@ -133,3 +133,21 @@ each keyword reports its path:
 - {merge: {spec: {size: one, port: true, list: [a], map: {a: b}}}, code: 422}
 - {merge: {spec: {map: {a: 1, b: 2}}}, code: 422}
 - {merge: {spec: {choice: {size: 1, colour: red}}}, code: 422}
+
+repeated Unicode classes fit the limits:
+- define:
+    properties:
+      title: {type: string, pattern: '^[\p{L} ]{1,1000}$'}
+      names:
+        type: array
+        items: {type: array, items: {type: string, pattern: '^[\p{L}\p{N} ]{1,256}$'}}
+- create:
+    spec:
+      title: &name Zwölf Boxkämpfer jagen Viktor quer über den großen Deich
+      names:
+      - &names [*name, *name, *name, *name, *name, *name, *name, *name, *name, *name, *name, *name]
+      - *names
+      - *names
+      - *names
+      - *names
+- {merge: {spec: {title: Zwölf!}}, code: 422}

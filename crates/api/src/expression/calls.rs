@@ -7,7 +7,7 @@ use cel::{
     Context, FunctionContext,
     common::{
         ast::operators,
-        types::{CelDouble, CelOptional, Kind},
+        types::{CelDouble, CelTimestamp, Kind},
         value::{CowVal, Val},
     },
 };
@@ -15,8 +15,10 @@ use cel::{
 use super::{
     cost::{BYTES_PER_UNIT, Meter},
     library::{self, environment, wrap_bool, wrap_int, wrap_string, wrap_value},
+    opaque::count_url_bytes,
     values::{
-        self, Result, are_equal, as_int, as_str, build_error, build_type_error, count, count_bytes,
+        self, Result, are_equal, as_int, as_str, build_error, build_type_error, charge_value,
+        count, count_bytes,
     },
 };
 use crate::{custom::schema::Pattern, duration};
@@ -28,9 +30,9 @@ pub(super) const FUNCTION: &str = "@function";
 /// Calls the method that its last argument names.
 pub(super) const METHOD: &str = "@method";
 
-/// The maximum nesting of a value, which the crate clones and drops recursively.
-const MAX_VALUE_DEPTH: usize = 256;
 const PATTERN_STEPS_PER_UNIT: usize = 32;
+/// The Unix time of 0001-01-01, which is the zero value in Go. The crate uses 1970.
+const ZERO_TIMESTAMP_SECONDS: i64 = -62_135_596_800;
 
 /// The compiled pattern literals of an expression.
 pub(super) type Patterns = BTreeMap<String, Pattern>;
@@ -61,31 +63,6 @@ pub(super) fn build_context<'v>(
     Ok(context)
 }
 
-/// Charges for the size of `value`, including the lists and maps that `should_enter` accepts.
-fn charge_value(
-    value: &dyn Val,
-    should_enter: fn(&dyn Val) -> bool,
-    depth: usize,
-    meter: &Meter,
-) -> Result<()> {
-    let bytes = count_bytes(value) + library::count_url_bytes(value);
-    meter.charge(if depth > MAX_VALUE_DEPTH { usize::MAX } else { 1 + bytes / BYTES_PER_UNIT })?;
-    let charge = |inner: &dyn Val| charge_value(inner, should_enter, depth + 1, meter);
-    if let Some(inner) = value.downcast_ref::<CelOptional>().and_then(CelOptional::option) {
-        charge(inner)?;
-    } else if should_enter(value) {
-        for element in values::iterate(value) {
-            charge(element)?;
-            if value.get_type().kind() == Kind::Map
-                && let Some(entry) = values::look_up(value, element)
-            {
-                charge(&*entry)?;
-            }
-        }
-    }
-    Ok(())
-}
-
 /// Returns the cost of a call that can take more time or memory than its arguments.
 fn estimate_cost(name: &str, args: &[CowVal], meter: &Meter) -> Result<usize> {
     let weigh = |value: &dyn Val| {
@@ -104,7 +81,8 @@ fn estimate_cost(name: &str, args: &[CowVal], meter: &Meter) -> Result<usize> {
         ("indexOf" | "lastIndexOf", &[text, part, ..]) => repeat(part, count_bytes(text)),
         // A number can have hundreds of digits.
         ("format", &[_, list]) => weigh(list)? * 16,
-        ("getQuery", &[url]) => library::count_url_bytes(url),
+        ("validate", &[_, text]) => count_bytes(text),
+        ("getQuery", &[url]) => count_url_bytes(url),
         ("lists.range", &[end]) => as_int(end).and_then(|end| end.try_into().ok()).unwrap_or(0),
         ("sort" | "@sortByAssociatedKeys", &[.., keys]) => {
             weigh(keys)? * (count(keys) + 1).ilog2() as usize
@@ -126,6 +104,7 @@ fn call<'b, 'v>(
 ) -> Result<CowVal<'b, 'v>> {
     let text = args.first().and_then(|first| as_str(&**first));
     let integer = args.last().and_then(|last| as_int(&**last));
+    let time = args.first().and_then(|first| first.downcast_ref::<CelTimestamp>());
     match (name, text, &args[..]) {
         (operators::EQUALS, _, [left, right]) => wrap_bool(are_equal(&**left, &**right)),
         (operators::NOT_EQUALS, _, [left, right]) => wrap_bool(!are_equal(&**left, &**right)),
@@ -151,6 +130,22 @@ fn call<'b, 'v>(
         ("timestamp", Some(text), _) => values::parse_timestamp(text).map(CowVal::owned),
         ("string", _, [value]) if let Some(double) = value.downcast_ref::<CelDouble>() => {
             wrap_string(&crate::text::format_float(*double.inner()))
+        }
+        ("string", ..) if let Some(time) = time => wrap_string(&values::format_timestamp(time)),
+        ("optional.ofNonZeroValue", ..) if let Some(time) = time => {
+            let zero = chrono::DateTime::from_timestamp(ZERO_TIMESTAMP_SECONDS, 0);
+            library::wrap_optional((Some(time.inner().to_utc()) != zero).then_some(&*args[0]))
+        }
+        // Without a time zone, the crate's `getHours` and the like would use the offset, not UTC.
+        (_, _, [timestamp]) if is_method && time.is_some() => {
+            let args = vec![CowVal::Owned(timestamp.clone_as_boxed()), wrap_string("UTC")?];
+            call(name, is_method, args, meter, patterns)
+        }
+        ("sum", _, [list, item_type]) => {
+            library::sum(&**list, as_str(&**item_type).unwrap_or_default())
+        }
+        (_, _, []) if let Some(name) = name.strip_prefix("format.") => {
+            library::find_format(name).ok_or_else(build_type_error)
         }
         ("indexOf" | "lastIndexOf", Some(_), [text, part, _])
             if count(&**part) > 0 && integer >= Some(count(&**text) as i64) =>
@@ -189,19 +184,18 @@ fn search<'b, 'v>(
     limit: Option<i64>,
     meter: &Meter,
 ) -> Result<CowVal<'b, 'v>> {
-    let charge =
-        |rest: &str| meter.charge(1 + pattern.estimate_steps(rest) / PATTERN_STEPS_PER_UNIT);
-    charge(text)?;
+    let find = |start| {
+        let search = pattern.search(text, start, meter.remaining() * PATTERN_STEPS_PER_UNIT);
+        meter.charge(1 + search.steps / PATTERN_STEPS_PER_UNIT).map(|()| search.found)
+    };
     match name {
-        "matches" => wrap_bool(pattern.is_match(text)),
-        "find" => wrap_string(pattern.find(text, 0).map_or("", |range| &text[range])),
+        "matches" => wrap_bool(find(0)?.is_some()),
+        "find" => wrap_string(find(0)?.map_or("", |range| &text[range])),
         _ => {
             let (mut found, mut start, mut last_end) = (Vec::new(), 0, None);
             while limit != Some(found.len() as i64)
-                && let Some(range) = pattern.find(text, start)
+                && let Some(range) = find(start)?
             {
-                // Each search can read to the end of the text.
-                charge(&text[range.end..])?;
                 start = range.end + usize::from(range.is_empty());
                 if last_end.replace(range.end) != Some(range.end) {
                     found.push(&text[range]);

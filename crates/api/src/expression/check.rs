@@ -3,7 +3,7 @@
 //!
 //! A type that is not evident is `Dynamic` and fits everywhere, so no valid expression is rejected.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use cel::{
     IdedExpr,
@@ -35,6 +35,9 @@ const INT: StaticType = Scalar("int");
 const STRING: StaticType = Scalar("string");
 const DURATION: &str = "google.protobuf.Duration";
 const TIMESTAMP: &str = "google.protobuf.Timestamp";
+
+/// The item type in each call of `sum`, by node ID.
+pub(super) type SumTypes = BTreeMap<u64, &'static str>;
 
 /// What is known about the type of a value.
 #[derive(Debug, Clone)]
@@ -118,6 +121,11 @@ impl<'a> StaticType<'a> {
         declared.map(Self::from_schema).ok_or_else(|| format!("undefined field '{field}'"))
     }
 
+    /// Returns a type that covers both.
+    fn unify(self, other: Self) -> Self {
+        if matches!(self, Scalar(name) if name == other.name()) { self } else { Dynamic }
+    }
+
     fn element(&self) -> Self {
         match self {
             List(element) | Map(element) => (**element).clone(),
@@ -147,6 +155,7 @@ pub(super) struct Checker<'a> {
     depth: usize,
     pub(super) max_depth: usize,
     pub(super) patterns: Patterns,
+    pub(super) sum_types: SumTypes,
     pub(super) used_variables: BTreeSet<String>,
 }
 
@@ -164,6 +173,7 @@ impl<'a> Checker<'a> {
             depth: 0,
             max_depth: 0,
             patterns: Patterns::new(),
+            sum_types: SumTypes::new(),
             used_variables: BTreeSet::new(),
         }
     }
@@ -193,8 +203,12 @@ impl<'a> Checker<'a> {
                 field.map(|field| if select.test { BOOL } else { field })
             }
             Expr::List(list) => {
-                list.elements.iter().try_for_each(|element| self.check(element).map(drop))?;
-                Ok(List(Box::new(Dynamic)))
+                let types = list.elements.iter().map(|element| self.check(element));
+                let common =
+                    types.collect::<Result<Vec<_>, _>>()?.into_iter().reduce(StaticType::unify);
+                Ok(List(Box::new(
+                    common.filter(|_| list.optional_indices.is_empty()).unwrap_or(Dynamic),
+                )))
             }
             Expr::Map(map) => {
                 for entry in &map.entries {
@@ -247,7 +261,9 @@ impl<'a> Checker<'a> {
         let outer_count = self.locals.len();
         self.locals.extend([(fold.accu_var.clone(), accumulator), (fold.iter_var.clone(), first)]);
         self.locals.extend(fold.iter_var2.clone().map(|name| (name, range.element())));
-        self.check(&fold.loop_step)?;
+        if let collected @ List(_) = self.check(&fold.loop_step)? {
+            self.locals[outer_count].1 = collected;
+        }
         let result = self.check(&fold.result);
         self.locals.truncate(outer_count);
         result
@@ -266,6 +282,16 @@ impl<'a> Checker<'a> {
             (operators::OPT_SELECT, [operand, _]) => {
                 let field = as_string_literal(operands[1]).unwrap_or_default();
                 Some(operand.select(field).map_err(fail)?.into_optional())
+            }
+            // The step of `map` or `filter`: `@result + [item]`, or `condition ? step : @result`.
+            (operators::ADD | operators::CONDITIONAL, [_, list @ List(_), ..])
+                if call.args.iter().any(is_accumulator) =>
+            {
+                infer_operator(name, &types).map(|_| list.clone())
+            }
+            ("sum", [List(item)]) if target.is_some() => {
+                self.sum_types.insert(node, item.name());
+                Some(Dynamic)
             }
             _ if is_operator(name) => infer_operator(name, &types),
             ("value", [Optional(value)]) => Some((**value).clone()),
@@ -321,6 +347,9 @@ fn infer_operator<'a>(name: &str, operands: &[StaticType<'a>]) -> Option<StaticT
             (left.can_be(right.name()) || operands.iter().all(is_number)).then_some(BOOL)
         }
         (IN, [_, container]) => matches!(container, Dynamic | List(_) | Map(_)).then_some(BOOL),
+        (ADD, [left @ List(_), right]) => {
+            Some(List(Box::new(left.element().unify(right.element()))))
+        }
         (INDEX, [container, _]) => Some(container.element()),
         (OPT_INDEX, [container, _]) => Some(container.element().into_optional()),
         (_, [Scalar(TIMESTAMP), _] | [_, Scalar(TIMESTAMP)]) => Some(Dynamic),
@@ -346,8 +375,14 @@ fn infer_function<'a>(
                 && overload.arg_types().len() == arguments.len()
                 && overload.arg_types().zip(arguments).all(fits)
         })
-        .map(|overload| StaticType::from_declaration(overload.result_type()))
-        .reduce(|left, right| if left.name() == right.name() { left } else { Dynamic })
+        .map(|overload| match name {
+            // The crate does not declare the results of all conversions.
+            "double" => Scalar("double"),
+            "duration" => Scalar(DURATION),
+            "uint" => Scalar("uint"),
+            _ => StaticType::from_declaration(overload.result_type()),
+        })
+        .reduce(StaticType::unify)
 }
 
 /// Returns true for the names that the parser gives to operators, such as `_+_`.
@@ -372,6 +407,10 @@ pub(super) fn is_qualified_type(node: &Expr) -> bool {
         }
     }
     join(node).is_some_and(|name| environment().types().find_type(&name).is_some())
+}
+
+pub(super) fn is_accumulator(node: &IdedExpr) -> bool {
+    matches!(&node.expr, Expr::Ident(name) if name == ACCUMULATOR)
 }
 
 fn has_long_name(node: &Expr) -> bool {

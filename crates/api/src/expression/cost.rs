@@ -69,6 +69,10 @@ impl Meter {
         self.spent.load(Relaxed)
     }
 
+    pub(super) fn remaining(&self) -> usize {
+        self.limit.saturating_sub(self.spent())
+    }
+
     /// Adds `cost`. Above the limit it fails with an error that `||` and `&&` do not absorb.
     pub(super) fn charge(&self, cost: usize) -> Result<(), ExecutionError> {
         self.spent.store(self.spent().saturating_add(cost), Relaxed);

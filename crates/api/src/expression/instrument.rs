@@ -11,10 +11,14 @@ use cel::{
 
 use super::{
     calls::{CHARGE, FUNCTION, METHOD},
-    check::{ACCUMULATOR, find_qualified_function, is_operator, is_qualified_type},
+    check::{
+        ACCUMULATOR, SumTypes, find_qualified_function, is_accumulator, is_operator,
+        is_qualified_type,
+    },
 };
 
-pub(super) fn rewrite(node: &mut IdedExpr) {
+pub(super) fn rewrite(node: &mut IdedExpr, sum_types: &SumTypes) {
+    let rewrite = |child: &mut IdedExpr| rewrite(child, sum_types);
     match &mut node.expr {
         name if is_qualified_type(name) => {}
         Expr::Ident(name) if name == ACCUMULATOR => return,
@@ -30,7 +34,8 @@ pub(super) fn rewrite(node: &mut IdedExpr) {
             return;
         }
         Expr::Call(call) => {
-            *node = rewrite_call(take(call));
+            call.args.extend(sum_types.get(&node.id).copied().map(build_string));
+            *node = rewrite_call(take(call), sum_types);
             return;
         }
         Expr::Comprehension(fold) => {
@@ -55,14 +60,14 @@ pub(super) fn rewrite(node: &mut IdedExpr) {
     *node = build_call(CHARGE, vec![take(node)]);
 }
 
-fn rewrite_call(mut call: CallExpr) -> IdedExpr {
+fn rewrite_call(mut call: CallExpr, sum_types: &SumTypes) -> IdedExpr {
     if let Some(name) = find_qualified_function(&call) {
         (call.func_name, call.target) = (name, None);
     }
     let style = if call.target.is_some() { METHOD } else { FUNCTION };
     let mut arguments: Vec<_> =
         call.target.map(|target| *target).into_iter().chain(call.args).collect();
-    arguments.iter_mut().for_each(rewrite);
+    arguments.iter_mut().for_each(|argument| rewrite(argument, sum_types));
     let name = call.func_name.as_str();
     match (name, &mut arguments[..]) {
         (operators::LOGICAL_AND | operators::LOGICAL_OR | operators::CONDITIONAL, _) => {
@@ -96,12 +101,12 @@ fn build_lazy_fallback(optional: IdedExpr, fallback: IdedExpr, unwraps: bool) ->
     })))
 }
 
-fn is_accumulator(node: &IdedExpr) -> bool {
-    matches!(&node.expr, Expr::Ident(name) if name == ACCUMULATOR)
+fn build_string(text: &str) -> IdedExpr {
+    build_node(Expr::Literal(LiteralValue::String(text.to_owned().into())))
 }
 
 fn build_dispatch(style: &str, name: &str, mut arguments: Vec<IdedExpr>) -> IdedExpr {
-    arguments.push(build_node(Expr::Literal(LiteralValue::String(name.to_owned().into()))));
+    arguments.push(build_string(name));
     build_call(style, arguments)
 }
 

@@ -1,10 +1,8 @@
 //! Declares the functions that expressions can call: the crate's extensions that Kubernetes
-//! enables, and Kubernetes' own functions for lists, quantities and URLs.
+//! enables, and Kubernetes' own functions for lists, quantities, URLs and formats.
 
 use std::{
-    any::Any,
     cmp::Ordering,
-    fmt::Debug,
     sync::{Arc, LazyLock},
 };
 
@@ -16,14 +14,19 @@ use cel::{
             CelBool, CelDouble, CelInt, CelOptional, CelString, DYN_TYPE, Kind, LIST_TYPE,
             STRING_TYPE, Type,
         },
-        value::{CowVal, StaticVal, Val},
+        value::{CowVal, Val},
     },
     extensions,
 };
 
-use super::values::{Result, are_equal, as_int, as_str, build_error, build_type_error, iterate};
-use crate::quantity::Quantity;
+use super::{
+    formats::{FORMATS, Format},
+    opaque::{Opaque, Url},
+    values::{Result, are_equal, as_int, as_str, build_error, build_type_error, iterate},
+};
+use crate::{custom::schema::is_uri, quantity::Quantity};
 
+const FORMAT_TYPE: Type = Type::simple_type(Kind::Opaque, "kubernetes.NamedFormat");
 const QUANTITY_TYPE: Type = Type::simple_type(Kind::Opaque, "kubernetes.Quantity");
 const URL_TYPE: Type = Type::simple_type(Kind::Opaque, "kubernetes.URL");
 
@@ -43,6 +46,11 @@ fn build_environment() -> std::result::Result<Env, DeclarationError> {
     for (name, function) in PARSERS {
         env.add_overload(name, name, vec![STRING_TYPE], *function)?;
     }
+    for (name, _) in FORMATS {
+        // Only declared: `calls` knows the name that was called, and passes it to `find_format`.
+        env.add_overload(&format!("format.{name}"), name, Vec::new(), |_| Err(build_type_error()))?;
+    }
+    env.add_member_overload("validate", "validate", FORMAT_TYPE, vec![STRING_TYPE], validate)?;
     env.add_overload("sign", "sign_quantity", vec![QUANTITY_TYPE], find_sign)?;
     for (receiver, methods) in
         [(LIST_TYPE, LIST_METHODS), (QUANTITY_TYPE, QUANTITY_METHODS), (URL_TYPE, URL_METHODS)]
@@ -61,8 +69,9 @@ type Method = (&'static str, usize, Function);
 const PARSERS: &[(&str, Function)] = &[
     ("quantity", |args| wrap_quantity(parse_quantity(&*args[0])?)),
     ("isQuantity", |args| wrap_bool(parse_quantity(&*args[0]).is_ok())),
-    ("url", |args| Ok(CowVal::owned(Opaque(Url::parse(&*args[0])?, const { &URL_TYPE })))),
-    ("isURL", |args| wrap_bool(Url::parse(&*args[0]).is_ok())),
+    ("url", |args| Ok(CowVal::owned(Opaque(parse_url(&*args[0])?, const { &URL_TYPE })))),
+    ("isURL", |args| wrap_bool(as_str(&*args[0]).is_some_and(is_uri))),
+    ("format.named", |args| wrap_optional(as_str(&*args[0]).and_then(find_format).as_deref())),
 ];
 
 const LIST_METHODS: &[Method] = &[
@@ -73,7 +82,7 @@ const LIST_METHODS: &[Method] = &[
     ("indexOf", 1, |args| wrap_int(find_item(&*args[0], &*args[1]).next().unwrap_or(-1))),
     ("lastIndexOf", 1, |args| wrap_int(find_item(&*args[0], &*args[1]).last().unwrap_or(-1))),
     ("isSorted", 0, |args| is_sorted(&*args[0]).and_then(wrap_bool)),
-    ("sum", 0, |args| sum(&*args[0])),
+    ("sum", 0, |args| sum(&*args[0], "int")),
 ];
 
 const QUANTITY_METHODS: &[Method] = &[
@@ -127,7 +136,7 @@ pub(super) fn wrap_value<'b, 'v>(value: cel::Value) -> Result<CowVal<'b, 'v>> {
     Ok(CowVal::Owned(Box::<dyn Val>::try_from(value)?))
 }
 
-fn wrap_optional<'b, 'v>(value: Option<&(dyn Val + 'v)>) -> Result<CowVal<'b, 'v>> {
+pub(super) fn wrap_optional<'b, 'v>(value: Option<&(dyn Val + 'v)>) -> Result<CowVal<'b, 'v>> {
     Ok(CowVal::owned(CelOptional::from(value.map(|value| value.clone_as_boxed()))))
 }
 
@@ -167,10 +176,16 @@ fn find_extreme<'b, 'v>(
     Ok(CowVal::Owned(extreme.clone_as_boxed()))
 }
 
-fn sum<'b, 'v>(list: &(dyn Val + 'v)) -> Result<CowVal<'b, 'v>> {
+/// Adds the items. `item_type` names the type of the zero that an empty list gives.
+pub(super) fn sum<'b, 'v>(list: &(dyn Val + 'v), item_type: &str) -> Result<CowVal<'b, 'v>> {
     let mut items = iterate(list);
     let Some(mut total) = items.next().map(|item| item.clone_as_boxed()) else {
-        return wrap_int(0);
+        return wrap_value(match item_type {
+            "double" => cel::Value::Float(0.0),
+            "uint" => cel::Value::UInt(0),
+            "google.protobuf.Duration" => cel::Value::Duration(chrono::Duration::zero()),
+            _ => cel::Value::Int(0),
+        });
     };
     for item in items {
         // Strings and lists have `+`, but no sum.
@@ -179,6 +194,20 @@ fn sum<'b, 'v>(list: &(dyn Val + 'v)) -> Result<CowVal<'b, 'v>> {
         total = next;
     }
     Ok(CowVal::Owned(total))
+}
+
+pub(super) fn find_format<'b, 'v>(name: &str) -> Option<CowVal<'b, 'v>> {
+    Some(CowVal::owned(Opaque(Format::find(name)?, const { &FORMAT_TYPE })))
+}
+
+fn validate<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>> {
+    let Opaque(format, _) =
+        args[0].downcast_ref::<Opaque<Format>>().ok_or_else(build_type_error)?;
+    let violations = format.validate(as_str(&*args[1]).unwrap_or_default());
+    if violations.is_empty() {
+        return wrap_optional(None);
+    }
+    wrap_optional(Some(&*wrap_value(violations.into())?))
 }
 
 fn parse_quantity(text: &dyn Val) -> Result<Quantity> {
@@ -199,91 +228,12 @@ fn find_sign<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>> {
     wrap_int(read_quantity(&*args[0])?.nano.signum() as i64)
 }
 
-/// The parts of an absolute URL or path as written. `url::Url` would drop a default port.
-#[derive(Debug, Clone, PartialEq)]
-struct Url {
-    scheme: String,
-    host: String,
-    path: String,
-    query: String,
-}
-
-impl Url {
-    fn parse(text: &dyn Val) -> Result<Self> {
-        let text = as_str(text).unwrap_or_default();
-        let (scheme, rest) = match text.split_once(':') {
-            _ if text.starts_with('/') => ("", text),
-            // The parser is lenient with the hosts of unknown schemes, like Go's.
-            Some(parts)
-                if text.starts_with(char::is_alphabetic)
-                    && url::Url::parse(&format!("x{text}")).is_ok() =>
-            {
-                parts
-            }
-            _ => return Err(build_error("URL parse error during conversion from string")),
-        };
-        let rest = rest.split('#').next().unwrap_or_default();
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) = match rest.strip_prefix("//") {
-            Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
-            None => ("", if rest.starts_with('/') { rest } else { "" }),
-        };
-        let host = authority.rsplit('@').next().unwrap_or_default().into();
-        Ok(Self { scheme: scheme.to_lowercase(), host, path: path.into(), query: query.into() })
-    }
-
-    /// Returns the host name and the port.
-    fn split_host(&self) -> (&str, &str) {
-        let parts = self.host.rsplit_once(':').filter(|(_, port)| !port.contains(']'));
-        let (name, port) = parts.unwrap_or((&self.host, ""));
-        (name.trim_matches(['[', ']']), port)
-    }
-
-    fn escape_path(&self) -> String {
-        let is_plain = |byte: u8| byte.is_ascii_graphic() && !br#""<>\^`{|}"#.contains(&byte);
-        let escape =
-            |byte| if is_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") };
-        self.path.bytes().map(escape).collect()
-    }
-}
-
 fn read_url(value: &dyn Val) -> Result<&Url> {
     value.downcast_ref::<Opaque<Url>>().map(|opaque| &opaque.0).ok_or_else(build_type_error)
 }
 
-/// Returns the length of a URL, and otherwise 0.
-pub(super) fn count_url_bytes(value: &dyn Val) -> usize {
-    let Some(Opaque(url, _)) = value.downcast_ref::<Opaque<Url>>() else { return 0 };
-    url.scheme.len() + url.host.len() + url.path.len() + url.query.len()
-}
-
-/// A Rust value and its type in CEL.
-#[derive(Debug, Clone)]
-struct Opaque<T>(T, &'static Type);
-
-impl<T: Any + Clone + Debug + PartialEq + Send + Sync> StaticVal for Opaque<T> {}
-
-impl<T: Any + Clone + Debug + PartialEq + Send + Sync> Val for Opaque<T> {
-    fn get_type(&self) -> &Type {
-        self.1
-    }
-
-    fn cel_type() -> &'static Type {
-        &DYN_TYPE
-    }
-
-    fn equals(&self, other: &dyn Val) -> bool {
-        other.downcast_ref::<Self>().is_some_and(|other| self.0 == other.0)
-    }
-
-    fn clone_as_boxed<'v>(&self) -> Box<dyn Val + 'v>
-    where
-        Self: 'v,
-    {
-        Box::new(self.clone())
-    }
-
-    fn as_any(&self) -> Option<&dyn Any> {
-        Some(self)
-    }
+fn parse_url(text: &dyn Val) -> Result<Url> {
+    as_str(text)
+        .and_then(Url::parse)
+        .ok_or_else(|| build_error("URL parse error during conversion from string"))
 }

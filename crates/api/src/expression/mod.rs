@@ -6,8 +6,10 @@
 mod calls;
 mod check;
 mod cost;
+mod formats;
 mod instrument;
 mod library;
+mod opaque;
 mod values;
 
 #[cfg(test)]
@@ -147,7 +149,7 @@ impl Expression {
         if !actual_type.can_be(result_type) {
             return Err(CompileError::WrongType(actual_type.name()));
         }
-        instrument::rewrite(&mut tree);
+        instrument::rewrite(&mut tree, &checker.sum_types);
         Ok(Self {
             tree: Arc::new(tree),
             depth: checker.max_depth,

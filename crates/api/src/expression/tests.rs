@@ -99,6 +99,39 @@ fn functions_agree_with_kubernetes() {
 }
 
 #[test]
+fn formats_list_the_violated_rules() {
+    assert_all_hold(&[
+        "!format.dns1123Label().validate(self.namespace).hasValue()",
+        "format.dns1123Label().validate('a.b').value() == ['must not contain dots']",
+        "format.dns1035LabelPrefix().validate('a-') == optional.none()",
+        "format.named('date').value().validate('2027-02-30').value() == ['invalid date']",
+        "format.named('uuid').value() == format.uuid() && !format.named('other').hasValue()",
+    ]);
+}
+
+#[test]
+fn urls_are_not_repaired() {
+    assert_all_hold(&[
+        r"!['http://a\nb', 'http://a/%zz', 'http://a ', 'http://%61'].exists(text, isURL(text))",
+        "['http://:80', 'http://a:99999', 'a:%zz', '/?%zz'].all(text, isURL(text))",
+    ]);
+}
+
+#[test]
+fn results_keep_their_list_type_item_type_and_offset() {
+    assert_all_hold(&[
+        "self.ports + self.ports == [self.ports[1], self.ports[0]]",
+        "self.tags + ['c'] + ['c', 'a'] == ['c', 'b', 'a'] && (self.tags + ['c'])[2] == 'c'",
+        "self.ports.filter(port, false).map(port, self.ttl).sum() == duration('0s')",
+        "[self.ratio, 1.0].filter(x, false).sum() + 0.5 == 0.5",
+        "string(timestamp('2027-01-03T00:30:00.50+02:00')) == '2027-01-03T00:30:00.5+02:00'",
+        "string(self.day) == '2027-01-03T00:00:00Z'",
+        "!optional.ofNonZeroValue(timestamp('0001-01-01T00:00:00Z')).hasValue()",
+        "optional.ofNonZeroValue(timestamp(0)).hasValue()",
+    ]);
+}
+
+#[test]
 fn rejects_evident_mistakes() {
     for (rule, expected) in [
         ("isSemver('1.0.0')", "1:9: undeclared reference to 'isSemver'"),

@@ -2,7 +2,10 @@
 //!
 //! Lists and objects are views that convert and charge only the elements that are read.
 
-use std::{collections::BTreeMap, sync::OnceLock};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use cel::{
@@ -20,11 +23,17 @@ use cel::{
 use jiff::SignedDuration;
 use piecework_json::Value;
 
-use super::cost::{BYTES_PER_UNIT, Meter};
+use super::{
+    cost::{BYTES_PER_UNIT, Meter},
+    opaque::count_url_bytes,
+};
 use crate::{
     custom::schema::{Schema, SchemaType, parse_duration},
     schema::ListType,
 };
+
+/// The maximum nesting of a value, which the crate clones and drops recursively.
+const MAX_VALUE_DEPTH: usize = 256;
 
 pub(super) type Result<T> = std::result::Result<T, ExecutionError>;
 
@@ -68,7 +77,7 @@ pub(super) fn convert<'a>(
             }
         }
         Value::Array(_) | Value::Object(_) => {
-            Box::new(View { value, schema, meter, elements: OnceLock::new() })
+            Box::new(View { value, schema, meter, merged: None, elements: OnceLock::new() })
         }
     })
 }
@@ -79,11 +88,18 @@ pub(super) fn to_duration(parsed: Option<SignedDuration>) -> Result<CelDuration>
     Ok(chrono::Duration::nanoseconds(nanoseconds).into())
 }
 
-/// Parses RFC 3339 into UTC. The crate would keep the offset and apply it in `getHours()`.
+/// Parses RFC 3339.
 pub(super) fn parse_timestamp(text: &str) -> Result<CelTimestamp> {
     let time = chrono::DateTime::parse_from_rfc3339(text)
         .map_err(|_| build_conversion_error("Timestamp"))?;
-    Ok(time.to_utc().fixed_offset().into())
+    Ok(time.into())
+}
+
+/// Formats RFC 3339 as Go does: with the original offset, and without trailing zeros.
+pub(super) fn format_timestamp(time: &CelTimestamp) -> String {
+    let local = time.inner().format("%FT%T%.9f").to_string();
+    let offset = time.inner().offset().to_string().replace("+00:00", "Z");
+    format!("{}{offset}", local.trim_end_matches('0').trim_end_matches('.'))
 }
 
 fn build_conversion_error(target: &str) -> ExecutionError {
@@ -170,6 +186,8 @@ struct View<'a> {
     value: &'a Value,
     schema: Option<&'a Schema>,
     meter: &'a Meter,
+    /// Replaces the items of `value` in the result of `+`, which keeps the list type.
+    merged: Option<Arc<[Box<dyn Val + 'a>]>>,
     /// The items or keys, kept because the crate iterates by reference.
     elements: OnceLock<Vec<Box<dyn Val + 'a>>>,
 }
@@ -186,6 +204,9 @@ impl<'a> View<'a> {
     }
 
     fn convert_elements(&self) -> Vec<Box<dyn Val + 'a>> {
+        if let Some(items) = &self.merged {
+            return items.to_vec();
+        }
         let as_string = |text: &'a str| Box::new(CelString::from(text)) as Box<dyn Val + 'a>;
         let keys = self.value.as_object().into_iter().flatten().map(|(key, _)| as_string(key));
         // Iteration cannot fail, so a malformed item stays a string and fails where it is used.
@@ -284,7 +305,7 @@ impl Val for View<'_> {
     where
         Self: 'v,
     {
-        Box::new(View { elements: OnceLock::new(), ..*self })
+        Box::new(View { merged: self.merged.clone(), elements: OnceLock::new(), ..*self })
     }
 }
 
@@ -310,7 +331,14 @@ impl Adder for View<'_> {
                 None => items.push(item.clone_as_boxed()),
             }
         }
-        Ok(CowVal::owned(CelList::from(items)))
+        if matches!(self.list_type(), ListType::Atomic) {
+            return Ok(CowVal::owned(CelList::from(items)));
+        }
+        // The caller does not charge for the items of a view.
+        items.iter().try_for_each(|item| charge_value(&**item, is_built, 1, self.meter))?;
+        let View { value, schema, meter, .. } = *self;
+        let merged = Some(items.into());
+        Ok(CowVal::owned(View { value, schema, meter, merged, elements: OnceLock::new() }))
     }
 }
 
@@ -327,9 +355,12 @@ impl Indexer for View<'_> {
     {
         if let Value::Array(items) = self.value {
             let index = as_int(key).ok_or_else(build_type_error)?;
-            let item = usize::try_from(index).ok().and_then(|index| items.get(index));
-            let item = item.ok_or(ExecutionError::IndexOutOfBounds(index.into()))?;
-            return Ok(CowVal::Owned(self.convert_item(item)?));
+            let position = usize::try_from(index).ok().filter(|position| *position < count(self));
+            let position = position.ok_or(ExecutionError::IndexOutOfBounds(index.into()))?;
+            return Ok(match &self.merged {
+                Some(merged) => CowVal::Borrowed(&*merged[position]),
+                None => CowVal::Owned(self.convert_item(&items[position])?),
+            });
         }
         let name = as_str(key).ok_or_else(build_type_error)?;
         let find = |name: &str| {
@@ -363,6 +394,7 @@ impl Iterable for View<'_> {
         Self: 'v,
     {
         let elements = match self.meter.charge(count(self)) {
+            Ok(()) if let Some(items) = &self.merged => &items[..],
             Ok(()) => self.elements.get_or_init(|| self.convert_elements()).as_slice(),
             Err(_) => &[],
         };
@@ -373,6 +405,7 @@ impl Iterable for View<'_> {
 impl Sizer for View<'_> {
     fn size(&self) -> CelInt {
         let length = match self.value {
+            _ if let Some(items) = &self.merged => items.len(),
             Value::Object(fields) => fields.len(),
             list => list.as_array().map_or(0, Vec::len),
         };
@@ -404,4 +437,29 @@ impl<'b, 'a: 'v, 'v> traits::Iterator<'b, 'v> for Elements<'b, 'a> {
 pub(super) fn count_bytes(value: &dyn Val) -> usize {
     let bytes = || value.downcast_ref::<CelBytes>().map_or(0, |bytes| bytes.len());
     as_str(value).map_or_else(bytes, str::len)
+}
+
+/// Charges for the size of `value`, including the lists and maps that `should_enter` accepts.
+pub(super) fn charge_value(
+    value: &dyn Val,
+    should_enter: fn(&dyn Val) -> bool,
+    depth: usize,
+    meter: &Meter,
+) -> Result<()> {
+    let bytes = count_bytes(value) + count_url_bytes(value);
+    meter.charge(if depth > MAX_VALUE_DEPTH { usize::MAX } else { 1 + bytes / BYTES_PER_UNIT })?;
+    let charge = |inner: &dyn Val| charge_value(inner, should_enter, depth + 1, meter);
+    if let Some(inner) = value.downcast_ref::<CelOptional>().and_then(CelOptional::option) {
+        charge(inner)?;
+    } else if should_enter(value) {
+        for element in iterate(value) {
+            charge(element)?;
+            if value.get_type().kind() == Kind::Map
+                && let Some(entry) = look_up(value, element)
+            {
+                charge(&*entry)?;
+            }
+        }
+    }
+    Ok(())
 }

@@ -104,6 +104,17 @@ pub fn validate_dns_subdomain(text: &str) -> Vec<String> {
     errors
 }
 
+/// Validates the start of a name. It may end in `-`, because a suffix follows.
+pub fn validate_prefix(prefix: &str, validate_name: fn(&str) -> Vec<String>) -> Vec<String> {
+    let mut name = prefix.to_owned();
+    if name.len() > 1 && name.ends_with('-') {
+        // As upstream, the byte before the dash is not checked either.
+        name.truncate(name.ceil_char_boundary(name.len() - 2));
+        name.push('a');
+    }
+    validate_name(&name)
+}
+
 /// Validates a qualified name, `[prefix/]name`, as used for label keys, finalizers and condition
 /// types.
 pub fn validate_qualified_name(text: &str) -> Vec<String> {

@@ -19,7 +19,7 @@ pub const MAX_REPORTED_ERRORS: usize = 1000;
 pub const MAX_ECHOED_BYTES: usize = 512;
 
 /// Truncates request data for use in a message.
-pub(crate) fn abbreviate(text: &str) -> Cow<'_, str> {
+pub fn abbreviate(text: &str) -> Cow<'_, str> {
     if text.len() <= MAX_ECHOED_BYTES {
         text.into()
     } else {

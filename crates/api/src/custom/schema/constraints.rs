@@ -141,8 +141,9 @@ impl Constraints {
             let detail = format!("should be at least {} chars long", self.length.min);
             report.push(build_error(path, text, &detail));
         } else if let Some(pattern) = &self.pattern
-            && report.spend(pattern.estimate_steps(text))
-            && !pattern.is_match(text)
+            && let search = pattern.search(text, 0, report.remaining_steps())
+            && report.spend(search.steps)
+            && search.found.is_none()
         {
             report.push(build_error(path, text, &format!("should match '{}'", pattern.source)));
         }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Returns true if a string has the format.
-pub(super) type FormatCheck = fn(&str) -> bool;
+pub(crate) type FormatCheck = fn(&str) -> bool;
 
 /// Matches all of a text against the concatenated patterns, which are compiled on first use.
 macro_rules! is_match {
@@ -44,7 +44,7 @@ pub(crate) fn warn_unknown_formats(mut pending: Vec<&Value>) -> Vec<String> {
 }
 
 /// Looks up a format. Dashes in its name are ignored.
-pub(super) fn find(name: &str) -> Option<FormatCheck> {
+pub(crate) fn find(name: &str) -> Option<FormatCheck> {
     let check: FormatCheck = match name.replace('-', "").as_str() {
         "bsonobjectid" => |text| is_hex(text, 24),
         "byte" => is_base64,
@@ -118,15 +118,35 @@ fn is_hostname(text: &str) -> bool {
 }
 
 /// Accepts what can be the target of an HTTP request: an absolute URI, an absolute path, or `*`.
-fn is_uri(text: &str) -> bool {
+pub(crate) fn is_uri(text: &str) -> bool {
+    if text.contains(|next: char| next.is_ascii_control()) {
+        return false;
+    }
     let target = text.split('?').next().unwrap_or_default();
-    !text.contains(|next: char| next.is_ascii_control())
-        && is_match!(target, "([^%]|%[[:xdigit:]]{2})*")
-        && is_match!(
-            target,
-            r"\*|/.*|[A-Za-z][A-Za-z0-9+.-]*:(/?([^/].*)?|",
-            r"//([^/ ]*@)?(\[[^/ ]*\]|[^/ :@#\[\\^`{|}]*)(:[0-9]*)?(/.*)?)"
-        )
+    let has_valid_escapes = is_match!(target, "([^%]|%[[:xdigit:]]{2})*");
+    match target.split_once(':').filter(|parts| is_match!(parts.0, "[A-Za-z][A-Za-z0-9+.-]*")) {
+        Some((_, rest)) if let Some(rest) = rest.strip_prefix("//") => {
+            has_valid_escapes && is_authority(rest.split('/').next().unwrap_or_default())
+        }
+        Some((_, rest)) => has_valid_escapes || !rest.starts_with('/'),
+        None => text == "*" || has_valid_escapes && text.starts_with('/'),
+    }
+}
+
+/// Accepts `[USER@]HOST[:PORT]`. The host may be empty, and escapes only `%` and non-ASCII bytes.
+fn is_authority(text: &str) -> bool {
+    let (user, host) = text.rsplit_once('@').unwrap_or(("", text));
+    let has_valid_form = match host.rsplit_once('[') {
+        Some((_, literal)) => {
+            let address = literal.split(['%', ']']).next().unwrap_or_default();
+            address.parse::<Ipv6Addr>().is_ok()
+                && is_match!(literal, r"[^%\]]*(%25.+)?\](:[0-9]*)?")
+        }
+        None => is_match!(host, "[^:]*|.*:[0-9]*"),
+    };
+    is_match!(user, "[A-Za-z0-9._:~!$&'()*+,;=%@-]*")
+        && is_match!(host, r"([^ #%\\^`{|}]|%25|%[89A-Fa-f])*")
+        && has_valid_form
 }
 
 /// Accepts an RFC 5322 address with an optional display name.

@@ -5,6 +5,7 @@
 //! visit a value many times, so it has a work budget.
 
 mod apply_types;
+mod automaton;
 mod constraints;
 mod defaults;
 mod embedded;
@@ -26,8 +27,8 @@ mod tests;
 use std::{collections::BTreeMap, sync::Arc};
 
 use constraints::Constraints;
-pub(crate) use formats::parse_duration;
 pub(super) use formats::warn_unknown_formats;
+pub(crate) use formats::{find as find_format, is_uri, parse_duration};
 pub use keywords::check_status_root;
 pub use parse::SchemaParser;
 pub(crate) use pattern::{MAX_COMPILED_PATTERN_BYTES, Pattern};

@@ -2,9 +2,9 @@
 //!
 //! Rust's syntax differs: `\d`, `\s`, `\w` and `\b` cover Unicode, classes nest and have set
 //! operators, a stray brace is an error, and `\Q` and octal escapes are missing. Patterns are
-//! therefore translated. They run on the PikeVM, whose time and memory are known in advance.
+//! therefore translated.
 
-use regex_automata::nfa::thompson::{self, pikevm::PikeVM};
+use super::automaton::{Automaton, Search};
 
 /// Maximum length of one pattern.
 const MAX_PATTERN_BYTES: usize = 16 * 1024;
@@ -22,7 +22,7 @@ const MAX_REPEAT_COUNT: u16 = 1000;
 #[derive(Debug)]
 pub(crate) struct Pattern {
     pub(super) source: String,
-    program: PikeVM,
+    automaton: Automaton,
 }
 
 impl Pattern {
@@ -41,34 +41,19 @@ impl Pattern {
         *used_bytes += BASE_BYTES + translator.large_classes * class_bytes;
         let available =
             MAX_COMPILED_PATTERN_BYTES.checked_sub(*used_bytes).ok_or_else(too_large)?;
-        let config = thompson::Config::new().nfa_size_limit(Some(available));
-        match PikeVM::builder().thompson(config).build(&translator.output) {
-            Ok(program) => {
-                *used_bytes += program.get_nfa().memory_usage();
-                Ok(Pattern { source: source.to_owned(), program })
-            }
-            Err(error) if error.size_limit().is_some() => {
-                *used_bytes += available;
-                Err(too_large())
-            }
-            Err(_) => Err(format!("invalid class, flags or nesting: `{source}`")),
-        }
+        let tree = regex_syntax::parse(&translator.output)
+            .map_err(|_| format!("invalid class, flags or nesting: `{source}`"))?;
+        let Some((automaton, bytes)) = Automaton::compile(&tree, available) else {
+            *used_bytes += available;
+            return Err(too_large());
+        };
+        *used_bytes += bytes;
+        Ok(Pattern { source: source.to_owned(), automaton })
     }
 
-    /// Returns an upper bound on the steps that matching `text` takes.
-    pub(crate) fn estimate_steps(&self, text: &str) -> usize {
-        self.program.get_nfa().states().len().saturating_mul(text.len() + 1)
-    }
-
-    /// Returns the first match that begins at or after byte `start`, at most one past the end.
-    pub(crate) fn find(&self, text: &str, start: usize) -> Option<std::ops::Range<usize>> {
-        let input = regex_automata::Input::new(text).range(start..);
-        Some(self.program.find(&mut self.program.create_cache(), input)?.range())
-    }
-
-    /// Returns true if the pattern matches anywhere in `text`.
-    pub(crate) fn is_match(&self, text: &str) -> bool {
-        self.program.is_match(&mut self.program.create_cache(), text)
+    /// Finds the first match that begins at or after byte `start`. Gives up soon after `max_steps`.
+    pub(crate) fn search(&self, text: &str, start: usize, max_steps: usize) -> Search {
+        self.automaton.search(text, start, max_steps)
     }
 }
 
@@ -330,7 +315,8 @@ mod tests {
             ("(?i)^(?P<x>a|b)(?-i:c)$", "Bc", "BC"),
         ] {
             let pattern = Pattern::compile(source, &mut 0).unwrap();
-            assert!(pattern.is_match(matching) && !pattern.is_match(other), "{source}");
+            let is_match = |text| pattern.search(text, 0, usize::MAX).found.is_some();
+            assert!(is_match(matching) && !is_match(other), "{source}");
         }
     }
 
@@ -359,5 +345,22 @@ mod tests {
         for source in ["a{1000}", "a"] {
             assert!(Pattern::compile(source, &mut used_bytes).unwrap_err().ends_with("16 MiB"));
         }
+    }
+
+    #[test]
+    fn repeated_unicode_classes_are_cheap() {
+        let mut used_bytes = 0;
+        let pattern = Pattern::compile(r"^[\p{L}\p{N} ]{1,1000}$", &mut used_bytes).unwrap();
+        assert!(used_bytes < 100_000, "{used_bytes}");
+        let text = "aé語 7".repeat(200);
+        assert_eq!(pattern.search(&text, 0, 5000).found, Some(0..text.len()));
+        assert_eq!(pattern.search(&(text + "a"), 0, usize::MAX).found, None);
+    }
+
+    #[test]
+    fn a_search_stops_at_its_limit() {
+        let pattern = Pattern::compile("a{100}b", &mut 0).unwrap();
+        let steps = pattern.search(&"a".repeat(1000), 0, 10_000).steps;
+        assert!((10_001..10_200).contains(&steps), "{steps}");
     }
 }

@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// Maximum work for one object, or for the defaults of one definition. A step is about the cost of
-/// comparing one byte with one state of a pattern.
+/// comparing one character with one state of a pattern.
 const MAX_VALIDATION_STEPS: usize = 200_000_000;
 /// The cost of visiting a value or looking up a field.
 pub(super) const VISIT_STEPS: usize = 32;
@@ -28,6 +28,10 @@ impl Report {
     pub(super) fn spend(&mut self, steps: usize) -> bool {
         self.steps = self.steps.saturating_add(steps);
         !self.is_full()
+    }
+
+    pub(super) fn remaining_steps(&self) -> usize {
+        MAX_VALIDATION_STEPS.saturating_sub(self.steps)
     }
 
     /// Returns true if the input is rejected whatever else is found.

@@ -276,8 +276,9 @@ fn defaults_work_and_errors_are_bounded() {
     let numbers = wrap(&Value::Array(vec![json!(1); 2000]));
     assert_eq!(schema.validate(&numbers, None).errors.len(), MAX_REPORTED_ERRORS);
 
-    let schema =
-        parse_field(&json!({"type": "string", "anyOf": [{"pattern": "^a{1000}"}]})).unwrap();
-    let errors = schema.validate(&wrap(&Value::from("b".repeat(300_000))), None).errors;
+    // The format uses up most of the budget in no time.
+    let field = json!({"type": "string", "anyOf": [{"format": "password", "pattern": "a{1000}b"}]});
+    let schema = parse_field(&field).unwrap();
+    let errors = schema.validate(&wrap(&Value::from("a".repeat(6_000_000))), None).errors;
     assert!(errors[0].detail.starts_with("validation takes more than"));
 }

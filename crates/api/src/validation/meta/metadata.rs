@@ -44,15 +44,8 @@ fn validate_identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) 
     let name_rule = kind.strategy.validate_name;
     let (name, base) = (meta::name(object), text(&object["metadata"], "generateName"));
     if !base.is_empty() {
-        // `generateName` may end in '-', because a suffix follows.
-        let mut probe = base.to_owned();
-        if probe.len() > 1 && probe.ends_with('-') {
-            probe.pop();
-            probe.pop();
-            probe.push('a');
-        }
         errors.extend(
-            name_rule(&probe)
+            names::validate_prefix(base, name_rule)
                 .into_iter()
                 .map(|message| FieldError::invalid("metadata.generateName", base, message)),
         );
