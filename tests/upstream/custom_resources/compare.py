@@ -16,7 +16,7 @@ $GROUP and $NAMESPACE. A step has one of these actions:
               Registers a list of webhooks. Each answers with its `reply`.
     create, replace, apply, merge, strategic, patch, get, list, delete
               A request with this body. `name`, `version`, `subresource`, `path`, `query` and `as`
-              change its target and the form of the answer.
+              change its target and the form of the answer. A string is sent as it is.
 
 `code` is upstream's status if the request fails. `ours` is our status where it differs on purpose.
 `ignore` lists fields that may differ, such as a message that comes from a Go library.
@@ -81,7 +81,7 @@ class Client:
             "Impersonate-Group": "system:masters",
             "User-Agent": "compare",
         }
-        body = None if body is None else json.dumps(body)
+        body = body if body is None or isinstance(body, str) else json.dumps(body)
         response = self.pool.request(method, self.url + path, body=body, headers=headers)
         return {
             "code": response.status,
@@ -159,11 +159,11 @@ class Case:
         api_version = f"{self.group}/{step.get('version', 'v1')}"
         name, body = step.get("name", "a"), step[action]
         path = step.get("path", f"/apis/{api_version}{self.scope}/widgets")
-        if action not in ("create", "list"):
+        if name and action not in ("create", "list"):
             path += f"/{name}"
         if "subresource" in step:
             path += f"/{step['subresource']}"
-        if action in ("create", "replace", "apply"):
+        if action in ("create", "replace", "apply") and not isinstance(body, str):
             body = {"apiVersion": api_version, "kind": "Widget"} | body
             body["metadata"] = {"name": name} | body.get("metadata", {})
             if action == "replace":

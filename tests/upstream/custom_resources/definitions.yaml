@@ -155,3 +155,49 @@ two managers apply to one status:
 - {apply: {spec: {size: 2}, status: {ports: [{port: 1}]}}, subresource: status}
 - {apply: {status: {ports: [{port: 2}]}}, subresource: status, query: fieldManager=second}
 - {apply: {status: {}}, subresource: status}
+
+subresources do not add the defaults of their version to the spec:
+- define: {properties: {size: *integer, extra: *integer}}
+  root: {properties: {status: {type: object, properties: {size: *integer, extra: *integer}}}}
+  versions:
+  - subresources: &subresources
+      status: {}
+      scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size}
+  - subresources: *subresources
+    schema:
+      openAPIV3Schema:
+        properties: {spec: &defaulted {properties: {extra: {default: 7}}}, status: *defaulted}
+- create: {spec: {size: 1}}
+- merge: {status: {size: 1}}
+  <<: &status {subresource: status, version: v2, ignore: [managedFields]}
+- {replace: {spec: {}, status: {size: 2}}, <<: *status}
+- {apply: {status: {size: 2}}, <<: *status}
+- {merge: {spec: {replicas: 2}}, subresource: scale, version: v2}
+- {get: ~, ignore: [managedFields]}
+- {merge: {metadata: {labels: {a: b}}}, version: v2, ignore: [managedFields]}
+
+the collection of all namespaces is only for reading:
+- define: {}
+- {create: {}, <<: &all {path: /apis/$GROUP/v1/widgets, code: 404}}
+- {delete: ~, name: "", <<: *all}
+- {merge: {}, name: "", <<: *all}
+- {get: ~, <<: *all}
+
+apply reports duplicate keys by line:
+- define: {x-kubernetes-preserve-unknown-fields: true}
+- apply: &duplicates |
+    apiVersion: $GROUP/v1
+    kind: Widget
+    metadata: {name: a}
+    spec:
+      c: c # A comment.
+      c: &two 2
+      d: [c, c, {c: *two, "c": 3}]
+      d:
+        c: 1
+  <<: &strict {query: fieldManager=first&fieldValidation=Strict, code: 400}
+- apply: *duplicates
+- {apply: *duplicates, query: fieldManager=first&fieldValidation=Ignore}
+- apply: '{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "name": "a"}}'
+  path: /api/v1/namespaces/$NAMESPACE/configmaps
+  <<: *strict

@@ -3,6 +3,7 @@
 pub(crate) mod body;
 pub(crate) mod chunks;
 pub(crate) mod compression;
+pub(crate) mod duplicate_keys;
 mod json_error;
 pub(crate) mod list_writer;
 pub(crate) mod negotiation;

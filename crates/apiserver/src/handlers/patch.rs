@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     codec::{
-        body,
+        body, duplicate_keys,
         negotiation::{self, Representation, ResponseShape},
         response::ApiResponse,
     },
@@ -218,7 +218,7 @@ fn decode_apply_config(
 ) -> ApiResult<(Value, Vec<String>)> {
     let kind = write.part.body_kind(write.kind);
     // kubectl sends JSON with the YAML content type.
-    let (mut value, duplicates) = match decode::parse_json(bytes) {
+    let (mut value, mut duplicates) = match decode::parse_json(bytes) {
         Ok(parsed) => parsed,
         Err(_) => body::parse_yaml_body(bytes)?,
     };
@@ -243,6 +243,12 @@ fn decode_apply_config(
             metadata.insert("name", write.name.into());
         }
     }
+    let mut located = Vec::new();
+    if !duplicates.is_empty() && options.validation != FieldValidation::Ignore {
+        located = duplicate_keys::describe(&String::from_utf8_lossy(bytes));
+        // Duplicates without a line, such as aliases, are still reported by their path.
+        duplicates.retain(|_| located.is_empty());
+    }
     // The unknown fields of a custom object get the same error in every mode.
     let mode = if kind.custom().is_some() && duplicates.is_empty() {
         FieldValidation::Ignore
@@ -258,7 +264,15 @@ fn decode_apply_config(
             .collect();
         return Err(managed_fields::typed_patch_error(kind, &decoded.object, &errors).into());
     }
-    Ok((object_view::to_configuration(write, decoded.object), decoded.warnings))
+    if options.validation == FieldValidation::Strict && !located.is_empty() {
+        let message = format!(
+            "error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  \
+             {}",
+            located.join("\n  ")
+        );
+        return Err(Status::bad_request(message).into());
+    }
+    Ok((object_view::to_configuration(write, decoded.object), [decoded.warnings, located].concat()))
 }
 
 #[cfg(test)]

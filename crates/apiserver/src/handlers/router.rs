@@ -185,6 +185,11 @@ async fn route_resource(
     if KindStrategy::for_kind(kind).served_from_agents {
         return Box::pin(usage::serve(exchange, path, verb)).await;
     }
+    // As upstream, the path for all namespaces of a custom kind exists only for reads.
+    let lacks_namespace = kind.is_namespaced() && path.namespace.is_none();
+    if lacks_namespace && kind.custom().is_some() && !matches!(verb, Verb::List | Verb::Watch) {
+        return Err(ApiError::PageNotFound);
+    }
     let not_allowed = || Err(Status::method_not_allowed(verb.name(), kind).into());
     if KindStrategy::for_kind(kind).is_queue {
         return match verb {

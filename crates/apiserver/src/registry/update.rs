@@ -62,6 +62,13 @@ impl WriteRequest<'_> {
         Author { manager, subresource: self.subresource(), time }
     }
 
+    fn apply_defaults(&self, new: &mut Value, old: &Value) {
+        // A Scale must not add the defaults of its version to an object that is stored in another.
+        if self.part != ObjectPart::Scale || self.kind.custom().is_none() {
+            defaults::apply_on_update(self.kind, new, old);
+        }
+    }
+
     fn subresource(&self) -> &'static str {
         match self.part {
             ObjectPart::Main => "",
@@ -359,7 +366,7 @@ async fn run_mutating_webhooks(
     if let Some(namespace) = write.namespace {
         new["metadata"]["namespace"] = Value::from(namespace);
     }
-    defaults::apply_on_update(write.kind, new, old);
+    write.apply_defaults(new, old);
     let sent = write.part.to_body(write.kind, new);
     let mut body = sent.clone();
     chain.mutate(&mut body, &write.part.to_body(write.kind, old), None).await?;
@@ -421,17 +428,18 @@ fn admit(
     }
     let (warnings, errors) = match write.part {
         ObjectPart::Main | ObjectPart::Scale => {
-            defaults::apply_on_update(kind, &mut new, old);
+            write.apply_defaults(&mut new, old);
             let mut warnings = strategy::prepare_update(kind, &mut new, old);
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());
             let errors = validation::validate_update_with_warnings(kind, &new, old, &mut warnings);
             (warnings, errors)
         }
         ObjectPart::Status => {
+            // First, because the old spec can lack the defaults of the requested version.
+            write.apply_defaults(&mut new, old);
             strategy::prepare_status_update(kind, &mut new, old);
             strategy::record_status_time(kind, &mut new, old, registry.storage.now());
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());
-            defaults::apply_on_update(kind, &mut new, old);
             let mut warnings = Vec::new();
             let errors =
                 validation::validate_status_update_with_warnings(kind, &new, old, &mut warnings);
@@ -439,7 +447,7 @@ fn admit(
         }
         ObjectPart::Approval => {
             strategy::prepare_approval_update(kind, &mut new, old, registry.storage.now());
-            defaults::apply_on_update(kind, &mut new, old);
+            write.apply_defaults(&mut new, old);
             (Vec::new(), validation::validate_approval_update(kind, &new, old))
         }
         ObjectPart::EphemeralContainers => {
@@ -448,7 +456,7 @@ fn admit(
         }
         ObjectPart::Finalize => {
             strategy::prepare_finalize(kind, &mut new, old);
-            defaults::apply_on_update(kind, &mut new, old);
+            write.apply_defaults(&mut new, old);
             (Vec::new(), validation::validate_finalize_update(kind, &new, old))
         }
     };

@@ -311,3 +311,40 @@ async fn ownership_follows_a_renamed_field() {
     let forced = apply(&server, &format!("{path}&force=true"), &second).await.expect(200);
     assert_eq!(forced["metadata"]["managedFields"].as_array().unwrap().len(), 1);
 }
+
+#[tokio::test]
+async fn subresources_do_not_default_the_spec_of_another_version() {
+    let server = start_server().await;
+    let fields =
+        [("v1", json!({"type": "integer"})), ("v2", json!({"type": "integer", "default": 7}))];
+    let versions = fields.map(|(name, field)| {
+        let mut version = build_version(name, "size");
+        version["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["extra"] = field;
+        version
+    });
+    set_versions(&server, versions.into()).await;
+    server.post(V1, &build_object("v1", "a", json!({"size": 1}))).await.expect(201);
+    server.merge(&format!("{V2}/a/status"), &json!({"status": {"ready": 1}})).await.expect(200);
+    server.merge(&format!("{V2}/a/scale"), &json!({"spec": {"replicas": 2}})).await.expect(200);
+    assert_eq!(server.get(&format!("{V1}/a")).await.expect(200)["spec"], json!({"size": 2}));
+}
+
+#[tokio::test]
+async fn writes_without_a_namespace_are_not_found() {
+    let server = start_server().await;
+    let path = "/apis/example.com/v1/jobs";
+    assert_eq!(server.post(path, &build_object("v1", "a", json!({}))).await.code, 404);
+    assert_eq!(server.delete(path, None).await.code, 404);
+    server.get(path).await.expect(200);
+}
+
+#[tokio::test]
+async fn strict_apply_names_the_line_of_a_duplicate_key() {
+    let server = start_server().await;
+    let body = "apiVersion: example.com/v1\nkind: Job\nspec:\n  size: 1 # One\n  size: 2\n";
+    let path = format!("{V1}/a?fieldManager=a&fieldValidation=Strict");
+    let headers = [("content-type", "application/apply-patch+yaml")];
+    let status = server.send("PATCH", &path, &headers, body.to_owned()).await.expect(400);
+    let message = status["message"].as_str().unwrap();
+    assert!(message.ends_with("errors:\n  line 5: key \"size\" already set in map"), "{message}");
+}
