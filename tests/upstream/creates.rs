@@ -169,10 +169,6 @@ pub fn describe_differences(
 
 fn diff_responses(upstream: &ApiResponse, ours: &ApiResponse) -> Vec<String> {
     let message = |response: &ApiResponse| difference::format_value(response.body.get("message"));
-    // An unsupported field that is rejected deliberately (docs/compat.md).
-    if ours.code == 422 && ours.body["message"].as_str().unwrap().contains("piecework ") {
-        return Vec::new();
-    }
     if upstream.code != ours.code {
         return vec![format!(
             "{} upstream, {} here: {}; {}",
