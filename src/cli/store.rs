@@ -125,6 +125,7 @@ impl std::fmt::Display for StoreLocation {
 
 fn parse_location(text: &str) -> Result<StoreLocation, String> {
     match text.strip_prefix("embedded:") {
+        Some(url) if url.contains("://") => Err("embedded: takes a local path, not a URL".into()),
         Some(directory) if !directory.is_empty() => Ok(StoreLocation::Embedded(directory.into())),
         _ => parse_etcd_endpoints(text)
             .map(StoreLocation::Etcd)

@@ -11,6 +11,7 @@ mod resolver;
 mod setting;
 #[cfg(test)]
 mod tests;
+mod urls;
 
 use std::{ffi::OsString, io::Write, path::PathBuf};
 
@@ -73,6 +74,8 @@ pub fn find_data_dir(
 ) -> anyhow::Result<Option<PathBuf>> {
     const KEY: &str = "data-dir";
     if let Some(directory) = environment.get(KEY) {
+        let name = to_variable_name(KEY);
+        anyhow::ensure!(!urls::is_url(directory.as_ref()), "{name} takes a local path, not a URL");
         return Ok(Some(directory.into()));
     }
     let settings = file::load(None, subcommand, environment)?;

@@ -13,7 +13,7 @@ use clap::{
 use super::{
     Environment, file, list_keys,
     setting::{Setting, Source},
-    suggest,
+    suggest, urls,
 };
 use crate::cli::config::LogFormat;
 
@@ -51,6 +51,7 @@ impl<'a> Resolver<'a> {
 
     /// Parses the command line together with the settings.
     pub fn parse(&mut self, root: Command) -> Result<ArgMatches, clap::Error> {
+        urls::check(&root, &self.args)?;
         let Some(subcommand) = self.subcommand.clone() else {
             let unknown = self.environment.find_unknown(&CLIENT_KEYS).into_iter();
             self.warnings.extend(unknown.filter(|name| name.is_typo).map(|name| name.message));
@@ -65,6 +66,7 @@ impl<'a> Resolver<'a> {
                 .map_err(|error| build_error(&format!("{error:#}"), &root))?;
             let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
             args.splice(end..end, settings);
+            urls::check(&root, &args)?;
         }
         root.try_get_matches_from(args).map_err(|error| self.add_locations(error, &subcommand))
     }
@@ -85,10 +87,7 @@ impl<'a> Resolver<'a> {
     /// Returns the flags on the command line, or `None` for `--help` and `--version`. Values stay
     /// unparsed, because a parser may consume a pipe.
     fn scan_flags(&self, subcommand: &Command) -> Option<ArgMatches> {
-        let lenient = subcommand.clone().mut_args(|flag| match flag.get_action().takes_values() {
-            true => flag.value_parser(ValueParser::os_string()),
-            false => flag,
-        });
+        let lenient = urls::keep_raw_values(subcommand.clone());
         let lenient = lenient.arg(Arg::new("subcommand")).version("").ignore_errors(true);
         lenient.try_get_matches_from(&self.args).ok()
     }

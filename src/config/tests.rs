@@ -157,3 +157,27 @@ fn clients_reject_a_misspelled_data_dir() {
     let error = find_data_dir("server", &environment).unwrap_err().to_string();
     assert!(error.ends_with(":1: unknown key `data_dir`; did you mean `data-dir`?"), "{error}");
 }
+
+#[test]
+fn a_url_is_never_a_local_path() {
+    for line in [
+        "run --host --upload s3://lab/in -- ls",
+        "run --host --collect s3://lab/out -- ls",
+        "run --host --each-line https://lab/list -- ls",
+        "run --image a --mount s3://lab",
+        "run --volume data=gs://lab job.yaml",
+        "results one --dir=s3://lab/out",
+        "image import docker://busybox",
+        "image list --data-dir file:///data",
+        "store backup s3://lab/backup",
+        "store copy --from embedded:a --to embedded:s3://lab",
+        "AUDIT_LOG=s3://lab/log server",
+    ] {
+        let (message, _) = resolve(line, "").unwrap_err();
+        assert!(message.contains("takes a local path, not a URL"), "{line}: {message}");
+    }
+    assert!(resolve("server", "data-dir = 's3://lab'").unwrap_err().0.contains("not a URL"));
+    for line in ["run https://a/b", "apply -f https://a/b", "run --host -- x --upload s3://a"] {
+        resolve(line, "").unwrap();
+    }
+}

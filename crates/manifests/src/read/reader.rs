@@ -48,6 +48,10 @@ impl ManifestReader {
                     self.errors.push(format!("a manifest source is not a valid URL: {error}"))
                 }
             }
+        } else if let Some((scheme, _)) = source.split_once("://") {
+            self.errors.push(format!(
+                "cannot read a manifest from a {scheme}:// URL; use a path or https://"
+            ));
         } else if path.is_dir() {
             self.read_directory(path);
         } else if path.is_file() && kustomize::FILE_NAMES.iter().any(|name| path.ends_with(name)) {
@@ -217,6 +221,13 @@ mod tests {
         let mut reader = ManifestReader::default();
         reader.read_source("https://user:hunter2@bad host/job.yaml?token=hunter2");
         assert!(!reader.errors[0].contains("hunter2"), "{reader:?}");
+    }
+
+    #[test]
+    fn a_bucket_url_is_not_a_path() {
+        let mut reader = ManifestReader::default();
+        reader.read_source("s3://lab/job.yaml");
+        assert!(reader.errors[0].contains("s3:// URL"), "{reader:?}");
     }
 
     #[test]
