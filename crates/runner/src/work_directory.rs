@@ -113,8 +113,7 @@ impl<'a> WorkDirectory<'a> {
                 let path = entry?.path();
                 let now = read_stamp(&path)?;
                 let is_directory = now.mode & libc::S_IFMT == libc::S_IFDIR;
-                let is_same = |old: &Stamp| *old == now || (is_directory && old.mode == now.mode);
-                if previous.get(&path).is_some_and(is_same) {
+                if previous.get(&path).is_some_and(|old| is_unchanged(old, &now)) {
                     pending.extend(is_directory.then(|| path.clone()));
                     self.pristine.insert(path, now);
                 } else {
@@ -145,8 +144,9 @@ impl<'a> WorkDirectory<'a> {
         let refuse = |reason: String| {
             fail(ExitCause::FilesNotStored, format!("the item's files were not stored: {reason}"))
         };
-        let mut is_changed =
-            |path: &Path, now: &Stamp| self.pristine.get(&self.path.join(path)) != Some(now);
+        let mut is_changed = |path: &Path, now: &Stamp| {
+            self.pristine.get(&self.path.join(path)).is_none_or(|old| !is_unchanged(old, now))
+        };
         let Matches { selection, unmatched } =
             match self.patterns.select(self.path, &mut is_changed) {
                 Ok(matches) => matches,
@@ -197,6 +197,11 @@ impl<'a> WorkDirectory<'a> {
             }
         })
     }
+}
+
+/// The contents of a directory do not count.
+fn is_unchanged(old: &Stamp, now: &Stamp) -> bool {
+    old == now || (now.mode & libc::S_IFMT == libc::S_IFDIR && old.mode == now.mode)
 }
 
 /// Waits until a change gets a later ctime than all earlier ones. File times come from the coarse

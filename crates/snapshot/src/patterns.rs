@@ -96,7 +96,7 @@ impl Patterns {
         })
     }
 
-    /// Selects the matching files and links for which `is_wanted` holds, with their parents.
+    /// Selects the matching entries for which `is_wanted` holds, with their parents.
     /// `directory` must not itself be a link, but its contents need not be trusted. Blocks.
     ///
     /// # Errors
@@ -111,6 +111,9 @@ impl Patterns {
         let mut selection = Selection::walk(directory, &mut |path, stamp| {
             let matching = self.list_matching(path);
             if stamp.file_type() == FileType::Directory {
+                if !matching.is_empty() && is_wanted(path, stamp) {
+                    return Ok(Decision::Take);
+                }
                 if !matching.is_empty() || self.may_match_beneath(path) {
                     return Ok(Decision::Search);
                 }

@@ -151,14 +151,16 @@ impl Downloader {
         let staging = self.fetch(&**store, &needed).await?;
         let placements = spawn_blocking(move || {
             let entries = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
-            Vec::from_iter(entries.map(|entry| {
+            let mut placements = Vec::from_iter(entries.map(|entry| {
                 let placement = match needed.find(&entry.path) {
                     Some(_) => layout.place(&staging, entry),
                     None if has_succeeded => Ok(Placement::InPlace { bytes: entry.size() }),
                     None => Ok(Placement::OfFailedItem),
                 };
                 (entry.path.clone(), placement.unwrap_or_else(Placement::Unwritten))
-            }))
+            }));
+            placements.extend(layout.place_empty_directories(&staging, snapshot.entries()));
+            placements
         })
         .await?;
         self.report.lock().add_item(index, placements);
@@ -252,6 +254,23 @@ impl ItemLayout {
         } else {
             Some(Path::new(FAILED_DIRECTORY).join(&self.name).join(&entry.path))
         }
+    }
+
+    /// Returns those that cannot be created.
+    fn place_empty_directories(
+        &self,
+        staging: &Staging,
+        entries: &[Entry],
+    ) -> Vec<(PathBuf, Placement)> {
+        let parents = BTreeSet::from_iter(entries.iter().filter_map(|entry| entry.path.parent()));
+        let is_empty =
+            |entry: &&Entry| entry.kind == Kind::Directory && !parents.contains(&*entry.path);
+        let create = |entry: &Entry| {
+            let path = self.locate(entry).filter(|_| self.has_succeeded)?;
+            let error = staging.create_directories(&path).err()?;
+            Some((path, Placement::Unwritten(error)))
+        };
+        entries.iter().filter(is_empty).filter_map(create).collect()
     }
 
     fn place(&self, staging: &Staging, entry: &Entry) -> std::io::Result<Placement> {

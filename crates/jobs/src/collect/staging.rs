@@ -92,11 +92,16 @@ impl Staging {
         Err(io::Error::other(format!("{} exists and differs", path.display())))
     }
 
-    fn create_directories(&self, path: &Path) -> io::Result<OwnedFd> {
+    /// Creates the relative `path` and its parents, with their modes in the snapshot.
+    pub fn create_directories(&self, path: &Path) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut directory = self.destination.try_clone()?;
+        let mut staged = self.files.clone();
         for name in path {
-            match mkdirat(&directory, name, Mode::from_raw_mode(self.allowed_mode)) {
+            staged.push(name);
+            let original = staged.symlink_metadata().ok().filter(fs::Metadata::is_dir);
+            let mode = original.map_or(0o777, |found| found.permissions().mode());
+            match mkdirat(&directory, name, Mode::from_raw_mode(mode & self.allowed_mode)) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }

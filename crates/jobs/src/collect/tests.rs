@@ -100,3 +100,12 @@ async fn a_repeated_download_fetches_only_missing_and_changed_blobs() {
         assert_eq!(downloader.ensure_whole().is_ok(), is_whole, "{change}");
     }
 }
+
+#[tokio::test]
+async fn directories_keep_their_modes_even_if_empty() {
+    let home = tempfile::tempdir().unwrap();
+    let script = "mkdir -m 700 out out/empty out/.git unmatched; touch out/a";
+    assert_eq!(download(home.path(), script).await, "");
+    let found = run_script(home.path(), "find * -type d -printf '%p %m,'");
+    assert_eq!(found, "out 700,out/empty 700,");
+}
