@@ -22,6 +22,7 @@ const RESERVED: &[&str] = &[
     "ITEM_LD_AUDIT",
     "ITEM_LD_DEBUG",
     "ITEM_LD_PRELOAD",
+    "RELOCATION",
     "RUNNER_PLAN",
     // Read by clients for --upload and --collect on Kubernetes.
     "BUCKET",

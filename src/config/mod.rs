@@ -75,7 +75,7 @@ pub fn find_data_dir(
     const KEY: &str = "data-dir";
     if let Some(directory) = environment.get(KEY) {
         let name = to_variable_name(KEY);
-        anyhow::ensure!(!urls::is_url(directory.as_ref()), "{name} takes a local path, not a URL");
+        anyhow::ensure!(!urls::is_url(directory), "{name} takes a local path, not a URL");
         return Ok(Some(directory.into()));
     }
     let settings = file::load(None, subcommand, environment)?;

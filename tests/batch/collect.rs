@@ -80,7 +80,7 @@ fn a_run_without_history_keeps_files_that_it_cannot_write() {
 fn the_umask_of_run_limits_permissions() {
     let workspace = Workspace::new();
     let script = "umask 077; \"$0\" run --data-dir ../data --image busybox --collect out/x -- \
-        touch out/x; stat -c %a out out/x";
+        sh -c 'mkdir out; touch out/x'; stat -c %a out out/x";
     let mut command = std::process::Command::new("sh");
     command.args(["-ec", script, piecework_fixture::binary_path()]);
     let output = command.current_dir(workspace.path("work")).output().unwrap();

@@ -233,7 +233,7 @@ fn members_have_private_working_directories() {
 #[host_test(Root)]
 fn killed_item_is_read_with_the_members_permissions() {
     let team = Team::start(&[]);
-    team.alice.ok(r#"mkdir project; touch project/input
+    team.alice.ok(r#"mkdir -p project/r
         timeout 60 piecework run --attach --name a --host --memory 64Mi --upload project \
             --collect 'r/*' --array 0-0 -- sh -c 'echo text | tee r/open r/closed; chmod 0 r/closed
                 dd if=/dev/zero of=/dev/null bs=200M count=1' || true

@@ -8,14 +8,19 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     authorship::find_other_user,
     batch::decode,
-    build::{files::request_upload, references},
+    build::{
+        files::{mirror_output_directories, request_upload},
+        host::runs_as,
+        references,
+    },
+    caller::Caller,
     collect::collects_files,
     fields::{reads_stdin, uses_work_directory},
     manifest::write_job,
     rerun::{RerunSpec, plan},
     submit::{
         request::SubmitRequest,
-        upload::{Upload, abbreviate},
+        upload::{Upload, abbreviate, reuse},
     },
 };
 use serde_json::Value;
@@ -64,14 +69,23 @@ pub async fn prepare(
         }
     }
     let inputs = rerun.copy_inputs().await?;
+    let decode_chunks = || inputs.iter().map(decode::<ConfigMap>).collect::<Result<Vec<_>, _>>();
+    let caller = request.caller.as_ref();
     let mut upload = None;
     if let Some(directory) = directory {
-        upload = Some(replace_upload(&mut job, &inputs, directory).await?);
+        upload =
+            Some(replace_upload(&mut job, decode_chunks()?, directory, caller.cloned()).await?);
     } else if let Some(digest) = job["metadata"]["annotations"][UPLOAD_ANNOTATION].as_str() {
         client.report(&format!(
             "using the same files as before (snapshot {}); --upload DIR takes a new snapshot",
             abbreviate(digest)
         ));
+        let mut typed: Job = decode(&job)?;
+        // Otherwise the variables are those of the earlier Job.
+        if caller.is_some_and(|caller| runs_as(&typed, caller) || !spec.changes.env.is_empty()) {
+            reuse(client, &mut typed, &request.namespace, &decode_chunks()?, caller).await?;
+            write_job(&mut job, &typed)?;
+        }
     }
     objects.extend(inputs);
     objects.push(job);
@@ -97,8 +111,9 @@ fn find_risk(job: &Job, request: &SubmitRequest, has_upload: bool) -> Option<&'s
 
 async fn replace_upload(
     manifest: &mut Value,
-    inputs: &[Value],
+    chunks: Vec<ConfigMap>,
     directory: PathBuf,
+    caller: Option<Caller>,
 ) -> Result<Upload, Failure> {
     let mut job: Job = decode(manifest)?;
     if !uses_work_directory(&job) {
@@ -108,10 +123,13 @@ async fn replace_upload(
         ));
     }
     request_upload(&mut job, &directory)?;
+    let (upload, job) = read_on_thread(move || {
+        mirror_output_directories(&mut job, &directory);
+        Ok((Upload::scan(&directory, &mut job, &chunks, caller.as_ref())?, job))
+    })
+    .await?;
     write_job(manifest, &job)?;
-    let chunks: Vec<ConfigMap> =
-        inputs.iter().map(decode::<ConfigMap>).collect::<Result<_, _>>()?;
-    read_on_thread(move || Upload::scan(&directory, &job, &chunks)).await
+    Ok(upload)
 }
 
 async fn read_supplied(client: ApiClient, files: Vec<String>) -> Result<Vec<Value>, Failure> {

@@ -16,6 +16,7 @@ use piecework_jobs::{
     batch::decode,
     build::{
         command::{build, draw_name_suffix},
+        files::mirror_output_directories,
         gang, host, portability, preview,
         sources::{Grid, Source, read_file},
         spec::CommandSpec,
@@ -129,9 +130,12 @@ impl Workload {
                  remove --name to allow an empty one"
             )));
         }
-        let (chunks, job) = build(spec, grid.as_ref(), caller, draw_name_suffix())?;
-        let upload =
-            spec.upload.as_ref().map(|path| Upload::scan(path, &job, &chunks)).transpose()?;
+        let (chunks, mut job) = build(spec, grid.as_ref(), caller, draw_name_suffix())?;
+        if let Some(directory) = spec.upload.as_ref().or(caller.directory.as_ref()) {
+            mirror_output_directories(&mut job, directory);
+        }
+        let scan = |path| Upload::scan(path, &mut job, &chunks, Some(caller));
+        let upload = spec.upload.as_deref().map(scan).transpose()?;
         let objects =
             chunks.into_iter().map(|chunk| fields::encode(&chunk)).chain([fields::encode(&job)]);
         Ok(Some(Self {

@@ -11,14 +11,16 @@ use piecework_runtime::{
     HostProcess,
     shim::{DEFAULT_PATH, find_executable, format_errno},
 };
+use piecework_snapshot::relocation;
 
 use crate::{
     journal::ExitCause,
     plan::{LOADER_VARIABLES, PLAN_VARIABLE, Plan, PlannedItem, WITHHELD_PREFIX},
-    sys,
+    relocate, sys,
 };
 
 const SHELL: &CStr = c"/bin/sh";
+const OWN_VARIABLES: [&str; 3] = [PLAN_VARIABLE, HostProcess::FILES_VARIABLE, relocation::VARIABLE];
 
 /// Why an item did not start.
 pub struct StartError {
@@ -46,7 +48,7 @@ impl CommandTemplate {
             let name = key.to_string_lossy();
             let value = match name.strip_prefix(WITHHELD_PREFIX) {
                 Some(original) if LOADER_VARIABLES.contains(&original) => return None,
-                _ if [PLAN_VARIABLE, HostProcess::FILES_VARIABLE].contains(&&*name) => return None,
+                _ if OWN_VARIABLES.contains(&&*name) => return None,
                 _ if LOADER_VARIABLES.contains(&&*name) => {
                     std::env::var_os(format!("{WITHHELD_PREFIX}{name}")).unwrap_or(value)
                 }
@@ -79,13 +81,19 @@ impl CommandTemplate {
         outputs: Option<[BorrowedFd<'_>; 2]>,
     ) -> Result<i32, StartError> {
         let substitute = |bytes: &Vec<u8>| match (str::from_utf8(bytes), item) {
-            (Ok(text), Some(item)) => to_c_string(plan.restore_bytes(plan.substitute(text, item))),
-            (Ok(text), None) => to_c_string(plan.restore_bytes(text.to_owned())),
-            _ => to_c_string(bytes.as_slice()),
+            (Ok(text), Some(item)) => plan.restore_bytes(plan.substitute(text, item)),
+            (Ok(text), None) => plan.restore_bytes(text.to_owned()),
+            _ => bytes.clone(),
         };
+        let mut arguments = Vec::from_iter(self.arguments.iter().map(substitute));
+        let mut variables = Vec::from_iter(self.variables.iter().map(substitute));
+        if let Some(files) = &plan.files {
+            relocate::apply(&plan.relocation, &files.directory, &mut arguments, &mut variables)
+                .map_err(|error| format!("cannot use {:?}: {error}", files.directory))?;
+        }
         let mut arguments: Vec<_> =
-            self.arguments.iter().map(substitute).collect::<Result<_, _>>()?;
-        let variables: Vec<_> = self.variables.iter().map(substitute).collect::<Result<_, _>>()?;
+            arguments.into_iter().map(to_c_string).collect::<Result<_, _>>()?;
+        let variables: Vec<_> = variables.into_iter().map(to_c_string).collect::<Result<_, _>>()?;
         let name = arguments.first().map(|name| OsStr::from_bytes(name.as_bytes()));
         let path = variables.iter().find_map(|text| text.as_bytes().strip_prefix(b"PATH="));
         let path = path.map_or(OsStr::new(DEFAULT_PATH), OsStr::from_bytes);

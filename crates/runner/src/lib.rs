@@ -21,6 +21,7 @@ mod leftovers;
 mod moved_files;
 mod output;
 pub mod plan;
+mod relocate;
 mod run;
 mod stray_files;
 mod supervisor;

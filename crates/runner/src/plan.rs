@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use piecework_snapshot::relocation::Relocation;
 use serde::{Deserialize, Serialize};
 
 /// The name of the file that holds the [`Plan`] as JSON.
@@ -60,6 +61,9 @@ pub struct Plan {
     /// Delays the start until a client has attached to the terminal.
     pub awaits_client: bool,
     pub files: Option<PlannedFiles>,
+    /// Comes from the client, through a variable of the container.
+    #[serde(skip)]
+    pub relocation: Relocation,
 }
 
 /// The working directory that each item gets afresh.

@@ -14,6 +14,7 @@ use nix::sys::{
     stat::{Mode, umask},
 };
 use piecework_runtime::full_disk;
+use piecework_snapshot::relocation;
 
 use crate::{
     container_files::{OomCounter, PassedFiles, TerminationMessage},
@@ -38,10 +39,13 @@ pub fn run(command: &[OsString]) -> io::Result<u8> {
         return Err(io::Error::other("its container has restarted; other Pods run the rest"));
     }
     let files = PassedFiles::take();
-    let plan: Plan = match std::env::var(PLAN_VARIABLE) {
+    let mut plan: Plan = match std::env::var(PLAN_VARIABLE) {
         Ok(json) => serde_json::from_str(&json)?,
         Err(_) => Plan::load(&files.locate(PLAN_FILE))?,
     };
+    if let Ok(json) = std::env::var(relocation::VARIABLE) {
+        plan.relocation = serde_json::from_str(&json)?;
+    }
     if let Some(mask) = plan.umask {
         umask(Mode::from_bits_truncate(mask));
     }
@@ -68,7 +72,8 @@ fn run_plan(
     files: &PassedFiles,
     message: Option<&TerminationMessage>,
 ) -> io::Result<u8> {
-    let directory = plan.files.as_ref().map(|planned| WorkDirectory::open(planned, files));
+    let directory =
+        plan.files.as_ref().map(|planned| WorkDirectory::open(planned, &plan.relocation, files));
     let supervisor = Supervisor::new(plan, command, directory.transpose()?)?;
     match plan.items.is_empty() {
         true => run_once(supervisor, files, message),

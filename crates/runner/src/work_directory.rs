@@ -13,7 +13,7 @@ use std::{
 
 use piecework_fs::remove_own_tree;
 use piecework_runtime::full_disk;
-use piecework_snapshot::{Bundle, Matches, Patterns, Stamp};
+use piecework_snapshot::{Bundle, Matches, Patterns, Stamp, relocation::Relocation};
 use rustix::{
     process::geteuid,
     time::{ClockId, clock_gettime},
@@ -35,6 +35,7 @@ pub struct WorkDirectory<'a> {
     /// Holds nothing else, unless an item writes to `..`.
     parent: &'a Path,
     upload: Option<Bundle>,
+    relocation: &'a Relocation,
     patterns: Patterns,
     outbox: Option<Outbox>,
     /// The number of the current item's request to store its files.
@@ -49,7 +50,11 @@ impl<'a> WorkDirectory<'a> {
     /// # Errors
     ///
     /// Fails if a file is missing, or if the parent cannot be created.
-    pub fn open(plan: &'a PlannedFiles, files: &PassedFiles) -> io::Result<Self> {
+    pub fn open(
+        plan: &'a PlannedFiles,
+        relocation: &'a Relocation,
+        files: &PassedFiles,
+    ) -> io::Result<Self> {
         let parent = plan.directory.parent().ok_or(io::ErrorKind::InvalidInput)?;
         // A restarted process finds that of its predecessor.
         let is_own = |found: fs::Metadata| found.is_dir() && found.uid() == geteuid().as_raw();
@@ -61,6 +66,7 @@ impl<'a> WorkDirectory<'a> {
         Ok(Self {
             path: &plan.directory,
             parent,
+            relocation,
             upload: plan.has_upload.then(open_upload).transpose()?,
             patterns: Patterns::new(&plan.patterns).map_err(io::Error::other)?,
             outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
@@ -92,7 +98,7 @@ impl<'a> WorkDirectory<'a> {
                 wait_for_next_tick();
             }
         }
-        for directory in self.patterns.list_parents() {
+        for directory in &self.relocation.directories {
             // If an uploaded file is in the way, the item may replace it.
             let _ = fs::create_dir_all(self.path.join(directory));
         }
@@ -136,7 +142,21 @@ impl<'a> WorkDirectory<'a> {
             outbox.set_pending(PendingItem::default())?;
         }
         incidents.extend(stray_files::describe_uncollected(self.list_uncollected()));
+        incidents.extend(self.check_parent());
         Ok(incidents)
+    }
+
+    /// Fails an item that wrote to `..`, from where no pattern can collect.
+    fn check_parent(&self) -> Option<Incident> {
+        let mut entries = WalkDir::new(self.parent).min_depth(1).max_depth(1).into_iter().flatten();
+        let stray =
+            entries.find(|entry| entry.path() != self.path && !stray_files::is_cache(entry))?;
+        let message = format!(
+            "{:?} is outside the item's directory and is discarded; write it inside, or upload the \
+             parent directory",
+            Path::new("..").join(stray.file_name())
+        );
+        Some(Incident { cause: ExitCause::StrayFiles, message, fails_item: true })
     }
 
     fn store(&self, outbox: &Outbox, exit: &mut ItemExit) -> io::Result<Vec<Incident>> {
@@ -188,13 +208,11 @@ impl<'a> WorkDirectory<'a> {
                 && self.pristine.get(entry.path()).copied().map(summarize)
                     != read_stamp(entry.path()).ok().map(summarize)
         };
-        let entries = WalkDir::new(self.parent).min_depth(1).into_iter();
+        let entries = WalkDir::new(self.path).min_depth(1).into_iter();
         let candidates = entries.filter_entry(|entry| !stray_files::is_cache(entry)).flatten();
         candidates.filter(is_written).filter_map(|entry| {
-            match entry.path().strip_prefix(self.path) {
-                Ok(path) => (!self.patterns.matches(path)).then(|| path.to_owned()),
-                Err(_) => Some(Path::new("..").join(entry.path().strip_prefix(self.parent).ok()?)),
-            }
+            let path = entry.path().strip_prefix(self.path).ok()?;
+            (!self.patterns.matches(path)).then(|| path.to_owned())
         })
     }
 }

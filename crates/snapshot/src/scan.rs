@@ -87,7 +87,8 @@ impl Scope {
     }
 }
 
-fn is_environment(directory: &Path) -> bool {
+/// Returns whether `directory` is a Python or conda environment.
+pub fn is_environment(directory: &Path) -> bool {
     ENVIRONMENT_MARKERS.iter().any(|name| directory.join(name).exists())
 }
 

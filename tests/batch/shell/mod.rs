@@ -9,6 +9,7 @@ mod image;
 mod input;
 mod node_faults;
 mod process_tree;
+mod project;
 mod sources;
 mod transfer_faults;
 mod usage;

@@ -11,7 +11,7 @@ fn every_item_starts_with_the_unchanged_upload() {
     for account in [Account::Root, Account::Rootless] {
         Shell::with_busybox(account).check(
             r#"
-            mkdir -p source/data
+            mkdir -p source/data source/out
             echo a > source/data/changed; echo b > source/data/removed; echo c > source/kept
             ln -s kept source/link
             echo '[ "$(cat $PWD/data/* link | xargs)" = "a b c" ]
@@ -26,7 +26,7 @@ fn every_item_starts_with_the_unchanged_upload() {
                 grep 'more items have discarded' err
                 [ "$(ls source/out | xargs)" = '0 1' ]
                 [ ! -e "$(dirname $(cat source/out/1))" ]
-                rm -r source/out
+                rm source/out/*
             done
             "#,
         );
@@ -39,7 +39,7 @@ fn item_fails_unless_all_its_files_are_stored() {
         r#"
         fails_as() {
             exits 1 timeout 60 piecework run --name a --image busybox --array 0-0 $batch \
-                --collect 'r/*' --collect log --timeout 2s -- sh -c "echo text > log; $2"
+                --collect 'r/*' --collect log --timeout 2s -- sh -c "mkdir r; echo text > log; $2"
             piecework history a -o json > attempts
             grep $1 attempts
             grep '"files"' attempts

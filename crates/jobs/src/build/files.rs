@@ -2,19 +2,22 @@
 
 use std::path::Path;
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::EnvVar};
 use piecework_api::files::{
     COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, WORK_DIRECTORY,
     parse_patterns,
 };
 use piecework_client::untyped::Failure;
-use piecework_snapshot::Patterns;
+use piecework_snapshot::{
+    Patterns,
+    relocation::{self, Relocation},
+};
 use serde_json::json;
 
 use super::spec::CommandSpec;
 use crate::{
-    access::{main_container_mut, set_annotation},
-    fields::uses_work_directory,
+    access::{find_annotation, find_variable, main_container, main_container_mut, set_annotation},
+    fields::{escape, unescape, uses_work_directory},
 };
 
 /// Stands for a snapshot until it is uploaded. No blob has this digest, so the Job cannot run
@@ -57,4 +60,34 @@ pub fn request_upload(job: &mut Job, directory: &Path) -> Result<(), Failure> {
     set_annotation(job, UPLOAD_DIRECTORY_ANNOTATION, path);
     set_annotation(job, UPLOAD_ANNOTATION, PENDING_DIGEST);
     Ok(())
+}
+
+/// Gives items the directories that the patterns name and `directory` has, such as an ignored `out`
+/// for `out/*`. Blocks.
+pub fn mirror_output_directories(job: &mut Job, directory: &Path) {
+    let Some(patterns) = read_patterns(job) else { return };
+    let parents = patterns.list_parents();
+    let paths = parents.iter().flat_map(|parent| parent.ancestors());
+    let existing = paths.filter(|path| *path != Path::new("") && directory.join(path).is_dir());
+    let directories = existing.map(Path::to_owned).collect();
+    write_relocation(job, &Relocation { directories, ..read_relocation(job) });
+}
+
+pub(crate) fn read_patterns(job: &Job) -> Option<Patterns> {
+    Patterns::new(&parse_patterns(find_annotation(job, COLLECT_ANNOTATION)?).ok()?).ok()
+}
+
+pub(crate) fn read_relocation(job: &Job) -> Relocation {
+    find_variable(main_container(job), relocation::VARIABLE)
+        .and_then(|variable| serde_json::from_str(&unescape(variable.value.as_ref()?)?).ok())
+        .unwrap_or_default()
+}
+
+pub(crate) fn write_relocation(job: &mut Job, new: &Relocation) {
+    if *new != read_relocation(job) {
+        let variables = main_container_mut(job).env.get_or_insert_default();
+        variables.retain(|variable| variable.name != relocation::VARIABLE);
+        let value = Some(escape(&json!(new).to_string()));
+        variables.push(EnvVar { name: relocation::VARIABLE.into(), value, value_from: None });
+    }
 }

@@ -17,6 +17,15 @@ pub fn print_commands(
     chunks: &[ConfigMap],
     print: &mut dyn FnMut(String) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
+    visit_commands(job, chunks, &mut |words, values| print(format_command(words, values)))
+}
+
+/// Passes each item's arguments, and the variables that hold its values, to `visit`.
+pub(crate) fn visit_commands(
+    job: &Job,
+    chunks: &[ConfigMap],
+    visit: &mut impl FnMut(&[String], &[(&str, String)]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let container = main_container(job);
     let words = Vec::from_iter(container.command.iter().chain(&container.args).flatten().cloned());
     let variables = Vec::from_iter(container.env.iter().flatten().filter_map(|variable| {
@@ -43,16 +52,20 @@ pub fn print_commands(
         let values = variables
             .iter()
             .filter_map(|(name, placeholder)| Some((*name, placeholder.evaluate(index, line)?)));
-        print(format_command(&words, &Vec::from_iter(values)))?;
+        let values = Vec::from_iter(values);
+        visit(&expand_words(&words, &values), &values)?;
     }
     Ok(())
 }
 
-fn format_command(words: &[String], values: &[(&str, String)]) -> String {
+fn expand_words(words: &[String], values: &[(&str, String)]) -> Vec<String> {
     let mut references = vec![("$$".to_owned(), "$".to_owned())];
     references.extend(values.iter().map(|(name, value)| (format!("$({name})"), value.clone())));
-    let words = Vec::from_iter(words.iter().map(|word| replace_all(word, &references)));
-    match script::find_in_command(&words) {
+    words.iter().map(|word| replace_all(word, &references)).collect()
+}
+
+pub(crate) fn format_command(words: &[String], values: &[(&str, String)]) -> String {
+    match script::find_in_command(words) {
         Some(script) => format_script(script, values),
         None => Vec::from_iter(words.iter().map(|word| quote(word))).join(" "),
     }
@@ -69,7 +82,7 @@ fn format_script(script: &str, values: &[(&str, String)]) -> String {
 }
 
 /// Replaces each pattern in one pass, so that no replacement is searched again.
-fn replace_all(mut text: &str, replacements: &[(String, String)]) -> String {
+pub(crate) fn replace_all(mut text: &str, replacements: &[(String, String)]) -> String {
     let mut result = String::new();
     while let Some(next) = text.chars().next() {
         let found = replacements.iter().find(|(pattern, _)| text.starts_with(pattern.as_str()));

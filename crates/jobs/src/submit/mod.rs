@@ -8,6 +8,7 @@ mod host_nodes;
 pub mod inputs;
 mod namespace_policy;
 pub mod preflight;
+mod project;
 pub mod request;
 mod shell_probe;
 pub mod stop;

@@ -1,7 +1,6 @@
 //! `--upload`: chooses the files of a directory, and stores them before their Job is created.
 
 use std::{
-    collections::BTreeSet,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     pin::pin,
@@ -11,26 +10,28 @@ use std::{
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use piecework_api::files::UPLOAD_ANNOTATION;
+use piecework_api::files::{UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION};
 use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_content::{Digest, check_root};
 use piecework_explain::text::{count, format_bytes, format_list, neutralize};
 use piecework_snapshot::{
-    Entry, Error, IGNORE_FILE, Kind, Scan, SkipReason, limits::MAX_SNAPSHOT_BYTES,
+    Entry, Error, IGNORE_FILE, Kind, Scan, SkipReason, Snapshot, is_environment,
+    limits::MAX_SNAPSHOT_BYTES,
 };
 
-use super::upload_cache;
+use super::{
+    project::{References, resolve},
+    upload_cache,
+};
 use crate::{
-    access::{find_annotation, set_annotation},
-    build::{files::PENDING_DIGEST, preview::print_commands},
+    access::{find_annotation, main_container_mut, set_annotation},
+    build::files::{PENDING_DIGEST, read_patterns, write_relocation},
     caller::Caller,
     content::open_retrying_store,
-    fields::find_program,
+    fields::{escape, find_program, uses_host},
 };
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-/// What separates a path from the rest of an option or script.
-const SEPARATORS: &str = " \t\n;&|<>()`'\"=,:@";
 
 /// The chosen files of a directory.
 #[derive(Debug, Clone)]
@@ -40,14 +41,23 @@ pub struct Upload {
 }
 
 impl Upload {
-    /// Chooses the files for `job` in the canonical `directory`. `chunks` hold its inputs. Blocks.
+    /// Chooses the files for `job` in the canonical `directory`, and makes its paths lead to them.
+    /// `chunks` hold its inputs. Blocks.
     ///
     /// # Errors
     ///
-    /// Fails if there are too many, if one cannot be uploaded, or if the program is not among them.
-    pub fn scan(directory: &Path, job: &Job, chunks: &[ConfigMap]) -> Result<Self, Failure> {
+    /// Fails if there are too many, if one cannot be uploaded, if the program is not among them, or
+    /// if a path would lead to the original.
+    pub fn scan(
+        directory: &Path,
+        job: &mut Job,
+        chunks: &[ConfigMap],
+        caller: Option<&Caller>,
+    ) -> Result<Self, Failure> {
         let reject = |reason: String| Failure::usage(describe_failure(directory, &reason));
-        let named = find_named_paths(directory, job, chunks)?;
+        anchor_program(directory, job);
+        let mut references = References::find(directory, job, chunks, caller)?;
+        let named = references.find_named_paths()?;
         let scan = piecework_snapshot::scan(directory, &named).map_err(|error| match &error {
             Error::TooManyEntries { largest } => {
                 reject(describe_excess(&error, largest, |number| number.to_string()))
@@ -62,6 +72,8 @@ impl Upload {
             )));
         }
         check_program(directory, job)?;
+        let relocation = references.finish(|path| scan.selection.find(path).is_some())?;
+        write_relocation(job, &relocation);
         let upload = Self { directory: directory.to_owned(), scan };
         if upload.scan.selection.size() > MAX_SNAPSHOT_BYTES {
             return Err(upload.explain(&Error::TooLarge));
@@ -180,13 +192,45 @@ pub async fn check_stored(client: &ApiClient, job: &Job) -> Result<(), Failure> 
         ));
     }
     let store = open_retrying_store(client, &job.namespace().unwrap_or_default()).await?;
-    check_root(&*store, &root).await.map_err(|error| {
-        let message = format!("cannot use snapshot {}: {error}", abbreviate(text));
-        if error.is_transient() {
-            return Failure::Incomplete(message);
-        }
-        Failure::usage(format!("{message}; take a new one with --upload DIR"))
-    })
+    check_root(&*store, &root).await.map_err(|error| describe_unusable(&root, &error.into()))
+}
+
+/// Makes the variables of a rerun, which may be new, lead to the earlier Job's snapshot.
+///
+/// # Errors
+///
+/// Fails if the snapshot is unavailable, or if a variable cannot lead to it.
+pub async fn reuse(
+    client: &ApiClient,
+    job: &mut Job,
+    namespace: &str,
+    chunks: &[ConfigMap],
+    caller: Option<&Caller>,
+) -> Result<(), Failure> {
+    let root = find_annotation(job, UPLOAD_ANNOTATION).and_then(|text| text.parse::<Digest>().ok());
+    let directory = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).map(Path::new);
+    let Some((root, directory)) = root.zip(directory) else { return Ok(()) };
+    let store = open_retrying_store(client, namespace).await?;
+    let snapshot =
+        Snapshot::load(&*store, &root).await.map_err(|error| describe_unusable(&root, &error))?;
+    // The earlier Job's results have arrived since.
+    let is_result = |path: &Path| {
+        read_patterns(job).is_some_and(|all| {
+            all.matches(path) || all.list_parents().iter().any(|parent| parent.starts_with(path))
+        })
+    };
+    let references = References::find(directory, job, chunks, caller)?;
+    let relocation = references.finish(|path| snapshot.find(path).is_some() || is_result(path))?;
+    write_relocation(job, &relocation);
+    Ok(())
+}
+
+fn describe_unusable(root: &Digest, error: &Error) -> Failure {
+    let message = format!("cannot use snapshot {}: {error}", abbreviate(&root.to_string()));
+    if error.is_transient() {
+        return Failure::Incomplete(message);
+    }
+    Failure::usage(format!("{message}; take a new one with --upload DIR"))
 }
 
 /// Shortens a digest for messages.
@@ -194,36 +238,16 @@ pub fn abbreviate(digest: &str) -> String {
     digest.trim_start_matches("sha256:").chars().take(12).collect()
 }
 
-/// Returns the paths in `directory` that any item's command mentions, and their link targets.
-fn find_named_paths(
-    directory: &Path,
-    job: &Job,
-    chunks: &[ConfigMap],
-) -> Result<BTreeSet<PathBuf>, Failure> {
-    let mut words = BTreeSet::<String>::new();
-    print_commands(job, chunks, &mut |command| {
-        for word in shlex::split(&command).unwrap_or_else(|| vec![command.clone()]) {
-            let parts = word.split(|character: char| SEPARATORS.contains(character));
-            let value = word.split_once('=').map(|(_, value)| value);
-            words.extend(parts.chain(value).map(String::from));
-            words.insert(word);
-        }
-        Ok(())
-    })?;
-    let mut named = BTreeSet::<PathBuf>::new();
-    for path in words.iter().map(Path::new) {
-        if path.is_relative() && directory.join(path).symlink_metadata().is_ok() {
-            named.insert(path.iter().filter(|name| *name != ".").collect());
-            named.extend(resolve(directory, path));
-        }
+/// Makes a host program such as `.venv/bin/python` absolute, because its environment stays here.
+fn anchor_program(directory: &Path, job: &mut Job) {
+    let Some(name) = find_program(job).filter(|_| uses_host(job)) else { return };
+    let path = directory.join(&name);
+    if name.contains("/bin/")
+        && path.ancestors().nth(2).is_some_and(is_environment)
+        && let Some(command) = &mut main_container_mut(job).command
+    {
+        command[0] = escape(&path.to_string_lossy());
     }
-    Ok(named)
-}
-
-/// Follows links, and returns the relative path of the result if that exists in `directory`.
-fn resolve(directory: &Path, path: &Path) -> Option<PathBuf> {
-    let resolved = directory.join(path).canonicalize().ok()?;
-    resolved.strip_prefix(directory).ok().map(Path::to_path_buf)
 }
 
 /// Only a node can find a program with an absolute path or on `PATH`.

@@ -1,0 +1,269 @@
+//! Finds what in a Job refers to its uploaded directory (docs/running-jobs.md). Everything blocks.
+//!
+//! Each reference is either relocated to the item's copy or refused.
+
+mod paths;
+mod python;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use piecework_client::untyped::Failure;
+use piecework_snapshot::{IGNORE_FILE, relocation::Relocation};
+
+use self::paths::PathFinder;
+use crate::{
+    access::main_container,
+    build::{
+        files::read_relocation,
+        host::runs_as,
+        preview::{format_command, replace_all, visit_commands},
+    },
+    caller::Caller,
+    fields::{unescape, uses_host},
+};
+
+/// What separates a path from the rest of an option or script.
+const SEPARATORS: &str = " \t\n;&|<>()`'\"=,:@";
+/// Variables that belong to the shell or to piecework rather than to the command.
+const UNRELATED_NAMES: [&str; 3] = ["_", "PWD", "KUBECONFIG"];
+const UNRELATED_PREFIXES: [&str; 2] = ["PIECEWORK_", "DIRENV_"];
+const MAX_SCRIPT_BYTES: u64 = 1 << 20;
+
+/// The references of one Job.
+pub(super) struct References<'a> {
+    finder: PathFinder<'a>,
+    is_host: bool,
+    /// What a shell makes of `~` and of the variables that hold other absolute paths.
+    expansions: Vec<(String, String)>,
+    /// The parts of all commands that may be relative paths.
+    words: BTreeSet<String>,
+    /// The existing paths that variables lead to, with the variables' names.
+    required: BTreeMap<PathBuf, String>,
+    /// See [`python::find_bypass`].
+    bypass: Option<String>,
+}
+
+impl<'a> References<'a> {
+    /// Searches the variables and each item's command for the canonical `directory`.
+    pub fn find(
+        directory: &'a Path,
+        job: &'a Job,
+        chunks: &[ConfigMap],
+        caller: Option<&Caller>,
+    ) -> Result<Self, Failure> {
+        let container = main_container(job);
+        let mounts = container.volume_mounts.iter().flatten();
+        let mut references = Self {
+            finder: PathFinder {
+                directory,
+                mounts: mounts.map(|mount| mount.mount_path.as_str()).collect(),
+                relocation: read_relocation(job),
+                visited: BTreeSet::new(),
+            },
+            is_host: uses_host(job),
+            expansions: Vec::new(),
+            words: BTreeSet::new(),
+            required: BTreeMap::new(),
+            bypass: None,
+        };
+        let variables = list_variables(job, caller);
+        for (name, value) in &variables {
+            references.add_variable(name, value)?;
+        }
+        if let Some(path) = variables.get("PATH").filter(|_| uses_host(job)) {
+            let words = container.command.iter().flatten().flat_map(|word| split(word));
+            let names = BTreeSet::from_iter(words.filter(|word| !word.contains('/')));
+            for program in
+                names.iter().flat_map(|name| which::which_in(name, Some(path), directory))
+            {
+                references.add_variable("PATH", &program.to_string_lossy())?;
+            }
+        }
+        visit_commands(job, chunks, &mut |words, values| references.add_command(words, values))?;
+        Ok(references)
+    }
+
+    fn add_variable(&mut self, name: &str, value: &str) -> Result<(), Failure> {
+        let directory = self.finder.directory;
+        let mut paths = self.finder.search(value);
+        let relocated = self.relocate(Some(name), value);
+        if name == "OLDPWD" {
+            return Ok(());
+        }
+        self.reject_original(&format!("${name}"), &relocated)?;
+        if relocated.starts_with('/') && !relocated.contains(':') {
+            let forms = [format!("${name}"), format!("${{{name}}}")].into_iter();
+            let forms = forms.chain((name == "HOME").then(|| "~".into()));
+            // A longer name is added later, and must be tried first.
+            self.expansions.splice(..0, forms.map(|form| (form, value.to_owned())));
+        }
+        // Programs skip a missing entry of a search path without a word.
+        for entry in value.split(':').filter(|_| name.ends_with("PATH")) {
+            let Ok(real) = directory.join(entry).canonicalize() else { continue };
+            if Path::new(entry).starts_with("..") {
+                paths.push(entry.into());
+            } else if !entry.starts_with('/') {
+                paths.push(real);
+            } else if name == "PYTHONPATH"
+                && self.is_host
+                && real != directory
+                && directory.starts_with(real)
+            {
+                self.finder.relocation.import_roots.insert(directory.into());
+            }
+        }
+        self.required.extend(paths.into_iter().map(|path| (path, name.to_owned())));
+        Ok(())
+    }
+
+    fn add_command(&mut self, words: &[String], values: &[(&str, String)]) -> Result<(), Failure> {
+        let words = Vec::from_iter(words.iter().map(|word| self.relocate(None, word)));
+        let values = values.iter().map(|(name, value)| (*name, self.relocate(Some(name), value)));
+        let command = format_command(&words, &Vec::from_iter(values));
+        for word in shlex::split(&command).unwrap_or_else(|| vec![command.clone()]) {
+            let value = word.split_once('=').map(|(_, value)| value);
+            self.words.extend(split(&word).chain(value).map(String::from));
+            self.words.insert(word);
+        }
+        self.check_script("the command", &command)
+    }
+
+    /// Has the runner relocate an argument or a `variable`, and returns it with relative paths.
+    fn relocate(&mut self, variable: Option<&str>, text: &str) -> String {
+        self.finder.search(text);
+        let relocated = self.finder.relocation.apply(text, ".");
+        if relocated != text {
+            self.finder.relocation.variables.extend(variable.map(String::from));
+        }
+        relocated
+    }
+
+    fn check_script(&mut self, subject: &str, script: &str) -> Result<(), Failure> {
+        let mut text = script.replace(['\'', '"', '\\'], "");
+        if self.bypass.is_none() {
+            self.bypass = python::find_bypass(&text).map(|words| format!("{words:?} in {subject}"));
+        }
+        if text.contains(['$', '~']) {
+            text = replace_all(&text, &self.expansions);
+        }
+        self.reject_original(subject, &text)
+    }
+
+    fn reject_original(&mut self, subject: &str, text: &str) -> Result<(), Failure> {
+        let Some(path) = self.finder.search(text).pop() else { return Ok(()) };
+        Err(Failure::usage(format!(
+            "{subject} leads to the original {path:?} instead of its uploaded copy; use a path \
+             relative to the directory of --upload"
+        )))
+    }
+
+    /// Returns the relative paths that the commands mention, and their link targets. Also checks
+    /// the scripts among them.
+    pub fn find_named_paths(&mut self) -> Result<BTreeSet<PathBuf>, Failure> {
+        let directory = self.finder.directory;
+        let mut uses_git = self.words.contains("git");
+        let mut named = BTreeSet::<PathBuf>::new();
+        for word in std::mem::take(&mut self.words) {
+            let path = directory.join(&word);
+            if word.starts_with('/') || path.symlink_metadata().is_err() {
+                continue;
+            }
+            if word.contains("bin/python") && self.finder.is_in_environment(&path) {
+                return Err(Failure::usage(format!(
+                    "{word:?} is in a virtual environment, which is not uploaded; with --host, \
+                     activate it or use its absolute path"
+                )));
+            }
+            named.insert(Path::new(&word).iter().filter(|name| *name != ".").collect());
+            named.extend(resolve(directory, Path::new(&word)));
+            self.finder.visit(&path);
+            if let Some(script) = read_script(&path) {
+                uses_git |= split(&script).any(|word| word == "git");
+                if self.is_host && !self.finder.is_in_environment(&path) {
+                    self.check_script(&format!("the script {word:?}"), &script)?;
+                }
+            }
+        }
+        // A `.git` file would lead to the original's index.
+        if uses_git && directory.join(".git").is_dir() {
+            named.insert(".git".into());
+        }
+        Ok(named)
+    }
+
+    /// Returns the instructions for the runner. `is_uploaded` takes a relative path.
+    pub fn finish(mut self, is_uploaded: impl Fn(&Path) -> bool) -> Result<Relocation, Failure> {
+        let PathFinder { directory, ref relocation, .. } = self.finder;
+        for (path, name) in &self.required {
+            let advice = match path.strip_prefix(directory) {
+                Ok(rest) if path == directory || is_uploaded(rest) => continue,
+                Ok(rest) if relocation.directories.contains(rest) => continue,
+                Ok(_) if !self.finder.is_in_environment(path) => {
+                    format!("change the variable, or upload that with a ! line in {IGNORE_FILE}")
+                }
+                _ => "use its absolute path".into(),
+            };
+            return Err(Failure::usage(format!(
+                "${name} leads to {path:?}, which is not among the uploaded files; {advice}"
+            )));
+        }
+        if self.is_host && python::has_editable_install(&self.finder) {
+            self.finder.relocation.import_roots.insert(directory.into());
+        }
+        match self.bypass.filter(|_| !self.finder.relocation.import_roots.is_empty()) {
+            Some(bypass) => Err(Failure::usage(format!(
+                "with {bypass}, Python would import the editable install in {directory:?} instead \
+                 of its uploaded copy; remove that, or keep $PYTHONPATH in the new value"
+            ))),
+            None => Ok(self.finder.relocation),
+        }
+    }
+}
+
+/// Returns the variables that all items get from the caller and from `--env`.
+fn list_variables(job: &Job, caller: Option<&Caller>) -> BTreeMap<String, String> {
+    let mut variables = BTreeMap::<String, String>::new();
+    for (name, value) in
+        caller.iter().filter(|each| runs_as(job, each)).flat_map(|each| &each.variables)
+    {
+        variables.insert(name.to_string_lossy().into(), value.to_string_lossy().into());
+    }
+    let own = main_container(job).env.iter().flatten();
+    variables
+        .extend(own.filter_map(|each| Some((each.name.clone(), unescape(each.value.as_ref()?)?))));
+    variables.retain(|name, _| {
+        !UNRELATED_NAMES.contains(&name.as_str())
+            && !UNRELATED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+    });
+    variables
+}
+
+fn split(text: &str) -> impl Iterator<Item = &str> {
+    text.split(|character| SEPARATORS.contains(character))
+}
+
+/// Returns the text of an executable or `.sh` file, without its comment lines.
+fn read_script(path: &Path) -> Option<String> {
+    let file =
+        path.metadata().ok().filter(|file| file.is_file() && file.len() < MAX_SCRIPT_BYTES)?;
+    if file.mode() & 0o111 == 0 && path.extension()? != "sh" {
+        return None;
+    }
+    let text = fs::read_to_string(path).ok()?;
+    let is_code = |line: &&str| line.starts_with("#!") || !line.trim_start().starts_with('#');
+    Some(text.split_inclusive('\n').filter(is_code).collect())
+}
+
+/// Follows links, and returns the relative path of the result if that exists in `directory`.
+pub(super) fn resolve(directory: &Path, path: &Path) -> Option<PathBuf> {
+    let resolved = directory.join(path).canonicalize().ok()?;
+    resolved.strip_prefix(directory).ok().map(Path::to_path_buf)
+}

@@ -1,0 +1,85 @@
+//! What becomes of each way to refer to an uploaded directory.
+
+use std::process::Command;
+
+use super::*;
+use crate::{
+    build::{command::build, spec::CommandSpec},
+    submit::upload::Upload,
+};
+
+const SETUP: &str = r#"mkdir -p bin 'p 2' p/src p/build p/.venv/lib/python3/site-packages
+ln -s p alias; ln -s p/src lib; ln -s ../p/tool bin/tool; cd p
+mkdir .venv/bin; touch .venv/bin/python
+touch .venv/pyvenv.cfg src/a build/b tool; chmod +x tool; echo build > .gitignore
+echo "cd $PWD" > fixed.sh; echo 'export PYTHONPATH=.' > path.sh
+echo "$PWD/src" > .venv/lib/python3/site-packages/p.pth"#;
+
+/// Uploads `%/p` for a script with one variable, and returns both as an item in `/copy` gets them.
+/// `%` stands for the home directory.
+fn relocate(variable: &str, script: &str) -> Result<String, String> {
+    let temporary = tempfile::tempdir().unwrap();
+    let home = temporary.path().canonicalize().unwrap();
+    assert!(Command::new("sh").args(["-ec", SETUP]).current_dir(&home).status().unwrap().success());
+    let directory = home.join("p");
+    let home = home.to_str().unwrap();
+    let [variable, script] = [variable, script].map(|text| text.replace('%', home));
+    let (name, value) = variable.split_once('=').unwrap();
+    let caller = Caller {
+        directory: Some(directory.clone()),
+        variables: [("HOME".into(), home.into()), (name.into(), value.into())].into(),
+        ..Caller::default()
+    };
+    let spec = CommandSpec {
+        command: vec![script.clone()],
+        host: true,
+        shell: true,
+        upload: Some(directory.clone()),
+        ..CommandSpec::default()
+    };
+    let (_, mut job) = build(&spec, None, &caller, [0; 5]).unwrap();
+    Upload::scan(&directory, &mut job, &[], Some(&caller))
+        .map_err(|failure| failure.to_string().replace(home, "%"))?;
+    let relocation = read_relocation(&job);
+    let value = match relocation.variables.contains(name) {
+        true => relocation.apply(value, "/copy"),
+        false => value.to_owned(),
+    };
+    Ok(format!("{value} {}", relocation.apply(&script, "/copy")).replace(home, "%"))
+}
+
+#[test]
+fn paths_into_the_directory_lead_to_the_copy() {
+    for (variable, script, expected) in [
+        ("A=%/p/new", "x --in=%/alias/src/a", "/copy/new x --in=/copy/src/a"),
+        ("A=%//p/", "x %/bin/../p/src %/p/../p", "/copy/ x /copy/src /copy"),
+        ("PATH=%/p/.venv/bin:%/p/src", "x", "%/p/.venv/bin:/copy/src x"),
+        ("A=%/p", "x %/p/../bin '%/p 2/a' $A/src", "/copy x %/p/../bin '%/p 2/a' $A/src"),
+        ("A=%/p/build/b", "x %/p/build", "/copy/build/b x /copy/build"),
+        ("OLDPWD=%/p/build", "python -I x", "/copy/build python -I x"),
+        ("KUBECONFIG=%/p/build/b", "x %/p", "%/p/build/b x /copy"),
+        ("A=%/p/.venv", "PYTHONPATH=a:$PYTHONPATH x", "%/p/.venv PYTHONPATH=a:$PYTHONPATH x"),
+    ] {
+        assert_eq!(relocate(variable, script).as_deref(), Ok(expected));
+    }
+}
+
+#[test]
+fn what_cannot_lead_to_the_copy_is_named() {
+    for (variable, script, expected) in [
+        ("PATH=/bin:%/p/build", "x", r#"$PATH leads to "%/p/build", which is not"#),
+        ("PYTHONPATH=build", "x", r#"$PYTHONPATH leads to "%/p/build""#),
+        ("PATH=../p/src", "x", "use its absolute path"),
+        ("A=", ".venv/bin/python x", "activate it"),
+        ("A=%/lib", "x", r#"$A leads to the original "%/p/src""#),
+        ("PATH=%/bin", "true; tool", r#"the original "%/p/tool""#),
+        ("A=", "x %/p ~/p/src/a", r#"the command leads to the original "%/p/src/a""#),
+        ("TOP=%", r#"x "$TOP"/p"#, r#"the original "%/p""#),
+        ("A=", "sh fixed.sh", r#"the script "fixed.sh" leads"#),
+        ("A=%/p/.venv", "python -u -I x", r#""python -I" in the command"#),
+        ("A=%/p/.venv", "sh path.sh", r#""PYTHONPATH=." in the script "path.sh""#),
+    ] {
+        let message = relocate(variable, script).unwrap_err();
+        assert!(message.contains(expected), "{message}");
+    }
+}
