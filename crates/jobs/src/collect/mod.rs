@@ -72,7 +72,7 @@ pub struct Downloader {
     directory: PathBuf,
     /// See [`Self::reserve_outputs`].
     outputs: Arc<ItemIndexes>,
-    umask: u32,
+    umask: Option<u32>,
     store: OnceCell<Arc<dyn BlobStore>>,
     /// The directories that were searched for abandoned downloads.
     swept: Mutex<BTreeSet<PathBuf>>,
@@ -88,7 +88,7 @@ impl Downloader {
             job: job.clone(),
             directory,
             outputs: Arc::default(),
-            umask: 0,
+            umask: None,
             store: OnceCell::new(),
             swept: Mutex::default(),
             received_bytes: AtomicU64::new(0),
@@ -98,7 +98,7 @@ impl Downloader {
 
     /// Applies the user's umask in a process that has reset its own.
     pub fn with_umask(self, umask: u32) -> Self {
-        Self { umask, ..self }
+        Self { umask: Some(umask), ..self }
     }
 
     /// Treats `INDEX/stdout` and `INDEX/stderr` of these items as taken.

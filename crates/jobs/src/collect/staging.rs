@@ -35,9 +35,9 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    /// Fails if `destination` is not writable or has no room for `bytes`. `umask` applies in
-    /// addition to that of the process.
-    pub fn create(destination: &Path, bytes: u64, umask: u32) -> io::Result<Self> {
+    /// Fails if `destination` is not writable or has no room for `bytes`. `umask` replaces
+    /// that of the process.
+    pub fn create(destination: &Path, bytes: u64, umask: Option<u32>) -> io::Result<Self> {
         // Some network filesystems report no size.
         if statvfs(destination).is_ok_and(|disk| {
             disk.f_blocks > 0 && disk.f_bfree.saturating_mul(disk.f_frsize) < bytes
@@ -47,8 +47,9 @@ impl Staging {
         let directory = PartialDirectory::create(destination)?;
         let files = directory.path().join("incomplete");
         fs::create_dir(&files)?;
+        let default_mode = files.metadata()?.permissions().mode();
         Ok(Self {
-            allowed_mode: files.metadata()?.permissions().mode() & 0o777 & !umask,
+            allowed_mode: umask.map_or(default_mode, |mask| !mask) & 0o777,
             destination: File::open(destination)?.into(),
             files,
             _directory: directory,
@@ -101,11 +102,19 @@ impl Staging {
             staged.push(name);
             let original = staged.symlink_metadata().ok().filter(fs::Metadata::is_dir);
             let mode = original.map_or(0o777, |found| found.permissions().mode());
-            match mkdirat(&directory, name, Mode::from_raw_mode(mode & self.allowed_mode)) {
-                Ok(()) | Err(Errno::EXIST) => {}
+            let mode = mode & self.allowed_mode;
+            let is_new = match mkdirat(&directory, name, Mode::from_raw_mode(mode)) {
+                Ok(()) => true,
+                Err(Errno::EXIST) => false,
                 Err(error) => return Err(error.into()),
-            }
+            };
             directory = openat(&directory, name, flags, Mode::empty())?;
+            let current = rustix::fs::fstat(&directory)?.st_mode;
+            if is_new && current & mode != mode {
+                // The umask of this process is stricter than the user's. FAT has no modes to set.
+                let _ =
+                    fs::set_permissions(locate(&directory), Permissions::from_mode(current | mode));
+            }
         }
         Ok(directory)
     }

@@ -21,7 +21,7 @@ impl RunFiles {
     pub fn start(client: &ApiClient, request: &RunRequest, job: &Job) -> Option<Self> {
         collects_files(job).then(|| {
             let directory = request.upload.clone().unwrap_or_else(|| choose_directory(job));
-            let umask = request.submit.caller.as_ref().map_or(0, |caller| caller.umask);
+            let umask = request.submit.caller.as_ref().map_or(0o022, |caller| caller.umask);
             let downloader = Downloader::new(client, job, directory).with_umask(umask);
             Self {
                 follower: FileFollower::start(client, job, downloader),
