@@ -23,6 +23,13 @@ impl Effects {
         };
         (effects, String::from_utf8(output.stderr).unwrap())
     }
+
+    /// Shows both outputs, and the names of the files that differ.
+    pub fn describe_changes(&self, expected: &Self) -> String {
+        let paths = self.files.keys().chain(expected.files.keys());
+        let changed = paths.filter(|path| self.files.get(*path) != expected.files.get(*path));
+        format!("{:?} instead of {:?}, {:?}", self.stdout, expected.stdout, Vec::from_iter(changed))
+    }
 }
 
 fn describe_file(entry: walkdir::DirEntry) -> (PathBuf, String) {

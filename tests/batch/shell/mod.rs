@@ -1,5 +1,6 @@
 //! Tests that a command does under piecework what it does in a shell.
 
+mod copies;
 mod effects;
 mod everyday;
 mod gnu_parallel;
