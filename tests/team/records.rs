@@ -7,9 +7,7 @@ use piecework_harness::host_test;
 
 use super::{Team, run_checked};
 
-const PRELUDE: &str = r#"set -euxo pipefail
-exits() { local want=$1 got=0; shift; "$@" >out 2>err || got=$?; cat out err; [ $got = $want ]; }
-"#;
+const PRELUDE: &str = concat!(include_str!("../prelude.bash"), "set -x\n");
 
 /// Runs a bash script in [`Team::path`], with the team's data directory as the default.
 #[track_caller]
@@ -79,6 +77,25 @@ fn a_members_job_gets_neither_the_directory_nor_the_input_of_the_caller() {
         piecework results a -n bob --dir named
         [ -e named/.made ]
         [ ! -e .made ]
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn a_rerun_does_not_make_a_job_the_administrators_own() {
+    let team = Team::start(&[]);
+    check_as_root(
+        &team,
+        r#"
+        export KUBECONFIG=data/kubeconfig
+        kubectl create rolebinding carol --clusterrole edit --user carol
+        piecework submit --name a --image busybox --collect .made --dry-run -- touch .made |
+            kubectl create --as carol -f -
+        piecework wait job/a
+        piecework rerun a
+        piecework wait job/a-rerun-1
+        exits 2 piecework rerun a-rerun-1 --attach
+        grep 'belongs to carol' err
         "#,
     );
 }

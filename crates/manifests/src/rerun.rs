@@ -15,7 +15,7 @@ use piecework_jobs::{
     },
     caller::Caller,
     collect::collects_files,
-    fields::{reads_stdin, uses_work_directory},
+    fields::{reads_stdin, uses_upload, uses_work_directory},
     manifest::write_job,
     rerun::{RerunSpec, plan},
     submit::{
@@ -51,7 +51,7 @@ pub async fn prepare(
     if let Some(caller) = &request.caller
         && let Some(user) = find_other_user(client, &rerun.earlier, caller).await?
     {
-        if let Some(risk) = find_risk(&rerun.earlier, request, directory.is_some()) {
+        if let Some(risk) = find_risk(&rerun.earlier, spec, request, directory.is_some()) {
             return Err(Failure::usage(format!("job/{} belongs to {user}, and {risk}", spec.job)));
         }
         request.caller = None;
@@ -93,13 +93,20 @@ pub async fn prepare(
 }
 
 /// Says how a rerun of another user's Job would use the caller's rights, and what to do instead.
-fn find_risk(job: &Job, request: &SubmitRequest, has_upload: bool) -> Option<&'static str> {
+fn find_risk(
+    job: &Job,
+    spec: &RerunSpec,
+    request: &SubmitRequest,
+    has_upload: bool,
+) -> Option<&'static str> {
     if request.is_ephemeral_server {
         Some("would run with your rights here; rerun it on its own server, or ask them to")
     } else if reads_stdin(job) {
         Some("would read your standard input; ask them to rerun it")
     } else if has_upload {
         Some("its command could select your ignored files; remove --upload")
+    } else if uses_upload(job) && spec.changes.env.iter().any(|(_, value)| value.contains('/')) {
+        Some("a path in --env would not lead to its uploaded files; ask them to rerun it")
     } else if collects_files(job) && !request.detach {
         Some(
             "would write to your directory; remove --attach, then use `piecework results --dir DIR`",

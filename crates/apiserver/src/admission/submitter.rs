@@ -4,6 +4,7 @@
 
 use piecework_api::{
     extensions::SUBMITTER_ANNOTATION,
+    items::RERUN_OF_ANNOTATION,
     kinds::{self, Kind},
     meta, team,
     usage::find_submitter,
@@ -13,7 +14,7 @@ use piecework_json::Value;
 use super::{AdmissionReview, accounts::find_account};
 use crate::{
     error::ApiResult,
-    identity::{Identity, is_control_plane},
+    identity::{Identity, is_control_plane, is_superuser},
     storage::lookup,
     strategy::{KindStrategy, Plugin},
 };
@@ -58,6 +59,13 @@ pub(super) fn set_annotation(object: &mut Value, key: &str, value: Option<&str>)
 /// Returns the submitter of the object on whose behalf the requester acts.
 async fn inherit(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<Option<String>> {
     let requester = review.requester;
+    // Otherwise one rerun would make another user's command pass for the administrator's own.
+    if is_superuser(requester)
+        && object["metadata"]["annotations"][RERUN_OF_ANNOTATION].is_string()
+        && let Some(earlier) = find_submitter(object)
+    {
+        return Ok(Some(earlier.to_owned()));
+    }
     let [api_version, kind, name, uid] = match meta::controller(object) {
         // Anyone else could name another user's object as the owner.
         Some(owner) if is_control_plane(requester) => ["apiVersion", "kind", "name", "uid"]
