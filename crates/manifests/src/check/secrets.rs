@@ -10,7 +10,8 @@ use crate::{
 };
 
 /// The starts of values that SOPS, eyaml, EJSON and Ansible Vault have encrypted.
-const CIPHERTEXT_PREFIXES: [&str; 3] = ["ENC[", "EJ[", "$ANSIBLE_VAULT;"];
+const CIPHERTEXT_PREFIXES: [&str; 5] =
+    ["ENC[AES256_GCM,", "ENC[PKCS7,", "ENC[GPG,", "EJ[1:", "$ANSIBLE_VAULT;"];
 const TEMPLATE_NAMES: [&str; 6] = ["template", "tmpl", "tpl", "example", "sample", "dist"];
 
 /// Returns whether `document` has to be decrypted before it is applied.
