@@ -24,7 +24,8 @@ pub(super) fn forwards_to_shell(words: &[String]) -> bool {
 
 /// Returns whether the command that starts with `words` runs its arguments as shell code.
 pub(super) fn evaluates_arguments(words: &[String]) -> bool {
-    words.first().is_some_and(|word| EVALUATORS.contains(&word.as_str()))
+    let is_prefix = |word: &&String| word.contains('=') || *word == "command" || *word == "builtin";
+    words.iter().find(|word| !is_prefix(word)).is_some_and(|word| EVALUATORS.contains(&&**word))
 }
 
 /// Returns whether the word after `words` is an awk program, unless it is an option.

@@ -59,10 +59,20 @@ impl Scope {
         let test = format!("{} {}", self.words.join(" "), rest.split("]]").next().unwrap_or(""));
         let may_be_assignment = self.quoting == Quoting::Bare && self.words.is_empty();
         matches!(self.kind, ScopeKind::Arithmetic | ScopeKind::Parameter)
-            || self.words.first().is_some_and(|word| word == "let")
+            || self.has_arithmetic_arguments()
+            || (self.is_condition && self.words.last().is_some_and(|word| word == "-v"))
             || (self.is_condition && COMPARISONS.iter().any(|operator| test.contains(*operator)))
             || (self.quoting != Quoting::Single && self.find_open("$[", ']').is_some())
             || (may_be_assignment && self.find_open("[", ']').is_some())
+    }
+
+    fn has_arithmetic_arguments(&self) -> bool {
+        match self.words.first().map(String::as_str) {
+            Some("declare" | "local" | "typeset") => {
+                self.words.iter().any(|word| word.starts_with('-') && word.contains('i'))
+            }
+            first => first == Some("let"),
+        }
     }
 
     /// Returns whether a value before `rest` is a bound or the step of `{1..9}`.
