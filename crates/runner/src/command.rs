@@ -5,6 +5,7 @@ use std::{
     fs::File,
     io::Read,
     os::{fd::BorrowedFd, unix::ffi::OsStrExt},
+    path::PathBuf,
 };
 
 use piecework_runtime::{
@@ -66,6 +67,20 @@ impl CommandTemplate {
     pub fn list_arguments(&self, plan: &Plan, item: Option<&PlannedItem>) -> Vec<String> {
         let texts = self.arguments.iter().filter_map(|bytes| str::from_utf8(bytes).ok());
         texts.map(|text| item.map_or(text.into(), |item| plan.substitute(text, item))).collect()
+    }
+
+    /// Returns the relative paths in the item's copy that stand for absolute ones of the caller.
+    pub fn list_relocated(&self, plan: &Plan, item: Option<&PlannedItem>) -> Vec<PathBuf> {
+        let is_relocated = |entry: &&Vec<u8>| {
+            relocate::is_listed(&plan.relocation, entry) && !entry.starts_with(b"OLDPWD=")
+        };
+        let mut paths = Vec::new();
+        for bytes in self.arguments.iter().chain(self.variables.iter().filter(is_relocated)) {
+            let text = String::from_utf8_lossy(bytes);
+            let text = item.map_or(text.to_string(), |item| plan.substitute(&text, item));
+            paths.extend(plan.relocation.list_paths(&text));
+        }
+        paths
     }
 
     /// Starts the command, for `item` if it is part of a batch, and returns its PID. Without

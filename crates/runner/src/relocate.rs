@@ -25,10 +25,7 @@ pub fn apply(
     let path = copy.to_str().filter(is_plain).ok_or_else(|| {
         io::Error::other("its path has special characters; change the node's $TMPDIR")
     })?;
-    let listed = variables.iter_mut().filter(|entry| {
-        let name = entry.split(|byte| *byte == b'=').next().unwrap_or_default();
-        relocation.variables.contains(&*String::from_utf8_lossy(name))
-    });
+    let listed = variables.iter_mut().filter(|entry| is_listed(relocation, entry));
     for bytes in arguments.iter_mut().chain(listed) {
         let chunks = bytes.utf8_chunks().flat_map(|chunk| {
             [relocation.apply(chunk.valid(), path).as_bytes(), chunk.invalid()].concat()
@@ -44,6 +41,12 @@ pub fn apply(
         prepend_python_path(variables, &directory);
     }
     Ok(())
+}
+
+/// Returns whether the variable `NAME=value` is to be relocated.
+pub fn is_listed(relocation: &Relocation, variable: &[u8]) -> bool {
+    let name = variable.split(|byte| *byte == b'=').next().unwrap_or_default();
+    relocation.variables.contains(&*String::from_utf8_lossy(name))
 }
 
 fn prepend_python_path(variables: &mut Vec<Vec<u8>>, directory: &Path) {

@@ -186,7 +186,9 @@ impl<'a> Supervisor<'a> {
         // Without its shim, the agent takes the item for lost and would not answer.
         let is_orphaned = self.stop_signal == Some(HostProcess::ORPHANED_SIGNAL as i32);
         let uncollected = match &self.work_directory {
-            Some(directory) if !is_orphaned => directory.collect(&mut exit)?,
+            Some(directory) if !is_orphaned => {
+                directory.collect(&mut exit, &self.command.list_relocated(self.plan, item))?
+            }
             _ => Vec::new(),
         };
         for incident in tree.incident.into_iter().chain(rescue).chain(uncollected) {

@@ -131,19 +131,33 @@ impl<'a> WorkDirectory<'a> {
     }
 
     /// Has the finished item's files stored, and returns what is missing or left behind.
+    /// `relocated` are the paths that the caller gave as absolute ones.
     ///
     /// # Errors
     ///
     /// Fails if the agent cannot be asked.
-    pub fn collect(&self, exit: &mut ItemExit) -> io::Result<Vec<Incident>> {
+    pub fn collect(&self, exit: &mut ItemExit, relocated: &[PathBuf]) -> io::Result<Vec<Incident>> {
         let mut incidents = Vec::new();
         if let Some(outbox) = &self.outbox {
             incidents = self.store(outbox, exit)?;
             outbox.set_pending(PendingItem::default())?;
         }
-        incidents.extend(stray_files::describe_uncollected(self.list_uncollected()));
+        incidents
+            .extend(stray_files::describe_uncollected(self.list_uncollected(self.path.into())));
+        incidents.extend(self.check_relocated(relocated));
         incidents.extend(self.check_parent());
         Ok(incidents)
+    }
+
+    /// Fails an item whose caller expects a file at an absolute path that it will not reach.
+    fn check_relocated(&self, relocated: &[PathBuf]) -> Option<Incident> {
+        let inside = relocated.iter().filter(|path| path.iter().all(|name| name != ".."));
+        let path = inside.flat_map(|path| self.list_uncollected(self.path.join(path))).next()?;
+        let message = format!(
+            "{path:?} was written to the item's copy of the upload instead of the original; add \
+             --collect for it, or use a path outside the uploaded directory"
+        );
+        Some(Incident { cause: ExitCause::StrayFiles, message, fails_item: true })
     }
 
     /// Fails an item that wrote to `..`, from where no pattern can collect.
@@ -200,16 +214,21 @@ impl<'a> WorkDirectory<'a> {
         Ok(incidents)
     }
 
-    /// Lists the files that the item has written and no pattern matches, by relative path.
-    fn list_uncollected(&self) -> impl Iterator<Item = PathBuf> {
+    /// Lists the files within `top` that the item has written and no pattern matches, relative to
+    /// its directory.
+    fn list_uncollected(&self, top: PathBuf) -> impl Iterator<Item = PathBuf> {
         let is_written = |entry: &DirEntry| {
             let summarize = |stamp: Stamp| (stamp.size, stamp.mtime);
             entry.file_type().is_file()
                 && self.pristine.get(entry.path()).copied().map(summarize)
                     != read_stamp(entry.path()).ok().map(summarize)
         };
-        let entries = WalkDir::new(self.path).min_depth(1).into_iter();
-        let candidates = entries.filter_entry(|entry| !stray_files::is_cache(entry)).flatten();
+        // Stamps are known only by the paths without links.
+        let resolved = top.canonicalize().ok().filter(|real| real.starts_with(self.path));
+        let entries = WalkDir::new(resolved.unwrap_or(top)).into_iter();
+        let candidates = entries
+            .filter_entry(|entry| entry.depth() == 0 || !stray_files::is_cache(entry))
+            .flatten();
         candidates.filter(is_written).filter_map(|entry| {
             let path = entry.path().strip_prefix(self.path).ok()?;
             (!self.patterns.matches(path)).then(|| path.to_owned())

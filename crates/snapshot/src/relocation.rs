@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub const VARIABLE: &str = "PIECEWORK_RELOCATION";
 /// What can precede a path in an option, a list or a script.
 const OPENERS: &str = " \t\n;&|<>([{`=,:@!";
+/// The most separators that are tried as the end of one path.
+const MAX_NAME_ENDS: usize = 32;
 const QUOTES: [char; 2] = ['\'', '"'];
 
 /// The client's instructions to the runner.
@@ -47,6 +49,21 @@ impl Relocation {
         }
         result + &text[done..]
     }
+
+    /// Returns the relative paths that `text` may name through the uploaded directory. A name can
+    /// contain separators such as spaces, so each possible end gives one path.
+    pub fn list_paths(&self, text: &str) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        // No argument or variable can contain this marker.
+        for rest in self.apply(text, "\0").split("\0/").skip(1) {
+            let rest = rest.trim_start_matches('/');
+            let offsets = rest.char_indices().map(|(offset, _)| offset).chain([rest.len()]);
+            let is_end = |after: &str| is_name_end(after) && !after.starts_with('/');
+            let ends = offsets.skip(1).filter(|&end| is_end(&rest[end..]));
+            paths.extend(ends.take(MAX_NAME_ENDS).map(|end| PathBuf::from(&rest[..end])));
+        }
+        paths
+    }
 }
 
 /// Returns the byte offsets of the absolute paths in an argument, a variable or a script.
@@ -72,6 +89,15 @@ pub fn is_name_end(rest: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lists_each_reading_of_a_path() {
+        let relocation = Relocation { spellings: ["/p".into()].into(), ..Relocation::default() };
+        assert_eq!(
+            relocation.list_paths("/p /q/a --out=/p/b/c d"),
+            ["b/c", "b/c d"].map(PathBuf::from)
+        );
+    }
 
     #[test]
     fn replaces_only_whole_paths() {

@@ -155,3 +155,19 @@ fn files_of_a_killed_container_are_stored() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn output_at_an_absolute_path_is_collected_or_fails_its_item() {
+    Shell::new(Account::Root).check(
+        r#"
+        mkdir -p p/logs p/data; echo text > p/data/a; ln -s data p/link; echo logs > p/.gitignore
+        run='piecework run --host --upload p'
+        exits 1 $run -- cp data/a $PWD/p/.model
+        grep 'add --collect' err
+        OUT=$PWD/p/data exits 1 $run -- sh -c 'echo > $OUT/new'
+        grep 'data/new.*add --collect' err
+        $run --collect .model --shell -- "echo > logs/scratch && cp $PWD/p/link/a $PWD/p/.model"
+        cmp p/data/a p/.model
+        "#,
+    );
+}

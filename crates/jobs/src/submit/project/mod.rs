@@ -45,6 +45,8 @@ pub(super) struct References<'a> {
     expansions: Vec<(String, String)>,
     /// The parts of all commands that may be relative paths.
     words: BTreeSet<String>,
+    /// The directories of those words, in which a command may create files.
+    parents: BTreeSet<PathBuf>,
     /// The existing paths that variables lead to, with the variables' names.
     required: BTreeMap<PathBuf, String>,
     /// See [`python::find_bypass`].
@@ -71,6 +73,7 @@ impl<'a> References<'a> {
             is_host: uses_host(job),
             expansions: Vec::new(),
             words: BTreeSet::new(),
+            parents: BTreeSet::new(),
             required: BTreeMap::new(),
             bypass: None,
         };
@@ -173,6 +176,10 @@ impl<'a> References<'a> {
         let mut named = BTreeSet::<PathBuf>::new();
         for word in std::mem::take(&mut self.words) {
             let path = directory.join(&word);
+            // An empty directory would hide that a pattern lacks its files.
+            if !word.starts_with('/') && !word.contains(['*', '?', '[']) {
+                self.parents.extend(path.parent().map(Path::to_owned));
+            }
             if word.starts_with('/') || path.symlink_metadata().is_err() {
                 continue;
             }
@@ -215,6 +222,10 @@ impl<'a> References<'a> {
                 "${name} leads to {path:?}, which is not among the uploaded files; {advice}"
             )));
         }
+        let parents = self.parents.iter().filter(|parent| parent.is_dir());
+        let parents = parents.filter_map(|parent| resolve(directory, parent));
+        let ignored = parents.filter(|parent| parent != Path::new("") && !is_uploaded(parent));
+        self.finder.relocation.directories.extend(ignored);
         if self.is_host && python::has_editable_install(&self.finder) {
             self.finder.relocation.import_roots.insert(directory.into());
         }
