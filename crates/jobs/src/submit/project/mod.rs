@@ -35,6 +35,9 @@ const SEPARATORS: &str = " \t\n;&|<>()`'\"=,:@";
 /// Variables that belong to the shell or to piecework rather than to the command.
 const UNRELATED_NAMES: [&str; 3] = ["_", "PWD", "KUBECONFIG"];
 const UNRELATED_PREFIXES: [&str; 2] = ["PIECEWORK_", "DIRENV_"];
+/// Files with these extensions are searched for paths even if they are not executable.
+const SCRIPT_EXTENSIONS: [&str; 14] =
+    ["sh", "py", "R", "jl", "pl", "rb", "js", "mk", "yaml", "yml", "toml", "ini", "cfg", "conf"];
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
 
 /// The references of one Job.
@@ -128,6 +131,7 @@ impl<'a> References<'a> {
     }
 
     fn add_command(&mut self, words: &[String], values: &[(&str, String)]) -> Result<(), Failure> {
+        words.iter().try_for_each(|word| self.reject_remote_path(word))?;
         let words = Vec::from_iter(words.iter().map(|word| self.relocate(None, word)));
         let values = values.iter().map(|(name, value)| (*name, self.relocate(Some(name), value)));
         let command = format_command(&words, &Vec::from_iter(values));
@@ -137,6 +141,24 @@ impl<'a> References<'a> {
             self.words.insert(word);
         }
         self.check_script("the command", &command)
+    }
+
+    /// `HOST:/project` is no local path for scp and rsync, but `lib:/project` is one in a list.
+    fn reject_remote_path(&mut self, text: &str) -> Result<(), Failure> {
+        for word in text.split_whitespace() {
+            if let Some((host, path)) = word.split_once(':')
+                && !host.contains(['/', '$', '=', '{'])
+                && path.starts_with('/')
+                && !path.starts_with("//")
+                && !self.finder.search(path).is_empty()
+            {
+                return Err(Failure::usage(format!(
+                    "{word:?} may mean the uploaded directory or one on another host; use a \
+                     relative path"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Has the runner relocate an argument or a `variable`, and returns it with relative paths.
@@ -261,11 +283,11 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
     text.split(|character| SEPARATORS.contains(character))
 }
 
-/// Returns the text of an executable or `.sh` file, without its comment lines.
+/// Returns the text of a script or configuration file, without its comment lines.
 fn read_script(path: &Path) -> Option<String> {
     let file =
         path.metadata().ok().filter(|file| file.is_file() && file.len() < MAX_SCRIPT_BYTES)?;
-    if file.mode() & 0o111 == 0 && path.extension()? != "sh" {
+    if file.mode() & 0o111 == 0 && !SCRIPT_EXTENSIONS.contains(&path.extension()?.to_str()?) {
         return None;
     }
     let text = fs::read_to_string(path).ok()?;

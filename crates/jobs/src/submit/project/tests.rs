@@ -12,6 +12,7 @@ const SETUP: &str = r#"mkdir -p bin 'p 2' p/src p/build p/.venv/lib/python3/site
 ln -s p alias; ln -s p/src lib; ln -s ../p/tool bin/tool; cd p
 mkdir .venv/bin; touch .venv/bin/python
 touch .venv/pyvenv.cfg src/a build/b tool; chmod +x tool; echo build > .gitignore
+echo "open('$PWD/src/a')" > fixed.py
 echo "cd $PWD" > fixed.sh; echo 'export PYTHONPATH=.' > path.sh
 echo "$PWD/src" > .venv/lib/python3/site-packages/p.pth"#;
 
@@ -75,6 +76,8 @@ fn what_cannot_lead_to_the_copy_is_named() {
         ("PATH=%/bin", "true; tool", r#"the original "%/p/tool""#),
         ("A=", "x %/p ~/p/src/a", r#"the command leads to the original "%/p/src/a""#),
         ("TOP=%", r#"x "$TOP"/p"#, r#"the original "%/p""#),
+        ("A=", "python fixed.py", r#"the script "fixed.py" leads"#),
+        ("A=", "scp a backup:%/p/src", "another host"),
         ("A=", "sh fixed.sh", r#"the script "fixed.sh" leads"#),
         ("A=%/p/.venv", "python -u -I x", r#""python -I" in the command"#),
         ("A=%/p/.venv", "sh path.sh", r#""PYTHONPATH=." in the script "path.sh""#),
