@@ -2,6 +2,7 @@
 //!
 //! Each reference is either relocated to the item's copy or refused.
 
+mod git;
 mod paths;
 mod python;
 #[cfg(test)]
@@ -44,6 +45,7 @@ const MAX_SCRIPT_BYTES: u64 = 1 << 20;
 pub(super) struct References<'a> {
     finder: PathFinder<'a>,
     is_host: bool,
+    uses_git: bool,
     /// What a shell makes of `~` and of the variables that hold other absolute paths.
     expansions: Vec<(String, String)>,
     /// The parts of all commands that may be relative paths.
@@ -74,6 +76,7 @@ impl<'a> References<'a> {
                 visited: BTreeSet::new(),
             },
             is_host: uses_host(job),
+            uses_git: false,
             expansions: Vec::new(),
             words: BTreeSet::new(),
             parents: BTreeSet::new(),
@@ -140,6 +143,7 @@ impl<'a> References<'a> {
             self.words.extend(split(&word).chain(value).map(String::from));
             self.words.insert(word);
         }
+        self.uses_git |= git::is_used(&command);
         self.check_script("the command", &command)
     }
 
@@ -194,7 +198,6 @@ impl<'a> References<'a> {
     /// the scripts among them.
     pub fn find_named_paths(&mut self) -> Result<BTreeSet<PathBuf>, Failure> {
         let directory = self.finder.directory;
-        let mut uses_git = self.words.contains("git");
         let mut named = BTreeSet::<PathBuf>::new();
         for word in std::mem::take(&mut self.words) {
             let path = directory.join(&word);
@@ -215,14 +218,13 @@ impl<'a> References<'a> {
             named.extend(resolve(directory, Path::new(&word)));
             self.finder.visit(&path);
             if let Some(script) = read_script(&path) {
-                uses_git |= split(&script).any(|word| word == "git");
+                self.uses_git |= git::is_used(&script);
                 if self.is_host && !self.finder.is_in_environment(&path) {
                     self.check_script(&format!("the script {word:?}"), &script)?;
                 }
             }
         }
-        // A `.git` file would lead to the original's index.
-        if uses_git && directory.join(".git").is_dir() {
+        if self.uses_git && git::should_include(directory)? {
             named.insert(".git".into());
         }
         Ok(named)
