@@ -171,3 +171,17 @@ fn output_at_an_absolute_path_is_collected_or_fails_its_item() {
         "#,
     );
 }
+
+#[host_test(Root, Program("git"), Program("/usr/bin/python3"))]
+fn functions_and_their_scripts_find_the_repository_and_the_environment() {
+    Shell::new(Account::Root).check(
+        r#"
+        git init -qb topic
+        python3 -m venv --without-pip .venv
+        echo '. .venv/bin/activate; python3 -c "import sys; print(sys.prefix)"' > prefix.sh
+        show() { git branch --show-current; bash prefix.sh; }
+        export -f show
+        piecework run --host --upload . --shell -- show | equals "topic"$'\n'"$PWD/.venv"
+        "#,
+    );
+}

@@ -7,10 +7,12 @@ use piecework_snapshot::IGNORE_FILE;
 
 /// Returns whether `git` starts a command of `script`, or a quoted command in it.
 pub(super) fn is_used(script: &str) -> bool {
-    let commands = script.split(['\n', ';', '&', '|', '(', '`', '\'', '"']);
+    let commands = script.split(['\n', ';', '&', '|', '(', ')', '`', '\'', '"']);
     commands.map(str::split_whitespace).any(|mut words| {
-        let is_prefix = |word| ["if", "then", "else", "do", "!", "{", "exec"].contains(&word);
-        words.find(|word| !is_prefix(*word) && !word.contains('=')) == Some("git")
+        let is_prefix =
+            |word| ["if", "then", "else", "do", "!", "{", "exec", "shell"].contains(&word);
+        let program = words.find(|word| !is_prefix(*word) && !word.contains('='));
+        matches!(program, Some("git" | "@git"))
     })
 }
 
@@ -42,7 +44,14 @@ mod tests {
 
     #[test]
     fn only_a_command_counts() {
-        for script in ["git log", "v=$(git describe)", "sh -c 'A=1 git log'", "run(['git', 'a'])"] {
+        for script in [
+            "git log",
+            "() {  git log\n}",
+            "V = $(shell git log)",
+            "v=$(git describe)",
+            "sh -c 'A=1 git log'",
+            "run(['git', 'a'])",
+        ] {
             assert!(is_used(script), "{script}");
         }
         for script in ["echo 'install git first'", "clone git@example.com:a"] {

@@ -39,6 +39,7 @@ const UNRELATED_PREFIXES: [&str; 2] = ["PIECEWORK_", "DIRENV_"];
 /// Files with these extensions are searched for paths even if they are not executable.
 const SCRIPT_EXTENSIONS: [&str; 14] =
     ["sh", "py", "R", "jl", "pl", "rb", "js", "mk", "yaml", "yml", "toml", "ini", "cfg", "conf"];
+const MAKEFILES: [&str; 3] = ["GNUmakefile", "makefile", "Makefile"];
 const MAX_SCRIPT_BYTES: u64 = 1 << 20;
 
 /// The references of one Job.
@@ -46,6 +47,8 @@ pub(super) struct References<'a> {
     finder: PathFinder<'a>,
     is_host: bool,
     uses_git: bool,
+    /// The caller's exported bash functions, by name.
+    functions: BTreeMap<String, String>,
     /// What a shell makes of `~` and of the variables that hold other absolute paths.
     expansions: Vec<(String, String)>,
     /// The parts of all commands that may be relative paths.
@@ -77,6 +80,7 @@ impl<'a> References<'a> {
             },
             is_host: uses_host(job),
             uses_git: false,
+            functions: BTreeMap::new(),
             expansions: Vec::new(),
             words: BTreeSet::new(),
             parents: BTreeSet::new(),
@@ -108,6 +112,9 @@ impl<'a> References<'a> {
             return Ok(());
         }
         self.reject_original(&format!("${name}"), &relocated)?;
+        if let Some(function) = name.strip_prefix("BASH_FUNC_") {
+            self.functions.insert(function.trim_end_matches('%').into(), relocated.clone());
+        }
         if relocated.starts_with('/') && !relocated.contains(':') {
             let forms = [format!("${name}"), format!("${{{name}}}")].into_iter();
             let forms = forms.chain((name == "HOME").then(|| "~".into()));
@@ -198,6 +205,7 @@ impl<'a> References<'a> {
     /// the scripts among them.
     pub fn find_named_paths(&mut self) -> Result<BTreeSet<PathBuf>, Failure> {
         let directory = self.finder.directory;
+        self.check_called_scripts()?;
         let mut named = BTreeSet::<PathBuf>::new();
         for word in std::mem::take(&mut self.words) {
             let path = directory.join(&word);
@@ -208,26 +216,51 @@ impl<'a> References<'a> {
             if word.starts_with('/') || path.symlink_metadata().is_err() {
                 continue;
             }
-            if word.contains("bin/python") && self.finder.is_in_environment(&path) {
+            let is_python = word.contains("bin/python") || path.ends_with("bin");
+            if is_python && self.finder.is_in_environment(&path) {
                 return Err(Failure::usage(format!(
                     "{word:?} is in a virtual environment, which is not uploaded; with --host, \
-                     activate it or use its absolute path"
+                     use its absolute path, or activate it and leave the path out"
                 )));
             }
             named.insert(Path::new(&word).iter().filter(|name| *name != ".").collect());
             named.extend(resolve(directory, Path::new(&word)));
             self.finder.visit(&path);
-            if let Some(script) = read_script(&path) {
-                self.uses_git |= git::is_used(&script);
-                if self.is_host && !self.finder.is_in_environment(&path) {
-                    self.check_script(&format!("the script {word:?}"), &script)?;
-                }
-            }
         }
         if self.uses_git && git::should_include(directory)? {
             named.insert(".git".into());
         }
         Ok(named)
+    }
+
+    /// Checks the functions, scripts and makefiles that the commands name, and those that they name.
+    fn check_called_scripts(&mut self) -> Result<(), Failure> {
+        let mut pending = Vec::from_iter(self.words.iter().cloned());
+        let mut seen = self.words.clone();
+        while let Some(word) = pending.pop() {
+            if word == "make" {
+                pending.extend(MAKEFILES.map(String::from));
+            }
+            let path = self.finder.directory.join(&word);
+            let function = self.functions.get(&word).cloned();
+            if function.is_none() && (word.starts_with('/') || !path.is_file()) {
+                continue;
+            }
+            if self.finder.is_in_environment(&path) {
+                // It leads to the original environment. Without it, another Python would run.
+                if self.is_host && path.ends_with("bin/activate") {
+                    self.words.insert(word);
+                }
+                continue;
+            }
+            let Some(script) = function.or_else(|| read_script(&path)) else { continue };
+            self.uses_git |= git::is_used(&script);
+            if self.is_host {
+                self.check_script(&format!("the script {word:?}"), &script)?;
+            }
+            pending.extend(split(&script).map(String::from).filter(|new| seen.insert(new.clone())));
+        }
+        Ok(())
     }
 
     /// Returns the instructions for the runner. `is_uploaded` takes a relative path.
@@ -289,7 +322,11 @@ fn split(text: &str) -> impl Iterator<Item = &str> {
 fn read_script(path: &Path) -> Option<String> {
     let file =
         path.metadata().ok().filter(|file| file.is_file() && file.len() < MAX_SCRIPT_BYTES)?;
-    if file.mode() & 0o111 == 0 && !SCRIPT_EXTENSIONS.contains(&path.extension()?.to_str()?) {
+    let is_makefile = MAKEFILES.iter().any(|name| path.ends_with(name));
+    if file.mode() & 0o111 == 0
+        && !is_makefile
+        && !SCRIPT_EXTENSIONS.contains(&path.extension()?.to_str()?)
+    {
         return None;
     }
     let text = fs::read_to_string(path).ok()?;

@@ -13,6 +13,7 @@ ln -s p alias; ln -s p/src lib; ln -s ../p/tool bin/tool; cd p
 mkdir .venv/bin; touch .venv/bin/python
 touch .venv/pyvenv.cfg src/a build/b tool; chmod +x tool; echo build > .gitignore
 echo "open('$PWD/src/a')" > fixed.py
+printf 'all:\n\tsh fixed.sh; make\n' > Makefile
 echo "cd $PWD" > fixed.sh; echo 'export PYTHONPATH=.' > path.sh
 echo "$PWD/src" > .venv/lib/python3/site-packages/p.pth"#;
 
@@ -78,6 +79,9 @@ fn what_cannot_lead_to_the_copy_is_named() {
         ("TOP=%", r#"x "$TOP"/p"#, r#"the original "%/p""#),
         ("A=", "python fixed.py", r#"the script "fixed.py" leads"#),
         ("A=", "scp a backup:%/p/src", "another host"),
+        ("A=", "make", r#"the script "fixed.sh" leads"#),
+        ("BASH_FUNC_f=() { cat ~/p/src/a; }", "f", r#"the script "f" leads"#),
+        ("A=", "PATH=.venv/bin:$PATH x", "activate it"),
         ("A=", "sh fixed.sh", r#"the script "fixed.sh" leads"#),
         ("A=%/p/.venv", "python -u -I x", r#""python -I" in the command"#),
         ("A=%/p/.venv", "sh path.sh", r#""PYTHONPATH=." in the script "path.sh""#),
