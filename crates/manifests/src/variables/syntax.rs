@@ -45,9 +45,10 @@ static HELM_ACTION: LazyLock<Regex> = LazyLock::new(|| {
 
 /// Text that asks the reader for a value.
 static PROMPT: LazyLock<Regex> = LazyLock::new(|| {
-    compile(
+    compile(concat!(
         r"(CHANGE|REPLACE|FILL).?(ME|THIS|WITH)|YOUR[ _-]|PLACEHOLDER|^(TODO|XXX+|<[^<>]*[^/>]>)$",
-    )
+        r"|(?i)^(your[ _-]|(change|replace).?(me|this)$|placeholder$)",
+    ))
 });
 
 fn compile(pattern: &str) -> Regex {

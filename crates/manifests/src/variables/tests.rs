@@ -82,7 +82,7 @@ fn a_value_is_not_searched_for_variables() {
 #[test]
 fn tells_placeholders_from_passwords_and_files() {
     let unfilled = "<YOUR_PASSWORD>,<key (base64)>,${word},$WORD,{{ word }},__WORD__,REPLACE_ME,\
-                    YOUR_KEY_HERE,pg://app:<password>@db,TODO\n";
+                    YOUR_KEY_HERE,your-key-here,changeme,pg://app:<password>@db,TODO\n";
     for value in unfilled.split(',') {
         assert!(syntax::is_placeholder(value), "{value}");
     }
