@@ -23,6 +23,8 @@ pub struct Selection {
     pub alternatives: Vec<String>,
     /// One for each document that was skipped or converted.
     pub notes: Vec<String>,
+    /// The Helm hooks that an installation does not create.
+    pub skipped_hooks: Vec<Document>,
 }
 
 /// Selects the documents to run.
@@ -35,13 +37,17 @@ pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Sel
     let orders = annotations::parse_all(&documents)?;
     let mut alternatives = Vec::new();
     let mut selected = Vec::new();
+    let mut skipped_hooks = Vec::new();
     for (document, order) in documents.into_iter().zip(orders) {
         if ["Job", "CronJob", "Pod"].iter().any(|kind| is_built_in(&document.object, kind)) {
             alternatives.push(document.title());
         }
         // With `--only`, the remaining objects are all wanted.
         match order.skip_reason.as_ref().filter(|_| filter.only.is_empty()) {
-            Some(reason) => notes.push(document.format_message("", &format!("skipped: {reason}"))),
+            Some(reason) => {
+                notes.push(document.format_message("", &format!("skipped: {reason}")));
+                skipped_hooks.extend(order.is_helm_hook.then_some(document));
+            }
             None => selected.push((document, order)),
         }
     }
@@ -84,7 +90,7 @@ pub fn select(mut documents: Vec<Document>, filter: &ObjectFilter) -> Result<Sel
     }
     notes.extend(describe_external_dependencies(&selected));
     let documents = selected.into_iter().map(|(document, _)| document).collect();
-    Ok(Selection { documents, cron_jobs, alternatives, notes })
+    Ok(Selection { skipped_hooks, documents, cron_jobs, alternatives, notes })
 }
 
 fn describe_external_dependencies(selected: &[(Document, OrderAnnotations)]) -> Vec<String> {

@@ -176,7 +176,7 @@ impl Workload {
             |notes: Vec<String>| notes.iter().for_each(|note| reporter.report(&neutralize(note)));
         let mut documents = read(files, options.recursive, reporter)?;
         report(variables::fill(&mut documents, &options.variables)?);
-        let Selection { mut documents, cron_jobs, alternatives, notes } =
+        let Selection { mut documents, cron_jobs, alternatives, notes, skipped_hooks } =
             selection::select(documents, &options.filter.fill(&options.variables))?;
         report(notes);
         if options.no_devices {
@@ -212,7 +212,8 @@ impl Workload {
         // Reports invalid ordering annotations before a server is started.
         stages::plan(&documents)?;
         let mut hook_report = Report::default();
-        hook_report.add(&documents, &stages::hook_needs::find_unmet(&documents)?, &[]);
+        let chart = [documents.clone(), skipped_hooks].concat();
+        hook_report.add(&chart, &stages::hook_needs::find_unmet(&chart)?, &[]);
         Ok(Self { documents, cron_jobs, hook_report, ..Self::default() })
     }
 

@@ -53,6 +53,9 @@ fn exists_for((other, order): Annotated, (job, hook): Annotated) -> bool {
     if find_chart(other) != find_chart(job) {
         return true;
     }
+    if order.is_helm_hook && order.phases.is_empty() {
+        return false;
+    }
     if order.rank.phase != hook.rank.phase && !order.is_temporary {
         return order.rank.phase < hook.rank.phase;
     }

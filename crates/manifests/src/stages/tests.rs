@@ -168,3 +168,11 @@ fn a_hook_does_not_wait_for_optional_objects_or_other_charts() {
     let foreign = secret.replace("---", "---\n# Source: other/templates/db.yaml");
     assert_eq!(count_unmet(EARLY, READS_SECRET, &foreign), 0);
 }
+
+#[test]
+fn the_hooks_of_an_upgrade_are_absent_at_installation() {
+    let secret = format_object("Secret", "helm.sh/hook: pre-upgrade", "");
+    for hook in ["helm.sh/hook: pre-install", "helm.sh/hook: post-install"] {
+        assert_eq!(count_unmet(hook, READS_SECRET, &secret), 1);
+    }
+}
