@@ -77,7 +77,8 @@ impl DeviceSupply {
         };
         let problem = match gpus[..] {
             [kind] => return Ok(kind.to_owned()),
-            [] if others.is_empty() => "no GPUs; generate a CDI spec with `nvidia-ctk cdi \
+            [] if others.is_empty() => "no GPUs; list them in its CUDA_VISIBLE_DEVICES or \
+                ROCR_VISIBLE_DEVICES, or unset those, generate a CDI spec with `nvidia-ctk cdi \
                 generate` or `amd-ctk cdi generate`, and check --cdi-spec-dir"
                 .to_owned(),
             [] => format!("no GPUs; for its other devices, use {}", format_choices(&others)),
