@@ -64,9 +64,11 @@ pub async fn submit_and_follow(
         if stages.len() > 1 {
             progress.print_note(&format!("{title}: {}", describe(documents, stage)));
         }
+        let mut signal = None;
+        let interrupt = async { signal = interrupts.next().await };
         let submitted = tokio::select! {
             biased;
-            result = submission.submit(documents, stage, interrupts.next(), progress) => Ok(result),
+            result = submission.submit(documents, stage, interrupt, progress) => Ok(result),
             report = &mut monitor, if request.submit.is_ephemeral_server => Err(report),
         };
         let result = match submitted {
@@ -78,15 +80,12 @@ pub async fn submit_and_follow(
             }
             Ok(Err(error)) if error.exit_code == INTERRUPTED => {
                 submission.delete_inputs(progress).await;
-                Ok(interrupt::stop(
-                    context,
-                    &submission.jobs,
-                    None,
-                    None,
-                    interrupts.as_mut(),
-                    progress,
-                )
-                .await)
+                // Items can start before the server has confirmed their Job.
+                let jobs = &submission.jobs;
+                let follower = (!jobs.is_empty() && !request.submit.detach)
+                    .then(|| follow::JobFollower::new(context, request, jobs));
+                let interrupts = interrupts.as_mut();
+                Ok(interrupt::stop(context, jobs, follower, signal, interrupts, progress).await)
             }
             Ok(Err(error)) => {
                 submission.roll_back(progress).await;
