@@ -28,6 +28,28 @@ fn interrupt_reaches_every_process_and_says_how_to_continue() {
     );
 }
 
+/// A busy archive delays the response to the Job's creation, but not its Pods.
+#[host_test(Root, Program("/usr/bin/python3"))]
+fn interrupt_reaches_an_item_that_starts_before_its_job_is_confirmed() {
+    let shell = Shell::new(Account::Root);
+    std::fs::write(shell.path("home/work/lock.py"), include_str!("lock_archive.py")).unwrap();
+    shell.check(
+        r#"
+        piecework run --host -- true
+        python3 lock.py &
+        eventually test -e locked
+        echo 'for s in INT TERM; do trap "echo $s > got; exit 1" $s; done' > item
+        echo 'sleep 999 & touch up; wait' >> item
+        piecework run --name a --host -- sh item 2> log &
+        eventually test -e up
+        kill -INT $!
+        exits 130 wait $!
+        grep INT got
+        grep 'to continue: piecework rerun a --failed' log
+        "#,
+    );
+}
+
 #[host_test(Root)]
 fn grace_period_bounds_the_stop() {
     Shell::with_busybox(Account::Root).check_all_modes(
