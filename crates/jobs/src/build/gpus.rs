@@ -132,7 +132,7 @@ mod tests {
     fn chooses_the_only_gpu_kind() {
         for (allocatable, expected) in [
             (json!({"a.io/gpu": "0", "b.io/gpu": "1", "c.io/fpga": "1"}), "chose b.io/gpu"),
-            (json!({"cpu": "2"}), "no GPUs; generate a CDI spec"),
+            (json!({"cpu": "2"}), "no GPUs; list them in its CUDA_VISIBLE_DEVICES"),
             (json!({"c.io/fpga": "1"}), "other devices, use --gpus c.io/fpga=2"),
             (json!({"a.io/gpu": "1", "b.io/gpu": "1"}), "--gpus a.io/gpu=2 or --gpus b.io/gpu=2"),
         ] {
