@@ -109,6 +109,12 @@ test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test-al
 	@scripts/setup build run test
 	CLUSTER_SCHEDULES=50 $(CARGO) test $(WORKSPACE) --test cluster -- --nocapture
 
+.PHONY: test-sweeps
+test-sweeps: ## Check the results of sweeps under faults (ROUNDS=300, SEED)
+	@scripts/setup build run test
+	$(BUILD_DEBUG)
+	$(CARGO) xtask sweeps $(ROUNDS:%=--rounds %) $(SEED:%=--seed %)
+
 .PHONY: test-engines
 test-engines: ## Run six workflow engines, Dask, PyTorch, MPI and Spark (or ENGINES="luigi mpi")
 	@scripts/setup build run engines

@@ -1,10 +1,10 @@
 //! Runs a few rounds of testing/crash against the built server, and tests it with a failing disk
-//! and a jumping clock. For more rounds, use `cargo xtask crash --rounds N`.
+//! and a jumping clock. For more rounds, use `cargo xtask crash` and `cargo xtask sweeps`.
 
-use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
+use std::{fs, os::unix::fs::symlink, path::Path, process::Command, time::Duration};
 
 use nix::errno::Errno;
-use piecework_crash::AgentMode;
+use piecework_crash::{AgentMode, sweeps};
 use piecework_fixture::{
     Kubectl, Server, binary_path, busybox_layout, import_busybox, job, newest_kubectl,
     with_host_path,
@@ -43,6 +43,24 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
     println!("{summary}");
     assert!(summary.archived_attempts > 0, "{summary:?}");
     summary
+}
+
+#[host_test(Root, Program("mke2fs"), Program("nft"), Program("ss"), KernelFile("/dev/loop7"))]
+fn sweeps_keep_their_results_under_faults() {
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let summary = sweeps::run(&sweeps::Options {
+        program: binary_path().into(),
+        directory: directory.path().to_owned(),
+        // None of these rounds has a fault that takes minutes.
+        seed: 1,
+        rounds: 25..38,
+        // A round takes up to two loop devices, and a container sees only the initial eight.
+        parallelism: 4,
+        timeout: Duration::from_secs(180),
+        keep_going: false,
+    });
+    assert!(summary.violations.is_empty(), "{summary}\nsee {}", directory.keep().display());
+    assert_eq!(summary.faults.len(), 7, "a kind of fault is missing: {summary}");
 }
 
 /// Starts a server on `DIRECTORY/data` with the fault that `variable` enables. The symlink

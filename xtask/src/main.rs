@@ -6,6 +6,7 @@ mod field_numbers;
 mod protos;
 mod prune;
 mod sim;
+mod sweeps;
 mod zero_values;
 
 use std::path::PathBuf;
@@ -23,6 +24,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 enum Command {
     /// Repeatedly kill a server with real containers and verify its recovery.
     Crash(crash::CrashOptions),
+    /// Run sweeps under faults and compare their results with what really ran.
+    Sweeps(sweeps::Options),
     /// Run a server under sustained load and check for resource growth.
     Soak(crash::SoakOptions),
     /// Run many seeds of the simulation.
@@ -41,6 +44,7 @@ enum Command {
 fn main() -> Result<()> {
     match Command::parse() {
         Command::Crash(options) => crash::run_crash(options),
+        Command::Sweeps(options) => sweeps::main(options),
         Command::Soak(options) => crash::run_soak(options),
         Command::Sim(options) => sim::main(options),
         Command::Protos => protos::main(),

@@ -11,6 +11,8 @@
 //!
 //! A soak test (`soak`) runs the same workload and audit for a long time, without crashes and with
 //! additional CronJobs (`cron_jobs`). The server's resource usage must not grow (`resource_usage`).
+//!
+//! [`sweeps`] tests the results of commands instead, through the command line.
 
 mod audit;
 mod batches;
@@ -27,6 +29,7 @@ mod resource_usage;
 mod rounds;
 mod scheduled_runs;
 pub mod soak;
+pub mod sweeps;
 mod user;
 mod wait;
 mod workload;

@@ -6,7 +6,7 @@ use std::{
     fs::{self, OpenOptions},
     net::TcpListener,
     os::unix::process::ExitStatusExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command as BlockingCommand, Stdio},
 };
 
@@ -84,7 +84,7 @@ impl Launcher {
             ])
             .arg(self.options.data_dir());
         command.args(self.address.as_ref().map(|_| "--no-agent")).envs(environment);
-        self.spawn("server", command)
+        Process::spawn("server", command, &self.options.directory)
     }
 
     /// Starts an agent for the running server without waiting for it to be ready. Returns `None` if
@@ -118,7 +118,7 @@ impl Launcher {
             ])
             .arg(token);
         command.arg("--data-dir").arg(self.node_data_dir());
-        self.spawn("agent", command).map(Some)
+        Process::spawn("agent", command, &self.options.directory).map(Some)
     }
 
     /// Returns a client for the server, which must be ready.
@@ -127,28 +127,7 @@ impl Launcher {
     ///
     /// Fails if the kubeconfig is missing or invalid.
     pub async fn client(&self) -> Result<kube::Client> {
-        let path = self.options.data_dir().join("kubeconfig");
-        let text = fs::read_to_string(&path)
-            .with_context(|| format!("failed to read {}", path.display()))?;
-        let config = kube::Config::from_custom_kubeconfig(
-            kube::config::Kubeconfig::from_yaml(&text)?,
-            &Default::default(),
-        )
-        .await?;
-        Ok(kube::Client::try_from(config)?)
-    }
-
-    fn spawn(&self, name: &'static str, mut command: Command) -> Result<Process> {
-        let log = OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(self.options.directory.join(format!("{name}.log")))?;
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
-        let mut child = command
-            .spawn()
-            .with_context(|| format!("failed to start {}", self.options.program.display()))?;
-        let output = BufReader::new(child.stdout.take().context("stdout is not piped")?);
-        Ok(Process { name, child, output })
+        connect(&self.options.data_dir().join("kubeconfig")).await
     }
 
     fn run_command(&self, arguments: &[OsString]) -> Result<Vec<u8>> {
@@ -166,6 +145,17 @@ impl Launcher {
     }
 }
 
+/// Returns a client for the kubeconfig at `path`.
+///
+/// # Errors
+///
+/// Fails if it is missing or invalid.
+pub async fn connect(path: &Path) -> Result<kube::Client> {
+    let kubeconfig = kube::config::Kubeconfig::read_from(path)?;
+    let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
+    Ok(kube::Client::try_from(config)?)
+}
+
 /// A running server or agent.
 pub struct Process {
     name: &'static str,
@@ -174,6 +164,24 @@ pub struct Process {
 }
 
 impl Process {
+    /// Starts `command`, and appends its log to `NAME.log` in `directory`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log cannot be opened or the process cannot be spawned.
+    pub fn spawn(name: &'static str, mut command: Command, directory: &Path) -> Result<Self> {
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(directory.join(format!("{name}.log")))?;
+        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
+        let mut child = command.spawn().with_context(|| {
+            format!("failed to start {}", command.as_std().get_program().display())
+        })?;
+        let output = BufReader::new(child.stdout.take().context("stdout is not piped")?);
+        Ok(Process { name, child, output })
+    }
+
     /// Waits for the process to report that it is ready.
     ///
     /// # Errors
