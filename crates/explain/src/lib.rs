@@ -41,6 +41,7 @@ mod snapshot;
 pub mod spelling;
 pub mod startup;
 mod storage;
+mod storing;
 mod suspension;
 #[cfg(test)]
 mod tests;
@@ -59,6 +60,7 @@ pub use remedy::{Argument, Remedy};
 pub use retry::needs_pods;
 pub use snapshot::JobSnapshot;
 pub use storage::predict_bindings;
+pub use storing::STORING_REASONS;
 pub use suspension::describe_operator_hold;
 pub use webhook::WebhookSource;
 
@@ -77,6 +79,7 @@ pub fn explain(snapshot: &JobSnapshot) -> Explanation {
         rerun: None,
     };
     lost_nodes::explain(snapshot, &mut explanation);
+    storing::explain(snapshot, &mut explanation);
     match explanation.state {
         JobState::Suspended | JobState::Waiting | JobState::Running => {
             waiting::explain(snapshot, &mut explanation)

@@ -395,3 +395,19 @@ fn names_a_webhook_whose_configuration_is_unknown() {
         (input("failed calling webhook \"a.b.c\": timeout"), "can repair its server"),
     ]);
 }
+
+#[test]
+fn reports_a_wait_to_store_results_only_while_it_lasts() {
+    let input = |phase: &str, reason: &str, time: &str| {
+        let mut event = warning("p", reason, "no room");
+        event["lastTimestamp"] = json!(time);
+        json!({"events": [event], "pods": [pod(phase, json!({"running": {}}))]})
+    };
+    check(&[
+        (input("Running", "WaitingToStore", EARLIER), "1 Pod wait to store their results: no room"),
+        (input("Running", "FailedTransfer", EARLIER), "wait to store"),
+        (input("Running", "FailedTransfer", "2025-12-31T23:59:00Z"), "!wait to store"),
+        (input("Pending", "FailedTransfer", EARLIER), "!wait to store"),
+        (input("Succeeded", "WaitingToStore", EARLIER), "!wait to store"),
+    ]);
+}

@@ -18,7 +18,8 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::{
-    CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, WebhookSource, group_pod_failures, needs_pods,
+    CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, STORING_REASONS, WebhookSource,
+    group_pod_failures, needs_pods,
     queue::{PLACED_PODS, QueueBuilder, QueueView},
 };
 use piecework_reconcile::{job::conditions::is_finished, ownership};
@@ -217,10 +218,13 @@ impl SnapshotReader<'_> {
     async fn read_events(&mut self) {
         let pods = self.snapshot.pods.iter();
         let starting = pods.filter(|pod| phase(pod) == "Pending" && node(pod).is_some());
-        let selectors: Vec<String> = (starting.take(WHY_MAX_EXAMPLES).map(|pod| &pod.metadata))
+        let mut selectors: Vec<String> = (starting.take(WHY_MAX_EXAMPLES).map(|pod| &pod.metadata))
             .chain([&self.snapshot.job.metadata])
             .map(|metadata| format!("involvedObject.uid={}", ownership::uid(metadata)))
             .collect();
+        if self.snapshot.pods.iter().any(|pod| phase(pod) == "Running") {
+            selectors.extend(STORING_REASONS.map(|reason| format!("type=Warning,reason={reason}")));
+        }
         for fields in selectors {
             let page = self.list("Events", &self.path("events"), &fields, WHY_MAX_OBJECTS).await;
             self.snapshot.events.extend(page.unwrap_or_default().0);

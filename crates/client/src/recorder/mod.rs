@@ -29,7 +29,7 @@ use k8s_openapi::api::core::v1::{EventSource, ObjectReference};
 use rate_limit::RateLimiter;
 pub use rate_limit::{
     EVENT_BURST, EVENTS_PER_SECOND, MAX_RATE_LIMITED_OBJECTS, OBJECT_EVENT_BURST,
-    OBJECT_EVENT_RESERVE, OBJECT_EVENT_SECONDS,
+    OBJECT_EVENT_RESERVE, OBJECT_EVENT_SECONDS, WAIT_EVENT_INTERVAL,
 };
 use tokio::{
     sync::{mpsc, oneshot},

@@ -20,6 +20,11 @@ const REPETITIVE_REASONS: [&str; 5] =
     ["SuccessfulCreate", "SuccessfulDelete", "FailedCreate", "FailedDelete", "SawCompletedJob"];
 /// Refill interval of the per-object limit, in seconds.
 pub const OBJECT_EVENT_SECONDS: i64 = 300;
+/// Reasons that are repeated for as long as a Pod waits. Clients take an old Event for the end of
+/// the wait, so each has a limit of its own.
+const WAIT_REASONS: [&str; 2] = ["FailedTransfer", "WaitingToStore"];
+/// Refill interval of the limit for Events that say that a Pod still waits.
+pub const WAIT_EVENT_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// Burst size of the per-recorder limit on Normal Events.
 pub const EVENT_BURST: i32 = 256;
 /// Sustained rate of Normal Events per recorder.
@@ -59,14 +64,16 @@ impl RateLimiter {
 
     /// Takes tokens for `note`, or returns `false` if it exceeds a limit.
     pub(super) fn try_acquire(&mut self, note: &EventNote, now: Timestamp) -> bool {
-        let object = EventKey::for_object(note);
+        let (object, interval) = match WAIT_REASONS.contains(&note.reason.as_str()) {
+            true => (EventKey::for_group(note), WAIT_EVENT_INTERVAL),
+            false => (EventKey::for_object(note), SignedDuration::from_secs(OBJECT_EVENT_SECONDS)),
+        };
         let previous = self.full_at.get(object).map(|(full_at, ())| full_at);
         let reserve = match note.event_type {
             _ if !REPETITIVE_REASONS.contains(&note.reason.as_str()) => 0,
             EventType::Normal => OBJECT_EVENT_RESERVE,
             EventType::Warning => OBJECT_WARNING_RESERVE,
         };
-        let interval = SignedDuration::from_secs(OBJECT_EVENT_SECONDS);
         let object_full_at =
             take_token(previous, now, interval, OBJECT_EVENT_BURST, OBJECT_EVENT_BURST - reserve);
         let Some(object_full_at) = object_full_at else { return false };
@@ -133,6 +140,17 @@ mod tests {
             ]
         );
         assert!(acquire("Completed", EventType::Normal));
+    }
+
+    #[test]
+    fn a_long_wait_stays_current_and_displaces_no_other_event() {
+        let mut limiter = RateLimiter::default();
+        let other = note("a", EventType::Warning);
+        let wait = EventNote { reason: "WaitingToStore".into(), ..note("a", EventType::Warning) };
+        assert!((0..=1000).all(|step| limiter.try_acquire(&wait, timestamp(step * 10_000))));
+        let end = timestamp(10_000_000);
+        assert!(!(0..OBJECT_EVENT_BURST).all(|_| limiter.try_acquire(&wait, end)));
+        assert!((0..OBJECT_EVENT_BURST).all(|_| limiter.try_acquire(&other, end)));
     }
 
     #[test]
