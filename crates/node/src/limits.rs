@@ -70,6 +70,8 @@ pub const WRITE_RETRY_BASE: Duration = Duration::from_millis(200);
 pub const WRITE_RETRY_CAP: Duration = Duration::from_secs(30);
 /// The longest pause before an upload is fetched again, or collected files are sent again.
 pub const TRANSFER_RETRY_CAP: Duration = Duration::from_secs(5);
+/// The longest pause before large files are offered again to a store that had no room for them.
+pub const FULL_STORE_RETRY_CAP: Duration = Duration::from_secs(300);
 /// The time for storing the files of a killed container, during which its Pod keeps its capacity.
 pub const SALVAGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The items of one namespace whose files are stored at once. No Pod's cgroup limits that work.

@@ -17,10 +17,11 @@ use std::{
 
 use nix::sys::{signal::SigSet, signalfd::SignalFd};
 use piecework_content::Digest;
-use piecework_runtime::HostProcess;
+use piecework_runtime::{HostProcess, full_disk::is_out_of_space};
 use piecework_snapshot::Selection;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
+    fs::fstatvfs,
     io::Errno,
 };
 
@@ -35,6 +36,9 @@ pub const RECEIPT_FILE: &str = "receipt";
 /// The size of those two files. They start as zeros, so that writing them needs no more space.
 pub const SLOT_BYTES: usize = 4096;
 const NUMBER_BYTES: usize = size_of::<u32>();
+/// The byte of the request file, after the [`PendingItem`], that is 1 while the bundle has no room.
+const WAITING_OFFSET: u64 = 16;
+const SPACE_PAUSE: Duration = Duration::from_secs(1);
 /// A reason of this many characters fits even if it consists of JSON escapes.
 const MAX_REASON_LENGTH: usize = 600;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
@@ -92,6 +96,12 @@ pub fn read_number(file: &File) -> io::Result<u32> {
     let mut bytes = [0; NUMBER_BYTES];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(u32::from_le_bytes(bytes))
+}
+
+/// Returns whether the request file says that the disk has no room for the bundle.
+pub fn is_waiting_for_space(file: &File) -> bool {
+    let mut flag = [0];
+    file.read_exact_at(&mut flag, WAITING_OFFSET).is_ok() && flag == [1]
 }
 
 /// Sets the number in a request or receipt file.
@@ -163,9 +173,22 @@ impl Outbox {
         self.request.write_all_at(&bytes, NUMBER_BYTES as u64)
     }
 
-    /// Waits until the agent has stored or refused the files.
-    pub fn send(&self, selection: &Selection, number: u32) -> io::Result<Receipt> {
-        let receipt = match selection.write_bundle(&self.bundle) {
+    /// Waits until the agent has stored or refused the files, and with `may_wait` also for space.
+    pub fn send(&self, selection: &Selection, number: u32, may_wait: bool) -> io::Result<Receipt> {
+        let mut written = selection.write_bundle(&self.bundle);
+        while may_wait && written.as_ref().is_err_and(is_out_of_space) {
+            self.bundle.set_len(0)?;
+            // On a copy-on-write filesystem even this can fail, which loses only the Event.
+            let _ = self.request.write_all_at(&[1], WAITING_OFFSET);
+            sleep_unless_orphaned(SPACE_PAUSE)?;
+            // A futile attempt would fill the disk for other writers.
+            let disk = fstatvfs(&self.bundle)?;
+            if disk.f_bavail.saturating_mul(disk.f_frsize) > selection.size() {
+                written = selection.write_bundle(&self.bundle);
+            }
+        }
+        let _ = self.request.write_all_at(&[0], WAITING_OFFSET);
+        let receipt = match written {
             Ok(()) => self.request_receipt(number)?,
             Err(error) => Err(format!("cannot copy them to the node's data directory: {error}")),
         };
@@ -173,22 +196,26 @@ impl Outbox {
         Ok(receipt)
     }
 
-    /// A stop signal stays pending, so that the grace period can be used for the transfer.
     fn request_receipt(&self, number: u32) -> io::Result<Receipt> {
         write_number(&self.request, number)?;
-        let orphaned = SignalFd::new(&SigSet::from_iter([HostProcess::ORPHANED_SIGNAL]))?;
         let mut pause = Duration::ZERO;
         loop {
             if let Some(receipt) = read_receipt(&self.receipt, number)? {
                 return Ok(receipt);
             }
             pause = lengthen_pause(pause);
-            let mut sources = [PollFd::from_borrowed_fd(orphaned.as_fd(), PollFlags::IN)];
-            match poll(&mut sources, Timespec::try_from(pause).ok().as_ref()) {
-                Ok(0) | Err(Errno::INTR) => {}
-                Ok(_) => return Err(io::Error::other("its shim has died")),
-                Err(error) => return Err(error.into()),
-            }
+            sleep_unless_orphaned(pause)?;
         }
+    }
+}
+
+/// A stop signal stays pending, so that the grace period can be used for the transfer.
+fn sleep_unless_orphaned(pause: Duration) -> io::Result<()> {
+    let orphaned = SignalFd::new(&SigSet::from_iter([HostProcess::ORPHANED_SIGNAL]))?;
+    let mut sources = [PollFd::from_borrowed_fd(orphaned.as_fd(), PollFlags::IN)];
+    match poll(&mut sources, Timespec::try_from(pause).ok().as_ref()) {
+        Ok(0) | Err(Errno::INTR) => Ok(()),
+        Ok(_) => Err(io::Error::other("its shim has died")),
+        Err(error) => Err(error.into()),
     }
 }

@@ -196,7 +196,9 @@ impl<'a> WorkDirectory<'a> {
                 );
                 incidents.push(fail(ExitCause::FilesNotStored, message));
             }
-            match outbox.send(&selection, self.request)? {
+            // An item that has failed may have filled the disk itself.
+            let may_wait = exit.has_succeeded() && incidents.is_empty();
+            match outbox.send(&selection, self.request, may_wait)? {
                 Ok(root) => exit.files = Some(root),
                 Err(reason) => incidents.push(refuse(reason)),
             }

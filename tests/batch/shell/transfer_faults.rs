@@ -46,19 +46,54 @@ fn files_that_exceed_the_store_leave_no_job_or_blob() {
             refuses 'content store has room for only'
             piecework get jobs -o name | equals ''
             find ../data/content -path '*/blobs/*' | equals ''
-
-            mv source/input original; touch source/input
-            run="timeout 60 piecework run --attach --host --upload source --collect copy"
-            exits 1 $run -- cp $PWD/original copy
-            grep FilesNotStored err
-            [ -z "$(find . -name copy; find ../data/content -path '*/blobs/*' -size +1M)" ]
-            rm ../data/content/filler
-            $run -- cp $PWD/original copy
-            cmp original source/copy
             "#,
         );
         server.stop();
     });
+}
+
+#[host_test(Root)]
+fn items_keep_their_files_until_a_disk_has_room() {
+    for (directory, cause) in [("../data/content", "content store"), ("../data/node", "a copy")] {
+        run_with_small_disk(Account::Root, directory, 64, |shell| {
+            let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+            shell.check(&format!(
+                r#"
+                head -c 24M /dev/urandom > original
+                fallocate -l 48M {directory}/filler
+                piecework submit --name a --host --upload source --collect copy -- \
+                    sh -c "echo ran >> $PWD/runs; cp $PWD/original copy"
+                eventually 'piecework why a | grep "wait to store.*{cause}"'
+                rm {directory}/filler
+                timeout 60 piecework wait a
+                piecework results a --dir saved
+                cmp original saved/copy
+                equals ran < runs
+                "#
+            ));
+            server.stop();
+        });
+    }
+}
+
+#[host_test(Root)]
+fn items_over_the_quota_hold_up_no_others_and_can_be_cancelled() {
+    let shell = Shell::new(Account::Root);
+    let options = ["--allow-host-processes", "--content-quota=1Mi"];
+    let mut server = shell.start_server(Account::Root, &options);
+    shell.check(
+        r#"
+        mkdir source; touch source/input
+        options='--host --upload source --collect model --cpus 0.1'
+        piecework submit --name a $options --array 1-4 -j4 -- \
+            sh -c 'head -c 2M /dev/urandom > model'
+        eventually 'piecework why a | grep "4 Pods.*--content-quota"'
+        timeout 60 piecework run --attach $options -- touch model
+        piecework cancel a
+        exits 1 timeout 90 piecework wait a
+        "#,
+    );
+    server.stop();
 }
 
 #[host_test(Root)]

@@ -7,34 +7,59 @@ pub mod salvage;
 pub mod upload;
 pub mod upload_cache;
 
+use std::convert::Infallible;
+
+use futures::FutureExt;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_client::backoff::{Backoff, RetryLimits};
+use piecework_client::{
+    backoff::{Backoff, RetryLimits},
+    recorder::WAIT_EVENT_INTERVAL,
+};
 use piecework_content::ApiBlobs;
-use piecework_snapshot::Result;
+use piecework_snapshot::{Error, Result};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     context::{Context, events},
-    limits::{TRANSFER_RETRY_CAP, WRITE_RETRY_BASE},
+    limits::{FULL_STORE_RETRY_CAP, TRANSFER_RETRY_CAP, WRITE_RETRY_BASE},
 };
 
 fn open_store(context: &Context, pod: &Pod) -> ApiBlobs {
     ApiBlobs::new(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())
 }
 
-/// Repeats `transfer` for as long as the content store is unavailable.
+/// Repeats `transfer` for as long as `should_retry` accepts its error.
 async fn retry<T, F: Future<Output = Result<T>>>(
     context: &Context,
     pod: &Pod,
     action: &str,
+    should_retry: fn(&Error) -> bool,
     transfer: impl Fn() -> F,
 ) -> Result<T> {
     let mut backoff = Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: TRANSFER_RETRY_CAP });
-    loop {
-        let message = match transfer().await {
-            Err(error) if error.is_transient() => format!("Failed to {action}; retrying: {error}"),
-            result => return result,
+    let mut started_at = Instant::now();
+    let mut result = transfer().await;
+    while let Some(error) = result.as_ref().err().filter(|error| should_retry(error)) {
+        let message = format!("Failed to {action}; retrying: {error}");
+        let mut pause = backoff.record_failure();
+        if error.is_store_full() {
+            // Each attempt hashes as much as would fit, and must not keep a CPU busy for hours.
+            pause = (started_at.elapsed() * 4).clamp(TRANSFER_RETRY_CAP, FULL_STORE_RETRY_CAP);
+        }
+        started_at = Instant::now() + pause;
+        result = tokio::select! {
+            biased;
+            result = sleep(pause).then(|()| transfer()) => result,
+            never = repeat_warning(context, pod, &message) => match never {},
         };
-        events::publish_warning(context, pod, None, "FailedTransfer", message);
-        tokio::time::sleep(backoff.record_failure()).await;
+    }
+    result
+}
+
+/// Keeps an Event current, which tells clients that the Pod still waits.
+async fn repeat_warning(context: &Context, pod: &Pod, message: &str) -> Infallible {
+    loop {
+        events::publish_warning(context, pod, None, "FailedTransfer", message.to_owned());
+        sleep(WAIT_EVENT_INTERVAL.unsigned_abs()).await;
     }
 }

@@ -10,15 +10,19 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_runner::handover::{
-    OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, Receipt, lengthen_pause, read_number, read_receipt,
-    write_receipt,
+    OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, Receipt, is_waiting_for_space, lengthen_pause,
+    read_number, read_receipt, write_receipt,
 };
-use piecework_snapshot::{Bundle, store_bundle};
+use piecework_snapshot::{Bundle, Error, store_bundle};
+use tokio::time::timeout;
 
-use super::{open_store, retry};
+use super::{open_store, repeat_warning, retry};
 use crate::{
     batch, context::Context, history::job_pod::find_job_uid, host::disk, limits::TRANSFER_RETRY_CAP,
 };
+
+const DISK_FULL: &str = "Failed to store the collected files; retrying: the disk of the node's \
+                         data directory has no room for a copy of them; free some space there";
 
 /// Returns the root of an item's files if they are the last that were stored. `position` is its
 /// place in the batch, or else its container's restart count. Blocking.
@@ -47,11 +51,15 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
         pause = lengthen_pause(pause);
         tokio::time::sleep(pause).await;
         let file = Arc::clone(&requests);
-        number =
-            disk::run_blocking(move || read_number(&file)).await.map_err(io::Error::other)??;
+        let read = move || (read_number(&file), is_waiting_for_space(&file));
+        let (latest, is_waiting) = disk::run_blocking(read).await.map_err(io::Error::other)?;
+        number = latest?;
+        if is_waiting {
+            let _ = timeout(TRANSFER_RETRY_CAP, repeat_warning(context, pod, DISK_FULL)).await;
+        }
     }
-    let _permit = context.permits.acquire_outbox(pod).await;
-    let receipt = store(context, pod, open(directory, OUTBOX_FILE)?).await;
+    let should_retry = |error: &Error| error.is_transient() || error.is_store_full();
+    let receipt = store(context, pod, open(directory, OUTBOX_FILE)?, should_retry).await;
     // The journal of a batch has each root in the same record as the exit.
     let needs_sync = batch::find_container(pod).is_none();
     let write = move || {
@@ -61,19 +69,28 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
     disk::run_blocking(write).await.map_err(io::Error::other)?
 }
 
-pub(super) async fn store(context: &Context, pod: &Pod, outbox: File) -> Receipt {
-    let bundle = disk::run_blocking(move || Bundle::open(outbox)).await?;
-    let bundle = Arc::new(bundle.map_err(|error| error.to_string())?);
+pub(super) async fn store(
+    context: &Context,
+    pod: &Pod,
+    outbox: File,
+    should_retry: fn(&Error) -> bool,
+) -> Receipt {
     let blobs = open_store(context, pod);
     let transfer = || async {
-        let stored = store_bundle(Arc::clone(&bundle), &blobs).await?;
+        // Released between attempts, so that files without room do not hold up those that fit.
+        let _permit = context.permits.acquire_outbox(pod).await;
+        let file = outbox.try_clone();
+        let bundle = disk::run_blocking(move || Bundle::open(file?)).await;
+        let bundle = bundle.map_err(io::Error::other).flatten();
+        let bundle = Arc::new(bundle.map_err(piecework_content::Error::Io)?);
+        let stored = store_bundle(bundle, &blobs).await?;
         // The report that names the root can be delayed for any length of time.
         if let Some(job_uid) = find_job_uid(pod) {
             blobs.hold(job_uid, &stored.root).await?;
         }
-        Ok::<_, piecework_snapshot::Error>(stored)
+        Ok::<_, Error>(stored)
     };
-    let stored = retry(context, pod, "store the collected files", transfer).await;
+    let stored = retry(context, pod, "store the collected files", should_retry, transfer).await;
     stored.map(|stored| stored.root).map_err(|error| error.to_string())
 }
 

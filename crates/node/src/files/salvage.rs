@@ -16,7 +16,7 @@ use piecework_runner::handover::{
     OUTBOX_FILE, PendingItem, RECEIPT_FILE, REQUEST_FILE, read_number, write_number, write_receipt,
 };
 use piecework_runtime::account::run_as;
-use piecework_snapshot::Patterns;
+use piecework_snapshot::{Error, Patterns};
 use tokio::{sync::watch, time::sleep};
 
 use super::outbox::{open, store};
@@ -63,9 +63,11 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
     if item.number <= read_number(&receipts)? {
         return Ok(());
     }
-    let _permit = context.permits.acquire_outbox(pod).await;
+    let permit = context.permits.acquire_outbox(pod).await;
     let Some(bundle) = build_bundle(context, pod, item).await? else { return Ok(()) };
-    let root = store(context, pod, bundle).await.map_err(io::Error::other)?;
+    drop(permit);
+    // Waiting for room would delay a cancellation.
+    let root = store(context, pod, bundle, Error::is_transient).await.map_err(io::Error::other)?;
     let write = move || {
         // Different numbers would look like a request from the next container.
         write_number(&requests, item.number)?;

@@ -17,8 +17,9 @@ use crate::{
 
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
 pub async fn prefetch(context: &Context, pod: &Pod) {
+    let transfer = || check_and_fetch(context, pod);
     let (message, by_pressure) =
-        match retry(context, pod, "fetch the upload", || check_and_fetch(context, pod)).await {
+        match retry(context, pod, "fetch the upload", Error::is_transient, transfer).await {
             Ok(None) => return,
             Ok(Some(excess)) => (excess, false),
             // Another node may have room, so the item keeps its retries.
