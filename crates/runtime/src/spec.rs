@@ -174,6 +174,11 @@ impl HostProcess {
 }
 
 impl ContainerSpec {
+    /// Returns whether the container is killed if its client leaves without ending the input.
+    pub(crate) fn needs_all_input(&self) -> bool {
+        self.is_command && self.stdin_once && !self.tty
+    }
+
     /// Returns the distinct layers of the container's image and of the images that it mounts.
     pub(crate) fn list_all_layers(&self) -> Vec<PathBuf> {
         let mounted = self.mounts.iter().flat_map(|mount| &mount.layers).flatten();

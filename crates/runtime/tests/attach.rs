@@ -100,6 +100,26 @@ async fn detach_closes_stdin_only_with_stdin_once() {
 }
 
 #[host_test(Root)]
+async fn command_sees_eof_only_after_an_explicit_end() {
+    let node = TestNode::new("attach-cut");
+    node.create_sandbox("p", false).await;
+    for (name, code) in [("whole", 0), ("cut", 137)] {
+        let base = interactive_container(&node, name, "cat; echo end");
+        let spec = ContainerSpec { stdin_once: true, is_command: true, ..base };
+        node.runtime.start_container(&spec).await.unwrap();
+        let mut client = node.runtime.attach(&spec.id, true).await.unwrap();
+        client.stdin.as_mut().unwrap().write_all(b"one\n").await.unwrap();
+        read_until(client.stdout.as_mut().unwrap(), "one\n").await;
+        if name == "whole" {
+            client.stdin.as_mut().unwrap().shutdown().await.unwrap();
+        }
+        drop(client);
+        assert_eq!(node.runtime.wait_container(&spec.id).await.unwrap().exit_code, code);
+    }
+    node.finish(&["p"]).await;
+}
+
+#[host_test(Root)]
 async fn flushes_input_on_detach() {
     let node = TestNode::new("attach-rest");
     node.create_sandbox("p", false).await;

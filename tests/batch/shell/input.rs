@@ -99,6 +99,33 @@ fn command_fails_when_its_client_dies() {
     server.stop();
 }
 
+#[host_test(Root)]
+fn command_fails_when_a_killed_server_cuts_its_input() {
+    Shell::new(Account::Root).check(
+        r#"
+        trap 'kill $(jobs -p) || true; wait' EXIT
+        start_server() {
+            piecework server --listen 127.0.0.1:0 --allow-host-processes &> server.log &
+            server=$!
+            eventually 'piecework get nodes | grep -w Ready'
+        }
+        start_server
+        mkfifo input; exec 3<> input; echo first >&3
+        piecework run --attach --name a --host -- sh -c 'cat > part; touch ended' < input &
+        client=$!
+        eventually grep first part
+        kill -KILL $server
+        exits 137 wait $server
+        kill -KILL $client || true
+        start_server
+        exits 1 timeout 60 piecework wait a
+        exits 1 piecework results a
+        [ ! -e ended ]
+        timeout 60 piecework delete job a --cascade=foreground
+        "#,
+    );
+}
+
 #[host_test(Root, Program("script"))]
 fn prompts_and_loops_work_on_a_terminal() {
     Shell::new(Account::Root).check(

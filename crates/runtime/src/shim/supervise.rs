@@ -93,9 +93,7 @@ impl SupervisedContainer {
         log: LogFile,
         mut attach_server: AttachServer,
     ) -> Self {
-        // In Kubernetes, a terminal stays open for the next client.
-        let stdin_once = spec.stdin_once && (!spec.tty || spec.is_command);
-        attach_server.connect(streams.input, streams.terminal, stdin_once);
+        attach_server.connect(streams.input, streams.terminal, spec);
         let output = |(reader, kind)| OutputStream {
             reader,
             records: LogStream::new(if kind == FrameKind::Stderr {
@@ -229,6 +227,9 @@ pub fn run_until_exit(
         container.attach_server.serve(&ready.attach_sources);
         if container.attach_server.take_hangup() {
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGHUP);
+        }
+        if container.attach_server.is_input_cut() {
+            let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGKILL);
         }
         if ready.exited {
             break;

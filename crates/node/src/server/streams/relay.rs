@@ -14,6 +14,7 @@ use piecework_streaming::{
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::watch,
+    task::{unconstrained, yield_now},
     time::sleep,
 };
 
@@ -34,13 +35,13 @@ pub enum OnDisconnect {
 
 /// Relays until the process exits and its status is sent, or until the client has disconnected and
 /// its input is delivered. `on_lost_input` runs if the client disconnects before its input has
-/// ended, while the process has not seen an EOF yet.
+/// ended, while the process has not seen an EOF yet. If it returns `true`, the input is abandoned.
 pub async fn relay(
     client: RemoteCommand,
     process: Process,
     command: Vec<String>,
     on_disconnect: OnDisconnect,
-    on_lost_input: impl Future<Output = ()>,
+    on_lost_input: impl Future<Output = bool>,
 ) {
     let RemoteCommand { stdin, stdout, stderr, resize, status: status_stream } = client;
     let Process { stdin: input, stdout: output, stderr: errors, terminal, mut exit } = process;
@@ -57,7 +58,8 @@ pub async fn relay(
     let mut outputs = Some(Box::pin(async {
         tokio::join!(copy_out(output, stdout, &has_exited), copy_out(errors, stderr, &has_exited))
     }));
-    let mut disconnected = Box::pin(status_stream.disconnected());
+    // Busy outputs must not use up the budget that is needed to see this before the input ends.
+    let mut disconnected = Box::pin(unconstrained(status_stream.disconnected()));
     let disconnect = status_stream.disconnected();
     let mut drain_timeout = Box::pin(async {
         disconnect.await;
@@ -74,7 +76,11 @@ pub async fn relay(
                 if hangs_up {
                     return;
                 }
-                OptionFuture::from(on_lost_input.take_if(|_| input.is_some())).await;
+                if let Some(abandon) = on_lost_input.take_if(|_| input.is_some())
+                    && abandon.await
+                {
+                    return;
+                }
                 status_stream = None;
                 outputs = None;
             }
@@ -122,6 +128,8 @@ async fn copy_in(from: Option<Incoming>, to: Option<Input>) {
             return;
         }
     }
+    // A disconnect also ends the stream. Let `relay` check for that first.
+    yield_now().await;
     let _ = to.shutdown().await;
 }
 
@@ -213,7 +221,7 @@ mod tests {
         };
         tokio::time::timeout(
             2 * STDIN_DRAIN_TIMEOUT,
-            relay(command, process, Vec::new(), OnDisconnect::KeepRunning, async {}),
+            relay(command, process, Vec::new(), OnDisconnect::KeepRunning, async { false }),
         )
         .await
         .unwrap();
@@ -265,7 +273,7 @@ mod tests {
         };
         let mut read = Vec::new();
         let ((), count) = tokio::join!(
-            relay(command, process, Vec::new(), on_disconnect, async {}),
+            relay(command, process, Vec::new(), on_disconnect, async { false }),
             process_end.read_to_end(&mut read)
         );
         assert_eq!(count.unwrap(), 200_000);

@@ -1,7 +1,7 @@
 //! HTTP routes for exec, attach and port-forward. Each handler validates the request, responds with
 //! `101 Switching Protocols` and spawns a task for the connection.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
 use axum::{
     Router,
@@ -169,7 +169,7 @@ impl ExecSession {
         };
         match state.context.runtime.exec(&self.container, &spec).await {
             Ok(process) => {
-                relay(client, process, self.query.command, OnDisconnect::KeepRunning, async {})
+                relay(client, process, self.query.command, OnDisconnect::KeepRunning, ready(false))
                     .await
             }
             Err(error) => {
@@ -267,6 +267,7 @@ impl AttachSession {
                             .signal_container(&self.container, libc::SIGKILL)
                             .await;
                     }
+                    self.needs_all_input
                 };
                 relay(client, process, Vec::new(), self.on_disconnect, kill).await
             }

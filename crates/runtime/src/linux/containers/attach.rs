@@ -1,7 +1,7 @@
 //! The agent side of attaching to a container's main process.
 //!
-//! Detaching does not terminate the process. Buffers are bounded: a slow reader applies
-//! backpressure to the shim, which disconnects stalled clients.
+//! Detaching terminates only a command whose input has not ended. Buffers are bounded: a slow
+//! reader applies backpressure to the shim, which disconnects stalled clients.
 
 use std::{
     fs::File,
@@ -10,11 +10,16 @@ use std::{
         fd::AsFd,
         unix::{fs::OpenOptionsExt, net::UnixStream as StdUnixStream},
     },
-    sync::Arc,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll},
 };
 
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+    io::{AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex},
     net::{
         UnixStream,
         unix::{OwnedReadHalf, OwnedWriteHalf},
@@ -40,13 +45,14 @@ pub(crate) async fn start(
 ) -> Result<Process, Error> {
     let step = || "attach to a container".into();
     let container_id = id.to_owned();
-    let (socket, tty) = crate::linux::run_blocking(move || {
+    let (socket, tty, needs_all_input) = crate::linux::run_blocking(move || {
         let container = shared.find_container(&container_id)?;
         let directory = File::options()
             .read(true)
             .custom_flags(libc::O_PATH | libc::O_DIRECTORY)
             .open(&container.directory)
             .context(step)?;
+        let spec = &container.intent.spec;
         match StdUnixStream::connect(records::attach_socket_path(directory.as_fd())) {
             // The shim is not listening yet or has exited.
             Err(error)
@@ -57,19 +63,21 @@ pub(crate) async fn start(
             {
                 Err(Error::NotFound(container_id))
             }
-            result => Ok((result.context(step)?, container.intent.spec.tty)),
+            result => Ok((result.context(step)?, spec.tty, spec.needs_all_input())),
         }
     })
     .await?;
     socket.set_nonblocking(true).context(step)?;
     let (read, mut write) = UnixStream::from_std(socket).context(step)?.into_split();
     let (input, input_end) = duplex(STREAM_BYTES);
+    let may_end = Arc::new(AtomicBool::new(!needs_all_input));
+    let input = AttachedInput { pipe: input, may_end: Arc::clone(&may_end) };
     let (stdout, stdout_end) = duplex(STREAM_BYTES);
     let (stderr, stderr_end) = duplex(STREAM_BYTES);
     let (size, sizes) = watch::channel((0, 0));
     let (mut exit_sender, exit_receiver) = oneshot::channel();
     tokio::spawn(async move {
-        let sending = send(&mut write, stdin.then_some(input_end), sizes);
+        let sending = send(&mut write, stdin.then_some(input_end), &may_end, sizes);
         let receiving = receive(read, stdout_end, stderr_end);
         tokio::pin!(sending, receiving);
         let mut is_sending = true;
@@ -98,6 +106,31 @@ pub(crate) async fn start(
             }
         }),
     })
+}
+
+/// Tells a shutdown from a drop, which look the same at the other end of the pipe.
+struct AttachedInput {
+    pipe: DuplexStream,
+    may_end: Arc<AtomicBool>,
+}
+
+impl AsyncWrite for AttachedInput {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.pipe).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.may_end.store(true, SeqCst);
+        Pin::new(&mut self.pipe).poll_shutdown(context)
+    }
 }
 
 struct AttachedTerminal(watch::Sender<(u16, u16)>);
@@ -148,6 +181,7 @@ async fn receive(
 async fn send(
     writer: &mut OwnedWriteHalf,
     input: Option<DuplexStream>,
+    may_end: &AtomicBool,
     mut sizes: watch::Receiver<(u16, u16)>,
 ) -> io::Result<()> {
     let mut frames = Vec::new();
@@ -188,6 +222,7 @@ async fn send(
                     FrameKind::Stdin,
                     &buffer[..count]
                 ),
+                _ if !may_end.load(SeqCst) => return Ok(()),
                 Ok(0) | Err(_) => {
                     input = None;
                     attach_frames::encode(&mut frames, FrameKind::StdinEnd, &[]);

@@ -21,7 +21,7 @@ use rustix::{
 };
 
 use crate::{
-    Error,
+    ContainerSpec, Error,
     attach_frames::{self, FrameKind},
     clock,
     error::Context as _,
@@ -71,6 +71,7 @@ struct AttachClient {
 }
 
 /// The container's stdin.
+#[derive(Default)]
 struct ContainerStdin {
     /// `None` if stdin is disabled or closed.
     writer: Option<File>,
@@ -79,6 +80,10 @@ struct ContainerStdin {
     once: bool,
     /// To be closed when `pending` is written.
     closing: bool,
+    /// Only an explicit end of input closes stdin.
+    needs_end: bool,
+    /// A client has left without the end that is needed.
+    is_cut: bool,
 }
 
 impl AttachServer {
@@ -94,14 +99,15 @@ impl AttachServer {
         let listener =
             UnixListener::bind(records::attach_socket_path(directory.as_fd())).context(step)?;
         listener.set_nonblocking(true).context(step)?;
-        let input =
-            ContainerStdin { writer: None, pending: Vec::new(), once: false, closing: false };
+        let input = ContainerStdin::default();
         Ok(AttachServer { listener, clients: Vec::new(), input, terminal: None })
     }
 
-    /// Sets the container's non-blocking stdin and PTY. `once` enables `stdinOnce`.
-    pub fn connect(&mut self, input: Option<File>, terminal: Option<File>, once: bool) {
-        self.input.once = once;
+    /// Sets the container's non-blocking stdin and PTY.
+    pub fn connect(&mut self, input: Option<File>, terminal: Option<File>, spec: &ContainerSpec) {
+        // In Kubernetes, a terminal stays open for the next client.
+        self.input.once = spec.stdin_once && (!spec.tty || spec.is_command);
+        self.input.needs_end = spec.needs_all_input();
         self.input.writer = input;
         self.terminal = terminal;
     }
@@ -109,6 +115,11 @@ impl AttachServer {
     /// Returns `true` once, after the client of a terminal with `stdinOnce` has left.
     pub fn take_hangup(&mut self) -> bool {
         self.terminal.take_if(|_| self.input.closing).is_some()
+    }
+
+    /// Returns whether a command has lost the rest of its input. Its stdin then stays open.
+    pub fn is_input_cut(&self) -> bool {
+        self.input.is_cut
     }
 
     /// Returns the fds to poll. Pass the ready ones to [`Self::serve`] in this order.
@@ -171,7 +182,11 @@ impl AttachServer {
         }
         let once = self.input.once;
         for client in self.clients.extract_if(.., |client| client.disconnected) {
-            self.input.closing |= once && client.sends_input;
+            if self.input.needs_end {
+                self.input.is_cut |= client.sends_input && !self.input.closing;
+            } else {
+                self.input.closing |= once && client.sends_input;
+            }
         }
         self.input.write();
     }

@@ -94,7 +94,7 @@ struct Session {
     job: CreatedJob,
     terminal: Terminal,
     source: InputSource,
-    /// Whether the latest attempt lost its connection, which it took for the end of its input.
+    /// Whether the latest attempt lost its connection before all input was delivered.
     is_truncated: bool,
 }
 
