@@ -72,6 +72,9 @@ fn opens_browser(command: &Command) -> bool {
 }
 
 fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
+    if matches!(command, Command::Run(_) | Command::Rerun(_) | Command::Verb(_)) {
+        process::closed_stdout::reject_writes()?;
+    }
     let uses_cni = match command {
         Command::Server(options) => options.node.cni_conf_dir.is_some(),
         Command::Agent(options) => options.node.cni_conf_dir.is_some(),

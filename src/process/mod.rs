@@ -5,6 +5,7 @@
 
 pub(crate) mod browser;
 pub(crate) mod caller;
+pub(crate) mod closed_stdout;
 #[cfg(feature = "crash-points")]
 mod crash_points;
 mod executor;

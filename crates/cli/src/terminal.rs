@@ -50,7 +50,7 @@ impl Terminal {
     /// # Errors
     ///
     /// Returns [`Failure::ClosedPipe`] or [`Failure::ClosedTerminal`] if the reader is gone, and
-    /// [`Failure::Usage`] for other I/O errors.
+    /// [`Failure::Incomplete`] for other I/O errors.
     pub fn write(&self, bytes: &[u8]) -> Result<(), Failure> {
         let mut out = self.out.lock();
         out.write_all(bytes).and_then(|()| out.flush()).map_err(|error| match error.kind() {
@@ -58,7 +58,7 @@ impl Terminal {
             _ if self.stdout_is_terminal && error.raw_os_error() == Some(EIO) => {
                 Failure::ClosedTerminal
             }
-            _ => Failure::usage(format!("cannot write to standard output: {error}")),
+            _ => Failure::Incomplete(format!("cannot write to standard output: {error}")),
         })
     }
 
@@ -80,6 +80,8 @@ impl Terminal {
     pub fn write_result(&self, text: &str) -> Result<(), Failure> {
         match self.write(text.as_bytes()) {
             Err(Failure::ClosedPipe) => Ok(()),
+            // For `wait`, exit code 1 would mean that the Job has failed.
+            Err(Failure::Incomplete(message)) => Err(Failure::Usage(message)),
             result => result,
         }
     }
