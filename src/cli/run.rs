@@ -49,6 +49,7 @@ server, this behaves like `submit`. Otherwise it behaves like `run`.
 Examples:
   piecework rerun sweep --failed
   piecework rerun sweep --failed --memory 8Gi --timeout 2h
+  piecework rerun sweep --index 3,7-9
   piecework rerun train -f secrets.yaml";
 
 #[derive(Debug, Clone, Args)]

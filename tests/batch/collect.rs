@@ -25,7 +25,11 @@ fn files_return_to_the_uploaded_directory_across_reruns() {
         assert_eq!(read_all(&workspace, "sim/out/*"), "1\n3\n");
         assert_eq!(read_all(&workspace, "sim/piecework-failed/a-2-*/out/2"), "2\n");
 
-        workspace.expect(0, "rerun a --failed -e FIXED=b");
+        // The second time, nothing is left to rerun.
+        for _ in 0..2 {
+            let (_, err) = workspace.expect(0, "rerun a --failed -e FIXED=b");
+            assert!(err.contains("files of all items: piecework results a"), "{err}");
+        }
         assert_eq!(read_all(&workspace, "sim/out/*"), "1\n2b\n3\n");
         assert!(workspace.expect(0, "results a").1.contains("--dir"));
         assert!(workspace.expect(1, "wait a").1.contains("results a --data-dir ../data --dir"));

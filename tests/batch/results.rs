@@ -38,6 +38,31 @@ fn collects_one_result_for_each_item_across_reruns() {
 }
 
 #[host_test(Root)]
+fn chosen_items_run_again_whatever_their_outcome() {
+    let workspace = Workspace::new();
+    workspace.write("task", "echo $1$NEW; [ $1$NEW != 4 ]");
+    workspace.expect(1, "run --name a --host --array 1-5 -- sh task {}");
+    let (out, err) = workspace.expect(0, "rerun a --index 1,3-4 -k -e NEW=b");
+    assert_eq!(out, "1b\n3b\n4b\n");
+    assert!(err.contains("all items: piecework results a"), "{err}");
+    assert_eq!(workspace.expect(0, "results a").0, "1b\n2\n3b\n4b\n5\n");
+    assert!(workspace.expect(2, "rerun a --index 5-6").1.contains("no item 6; choose from 1-5"));
+    workspace.expect(2, "rerun a --index 1 --failed");
+    workspace.expect(0, "run --name b --host -- true");
+    assert!(workspace.expect(2, "rerun b --index 0").1.contains("not an Indexed Job"));
+}
+
+#[host_test(Root)]
+fn output_that_cannot_be_written_is_a_failure() {
+    let workspace = Workspace::new();
+    workspace.expect(0, "run --name a --host -- echo hello 1<> /dev/null");
+    workspace.expect(0, "run --host -- true >&-");
+    for command in ["results a >&-", "results a > /dev/full", "run --host -- echo hello >&-"] {
+        assert!(workspace.expect(1, command).1.contains("standard output"), "{command}");
+    }
+}
+
+#[host_test(Root)]
 fn tables_encode_binary_output() {
     let workspace = Workspace::new();
     workspace.expect(0, r"run --name a --host -- printf '\377\n' > /dev/null");

@@ -64,6 +64,7 @@ fn rerun_repeats_a_whole_gang() {
     let manifest = build_gang("test $JOB_COMPLETION_INDEX$FIX != 1") + volume;
     fs::write(directory.join("job.yaml"), manifest).unwrap();
     check(directory, "run job.yaml", 1, "trio");
+    check(directory, "rerun trio --index 1", 2, "only run together");
     check(directory, "rerun trio --failed -j 3 --env FIX=yes", 0, "trio");
     check(directory, "why trio-rerun-1", 0, "3 of 3 succeeded");
 }

@@ -5,17 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::{TryStreamExt, future::LocalBoxFuture};
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::ResourceExt;
+use parking_lot::Mutex;
 use piecework_api::{
     custom_owner::CustomOwner,
     extensions::restore_original_ttls,
     gang::disrupts_all,
     history::{ContainerRole, JobOutcome, JobRecord},
     index_set::{CompletionIndexes, Position},
-    items::{ItemIndexes, LINES_KEY, RERUN_OF_ANNOTATION},
+    items::{ItemIndexes, LINES_KEY},
 };
 use piecework_client::{
     path::escape,
-    untyped::{ApiClient, Failure, watcher::list},
+    untyped::{ApiClient, Failure, append_query, watcher::list},
 };
 use piecework_explain::text::neutralize;
 use piecework_reconcile::{job::conditions::is_finished, ownership};
@@ -23,10 +24,10 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{job_spec, pod_spec},
-    batch::{decode, jobs_path},
+    batch::{decode, job_path, jobs_path},
     build::{
         command::draw_name_suffix,
-        rerun::{self, Portion},
+        rerun::{self, Portion, RERUN_OF_LABEL},
         spec::ExecutionSpec,
     },
     fields,
@@ -42,6 +43,8 @@ pub struct RerunSpec {
     pub job: String,
     /// Selects only the items that have not succeeded in the Job or its reruns.
     pub failed_only: bool,
+    /// Selects exactly these items instead.
+    pub indexes: Option<ItemIndexes>,
     /// Runs the current version of this image instead of the one that the Job ran.
     pub image: Option<String>,
     pub changes: ExecutionSpec,
@@ -91,7 +94,9 @@ pub async fn plan<'a>(
     earlier.ensure_finished()?;
     let reruns = source.list_reruns(earlier.original_uid()).await?;
     let mut portion = Portion::All;
-    if spec.failed_only {
+    if let Some(indexes) = &spec.indexes {
+        portion = rerun::select_items(&earlier.job, indexes)?;
+    } else if spec.failed_only {
         let mut later = Vec::new();
         for found in reruns.iter().filter(|found| found.number() > earlier.number()) {
             found.ensure_finished()?;
@@ -105,15 +110,29 @@ pub async fn plan<'a>(
         };
         portion = remaining;
     }
-    let name = (reruns.iter().map(FoundJob::number).max().unwrap_or(0) + 1..)
-        .map(|number| rerun::format_name(&earlier.job, number))
-        .find(|name| source.find_live(name).is_none())
-        .unwrap_or_default();
+    let mut number = reruns.iter().map(FoundJob::number).max().unwrap_or(0) + 1;
+    while source.get_live(&rerun::format_name(&earlier.job, number)).await?.is_some() {
+        number += 1;
+    }
+    let name = rerun::format_name(&earlier.job, number);
     let mut job = rerun::build(&earlier.job, &name, &portion, &spec.changes, draw_name_suffix())?;
     crate::image::choose_for_rerun(client, &mut job, spec.image.as_deref())?;
     let mut manifest = earlier.manifest;
     write_job(&mut manifest, &job)?;
     Ok(Some(Rerun { manifest, job, earlier: earlier.job, source }))
+}
+
+/// Returns the Job with this name or UID, which may have been deleted.
+///
+/// # Errors
+///
+/// Fails if there is no such Job, or if a request fails.
+pub async fn find_job(
+    client: &ApiClient,
+    namespace: &str,
+    reference: &str,
+) -> Result<Job, Failure> {
+    Ok(JobSource::open(client, namespace).await?.find(reference).await?.job)
 }
 
 /// A Job from the API or from history.
@@ -155,32 +174,58 @@ impl FoundJob {
 pub(crate) struct JobSource<'a> {
     client: &'a ApiClient,
     namespace: &'a str,
-    /// All Jobs, because the API cannot select reruns by their annotation. They are decoded on
-    /// demand, so that an unrelated one cannot cause a failure.
-    live: Vec<Value>,
+    /// The Jobs that were found to exist, by UID.
+    live: Mutex<BTreeMap<String, Job>>,
     history: Option<HistoryClient>,
 }
 
 impl<'a> JobSource<'a> {
     pub async fn open(client: &'a ApiClient, namespace: &'a str) -> Result<Self, Failure> {
-        let (live, _) = list(client, &jobs_path(namespace)).await?;
         let history = HistoryClient::discover(client).await?;
-        Ok(Self { client, namespace, live, history })
+        Ok(Self { client, namespace, live: Mutex::default(), history })
     }
 
     pub fn has_history(&self) -> bool {
         self.history.is_some()
     }
 
-    fn find_live(&self, reference: &str) -> Option<&Value> {
-        self.live
-            .iter()
-            .find(|job| ["name", "uid"].iter().any(|key| job["metadata"][key] == reference))
+    fn is_live(&self, uid: &str) -> bool {
+        self.live.lock().contains_key(uid)
+    }
+
+    fn add_live(&self, manifest: Value) -> Result<FoundJob, Failure> {
+        let found = FoundJob::new(manifest)?;
+        self.live.lock().insert(found.job.uid().unwrap_or_default(), found.job.clone());
+        Ok(found)
+    }
+
+    async fn get_live(&self, name: &str) -> Result<Option<Value>, Failure> {
+        match self.client.get(&job_path(self.namespace, name)).await {
+            Err(failure) if failure.is_not_found() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    async fn find_live(&self, reference: &str) -> Result<Option<Value>, Failure> {
+        let named = self.get_live(reference).await?;
+        let is_uid = reference.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+        if named.is_some() || !is_uid {
+            return Ok(named);
+        }
+        let has_uid = |job: &Value| job["metadata"]["uid"] == reference;
+        if let Some(history) = &self.history
+            && let Ok(record) = history.get(self.namespace, reference).await
+        {
+            return Ok(self.get_live(&record.metadata.name).await?.filter(has_uid));
+        }
+        // The API cannot select by UID.
+        let (jobs, _) = list(self.client, &jobs_path(self.namespace)).await?;
+        Ok(jobs.into_iter().find(has_uid))
     }
 
     pub async fn find(&self, reference: &str) -> Result<FoundJob, Failure> {
-        match (self.find_live(reference), &self.history) {
-            (Some(manifest), _) => FoundJob::new(manifest.clone()),
+        match (self.find_live(reference).await?, &self.history) {
+            (Some(manifest), _) => self.add_live(manifest),
             (None, Some(history)) => {
                 let mut record = history.get(self.namespace, reference).await?;
                 let manifest = record.job.take().filter(Value::is_object).ok_or_else(|| {
@@ -210,28 +255,41 @@ impl<'a> JobSource<'a> {
 
     /// Returns the reruns in the order of their numbers.
     pub async fn list_reruns(&self, original_uid: &str) -> Result<Vec<FoundJob>, Failure> {
-        let mut uids: BTreeSet<String> = self
-            .live
-            .iter()
-            .filter(|job| job["metadata"]["annotations"][RERUN_OF_ANNOTATION] == original_uid)
-            .filter_map(|job| job["metadata"]["uid"].as_str().map(str::to_owned))
-            .filter(|uid| uid != original_uid)
-            .collect();
-        if let Some(history) = &self.history {
-            let records =
-                history.list(Some(self.namespace), "", &format!("rerunOf={original_uid}"));
-            match records.map_ok(|record| record.metadata.uid).try_collect::<Vec<_>>().await {
-                Ok(recorded) => uids.extend(recorded),
-                Err(failure) => self.client.report(&format!(
-                    "Warning: deleted reruns are not taken into account: {failure}"
-                )),
-            }
-        }
+        let selector = format!("{RERUN_OF_LABEL}={original_uid}");
+        let path = append_query(&jobs_path(self.namespace), &[("labelSelector", &selector)]);
         let mut reruns = Vec::new();
-        for uid in uids {
-            reruns.push(self.find(&uid).await?);
+        for manifest in list(self.client, &path).await?.0 {
+            reruns.push(self.add_live(manifest)?);
         }
+        if let Some(history) = &self.history {
+            // If a failure were ignored, an older result could pass for the newest.
+            let mut records =
+                history.list(Some(self.namespace), "", &format!("rerunOf={original_uid}"));
+            while let Some(uid) = records.try_next().await?.map(|record| record.metadata.uid) {
+                if reruns.iter().all(|found| ownership::uid(&found.job.metadata) != uid) {
+                    reruns.push(self.find(&uid).await?);
+                }
+            }
+        } else {
+            reruns.extend(self.find_unlabelled_reruns().await?);
+        }
+        reruns.retain(|found| found.original_uid() == original_uid);
         reruns.sort_by_key(FoundJob::number);
+        Ok(reruns)
+    }
+
+    /// Looks for the reruns of earlier versions, under the names that follow the oldest known Job.
+    async fn find_unlabelled_reruns(&self) -> Result<Vec<FoundJob>, Failure> {
+        let oldest = self.live.lock().values().min_by_key(|job| rerun::split_name(job).1).cloned();
+        let Some(oldest) = oldest else { return Ok(Vec::new()) };
+        let mut number = u64::from(rerun::split_name(&oldest).1) + 1;
+        let mut reruns = Vec::new();
+        while let Some(manifest) = self.get_live(&rerun::format_name(&oldest, number)).await? {
+            if manifest["metadata"]["labels"][RERUN_OF_LABEL].is_null() {
+                reruns.push(self.add_live(manifest)?);
+            }
+            number += 1;
+        }
         Ok(reruns)
     }
 
@@ -245,7 +303,7 @@ impl<'a> JobSource<'a> {
                 Err(failure) => self.client.report(&format!("Warning: {failure}")),
             }
         }
-        let (name, is_named_job) = (job.name_any(), self.find_live(uid).is_some());
+        let (name, is_named_job) = (job.name_any(), self.is_live(uid));
         JobSources { namespace: self.namespace.into(), name, job, is_named_job, archive }
     }
 
@@ -270,7 +328,7 @@ impl<'a> JobSource<'a> {
         let uid = ownership::uid(&job.metadata);
         if let Some(history) = &self.history {
             let archived = history.get_inputs(&identify_record(self.namespace, uid), chunk).await;
-            if archived.is_ok() || self.find_live(uid).is_none() {
+            if archived.is_ok() || !self.is_live(uid) {
                 return archived;
             }
         }
@@ -353,28 +411,68 @@ fn add_successes(status: &mut JobStatus, succeeded: i32, positions: Vec<Position
 
 #[cfg(test)]
 mod tests {
+    use axum::http::{StatusCode, Uri};
+    use piecework_api::{history::GROUP, items::RERUN_OF_ANNOTATION};
     use piecework_client::untyped::Silent;
 
     use super::*;
 
-    #[tokio::test]
-    async fn an_undecodable_job_does_not_affect_others() {
-        let respond = || async {
-            let annotations = json!({RERUN_OF_ANNOTATION: "1"});
-            let items = json!([
-                {"metadata": {"name": "a", "uid": "1"}},
-                {"metadata": {"name": "a-rerun-1", "uid": "2", "annotations": annotations}},
-                {"metadata": {"name": "b", "uid": "3"}, "spec": {"completions": "many"}},
-            ]);
-            json!({"apiVersion": "batch/v1", "kind": "JobList", "metadata": {}, "items": items})
-                .to_string()
+    const UID: &str = "11111111-1111-1111-1111-111111111111";
+
+    /// Serves a Job, an unlabelled and a labelled rerun, and an undecodable Job. Requests to the
+    /// API group `broken_group` fail.
+    fn serve(broken_group: &'static str, may_list_all: bool) -> ApiClient {
+        let respond = move |uri: Uri| async move {
+            let mark = json!({RERUN_OF_ANNOTATION: UID});
+            let jobs = [
+                json!({"name": "a", "uid": UID}),
+                json!({"name": "a-rerun-1", "uid": "2", "annotations": mark}),
+                json!({"name": "a-rerun-2", "uid": "3", "annotations": mark, "labels": mark}),
+                json!({"name": "b", "uid": "4", "generation": "many"}),
+            ]
+            .map(|metadata| json!({"metadata": metadata}));
+            let list = |items: &[Value]| {
+                json!({
+                    "apiVersion": "batch/v1", "kind": "JobList", "metadata": {}, "items": items,
+                })
+            };
+            let body = match uri.path().rsplit('/').next().unwrap() {
+                "apis" => Some(json!({"groups": [{"name": broken_group}]})),
+                "jobs" if uri.to_string().contains("labelSelector") => Some(list(&jobs[2..3])),
+                "jobs" => may_list_all.then(|| list(&jobs)),
+                name => jobs.iter().find(|job| job["metadata"]["name"] == name).cloned(),
+            };
+            let missing = json!({"kind": "Status", "reason": "NotFound", "code": 404});
+            match body {
+                Some(body) => (StatusCode::OK, body.to_string()),
+                None => (StatusCode::NOT_FOUND, missing.to_string()),
+            }
         };
         let router: axum::Router = axum::Router::new().fallback(respond);
-        let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
+        ApiClient::new(kube::Client::new(router, "default"), Silent)
+    }
+
+    #[tokio::test]
+    async fn finds_reruns_without_listing_all_jobs() {
+        let client = serve("other", false);
         let source = JobSource::open(&client, "default").await.unwrap();
-        assert_eq!(source.find("a").await.unwrap().job.uid().unwrap(), "1");
-        assert_eq!(source.list_reruns("1").await.unwrap().len(), 1);
-        assert!(source.find("b").await.is_err());
+        assert_eq!(source.find("a").await.unwrap().original_uid(), UID);
+        let reruns = source.list_reruns(UID).await.unwrap();
+        assert_eq!(Vec::from_iter(reruns.iter().map(FoundJob::number)), [1, 2]);
+    }
+
+    #[tokio::test]
+    async fn an_undecodable_job_does_not_affect_a_lookup_by_uid() {
+        let client = serve("other", true);
+        assert_eq!(find_job(&client, "default", UID).await.unwrap().name_any(), "a");
+        assert!(find_job(&client, "default", "b").await.is_err());
+    }
+
+    #[tokio::test]
+    async fn unreadable_records_of_reruns_are_an_error() {
+        let client = serve(GROUP, false);
+        let source = JobSource::open(&client, "default").await.unwrap();
+        assert!(source.list_reruns(UID).await.is_err());
     }
 
     /// The API rejects the steps of item indexes, such as `0-6:2`.

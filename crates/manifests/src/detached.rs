@@ -110,7 +110,7 @@ pub async fn submit_rerun(
     changes: ExecutionSpec,
 ) -> Result<Vec<Job>, SubmitError> {
     let mut request = build_request(namespace);
-    let spec = RerunSpec { job: job.to_owned(), failed_only, image: None, changes };
+    let spec = RerunSpec { job: job.to_owned(), failed_only, indexes: None, image: None, changes };
     let Some(workload) = rerun::prepare(client, &spec, Vec::new(), None, &mut request).await?
     else {
         return Ok(Vec::new());

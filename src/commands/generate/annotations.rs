@@ -184,7 +184,10 @@ const JOB: Section = Section {
             "If `\"true\"`, the Job counts for its CronJob's `concurrencyPolicy`. Set by \
              `piecework trigger`.",
         ),
-        (items::RERUN_OF_ANNOTATION, "The UID of the original Job. Set by `piecework rerun`."),
+        (
+            items::RERUN_OF_ANNOTATION,
+            "The UID of the original Job. Set by `piecework rerun`, also as a label.",
+        ),
     ],
 };
 

@@ -21,6 +21,8 @@ use crate::{
     fields::{find_inputs, is_command_job},
 };
 
+/// Repeats the annotation, by which Jobs cannot be selected.
+pub const RERUN_OF_LABEL: &str = RERUN_OF_ANNOTATION;
 const NAME_INFIX: &str = "-rerun-";
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
@@ -54,7 +56,7 @@ pub enum Portion {
 /// A gang remains as a whole until one of them is complete.
 pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
     let mut jobs = reruns.iter().chain([job]);
-    if min_count(job_spec(job)).is_some() || gang::uses_gang(job) {
+    if is_gang(job) {
         return jobs
             .all(|job| find_true(job_status(job), COMPLETE).is_none())
             .then_some(Portion::All);
@@ -69,6 +71,27 @@ pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
         // One success means that a work queue is empty.
         None => (succeeded == 0).then_some(Portion::All),
     }
+}
+
+/// Selects `items` of `job`, whatever their outcome.
+///
+/// # Errors
+///
+/// Fails if the Job lacks one of them, or cannot run them on their own.
+pub fn select_items(job: &Job, items: &ItemIndexes) -> Result<Portion, Failure> {
+    let problem = match ItemIndexes::from_job(job) {
+        _ if is_gang(job) => "is a gang, whose members only run together; remove --index".into(),
+        None => "is not an Indexed Job; remove --index".into(),
+        Some(all) => match items.iter().find(|index| !all.contains(*index)) {
+            Some(index) => format!("has no item {index}; choose from {all}"),
+            None => return Ok(Portion::Items(items.clone())),
+        },
+    };
+    Err(Failure::usage(format!("job/{} {problem}", job.name_any())))
+}
+
+fn is_gang(job: &Job) -> bool {
+    min_count(job_spec(job)).is_some() || gang::uses_gang(job)
 }
 
 /// Returns the UID of the Job that `job` reruns, or else its own.
@@ -109,6 +132,7 @@ pub fn build(
 ) -> Result<Job, Failure> {
     let mut job = copy_definition(earlier, name);
     set_annotation(&mut job, RERUN_OF_ANNOTATION, find_original_uid(earlier));
+    job.labels_mut().insert(RERUN_OF_LABEL.into(), find_original_uid(earlier).into());
     portability::restore(&mut job);
     if let Some(inputs) = find_inputs(earlier) {
         let copy = inputs.with_name(&generate_inputs_name(name, random));

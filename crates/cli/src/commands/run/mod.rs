@@ -26,7 +26,7 @@ use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, object::SelectedObject};
 use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
-    error::{FAILED, INTERRUPTED},
+    error::{COMPLETE, FAILED, INTERRUPTED},
     workload::Workload,
 };
 use progress::Progress;
@@ -78,6 +78,8 @@ pub struct RunRequest {
     pub server_flags: ServerFlags,
     /// Where else to look if the Job to rerun is not found.
     pub not_found_hint: Option<String>,
+    /// Printed last if the run succeeds.
+    pub success_note: Option<String>,
     pub output: OutputOptions,
     /// Set if the server's history ends with the run, so that nothing can be rerun.
     pub scratch_history: Option<Arc<ScratchHistory>>,
@@ -136,6 +138,9 @@ pub(crate) async fn run_with_context(
     };
     let code =
         submit_and_follow(context, workload, &request, interrupts.as_mut(), &mut progress).await;
+    if let Some(note) = request.success_note.as_ref().filter(|_| code == COMPLETE) {
+        progress.print_note(note);
+    }
     progress.finish();
     tokio::select! {
         biased;
