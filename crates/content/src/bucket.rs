@@ -35,7 +35,7 @@ const FILE_PART_BYTES: u64 = 1 << 20;
 const S3_PART_BYTES: u64 = 5 << 20;
 const S3_MAX_PARTS: u64 = 10_000;
 /// Blobs leave this much of a disk, or a twentieth of a small one, to the server's other data.
-const MAX_DISK_RESERVE_BYTES: u64 = 1 << 30;
+const MAX_DISK_RESERVE_BYTES: u64 = 8 << 20;
 
 /// A directory or a prefix of an S3 bucket. Clones are cheap.
 ///

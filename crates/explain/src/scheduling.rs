@@ -140,15 +140,14 @@ fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Expla
 }
 
 fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo], explanation: &mut Explanation) {
-    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let matching = nodes.iter().filter(|info| affinity::matches(spec, &info.node));
     let mut is_disk_full = false;
     let tainted: Vec<String> = matching
         .filter_map(|info| {
             let taint = info.taints.iter().find(|taint| {
-                taint.effect != "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
+                taint.effect != "PreferNoSchedule" && !taint::is_tolerated(taint, spec)
             })?;
-            is_disk_full |= taint.key == "node.kubernetes.io/disk-pressure";
+            is_disk_full |= taint.key == taint::DISK_PRESSURE;
             let value = taint.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
             Some(format!("{}{value}:{} on {}", taint.key, taint.effect, filter::name(&info.node)))
         })

@@ -186,9 +186,8 @@ pub fn check_node(pod: &Pod, demand: &Demand, node_info: &NodeInfo) -> Option<No
 /// taints or node affinity.
 pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo) -> Option<Rejection> {
     let Some(spec) = pod.spec.as_ref() else { return Some(Rejection::MissingSpec) };
-    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let cordoned = node_info.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true);
-    if cordoned && !taint::is_tolerated(&taint::cordon_taint(), tolerations) {
+    if cordoned && !taint::is_tolerated(&taint::cordon_taint(), spec) {
         return Some(Rejection::Cordoned);
     }
     if spec
@@ -205,7 +204,7 @@ pub fn check_node_constraints(pod: &Pod, node_info: &NodeInfo) -> Option<Rejecti
         .taints
         .iter()
         .filter(blocks_scheduling)
-        .any(|taint| !taint::is_tolerated(taint, tolerations))
+        .any(|taint| !taint::is_tolerated(taint, spec))
     {
         return Some(Rejection::Taint);
     }

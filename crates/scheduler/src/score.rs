@@ -29,12 +29,12 @@ pub fn score_node(
     spread: &SpreadState<'_>,
 ) -> Score {
     let spec = pod.spec.as_ref();
-    let tolerations = spec.and_then(|spec| spec.tolerations.as_deref()).unwrap_or_default();
     let soft_taints = node_info
         .taints
         .iter()
         .filter(|taint| {
-            taint.effect == "PreferNoSchedule" && !taint::is_tolerated(taint, tolerations)
+            taint.effect == "PreferNoSchedule"
+                && !spec.is_some_and(|spec| taint::is_tolerated(taint, spec))
         })
         .count();
     let preference = spec.map_or(0, |spec| affinity::score_preferred_terms(spec, &node_info.node));

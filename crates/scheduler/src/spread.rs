@@ -96,7 +96,6 @@ fn is_eligible_node(
     let Some(spec) = pod.spec.as_ref() else { return false };
     let honors_affinity = constraint.node_affinity_policy.as_deref() != Some("Ignore");
     let honors_taints = constraint.node_taints_policy.as_deref() == Some("Honor");
-    let tolerations = spec.tolerations.as_deref().unwrap_or_default();
     let blocks_scheduling = |taint: &&k8s_openapi::api::core::v1::Taint| {
         matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute")
     };
@@ -106,7 +105,7 @@ fn is_eligible_node(
                 .taints
                 .iter()
                 .filter(blocks_scheduling)
-                .all(|taint| taint::is_tolerated(taint, tolerations)))
+                .all(|taint| taint::is_tolerated(taint, spec)))
 }
 
 impl<'a> DomainCounts<'a> {

@@ -1,13 +1,15 @@
 //! Taints and tolerations for scheduling. The node lifecycle controller handles taint-based
 //! eviction.
 
-use k8s_openapi::api::core::v1::{Node, Taint, Toleration};
-use piecework_api::toleration;
+use k8s_openapi::api::core::v1::{Node, PodSpec, Taint};
+use piecework_api::{host_process::is_host_pod, toleration};
 
 /// The taint key of a node that is not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";
 /// The taint key of a cordoned node.
 pub const CORDONED: &str = "node.kubernetes.io/unschedulable";
+/// The taint key of a node that is low on disk space.
+pub const DISK_PRESSURE: &str = "node.kubernetes.io/disk-pressure";
 
 /// Returns the taint of a cordoned node.
 pub fn cordon_taint() -> Taint {
@@ -36,7 +38,10 @@ pub fn effective_taints(node: &Node) -> Vec<Taint> {
     taints
 }
 
-/// Returns whether any of the tolerations matches the taint.
-pub fn is_tolerated(taint: &Taint, tolerations: &[Toleration]) -> bool {
-    tolerations.iter().any(|toleration| toleration::tolerates(toleration, taint))
+/// Returns whether a Pod tolerates the taint. As in a shell, host processes ignore disk pressure.
+pub fn is_tolerated(taint: &Taint, spec: &PodSpec) -> bool {
+    if taint.key == DISK_PRESSURE && is_host_pod(spec) {
+        return true;
+    }
+    spec.tolerations.iter().flatten().any(|toleration| toleration::tolerates(toleration, taint))
 }

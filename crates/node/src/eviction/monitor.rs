@@ -243,8 +243,11 @@ impl<'a> EvictionMonitor<'a> {
 
     /// Evicts the highest-ranked Pod, unless removing the logs of finished Pods frees more.
     async fn evict(&mut self, shortage: &Shortage) {
+        let pressure = shortage.signal.pressure();
         let active = self.pods.list().into_iter().filter(|pod| {
-            !spec::has_terminated(pod) && spec::has_started(pod) && !ranking::is_critical(pod)
+            !spec::has_terminated(pod)
+                && spec::has_started(pod)
+                && !ranking::is_exempt(pod, pressure)
         });
         let mut usages = Vec::new();
         for pod in active {
@@ -286,6 +289,7 @@ impl<'a> EvictionMonitor<'a> {
                 )
             })
             .collect();
+        ranking::retain_effective(&mut candidates, shortage);
         ranking::sort(&mut candidates);
         let first = candidates.first().and_then(|first| {
             usages
@@ -295,7 +299,7 @@ impl<'a> EvictionMonitor<'a> {
         let Some(pod_usage) = first else {
             tracing::warn!(
                 signal = shortage.signal.name(),
-                "the node is low on resources, and there is no Pod to evict"
+                "the node is low on resources, and no eviction would help"
             );
             return;
         };

@@ -1,18 +1,19 @@
 //! Ranks Pods for eviction and builds eviction messages.
 //!
 //! As upstream, Pods are ordered by whether usage exceeds requests, then by priority, then by the
-//! excess. Critical Pods are exempt.
+//! excess. Critical Pods are exempt, and so are host processes from disk pressure.
 
 use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    host_process::is_host_pod,
     pod::priority,
     quantity::{Quantity, canonicalize},
 };
 
 use super::{
-    signal::{Signal, format_binary},
+    signal::{Pressure, Signal, format_binary},
     state::Shortage,
 };
 use crate::pod::{
@@ -22,6 +23,8 @@ use crate::pod::{
 
 /// Pods of this priority and above are never evicted (upstream's SystemCriticalPriority).
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+/// A Pod that uses less disk than the threshold divided by this is not worth evicting.
+const MIN_USAGE_DIVISOR: i64 = 100;
 
 /// A Pod that can be evicted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,8 +57,25 @@ impl EvictionCandidate {
 }
 
 /// Returns `true` if the Pod's priority exempts it from eviction.
-pub fn is_critical(pod: &Pod) -> bool {
+fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= CRITICAL_PRIORITY
+}
+
+/// Returns `true` if the Pod is neither evicted nor rejected under `pressure`.
+pub fn is_exempt(pod: &Pod, pressure: Pressure) -> bool {
+    is_critical(pod) || (pressure == Pressure::Disk && pod.spec.as_ref().is_some_and(is_host_pod))
+}
+
+/// Keeps the candidates whose eviction helps to end a disk shortage, which may have other causes.
+pub fn retain_effective(candidates: &mut Vec<EvictionCandidate>, shortage: &Shortage) {
+    if !shortage.signal.is_disk() {
+        return;
+    }
+    candidates.retain(|candidate| candidate.used > Some(shortage.threshold / MIN_USAGE_DIVISOR));
+    let usages = candidates.iter().filter_map(|candidate| candidate.used);
+    if usages.fold(shortage.observed.available, i64::saturating_add) < shortage.threshold {
+        candidates.clear();
+    }
 }
 
 /// Sorts the candidates into eviction order.
@@ -116,9 +136,10 @@ pub fn check_admission(pod: &Pod, pressures: &super::state::Pressures) -> Option
     use k8s_openapi::api::core::v1::Taint;
     use piecework_api::quality_of_service::QualityOfService;
 
-    use super::signal::Pressure;
     use crate::pod::resources::compute_qos_class;
-    if pressures.is_empty() || is_critical(pod) {
+    let mut pressures = pressures.clone();
+    pressures.retain(|pressure| !is_exempt(pod, *pressure));
+    if pressures.is_empty() {
         return None;
     }
     if pressures.iter().eq([&Pressure::Memory]) {
@@ -210,6 +231,18 @@ mod tests {
             is_critical(&pod("x", CRITICAL_PRIORITY, ""))
                 && !is_critical(&pod("x", CRITICAL_PRIORITY - 1, ""))
         );
+    }
+
+    #[test]
+    fn evicts_only_pods_that_can_end_a_disk_shortage() {
+        let signal = Signal::NodeDiskAvailable;
+        let observed = Measurement { available: 400, capacity: 50_000 };
+        for (usages, expected) in [([1, 1, 1], 0), ([1, 1, 500], 0), ([1, 300, 300], 2)] {
+            let build = |used| EvictionCandidate::new(&pod("p", 0, ""), signal, Some(used));
+            let mut candidates = usages.map(build).to_vec();
+            retain_effective(&mut candidates, &Shortage { signal, threshold: 1000, observed });
+            assert_eq!(candidates.len(), expected, "{usages:?}");
+        }
     }
 
     #[test]

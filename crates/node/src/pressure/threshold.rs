@@ -73,6 +73,11 @@ impl Thresholds {
             .filter(|(threshold, observed)| threshold.is_met(*observed))
     }
 
+    /// Removes the thresholds for disk space and inodes.
+    pub fn ignore_disks(&mut self) {
+        self.0.retain(|threshold| !threshold.signal.is_disk());
+    }
+
     /// Returns `true` if no threshold is configured.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

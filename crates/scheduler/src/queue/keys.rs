@@ -69,6 +69,7 @@ impl RequirementsHash {
                 spec.priority,
                 &spec.preemption_policy,
                 &spec.node_selector,
+                piecework_api::host_process::is_host_pod(spec),
                 filter::find_unsupported_field(pod),
             )
                 .hash(&mut hasher);
