@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use piecework_node::{DeviceConfig, VisibleGpus};
 
-use crate::team;
+use crate::{data_dir::local, team};
 
 #[derive(Debug, Clone, Args)]
 pub struct DeviceOptions {
@@ -28,10 +28,11 @@ impl DeviceOptions {
         let read_variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into());
         let has_only_amd_driver =
             Path::new("/dev/kfd").exists() && !Path::new("/dev/nvidiactl").exists();
+        let local = local::prepare(data_dir).unwrap_or_else(|_| data_dir.into());
         DeviceConfig {
             spec_dirs: self.cdi_spec_dir.clone(),
             visible: VisibleGpus::new(read_variable, has_only_amd_driver),
-            lock_dir: Some(data_dir.join("device-locks")),
+            lock_dir: Some(local.join("device-locks")),
             scopes: scopes.chain(is_team.then(team::find_socket_path)).collect(),
             is_temporary: false,
         }

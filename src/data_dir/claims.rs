@@ -35,7 +35,8 @@ impl ClaimOwners {
 
 /// Returns the directories with the kept claims of a Job and its reruns.
 pub fn find_kept(data_dir: &Path, job_uid: &str) -> Vec<PathBuf> {
-    let runs = fs::read_dir(data_dir.join("claims")).into_iter().flatten().flatten();
+    let Ok(local) = super::local::prepare(data_dir) else { return Vec::new() };
+    let runs = fs::read_dir(local.join("claims")).into_iter().flatten().flatten();
     let has_job = |run: &PathBuf| {
         fs::read_to_string(run.join(JOBS_FILE))
             .is_ok_and(|uids| uids.lines().any(|uid| uid == job_uid))

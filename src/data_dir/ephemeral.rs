@@ -6,6 +6,7 @@
 
 use std::{
     fs::{self, File},
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
 };
 
@@ -15,7 +16,7 @@ use tempfile::TempDir;
 
 use super::{
     claims::{self, ClaimOwners},
-    recovery,
+    local, recovery,
 };
 use crate::control_plane::{
     content,
@@ -28,7 +29,7 @@ const PREFIX: &str = "run-";
 const LOCK_FILE: &str = "alive";
 /// Exists if the run records history.
 const HISTORY_MARKER: &str = "records-history";
-/// Exists if the server belongs to `piecework with`, which keeps no claims.
+/// Links to the data directory if the server belongs to `piecework with`, which keeps no claims.
 const DISPOSABLE_MARKER: &str = "disposable";
 /// Exists if the run can mount. Only a process that can too is able to clean up after it.
 const MOUNTS_MARKER: &str = "has-mounts";
@@ -40,13 +41,14 @@ pub struct EphemeralDir {
 }
 
 impl EphemeralDir {
-    /// Creates a directory in `base`. It is not removed on drop, because after an error the next
+    /// Creates a directory for `base`. It is not removed on drop, because after an error the next
     /// run needs its contents to stop leftover containers.
     ///
     /// # Errors
     ///
     /// Fails if the directory or its lock cannot be created.
     pub fn new(base: &Path) -> anyhow::Result<Self> {
+        let base = &local::prepare(base)?;
         let directory = tempfile::Builder::new()
             .prefix(PREFIX)
             .disable_cleanup(true)
@@ -82,8 +84,9 @@ impl EphemeralDir {
     /// # Errors
     ///
     /// Fails if the directory is not writable.
-    pub fn mark_disposable(&self) -> anyhow::Result<()> {
-        self.create_marker(DISPOSABLE_MARKER)
+    pub fn mark_disposable(&self, data_dir: &Path) -> anyhow::Result<()> {
+        let path = self.path().join(DISPOSABLE_MARKER);
+        symlink(data_dir, &path).with_context(|| format!("failed to create {}", path.display()))
     }
 
     fn create_marker(&self, name: &str) -> anyhow::Result<()> {
@@ -123,6 +126,11 @@ impl EphemeralDir {
     pub fn remove(self) -> anyhow::Result<()> {
         remove_files(self.path()).context("failed to remove the ephemeral server's directory")
     }
+}
+
+/// Logs a failure to clean up, which must not change the exit code of a finished run.
+pub fn warn_about_leftovers(error: anyhow::Error) {
+    tracing::warn!("failed to clean up; the next run will try again: {error:#}");
 }
 
 /// Cleans up after killed runs. Failures are logged and left for the next run.
@@ -165,7 +173,7 @@ pub fn find_enclosing_server() -> Option<PathBuf> {
 
 /// Returns the data directory of the `piecework with` server that `$KUBECONFIG` selects.
 pub fn find_enclosing_data_dir() -> Option<PathBuf> {
-    find_enclosing_server()?.parent().map(Path::to_owned)
+    fs::read_link(find_enclosing_server()?.join(DISPOSABLE_MARKER)).ok()
 }
 
 fn is_disposable(directory: &Path) -> bool {
@@ -174,7 +182,7 @@ fn is_disposable(directory: &Path) -> bool {
 
 /// Returns each working directory with its lock file.
 fn open_locks(base: &Path) -> impl Iterator<Item = (PathBuf, File)> {
-    let entries = fs::read_dir(base).into_iter().flatten().flatten();
+    let entries = local::prepare(base).into_iter().flat_map(fs::read_dir).flatten().flatten();
     entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).filter_map(
         |entry| {
             // A directory without a lock file belongs to a run that is still starting.

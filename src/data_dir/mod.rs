@@ -4,10 +4,11 @@
 
 pub mod claims;
 pub mod ephemeral;
+pub mod local;
 mod recovery;
+pub mod reserve;
 
 use std::{
-    fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
@@ -104,7 +105,7 @@ pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     }
     piecework_fs::private::make_directory(&path).with_context(hint)?;
     let path = path.canonicalize().with_context(hint)?;
-    check_writable(&path).with_context(hint)?;
+    tempfile::tempfile_in(&path).with_context(hint)?;
     Ok(path)
 }
 
@@ -146,12 +147,6 @@ fn describe_owner(uid: u32) -> String {
     format!("it belongs to user {uid}; run as that user or pass a different --data-dir")
 }
 
-fn check_writable(path: &Path) -> std::io::Result<()> {
-    let probe = path.join(format!(".probe-{}", std::process::id()));
-    fs::write(&probe, b"")?;
-    fs::remove_file(&probe)
-}
-
 /// Returns the directory's unique, persistent ID, generating it on first use.
 ///
 /// # Errors
@@ -179,7 +174,7 @@ pub fn host_image_path(state_dir: &Path) -> PathBuf {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;
 

@@ -126,7 +126,7 @@ fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<
 
 fn enter_namespaces(scratch: &Path) -> anyhow::Result<Option<RootlessSession>> {
     if !data_dir::is_root() {
-        return Ok(Some(rootless::enter(scratch)?));
+        return Ok(Some(rootless::enter(scratch, scratch)?));
     }
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
         .context("cannot create namespaces")?;

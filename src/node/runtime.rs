@@ -137,10 +137,12 @@ impl NodeRuntime {
                 if host_image {
                     // Hide the parent too: for `piecework run`, `state_dir` is inside a data
                     // directory that a server may also use.
+                    let base = std::fs::canonicalize(image_dir.parent().unwrap_or(image_dir))?;
                     let private = [
                         std::fs::canonicalize(state_dir)?,
                         std::fs::canonicalize(image_dir)?,
-                        std::fs::canonicalize(image_dir.parent().unwrap_or(image_dir))?,
+                        data_dir::local::prepare(&base)?,
+                        base,
                     ];
                     let mount = match rootless::is_active() {
                         true => HostImage::mount_rootless,

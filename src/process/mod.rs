@@ -128,7 +128,8 @@ impl Process {
     pub fn enter_rootless(&mut self, directory: &mut Option<PathBuf>) -> anyhow::Result<()> {
         if !data_dir::is_root() {
             let path = data_dir::prepare(directory.take())?;
-            self.rootless = Some(rootless::enter(&path).map_err(crate::doctor::suggest)?);
+            let local = data_dir::local::prepare(&path)?;
+            self.rootless = Some(rootless::enter(&path, &local).map_err(crate::doctor::suggest)?);
             *directory = Some(path);
         }
         Ok(())

@@ -25,8 +25,10 @@
 
 mod atomic;
 mod btrfs;
+mod network;
 pub mod private;
 mod remove;
 
 pub use atomic::{Durability, write_atomic};
+pub use network::{is_network_directory, is_network_file};
 pub use remove::{remove_own_tree, remove_tree};

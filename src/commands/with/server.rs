@@ -50,7 +50,7 @@ pub fn prepare_process(process: &mut Process, options: &mut WithOptions) -> anyh
 ///
 /// # Errors
 ///
-/// Fails if a component cannot start, exits unexpectedly or cannot be removed.
+/// Fails if a component cannot start or exits unexpectedly.
 pub async fn run(options: WithOptions, role: ChildRole) -> anyhow::Result<ExitCode> {
     let mut interrupts = listen_for_interrupts()?.boxed_local();
     let base = data_dir::prepare(options.data_dir.clone())?;
@@ -60,7 +60,7 @@ pub async fn run(options: WithOptions, role: ChildRole) -> anyhow::Result<ExitCo
     }
     let mut keep_alive = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?)?;
     let directory = EphemeralDir::new(&base)?;
-    directory.mark_disposable()?;
+    directory.mark_disposable(&base)?;
     let mut control_plane =
         ControlPlane::start(build_config(options, &base, directory.path())).await?;
     // This fails only if the supervisor has exited, which also closes standard input.
@@ -72,8 +72,8 @@ pub async fn run(options: WithOptions, role: ChildRole) -> anyhow::Result<ExitCo
         _ = interrupts.next() => ExitCode::FAILURE,
         error = control_plane.wait_for_failure() => return Err(error),
     };
-    control_plane.stop(true).await?;
-    directory.remove()?;
+    let stopped = control_plane.stop(true).await;
+    stopped.and_then(|_| directory.remove()).unwrap_or_else(ephemeral::warn_about_leftovers);
     Ok(code)
 }
 

@@ -204,9 +204,11 @@ impl ContentStore {
 
     fn open_lock_file(&self, name: &str) -> Result<LockFile, Error> {
         let path = self.root.join(name);
+        // NFS grants a shared lock only to a reader.
         OpenOptions::new()
             .create(true)
             .truncate(false)
+            .read(true)
             .write(true)
             .mode(0o600)
             .open(&path)

@@ -145,6 +145,10 @@ async fn find_candidates(
     pods: &Cache<Pod>,
     history: &mut ImageHistory,
 ) -> Result<Vec<String>, String> {
+    // Containers on other hosts may be using any of them.
+    if context.images.root().is_some_and(piecework_fs::is_network_directory) {
+        return Ok(Vec::new());
+    }
     let images = context.images.list().await.map_err(|error| error.to_string())?;
     let used = list_images_in_use(context, pods).await?;
     let now = context.clock.now();

@@ -4,7 +4,7 @@
 //! gaining host privileges. The kernel requires the process to be single-threaded when it enters.
 //!
 //! A holder process keeps the namespaces alive, so containers survive the server. The next start
-//! finds the holder through a record in the data directory and joins them.
+//! finds the holder through a record on a local disk and joins them.
 
 mod holder;
 mod ids;
@@ -35,8 +35,7 @@ use super::{
 };
 use crate::{Error, bridge_netns, error::Context as _, mounts, sys};
 
-/// The file in the data directory that identifies the holder. Every process that uses the
-/// namespaces locks it.
+/// The file that identifies the holder. Every process that uses the namespaces locks it.
 const RECORD: &str = "namespaces.json";
 /// Attempts to join, since the namespaces can be torn down between lookup and join.
 const MAX_ATTEMPTS: usize = 8;
@@ -113,6 +112,7 @@ pub fn is_available() -> bool {
 pub struct RootlessSession {
     record: File,
     directory: PathBuf,
+    local_directory: PathBuf,
     /// Set if this process started `slirp4netns`.
     slirp: Option<Child>,
 }
@@ -120,15 +120,16 @@ pub struct RootlessSession {
 /// Moves this process into the namespaces of `directory`, creating them if needed.
 ///
 /// The process must be single-threaded and not root. `directory` must exist and be absolute.
+/// So must `local_directory`, which holds this host's state for it and can be the same.
 ///
 /// # Errors
 ///
 /// Fails if the host forbids user namespaces, or the record or holder is inaccessible.
-pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
+pub fn enter(directory: &Path, local_directory: &Path) -> Result<RootlessSession, Error> {
     let executable = std::env::current_exe().context(|| "find the current executable".into())?;
     HOST_UID.get_or_init(|| nix::unistd::geteuid().as_raw());
     spawner::start_outside().context(|| "start the spawner of host processes".into())?;
-    let path = directory.join(RECORD);
+    let path = local_directory.join(RECORD);
     let step = || format!("use {}", path.display());
     let mut slirp = None;
     for _ in 0..MAX_ATTEMPTS {
@@ -164,7 +165,12 @@ pub fn enter(directory: &Path) -> Result<RootlessSession, Error> {
         record.lock_shared().context(step)?;
         let _ = EXECUTABLE
             .set(File::open(&executable).context(|| format!("open {}", executable.display()))?);
-        return Ok(RootlessSession { record, directory: directory.to_owned(), slirp });
+        return Ok(RootlessSession {
+            record,
+            directory: directory.to_owned(),
+            local_directory: local_directory.to_owned(),
+            slirp,
+        });
     }
     Err(Error::Failed(format!(
         "{}: too much contention with other piecework processes; try again",
@@ -203,14 +209,16 @@ impl RootlessSession {
             process::wait_exit_blocking(pidfd.as_fd(), EXIT_TIMEOUT_MS).context(step)?;
             let _ = slirp.try_wait();
         }
-        fs::remove_file(self.directory.join(RECORD)).context(step)
+        fs::remove_file(self.local_directory.join(RECORD)).context(step)
     }
 
-    /// Checks for sandbox or rootfs mounts strictly below the data directory, which may itself be a
+    /// Checks for sandbox or rootfs mounts strictly below either directory, which may itself be a
     /// mount point.
     fn is_used(&self) -> io::Result<bool> {
         Ok(mounts::list()?.iter().any(|mount| {
-            mount.mount_point.parent().is_some_and(|parent| parent.starts_with(&self.directory))
+            mount.mount_point.parent().is_some_and(|parent| {
+                parent.starts_with(&self.directory) || parent.starts_with(&self.local_directory)
+            })
         }))
     }
 }
