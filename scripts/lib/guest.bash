@@ -35,6 +35,13 @@ install_server() {
   piecework image import busybox
 }
 
+start_nfs_server() { # start_nfs_server EXPORT
+  echo "$1" >> /etc/exports
+  # Appends, because a mount can hang if mountd restarts without Debian's manage-gids.
+  printf '[nfsd]\ngrace-time=10\nlease-time=10\n' >> /etc/nfs.conf
+  systemctl restart nfs-server
+}
+
 check_service() {
   grep -x -- -999 "/proc/$(systemctl show --value -p MainPID piecework-server)/oom_score_adj"
   piecework apply -f - <<'JOB'
@@ -92,5 +99,6 @@ show_state() {
   piecework get pods || true
 }
 
+source scripts/lib/guest-nfs.bash
 source scripts/lib/guest-volumes.bash
 "$@"

@@ -20,10 +20,11 @@ pub struct HistoryFlags {
     /// that is longer].
     #[arg(long, value_name = "DURATION", value_parser = parse_age, help_heading = "History")]
     pub history_max_failure_age: Option<Duration>,
-    /// Disk space for the history; successful attempts are dropped first [default: 10Gi].
+    /// Disk space for the history; beyond it, the largest namespace loses its oldest results
+    /// [default: 10Gi].
     #[arg(long, value_name = "SIZE", value_parser = parse_limit, help_heading = "History")]
     pub history_max_size: Option<usize>,
-    /// Do not record or serve the history of Jobs.
+    /// Keep the records and output of new Jobs only as long as the Jobs exist.
     #[arg(
         long,
         conflicts_with_all = ["history_max_age", "history_max_failure_age", "history_max_size"],
@@ -33,16 +34,17 @@ pub struct HistoryFlags {
 }
 
 impl HistoryFlags {
-    /// Returns the configuration of the archive in `data_dir`, or `None` with `--no-history`.
-    pub fn to_config(&self, data_dir: &Path, mode: HistoryMode) -> Option<HistoryConfig> {
-        (!self.no_history).then(|| HistoryConfig {
+    /// Returns the configuration of the archive in `data_dir`.
+    pub fn to_config(&self, data_dir: &Path, mode: HistoryMode) -> HistoryConfig {
+        HistoryConfig {
+            ends_with_job: self.no_history,
             limits: RetentionOverrides {
                 max_age_seconds: self.history_max_age.map(|age| age.as_secs()),
                 max_failure_age_seconds: self.history_max_failure_age.map(|age| age.as_secs()),
                 max_bytes: self.history_max_size.map(|bytes| bytes as u64),
             },
             ..HistoryConfig::new(data_dir, mode)
-        })
+        }
     }
 }
 

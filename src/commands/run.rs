@@ -21,6 +21,7 @@ use piecework_cli::{
     terminal::Terminal,
 };
 use piecework_client::untyped::ApiClient;
+use piecework_fs::is_network_directory;
 use piecework_jobs::{build::gpus::GpuRequest, caller::Caller, submit::request::SubmitRequest};
 use piecework_manifests::{
     adapt::Adaptations,
@@ -53,6 +54,7 @@ use crate::{
         self,
         claims::{self, ClaimOwners},
         ephemeral::{self, EphemeralDir},
+        reserve,
     },
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
@@ -329,7 +331,7 @@ async fn run_on_temporary_server(
     let is_host_only = workload.is_command() && workload.uses_host() && dashboard.is_none();
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
-        history: options.history.to_config(&base, HistoryMode::Temporary),
+        history: Some(options.history.to_config(&base, HistoryMode::Temporary)),
         content: ContentConfig::new(&base, HistoryMode::Temporary),
         run_agent: true,
         registries: options.registries.to_config(),
@@ -344,22 +346,21 @@ async fn run_on_temporary_server(
             build_controller_options(&options.jobs),
         )
     };
-    if config.history.is_none() {
+    if options.history.no_history {
+        // Both are removed with the server.
         config.content.location = ContentLocation::Scratch(ephemeral.path().to_owned());
-    }
-    if config.history.is_some() {
-        ephemeral.enable_recovery()?;
-    } else if workload.collects_files()
-        || (workload.is_batched_command() && !request.output.line_buffer)
-    {
-        // Only an archive names collected files and tells the items of a batch apart. This one is
-        // removed with the server.
         config.history = Some(HistoryConfig::new(ephemeral.path(), HistoryMode::Temporary));
         let history = ScratchHistory { is_needed: false.into(), kept_path: ephemeral.kept_path() };
         request.scratch_history = Some(Arc::new(history));
+    } else {
+        ephemeral.enable_recovery()?;
     }
     let scratch_history = request.scratch_history.clone();
     let jobs = request.submit.original_uids.clone();
+    if workload.is_command() {
+        // As in a shell, it can use whatever space is left.
+        config.housekeeping.eviction.thresholds.ignore_disks();
+    }
     let mut control_plane = ControlPlane::start(config).await?;
     let mut client = control_plane.admin_client();
     if let Some(history) = LocalHistory::open(&base).filter(|_| options.history.no_history) {
@@ -375,18 +376,24 @@ async fn run_on_temporary_server(
     let code = tokio::select! {
         biased;
         Some(Err(error)) = forwarding => return Err(error.into()),
+        never = reserve::hold(ephemeral.path().into()) => match never {},
+        never = reserve::hold(base.clone()), if is_network_directory(&base) => match never {},
         code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(error),
     };
     let owners = ClaimOwners::read(client, jobs.get().cloned().unwrap_or_default()).await;
-    control_plane.stop(true).await?;
-    claims::keep(ephemeral.path(), &owners)?.iter().for_each(|note| print_note(note));
-    if scratch_history.is_some_and(|history| history.is_needed.load(Relaxed)) {
-        ephemeral.keep_results()?;
-    } else {
-        ephemeral.remove()?;
-    }
+    let cleanup = async {
+        control_plane.stop(true).await?;
+        claims::keep(ephemeral.path(), &owners)?.iter().for_each(|note| print_note(note));
+        if scratch_history.is_some_and(|history| history.is_needed.load(Relaxed)) {
+            ephemeral.keep_results()?;
+        } else {
+            ephemeral.remove()?;
+        }
+        Ok(())
+    };
+    cleanup.await.unwrap_or_else(ephemeral::warn_about_leftovers);
     Ok(code)
 }
 

@@ -35,7 +35,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let config = ControlPlaneConfig {
         image_dir: state_dir.join("images"),
         devices: options.node.devices.to_config(&state_dir, options.team.is_some()),
-        history: options.history.to_config(&state_dir, HistoryMode::Server),
+        history: Some(options.history.to_config(&state_dir, HistoryMode::Server)),
         content: ContentConfig {
             location: options
                 .store

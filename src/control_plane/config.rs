@@ -28,7 +28,7 @@ pub struct ControlPlaneConfig {
     pub store_limit: usize,
     /// The memory limit in bytes. Defaults to half of the available memory.
     pub memory_limit: Option<usize>,
-    /// The history archive, or `None` to record nothing.
+    /// The history archive. Only benchmarks, which run no commands, go without one.
     pub history: Option<HistoryConfig>,
     pub content: ContentConfig,
     /// The directory of the image store.

@@ -9,9 +9,8 @@ use anyhow::Context;
 use piecework_apiserver::{ApiServer, ContentOptions, HistoryMode};
 use piecework_content::{Bucket, copy_repositories};
 use piecework_fs::private;
-use piecework_history::Archive;
 
-use super::{history::HistoryConfig, read_cluster_uid};
+use super::read_cluster_uid;
 
 /// The content store's directory in a data directory.
 pub const DIRECTORY: &str = "content";
@@ -75,14 +74,12 @@ impl ContentConfig {
                 Some(bucket)
             }
         };
-        let history = HistoryConfig::new(&self.data_dir, self.mode).directory;
         let options = ContentOptions {
             directory: Bucket::directory(&self.data_dir.join(DIRECTORY)),
             bucket,
             has_peers,
             mode: self.mode,
             quota_bytes: self.quota_bytes,
-            unserved_archive: Some(Archive::open(history, Default::default())),
         };
         Ok(apiserver.set_content(options).await?)
     }

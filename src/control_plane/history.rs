@@ -19,13 +19,15 @@ pub struct HistoryConfig {
     pub mode: HistoryMode,
     /// A server stores these as the archive's limits. Those of `run` govern only its own records.
     pub limits: RetentionOverrides,
+    /// Whether a server's new records are removed with their Job.
+    pub ends_with_job: bool,
 }
 
 impl HistoryConfig {
     /// Selects the archive of `data_dir`, with no limit set.
     pub fn new(data_dir: &Path, mode: HistoryMode) -> Self {
         let directory = data_dir.join(DIRECTORY);
-        Self { directory, mode, limits: RetentionOverrides::default() }
+        Self { directory, mode, limits: RetentionOverrides::default(), ends_with_job: false }
     }
 
     /// Attaches the archive to `apiserver`. An unusable archive is logged, and does not prevent
@@ -43,13 +45,18 @@ impl HistoryConfig {
         if self.mode != HistoryMode::Server {
             return Archive::open_for_run(&self.directory, self.limits);
         }
+        let ends_with_job = self.ends_with_job;
         let stored = match Retention::load(&self.directory) {
-            Ok(stored) => stored,
+            Ok(stored) => Retention { ends_with_job, ..stored },
             Err(error) => {
                 tracing::warn!(%error, "failed to read the history limits; only flags limit it");
                 let age = Duration::MAX;
-                let unlimited =
-                    Retention { max_age: age, max_failure_age: age, max_bytes: u64::MAX };
+                let unlimited = Retention {
+                    max_age: age,
+                    max_failure_age: age,
+                    max_bytes: u64::MAX,
+                    ends_with_job,
+                };
                 return Archive::open(&self.directory, self.limits.apply(unlimited));
             }
         };

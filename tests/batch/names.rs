@@ -136,7 +136,7 @@ fn jobs_of_other_clients_are_ordered_by_time() {
 
 #[host_test(Root)]
 fn a_local_run_never_answers_for_an_unavailable_job() {
-    let mut user = User::start(&["--no-agent", "--no-history"]);
+    let mut user = User::start(&["--no-agent"]);
     user.run_succeeding("mine");
     user.run_succeeding("exp");
     user.submit_failing("exp");
@@ -148,6 +148,7 @@ fn a_local_run_never_answers_for_an_unavailable_job() {
         user.expect("logs mine", 0, &["trial"]);
     };
     user.expect("delete job/exp", 0, &[]);
+    user.k.ok(&["delete", "jobrecords", "--all", "--all-namespaces"]);
     expect_refusals(&user);
 
     user.team.stop();

@@ -134,6 +134,23 @@ fn a_full_archive_disk_does_not_stop_jobs() {
 }
 
 #[host_test(Root)]
+fn without_history_only_new_records_end_with_their_job() {
+    let (_directory, data) = prepare_data_dir();
+    let (mut server, kubectl) = start(&data, &[]);
+    run_job(&kubectl, "earlier", "echo kept");
+    server.stop();
+    let (_server, kubectl) = start(&data, &["--no-history"]);
+    run_job(&kubectl, "later", "echo brief");
+    assert_eq!(read_output(&kubectl, "later"), "brief\n");
+    kubectl.ok(&["delete", "job/earlier", "job/later"]);
+    eventually(|| {
+        let listed = text(&kubectl.output(&["get", "jobrecords"]));
+        if listed.contains("later") { Err(listed) } else { Ok(()) }
+    });
+    assert_eq!(read_output(&kubectl, "earlier"), "kept\n");
+}
+
+#[host_test(Root)]
 fn the_host_image_hides_the_archive() {
     let (_directory, data) = prepare_data_dir();
     let (_server, kubectl) = start(&data, &["--allow-host-image"]);

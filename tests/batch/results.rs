@@ -72,7 +72,7 @@ fn tables_encode_binary_output() {
 }
 
 #[host_test(Root)]
-fn names_items_whose_pods_are_gone_without_history() {
+fn results_outlast_their_pods_without_history() {
     let workspace = Workspace::new();
     let mut server = Server::start_in(&workspace.path("data"), &["--no-history"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
@@ -81,9 +81,7 @@ fn names_items_whose_pods_are_gone_without_history() {
     assert_eq!(workspace.expect(0, "results a").0, "0\n1\n2\n");
     k.ok(&["delete", "pods", "-l", "batch.kubernetes.io/job-completion-index=1"]);
     for command in ["results a", "logs a --all"] {
-        let (out, err) = workspace.expect(1, command);
-        assert_eq!(out, "0\n2\n");
-        assert!(err.contains("item 1 is missing"), "{err}");
+        assert_eq!(workspace.expect(0, command).0, "0\n1\n2\n");
     }
     server.stop();
 }

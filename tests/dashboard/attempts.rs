@@ -3,14 +3,17 @@
 use std::{
     fs,
     io::{self, BufRead},
+    process::Command,
 };
 
-use piecework_fixture::{Kubectl, Server, import_busybox, job, newest_kubectl, with_host_path};
+use piecework_fixture::{
+    Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, with_host_path,
+};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::gateway::Session;
+use super::gateway::{Session, build_command};
 
 const JOB: &str = "namespaces/default/jobs/a";
 
@@ -118,8 +121,17 @@ fn an_attempt_keeps_its_id_from_the_image_pull_to_the_archive() {
 }
 
 #[host_test(Root)]
-fn pods_stand_in_for_a_missing_history() {
-    let (_directory, _server, k, ui) = start(&["--no-history"]);
+fn pods_stand_in_for_an_unreadable_history() {
+    let (directory, server, k, _) = start(&[]);
+    let resources = "--resource=jobs,pods,pods/log,events";
+    k.ok(&["create", "role", "viewer", "--verb=get,list,watch", resources]);
+    k.ok(&["create", "rolebinding", "viewer", "--role=viewer", "--user=viewer"]);
+    let issued = build_command("kubeconfig", &server.data).arg("--user=viewer").output().unwrap();
+    let file = directory.path().join("viewer");
+    fs::write(&file, issued.stdout).unwrap();
+    let ui = Session::start(
+        Command::new(binary_path()).args(["ui", "--print-url"]).env("KUBECONFIG", file),
+    );
     let shared = tempfile::tempdir().unwrap();
     let script = "[ -e /shared/ran ] && exec seq 3; touch /shared/ran; echo failed; exit 1";
     let manifest = job("a", "  completionMode: Indexed\n  completions: 1\n", "OnFailure", script);

@@ -139,9 +139,9 @@ spec:\n  suspend: true
 }
 
 #[host_test]
-fn viewer_without_history_gets_warnings_until_access_is_revoked() {
+fn viewer_gets_warnings_until_access_is_revoked() {
     let directory = tempfile::tempdir().unwrap();
-    let server = Server::start_in(&directory.path().join("data"), &["--no-agent", "--no-history"]);
+    let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
     k.apply(&job("a", "  parallelism: 2\n", "Never", "true"));
     k.ok(&["create", "rolebinding", "viewer", "--clusterrole=view", "--user=viewer"]);
@@ -154,9 +154,9 @@ fn viewer_without_history_gets_warnings_until_access_is_revoked() {
 
     let list = wait_for(&ui, "jobs", json!({"jobs": [{"name": "a"}]}));
     let warnings = list["warnings"].to_string();
-    assert!(warnings.contains("only default") && warnings.contains("no history"), "{warnings}");
+    assert!(warnings.contains("only default"), "{warnings}");
     let path = format!("{JOBS}/{}", list["jobs"][0]["uid"].as_str().unwrap());
-    wait_for(&ui, &path, json!({"job": {"state": "Waiting"}, "warnings": [list["warnings"][1]]}));
+    wait_for(&ui, &path, json!({"job": {"state": "Waiting"}}));
     assert_eq!(ui.get(&format!("{JOBS}/missing")).status, 404);
     let nodes = wait_for(&ui, "nodes", json!({"nodes": [], "waiting": [{"name": "a", "pods": 2}]}));
     assert_eq!(nodes["warnings"][0], "You do not have permission to read nodes.");

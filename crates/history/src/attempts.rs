@@ -178,14 +178,6 @@ fn delete(db: &Connection, job: &mut JobRow, row: &AttemptRow) -> Result<()> {
     Ok(())
 }
 
-/// Removes an attempt for retention.
-pub(crate) fn drop_row(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Result<()> {
-    delete(db, job, &row)?;
-    job.snapshot.record.dropped.attempts += 1;
-    let sql = "INSERT OR IGNORE INTO dropped_attempts VALUES (?, ?)";
-    db.execute(sql, (job.id, hash_id(&row.attempt.id()))).map(drop)
-}
-
 /// Removes an attempt's output for retention.
 pub(crate) fn drop_output(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Result<()> {
     job.attempt_bytes -= outputs::delete(db, row.seq)?;

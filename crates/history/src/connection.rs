@@ -3,7 +3,7 @@
 use std::{
     cell::RefCell,
     collections::BTreeSet,
-    fs::{self, Permissions},
+    fs::{self, File, Permissions},
     io::{self, Write},
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -32,15 +32,22 @@ pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(20);
 const INDEXES: &str = include_str!("indexes.sql");
 const CACHED_STATEMENTS: usize = 64;
-const SETTINGS: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
-    PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024;
+const SETTINGS: &str =
+    "PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024;";
+const LOCAL_JOURNAL: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL;
     PRAGMA wal_autocheckpoint = 4000; PRAGMA journal_size_limit = 20000000;";
+/// A WAL needs memory that all users share. The journal's header stays in place, because a host
+/// that had cached its absence would not roll back after another's crash. The final read unlocks.
+const SHARED_JOURNAL: &str = "PRAGMA synchronous = FULL; PRAGMA journal_size_limit = 512;
+    PRAGMA journal_mode = PERSIST; PRAGMA locking_mode = NORMAL; PRAGMA user_version;";
 
 pub(crate) struct Connection {
     pub(crate) sqlite: rusqlite::Connection,
     /// `None` in memory.
     pub(crate) generation: Option<Generation>,
     inode: u64,
+    /// Whether other hosts may use the archive. Every commit is then synced, and there is no WAL.
+    is_shared: bool,
     /// The Jobs for which the current operation has skipped a row.
     pub(crate) skipped_jobs: RefCell<BTreeSet<i64>>,
 }
@@ -56,6 +63,7 @@ impl Connection {
                 sqlite,
                 generation: None,
                 inode: 0,
+                is_shared: false,
                 skipped_jobs: RefCell::default(),
             });
         };
@@ -73,8 +81,16 @@ impl Connection {
         let path = generation.database();
         // The outputs directory is created last. SQLite would take a truncated file for a new one.
         let initialized = generation.outputs().exists();
+        // Only the marker tells the file server, to which the directory is local.
+        let marker = generation.root.join(directory::SHARED);
+        let is_shared = marker.exists() || piecework_fs::is_network_directory(&generation.root);
         let sqlite = rusqlite::Connection::open(&path)?;
         sqlite.busy_timeout(BUSY_TIMEOUT)?;
+        if is_shared {
+            generation.refresh();
+            // Reads an existing WAL without shared memory, and only if nobody else has it open.
+            sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
+        }
         sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
         match sqlite.query_row("PRAGMA user_version", [], |row| row.get(0))? {
             SCHEMA_VERSION => {}
@@ -97,6 +113,10 @@ impl Connection {
             }
         }
         sqlite.execute_batch(SETTINGS)?;
+        sqlite.execute_batch(if is_shared { SHARED_JOURNAL } else { LOCAL_JOURNAL })?;
+        if is_shared && !marker.exists() {
+            File::create(marker)?;
+        }
         // The archive must stay readable on a full disk.
         if let Err(error) = sqlite.execute_batch(&[INDEXES, usage::TABLES].concat()) {
             tracing::warn!(%error, "failed to index the history archive; reads may be slow");
@@ -109,8 +129,16 @@ impl Connection {
             sqlite,
             generation: Some(generation.clone()),
             inode,
+            is_shared,
             skipped_jobs: RefCell::default(),
         })
+    }
+
+    /// Runs `operation`, during which no other connection uses a shared archive.
+    pub(crate) fn run<T>(&self, operation: impl FnOnce(&Self) -> Result<T>) -> Result<T> {
+        let shared = self.generation.as_ref().filter(|_| self.is_shared);
+        let _lock = shared.map(Generation::lock_and_refresh).transpose()?;
+        operation(self)
     }
 
     /// Returns false once the database has been moved or deleted.

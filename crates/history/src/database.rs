@@ -51,7 +51,7 @@ impl Database {
         })
     }
 
-    /// Runs `operation` on a snapshot, without blocking writers.
+    /// Runs `operation` on a snapshot, which blocks writers only if hosts share the archive.
     pub(crate) fn read<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
         if self.directory.is_none() {
             return self.with_writer(operation);
@@ -84,14 +84,14 @@ impl Database {
             Some(db) => slot.insert(db),
             None => slot.insert(Connection::open(root)?),
         };
-        let result = operation(db);
+        let result = db.run(&operation);
         self.skipped_jobs.lock().extend(db.skipped_jobs.take());
         match (result, root, &db.generation) {
             (Err(Error::Damaged(cause)), Some(root), Some(generation)) => {
                 let lock = directory::lock(root)?;
                 salvage::replace(generation, &cause)?;
                 drop(lock);
-                operation(slot.insert(Connection::open(Some(root))?))
+                slot.insert(Connection::open(Some(root))?).run(operation)
             }
             (result, ..) => result,
         }

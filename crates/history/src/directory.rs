@@ -7,8 +7,10 @@
 //! N/incomplete   exists if single records or attempts were lost
 //! damaged/       the most recent damaged generation
 //! limits.json    the retention limits, unless they are the defaults
+//! lock           guards the layout, and every transaction of a shared archive
 //! partial/       a generation that is being salvaged or restored
 //! runs/          one lock file per `piecework run`
+//! shared         exists once the archive has been used through a network filesystem
 //! ```
 //!
 //! A replacement never reuses a path. SQLite finds its WAL by name, so a process that still has the
@@ -22,21 +24,21 @@ use std::{
 
 use jiff::Timestamp;
 use piecework_fs::private::make_directory;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+
+use crate::lock::{self, Mode};
 
 const DAMAGED: &str = "damaged";
 pub(crate) const INCOMPLETE: &str = "incomplete";
+const LOCK: &str = "lock";
 const PARTIAL: &str = "partial";
 const REPLACED: &str = "replaced";
+pub(crate) const SHARED: &str = "shared";
 
 /// Creates and locks the archive directory. Dropping the result unlocks it.
 pub(crate) fn lock(root: &Path) -> io::Result<File> {
-    let lock = || {
-        make_directory(root)?;
-        let directory = File::open(root)?;
-        directory.lock()?;
-        Ok(directory)
-    };
-    lock().map_err(|error: io::Error| {
+    let locked = make_directory(root).and_then(|()| lock::open(&root.join(LOCK), Mode::Exclusive));
+    locked.map_err(|error| {
         io::Error::new(error.kind(), format!("cannot use {}: {error}", root.display()))
     })
 }
@@ -66,9 +68,9 @@ pub(crate) fn has_damaged(root: &Path) -> bool {
 
 /// Durably removes the damaged generation, if any.
 pub(crate) fn remove_damaged(root: &Path) -> io::Result<()> {
-    let directory = lock(root)?;
+    let _lock = lock(root)?;
     ignore_missing(fs::remove_dir_all(root.join(DAMAGED)))?;
-    directory.sync_all()
+    File::open(root)?.sync_all()
 }
 
 /// The space on a filesystem, in bytes.
@@ -101,7 +103,7 @@ pub(crate) struct Generation {
 }
 
 impl Generation {
-    /// Finds or creates the current generation and moves older ones aside. Requires [`lock`].
+    /// Finds or creates the current generation and moves older ones aside. Requires [`lock()`].
     pub(crate) fn find_current(root: &Path) -> io::Result<Self> {
         let mut numbers = list_generations(root)?;
         let current = Generation { root: root.to_owned(), number: numbers.pop().unwrap_or(1) };
@@ -114,7 +116,7 @@ impl Generation {
         Ok(current)
     }
 
-    /// Lets `fill` write a generation, and then makes it current atomically. Requires [`lock`].
+    /// Lets `fill` write a generation, and then makes it current atomically. Requires [`lock()`].
     pub(crate) fn create_next(
         root: &Path,
         fill: impl FnOnce(&Self) -> crate::Result<()>,
@@ -133,6 +135,22 @@ impl Generation {
         });
         let _ = fs::remove_dir_all(&partial.root);
         created
+    }
+
+    /// Excludes other hosts until the result is dropped, and makes their changes visible.
+    pub(crate) fn lock_and_refresh(&self) -> io::Result<File> {
+        let lock = lock::open(&self.root.join(LOCK), Mode::Exclusive)?;
+        self.refresh();
+        Ok(lock)
+    }
+
+    /// Makes the kernel revalidate cached attributes and pages. Requires [`lock()`] and a shared
+    /// archive, because closing the database releases the locks that SQLite holds on it.
+    pub(crate) fn refresh(&self) {
+        for path in [self.root.clone(), self.database(), self.path().join("archive.db-journal")] {
+            let _ = statx(CWD, &path, AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS);
+            let _ = File::open(path);
+        }
     }
 
     pub(crate) fn replaced_at(&self) -> Option<Timestamp> {

@@ -17,6 +17,7 @@ mod error;
 mod error_line;
 mod failures;
 mod inputs;
+mod lock;
 mod outputs;
 mod query;
 mod records;
@@ -42,5 +43,5 @@ pub use query::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, MAX_PAGE_ITEMS, Origin, PageRequest,
     RecordQuery, Scope,
 };
-pub use retention::{Retention, RetentionOverrides};
+pub use retention::{LeaseRequest, Retention, RetentionOverrides};
 pub use usage::PodCharge;

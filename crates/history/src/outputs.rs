@@ -17,7 +17,7 @@ use crate::{
     connection::Connection,
     database::Database,
     directory::{DiskSpace, ignore_missing},
-    records,
+    lock, records,
 };
 
 const FILE_NAME_LENGTH: usize = 20;
@@ -40,7 +40,7 @@ impl Content<'_> {
 }
 
 /// An output that is being stored. One that exceeds the size of the whole archive is discarded and
-/// recorded as dropped.
+/// recorded as dropped, unless its Job has a reader.
 pub struct OutputWriter {
     archive: Archive,
     job_uid: String,
@@ -121,7 +121,10 @@ impl Write for OutputWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.size += data.len() as u64;
         match &self.directory {
-            _ if self.size > self.archive.retention().max_bytes => {
+            _ if self.state == OutputState::Dropped => {}
+            _ if self.size > self.archive.retention().max_bytes
+                && !self.archive.is_leased(&self.job_uid) =>
+            {
                 self.discard(OutputState::Dropped)
             }
             Some(directory) if self.size > MAX_INLINE_OUTPUT_BYTES as u64 => {
@@ -151,7 +154,7 @@ fn create_file(directory: &Path) -> io::Result<NamedTempFile> {
     let mut builder = tempfile::Builder::new();
     let file =
         builder.prefix("").suffix(".zst").rand_bytes(FILE_NAME_LENGTH).tempfile_in(directory)?;
-    file.as_file().lock()?;
+    lock::acquire(file.as_file(), lock::Mode::Exclusive)?;
     Ok(file)
 }
 
@@ -250,9 +253,7 @@ pub(crate) fn remove_orphans(database: &Database) -> Result<()> {
     })?;
     for name in candidates {
         let path = directory.join(&name);
-        if let Ok(file) = File::open(&path)
-            && path.is_file()
-            && file.try_lock().is_ok()
+        if let Some(_lock) = lock::claim_unused(&path)
             && !database.read(|db| is_referenced(db, &name))?
         {
             ignore_missing(fs::remove_file(path))?;

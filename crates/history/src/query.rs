@@ -28,6 +28,9 @@ pub struct JobSnapshot {
     pub origin: Origin,
     /// The Job's `resourceVersion`.
     pub revision: u64,
+    /// Whether the record is removed with its Job. The first snapshot of a Job decides.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_with_job: bool,
 }
 
 /// The records that a reader can see.

@@ -41,11 +41,12 @@ pub(crate) fn purge(db: &Connection, uid: &str) -> Result<()> {
     Ok(())
 }
 
-/// Hides a record for retention.
+/// Hides a record for retention. One that ends with its Job is no gap, so its name is not kept.
 pub(crate) fn drop_record(db: &Connection, job: i64) -> Result<()> {
     db.execute(
         "INSERT INTO dropped_jobs
-         SELECT NULL, uid, name, namespace, namespace_uid FROM jobs WHERE id = ? AND NOT removed",
+         SELECT NULL, uid, iif(snapshot ->> 'ends_with_job', '', name), namespace, namespace_uid
+         FROM jobs WHERE id = ? AND NOT removed",
         [job],
     )?;
     db.execute(
@@ -57,7 +58,8 @@ pub(crate) fn drop_record(db: &Connection, job: i64) -> Result<()> {
 
 fn select_dropped(columns: &str) -> String {
     format!(
-        "SELECT {columns} FROM dropped_jobs WHERE {} AND (?4 IS NULL OR ?4 IN (uid, name))",
+        "SELECT {columns} FROM dropped_jobs
+         WHERE {} AND name != '' AND (?4 IS NULL OR ?4 IN (uid, name))",
         Scope::SQL
     )
 }

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::{Result, database::Database, directory};
+use crate::{Result, database::Database, directory, lock};
 
 const DIRECTORY: &str = "runs";
 
@@ -28,8 +28,7 @@ impl RunLocks {
         if !held.contains_key(run) {
             let _lock = directory::lock(root)?;
             piecework_fs::private::make_directory(&root.join(DIRECTORY))?;
-            let file = File::create(lock_path(root, run))?;
-            file.lock_shared()?;
+            let file = lock::open(&lock_path(root, run), lock::Mode::Shared)?;
             held.insert(run.to_owned(), file);
         }
         Ok(())
@@ -43,7 +42,7 @@ impl RunLocks {
         let _lock = directory::lock(root)?;
         for entry in fs::read_dir(root.join(DIRECTORY)).into_iter().flatten() {
             let path = entry?.path();
-            if File::open(&path)?.try_lock().is_ok() {
+            if lock::claim_unused(&path).is_some() {
                 fs::remove_file(path)?;
             }
         }

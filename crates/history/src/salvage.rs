@@ -153,7 +153,12 @@ fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result
         let origin = skip_damage(source.query_row(sql, [id], |row| row.get::<_, String>(0)))?
             .map_or_else(|| Origin::Local("salvaged".to_owned()), Origin::Namespace);
         let (uid, created) = (record.metadata.uid.clone(), record.metadata.creation_timestamp);
-        match records::merge(target, &JobSnapshot { record, origin, revision: 0 }, None, created) {
+        match records::merge(
+            target,
+            &JobSnapshot { record, origin, revision: 0, ends_with_job: false },
+            None,
+            created,
+        ) {
             Err(Error::Gone(_) | Error::InvalidRow(_)) => continue,
             merged => merged?,
         }

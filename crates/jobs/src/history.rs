@@ -281,7 +281,7 @@ fn build_collection_path(namespace: Option<&str>) -> String {
     format!("/apis/{GROUP}/{VERSION}{scope}/{RESOURCE}")
 }
 
-fn build_record_path(namespace: &str, reference: &str) -> String {
+pub(crate) fn build_record_path(namespace: &str, reference: &str) -> String {
     format!("{}/{}", build_collection_path(Some(namespace)), escape(reference))
 }
 

@@ -19,6 +19,7 @@ pub mod fields;
 pub mod history;
 pub mod image;
 pub mod kueue;
+pub mod lease;
 pub mod limits;
 pub mod manifest;
 pub mod output;

@@ -24,7 +24,7 @@ use piecework_jobs::{
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
-    submit::{default_batches, inputs, upload::Upload},
+    submit::{inputs, upload::Upload},
 };
 use serde_json::Value;
 
@@ -232,19 +232,6 @@ impl Workload {
     /// Returns whether this is one Job that was made from options.
     pub fn is_command(&self) -> bool {
         self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
-    }
-
-    /// Returns whether this is one Job that was made from options, and has or may get batches.
-    pub fn is_batched_command(&self) -> bool {
-        self.is_command()
-            && self
-                .jobs()
-                .any(|job| fields::uses_batches(&job) || default_batches::is_eligible(&job))
-    }
-
-    /// Returns whether a Job was built with `--collect`.
-    pub fn collects_files(&self) -> bool {
-        self.jobs().any(|job| piecework_jobs::collect::collects_files(&job))
     }
 
     /// Returns whether a Job was built with `--host`.

@@ -25,12 +25,6 @@ pub(super) async fn check(
     if upload.or(collect).is_some() {
         content.check_writable()?;
     }
-    if collect.is_some() && !content.has_history() {
-        return Err(review.forbid(
-            "--collect needs the Job history, which names each item's files; start the server \
-             without --no-history",
-        ));
-    }
     // Clients try a Job out before they upload its files.
     let is_rehearsal = review.dry_run || content.is_offline();
     let Some(upload) = upload.filter(|_| !is_rehearsal) else { return Ok(()) };

@@ -306,6 +306,7 @@ fn build_edit_rules() -> Vec<Rule> {
         Rule::new(WRITE, &["apps"], &["statefulsets", "statefulsets/scale"]),
         Rule::new(WRITE, &["batch"], &["cronjobs", "jobs"]),
         Rule::new(&["delete", "deletecollection"], &[history::GROUP], &["jobrecords"]),
+        Rule::new(&["update"], &[history::GROUP], &["jobrecords/lease"]),
         Rule::new(&["create", "update"], &[history::GROUP], &["blobs"]),
         Rule::new(&["create", "delete"], &[history::GROUP], &["tags"]),
         Rule::new(WRITE, &["autoscaling"], &["horizontalpodautoscalers"]),

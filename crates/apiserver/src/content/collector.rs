@@ -216,14 +216,9 @@ impl Content {
                 archive.visit_documents(owner, |uid, text| collection.mark_record(uid, text));
             visited.map(|()| collection)
         };
-        let archive = match (&self.history, &self.options.unserved_archive) {
-            (Some(history), _) => {
-                history.check_complete().await?;
-                Archive::clone(&history.executor.archive)
-            }
-            (None, Some(archive)) => archive.clone(),
-            (None, None) => return Ok(collection),
-        };
+        let Some(history) = &self.history else { return Ok(collection) };
+        history.check_complete().await?;
+        let archive = history.executor.archive.clone();
         let marked = tokio::task::spawn_blocking(move || mark(&archive, collection)).await;
         let marked = marked.map_err(|error| Status::internal(error.to_string()))?;
         Ok(marked.map_err(|error| Status::unavailable(error.to_string()))?)

@@ -10,7 +10,6 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use piecework_api::{kinds, meta, status::Status};
 use piecework_content::{Bucket, Error, Repository, api};
-use piecework_history::Archive;
 use tokio::sync::Notify;
 
 use crate::{
@@ -33,8 +32,6 @@ pub struct ContentOptions {
     pub mode: HistoryMode,
     /// The limit of each namespace.
     pub quota_bytes: Option<u64>,
-    /// The records of the data directory if the server does not serve them. They keep content too.
-    pub unserved_archive: Option<Archive>,
 }
 
 /// The repositories of all namespaces.
@@ -67,10 +64,6 @@ impl Content {
             repositories: Mutex::default(),
             collection_requests: Arc::default(),
         })
-    }
-
-    pub(crate) fn has_history(&self) -> bool {
-        self.history.is_some()
     }
 
     pub(crate) fn is_offline(&self) -> bool {

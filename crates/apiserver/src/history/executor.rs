@@ -42,7 +42,7 @@ pub(crate) enum Pool {
     Write,
     /// One chunk of an output that is being stored, or the changes of a peer.
     Upload,
-    /// One chunk of an output that is being read.
+    /// One chunk of an output that is being read, or its reader's lease.
     Download,
     /// Retention, syncs and purges.
     Maintenance,

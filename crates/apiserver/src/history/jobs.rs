@@ -79,7 +79,9 @@ impl History {
 
     async fn store_record(&self, record: JobRecord, revision: Revision) -> ApiResult<()> {
         let origin = self.resolve_origin(&record.metadata.namespace).await?;
-        let (snapshot, now) = (JobSnapshot { record, origin, revision }, self.storage.now());
+        let ends_with_job = self.executor.archive.retention().ends_with_job;
+        let snapshot = JobSnapshot { record, origin, revision, ends_with_job };
+        let now = self.storage.now();
         self.executor.run(Pool::Write, move |archive| archive.record_job(&snapshot, now)).await
     }
 
@@ -167,8 +169,11 @@ impl History {
         let _ = self.retry_backlog().await;
         let mut caught_up = self.caught_up.lock().await;
         let failures = self.executor.failures.get();
+        // A killed server can also have missed the removal of a finished Job, which retention
+        // would then keep.
+        let is_first = self.mode == HistoryMode::Server && caught_up.revision == 0;
         // Read before the store, so that a Job that is missing there must have been removed.
-        let active = self.list_active().await?;
+        let existing = self.list_existing((!is_first).then_some(JobOutcome::Active)).await?;
         let notices = self.read_notices().await?;
         let is_intact = caught_up.failures == failures && caught_up.notices == notices;
         let since = if is_intact { caught_up.revision } else { 0 };
@@ -187,7 +192,7 @@ impl History {
                 changed_uids.insert(meta::uid(&job).to_owned());
             }
         }
-        for RecordMetadata { name, namespace, uid, .. } in active {
+        for RecordMetadata { name, namespace, uid, .. } in existing {
             if !changed_uids.contains(&uid)
                 && !unchanged_keys.contains(&*keys::build_key(kind, Some(&namespace), &name))
                 && let Some(record) = self.find_stored(&Scope::ALL, &uid).await?
@@ -206,19 +211,20 @@ impl History {
         self.executor.run(Pool::Read, read).await
     }
 
-    /// Lists the active records in the namespaces of this store.
-    async fn list_active(&self) -> ApiResult<Vec<RecordMetadata>> {
+    /// Lists the records of Jobs that are not known to be deleted, in the namespaces of this store.
+    async fn list_existing(&self, outcome: Option<JobOutcome>) -> ApiResult<Vec<RecordMetadata>> {
         let namespace_uids = Some(self.list_namespace_uids(None).await?);
         let scope = Scope { namespace: None, namespace_uids, local: false };
-        let mut query = RecordQuery { outcome: Some(JobOutcome::Active), ..RecordQuery::default() };
+        let mut query = RecordQuery { outcome, ..RecordQuery::default() };
         let listed = self.executor.run(Pool::Read, move |archive| {
-            let mut active = Vec::new();
+            let mut existing = Vec::new();
             loop {
-                let page = archive.list_records(&scope, &query, |_| true)?;
-                active.extend(page.items.into_iter().map(|record| record.metadata));
+                let page =
+                    archive.list_records(&scope, &query, |record| record.deleted_at.is_none())?;
+                existing.extend(page.items.into_iter().map(|record| record.metadata));
                 query.page.continue_token = page.metadata.continue_token;
                 if query.page.continue_token.is_none() {
-                    return Ok(active);
+                    return Ok(existing);
                 }
             }
         });

@@ -1,6 +1,6 @@
 //! Tests of access to content, and of its lifetime.
 
-use piecework_api::files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION};
+use piecework_api::files::UPLOAD_ANNOTATION;
 use piecework_content::{ApiBlobs, BlobStore, Bucket, Digest, Error, stream_bytes};
 use piecework_history::{Archive, Retention};
 
@@ -16,7 +16,6 @@ fn build_options(directory: &Bucket, mode: HistoryMode) -> ContentOptions {
         has_peers: false,
         mode,
         quota_bytes: Some(2 * MAX_BODY_BYTES as u64),
-        unserved_archive: None,
     }
 }
 
@@ -160,14 +159,6 @@ async fn a_run_adopts_the_upload_of_a_stopped_server() {
     let run = start_with(build_options(&directory, HistoryMode::Temporary)).await;
     run.post(JOBS, &build_job(root)).await.expect(201);
     assert_eq!(directory.child("local/default").get_bytes(&blob, 1).await.unwrap(), "a");
-}
-
-#[tokio::test]
-async fn a_server_without_history_collects_no_files() {
-    let (server, mut job) = (server().await, job("a"));
-    server.api.set_content(build_options(&Bucket::in_memory(), HistoryMode::Server)).await.unwrap();
-    job["metadata"]["annotations"] = json!({(COLLECT_ANNOTATION): r#"["out"]"#});
-    assert!(server.post(JOBS, &job).await.text.contains("--no-history"));
 }
 
 #[tokio::test]

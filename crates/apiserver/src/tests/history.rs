@@ -297,6 +297,13 @@ async fn viewers_read_and_editors_purge() {
         assert_eq!(failures.to_string().contains("private"), user == "view");
     }
 
+    let path = format!("/{}/lease", get_uid(&job));
+    let lease = r#"{"reader": "a", "seconds": 60}"#;
+    server.send_as("view", "PUT", &path, lease).await.expect(403);
+    server.send_as("edit", "PUT", &path, lease).await.expect(200);
+    let elsewhere = RECORDS.replace("default", "kube-system") + &path;
+    server.send("PUT", &elsewhere, &[], lease).await.expect(404);
+
     server.send_as("edit", "DELETE", "/pi", "").await.expect(409);
     assert!(server.send_as("edit", "DELETE", "", "").await.warnings()[0].contains("still active"));
     server.remove_now(JOBS, "pi").await;

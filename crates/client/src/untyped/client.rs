@@ -95,6 +95,15 @@ impl ApiClient {
         self.send(Method::POST, path, JSON, Some((JSON, body))).await
     }
 
+    /// Sends a PUT request.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn put(&self, path: &str, body: &Value) -> Result<Value, Failure> {
+        self.send(Method::PUT, path, JSON, Some((JSON, body))).await
+    }
+
     /// Sends a DELETE request with a `DeleteOptions` body.
     ///
     /// # Errors

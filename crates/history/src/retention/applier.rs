@@ -4,16 +4,14 @@ use jiff::Timestamp;
 use piecework_api::history::JobOutcome;
 
 use super::{
-    Retention,
-    policy::{self, JobUsage},
+    Retention, leases,
+    policy::{self, JobUsage, Loss},
 };
 use crate::{
-    JobSnapshot, Result,
-    attempts::{self, AttemptRow},
+    JobSnapshot, Result, attempts,
     connection::{Connection, Json},
     database::Database,
-    directory::DiskSpace,
-    records::{self, JobRow},
+    records,
     removal::{self, BATCH_ROWS},
     undecodable,
 };
@@ -22,49 +20,50 @@ use crate::{
 const EMPTY_DATABASE_BYTES: u64 = 144 * 1024;
 /// The approximate size of a record's columns and index entries, in bytes.
 const RECORD_BYTES: i64 = 400;
-
-type DropAction = fn(&Connection, &mut JobRow, AttemptRow) -> Result<()>;
-
-/// One class of data that a Job can lose. In the SQL, `?1` is the target size and `?2` the Job.
-struct Stage {
-    /// A condition on the outputs that are dropped first.
-    outputs: &'static str,
-    /// A condition on the attempts that are dropped if that is not enough.
-    attempts: &'static str,
-}
-
-/// Successes go before failures, with two exceptions. An output that could never fit goes at once.
-/// A successful retry outlives the failures of its index, which would otherwise look final.
-const STAGES: [Stage; 2] = [
-    Stage {
-        outputs: "NOT failed OR size > ?1",
-        attempts: "NOT failed AND (item < 0 OR NOT EXISTS
-            (SELECT 1 FROM attempts WHERE job = ?2 AND item = a.item AND failed = 1))",
-    },
-    Stage { outputs: "TRUE", attempts: "TRUE" },
-];
+/// The most outputs that one transaction drops. Erasing them takes as much space in the WAL.
+const BATCH_OUTPUTS: usize = 16;
 
 pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) -> Result<()> {
-    let disk = database.directory.as_deref().map(DiskSpace::measure).transpose()?;
-    let ((jobs, actual), generation) = database
-        .read(|db| Ok((measure_candidates(db, retention, disk, now)?, db.generation.clone())))?;
+    let ((mut jobs, actual), generation) =
+        database.read(|db| Ok((measure_candidates(db, retention, now)?, db.generation.clone())))?;
     if let Some(generation) = generation {
         generation.expire_damage(|time| retention.has_expired(time, true, now))?;
     }
-    let plan = policy::plan_archive(jobs, retention, actual, disk, now);
-    for (job, target) in plan.shrink {
-        shrink(database, job, target as i64)?;
-    }
+    policy::plan(&mut jobs, retention, actual, now);
     let mut removable = Vec::new();
-    for job in plan.remove {
-        if !database.read(|db| undecodable::has_attempts(db, job))? {
-            removable.push(job);
+    for job in &jobs {
+        match job.loss {
+            Some(Loss::Output) => shrink(database, job, now)?,
+            Some(Loss::Record) if !database.read(|db| undecodable::has_attempts(db, job.id))? => {
+                removable.push(job);
+            }
+            _ => {}
         }
     }
     for jobs in removable.chunks(BATCH_ROWS as usize) {
-        database.write(|db| jobs.iter().try_for_each(|&job| removal::drop_record(db, job)))?;
+        database.write(|db| {
+            for job in jobs {
+                // A reader may have come since the plan was made.
+                if leases::list(db, job.id, now)?.is_empty() {
+                    removal::drop_record(db, job.id)?;
+                    log_loss(job, "the record");
+                }
+            }
+            Ok(())
+        })?;
     }
     removal::erase(database)
+}
+
+fn log_loss(job: &JobUsage, what: &str) {
+    if job.lacks_room {
+        tracing::warn!(
+            "the history is full, so {what} of job/{} in namespace {} is dropped; raise \
+             --history-max-size to keep more",
+            job.name,
+            job.namespace
+        );
+    }
 }
 
 /// Returns the records that a limit may affect, and their size on disk if known. Every `run` waits
@@ -72,44 +71,59 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
 fn measure_candidates(
     db: &Connection,
     retention: &Retention,
-    disk: Option<DiskSpace>,
     now: Timestamp,
 ) -> Result<(Vec<JobUsage>, Option<u64>)> {
     let actual = measure_files(db)?;
-    let least_budget = retention.compute_budget(0, 0, disk);
-    let has_room = actual.is_some_and(|bytes| bytes + EMPTY_DATABASE_BYTES < least_budget / 2);
-    let with_own_limits = r#"SELECT 1 FROM jobs WHERE snapshot GLOB '*"limits"*'"#;
+    let has_room =
+        actual.is_some_and(|bytes| bytes + EMPTY_DATABASE_BYTES < retention.max_bytes / 4);
+    let with_own_limits = r#"SELECT 1 FROM jobs WHERE snapshot GLOB '*"limits"*'
+        OR snapshot GLOB '*"ends_with_job"*'"#;
     if !has_room || db.exists(with_own_limits, [])? {
-        return Ok((measure_jobs(db, None)?, actual));
+        return Ok((measure_jobs(db, None, now)?, actual));
     }
     let max_age = i64::try_from(retention.max_age.as_micros()).unwrap_or(i64::MAX);
-    Ok((measure_jobs(db, Some(now.as_microsecond().saturating_sub(max_age)))?, None))
+    Ok((measure_jobs(db, Some(now.as_microsecond().saturating_sub(max_age)), now)?, None))
 }
 
 /// Omits undecodable records, which retention leaves alone. `ended_by` is in Unix microseconds.
-fn measure_jobs(db: &Connection, ended_by: Option<i64>) -> Result<Vec<JobUsage>> {
+fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Result<Vec<JobUsage>> {
     let sql = "SELECT id, ended, snapshot,
-            ?1 + length(snapshot)
+            ?1 + length(snapshot) + attempt_bytes
                 + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
                 + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0),
-            attempt_bytes, run,
+            (SELECT coalesce(sum(size), 0) FROM outputs WHERE job = jobs.id), run,
             coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{}')
         FROM jobs WHERE NOT removed AND (?2 IS NULL OR ended <= ?2)";
     let jobs = db.query_all(sql, (RECORD_BYTES, ended_by), |row| {
-        let Ok(Json(JobSnapshot { record, .. })) = row.get(2) else { return Ok(None) };
+        let Ok(Json(JobSnapshot { record, ends_with_job, .. })) = row.get(2) else {
+            return Ok(None);
+        };
         let Ok(Json(limits)) = row.get(6) else { return Ok(None) };
         let ended: Option<i64> = row.get(1)?;
+        let run: Option<String> = row.get(5)?;
+        let output_bytes = row.get::<_, i64>(4)?.unsigned_abs();
         Ok(Some(JobUsage {
             id: row.get(0)?,
-            run: row.get(5)?,
+            namespace: record.metadata.namespace,
+            name: record.metadata.name,
+            // The Jobs of a run disappear with its store, without being deleted.
+            exists: ended.is_none() || (run.is_none() && record.deleted_at.is_none()),
+            run,
             limits,
             ended_at: ended.and_then(|time| Timestamp::from_microsecond(time).ok()),
+            ends_with_job,
+            is_incomplete: record.dropped.outputs + record.dropped.attempts > 0,
             has_failures: record.outcome == JobOutcome::Failed || record.totals.failed_attempts > 0,
-            fixed_bytes: row.get::<_, i64>(3)?.unsigned_abs(),
-            attempt_bytes: row.get::<_, i64>(4)?.unsigned_abs(),
+            fixed_bytes: row.get::<_, i64>(3)?.unsigned_abs().saturating_sub(output_bytes),
+            output_bytes,
+            ..JobUsage::default()
         }))
     })?;
-    Ok(jobs.into_iter().flatten().collect())
+    let mut jobs: Vec<JobUsage> = jobs.into_iter().flatten().collect();
+    for job in &mut jobs {
+        job.is_leased = !leases::list(db, job.id, now)?.is_empty();
+    }
+    Ok(jobs)
 }
 
 /// Returns the size of all records on disk, or `None` while that includes removed ones.
@@ -122,54 +136,44 @@ fn measure_files(db: &Connection) -> Result<Option<u64>> {
     Ok(bytes.map(|bytes| bytes.unsigned_abs().saturating_sub(EMPTY_DATABASE_BYTES)))
 }
 
-/// Reduces the attempts of a Job to `target` bytes.
-fn shrink(database: &Database, job: i64, target: i64) -> Result<()> {
-    let drop_until_fits = |sql: &str, action: DropAction| -> Result<bool> {
-        let candidates: Vec<i64> =
-            database.read(|db| db.query_all(sql, [target, job], |row| row.get(0)))?;
-        for batch in candidates.chunks(BATCH_ROWS as usize) {
-            if database.write(|db| drop_batch(db, job, target, batch, action))? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    };
-    for Stage { outputs, attempts } in STAGES {
-        let outputs = format!("FROM outputs WHERE job = ?2 AND ({outputs})");
-        let largest_outputs = format!("SELECT attempt {outputs} ORDER BY size DESC");
-        // Output that arrived meanwhile must not cost attempts. The next pass removes it.
-        let fits_without_outputs = format!(
-            "SELECT 1 FROM jobs WHERE id = ?2
-             AND attempt_bytes - (SELECT total(size) {outputs}) <= ?1"
-        );
-        let rows = format!(
-            "SELECT seq FROM attempts a WHERE job = ?2 AND {attempts} ORDER BY item, started"
-        );
-        if drop_until_fits(&largest_outputs, attempts::drop_output)?
-            || database.read(|db| db.exists(&fits_without_outputs, [target, job]))?
-            || drop_until_fits(&rows, attempts::drop_row)?
-        {
-            break;
-        }
+/// Reduces a Job's output to its planned size. It keeps that of failures first, then the smallest.
+fn shrink(database: &Database, job: &JobUsage, now: Timestamp) -> Result<()> {
+    let sql = "SELECT attempt FROM (SELECT attempt, size,
+            sum(size) OVER (ORDER BY size > ?2, NOT failed, size, attempt DESC) AS kept
+            FROM outputs WHERE job = ?1)
+        WHERE kept > ?2 ORDER BY size DESC";
+    let params = [job.id, job.output_bytes as i64];
+    let attempts = database.read(|db| db.query_all(sql, params, |row| row.get(0)))?;
+    if drop_outputs(database, job.id, &attempts, None, now)? {
+        log_loss(job, "output");
     }
     Ok(())
 }
 
-/// Applies `action` to attempts until the Job fits, and returns whether it does.
-fn drop_batch(
-    db: &Connection,
+/// Drops the output of attempts while nobody but `reader` holds a lease on their Job. Returns
+/// whether it dropped any.
+pub(super) fn drop_outputs(
+    database: &Database,
     job: i64,
-    target: i64,
-    batch: &[i64],
-    action: DropAction,
+    seqs: &[i64],
+    reader: Option<&str>,
+    now: Timestamp,
 ) -> Result<bool> {
-    let Some(mut job) = records::load_by_id(db, job)? else { return Ok(true) };
-    for &seq in batch {
-        if job.attempt_bytes > target
-            && let Some(row) = attempts::find_by_seq(db, job.id, seq)?
-        {
-            action(db, &mut job, row)?;
-        }
+    let mut has_dropped = false;
+    for batch in seqs.chunks(BATCH_OUTPUTS) {
+        has_dropped |= database.write(|db| {
+            if leases::list(db, job, now)?.iter().any(|holder| Some(&**holder) != reader) {
+                return Ok(false);
+            }
+            let Some(mut job) = records::load_by_id(db, job)? else { return Ok(false) };
+            let before = job.attempt_bytes;
+            for &seq in batch {
+                if let Some(row) = attempts::find_by_seq(db, job.id, seq)? {
+                    attempts::drop_output(db, &mut job, row)?;
+                }
+            }
+            job.save(db).map(|()| job.attempt_bytes < before)
+        })?;
     }
-    job.save(db).map(|()| job.attempt_bytes <= target)
+    Ok(has_dropped)
 }

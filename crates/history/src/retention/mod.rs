@@ -1,11 +1,13 @@
 //! Limits on the age and size of the archive.
 
 mod applier;
+mod leases;
 mod policy;
 
 use std::{io, path::Path, time::Duration};
 
 pub(crate) use applier::apply;
+pub use leases::LeaseRequest;
 use piecework_fs::private;
 use serde::{Deserialize, Serialize};
 
@@ -24,11 +26,18 @@ pub struct Retention {
     pub max_failure_age: Duration,
     /// The size of the whole archive, in bytes.
     pub max_bytes: u64,
+    /// Whether new records are removed with their Job. This is not stored with the other limits.
+    pub ends_with_job: bool,
 }
 
 impl Default for Retention {
     fn default() -> Self {
-        Retention { max_age: 30 * DAY, max_failure_age: 90 * DAY, max_bytes: 10 << 30 }
+        Retention {
+            max_age: 30 * DAY,
+            max_failure_age: 90 * DAY,
+            max_bytes: 10 << 30,
+            ends_with_job: false,
+        }
     }
 }
 
@@ -87,6 +96,7 @@ impl RetentionOverrides {
                 .max_failure_age_seconds
                 .map_or(base.max_failure_age, Duration::from_secs),
             max_bytes: self.max_bytes.unwrap_or(base.max_bytes),
+            ..base
         }
     }
 }

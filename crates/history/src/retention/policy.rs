@@ -1,47 +1,66 @@
-//! Decides what retention removes. Pure.
+//! Decides what retention removes (spec/history.md 6). Pure.
 //!
-//! Space is divided by max-min fairness: all Jobs get the same share, and those that need less
-//! leave the rest to the others. A Job therefore loses data only when no other Job is larger.
+//! Space is divided by max-min fairness: all namespaces get the same share, and those that need
+//! less leave the rest to the others. A namespace within its share loses nothing.
 
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use jiff::Timestamp;
 
 use super::{Retention, RetentionOverrides};
-use crate::directory::DiskSpace;
 
-/// The smallest share, in bytes. Below it, old records are removed so that new ones stay useful.
-const MIN_SHARE_BYTES: u64 = 64 * 1024;
-/// The size, in bytes, below which the archive does not shrink for a disk that others have filled.
-const MIN_BUDGET_BYTES: u64 = 64 << 20;
-
-/// The size and age of one record.
-#[derive(Debug, Clone, Default)]
+/// The size and age of one record. [`plan`] reduces it to what the record may keep.
+#[derive(Debug, Default)]
 pub(super) struct JobUsage {
     pub(super) id: i64,
+    pub(super) namespace: String,
+    pub(super) name: String,
     /// The `piecework run` that wrote the record, and its flags.
     pub(super) run: Option<String>,
     pub(super) limits: RetentionOverrides,
     /// `None` while the Job is active.
     pub(super) ended_at: Option<Timestamp>,
+    /// An existing Job needs its attempts, which hold its items' outcomes and name their files.
+    pub(super) exists: bool,
+    pub(super) ends_with_job: bool,
+    pub(super) is_leased: bool,
+    pub(super) is_incomplete: bool,
     pub(super) has_failures: bool,
-    /// The manifest and inputs, which are removed only with the record.
+    /// The manifest, inputs and attempts, which are removed only with the record.
     pub(super) fixed_bytes: u64,
-    pub(super) attempt_bytes: u64,
+    pub(super) output_bytes: u64,
+    pub(super) loss: Option<Loss>,
+    /// Whether `loss` is due to a size limit.
+    pub(super) lacks_room: bool,
+}
+
+/// What retention takes from a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Loss {
+    Output,
+    Record,
 }
 
 impl JobUsage {
-    pub(super) fn bytes(&self) -> u64 {
-        self.fixed_bytes + self.attempt_bytes
+    fn bytes(&self) -> u64 {
+        if self.loss == Some(Loss::Record) { 0 } else { self.fixed_bytes + self.output_bytes }
     }
-}
 
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Plan {
-    /// The records to remove entirely.
-    pub(super) remove: Vec<i64>,
-    /// Records, each with the size in bytes to reduce its attempts to.
-    pub(super) shrink: Vec<(i64, u64)>,
+    fn drop_output(&mut self, bytes: u64) {
+        if self.output_bytes > 0 {
+            self.output_bytes = self.output_bytes.saturating_sub(bytes);
+            self.loss.get_or_insert(Loss::Output);
+        }
+    }
+
+    /// Drops the record, or `bytes` of its output if the Job exists.
+    fn evict(&mut self, bytes: u64) {
+        if self.exists {
+            self.drop_output(bytes);
+        } else {
+            self.loss = Some(Loss::Record);
+        }
+    }
 }
 
 impl Retention {
@@ -50,114 +69,83 @@ impl Retention {
             if has_failures { self.max_failure_age.max(self.max_age) } else { self.max_age };
         Duration::try_from(now.duration_since(time)).is_ok_and(|age| age > limit)
     }
-
-    /// Returns the limit for the estimated size of all records, given their size on disk.
-    pub(super) fn compute_budget(
-        &self,
-        estimated: u64,
-        actual: u64,
-        disk: Option<DiskSpace>,
-    ) -> u64 {
-        let room = disk.map_or(u64::MAX, |disk| {
-            actual.saturating_add(disk.available).saturating_sub(disk.reserve)
-        });
-        // Partly filled pages can double the size of the data.
-        let density = (estimated as f64 / actual.max(1) as f64).clamp(0.5, 1.0);
-        (self.max_bytes.min(room.max(MIN_BUDGET_BYTES)) as f64 * density) as u64
-    }
 }
 
-/// Fits each run that has a size limit into that, and then the archive into its own. `actual` is
-/// the size of all records on disk in bytes, if known.
-pub(super) fn plan_archive(
-    jobs: Vec<JobUsage>,
-    limits: &Retention,
-    actual: Option<u64>,
-    disk: Option<DiskSpace>,
-    now: Timestamp,
-) -> Plan {
-    let estimate = |jobs: &[JobUsage]| jobs.iter().map(JobUsage::bytes).sum::<u64>();
-    let overhead = actual.map_or(1.0, |actual| actual as f64 / estimate(&jobs).max(1) as f64);
-    let fit = |jobs: Vec<JobUsage>, max_bytes: u64| {
-        let (bytes, limits) = (estimate(&jobs), Retention { max_bytes, ..*limits });
-        let budget = limits.compute_budget(bytes, (bytes as f64 * overhead) as u64, disk);
-        plan(jobs, &limits, budget, now)
-    };
-    let (mut runs, mut shared) = (BTreeMap::<_, Vec<JobUsage>>::new(), Vec::new());
-    for job in jobs {
-        match job.limits.max_bytes {
-            Some(max_bytes) => runs.entry((job.run.clone(), max_bytes)).or_default().push(job),
-            None => shared.push(job),
+/// Expires records, fits each run that has a size limit into that, and then the archive into its
+/// own. `actual` is the size of all records on disk in bytes, if known.
+pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64>, now: Timestamp) {
+    let estimated: u64 = jobs.iter().map(JobUsage::bytes).sum();
+    // Partly filled pages can double the size of the data.
+    let density = actual.map_or(1.0, |actual| estimated as f64 / actual.max(1) as f64);
+    let to_budget = |max_bytes: u64| (max_bytes as f64 * density.clamp(0.5, 1.0)) as u64;
+
+    let mut runs = BTreeMap::<_, Vec<_>>::new();
+    for job in jobs.iter_mut().filter(|job| !job.is_leased) {
+        let own = job.limits.apply(*limits);
+        let is_old = job.ended_at.is_some_and(|time| own.has_expired(time, job.has_failures, now));
+        if is_old || (job.ends_with_job && !job.exists) {
+            job.evict(u64::MAX);
+        }
+        if let Some(max_bytes) = job.limits.max_bytes {
+            runs.entry((job.run.clone(), max_bytes)).or_default().push(job);
         }
     }
-    let mut plans = Vec::new();
     for ((_, max_bytes), jobs) in runs {
-        let own = fit(jobs.clone(), max_bytes);
-        // A run that may exceed the archive's size must not take that space from the others.
-        if max_bytes <= limits.max_bytes {
-            for job in jobs.into_iter().filter(|job| !own.remove.contains(&job.id)) {
-                let shrunk = own.shrink.iter().find(|(id, _)| *id == job.id);
-                let attempt_bytes = shrunk.map_or(job.attempt_bytes, |(_, bytes)| *bytes);
-                shared.push(JobUsage { attempt_bytes, ..job });
-            }
-        }
-        plans.push(own);
+        fit(jobs, to_budget(max_bytes));
     }
-    let mut combined = fit(shared, limits.max_bytes);
-    for own in plans {
-        combined.remove.extend(own.remove);
-        combined.shrink.extend(own.shrink);
-    }
-    combined
+    // A run that may exceed the archive's size must not take that space from the others.
+    let shared = jobs
+        .iter_mut()
+        .filter(|job| !job.is_leased && job.limits.apply(*limits).max_bytes <= limits.max_bytes);
+    fit(shared.collect(), to_budget(limits.max_bytes));
 }
 
-fn plan(mut jobs: Vec<JobUsage>, limits: &Retention, budget: u64, now: Timestamp) -> Plan {
-    let is_expired = |job: &mut JobUsage| {
-        let limits = job.limits.apply(*limits);
-        job.ended_at.is_some_and(|time| limits.has_expired(time, job.has_failures, now))
+fn sum_bytes(jobs: &[&mut JobUsage]) -> u64 {
+    jobs.iter().map(|job| job.bytes()).sum()
+}
+
+/// Takes what exceeds `budget` from the namespaces that are over their share, largest first.
+fn fit(mut jobs: Vec<&mut JobUsage>, budget: u64) {
+    let mut excess = sum_bytes(&jobs).saturating_sub(budget);
+    jobs.sort_by(|left, right| left.namespace.cmp(&right.namespace));
+    let mut namespaces: Vec<_> =
+        jobs.chunk_by_mut(|left, right| left.namespace == right.namespace).collect();
+    namespaces.sort_by_cached_key(|jobs| sum_bytes(jobs));
+    let sizes: Vec<u64> = namespaces.iter().map(|jobs| sum_bytes(jobs)).collect();
+    let share = compute_share(&sizes, budget);
+    for (jobs, size) in namespaces.into_iter().zip(sizes).rev() {
+        trim_namespace(jobs, share, excess.min(size.saturating_sub(share)));
+        excess = excess.saturating_sub(size - sum_bytes(jobs));
+    }
+}
+
+/// Frees `excess` bytes, or as many as it can.
+fn trim_namespace(jobs: &mut [&mut JobUsage], share: u64, mut excess: u64) {
+    let mut take = |job: &mut JobUsage, action: fn(&mut JobUsage, u64)| {
+        let before = job.bytes();
+        if excess > 0 {
+            action(job, excess);
+            job.lacks_room |= job.bytes() < before;
+            excess = excess.saturating_sub(before - job.bytes());
+        }
     };
-    let mut remove: Vec<i64> = jobs.extract_if(.., is_expired).map(|job| job.id).collect();
-
-    // Too many records: remove the oldest successes, then the oldest failures.
-    let min_size = |job: &JobUsage| job.bytes().min(MIN_SHARE_BYTES).min(budget / 16);
-    jobs.sort_by_key(|job| (job.has_failures, job.ended_at, job.id));
-    let excess = jobs.iter().map(min_size).sum::<u64>().saturating_sub(budget);
-    remove.extend(take_ended(&mut jobs, excess, min_size));
-
-    // Records that exceed their share even without attempts.
-    let share = compute_share(&jobs, budget);
-    jobs.sort_by_key(|job| Reverse(job.fixed_bytes));
-    let excess = jobs.iter().map(|job| job.fixed_bytes.saturating_sub(share)).sum();
-    let oversize = |job: &JobUsage| if job.fixed_bytes > share { job.fixed_bytes } else { 0 };
-    remove.extend(take_ended(&mut jobs, excess, oversize));
-
-    let share = compute_share(&jobs, budget);
-    jobs.retain(|job| job.bytes() > share && job.attempt_bytes > 0);
+    // A Job that cannot be kept whole must not push out those that can.
     jobs.sort_by_key(|job| Reverse(job.bytes()));
-    let shrink = jobs.iter().map(|job| (job.id, share.saturating_sub(job.fixed_bytes))).collect();
-    Plan { remove, shrink }
-}
-
-/// Takes ended Jobs with a nonzero `gain` from the front until the gains cover `excess`.
-fn take_ended(
-    jobs: &mut Vec<JobUsage>,
-    mut excess: u64,
-    gain: impl Fn(&JobUsage) -> u64,
-) -> Vec<i64> {
-    let taken = jobs.extract_if(.., |job| {
-        let take = excess > 0 && job.ended_at.is_some() && gain(job) > 0;
-        if take {
-            excess = excess.saturating_sub(gain(job));
+    for job in jobs.iter_mut() {
+        if job.fixed_bytes > share {
+            take(job, JobUsage::evict);
+        } else if job.bytes() > share || job.is_incomplete || job.loss.is_some() {
+            take(job, JobUsage::drop_output);
         }
-        take
-    });
-    taken.map(|job| job.id).collect()
+    }
+    jobs.sort_by_key(|job| (job.ended_at.unwrap_or(Timestamp::MAX), job.id));
+    for job in jobs {
+        take(job, JobUsage::evict);
+    }
 }
 
-/// Returns the largest size per Job with which all Jobs fit into `budget`.
-fn compute_share(jobs: &[JobUsage], mut budget: u64) -> u64 {
-    let mut sizes: Vec<u64> = jobs.iter().map(JobUsage::bytes).collect();
-    sizes.sort_unstable();
+/// Returns the largest cap with which `sizes`, in ascending order, fit into `budget`.
+fn compute_share(sizes: &[u64], mut budget: u64) -> u64 {
     for (position, &size) in sizes.iter().enumerate() {
         let share = budget / (sizes.len() - position) as u64;
         if size > share {
@@ -172,45 +160,57 @@ fn compute_share(jobs: &[JobUsage], mut budget: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn job(id: i64, fixed_bytes: u64, attempt_bytes: u64) -> JobUsage {
-        let ended_at = Timestamp::from_second(id).ok();
-        JobUsage { id, ended_at, fixed_bytes, attempt_bytes, ..JobUsage::default() }
+    /// Builds a deleted Job, in which all but 10 bytes are output.
+    fn job(namespace: &str, ended: i64, bytes: u64) -> JobUsage {
+        JobUsage {
+            namespace: namespace.into(),
+            ended_at: Timestamp::from_second(ended).ok(),
+            fixed_bytes: 10,
+            output_bytes: bytes - 10,
+            ..JobUsage::default()
+        }
     }
 
-    fn fit(jobs: Vec<JobUsage>, budget: u64) -> Plan {
-        plan(jobs, &Retention::default(), budget, Timestamp::UNIX_EPOCH)
-    }
-
-    #[test]
-    fn shrinks_only_the_largest_jobs() {
-        let jobs = vec![job(1, 10, 90), job(2, 10, 5000), job(3, 10, 900)];
-        assert_eq!(fit(jobs.clone(), 6020), Plan::default());
-        assert_eq!(fit(jobs.clone(), 3000).shrink, [(2, 1980)]);
-        assert_eq!(fit(jobs, 1100), Plan { remove: vec![], shrink: vec![(2, 490), (3, 490)] });
-    }
-
-    #[test]
-    fn large_inputs_do_not_push_out_other_jobs() {
-        let jobs = vec![job(1, 10, 90), job(2, 600, 0), job(3, 700, 0)];
-        assert_eq!(fit(jobs, 1000), Plan { remove: vec![3], shrink: vec![] });
+    /// Returns the sizes that remain under a limit of 1,000 bytes.
+    fn retain<const N: usize>(mut jobs: [JobUsage; N]) -> [u64; N] {
+        let limits = Retention { max_bytes: 1000, ..Retention::default() };
+        plan(&mut jobs, &limits, None, Timestamp::UNIX_EPOCH);
+        assert!(jobs.iter().all(|job| job.lacks_room == job.loss.is_some()));
+        jobs.map(|job| job.bytes())
     }
 
     #[test]
-    fn removes_the_oldest_successes_of_many_small_jobs() {
-        let mut jobs: Vec<_> = (0..100).map(|id| job(id, 5, 5)).collect();
-        jobs[0].has_failures = true;
-        jobs[1].ended_at = None;
-        assert_eq!(fit(jobs, 980), Plan { remove: vec![2, 3], shrink: vec![] });
+    fn the_largest_namespace_loses_its_oldest_job() {
+        assert_eq!(retain([job("a", 1, 900), job("b", 2, 100)]), [900, 100]);
+        assert_eq!(retain([job("a", 1, 550), job("b", 3, 300), job("b", 2, 300)]), [550, 300, 0]);
     }
 
     #[test]
-    fn leaves_free_disk_space_without_emptying_the_archive() {
-        let budget = |size, available| {
-            let disk = DiskSpace { available, reserve: 1 << 30 };
-            Retention::default().compute_budget(size, size, Some(disk))
-        };
-        assert_eq!(budget(3 << 30, 100 << 30), 10 << 30);
-        assert_eq!(budget(3 << 30, 0), 2 << 30);
-        assert_eq!(budget(1 << 20, 0), MIN_BUDGET_BYTES);
+    fn records_that_must_stay_cost_other_namespaces_nothing() {
+        let large = JobUsage { exists: true, fixed_bytes: 5000, ..job("b", 2, 100) };
+        assert_eq!(retain([job("a", 1, 500), large]), [500, 5000]);
+    }
+
+    #[test]
+    fn a_job_that_cannot_be_whole_spares_earlier_ones() {
+        assert_eq!(retain([job("a", 1, 300), job("a", 2, 5000)]), [300, 700]);
+        let incomplete = JobUsage { is_incomplete: true, ..job("a", 2, 800) };
+        assert_eq!(retain([job("a", 1, 300), incomplete]), [300, 700]);
+        let large_inputs = JobUsage { fixed_bytes: 5000, ..job("a", 2, 10) };
+        assert_eq!(retain([job("a", 1, 300), large_inputs]), [300, 0]);
+    }
+
+    #[test]
+    fn existing_jobs_lose_only_output_and_active_ones_last() {
+        let active = |bytes| JobUsage { exists: true, ended_at: None, ..job("a", 0, bytes) };
+        let finished = || JobUsage { exists: true, ..job("a", 1, 300) };
+        assert_eq!(retain([active(800), finished()]), [800, 200]);
+        assert_eq!(retain([active(1000), finished()]), [990, 10]);
+    }
+
+    #[test]
+    fn a_leased_job_neither_loses_nor_takes_space() {
+        let leased = JobUsage { is_leased: true, ..job("a", 2, 5000) };
+        assert_eq!(retain([job("a", 1, 1000), leased]), [1000, 5000]);
     }
 }

@@ -149,6 +149,7 @@ fn undecodable_rows_are_skipped_reported_and_kept() {
         archive.read_changes(&Cursor::default()).unwrap();
 
         add(&archive, "good", [attempt(0, true, b"again")]);
+        delete(&archive, "good");
         archive.record_job(&job("bad", JobOutcome::Failed), NOW).unwrap_err();
         archive.maintain(Timestamp::MAX).unwrap();
         assert_eq!(["jobs", "attempts", "outputs"].map(count), [2, 3, 3]);

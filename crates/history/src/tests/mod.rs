@@ -4,10 +4,12 @@ mod backups;
 mod causes;
 mod faults;
 mod formats;
+mod leases;
 mod reading;
 mod recording;
 mod removal;
 mod replication;
+mod sharing;
 mod usage;
 
 use std::{
@@ -41,7 +43,12 @@ fn job(uid: &str, outcome: JobOutcome) -> JobSnapshot {
     };
     let job = Some(serde_json::json!({"status": outcome}));
     let record = JobRecord { metadata, outcome, job, ..Default::default() };
-    JobSnapshot { record, origin: Origin::Namespace("ns".into()), revision: 1 }
+    JobSnapshot {
+        record,
+        origin: Origin::Namespace("ns".into()),
+        revision: 1,
+        ends_with_job: false,
+    }
 }
 
 fn attempt(index: u32, failed: bool, output: &[u8]) -> AttemptEntry {
@@ -63,6 +70,13 @@ fn attempt(index: u32, failed: bool, output: &[u8]) -> AttemptEntry {
 fn add(archive: &Archive, uid: &str, attempts: impl IntoIterator<Item = AttemptEntry>) {
     archive.record_job(&job(uid, JobOutcome::Complete), NOW).unwrap();
     archive.record_attempts(uid, &Vec::from_iter(attempts), AttemptSource::Agent).unwrap();
+}
+
+/// Records that a Job was deleted.
+fn delete(archive: &Archive, uid: &str) {
+    let mut snapshot = job(uid, JobOutcome::Interrupted);
+    snapshot.record.deleted_at = Some(NOW);
+    archive.record_job(&snapshot, NOW).unwrap();
 }
 
 fn start_upload(archive: &Archive, uid: &str, index: u32, output: &[u8]) -> OutputWriter {

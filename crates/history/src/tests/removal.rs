@@ -28,6 +28,9 @@ fn failures_expire_last_and_dropped_records_are_named() {
     add(&archive, "flaky", [attempt(0, true, b"")]);
     archive.record_job(&job("bad", JobOutcome::Failed), NOW).unwrap();
     archive.record_job(&job("active", JobOutcome::Active), NOW).unwrap();
+    for uid in ["good", "flaky", "bad"] {
+        delete(&archive, uid);
+    }
     let after_days = |days: i64| {
         archive.maintain(Timestamp::from_second(days * 86_400).unwrap()).unwrap();
         list_uids(&archive, &Scope::ALL)
@@ -61,29 +64,44 @@ fn noisy_job_loses_successful_output_first_and_files_shrink() {
 }
 
 #[test]
-fn dropped_attempts_are_not_counted_again() {
-    let (_directory, archive) = open(50_000);
-    for _ in 0..2 {
-        add(&archive, "a", (0..700).map(|index| attempt(index, index == 0, b"x")));
-        archive.maintain(NOW).unwrap();
+fn attempts_last_as_long_as_their_job() {
+    for (max_bytes, now) in [(50_000, NOW), (u64::MAX, Timestamp::MAX)] {
+        let (_directory, archive) = open(max_bytes);
+        add(&archive, "a", (0..200).map(|index| attempt(index, false, b"x")));
+        archive.maintain(now).unwrap();
+        assert_eq!(archive.list_attempts("a", &AttemptQuery::default()).unwrap().items.len(), 200);
+        assert_eq!(record(&archive, "a").dropped.outputs, 200);
+        delete(&archive, "a");
+        archive.maintain(now).unwrap();
+        assert!(list_uids(&archive, &Scope::ALL).is_empty());
     }
-    let kept = archive.list_attempts("a", &AttemptQuery::default()).unwrap().items;
-    let (count, record) = (kept.len() as u64, record(&archive, "a"));
-    assert!(count < 100 && kept[0].attempt.failed);
-    assert_eq!(record.dropped, DroppedData { attempts: 700 - count, outputs: count - 1 });
-    assert_eq!(record.totals.attempts, 700);
 }
 
 #[test]
-fn failed_output_outlives_successful_attempts_unless_it_cannot_fit() {
+fn failed_output_outlives_successful_output_unless_it_cannot_fit() {
     for (bytes, expected) in [(10_000, OutputState::Complete), (LARGE, OutputState::Dropped)] {
-        let (_directory, archive) = open(50_000);
-        add(&archive, "a", (1..200).map(|index| attempt(index, false, b"x")));
+        let (_directory, archive) = open(90_000);
         add(&archive, "a", [attempt(0, true, &vec![7; bytes])]);
+        add(&archive, "a", (1..20).map(|index| attempt(index, false, &[7; 5000])));
         archive.maintain(NOW).unwrap();
         assert_eq!(read_output(&archive, "a", 0).0, expected);
-        assert!((100..199).contains(&record(&archive, "a").dropped.attempts));
+        assert!((2..19).contains(&record(&archive, "a").dropped.outputs));
     }
+}
+
+#[test]
+fn the_first_snapshot_decides_whether_a_record_ends_with_its_job() {
+    let archive = Archive::in_memory();
+    archive.record_job(&job("earlier", JobOutcome::Active), NOW).unwrap();
+    for uid in ["earlier", "deleted", "existing"] {
+        let snapshot = JobSnapshot { ends_with_job: true, ..job(uid, JobOutcome::Complete) };
+        archive.record_job(&snapshot, NOW).unwrap();
+    }
+    delete(&archive, "earlier");
+    delete(&archive, "deleted");
+    archive.maintain(NOW).unwrap();
+    assert_eq!(list_uids(&archive, &Scope::ALL), ["existing", "earlier"]);
+    assert_eq!(archive.list_dropped(&Scope::ALL, None).unwrap().count, 0);
 }
 
 #[test]

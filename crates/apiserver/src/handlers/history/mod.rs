@@ -1,6 +1,7 @@
 //! Serves `jobrecords` and `usage` from the history archive (spec/history.md 3).
 
 mod attempts;
+mod lease;
 mod output;
 mod purge;
 mod records;
@@ -42,8 +43,7 @@ pub(super) async fn route(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let Some(history) = exchange.state.registry.history.get() else {
-        let message = "this server keeps no history; start it without --no-history";
-        return Err(Status::failure(404, "NotFound", message).into());
+        return Err(Status::failure(404, "NotFound", "this server keeps no history").into());
     };
     let request = &HistoryRequest { exchange, history, namespace: path.namespace.as_deref() };
     let is_purge = matches!(verb, Verb::Delete | Verb::DeleteCollection);
@@ -83,6 +83,7 @@ async fn dispatch(
         (Verb::List, ..) => records::list(request).await,
         (Verb::Get, Some(reference), subresource) => get(request, reference, subresource).await,
         (Verb::Delete, Some(reference), None) => purge::delete(request, reference, body).await,
+        (Verb::Update, Some(uid), Some("lease")) => lease::update(request, uid, body).await,
         (Verb::DeleteCollection, ..) => purge::delete_collection(request, body).await,
         (Verb::Create, Some(uid), Some("attempts")) => report::create(request, uid, body).await,
         (Verb::Update, Some(uid), Some("log")) => output::upload(request, uid, body).await,

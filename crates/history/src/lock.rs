@@ -1,0 +1,76 @@
+//! File locks that the clients of a network filesystem and its server all respect.
+//!
+//! A lock lasts until its file is closed. NFS needs a regular file that is open for writing.
+
+use std::{
+    fs::{File, TryLockError},
+    io::{self, ErrorKind},
+    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
+    path::Path,
+    time::Duration,
+};
+
+use nix::{
+    errno::Errno,
+    fcntl::{FcntlArg, fcntl},
+    libc,
+};
+
+/// Waiters poll, because an NFS client can sleep for 30 seconds between its own attempts.
+const MAX_DELAY: Duration = Duration::from_millis(20);
+/// About a minute.
+const MAX_ATTEMPTS: u64 = 3000;
+
+#[derive(Clone, Copy)]
+pub(crate) enum Mode {
+    Shared,
+    Exclusive,
+}
+
+/// Opens or creates a file, and waits for its lock.
+pub(crate) fn open(path: &Path, mode: Mode) -> io::Result<File> {
+    let mut options = File::options();
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    let file = options.open(path)?;
+    acquire(&file, mode)?;
+    Ok(file)
+}
+
+/// Locks an existing file, unless it is in use.
+pub(crate) fn claim_unused(path: &Path) -> Option<File> {
+    // NFS and FUSE give such names to files that were removed while open.
+    if path.file_name()?.as_encoded_bytes().starts_with(b".") {
+        return None;
+    }
+    let file = File::options().read(true).write(true).open(path).ok()?;
+    try_acquire(&file, Mode::Exclusive).is_ok().then_some(file)
+}
+
+pub(crate) fn acquire(file: &File, mode: Mode) -> io::Result<()> {
+    for attempt in 1..=MAX_ATTEMPTS {
+        let delay = Duration::from_millis(attempt).min(MAX_DELAY);
+        match try_acquire(file, mode) {
+            #[allow(clippy::disallowed_methods, reason = "see MAX_DELAY")]
+            Err(TryLockError::WouldBlock) => std::thread::sleep(delay),
+            result => return Ok(result?),
+        }
+    }
+    Err(io::Error::new(ErrorKind::TimedOut, "another process keeps it locked"))
+}
+
+fn try_acquire(file: &File, mode: Mode) -> Result<(), TryLockError> {
+    let kind = match mode {
+        Mode::Shared => file.try_lock_shared().map(|()| libc::F_RDLCK)?,
+        Mode::Exclusive => file.try_lock().map(|()| libc::F_WRLCK)?,
+    };
+    if piecework_fs::is_network_file(file) {
+        return Ok(());
+    }
+    // On an NFS server, the `flock` of a client is a byte-range lock.
+    let range = libc::flock { l_type: kind as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
+    match fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&range)) {
+        Err(Errno::EAGAIN | Errno::EACCES) => Err(TryLockError::WouldBlock),
+        // A filesystem that lacks such locks cannot grant them to clients either.
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,28 @@
+//! An archive that several hosts use.
+
+use super::*;
+
+#[test]
+fn shared_archive_is_converted_and_has_no_wal() {
+    let (root, local) = open(u64::MAX);
+    add(&local, "earlier", [attempt(0, false, b"kept")]);
+    drop(local);
+    fs::write(root.path().join("shared"), "").unwrap();
+    let [first, second] = [(); 2].map(|()| Archive::open(root.path(), Retention::default()));
+    assert_eq!(read_output(&first, "earlier", 0).1, b"kept");
+    add(&second, "later", [attempt(0, false, b"confidential")]);
+    second.sync().unwrap();
+    assert_eq!(read_output(&first, "later", 0).1, b"confidential");
+    assert!(!root.path().join("1/archive.db-wal").exists());
+    first.maintain(NOW).unwrap();
+    first.purge(&["later".into()]).unwrap();
+    assert!(!String::from_utf8_lossy(&read_tree(root.path())).contains("confidential"));
+}
+
+#[test]
+fn file_server_respects_the_locks_of_nfs_clients() {
+    let file = tempfile::NamedTempFile::with_prefix("run").unwrap();
+    assert!(lock::claim_unused(file.path()).is_some());
+    rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockShared).unwrap();
+    assert!(lock::claim_unused(file.path()).is_none());
+}
