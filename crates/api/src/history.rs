@@ -24,6 +24,12 @@ pub const STOPPED_REASON: &str = "Stopped";
 pub const SUSPENDED_REASON: &str = "Suspended";
 /// The reason of an attempt whose Job stopped waiting for its node.
 pub const NODE_LOST_REASON: &str = "NodeLost";
+/// The reason of an attempt that exited with 0 after its item had been given to another Pod.
+pub const SUPERSEDED_REASON: &str = "Superseded";
+/// The reason of the Event that says why a Pod's output is not stored yet.
+pub const WAITING_TO_STORE_REASON: &str = "WaitingToStore";
+/// The reason of the Event that says why a Pod's files are not transferred yet.
+pub const FAILED_TRANSFER_REASON: &str = "FailedTransfer";
 /// The label with the name of the Job whose Pod owns this Pod, directly or indirectly.
 pub const PARENT_JOB_LABEL: &str = "piecework.dev/parent-job";
 /// The label with the UID of the Job in [`PARENT_JOB_LABEL`].
@@ -61,6 +67,9 @@ pub struct JobRecord {
     /// The size of `status.failedIndexes`, if the Job has `backoffLimitPerIndex`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_items: Option<u32>,
+    /// Whether the first recorded success of each item is final ([`crate::items::ItemRules`]).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub succeeds_once: bool,
     pub totals: JobTotals,
     pub dropped: DroppedData,
     /// The Job with its status, as last recorded. Omitted in lists.
@@ -203,6 +212,9 @@ pub struct Attempt {
     pub output: OutputState,
     /// The compressed size of the output.
     pub output_bytes: u64,
+    /// The sizes and CRC-32 of an item's output, as `STDOUT+STDERR:CRC`. `None` for a log.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub checksum: Option<String>,
     /// The digest of the snapshot of its collected files ([`crate::files`]), if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
@@ -227,6 +239,14 @@ impl Attempt {
     /// Makes the attempt count as neither a success nor a failure.
     pub fn mark_interrupted(&mut self) {
         (self.failed, self.interrupted) = (false, true);
+    }
+
+    /// Keeps a success from counting, because another attempt decides its item.
+    pub fn mark_superseded(&mut self) {
+        if self.has_succeeded() {
+            self.mark_interrupted();
+            self.reason = SUPERSEDED_REASON.to_owned();
+        }
     }
 
     /// Returns an identifier that is the same on every server.
@@ -257,7 +277,7 @@ pub enum OutputState {
     Truncated,
     /// The node has not delivered it. A later report can replace the attempt.
     Unreported,
-    /// Retention removed it.
+    /// Retention removed it, or it was released to make room after its delivery.
     Dropped,
     /// It was lost to a full disk or a damaged file.
     Lost,

@@ -1,14 +1,13 @@
 //! Explains Pods whose items wait to store their output or files.
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::history::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON};
 use piecework_api::pod::{has_terminated, phase};
 
 use crate::{Explanation, JobSnapshot, text::count};
 
-const FAILED_TRANSFER: &str = "FailedTransfer";
-const WAITING_TO_STORE: &str = "WaitingToStore";
 /// The reasons of the Events that a node repeats while a Pod waits to store results.
-pub const STORING_REASONS: [&str; 2] = [FAILED_TRANSFER, WAITING_TO_STORE];
+pub const STORING_REASONS: [&str; 2] = [FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON];
 /// The age at which such an Event has missed three repetitions, so that the wait has ended.
 const MAX_AGE_SECONDS: i64 = 35;
 
@@ -18,7 +17,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if let Some(message) = messages.first() {
         let pods = count(messages.len() as u64, "Pod");
         let cause = format!("items of {pods} wait to store their results: {message}");
-        explanation.add_cause(WAITING_TO_STORE, cause);
+        explanation.add_cause(WAITING_TO_STORE_REASON, cause);
     }
 }
 
@@ -26,8 +25,8 @@ fn find_message<'a>(snapshot: &'a JobSnapshot, pod: &Pod) -> Option<&'a str> {
     let mut events = snapshot.find_events(&pod.metadata.uid).into_iter();
     let event = events.find(|event| match event.reason.as_deref() {
         // A pending Pod is still fetching its upload.
-        Some(FAILED_TRANSFER) => phase(pod) != "Pending",
-        reason => reason == Some(WAITING_TO_STORE),
+        Some(FAILED_TRANSFER_REASON) => phase(pod) != "Pending",
+        reason => reason == Some(WAITING_TO_STORE_REASON),
     })?;
     let age = snapshot.now.as_second() - event.last_timestamp.as_ref()?.0.as_second();
     event.message.as_deref().filter(|_| age < MAX_AGE_SECONDS)

@@ -168,6 +168,10 @@ impl Archive {
     ) -> Result<()> {
         self.database.write(|db| {
             let mut job = records::load(db, job_uid)?;
+            if let Some(directory) = db.output_directory() {
+                let bytes = entries.iter().flat_map(|entry| &entry.inline_output).map(String::len);
+                outputs::check_room(&directory, bytes.sum::<usize>() as u64)?;
+            }
             for entry in entries {
                 attempts::upsert_entry(db, &mut job, entry, source)?;
             }
@@ -209,15 +213,10 @@ impl Archive {
         failures::list(self, job_uid, page)
     }
 
-    /// Starts to store the output of a recorded attempt. Write zstd frames to the result with
+    /// Starts to store an attempt with a large output. Write zstd frames to the result with
     /// [`std::io::Write`], then call [`OutputWriter::commit`]. Dropping it stores nothing.
-    pub fn create_output(
-        &self,
-        job_uid: &str,
-        attempt_id: &str,
-        truncated: bool,
-    ) -> Result<OutputWriter> {
-        OutputWriter::create(self, job_uid, attempt_id, truncated)
+    pub fn create_output(&self, job_uid: &str) -> Result<OutputWriter> {
+        OutputWriter::create(self, job_uid)
     }
 
     /// Returns an attempt and a reader of its zstd frames. If the archive has no output, the reader

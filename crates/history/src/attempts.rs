@@ -1,7 +1,7 @@
 //! Attempts, and the totals that they contribute to their record.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use piecework_api::history::{Attempt, AttemptEntry, OutputState, Page};
+use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
 use rusqlite::{Row, Rows, params};
 use sha2::{Digest, Sha256};
 
@@ -113,6 +113,19 @@ pub(crate) fn upsert(
         None if was_dropped(db, job, &id)? => return Ok(false),
         None => {}
     }
+    if job.snapshot.record.succeeds_once && attempt.has_succeeded() {
+        let earlier = list_by_item(db, job.id, attempt.index.unwrap_or(0))?;
+        let is_rival = |other: &Attempt| {
+            other.container_role == ContainerRole::Main
+                && other.container == attempt.container
+                && other.has_succeeded()
+        };
+        if attempt.container_role == ContainerRole::Main
+            && earlier.iter().any(|row| is_rival(&row.attempt))
+        {
+            attempt.mark_superseded();
+        }
+    }
     if source == AttemptSource::Agent && !was_reported {
         usage::add_attempt(db, &job.snapshot, &attempt)?;
     }
@@ -202,6 +215,15 @@ pub(crate) fn list_by_pod(db: &Connection, job: i64, pod_uid: &str) -> Result<Ve
         attempts.extend(find_by_seq(db, job, seq)?.map(|row| row.attempt));
     }
     Ok(attempts)
+}
+
+/// Attempts without an index belong to the item 0.
+pub(crate) fn list_by_item(db: &Connection, job: i64, index: u32) -> Result<Vec<AttemptRow>> {
+    let sql =
+        format!("{SELECT} INDEXED BY attempts_in_order WHERE job = ? AND item BETWEEN ? AND ?");
+    let first = if index == 0 { -1 } else { i64::from(index) };
+    let rows = db.query_all(&sql, (job, first, index), |row| Ok(AttemptRow::decode(row)))?;
+    rows.into_iter().filter_map(|row| db.skip_undecodable(job, row).transpose()).collect()
 }
 
 pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Option<String>> {

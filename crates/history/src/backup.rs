@@ -70,8 +70,10 @@ pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
     }
     for name in outputs::list_files(&copy)? {
         match File::open(generation.outputs().join(&name)) {
-            // Retention or a purge has removed it since the snapshot. Readers will see it as lost.
-            Err(error) if error.kind() == ErrorKind::NotFound && generation.path().exists() => {}
+            // Retention or a purge may have removed it since the snapshot.
+            Err(error) if error.kind() == ErrorKind::NotFound && generation.path().exists() => {
+                tracing::warn!("output {name} is missing, so readers of the backup report it lost");
+            }
             output => add_file(&target, HISTORY, &format!("outputs/{name}"), output?)?,
         }
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, btree_map::Entry};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
-use piecework_api::history::{AttemptEntry, OutputState};
+use piecework_api::history::{Attempt, AttemptEntry, OutputState};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -56,8 +56,7 @@ struct JobChanges {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingOutput {
     pub job_uid: String,
-    pub attempt_id: String,
-    pub truncated: bool,
+    pub attempt: Attempt,
 }
 
 #[allow(clippy::missing_errors_doc, reason = "documented on the type")]
@@ -106,13 +105,19 @@ impl Archive {
     }
 }
 
+/// Returns the archive's last position, and the one after which a reader at `cursor` continues.
+pub(crate) fn locate(db: &Connection, cursor: &Cursor) -> Result<(Cursor, i64)> {
+    let end = db.query_first("SELECT id, seq FROM archive", [], decode_cursor)?.unwrap_or_default();
+    let after = if cursor.archive == end.archive && cursor.seq <= end.seq { cursor.seq } else { 0 };
+    Ok((end, after))
+}
+
 fn decode_cursor(row: &rusqlite::Row) -> rusqlite::Result<Cursor> {
     Ok(Cursor { archive: row.get(0)?, seq: row.get(1)? })
 }
 
 fn read_batch(db: &Connection, cursor: &Cursor) -> Result<ChangeBatch> {
-    let end = db.query_first("SELECT id, seq FROM archive", [], decode_cursor)?.unwrap_or_default();
-    let after = if cursor.archive == end.archive && cursor.seq <= end.seq { cursor.seq } else { 0 };
+    let (end, after) = locate(db, cursor)?;
     let changes: Vec<(i64, Option<i64>)> = db.query_all(
         "SELECT seq, NULL FROM purges WHERE seq > ?1
          UNION ALL SELECT seq, NULL FROM usage WHERE seq > ?1
@@ -201,11 +206,7 @@ fn apply_job(db: &Connection, changes: &JobChanges) -> Result<Vec<MissingOutput>
                 db.skip_undecodable(job.id, attempts::find(db, job.id, &entry.attempt.id()))?
             && matches!(stored.attempt.output, OutputState::Unreported | OutputState::Lost)
         {
-            missing.push(MissingOutput {
-                job_uid: uid.clone(),
-                attempt_id: entry.attempt.id(),
-                truncated: entry.attempt.output == OutputState::Truncated,
-            });
+            missing.push(MissingOutput { job_uid: uid.clone(), attempt: entry.attempt.clone() });
         }
     }
     job.save(db).map(|()| missing)

@@ -31,7 +31,7 @@ pub(crate) struct Database {
     readers: Mutex<Vec<Connection>>,
     /// The number of write transactions, and its value at the start of the last sync.
     writes: AtomicU64,
-    synced_writes: AtomicU64,
+    synced_writes: Mutex<u64>,
 }
 
 impl Database {
@@ -97,11 +97,14 @@ impl Database {
         }
     }
 
+    /// Callers that wait for a sync in progress share the next one.
     pub(crate) fn sync(&self) -> Result<()> {
-        let writes = self.writes.load(Ordering::SeqCst);
-        if writes > self.synced_writes.load(Ordering::SeqCst) {
+        let needed = self.writes.load(Ordering::SeqCst);
+        let mut synced = self.synced_writes.lock();
+        if *synced < needed {
+            let covered = self.writes.load(Ordering::SeqCst);
             self.sync_wal()?;
-            self.synced_writes.fetch_max(writes, Ordering::SeqCst);
+            *synced = covered;
         }
         Ok(())
     }

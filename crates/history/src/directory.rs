@@ -73,26 +73,11 @@ pub(crate) fn remove_damaged(root: &Path) -> io::Result<()> {
     File::open(root)?.sync_all()
 }
 
-/// The space on a filesystem, in bytes.
-#[derive(Clone, Copy)]
-pub(crate) struct DiskSpace {
-    pub(crate) available: u64,
-    /// What the archive tries to leave to others.
-    pub(crate) reserve: u64,
-}
-
-impl DiskSpace {
-    const MAX_RESERVE_BYTES: u64 = 1 << 30;
-    const RESERVE_PERCENT: u64 = 5;
-
-    pub(crate) fn measure(path: &Path) -> io::Result<Self> {
-        let stats = rustix::fs::statvfs(path)?;
-        let total = stats.f_blocks.saturating_mul(stats.f_frsize);
-        Ok(DiskSpace {
-            available: stats.f_bavail.saturating_mul(stats.f_frsize),
-            reserve: (total / 100 * Self::RESERVE_PERCENT).min(Self::MAX_RESERVE_BYTES),
-        })
-    }
+/// Returns the free space on the filesystem of `path`, in bytes.
+pub(crate) fn measure_free_space(path: &Path) -> io::Result<u64> {
+    let stats = rustix::fs::statvfs(path)?;
+    // A total of zero means that there is no limit.
+    Ok(if stats.f_blocks == 0 { u64::MAX } else { stats.f_bavail.saturating_mul(stats.f_frsize) })
 }
 
 /// One database and its output files.

@@ -25,14 +25,20 @@ pub enum Error {
     /// A row cannot be decoded, although the database is intact. Do not retry.
     #[error("this version of piecework cannot decode a row of the history: {0}")]
     InvalidRow(String),
-    /// The disk is full, failing or busy. A later call can succeed.
+    /// The disk has no room. A later call can succeed.
+    #[error("the disk of the history archive is full")]
+    Full,
+    /// The disk is failing or busy. A later call can succeed.
     #[error("the history archive is unavailable: {0}")]
     Unavailable(String),
 }
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Error::Unavailable(error.to_string())
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Error::Full,
+            _ => Error::Unavailable(error.to_string()),
+        }
     }
 }
 
@@ -45,6 +51,7 @@ impl From<rusqlite::Error> for Error {
             (Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase), _) => {
                 Error::Damaged(message)
             }
+            (Some(ErrorCode::DiskFull), _) => Error::Full,
             (_, FromSqlConversionFailure(..) | InvalidColumnType(..)) => Error::InvalidRow(message),
             // SQLite's JSON operators have no error code of their own.
             _ if message.contains("malformed JSON") => Error::InvalidRow(message),

@@ -17,6 +17,7 @@ mod error;
 mod error_line;
 mod failures;
 mod inputs;
+mod items;
 mod lock;
 mod outputs;
 mod query;

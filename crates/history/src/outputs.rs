@@ -16,11 +16,15 @@ use crate::{
     Archive, AttemptSource, Error, Result, attempts,
     connection::Connection,
     database::Database,
-    directory::{DiskSpace, ignore_missing},
+    directory::{ignore_missing, measure_free_space},
     lock, records,
 };
 
 const FILE_NAME_LENGTH: usize = 20;
+/// The free space that large outputs leave, so that the databases can still be written.
+const RESERVED_BYTES: u64 = 8 << 20;
+/// A smaller output leaves this multiple of its size.
+const RESERVE_FACTOR: u64 = 16;
 
 /// Reads the zstd frames of an output.
 pub type OutputReader = Box<dyn Read + Send + Sync>;
@@ -44,8 +48,7 @@ impl Content<'_> {
 pub struct OutputWriter {
     archive: Archive,
     job_uid: String,
-    attempt_id: String,
-    state: OutputState,
+    is_discarded: bool,
     size: u64,
     directory: Option<PathBuf>,
     /// The data, until it needs a file.
@@ -54,21 +57,15 @@ pub struct OutputWriter {
 }
 
 impl OutputWriter {
-    pub(crate) fn create(
-        archive: &Archive,
-        job_uid: &str,
-        attempt_id: &str,
-        truncated: bool,
-    ) -> Result<Self> {
+    pub(crate) fn create(archive: &Archive, job_uid: &str) -> Result<Self> {
         let directory = archive.database.read(|db| {
-            load_attempt(db, job_uid, attempt_id)?;
+            records::load(db, job_uid)?;
             Ok(db.output_directory())
         })?;
         Ok(OutputWriter {
             archive: archive.clone(),
             job_uid: job_uid.to_owned(),
-            attempt_id: attempt_id.to_owned(),
-            state: if truncated { OutputState::Truncated } else { OutputState::Complete },
+            is_discarded: false,
             size: 0,
             directory,
             buffer: Vec::new(),
@@ -76,12 +73,16 @@ impl OutputWriter {
         })
     }
 
-    /// Attaches the output to its attempt, unless that already has one.
+    /// Stores `attempt` together with the output, unless it is already recorded with one.
     ///
     /// # Errors
     ///
     /// See [`Archive`].
-    pub fn commit(mut self) -> Result<()> {
+    pub fn commit(mut self, mut attempt: Attempt) -> Result<()> {
+        attempt.output_bytes = self.size;
+        if self.is_discarded {
+            attempt.output = OutputState::Dropped;
+        }
         let content = match self.file.as_ref().zip(self.directory.as_ref()) {
             Some((file, directory)) => {
                 file.as_file().sync_all()?;
@@ -91,9 +92,9 @@ impl OutputWriter {
             None => Content::Inline(&self.buffer),
         };
         let stored = self.archive.database.write(|db| {
-            let (mut job, row) = load_attempt(db, &self.job_uid, &self.attempt_id)?;
-            let attempt = Attempt { output: self.state, output_bytes: self.size, ..row.attempt };
-            let stored = attempts::upsert(db, &mut job, attempt, AttemptSource::Agent, &content)?;
+            let mut job = records::load(db, &self.job_uid)?;
+            let stored =
+                attempts::upsert(db, &mut job, attempt.clone(), AttemptSource::Agent, &content)?;
             job.save(db).map(|()| stored)
         })?;
         if let Some(file) = &mut self.file {
@@ -101,38 +102,22 @@ impl OutputWriter {
         }
         Ok(())
     }
-
-    /// Records that the output cannot be obtained.
-    ///
-    /// # Errors
-    ///
-    /// See [`Archive`].
-    pub fn commit_as_lost(mut self) -> Result<()> {
-        self.discard(OutputState::Lost);
-        self.commit()
-    }
-
-    fn discard(&mut self, state: OutputState) {
-        (self.state, self.buffer, self.file) = (state, Vec::new(), None);
-    }
 }
 
 impl Write for OutputWriter {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         self.size += data.len() as u64;
         match &self.directory {
-            _ if self.state == OutputState::Dropped => {}
+            _ if self.is_discarded => {}
             _ if self.size > self.archive.retention().max_bytes
                 && !self.archive.is_leased(&self.job_uid) =>
             {
-                self.discard(OutputState::Dropped)
+                self.is_discarded = true;
+                self.buffer.clear();
+                self.file = None;
             }
             Some(directory) if self.size > MAX_INLINE_OUTPUT_BYTES as u64 => {
-                // Retention restores the full reserve, which makes room for a retry.
-                let space = DiskSpace::measure(directory)?;
-                if space.available < space.reserve / 4 + data.len() as u64 {
-                    return Err(io::Error::new(ErrorKind::StorageFull, "the disk is almost full"));
-                }
+                check_room(directory, self.size)?;
                 let file = match &mut self.file {
                     Some(file) => file,
                     none => none.insert(create_file(directory)?),
@@ -148,6 +133,14 @@ impl Write for OutputWriter {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// Fails with `StorageFull` if an output of `size` bytes would take the last of the disk.
+pub(crate) fn check_room(directory: &Path, size: u64) -> io::Result<()> {
+    if measure_free_space(directory)? < (size * RESERVE_FACTOR).min(RESERVED_BYTES) {
+        return Err(ErrorKind::StorageFull.into());
+    }
+    Ok(())
 }
 
 fn create_file(directory: &Path) -> io::Result<NamedTempFile> {

@@ -7,7 +7,7 @@ use std::{fs::File, time::Duration};
 
 use crate::{
     DroppedRecords, Error, Result, Scope, connection::Connection, database::Database,
-    directory::DiskSpace, outputs,
+    directory::measure_free_space, outputs,
 };
 
 /// The most rows that one transaction deletes, so that other writers do not wait long.
@@ -113,7 +113,7 @@ fn rebuild_after_purge(db: &Connection) -> Result<()> {
     let Some((purge, directory)) = purge.zip(db.output_directory()) else { return Ok(()) };
     let sql = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let bytes = db.query_value::<i64>(sql, [])?.unsigned_abs();
-    let limit = MAX_REBUILD_BYTES.min(DiskSpace::measure(&directory)?.available / 2);
+    let limit = MAX_REBUILD_BYTES.min(measure_free_space(&directory)? / 2);
     if bytes <= limit && find_hidden(db)?.is_none() {
         db.sqlite.execute_batch("VACUUM")?;
         db.execute("UPDATE archive SET rebuild_after = NULL WHERE rebuild_after = ?", [purge])?;

@@ -22,6 +22,12 @@ pub fn is_command(metadata: &ObjectMeta) -> bool {
     value.is_some_and(|value| value == "true")
 }
 
+/// Returns whether the items of a Job's Pod are done only once the history has them (ADR 0065).
+pub fn needs_record(pod: &Pod) -> bool {
+    let policy = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
+    is_command(&pod.metadata) && policy == Some("Never")
+}
+
 /// Returns whether the Pod's current item runs again without using a retry. The answer is final
 /// once the Pod has terminated, and always `false` unless it runs a command or a batch.
 pub fn is_interrupted(pod: &Pod) -> bool {

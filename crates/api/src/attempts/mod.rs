@@ -4,7 +4,7 @@ mod interruption;
 mod pod_items;
 
 pub use interruption::{
-    FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, is_command, is_interrupted,
+    FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, is_command, is_interrupted, needs_record,
 };
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 pub use pod_items::{ItemState, PodItems};

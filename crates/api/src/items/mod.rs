@@ -10,6 +10,7 @@ mod inputs;
 mod parameters;
 mod placeholder;
 pub mod raw_bytes;
+mod rows;
 #[cfg(test)]
 mod tests;
 
@@ -19,6 +20,7 @@ pub use inputs::{
 };
 pub use parameters::Parameters;
 pub use placeholder::{PathPart, Placeholder};
+pub use rows::{ItemChanges, ItemOutcome, ItemRow, ItemRules, explains_success, has_item_records};
 
 pub use crate::index_set::{IndexesError, MAX_INDEX, Position};
 

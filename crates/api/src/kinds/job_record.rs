@@ -22,6 +22,7 @@ pub static JOB_RECORD: Kind = Kind {
             verbs: &["get"],
             response_kind: Some(("", "v1", "ConfigMap")),
         },
+        Subresource { name: "items", verbs: &["get"], response_kind: None },
         Subresource { name: "lease", verbs: &["update"], response_kind: None },
         Subresource { name: "log", verbs: &["get", "update"], response_kind: None },
         Subresource { name: "statistics", verbs: &["get"], response_kind: None },

@@ -374,6 +374,7 @@ fn build_view_rules() -> Vec<Rule> {
                 "jobrecords/attempts",
                 "jobrecords/failures",
                 "jobrecords/inputs",
+                "jobrecords/items",
                 "jobrecords/log",
                 "jobrecords/statistics",
             ],

@@ -31,7 +31,7 @@ pub const RECORD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum recordings in progress. Further ones are counted as failures.
 pub const MAX_PENDING_RECORDINGS: u32 = 4096;
 /// Maximum threads of each [`Pool`], in the order of its variants.
-const POOL_THREADS: [usize; 6] = [4, 2, 4, 4, 2, 2];
+const POOL_THREADS: [usize; 7] = [4, 2, 4, 4, 2, 2, 32];
 /// Minimum time between two log messages about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -48,6 +48,8 @@ pub(crate) enum Pool {
     Maintenance,
     /// Reads of whole Jobs or outputs. Recording depends on `Read`, so they must not fill it.
     Scan,
+    /// Syncs that a response waits for. Those that wait together share one fsync.
+    Sync,
 }
 
 #[derive(Default)]
@@ -181,6 +183,10 @@ impl ArchiveExecutor {
             Error::NotFound(_) => Status::failure(404, "NotFound", message).into(),
             Error::Gone(_) | Error::InvalidRow(_) => build_gone_error(message),
             Error::Invalid(_) => Status::bad_request(message).into(),
+            Error::Full => {
+                self.count_failure(pool, &message);
+                Status::failure(507, "InsufficientStorage", message).into()
+            }
             Error::Damaged(_) | Error::Unavailable(_) => {
                 self.count_failure(pool, &message);
                 Status::unavailable(message).into()
@@ -196,7 +202,10 @@ impl ArchiveExecutor {
         }
         if log.logged_at.is_none_or(|time| time.elapsed() >= LOG_INTERVAL) {
             log.logged_at = Some(Instant::now());
-            tracing::warn!(failures, "{message}; Jobs continue, but history may be incomplete");
+            tracing::warn!(
+                failures,
+                "{message}; commands wait, and other history may be incomplete"
+            );
         }
     }
 

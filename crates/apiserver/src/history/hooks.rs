@@ -47,6 +47,14 @@ impl History {
         if is_relevant {
             self.record_object(role, new.clone(), PodEvent::DeletionStarted).await;
         }
+        if role == HistoryRole::Job
+            && old.is_some_and(|old| {
+                old["status"]["failedIndexes"] != new["status"]["failedIndexes"]
+                    || jobs::find_outcome(old) != jobs::find_outcome(new)
+            })
+        {
+            self.announce_change(meta::uid(new));
+        }
     }
 
     /// Called before `entry` is removed. The removal can still fail.
@@ -73,10 +81,12 @@ impl History {
             && let Ok(job) = self.storage.cache.peek(kind, entry)
         {
             let history = self.clone();
+            let uid = meta::uid(&job).to_owned();
             let removal = Recording::Removal { job, revision, time: self.storage.now() };
             self.executor
                 .record(Box::pin(async move { history.record_or_defer(removal).await }))
                 .await;
+            self.announce_change(&uid);
         }
     }
 

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use piecework_api::{
     custom_owner::CustomOwner,
-    extensions::restore_original_ttls,
+    extensions::{COMMAND_ANNOTATION, restore_original_ttls},
     history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
-    items::{ItemIndexes, RERUN_OF_ANNOTATION},
+    index_set::CompletionIndexes,
+    items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     meta,
     owner::GroupKind,
     usage::find_submitter,
@@ -77,7 +78,14 @@ impl History {
         Ok(())
     }
 
-    async fn store_record(&self, record: JobRecord, revision: Revision) -> ApiResult<()> {
+    async fn store_record(&self, mut record: JobRecord, revision: Revision) -> ApiResult<()> {
+        if record.succeeds_once && record.outcome == JobOutcome::Interrupted {
+            let uid = record.metadata.uid.clone();
+            let list = move |archive: &Archive| archive.list_successes(&uid);
+            if let Ok(successes) = self.executor.run(Pool::Read, list).await {
+                set_successes(&mut record, &successes);
+            }
+        }
         let origin = self.resolve_origin(&record.metadata.namespace).await?;
         let ends_with_job = self.executor.archive.retention().ends_with_job;
         let snapshot = JobSnapshot { record, origin, revision, ends_with_job };
@@ -136,6 +144,21 @@ impl History {
             stored => return Ok(stored),
         }
         self.find_stored(scope, reference).await
+    }
+
+    /// Returns the Job of a visible record if it still exists, and whether it is unfinished. Unlike
+    /// [`Self::find_record`], this writes nothing.
+    pub(crate) async fn find_live_job(
+        &self,
+        scope: &Scope,
+        uid: &str,
+    ) -> ApiResult<Option<(Value, bool)>> {
+        let Some(record) = self.find_stored(scope, uid).await? else { return Ok(None) };
+        let job = self.find_job(&record.metadata.namespace, &record.metadata.name).await?;
+        Ok(job.filter(|job| meta::uid(job) == uid).map(|job| {
+            let is_active = find_outcome(&job).0 == JobOutcome::Active;
+            (job, is_active)
+        }))
     }
 
     /// Marks a record as deleted if it is this server's. Its Job must not be in the store.
@@ -285,12 +308,31 @@ pub(super) fn build_summary(job: &Value) -> JobRecord {
             let failed = job["status"]["failedIndexes"].as_str().unwrap_or_default();
             ItemIndexes::parse(failed).unwrap_or_default().len()
         }),
+        succeeds_once: metadata["annotations"][COMMAND_ANNOTATION] == "true"
+            && piecework_codec::from_value(job).is_ok_and(|job| ItemRules::succeeds_once(&job)),
         totals: JobTotals {
             items: job["spec"]["completions"].as_u64(),
             succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),
             ..JobTotals::default()
         },
         ..JobRecord::default()
+    }
+}
+
+/// Brings the status of a deleted Job up to its records, which its controller no longer does.
+fn set_successes(record: &mut JobRecord, successes: &ItemIndexes) {
+    let Some(job) = &mut record.job else { return };
+    if u64::from(successes.len()) <= record.totals.succeeded_items {
+        return;
+    }
+    record.totals.succeeded_items = successes.len().into();
+    job["status"]["succeeded"] = successes.len().into();
+    if let Some(items) =
+        piecework_codec::from_value(&*job).ok().as_ref().and_then(ItemIndexes::from_job)
+    {
+        let positions = successes.iter().filter_map(|index| Some(items.position(index)?.0));
+        let completed = CompletionIndexes::default().union(positions);
+        job["status"]["completedIndexes"] = completed.to_string().into();
     }
 }
 

@@ -1,12 +1,13 @@
 //! Keeps a node that returns from changing outcomes that its Job has settled without it.
 
-use piecework_api::history::{AttemptEntry, NODE_LOST_REASON};
+use piecework_api::history::{AttemptEntry, ContainerRole, JobOutcome, NODE_LOST_REASON};
 use piecework_history::{Archive, Error};
 use piecework_json::Value;
 
 use super::{
     History,
     executor::Pool,
+    has_code,
     unreported::{self, PodEvent},
 };
 use crate::error::ApiResult;
@@ -37,6 +38,12 @@ impl History {
             _ => return Ok(()),
         };
         lost.retain(|attempt| attempt.reason == NODE_LOST_REASON);
+        // The controller reads the records of a failed Pod once, and gives the other items away.
+        let summary = self.get_summary(job_uid).await;
+        let is_reassigned = !has_code(&summary, 404) && {
+            let record = summary?.record;
+            record.succeeds_once && record.outcome != JobOutcome::Interrupted
+        };
         for AttemptEntry { attempt, .. } in entries {
             // The items of a batch run in ascending order.
             let loss = lost.iter().find(|loss| {
@@ -46,6 +53,12 @@ impl History {
             if let Some(loss) = loss {
                 (attempt.failed, attempt.interrupted) = (loss.failed, !loss.failed);
                 attempt.reason = NODE_LOST_REASON.to_owned();
+            } else if is_reassigned && attempt.container_role == ContainerRole::Main {
+                attempt.mark_superseded();
+                // A failure from a journal would have been reported before its status.
+                if attempt.failed && attempt.checksum.is_some() {
+                    attempt.mark_interrupted();
+                }
             }
         }
         Ok(())

@@ -31,7 +31,7 @@ use piecework_api::{
 use piecework_history::{Archive, Origin, Scope};
 use piecework_json::Value;
 use piecework_store::{Op, Revision, Transaction};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, RwLock, broadcast};
 
 use self::{backlog::Backlog, changed_jobs::ChangedJobs, executor::ArchiveExecutor};
 use crate::{
@@ -39,6 +39,9 @@ use crate::{
     identity::{Identity, is_superuser},
     storage::{Storage, lookup},
 };
+
+/// How many changes a watch of items can miss before it reads its Job regardless.
+const ITEM_CHANGE_BACKLOG: usize = 1024;
 
 /// The role of a server among the processes that share an archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,6 +73,10 @@ pub(crate) struct History {
     pub(crate) backlog: Backlog,
     /// Set if other servers share the store.
     pub(crate) replication: OnceLock<Arc<replication::Replication>>,
+    /// Shared by reports, from the check of their Pod until they are stored.
+    pub(crate) reports: RwLock<()>,
+    /// The UIDs of Jobs whose items may have changed.
+    pub(crate) item_changes: broadcast::Sender<String>,
     storage: Arc<Storage>,
     mode: HistoryMode,
     /// Identifies the records of a temporary server.
@@ -96,6 +103,8 @@ impl History {
             mode,
             run_id,
             backlog: Backlog::default(),
+            reports: RwLock::default(),
+            item_changes: broadcast::Sender::new(ITEM_CHANGE_BACKLOG),
             replication: OnceLock::new(),
             caught_up: Mutex::default(),
             removed_namespaces: Mutex::default(),
@@ -117,6 +126,17 @@ impl History {
             Some(self.list_namespace_uids(namespace).await?)
         };
         Ok(Scope { namespace: namespace.map(str::to_owned), namespace_uids, local: is_admin })
+    }
+
+    /// Makes all earlier writes to the archive durable.
+    pub(crate) async fn sync(&self) -> ApiResult<()> {
+        self.executor.run(executor::Pool::Sync, Archive::sync).await
+    }
+
+    /// Wakes the watches of a Job's items.
+    pub(crate) fn announce_change(&self, job_uid: &str) {
+        // It is no error that there are none.
+        let _ = self.item_changes.send(job_uid.to_owned());
     }
 
     /// Fails with 503 if the archive may lack something that this server or a peer has accepted.

@@ -162,6 +162,18 @@ impl History {
         .await
     }
 
+    /// Corrects what a node cannot be trusted with.
+    pub(crate) fn normalize(&self, attempt: &mut Attempt) {
+        // Every hour of an attempt becomes a permanent row of the usage ledger.
+        let latest = self.storage.now() + MAX_CLOCK_SKEW;
+        attempt.started_at = attempt.started_at.map(|time| time.min(latest));
+        attempt.finished_at = attempt.finished_at.min(latest);
+        // Nodes classify the exit of a child like any other.
+        if attempt.container_role == ContainerRole::Child {
+            attempt.mark_child();
+        }
+    }
+
     /// Adds attempts to one of this server's records in `namespace`. If the record is missing, the
     /// Job called `job_name` is recorded first.
     pub(crate) async fn record_attempts(
@@ -173,16 +185,7 @@ impl History {
         job_name: Option<&str>,
     ) -> ApiResult<()> {
         let origin = self.resolve_origin(namespace).await?;
-        let latest = self.storage.now() + MAX_CLOCK_SKEW;
-        for AttemptEntry { attempt, .. } in &mut entries {
-            // Every hour of an attempt becomes a permanent row of the usage ledger.
-            attempt.started_at = attempt.started_at.map(|time| time.min(latest));
-            attempt.finished_at = attempt.finished_at.min(latest);
-            // Nodes classify the exit of a child like any other.
-            if attempt.container_role == ContainerRole::Child {
-                attempt.mark_child();
-            }
-        }
+        entries.iter_mut().for_each(|entry| self.normalize(&mut entry.attempt));
         let entries = Arc::new(entries);
         let write = |entries: Arc<Vec<AttemptEntry>>| {
             let (origin, uid) = (origin.clone(), job_uid.to_owned());

@@ -42,6 +42,12 @@ fn build_report(pod: &Value, node: &str) -> String {
     json!({"items": [attempt]}).to_string()
 }
 
+fn build_upload(pod: &Value, output: &[u8]) -> Vec<u8> {
+    let mut report: serde_json::Value = build_report(pod, "a").parse().unwrap();
+    report["items"][0]["output"] = "Complete".into();
+    [format!("{}\n", report["items"][0]).as_bytes(), output].concat()
+}
+
 impl TestServer {
     async fn send_as(&self, user: &str, method: &str, path: &str, body: impl Into<Body>) -> Reply {
         let router = self.api.in_process_router(Identity::new(user, &["system:nodes"]));
@@ -235,6 +241,47 @@ async fn a_late_report_of_a_lost_node_keeps_the_outcome() {
 }
 
 #[tokio::test]
+async fn an_item_has_one_success_and_none_from_a_pod_that_was_given_up() {
+    let (server, _) = server_with_archive().await;
+    let mut command = job("pi");
+    command["metadata"]["annotations"] = json!({"piecework.dev/command": "true"});
+    command["spec"]["template"]["spec"]["containers"][0]["name"] = json!("c");
+    let job = server.post(JOBS, &command).await.expect(201);
+    let uid = get_uid(&job);
+    let mut cursor = String::new();
+    for (name, outcome) in [("lost", "Pending"), ("first", "Succeeded"), ("again", "Succeeded")] {
+        let pod = server.post(PODS, &build_pod(name, &job, Some("a"))).await.expect(201);
+        if name == "lost" {
+            server.remove_now(PODS, name).await;
+        }
+        let attempt = json!({
+            "pod": name, "podUid": get_uid(&pod), "container": "c", "node": "a", "exitCode": 0,
+        });
+        let report = json!({"items": [attempt]}).to_string();
+        server
+            .send_as("system:node:a", "POST", &format!("/{uid}/attempts"), report)
+            .await
+            .expect(200);
+        let changes =
+            server.get(&format!("{RECORDS}/{uid}/items?after={cursor}")).await.expect(200);
+        assert_eq!(changes["items"][0]["outcome"], outcome, "{name}");
+        cursor = changes["cursor"].as_str().unwrap().to_owned();
+    }
+    let changes = server.get(&format!("{RECORDS}/{uid}/items?after={cursor}")).await.expect(200);
+    assert_eq!(changes["items"], json!([]));
+    let page = server.get(&format!("{RECORDS}/pi/items?indexes=0")).await.expect(200);
+    let attempts = page["items"][0]["attempts"].as_array().unwrap();
+    assert_eq!(attempts.len(), 3);
+    for attempt in attempts.iter() {
+        assert_eq!(attempt["reason"] == "Superseded", attempt["pod"] != "first", "{attempt}");
+    }
+    // No controller has counted the success.
+    server.remove_now(JOBS, "pi").await;
+    let record = server.get(&format!("{RECORDS}/{uid}")).await.expect(200);
+    assert_eq!(record["totals"]["succeededItems"], 1);
+}
+
+#[tokio::test]
 async fn nodes_report_only_their_own_pods_and_never_read() {
     let (server, _) = server_with_archive().await;
     let other = get_uid(&server.post(JOBS, &job("other")).await.expect(201));
@@ -255,8 +302,10 @@ async fn nodes_report_only_their_own_pods_and_never_read() {
     server.send_as(a, "POST", &attempts, build_report(&pod, "a")).await.expect(200);
     let log = format!("/{uid}/log?attempt={}.c.0", get_uid(&pod));
     let output = vec![7; MAX_BODY_BYTES + 1];
-    server.send_as(b, "PUT", &log, "x").await.expect(403);
-    server.send_as(a, "PUT", &log, output.clone()).await.expect(200);
+    server.send_as(b, "PUT", &format!("/{uid}/log"), build_upload(&pod, b"x")).await.expect(403);
+    server.send_as(a, "PUT", &log, "x").await.expect(503);
+    server.get(&format!("{RECORDS}{log}&multiline=true")).await.expect(404);
+    server.send_as(a, "PUT", &format!("/{uid}/log"), build_upload(&pod, &output)).await.expect(200);
     server.get(&format!("{RECORDS}{log}")).await.expect(400);
     server.get(&format!("{RECORDS}/{uid}/log")).await.expect(400);
     assert!(server.get(&format!("{RECORDS}{log}&multiline=true")).await.bytes == output);
@@ -282,7 +331,10 @@ async fn viewers_read_and_editors_purge() {
     server.send_as("system:node:a", "POST", &attempts, report.clone()).await.expect(200);
     let log = format!("{RECORDS}/{}/log?attempt={}.c.0", get_uid(&job), get_uid(&pod));
     let output = zstd::encode_all(&b"2026-01-01T00:00:00Z stderr F private\n"[..], 1).unwrap();
-    server.send("PUT", &log, &[], output).await.expect(200);
+    server
+        .send("PUT", log.split('?').next().unwrap(), &[], build_upload(&pod, &output))
+        .await
+        .expect(200);
     assert_eq!(server.get(&format!("{log}&format=text")).await.text, "private\n");
 
     for path in

@@ -4,6 +4,7 @@
 //! others. The values follow the kubelet's `--event-qps` and client-go's spam filter.
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_api::history::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON};
 
 use super::{EventNote, EventType, bounded_map::BoundedMap, dedup::EventKey};
 
@@ -22,7 +23,7 @@ const REPETITIVE_REASONS: [&str; 5] =
 pub const OBJECT_EVENT_SECONDS: i64 = 300;
 /// Reasons that are repeated for as long as a Pod waits. Clients take an old Event for the end of
 /// the wait, so each has a limit of its own.
-const WAIT_REASONS: [&str; 2] = ["FailedTransfer", "WaitingToStore"];
+const WAIT_REASONS: [&str; 2] = [FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON];
 /// Refill interval of the limit for Events that say that a Pod still waits.
 pub const WAIT_EVENT_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
 /// Burst size of the per-recorder limit on Normal Events.

@@ -6,7 +6,8 @@ use serde::Deserialize;
 
 use super::applier::drop_outputs;
 use crate::{
-    Archive, Error, Result, Scope, connection::Connection, directory::DiskSpace, records, removal,
+    Archive, Error, Result, Scope, connection::Connection, directory::measure_free_space, records,
+    removal,
 };
 
 const MAX_SECONDS: u64 = 3600;
@@ -62,8 +63,8 @@ impl Archive {
         let (job, bytes, limit): (i64, i64, Option<i64>) =
             row.ok_or_else(|| Error::NotFound(format!("Job {job_uid}")))?;
         let limit = limit.map_or(self.retention().max_bytes, i64::unsigned_abs);
-        let disk = self.database.directory.as_deref().map(DiskSpace::measure).transpose()?;
-        let free = disk.map_or(u64::MAX, |disk| disk.available);
+        let disk = self.database.directory.as_deref().map(measure_free_space).transpose()?;
+        let free = disk.unwrap_or(u64::MAX);
 
         // On a full disk, this fails until the release has made room.
         let stored = self.store_lease(job, request, now);

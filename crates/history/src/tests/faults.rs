@@ -84,7 +84,7 @@ fn full_database_rejects_a_report_atomically_and_recovers() {
     limit_pages(1);
     let entries = [attempt(0, false, b""), attempt(1, false, &[7; 20_000])];
     let result = archive.record_attempts("a", &entries, AttemptSource::Agent);
-    assert!(matches!(result, Err(Error::Unavailable(_))));
+    assert!(matches!(result, Err(Error::Full)));
     assert_eq!(record(&archive, "a").totals.attempts, 0);
     limit_pages(10_000);
     add(&archive, "a", entries);

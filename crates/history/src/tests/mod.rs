@@ -72,6 +72,14 @@ fn add(archive: &Archive, uid: &str, attempts: impl IntoIterator<Item = AttemptE
     archive.record_attempts(uid, &Vec::from_iter(attempts), AttemptSource::Agent).unwrap();
 }
 
+struct Upload(OutputWriter, Attempt);
+
+impl Upload {
+    fn commit(self) -> crate::Result<()> {
+        self.0.commit(self.1)
+    }
+}
+
 /// Records that a Job was deleted.
 fn delete(archive: &Archive, uid: &str) {
     let mut snapshot = job(uid, JobOutcome::Interrupted);
@@ -79,12 +87,12 @@ fn delete(archive: &Archive, uid: &str) {
     archive.record_job(&snapshot, NOW).unwrap();
 }
 
-fn start_upload(archive: &Archive, uid: &str, index: u32, output: &[u8]) -> OutputWriter {
+fn start_upload(archive: &Archive, uid: &str, index: u32, output: &[u8]) -> Upload {
     let entry = AttemptEntry { inline_output: None, ..attempt(index, false, output) };
     add(archive, uid, [entry.clone()]);
-    let mut writer = archive.create_output(uid, &entry.attempt.id(), false).unwrap();
+    let mut writer = archive.create_output(uid).unwrap();
     output.chunks(10_000).for_each(|chunk| writer.write_all(chunk).unwrap());
-    writer
+    Upload(writer, entry.attempt)
 }
 
 fn read_output(archive: &Archive, uid: &str, index: u32) -> (OutputState, Vec<u8>) {

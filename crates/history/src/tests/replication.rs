@@ -7,11 +7,11 @@ pub(super) fn pull(source: &Archive, target: &Archive) -> bool {
     let cursor = target.load_cursor("peer").unwrap();
     let json = serde_json::to_vec(&source.read_changes(&cursor).unwrap()).unwrap();
     let batch: ChangeBatch = serde_json::from_slice(&json).unwrap();
-    for MissingOutput { job_uid, attempt_id, truncated } in target.apply_changes(&batch).unwrap() {
-        let mut writer = target.create_output(&job_uid, &attempt_id, truncated).unwrap();
-        std::io::copy(&mut source.open_output(&job_uid, &attempt_id).unwrap().1, &mut writer)
+    for MissingOutput { job_uid, attempt } in target.apply_changes(&batch).unwrap() {
+        let mut writer = target.create_output(&job_uid).unwrap();
+        std::io::copy(&mut source.open_output(&job_uid, &attempt.id()).unwrap().1, &mut writer)
             .unwrap();
-        writer.commit().unwrap();
+        writer.commit(attempt).unwrap();
     }
     target.advance_cursor("peer", &cursor, &batch.next).unwrap();
     if batch.more { pull(source, target) } else { batch.next != cursor }

@@ -27,6 +27,11 @@ pub(super) async fn list(
         Some("newest") => true,
         Some(_) => return Err(Status::bad_request("order must be index or newest").into()),
     };
+    if request.exchange.request.query.is_enabled("settled") {
+        // Later reports see that their Pod has failed, and add no success.
+        drop(request.history.reports.write().await);
+        request.history.sync().await?;
+    }
     let query = AttemptQuery {
         index: request.parse_number("index")?,
         min_index: request.parse_number("minIndex")?,

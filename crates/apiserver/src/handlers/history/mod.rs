@@ -1,6 +1,7 @@
 //! Serves `jobrecords` and `usage` from the history archive (spec/history.md 3).
 
 mod attempts;
+mod items;
 mod lease;
 mod output;
 mod purge;
@@ -81,6 +82,7 @@ async fn dispatch(
     }
     match (verb, path.name.as_deref(), path.subresource.as_deref()) {
         (Verb::List, ..) => records::list(request).await,
+        (Verb::Get, Some(reference), Some("items")) => items::get(request, reference).await,
         (Verb::Get, Some(reference), subresource) => get(request, reference, subresource).await,
         (Verb::Delete, Some(reference), None) => purge::delete(request, reference, body).await,
         (Verb::Update, Some(uid), Some("lease")) => lease::update(request, uid, body).await,

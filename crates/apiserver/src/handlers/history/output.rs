@@ -7,11 +7,14 @@ use std::{
     time::Duration,
 };
 
-use axum::body::Body;
+use axum::body::{Body, BodyDataStream, Bytes};
 use futures::{StreamExt, stream};
 use http::{Response, StatusCode};
-use piecework_api::{history::OutputState, status::Status};
-use piecework_history::{Archive, Error};
+use piecework_api::{
+    history::{AttemptEntry, OutputState},
+    status::Status,
+};
+use piecework_history::Archive;
 use piecework_logs::TextReader;
 use tokio::time::timeout;
 
@@ -22,6 +25,8 @@ use crate::{
 
 /// How long an upload may make no progress. It has no overall deadline.
 pub const UPLOAD_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of the attempt that starts an upload, in bytes.
+const MAX_ATTEMPT_BYTES: usize = 1 << 20;
 /// The size of the chunks of a download, in bytes.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -56,11 +61,16 @@ pub(super) async fn download(
         Ok((attempt, reader))
     };
     let (attempt, reader) = executor.run(Pool::Read, open).await?;
+    let gap =
+        describe_gap(attempt.output).map(|gap| format!("the output of {} {gap}", attempt.pod));
+    if attempt.output != OutputState::Truncated
+        && let Some(message) = gap
+    {
+        return Err(Status::failure(404, "NotFound", message).into());
+    }
     let body = stream_body(request, reader);
     let mut response = response::from_body(StatusCode::OK, content_type, body);
-    let warning =
-        describe_gap(attempt.output).map(|gap| format!("the output of {} {gap}", attempt.pod));
-    response::add_warnings(response.headers_mut(), warning.as_slice());
+    response::add_warnings(response.headers_mut(), gap.as_slice());
     Ok(long_running::hold_during_response(permit, response))
 }
 
@@ -88,46 +98,69 @@ fn describe_gap(output: OutputState) -> Option<&'static str> {
     }
 }
 
+/// Stores an attempt, which is the first line of the body, together with the output that follows.
 pub(super) async fn upload(
     request: &HistoryRequest<'_>,
     uid: &str,
     body: Body,
 ) -> ApiResult<Response<Body>> {
     report::reject_dry_run(request)?;
-    let id = request
-        .get_parameter("attempt")
-        .ok_or_else(|| Status::bad_request("the attempt parameter is required"))?;
-    let truncated = request.exchange.request.query.is_enabled("truncated");
+    if request.get_parameter("attempt").is_some() {
+        // After a 400, the agent would discard the output instead of spooling it.
+        return Err(Status::unavailable("upgrade the agent to store this output").into());
+    }
     let _permit = request.exchange.throttle.open_stream()?;
-    let origin = request.history.resolve_origin(request.namespace.unwrap_or_default()).await?;
-    let (executor, job) = (&request.history.executor, uid.to_owned());
-    let find = move |archive: &Archive| match archive.get_summary(&job) {
-        Ok(summary) if summary.origin == origin => archive.find_attempt(&job, &id),
-        Ok(_) => Err(Error::Gone(job)),
-        Err(Error::NotFound(_)) => Ok(None),
-        Err(error) => Err(error),
-    };
-    // The announcement may have gone to another server, or to an archive that was then replaced.
-    let attempt = wait_for_progress(executor.run(Pool::Read, find)).await??.ok_or_else(|| {
-        Status::unavailable("the attempt is not in the history; report it before its output")
-    })?;
-    report::check_node(request, uid, &attempt.node)?;
+    let mut body = request.exchange.request.abort_on_shutdown(body).into_data_stream();
+    let (entry, start) = read_attempt(&mut body).await?;
+    // Only a caller that may report the attempt gets to use the disk.
+    let admitted = wait_for_progress(report::admit(request, uid, vec![entry.clone()])).await??;
+    wait_for_progress(report::store(request, uid, Vec::new(), admitted.job_name)).await??;
 
+    let executor = &request.history.executor;
     let job = uid.to_owned();
-    let create = move |archive: &Archive| archive.create_output(&job, &attempt.id(), truncated);
+    let create = move |archive: &Archive| archive.create_output(&job);
     let created = wait_for_progress(executor.run(Pool::Upload, create)).await?;
     let mut writer = created.map_err(report::stop_retries)?;
-    let mut chunks = request.exchange.request.abort_on_shutdown(body).into_data_stream();
-    while let Some(chunk) = wait_for_progress(chunks.next()).await? {
-        let chunk = chunk
-            .map_err(|error| Status::unavailable(format!("the upload was interrupted: {error}")))?;
+    let mut next = Some(start);
+    while let Some(chunk) = next {
         let write = move |_: &Archive| Ok(writer.write_all(&chunk).map(|()| writer)?);
         writer = wait_for_progress(executor.run(Pool::Upload, write)).await??;
+        next = read_chunk(&mut body).await?;
     }
-    let committed = executor.run(Pool::Upload, move |_| writer.commit()).await;
-    committed.map_err(report::stop_retries)?;
+
+    // The Pod may have been given up during the upload.
+    let in_progress = request.history.reports.read().await;
+    if let Some(mut entry) = report::admit(request, uid, vec![entry]).await?.entries.pop() {
+        request.history.normalize(&mut entry.attempt);
+        let committed = executor.run(Pool::Upload, move |_| writer.commit(entry.attempt)).await;
+        committed.map_err(report::stop_retries)?;
+    }
+    drop(in_progress);
     executor.written.notify_one();
-    Ok(response::build_json(StatusCode::OK, &Status::ok(200)))
+    report::acknowledge(request, uid).await
+}
+
+/// Returns the attempt at the start of an upload, and the output that was read with it.
+async fn read_attempt(body: &mut BodyDataStream) -> ApiResult<(AttemptEntry, Bytes)> {
+    let mut line = Vec::new();
+    while line.len() <= MAX_ATTEMPT_BYTES
+        && let Some(chunk) = read_chunk(body).await?
+    {
+        let end = chunk.iter().position(|byte| *byte == b'\n');
+        line.extend_from_slice(&chunk[..end.unwrap_or(chunk.len())]);
+        if let Some(end) = end {
+            let attempt = serde_json::from_slice(&line)
+                .map_err(|error| Status::bad_request(format!("invalid attempt: {error}")))?;
+            return Ok((AttemptEntry { attempt, inline_output: None }, chunk.slice(end + 1..)));
+        }
+    }
+    Err(Status::bad_request("the body must start with an attempt as one line of JSON").into())
+}
+
+async fn read_chunk(body: &mut BodyDataStream) -> ApiResult<Option<Bytes>> {
+    let chunk = wait_for_progress(body.next()).await?.transpose();
+    Ok(chunk
+        .map_err(|error| Status::unavailable(format!("the upload was interrupted: {error}")))?)
 }
 
 async fn wait_for_progress<T>(step: impl Future<Output = T>) -> ApiResult<T> {

@@ -32,12 +32,34 @@ pub(super) async fn create(
     let bytes = request.exchange.throttle.read_body(body).await?;
     let page: Page<AttemptEntry> = offload::compute(bytes.len(), || serde_json::from_slice(&bytes))
         .map_err(|error| Status::bad_request(format!("invalid list of attempts: {error}")))?;
+    let in_progress = request.history.reports.read().await;
+    let report = admit(request, uid, page.items).await?;
+    store(request, uid, report.entries, report.job_name).await?;
+    drop(in_progress);
+    let mut response = acknowledge(request, uid).await?;
+    response::add_warnings(response.headers_mut(), &report.warnings);
+    Ok(response)
+}
+
+/// The attempts of a report that may be stored.
+pub(super) struct AdmittedReport {
+    pub entries: Vec<AttemptEntry>,
+    pub job_name: Option<String>,
+    warnings: Vec<String>,
+}
+
+/// Checks the caller, and gives the attempts the outcomes that their Pods allow.
+pub(super) async fn admit(
+    request: &HistoryRequest<'_>,
+    uid: &str,
+    reported: Vec<AttemptEntry>,
+) -> ApiResult<AdmittedReport> {
     let (history, namespace) = (request.history, request.namespace.unwrap_or_default());
     let (mut entries, mut warnings, mut any_pod) = (Vec::new(), Vec::new(), None);
     if history.backlog.contains_job(namespace, uid) {
         return Err(Status::unavailable(BUSY).into());
     }
-    let mut remaining = page.items.into_iter().peekable();
+    let mut remaining = reported.into_iter().peekable();
     while let Some(first) = remaining.next() {
         // The items of a batch share one lookup and one check.
         let mut group = vec![first];
@@ -64,18 +86,37 @@ pub(super) async fn create(
             warnings.push(format!("Pod {} is neither stored nor in the history", attempt.pod));
         }
     }
-    if !entries.is_empty() {
-        let job_name = any_pod.as_ref().and_then(pods::find_owner).map(|owner| owner.name);
-        history
-            .record_attempts(namespace, uid, entries, AttemptSource::Agent, job_name)
-            .await
-            .map_err(stop_retries)?;
-    } else if let Some(message) = warnings.pop() {
+    if entries.is_empty()
+        && let Some(message) = warnings.pop()
+    {
         return Err(build_gone_error(message));
     }
-    let mut response = response::build_json(StatusCode::OK, &Status::ok(200));
-    response::add_warnings(response.headers_mut(), &warnings);
-    Ok(response)
+    let job_name = any_pod.as_ref().and_then(pods::find_owner).map(|owner| owner.name.to_owned());
+    Ok(AdmittedReport { entries, job_name, warnings })
+}
+
+/// Adds `entries` to the Job's record, which must belong to the request's namespace.
+pub(super) async fn store(
+    request: &HistoryRequest<'_>,
+    uid: &str,
+    entries: Vec<AttemptEntry>,
+    job_name: Option<String>,
+) -> ApiResult<()> {
+    let namespace = request.namespace.unwrap_or_default();
+    let source = AttemptSource::Agent;
+    let stored =
+        request.history.record_attempts(namespace, uid, entries, source, job_name.as_deref());
+    stored.await.map_err(stop_retries)
+}
+
+/// Responds once the stored attempts are durable. Only then does a Pod's status show them.
+pub(super) async fn acknowledge(
+    request: &HistoryRequest<'_>,
+    uid: &str,
+) -> ApiResult<Response<Body>> {
+    request.history.sync().await?;
+    request.history.announce_change(uid);
+    Ok(response::build_json(StatusCode::OK, &Status::ok(200)))
 }
 
 /// Compares every field that [`verify_reporter`] depends on.
@@ -119,7 +160,7 @@ async fn verify_reporter(
 }
 
 /// Fails with 403 if the caller is a node other than `expected`.
-pub(super) fn check_node(request: &HistoryRequest<'_>, uid: &str, expected: &str) -> ApiResult<()> {
+fn check_node(request: &HistoryRequest<'_>, uid: &str, expected: &str) -> ApiResult<()> {
     match node_name(&request.exchange.request.caller) {
         Some(node) if node != expected => {
             let detail = format!("node {node:?} can only report on pods that were bound to it");

@@ -6,19 +6,20 @@ use futures::StreamExt;
 use http::{HeaderValue, Response, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use piecework_api::{
-    kinds::Kind,
+    kinds::{self, Kind},
     status::{FieldError, Status},
 };
 use piecework_json::Value;
 use piecework_streaming::{negotiation::negotiate_log, send_bytes};
 
 use crate::{
+    authz::{self, Attributes, ResourceAttributes},
     codec::response,
     error::{ApiError, ApiResult},
     flow_control::long_running,
     handlers::{Exchange, websocket},
     outbound::node_client::find_pod_node,
-    request::query::Query,
+    request::{path::ResourcePath, query::Query},
     storage::lookup,
 };
 
@@ -58,7 +59,11 @@ async fn fetch_from_agent(
     namespace: &str,
     name: &str,
 ) -> ApiResult<Response<Body>> {
-    let options = parse_options(&exchange.request.query, name)?;
+    let mut options = parse_options(&exchange.request.query, name)?;
+    if exchange.request.query.is_enabled("consume") && may_delete(exchange, namespace, name).await?
+    {
+        options.query.push(("consume", "true".to_owned()));
+    }
     let stored = lookup::get_object(&exchange.state.storage, kind, Some(namespace), name).await?;
     let pod = &stored.object;
     let container =
@@ -86,6 +91,20 @@ async fn fetch_from_agent(
     }
     let response = exchange.state.node_agents.fetch(&node.object, &path).await?;
     Ok(build_text_response(exchange.request.abort_on_shutdown(response.into_body())))
+}
+
+/// Output that was consumed can be freed, so a caller that may only read must not consume it.
+async fn may_delete(exchange: &Exchange<'_>, namespace: &str, name: &str) -> ApiResult<bool> {
+    let Some(kind) = kinds::by_kind("v1", "Pod") else { return Ok(false) };
+    let pod = ResourcePath {
+        kind: kind.into(),
+        namespace: Some(namespace.to_owned()),
+        name: Some(name.to_owned()),
+        subresource: None,
+    };
+    let delete = Attributes::Resource(ResourceAttributes::new("delete", &pod, None));
+    let grant = authz::check_access(&exchange.state.authorizer, &exchange.request.caller, &delete);
+    Ok(grant.await?.is_some())
 }
 
 pub(crate) fn percent_encode(text: &str) -> String {
@@ -148,7 +167,7 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
     }
     // piecework extensions (docs/operations.md).
     options.query.extend(
-        ["attempt", "whole", "format", "multiline"]
+        ["attempt", "whole", "format", "multiline", "offset"]
             .into_iter()
             .filter_map(|name| Some((name, query.get_non_empty(name)?.to_owned()))),
     );

@@ -120,17 +120,18 @@ async fn copy_output(
     executor: &ArchiveExecutor,
     output: MissingOutput,
 ) -> PeerResult<()> {
-    let MissingOutput { job_uid, attempt_id, truncated } = output;
-    let mut response = client.get("output", &[("job", &job_uid), ("attempt", &attempt_id)]).await?;
-    let create = move |archive: &Archive| archive.create_output(&job_uid, &attempt_id, truncated);
+    let MissingOutput { job_uid, mut attempt } = output;
+    let mut response =
+        client.get("output", &[("job", &job_uid), ("attempt", &attempt.id())]).await?;
+    let create = move |archive: &Archive| archive.create_output(&job_uid);
     let mut writer = executor.run(Pool::Upload, create).await?;
     if response.status() == StatusCode::NO_CONTENT {
-        return Ok(executor.run(Pool::Upload, move |_| writer.commit_as_lost()).await?);
+        attempt.output = piecework_api::history::OutputState::Lost;
     }
     while let Some(frame) = timeout(PEER_TIMEOUT, response.body_mut().frame()).await? {
         let chunk = frame?.into_data().unwrap_or_default();
         let write = move |_: &Archive| Ok(writer.write_all(&chunk).map(|()| writer)?);
         writer = executor.run(Pool::Upload, write).await?;
     }
-    Ok(executor.run(Pool::Upload, move |_| writer.commit()).await?)
+    Ok(executor.run(Pool::Upload, move |_| writer.commit(attempt)).await?)
 }

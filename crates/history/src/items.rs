@@ -1,0 +1,110 @@
+//! Reads a Job's attempts as one row for each item (ADR 0065).
+
+use std::collections::BTreeSet;
+
+use piecework_api::{
+    history::{Attempt, ContainerRole},
+    items::{ItemIndexes, ItemRow, ItemRules},
+};
+
+use crate::{
+    Archive, Cursor, MAX_PAGE_ITEMS, PageRequest, Result, attempts, changes,
+    connection::{Connection, Json},
+    records,
+};
+
+/// The rows of one response.
+#[derive(Default)]
+struct RowPage {
+    rows: Vec<ItemRow>,
+    bytes: usize,
+}
+
+impl RowPage {
+    fn is_full(&self) -> bool {
+        PageRequest::default().is_full(self.rows.len(), self.bytes)
+    }
+
+    fn add(&mut self, db: &Connection, job: i64, rules: &ItemRules, index: u32) -> Result<()> {
+        let mut entries = Vec::new();
+        for row in attempts::list_by_item(db, job, index)? {
+            let entry = row.into_entry(db, !self.is_full())?;
+            self.bytes += attempts::estimate_entry_bytes(&entry);
+            entries.push(entry);
+        }
+        self.rows.push(rules.build_row(index, entries));
+        Ok(())
+    }
+}
+
+#[allow(clippy::missing_errors_doc, reason = "documented on the type")]
+impl Archive {
+    /// Returns the rows of as many of `indexes` as fit into a page, with their small outputs.
+    pub fn list_items(
+        &self,
+        job_uid: &str,
+        rules: &ItemRules,
+        indexes: &ItemIndexes,
+    ) -> Result<Vec<ItemRow>> {
+        self.database.read(|db| {
+            let job = records::load(db, job_uid)?.id;
+            let mut page = RowPage::default();
+            for index in indexes.iter() {
+                if page.is_full() {
+                    break;
+                }
+                page.add(db, job, rules, index)?;
+            }
+            Ok(page.rows)
+        })
+    }
+
+    /// Returns a page of the rows that have attempts after `cursor`, in the order of their arrival.
+    /// It comes with the next cursor, and with whether more may follow.
+    pub fn list_changed_items(
+        &self,
+        job_uid: &str,
+        rules: &ItemRules,
+        cursor: &Cursor,
+    ) -> Result<(Vec<ItemRow>, Cursor, bool)> {
+        self.database.read(|db| {
+            let job = records::load(db, job_uid)?.id;
+            let (end, mut after) = changes::locate(db, cursor)?;
+            if after == 0 {
+                let sql = "SELECT coalesce(min(+seq) - 1, ?) FROM attempts WHERE job = ?";
+                after = db.query_value(sql, [end.seq, job])?;
+            }
+            let changes: Vec<(i64, u32)> = db.query_all(
+                "SELECT seq, max(item, 0) FROM attempts WHERE seq > ? AND +job = ?
+                 ORDER BY seq LIMIT ?",
+                [after, job, MAX_PAGE_ITEMS as i64 + 1],
+                |row| Ok((row.get(0)?, row.get(1)?)),
+            )?;
+            let mut page = RowPage::default();
+            let mut seen = BTreeSet::new();
+            for (count, (seq, index)) in changes.into_iter().enumerate() {
+                if count == MAX_PAGE_ITEMS || page.is_full() {
+                    return Ok((page.rows, Cursor { seq: after, ..end }, true));
+                }
+                if rules.indexes.contains(index) && seen.insert(index) {
+                    page.add(db, job, rules, index)?;
+                }
+                after = seq;
+            }
+            Ok((page.rows, end, false))
+        })
+    }
+
+    /// Returns the items that have a successful attempt of their main container.
+    pub fn list_successes(&self, job_uid: &str) -> Result<ItemIndexes> {
+        self.database.read(|db| {
+            let sql = "SELECT attempt FROM attempts WHERE job = ? AND NOT failed";
+            let found = db.query_all(sql, [records::load(db, job_uid)?.id], |row| {
+                let Ok(Json::<Attempt>(attempt)) = row.get(0) else { return Ok(None) };
+                let is_main = attempt.container_role == ContainerRole::Main;
+                Ok((is_main && attempt.has_succeeded()).then(|| attempt.index.unwrap_or(0)))
+            })?;
+            Ok(found.into_iter().flatten().collect())
+        })
+    }
+}
