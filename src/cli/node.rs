@@ -43,7 +43,7 @@ pub struct NodeOptions {
     )]
     pub image_gc_low_threshold: u64,
     /// Compressed output to keep for each attempt of a container; beyond it, the oldest output is
-    /// deleted [default: 1Gi].
+    /// deleted [default: 1Gi, or 20Mi for the copy of a command's output].
     #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
     pub container_log_max_size: Option<usize>,
     /// Container runtime: `embedded`, or a CRI runtime such as

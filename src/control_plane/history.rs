@@ -30,8 +30,8 @@ impl HistoryConfig {
         Self { directory, mode, limits: RetentionOverrides::default(), ends_with_job: false }
     }
 
-    /// Attaches the archive to `apiserver`. An unusable archive is logged, and does not prevent
-    /// Jobs from running.
+    /// Attaches the archive to `apiserver`. An unusable archive is logged, and holds up only
+    /// commands.
     pub async fn attach(&self, apiserver: &ApiServer) {
         let archive = self.open_archive();
         let max_age = archive.retention().max_age.as_secs();

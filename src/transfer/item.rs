@@ -25,8 +25,8 @@ use piecework_api::{
     transfer::{DIRECTORY, RUN_COMMAND, TRANSFER_VARIABLE, Transfer, TransferReport},
 };
 use piecework_runner::{
+    exit::{ExitCause, ItemExit},
     handover::create_files,
-    journal::{ExitCause, ItemExit},
     plan::{PLAN_VARIABLE, Plan, PlannedFiles},
 };
 use tokio::signal::unix::{SignalKind, signal};

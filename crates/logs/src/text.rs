@@ -94,7 +94,8 @@ impl TextDecoder {
         self.apply_limit(lines.flat_map(|line| line.into_iter().chain(*b"\n")).collect())
     }
 
-    fn decode_record(&mut self, record: LogLine<'_>, text: &mut Vec<u8>) {
+    /// Appends the lines that one record completes to `text`, regardless of the limit.
+    pub fn decode_record(&mut self, record: LogLine<'_>, text: &mut Vec<u8>) {
         let TextOptions { since, stream, timestamps, format, .. } = self.options;
         let mut skipped = std::mem::take(&mut self.skipped_lines);
         if let Some(since) = since

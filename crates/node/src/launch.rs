@@ -18,7 +18,7 @@ use piecework_runner::{
     COMMAND, DIRECTORY,
     handover::{self, OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE},
     install::{PROGRAM_DIRECTORY, install},
-    journal::{JOURNAL_FILE, OUTPUT_FILE},
+    journal::{FIRST_FRAME, JOURNAL_FILE},
     plan::{
         LOADER_VARIABLES, PLAN_FILE, PLAN_VARIABLE, Plan, PlannedFiles, PlannedItem, UPLOAD_FILE,
         WITHHELD_PREFIX,
@@ -27,14 +27,16 @@ use piecework_runner::{
 use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 
 use crate::{
-    batch::{self, output::compute_output_limit},
+    batch,
     context::Context,
     files::upload,
+    history::job_pod::find_command_container,
     host::disk,
     images::stop_signal,
-    limits::MIN_GRACE_SECONDS,
+    limits::{MAX_COMMAND_LOG_BYTES, MIN_GRACE_SECONDS},
     pod::spec::{
-        find_annotation, find_runner_timeout, has_work_directory, termination_grace_seconds,
+        find_annotation, find_runner_timeout, has_work_directory, is_timed_by_runner,
+        termination_grace_seconds,
     },
     resolve::{
         ConfigError, container::ContainerInputs, environment::build_environment,
@@ -62,17 +64,25 @@ pub async fn prepare(
     if assignment.is_none() && !spec.is_command && !has_files {
         return Ok(());
     }
-    let mut plan = build_plan(context, inputs, spec);
+    let mut plan = build_plan(inputs, spec);
     if let Some(assignment) = &assignment {
         add_items(&mut plan, inputs, assignment, spec).map_err(|error| error.0)?;
-        if inputs.attempt > 0 {
-            // The results became final at the first exit. Without a command, the runner says so.
-            spec.args.clear();
-        }
+    }
+    plan.awaits_records = find_command_container(inputs.pod) == Some(&spec.name);
+    plan.has_journal = plan.awaits_records || assignment.is_some();
+    if plan.has_journal && inputs.attempt > 0 {
+        // The results became final at the first exit. Without a command, the runner says so.
+        spec.args.clear();
+    }
+    if plan.awaits_records {
+        plan.copies_to_log = context.runtime.has_log_readers();
+        spec.max_log_bytes = Some(MAX_COMMAND_LOG_BYTES);
     }
     if has_files {
         plan.files = Some(Box::pin(add_item_files(context, inputs.pod, account, spec)).await?);
         plan.caller_directory = None;
+    }
+    if has_files || is_timed_by_runner(inputs.pod) {
         let timeout = find_runner_timeout(inputs.pod).map(i64::unsigned_abs);
         plan.timeout = plan.timeout.or(timeout.map(Duration::from_secs));
     }
@@ -89,20 +99,22 @@ pub async fn prepare(
     if assignment.is_none() {
         let json = serde_json::to_string(&plan).map_err(|error| error.to_string())?;
         spec.env.push((PLAN_VARIABLE.into(), json));
-    } else if inputs.attempt == 0 {
-        add_batch_files(context, plan, spec).await?;
+    }
+    if plan.has_journal && inputs.attempt == 0 {
+        add_journal(context, plan, spec).await?;
     }
     Ok(())
 }
 
-async fn add_batch_files(
+async fn add_journal(
     context: &Context,
     plan: Plan,
     spec: &mut ContainerSpec,
 ) -> Result<(), String> {
     let directory = context.paths.batch(&spec.sandbox);
-    for name in [PLAN_FILE, JOURNAL_FILE, OUTPUT_FILE] {
-        pass_file(spec, directory.join(name), name, name == PLAN_FILE);
+    pass_file(spec, directory.join(JOURNAL_FILE), JOURNAL_FILE, false);
+    if !plan.items.is_empty() {
+        pass_file(spec, directory.join(PLAN_FILE), PLAN_FILE, true);
     }
     let create = move || {
         create_files(&directory, &plan)
@@ -199,17 +211,17 @@ async fn install_runner(context: &Context) -> Result<Vec<String>, String> {
     disk::run_blocking(copy).await.flatten()
 }
 
-fn build_plan(context: &Context, inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
+fn build_plan(inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {
     let grace_seconds = termination_grace_seconds(inputs.pod).max(MIN_GRACE_SECONDS);
     let has_raw_bytes = spec.env.iter().any(|(name, _)| name == raw_bytes::VARIABLE);
     Plan {
         raw_byte_base: has_raw_bytes.then_some(raw_bytes::BASE),
         grace_period: Duration::from_secs(grace_seconds.unsigned_abs()),
         stop_signal: stop_signal::select(inputs.container, &inputs.image.config),
-        max_output_bytes: compute_output_limit(context.max_log_bytes),
+
         termination_message_path: spec.termination_message_path.clone(),
         is_command: spec.is_command,
-        has_exact_log: spec.is_command && context.runtime.has_exact_logs(),
+        copies_to_log: true,
         umask: find_annotation(inputs.pod, UMASK_ANNOTATION).and_then(parse_umask),
         caller_directory: spec.find_caller_directory().map(Path::to_owned),
         scratch_volumes: list_scratch_volumes(spec),
@@ -305,8 +317,14 @@ pub(super) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
         let file = File::options().write(true).create(true).truncate(false).open(path)?;
         file.set_permissions(Permissions::from_mode(mode)).map(|()| file)
     };
-    create(JOURNAL_FILE, 0o666)?;
-    create(OUTPUT_FILE, 0o666)?;
+    let mut journal = create(JOURNAL_FILE, 0o666)?;
+    if journal.metadata()?.len() == 0 {
+        // The slots must be writable on a full disk.
+        journal.write_all(&[0; FIRST_FRAME as usize])?;
+    }
+    if plan.items.is_empty() {
+        return Ok(());
+    }
     let (mut file, json) = (create(PLAN_FILE, 0o644)?, serde_json::to_vec(plan)?);
     file.write_all(&json)?;
     file.set_len(json.len() as u64)

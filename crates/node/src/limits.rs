@@ -55,10 +55,20 @@ pub const MAX_SPOOLED_OUTPUT_BYTES: u64 = 1 << 30;
 pub const MAX_SPOOLED_REPORTS: usize = 50_000;
 /// The size of the spool up to which short output is kept in memory if the disk is full.
 pub const MAX_SPOOL_MEMORY_BYTES: u64 = 32 << 20;
-/// The pause between two reads of a batch's journal, each of which may update the Pod's status.
+/// The pause between two reads of a runner's journal, each of which may update the Pod's status.
 pub const BATCH_POLL_PERIOD: Duration = Duration::from_millis(250);
 /// Replaces [`BATCH_POLL_PERIOD`] after a read that found nothing new.
 pub const IDLE_BATCH_POLL_PERIOD: Duration = Duration::from_secs(1);
+/// How long a command's result waits before an Event says why.
+pub const WAITING_NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// How long the end of an output that was partly freed waits for a consumer that has disconnected.
+pub const CONSUMER_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a command's record may take, which has no spool to fall back on.
+pub const RECORD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Each of this many bytes of output add a second to [`RECORD_TIMEOUT`].
+pub const MIN_UPLOAD_BYTES_PER_SECOND: u64 = 100 << 10;
+/// The default limit for the compressed log of a command, in bytes. Its records have all output.
+pub const MAX_COMMAND_LOG_BYTES: u64 = 20 << 20;
 /// The size in bytes at which no further item is added to a history report.
 pub const MAX_BATCH_REPORT_BYTES: usize = 1 << 20;
 /// How long the sandbox of a force-deleted Pod is kept for the exits of its killed containers.

@@ -15,7 +15,7 @@ use piecework_runtime::{
 use piecework_snapshot::relocation;
 
 use crate::{
-    journal::ExitCause,
+    exit::ExitCause,
     plan::{LOADER_VARIABLES, PLAN_VARIABLE, Plan, PlannedItem, WITHHELD_PREFIX},
     relocate, sys,
 };

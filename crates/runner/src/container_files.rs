@@ -11,7 +11,7 @@ use std::{
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use piecework_runtime::HostProcess;
 
-use crate::{DIRECTORY, journal::MAX_MESSAGE_LENGTH};
+use crate::{DIRECTORY, exit::MAX_MESSAGE_LENGTH};
 
 /// The files with an `oom_kill` counter on cgroup v2 and v1.
 const OOM_COUNTER_PATHS: [&str; 2] =

@@ -10,7 +10,7 @@ use std::{
 
 use piecework_runtime::linux::{process::read_proc_file, process_tree::ProcessStat};
 
-use crate::journal::{ExitCause, Incident};
+use crate::exit::{ExitCause, Incident};
 
 /// Describes `processes` before they are killed.
 ///

@@ -2,18 +2,19 @@
 //! (ADRs 0050 and 0054).
 //!
 //! The node agent copies its own executable with [`install`] and mounts the copy under
-//! [`DIRECTORY`], together with a [`plan`] and the files of the [`journal`]. The runner has the
+//! [`DIRECTORY`], together with a [`plan`] and the [`journal`]. The runner has the
 //! container's privileges and no others, so the agent does not trust what it writes.
 //!
 //! On the host, the runner is the agent's own executable and gets those files as descriptors.
 //!
-//! A single item needs no journal: the runner exits with its code. A batch exits with 0 if all
-//! items succeeded, and otherwise with 1. If an item is interrupted by the stop signal or runs out
-//! of memory, the runner instead exits with that item's code and records no result, because only
-//! the agent knows the reason. The runner reports its own failures in the termination message.
+//! With a single item, the runner exits with its code. A batch exits with 0 if all items succeeded,
+//! and otherwise with 1. If one is interrupted by the stop signal or runs out of memory, the runner
+//! instead exits with that item's code and records no result, because only the agent knows the
+//! reason. The termination message has the reason for the container's status.
 
 mod command;
 mod container_files;
+pub mod exit;
 pub mod handover;
 pub mod install;
 pub mod journal;

@@ -1,4 +1,4 @@
-//! Copies the output of a batch's item to the journal and to the container's log.
+//! Copies the output of an item to the journal and to the container's log.
 
 use std::{
     fs::File,
@@ -16,7 +16,9 @@ use crate::journal::JournalWriter;
 pub struct ItemPipes<'a> {
     pipes: [(PipeReader, PipeWriter); 2],
     pub journal: &'a mut JournalWriter,
-    logs: &'a [File; 2],
+    logs: Option<&'a [File; 2]>,
+    /// Set once the journal has refused output. The rest is discarded.
+    pub error: Option<io::Error>,
 }
 
 impl<'a> ItemPipes<'a> {
@@ -25,8 +27,8 @@ impl<'a> ItemPipes<'a> {
     /// # Errors
     ///
     /// Fails if there are no free descriptors.
-    pub fn new(journal: &'a mut JournalWriter, logs: &'a [File; 2]) -> io::Result<Self> {
-        Ok(Self { pipes: [io::pipe()?, io::pipe()?], journal, logs })
+    pub fn new(journal: &'a mut JournalWriter, logs: Option<&'a [File; 2]>) -> io::Result<Self> {
+        Ok(Self { pipes: [io::pipe()?, io::pipe()?], journal, logs, error: None })
     }
 
     /// Returns the runner's ends.
@@ -59,8 +61,12 @@ impl<'a> ItemPipes<'a> {
 
     /// Adds `bytes` to the item's output.
     pub fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        self.journal.record_output(stream, bytes);
-        // The history still gets the output if the runtime has stopped reading.
-        let _ = (&self.logs[stream as usize]).write_all(bytes);
+        if self.error.is_none() {
+            self.error = self.journal.record_output(stream, bytes).err();
+        }
+        if let Some(logs) = self.logs {
+            // The history still gets the output if the runtime has stopped reading.
+            let _ = (&logs[stream as usize]).write_all(bytes);
+        }
     }
 }

@@ -43,14 +43,17 @@ pub struct Plan {
     /// The time between the stop signal and SIGKILL after a timeout.
     pub grace_period: Duration,
     pub stop_signal: i32,
-    /// Only this many of the last bytes of an item's log records are kept.
-    pub max_output_bytes: u64,
+
     pub termination_message_path: Option<String>,
     /// Follows the rules of a shell instead of a container's: signals reach all of an item's
     /// processes, and those that outlive the first one get the grace period to finish.
     pub is_command: bool,
-    /// Whether byte counts can locate an item's output in the container's log.
-    pub has_exact_log: bool,
+    /// Without a [journal](crate::journal), the only item inherits stdout and stderr.
+    pub has_journal: bool,
+    /// Whether items are held back while the history has not acknowledged earlier ones.
+    pub awaits_records: bool,
+    /// Whether the output in the journal is also written to the container's log.
+    pub copies_to_log: bool,
     pub umask: Option<u32>,
     /// The working directory, if it is the only part of its parents that outlives the container.
     pub caller_directory: Option<PathBuf>,

@@ -18,9 +18,10 @@ use piecework_snapshot::relocation;
 
 use crate::{
     container_files::{OomCounter, PassedFiles, TerminationMessage},
-    journal::{ExitCause, ItemExit, JournalWriter, TIMEOUT_MESSAGE},
+    exit::{ExitCause, ItemExit, TIMEOUT_MESSAGE},
+    journal::{Frame, JOURNAL_FILE, JournalWriter},
     output::ItemPipes,
-    plan::{PLAN_FILE, PLAN_VARIABLE, Plan},
+    plan::{PLAN_FILE, PLAN_VARIABLE, Plan, PlannedItem},
     supervisor::Supervisor,
     terminal,
     work_directory::WorkDirectory,
@@ -74,11 +75,20 @@ fn run_plan(
 ) -> io::Result<u8> {
     let directory =
         plan.files.as_ref().map(|planned| WorkDirectory::open(planned, &plan.relocation, files));
-    let supervisor = Supervisor::new(plan, command, directory.transpose()?)?;
-    match plan.items.is_empty() {
-        true => run_once(supervisor, files, message),
-        false => run_batch(supervisor, plan, files, message),
+    let mut supervisor = Supervisor::new(plan, command, directory.transpose()?)?;
+    let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(JOURNAL_FILE)));
+    let mut journal = journal.transpose()?;
+    let exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;
+    if let Some(journal) = &mut journal {
+        journal.append(&Frame::End)?;
     }
+    if let Some(file) =
+        message.filter(|_| exit.cause != ExitCause::Exited || !exit.message.is_empty())
+    {
+        // A missing explanation must not make a finished item run again.
+        let _ = file.write(&exit.cause.encode(&exit.message));
+    }
+    Ok(exit.code)
 }
 
 /// Fails if an item has failed while its container's filesystem, which is on the node's data disk,
@@ -92,76 +102,84 @@ fn check_disk(exit: &ItemExit, files: &PassedFiles) -> io::Result<()> {
     Ok(())
 }
 
-fn run_once(
-    mut supervisor: Supervisor<'_>,
-    files: &PassedFiles,
-    message: Option<&TerminationMessage>,
-) -> io::Result<u8> {
-    let mut exit = supervisor.run_item(None, None)?;
-    check_disk(&exit, files)?;
-    if exit.cause == ExitCause::TimedOut {
-        (exit.code, exit.message) = (exit.code.max(1), TIMEOUT_MESSAGE.into());
-    }
-    if let Some(file) = message.filter(|_| !exit.message.is_empty()) {
-        exit.append_message(&file.take());
-        // A missing explanation must not make a finished item run again.
-        let _ = file.write(&exit.cause.encode(&exit.message));
-    }
-    Ok(exit.code)
-}
-
-fn run_batch(
-    mut supervisor: Supervisor<'_>,
+/// Returns the exit of the container.
+fn run_items(
+    supervisor: &mut Supervisor<'_>,
     plan: &Plan,
     files: &PassedFiles,
     message: Option<&TerminationMessage>,
-) -> io::Result<u8> {
-    let mut journal = JournalWriter::open(|name| files.locate(name), plan.max_output_bytes)?;
+    journal: &mut Option<JournalWriter>,
+) -> io::Result<ItemExit> {
     let logs: [File; 2] = [
         io::stdout().as_fd().try_clone_to_owned()?.into(),
         io::stderr().as_fd().try_clone_to_owned()?.into(),
     ];
-    // Writes to `/proc/1/fd/1` must be counted too, or they would shift later items in the log.
+    let is_batch = !plan.items.is_empty();
+    let oom_kills = OomCounter::open(files);
+    let mut failures = 0;
+    let mut summary = ItemExit::default();
+    for position in 0..plan.items.len().max(1) {
+        if plan.awaits_records {
+            journal.iter_mut().for_each(JournalWriter::wait_for_acknowledgement);
+        }
+        if is_batch && !supervisor.can_continue()? {
+            return Ok(ItemExit { code: 1, ..summary });
+        }
+        let item = plan.items.get(position);
+        let mut exit = match journal {
+            Some(journal) => capture_item(supervisor, plan, item, journal, &logs)?,
+            None => supervisor.run_item(item, None)?,
+        };
+        let is_cut_short = (supervisor.is_stopping() && exit.cause.is_own_exit())
+            || oom_kills.as_ref().is_some_and(OomCounter::has_increased);
+        let code = exit.code.max(u8::from(!exit.has_succeeded()));
+        if is_batch && is_cut_short {
+            return Ok(ItemExit { code, ..ItemExit::default() });
+        }
+        if plan.is_command {
+            check_disk(&exit, files)?;
+        }
+        if exit.cause == ExitCause::TimedOut {
+            exit.message = TIMEOUT_MESSAGE.into();
+        }
+        // A single item's own message can stay where it is.
+        if is_batch || !exit.message.is_empty() {
+            exit.append_message(&message.map(TerminationMessage::take).unwrap_or_default());
+        }
+        journal.iter_mut().try_for_each(|journal| journal.record_exit(&exit))?;
+        if !is_batch {
+            return Ok(ItemExit { code, ..exit });
+        }
+        failures += u32::from(!exit.has_succeeded());
+        // Clients see this in the Pod's status, and need not wait for every batch to fail.
+        summary = if exit.cause == ExitCause::ProgramNotFound { exit } else { ItemExit::default() };
+        if plan.max_fails == Some(failures) || supervisor.is_slice_over() {
+            break;
+        }
+    }
+    Ok(ItemExit { code: u8::from(failures > 0), ..summary })
+}
+
+/// Runs an item whose output goes to the journal. `logs` are the container's stdout and stderr.
+fn capture_item(
+    supervisor: &mut Supervisor<'_>,
+    plan: &Plan,
+    item: Option<&PlannedItem>,
+    journal: &mut JournalWriter,
+    logs: &[File; 2],
+) -> io::Result<ItemExit> {
+    // Writes to `/proc/1/fd/1` are a part of a command's output too.
     let redirect = |outputs: [BorrowedFd<'_>; 2]| -> io::Result<()> {
-        if plan.has_exact_log {
+        if plan.is_command {
             nix::unistd::dup2(outputs[0].as_raw_fd(), libc::STDOUT_FILENO)?;
             nix::unistd::dup2(outputs[1].as_raw_fd(), libc::STDERR_FILENO)?;
         }
         Ok(())
     };
-    let (oom_kills, mut failures) = (OomCounter::open(files), 0_u32);
-    let mut missing_program = None;
-    for item in &plan.items {
-        if !supervisor.can_continue()? {
-            return Ok(1);
-        }
-        journal.record_start()?;
-        let pipes = ItemPipes::new(&mut journal, &logs)?;
-        redirect(pipes.writers())?;
-        let exit = supervisor.run_item(Some(item), Some(pipes));
-        redirect(logs.each_ref().map(File::as_fd))?;
-        let mut exit = exit?;
-        if (supervisor.is_stopping() && exit.cause.is_own_exit())
-            || oom_kills.as_ref().is_some_and(OomCounter::has_increased)
-        {
-            return Ok(exit.code.max(u8::from(!exit.has_succeeded())));
-        }
-        if plan.is_command {
-            journal.check_output(&exit)?;
-            check_disk(&exit, files)?;
-        }
-        exit.append_message(&message.map(TerminationMessage::take).unwrap_or_default());
-        failures += u32::from(!exit.has_succeeded());
-        missing_program =
-            (exit.cause == ExitCause::ProgramNotFound).then(|| exit.cause.encode(&exit.message));
-        journal.record_exit(exit)?;
-        if plan.max_fails == Some(failures) || supervisor.is_slice_over() {
-            break;
-        }
-    }
-    // Clients see this in the Pod's status, and need not wait for every batch to fail.
-    if let Some((file, text)) = message.zip(missing_program) {
-        let _ = file.write(&text);
-    }
-    Ok(u8::from(failures > 0))
+    journal.record_start()?;
+    let pipes = ItemPipes::new(journal, plan.copies_to_log.then_some(logs))?;
+    redirect(pipes.writers())?;
+    let exit = supervisor.run_item(item, Some(pipes));
+    redirect(logs.each_ref().map(File::as_fd))?;
+    exit
 }

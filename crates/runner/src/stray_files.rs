@@ -17,7 +17,7 @@ use std::{
 use piecework_snapshot::uncollected;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::journal::{ExitCause, Incident};
+use crate::exit::{ExitCause, Incident};
 
 /// Directories that tools fill as a side effect.
 const CACHE_NAMES: [&str; 2] = ["__pycache__", "node_modules"];

@@ -17,7 +17,7 @@ use nix::sys::{
 };
 use piecework_logs::Stream;
 use piecework_runtime::{
-    HostProcess,
+    HostProcess, full_disk,
     linux::{
         peak_memory::MemorySampler,
         process_tree::{kill_descendants, list_own_descendants},
@@ -26,12 +26,13 @@ use piecework_runtime::{
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::Errno,
-    time::{ClockId, clock_gettime},
+    time::ClockId,
 };
 
 use crate::{
     command::{CommandTemplate, StartError},
-    journal::{ExitCause, Incident, ItemExit},
+    exit::{ExitCause, Incident, ItemExit},
+    journal::{Frame, MAX_OUTPUT_BYTES},
     leftovers,
     moved_files::CallerFiles,
     output::ItemPipes,
@@ -139,7 +140,7 @@ impl<'a> Supervisor<'a> {
         Ok(!self.is_stopping() && !self.has_leftovers)
     }
 
-    /// Runs an item to its end. Outside a batch, there is neither `item` nor `pipes`.
+    /// Runs an item to its end. Only a batch has an `item`.
     ///
     /// # Errors
     ///
@@ -172,9 +173,18 @@ impl<'a> Supervisor<'a> {
             self.send_signal(&tree, SIGSTOP);
         }
         while self.advance(&mut tree, pipes.as_ref())? {
-            pipes.iter_mut().try_for_each(ItemPipes::copy)?;
+            let Some(pipes) = &mut pipes else { continue };
+            pipes.copy()?;
             if take_if_due(&mut self.release_at) {
-                pipes.iter_mut().try_for_each(|pipes| pipes.journal.record_release())?;
+                pipes.journal.append(&Frame::Release)?;
+            }
+            let waited = pipes.journal.take_waiting_time();
+            for deadline in [&mut tree.timeout_at, &mut tree.stop_leftovers_at] {
+                *deadline = deadline.and_then(|time| time.checked_add(waited));
+            }
+            // A wait for room fails only at a stop signal, after which the grace period applies.
+            if pipes.error.as_ref().is_some_and(|error| !full_disk::is_out_of_space(error)) {
+                break;
             }
         }
         self.has_leftovers = !kill_descendants();
@@ -199,7 +209,21 @@ impl<'a> Supervisor<'a> {
             }
             exit.add(&incident);
         }
-        Ok(exit)
+        match pipes.and_then(|pipes| pipes.error) {
+            None => Ok(exit),
+            Some(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                let message = format!(
+                    "The item printed more than {} GiB; write its output to a file instead",
+                    MAX_OUTPUT_BYTES >> 30
+                );
+                let cause = ExitCause::OutputTooLarge;
+                Ok(ItemExit { cause, code: exit.code.max(1), message, ..exit })
+            }
+            Some(error) => {
+                let message = format!("its output could not be written: {error}");
+                Err(io::Error::new(error.kind(), message))
+            }
+        }
     }
 
     /// Handles the next event. Returns `false` once any remaining processes are to be killed.
@@ -268,7 +292,8 @@ impl<'a> Supervisor<'a> {
         pipes: Option<&ItemPipes<'_>>,
     ) -> io::Result<()> {
         // Outside a batch, the shim measures the item.
-        let sample_at = pipes.and_then(|_| compute_deadline(tree.memory.sample_if_due()));
+        let sample_at =
+            self.plan.items.first().and_then(|_| compute_deadline(tree.memory.sample_if_due()));
         let deadline = [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at, sample_at]
             .into_iter()
             .flatten()
@@ -367,6 +392,5 @@ fn take_if_due(deadline: &mut Option<Duration>) -> bool {
 }
 
 fn read_monotonic_clock() -> Duration {
-    let now = clock_gettime(ClockId::Monotonic);
-    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
+    sys::read_clock(ClockId::Monotonic)
 }

@@ -148,3 +148,8 @@ pub fn list_shared_objects() -> Vec<SharedObject> {
     // The first entry is the executable, and the vDSO is not a file.
     all.into_iter().skip(1).filter(|object| object.path.components().count() > 1).collect()
 }
+
+/// Returns the time since the clock's epoch.
+pub fn read_clock(clock: rustix::time::ClockId) -> std::time::Duration {
+    rustix::time::clock_gettime(clock).try_into().unwrap_or_default()
+}

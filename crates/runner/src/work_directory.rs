@@ -23,8 +23,8 @@ use walkdir::{DirEntry, WalkDir};
 use crate::{
     add_path,
     container_files::PassedFiles,
+    exit::{ExitCause, Incident, ItemExit},
     handover::{Outbox, PendingItem},
-    journal::{ExitCause, Incident, ItemExit},
     plan::{PlannedFiles, UPLOAD_FILE},
     stray_files,
 };

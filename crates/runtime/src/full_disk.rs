@@ -1,23 +1,14 @@
-//! Waits for space on a full disk, and marks logs from which output is missing.
+//! Recognizes a full disk, and marks logs from which output is missing.
 
 use std::{
     fs::{File, Metadata, Permissions},
     io::{self, ErrorKind, Write},
-    os::{fd::BorrowedFd, unix::fs::PermissionsExt},
+    os::unix::fs::PermissionsExt,
     path::Path,
-    time::Duration,
 };
 
-use rustix::{
-    event::{PollFd, PollFlags, Timespec, poll},
-    fs::{StatVfsMountFlags, statvfs},
-};
+use rustix::fs::{StatVfsMountFlags, statvfs};
 
-use crate::clock;
-
-/// How long a write waits for space.
-const SPACE_TIMEOUT: Duration = Duration::from_secs(30);
-const RETRY_PERIOD: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 /// Filesystems start to refuse writes slightly before their last block is used.
 const MIN_FREE_BYTES: u64 = 256 << 10;
 
@@ -38,31 +29,6 @@ pub fn is_full(path: &Path) -> bool {
                 || (disk.f_files > 0 && disk.f_ffree == 0))
             && probe().is_err()
     })
-}
-
-/// Repeats `write` while it fails for lack of space, for up to 30 seconds. `wait` is called before
-/// each repetition, and returns `false` to give up; see [`pause`].
-///
-/// # Errors
-///
-/// Returns the last error of `write`.
-pub fn retry<T>(
-    mut write: impl FnMut() -> io::Result<T>,
-    wait: impl Fn() -> bool,
-) -> io::Result<T> {
-    let deadline = clock::instant() + SPACE_TIMEOUT;
-    loop {
-        match write() {
-            Err(error) if is_out_of_space(&error) && clock::instant() < deadline && wait() => {}
-            result => return result,
-        }
-    }
-}
-
-/// Blocks until a write is worth repeating. Returns `false` if `interrupt` becomes readable.
-pub fn pause(interrupt: Option<BorrowedFd<'_>>) -> bool {
-    let mut fds = Vec::from_iter(interrupt.map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN)));
-    !matches!(poll(&mut fds, Some(&RETRY_PERIOD)), Ok(1..))
 }
 
 /// Marks the active file of a log that has lost output. The mark is the sticky bit, which needs no

@@ -91,10 +91,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns the name and version for `nodeInfo.containerRuntimeVersion`, e.g.
     /// `piecework://0.1.0`.
     fn version(&self) -> String;
-    /// Returns whether the log of a command gets its bytes at once and unchanged. containerd waits
-    /// for the end of a line, and drops a carriage return there.
-    fn has_exact_logs(&self) -> bool {
-        false
+    /// Returns whether anything can request the logs of commands, which only copy their output.
+    fn has_log_readers(&self) -> bool {
+        true
     }
     /// Returns why containers cannot be started right now, or `None` if the runtime is ready.
     async fn not_ready_reason(&self) -> Option<String> {

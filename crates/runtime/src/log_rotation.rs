@@ -4,18 +4,13 @@
 //! compressed to `NAME.N.zst`, and the oldest files above the size limit are deleted. `NAME` exists
 //! at all times. The newest rotated file is never compressed or deleted, because an external
 //! runtime may still write to it and because it determines the next number.
-//!
-//! For a command, `NAME.offsets` says how much output precedes each file.
 
 use std::{
-    collections::BTreeMap,
     fs::{self, File, OpenOptions},
-    io::{self, Write},
+    io,
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
-
-use piecework_logs::StreamOffsets;
 
 /// The size at which a log is rotated (the kubelet's `containerLogMaxSize`).
 pub const MAX_FILE_BYTES: u64 = 10 << 20;
@@ -47,25 +42,6 @@ pub fn rotate(path: &Path) -> io::Result<File> {
     }
     fs::rename(&next, path)?;
     Ok(file)
-}
-
-/// Records how much output precedes the file that [`rotate`] has just created.
-///
-/// # Errors
-///
-/// Fails if a file operation fails. Readers then count from an earlier file.
-pub fn record_offsets(path: &Path, offsets: StreamOffsets) -> io::Result<()> {
-    let number = list_rotated(path)?.pop().unwrap_or(0) + 1;
-    let line = serde_json::to_string(&(number, offsets))? + "\n";
-    let path = path.with_extension("log.offsets");
-    OpenOptions::new().append(true).create(true).mode(0o640).open(path)?.write_all(line.as_bytes())
-}
-
-/// Returns the known offsets at which the log's files start, by rotation number.
-pub fn read_offsets(path: &Path) -> BTreeMap<u64, StreamOffsets> {
-    let text = fs::read_to_string(path.with_extension("log.offsets")).unwrap_or_default();
-    let parse = |line: &str| serde_json::from_str::<(u64, StreamOffsets)>(line).ok();
-    text.lines().filter_map(parse).chain([(1, [0; 2])]).collect()
 }
 
 /// Compresses the rotated files, then calls [`trim`].

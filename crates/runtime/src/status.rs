@@ -86,7 +86,7 @@ pub struct Exit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NodeFault {
     DiskFull,
-    /// A part of a command's output could not be written. Exit code 0 becomes 1.
+    /// The agent could not record a command's result. Exit code 0 becomes 1.
     OutputLost,
     Rebooted,
     /// No shim started, descriptors ran out, or the disk failed.

@@ -1,25 +1,32 @@
 //! The fuzz target for a batch's journal, which a container writes and the agent reads (ADR 0050).
 //!
-//! Whatever it holds, the agent reports only planned items, in order and each once, with bounded
+//! Whatever it holds, the agent reports only planned items, in order and each once, with its own
 //! output. Neither partial writes nor a restart of the agent change the reports.
 
 use std::{
     fs,
     io::{self, Write},
     ops::Range,
+    time::Duration,
 };
 
 use piecework_api::{history::Attempt, items::batch::Progress};
+use piecework_logs::{Checksum, Stream};
 use piecework_node::{JournalReader, limits::STATUS_TEXT_BYTES};
 use piecework_runner::{
-    journal::{ExitCause, ItemExit, JOURNAL_FILE, MAX_RECORD_BYTES, OUTPUT_FILE, Record},
+    exit::ItemExit,
+    journal::{FIRST_FRAME, Frame, JOURNAL_FILE},
     plan::{PLAN_FILE, Plan, PlannedItem},
 };
 
 pub(crate) const TOKENS: &[&str] = &[
     "\n",
-    "{\"Start\":0}\n",
-    "{\"Exit\":{}}\n",
+    "start 0\n",
+    "exit 0 {}\n",
+    "output 0 a\n",
+    "freed 1\n",
+    "release\n",
+    "end\n",
     "\"TimedOut\"",
     "\"ProgramNotFound\"",
     "-9223372036854775808",
@@ -30,17 +37,17 @@ pub(crate) const TOKENS: &[&str] = &[
 ];
 
 const INDEXES: [u32; 4] = [3, 4, 7, 100];
-const MAX_OUTPUT_BYTES: u64 = 64;
 
 /// What the agent would report for a journal.
 #[derive(Debug, PartialEq)]
 struct Reports {
-    /// Each attempt, with its part of the output file.
+    /// Each attempt, with its part of the journal.
     attempts: Vec<(Attempt, Range<u64>)>,
     progress: Progress,
 }
 
 pub(crate) fn fuzz_journal(input: &[u8]) {
+    let input = &encode_frames(input);
     let read =
         |parts, restarts| read_journal(input, parts, restarts).expect("failed to use a file");
     let reports = read(1, false);
@@ -55,7 +62,7 @@ pub(crate) fn fuzz_journal(input: &[u8]) {
         assert_eq!(attempt.index, Some(INDEXES[position]));
         assert!(attempt.started_at <= Some(attempt.finished_at), "{attempt:?}");
         assert!(attempt.message.len() <= STATUS_TEXT_BYTES, "{attempt:?}");
-        assert!(output.end - output.start <= MAX_OUTPUT_BYTES, "{output:?} is too long");
+
         assert!(output.is_empty() || output.start >= output_end, "{output:?} is reported twice");
         output_end = output_end.max(output.end);
     }
@@ -70,46 +77,69 @@ fn read_journal(input: &[u8], parts: usize, restarts: bool) -> io::Result<Report
     let temporary = tempfile::tempdir()?;
     let directory = temporary.path();
     let items = INDEXES.map(|index| PlannedItem { index, ..PlannedItem::default() }).into();
-    let plan = Plan { items, max_output_bytes: MAX_OUTPUT_BYTES, ..Plan::default() };
+    let plan = Plan { items, time_slice: Some(Duration::ZERO), ..Plan::default() };
     fs::write(directory.join(PLAN_FILE), serde_json::to_vec(&plan)?)?;
-    fs::write(directory.join(OUTPUT_FILE), "2026-01-01T00:00:00Z stdout F a\n".repeat(8))?;
+
     let mut journal = fs::File::create(directory.join(JOURNAL_FILE))?;
-    let mut reader = JournalReader::open(directory)?;
+    journal.write_all(&[0; FIRST_FRAME as usize])?;
+    let mut reader = JournalReader::open(directory, true)?;
     let (container, mut attempts) = (Attempt::default(), Vec::new());
     for part in input.chunks(input.len().div_ceil(parts).max(1)) {
         journal.write_all(part)?;
         if restarts {
-            reader = JournalReader::open(directory)?;
+            reader = JournalReader::open(directory, true)?;
         }
-        while let Some((mut attempt, output)) = reader.read_finished(&container) {
-            attempts.push((attempt.clone(), output.range.clone()));
-            output.open(&mut attempt);
+        while let Some((attempt, output)) = reader.read_finished(&container) {
+            attempts.push((attempt, output.frames.clone()));
+            output.open()?;
         }
-        reader.mark_reported();
+        reader.acknowledge();
     }
-    let interrupted = reader.read_interrupted(&container);
-    attempts.extend(interrupted.map(|(attempt, output)| (attempt, output.range)));
+    let interrupted = reader.read_last(&container);
+    attempts.extend(interrupted.map(|(attempt, output)| (attempt, output.frames)));
     Ok(Reports { attempts, progress: reader.to_progress() })
 }
 
+/// Makes a frame of each line that describes one, because random bytes have no valid CRC. Other
+/// lines are written as they are.
+fn encode_frames(input: &[u8]) -> Vec<u8> {
+    let mut checksum = Checksum::default();
+    let mut parse = |line: &[u8]| {
+        let mut words = str::from_utf8(line).ok()?.splitn(3, ' ');
+        let kind = words.next()?;
+        let time = words.next().unwrap_or("0").parse().ok()?;
+        let text = words.next().unwrap_or_default();
+        Some(match kind {
+            "start" => Frame::Start { time },
+            "output" => {
+                checksum.update(Stream::Stdout, text.as_bytes());
+                Frame::Output { time, stream: Stream::Stdout, bytes: text.into() }
+            }
+            "exit" => {
+                let checksum = std::mem::take(&mut checksum);
+                Frame::Exit {
+                    time,
+                    exit: ItemExit { checksum, ..serde_json::from_str(text).ok()? },
+                }
+            }
+            "freed" => Frame::Freed { bytes: time },
+            "release" => Frame::Release,
+            "end" => Frame::End,
+            _ => return None,
+        })
+    };
+    let lines = input.split(|byte| *byte == b'\n');
+    lines.flat_map(|line| parse(line).map_or_else(|| line.into(), |frame| frame.encode())).collect()
+}
+
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
-    let format_item = |start, exit| {
-        let lines = [Record::Start(start), Record::Exit(exit)]
-            .map(|record| format!("{}\n", serde_json::json!(record)));
-        lines.concat()
-    };
-    let exit = |time, output_end| ItemExit { time, output_end, ..ItemExit::default() };
-    let format_failure = |length| {
-        format_item(5, ItemExit { code: 1, message: "é".repeat(length), ..exit(9_000_000, 160) })
-    };
-    let success = format_item(1, exit(2, 32));
-    let lost = ItemExit { cause: ExitCause::StartError, is_output_lost: true, ..exit(0, 0) };
+    let success = "start 1\noutput 1 a\nexit 2 {}\n";
+    let failure = serde_json::json!({"code": 1, "message": "é".repeat(STATUS_TEXT_BYTES)});
     let journals = [
-        format!("{success}{}{{\"Start\":9}}\n", format_failure(2)),
+        format!("{success}start 5\nexit 9000000 {failure}\nstart 9\nrelease\noutput 9 b\n"),
         success.repeat(INDEXES.len() + 1),
-        format_item(i64::MIN, exit(i64::MAX, u64::MAX)).repeat(INDEXES.len()),
-        format_item(i64::MAX, lost) + &success,
-        format_failure(STATUS_TEXT_BYTES) + &format_failure(MAX_RECORD_BYTES as usize / 2),
+        format!("start 0\nfreed 7\nexit {} {{}}\n", u64::MAX).repeat(INDEXES.len()),
+        format!("start 9\nexit 0 {{\"cause\":\"StartError\"}}\nend\n{success}"),
     ];
     journals.map(String::into_bytes).into()
 }

@@ -9,8 +9,7 @@ fn check_on_small_disk(script: &str) {
     run_with_small_disk(Account::Root, "../data", 200, |shell| {
         shell.check("chmod 700 ../data; ln -s ../data disk");
         shell.check("echo 'cat /dev/zero > disk/filler 2> /dev/null' > fill");
-        let waiter = include_str!("await_failed_writes.sh");
-        std::fs::write(shell.path("home/work/await_failed_writes"), waiter).unwrap();
+
         // With any threshold, the item could be evicted while the disk is full.
         let options = ["--allow-host-processes", "--eviction-hard="];
         let mut server = shell.start_server(Account::Root, &options);
@@ -20,13 +19,17 @@ fn check_on_small_disk(script: &str) {
 }
 
 #[host_test(Root)]
-fn output_waits_for_disk_space() {
+fn output_waits_for_disk_space_without_using_the_timeout() {
     let script = r#"
-        { head -c 500000 /dev/urandom; printf 'a\r\n\rb'; } > bytes
-        for batch in '' '--array 0-0 --batch 2'; do
-            piecework run --attach --host $batch -- \
-                sh -c 'sh fill; cat bytes & sh await_failed_writes $PPID; rm disk/filler; wait' > copy
-            cmp bytes copy
+        { head -c 5000000 /dev/urandom; printf 'a\r\n\rb'; } > bytes
+        for batch in off 2; do
+            sh fill || truncate -s -6M disk/filler
+            piecework submit --name a$batch --host --timeout 2s --array 0-0 --batch $batch -- \
+                sh -c 'cat bytes'
+            eventually "piecework why a$batch | grep 'no room'"
+            rm disk/filler
+            piecework wait a$batch
+            piecework results a$batch | cmp bytes -
         done
     "#;
     check_on_small_disk(script);
@@ -46,18 +49,16 @@ fn killed_runner_does_not_fail_its_item() {
     );
 }
 
-/// An item that fails ends the wait for space, which keeps this test short.
 #[host_test(Root)]
-fn item_that_loses_output_runs_again() {
+fn item_whose_journal_is_lost_runs_again() {
     let script = r#"
-        # The sticky bit marks a log that has lost output.
-        (eventually 'find disk/ -type f -perm -1000 | grep .'; rm disk/filler) &
-        piecework run --attach --name a --host --array 0-1 -j1 -- sh -c \
-            'test -e failed || { sh fill; echo first; touch failed; exit 3; }; echo whole' > copy
-        [ "$(xargs < copy)" = 'whole whole' ]
-        piecework history a -o json > attempts
-        grep DiskFull attempts
-        grep '"Lost"' attempts
+        for batch in off 2; do
+            piecework run --attach --name a$batch --host --array 0-0 --batch $batch -k -- sh -c \
+                'echo whole; ! mkdir once || truncate -s 40 $(find disk/ -name frames)' > copy
+            equals whole < copy
+            rmdir once
+        done
+        piecework history aoff -o json | grep ResultLost
     "#;
     check_on_small_disk(script);
 }

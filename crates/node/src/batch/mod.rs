@@ -1,8 +1,10 @@
-//! Pods that run several items in one container (ADR 0050).
+//! Reports the items in a runner's journal (ADRs 0050 and 0065). A command's Pod with one item is a
+//! batch of one, whose outcome is that of its container.
 //!
-//! `reader` turns the runner's journal into attempts, whose logs `output` compresses. `tracker`
-//! reports them to the history and returns the progress for the Pod's status.
+//! `reader` turns the journal into attempts, whose output `output` compresses. `tracker` reports
+//! them to the history and returns the progress for the Pod's status. `live` streams a running item.
 
+pub mod live;
 pub mod output;
 pub mod reader;
 #[cfg(test)]

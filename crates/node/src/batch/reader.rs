@@ -1,14 +1,12 @@
 //! Turns the runner's journal into attempts and progress. The methods block.
 //!
-//! The container can write anything to the journal. Records name no item and are matched with the
+//! The container can write anything to the journal. Frames name no item and are matched with the
 //! plan by position, so it can misreport only its own items, each once. Reading ends at the first
-//! invalid record.
+//! invalid frame.
 
 use std::{
-    fs::File,
-    io::{self, BufRead, BufReader, Read},
+    io,
     ops::Range,
-    os::unix::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -20,150 +18,178 @@ use piecework_api::{
     items::{ItemIndexes, batch::Progress},
     text::truncate,
 };
-use piecework_logs::StreamOffsets;
+use piecework_logs::Checksum;
 use piecework_runner::{
-    journal::{
-        ExitCause, ItemExit, JOURNAL_FILE, MAX_RECORD_BYTES, OUTPUT_FILE, Record, TIMEOUT_MESSAGE,
-        free_output,
-    },
+    exit::{ExitCause, ItemExit},
+    journal::{FIRST_FRAME, Frame, JOURNAL_FILE, Journal, Slot},
     plan::{PLAN_FILE, Plan},
 };
 
-use super::output::ItemOutput;
-use crate::{files::outbox, limits::STATUS_TEXT_BYTES, logs::item::ItemEnd};
+use super::output::{ItemOutput, to_timestamp};
+use crate::{files::outbox, limits::STATUS_TEXT_BYTES};
 
-/// Holds the number of items that have been reported. The container has no access to it.
-const CURSOR_FILE: &str = "reported";
 /// Larger CPU times and memory sizes are not believed, so that sums of them cannot overflow.
 const MAX_USAGE: u64 = 1 << 46;
+/// Freeing less output would return hardly a block.
+const MIN_FREED_BYTES: u64 = 16 << 10;
 
-/// A position in a batch's journal, with the results up to there.
+/// The item that has started and has no result.
+struct RunningItem {
+    started_at: Timestamp,
+    /// The offsets of its output so far.
+    frames: Range<u64>,
+    checksum: Checksum,
+    is_freed: bool,
+}
+
+/// A position in a journal, with the results up to there.
 pub struct JournalReader {
+    pub(super) journal: Arc<Journal>,
     directory: PathBuf,
+    /// Without items, the container's exit is the result of the only one.
     plan: Plan,
-    journal: BufReader<File>,
-    /// The part of the next record that has been read.
-    line: Vec<u8>,
-    output: Arc<File>,
-    /// The output of finished items that has not been freed.
-    finished_output: Range<u64>,
-    cursor: File,
-    reported: usize,
+    offset: u64,
+    acknowledged: usize,
+    /// The offsets and size of each large output that waits for its acknowledgement.
+    unfreed: Vec<(Range<u64>, u64)>,
     /// Whether each finished item succeeded, in the plan's order.
     results: Vec<bool>,
-    /// [`ItemExit::log_end`] of each recorded exit.
-    log_ends: Vec<StreamOffsets>,
     /// The items that the runner has given up. They are no longer in `plan`.
     released: ItemIndexes,
-    running_since: Option<Timestamp>,
+    running: Option<RunningItem>,
     /// When the previous item ended. Items cannot overlap, so no time is charged twice.
     idle_since: Timestamp,
     elapsed: Duration,
+    has_ended: bool,
 }
 
 impl JournalReader {
-    /// Opens the files in a batch's directory.
+    /// Opens the files in a runner's directory.
     ///
     /// # Errors
     ///
     /// Fails with `NotFound` if the container was never created.
-    pub fn open(directory: &Path) -> io::Result<Self> {
-        let plan = Plan::load(&directory.join(PLAN_FILE))?;
-        let mut options = File::options();
-        // A lease on a file would otherwise block the call.
-        options.read(true).write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK);
-        let journal = BufReader::new(options.open(directory.join(JOURNAL_FILE))?);
-        let output = Arc::new(options.open(directory.join(OUTPUT_FILE))?);
-        let cursor = options.create(true).truncate(false).open(directory.join(CURSOR_FILE))?;
-        let mut reported = [0; size_of::<usize>()];
-        // The file is empty at first.
-        let _ = cursor.read_exact_at(&mut reported, 0);
+    pub fn open(directory: &Path, is_batch: bool) -> io::Result<Self> {
+        let journal = Arc::new(Journal::open(&directory.join(JOURNAL_FILE))?);
         Ok(JournalReader {
-            directory: directory.to_owned(),
-            plan,
+            plan: if is_batch { Plan::load(&directory.join(PLAN_FILE))? } else { Plan::default() },
+            acknowledged: journal.get(Slot::Acknowledged) as usize,
             journal,
-            line: Vec::new(),
-            output,
-            finished_output: 0..0,
-            cursor,
-            reported: usize::from_le_bytes(reported),
+            directory: directory.to_owned(),
+            offset: FIRST_FRAME,
+            unfreed: Vec::new(),
             results: Vec::new(),
-            log_ends: Vec::new(),
             released: ItemIndexes::default(),
-            running_since: None,
+            running: None,
             idle_since: Timestamp::UNIX_EPOCH,
             elapsed: Duration::ZERO,
+            has_ended: false,
         })
     }
 
-    /// Returns the next finished item that no agent has reported. `identity` has the fields that
-    /// all items share.
+    /// Returns the next finished item that has not been acknowledged. `identity` has the fields
+    /// that all items share.
     pub fn read_finished(&mut self, identity: &Attempt) -> Option<(Attempt, ItemOutput)> {
-        while self.results.len() < self.plan.items.len() {
-            let exit = match (self.peek_record()?, self.running_since) {
-                (Record::Start(time), None) => {
-                    self.running_since = Some(to_timestamp(time).max(self.idle_since));
-                    self.line.clear();
-                    continue;
-                }
-                (Record::Release, Some(_)) if self.may_release() => {
-                    let rest = self.plan.items.drain(self.results.len() + 1..);
-                    self.released = rest.map(|item| item.index).collect();
-                    self.plan.time_slice = None;
-                    self.line.clear();
-                    continue;
-                }
-                (Record::Exit(exit), Some(_)) => exit,
-                _ => return None,
-            };
-            self.line.clear();
-            let (mut attempt, mut output) =
-                self.describe_running(add_exit(identity, &exit), exit.output_end)?;
-            self.finished_output.end = output.range.end;
-            self.log_ends.push(exit.log_end);
+        loop {
+            let (time, exit) = self.read_until_exit()?;
+            if self.plan.items.is_empty() {
+                continue;
+            }
+            let (mut attempt, output) = self.describe_running(add_exit(identity, time, &exit))?;
             self.finish_running(exit.has_succeeded(), attempt.finished_at);
             if matches!(exit.cause, ExitCause::StartError | ExitCause::ProgramNotFound) {
                 attempt.started_at = None;
             }
-            if exit.is_output_lost {
-                (attempt.output, output.range) = (OutputState::Lost, 0..0);
+            // The last item can have live readers and a release, and is about to be removed.
+            let bytes = exit.checksum.count_bytes();
+            if bytes >= MIN_FREED_BYTES && self.results.len() < self.plan.items.len() {
+                self.unfreed.push((output.frames.clone(), bytes));
             }
-            if self.results.len() > self.reported {
+            if self.results.len() > self.acknowledged {
                 return Some((attempt, output));
             }
+        }
+    }
+
+    fn read_until_exit(&mut self) -> Option<(u64, ItemExit)> {
+        while !self.has_ended {
+            let mut end = self.offset;
+            match (self.journal.read_frame(&mut end)?, &mut self.running) {
+                (Frame::Start { time }, None)
+                    if self.results.len() < self.plan.items.len().max(1) =>
+                {
+                    self.running = Some(RunningItem {
+                        started_at: to_timestamp(time).max(self.idle_since),
+                        frames: end..end,
+                        checksum: Checksum::default(),
+                        is_freed: false,
+                    });
+                }
+                (Frame::Output { stream, bytes, .. }, Some(item)) if !item.is_freed => {
+                    item.checksum.update(stream, &bytes);
+                    item.frames.end = end;
+                }
+                (Frame::Output { .. } | Frame::Freed { .. }, Some(item)) => item.is_freed = true,
+                (Frame::Release, Some(_)) if self.plan.time_slice.is_some() => {
+                    let rest = self.plan.items.drain(self.results.len() + 1..);
+                    self.released = rest.map(|item| item.index).collect();
+                    self.plan.time_slice = None;
+                }
+                (Frame::Exit { time, exit }, Some(item))
+                    if item.is_freed || item.checksum == exit.checksum =>
+                {
+                    item.checksum = exit.checksum;
+                    self.offset = end;
+                    return Some((time, exit));
+                }
+                (Frame::End, _) => self.has_ended = true,
+                _ => return None,
+            }
+            self.offset = end;
         }
         None
     }
 
+    /// Returns whether the runner has written some frames, but the last one has not been read.
+    pub fn is_cut(&self) -> bool {
+        self.offset > FIRST_FRAME && !self.has_ended
+    }
+
+    /// Returns whether the runner's last frame has been read.
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
     /// Gives the exit of the container to the item that has no result, if there is one.
-    pub fn read_interrupted(&self, container: &Attempt) -> Option<(Attempt, ItemOutput)> {
-        let attempt = Attempt {
+    pub fn read_last(&self, container: &Attempt) -> Option<(Attempt, ItemOutput)> {
+        let mut attempt = container.clone();
+        attempt.files = outbox::find_stored(&self.directory, self.results.len() as u32);
+        if !self.plan.items.is_empty() {
             // The container's usage includes earlier items, but an OOM kill is this one's peak.
-            cpu_microseconds: None,
-            peak_memory_bytes: container
-                .peak_memory_bytes
-                .filter(|_| container.reason == "OOMKilled"),
-            files: outbox::find_stored(&self.directory, self.results.len() as u32),
-            ..container.clone()
-        };
-        self.describe_running(attempt, self.output.metadata().map_or(0, |file| file.len()))
+            attempt.cpu_microseconds = None;
+            attempt.peak_memory_bytes.take_if(|_| container.reason != "OOMKilled");
+        }
+        self.describe_running(attempt)
     }
 
     /// Sets the result of the running item, if there is one.
     pub fn finish_running(&mut self, has_succeeded: bool, time: Timestamp) {
-        if let Some(start) = self.running_since.take() {
+        if let Some(item) = self.running.take() {
             self.results.push(has_succeeded);
             self.idle_since = time;
-            self.elapsed += Duration::try_from(time.duration_since(start)).unwrap_or_default();
+            self.elapsed +=
+                Duration::try_from(time.duration_since(item.started_at)).unwrap_or_default();
         }
     }
 
-    /// Notes that all items read so far have been reported, and frees their output.
-    pub fn mark_reported(&mut self) {
+    /// Tells the runner that the history has all items read so far, and frees their output.
+    pub fn acknowledge(&mut self) {
         let count = self.results.len();
-        if count > self.reported && self.cursor.write_all_at(&count.to_le_bytes(), 0).is_ok() {
-            self.reported = count;
-            self.finished_output.start = free_output(&self.output, self.finished_output.clone());
+        if count > self.acknowledged && self.journal.set(Slot::Acknowledged, count as u64).is_ok() {
+            self.acknowledged = count;
+        }
+        for (frames, bytes) in self.unfreed.drain(..) {
+            let _ = self.journal.free(frames, bytes);
         }
     }
 
@@ -172,19 +198,13 @@ impl JournalReader {
         self.plan.time_slice.is_some()
     }
 
-    /// Lists the items whose exits have been read, and the next one. Empty if the log is not exact.
-    pub(crate) fn list_log_ends(&self) -> impl Iterator<Item = ItemEnd> + '_ {
-        let ends = self.log_ends.iter().copied().map(Some).chain([None]);
-        self.plan.items.iter().filter(|_| self.plan.has_exact_log).map(|item| item.index).zip(ends)
-    }
-
-    /// Summarizes the records read so far.
+    /// Summarizes the frames read so far.
     pub fn to_progress(&self) -> Progress {
         let select = |wanted: bool| {
             let results = self.plan.items.iter().zip(&self.results);
             results.filter(|(_, result)| **result == wanted).map(|(item, _)| item.index).collect()
         };
-        let running = self.running_since.and(self.plan.items.get(self.results.len()));
+        let running = self.running.as_ref().and(self.plan.items.get(self.results.len()));
         Progress {
             succeeded: select(true),
             failed: select(false),
@@ -194,44 +214,34 @@ impl JournalReader {
         }
     }
 
-    /// Returns the next record if it is complete and valid. Clearing `line` consumes it.
-    fn peek_record(&mut self) -> Option<Record> {
-        if !self.line.ends_with(b"\n") {
-            let limit = MAX_RECORD_BYTES - self.line.len() as u64;
-            (&mut self.journal).take(limit).read_until(b'\n', &mut self.line).ok()?;
-        }
-        serde_json::from_slice(self.line.strip_suffix(b"\n")?).ok()
-    }
-
     /// Adds the running item to `attempt`, and locates its output.
-    fn describe_running(
-        &self,
-        mut attempt: Attempt,
-        output_end: u64,
-    ) -> Option<(Attempt, ItemOutput)> {
-        let (item, started_at) = (self.plan.items.get(self.results.len())?, self.running_since?);
-        let end = output_end.max(self.finished_output.end);
-        let start = end.saturating_sub(self.plan.max_output_bytes).max(self.finished_output.end);
-        let is_truncated = start > self.finished_output.end;
-        (attempt.index, attempt.input) = (Some(item.index), item.input.clone());
-        attempt.started_at = Some(started_at);
-        attempt.finished_at = attempt.finished_at.max(started_at);
-        attempt.output = if is_truncated { OutputState::Truncated } else { OutputState::Complete };
+    fn describe_running(&self, mut attempt: Attempt) -> Option<(Attempt, ItemOutput)> {
+        let running = self.running.as_ref()?;
+        if let Some(item) = self.plan.items.get(self.results.len()) {
+            attempt.index = Some(item.index);
+            attempt.input = item.input.clone();
+            attempt.started_at = Some(running.started_at);
+            attempt.finished_at = attempt.finished_at.max(running.started_at);
+        }
         if !self.results.is_empty() {
             (attempt.pull_started_at, attempt.pull_finished_at) = (None, None);
         }
-        let file = Arc::clone(&self.output);
-        Some((attempt, ItemOutput { file, range: start..end, is_truncated }))
+        attempt.checksum = Some(running.checksum.to_string());
+        let mut frames = running.frames.clone();
+        if running.is_freed {
+            attempt.output = OutputState::Dropped;
+            frames = 0..0;
+        }
+        Some((attempt, ItemOutput { journal: Arc::clone(&self.journal), frames }))
     }
 }
 
-fn add_exit(identity: &Attempt, exit: &ItemExit) -> Attempt {
-    let message = if exit.cause == ExitCause::TimedOut { TIMEOUT_MESSAGE } else { &exit.message };
+fn add_exit(identity: &Attempt, time: u64, exit: &ItemExit) -> Attempt {
     Attempt {
-        finished_at: to_timestamp(exit.time),
+        finished_at: to_timestamp(time),
         exit_code: Some(exit.code.into()),
         reason: exit.cause.to_reason(exit.code.into()).to_owned(),
-        message: truncate(message, STATUS_TEXT_BYTES).to_owned(),
+        message: truncate(&exit.message, STATUS_TEXT_BYTES).to_owned(),
         failed: !exit.has_succeeded(),
         // It ended by itself, whatever happened to its container later.
         interrupted: false,
@@ -240,8 +250,4 @@ fn add_exit(identity: &Attempt, exit: &ItemExit) -> Attempt {
         files: exit.files.map(String::from),
         ..identity.clone()
     }
-}
-
-fn to_timestamp(nanoseconds: i64) -> Timestamp {
-    Timestamp::from_nanosecond(nanoseconds.max(0).into()).unwrap_or_default()
 }

@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, File},
-    io::{Read, Write},
+    io::Read,
     os::unix::fs::MetadataExt,
     path::PathBuf,
 };
@@ -12,15 +12,20 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use piecework_api::history::{Attempt, AttemptEntry, OutputState};
 use piecework_logs::{Stream, TextReader};
 use piecework_runner::{
-    journal::{ItemExit, JOURNAL_FILE, JournalWriter, OUTPUT_FILE},
+    exit::ItemExit,
+    journal::{Frame, JOURNAL_FILE, Journal, JournalWriter, Slot},
     plan::{Plan, PlannedItem},
 };
 
-use super::tracker::BatchTracker;
+use super::{
+    live::LiveItem,
+    tracker::{
+        BatchTracker,
+        JournalKind::{self, *},
+    },
+};
 use crate::history::{Report, reporter::Reporter, tests::Fixture};
-use crate::launch::create_files;
-
-const MAX_OUTPUT_BYTES: u64 = 2 << 20;
+use crate::{launch::create_files, logs::options::LogOptions};
 
 struct Batch {
     server: Fixture,
@@ -33,21 +38,25 @@ struct Batch {
 impl Batch {
     /// Prepares `count` items, starting at index 10.
     fn new(count: u32) -> Self {
+        Self::with_kind(count, CommandBatch)
+    }
+
+    fn with_kind(count: u32, kind: JournalKind) -> Self {
         let server = Fixture::new();
         server.respond_with(200, 200);
         let directory = server.directory.path().join("batch");
         let items = (10..10 + count).map(|index| PlannedItem { index, ..Default::default() });
         let plan = Plan {
             items: items.collect(),
-            max_output_bytes: MAX_OUTPUT_BYTES,
+
             time_slice: Some(std::time::Duration::ZERO),
             ..Plan::default()
         };
         create_files(&directory, &plan).unwrap();
         Batch {
             reporter: server.open_reporter(1 << 20),
-            writer: JournalWriter::open(|name| directory.join(name), MAX_OUTPUT_BYTES).unwrap(),
-            tracker: BatchTracker::new(directory.clone()),
+            writer: JournalWriter::open(&directory.join(JOURNAL_FILE)).unwrap(),
+            tracker: BatchTracker::new(directory.clone(), kind),
             server,
             directory,
         }
@@ -55,31 +64,45 @@ impl Batch {
 
     fn run_item(&mut self, output: &str, code: Option<u8>) {
         self.writer.record_start().unwrap();
-        self.writer.record_output(Stream::Stdout, output.as_bytes());
+        self.writer.record_output(Stream::Stdout, output.as_bytes()).unwrap();
         if let Some(code) = code {
-            self.writer.record_exit(ItemExit { code, ..ItemExit::default() }).unwrap();
+            self.writer.record_exit(&ItemExit { code, ..ItemExit::default() }).unwrap();
         }
     }
 
-    fn append_to_journal(&self, text: &str) {
-        let file = File::options().append(true).open(self.directory.join(JOURNAL_FILE));
-        file.unwrap().write_all(text.as_bytes()).unwrap();
+    fn open_journal(&self) -> Journal {
+        Journal::open(&self.directory.join(JOURNAL_FILE)).unwrap()
     }
 
     async fn poll(&mut self) -> String {
-        let log = self.directory.join("0.log");
-        self.tracker.poll(&self.reporter, &build_killed_container(), &log).await;
+        let _ = self.tracker.poll(&self.reporter, &build_killed_container()).await;
         self.format_progress()
     }
 
     async fn finish(&mut self, has_succeeded: Option<bool>) -> String {
         let log = self.directory.join("0.log");
-        self.tracker.finish(&self.reporter, build_killed_container(), has_succeeded, log).await;
+        let container = build_killed_container();
+        self.tracker.finish(&self.reporter, &container, has_succeeded, &log).await.unwrap();
         self.format_progress()
     }
 
+    /// Returns whether the journal was whole, or `None` if the server has refused it.
+    async fn finish_with_success(&mut self) -> Option<bool> {
+        let exit = Attempt { exit_code: Some(0), ..Attempt::default() };
+        let container = build_killed_container().with_attempt(exit);
+        self.tracker.finish(&self.reporter, &container, Some(true), &self.directory).await.ok()
+    }
+
+    async fn read_live(&self, index: u32, offset: u64, consumes: bool) -> Option<String> {
+        let (sender, mut chunks) = tokio::sync::mpsc::channel(100);
+        let item = LiveItem::open(&self.directory, index, offset, consumes).ok()?;
+        item.send(&LogOptions::default(), async {}, &sender).await.ok()?;
+        let bytes = std::iter::from_fn(|| chunks.try_recv().ok()).flat_map(Result::unwrap);
+        String::from_utf8(bytes.collect()).ok()
+    }
+
     fn format_progress(&self) -> String {
-        let text = self.tracker.to_progress().to_string();
+        let text = self.tracker.to_progress().unwrap().to_string();
         text.split_once("elapsedMs").unwrap().0.trim().to_owned()
     }
 
@@ -119,10 +142,10 @@ async fn released_items_stay_released_and_get_no_result() {
     let mut batch = Batch::new(5);
     batch.run_item("a", Some(0));
     batch.run_item("b", None);
-    batch.writer.record_release().unwrap();
+    batch.writer.append(&Frame::Release).unwrap();
     assert_eq!(batch.poll().await, "succeeded=10 released=12-14 running=11");
-    batch.tracker = BatchTracker::new(batch.directory.clone());
-    batch.writer.record_exit(ItemExit::default()).unwrap();
+    batch.tracker = BatchTracker::new(batch.directory.clone(), CommandBatch);
+    batch.writer.record_exit(&ItemExit::default()).unwrap();
     batch.run_item("forged", Some(1));
     assert_eq!(batch.finish(Some(false)).await, "succeeded=10,11 released=12-14");
 }
@@ -142,15 +165,15 @@ async fn only_the_running_item_gets_the_container_exit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_agent_resumes_and_spools() {
-    let mut batch = Batch::new(3);
+async fn restarted_agent_resumes_and_spools_a_manifest() {
+    let mut batch = Batch::with_kind(3, ManifestBatch);
     batch.run_item("a", Some(0));
     for expected in [&["10 0 a"][..], &[]] {
         assert_eq!(batch.poll().await, "succeeded=10");
         assert_eq!(batch.take_attempts(), expected);
     }
     batch.run_item("b", Some(1));
-    batch.tracker = BatchTracker::new(batch.directory.clone());
+    batch.tracker = BatchTracker::new(batch.directory.clone(), ManifestBatch);
     batch.server.respond_with(503, 200);
     assert_eq!(batch.poll().await, "succeeded=10 failed=11");
     batch.server.respond_with(200, 200);
@@ -159,48 +182,82 @@ async fn restarted_agent_resumes_and_spools() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_output_is_truncated_and_freed() {
+async fn a_command_keeps_its_output_and_makes_no_progress_until_it_is_recorded() {
     let mut batch = Batch::new(2);
-    let path = batch.directory.join(OUTPUT_FILE);
+    let path = batch.directory.join(JOURNAL_FILE);
     let measure_mib = || (fs::metadata(&path).unwrap().blocks() * 512) >> 20;
-    let line = "x".repeat(9999) + "\n";
-    batch.run_item(&line.repeat(500), Some(0));
+    let output = "x\r\n".repeat(500_000);
+    batch.run_item(&output, Some(0));
+    for code in [503, 507, 403] {
+        batch.server.respond_with(code, 200);
+        assert_eq!(batch.poll().await, "");
+        assert_eq!((measure_mib(), batch.open_journal().get(Slot::Acknowledged)), (1, 0));
+    }
     batch.run_item("next", Some(0));
-    assert!(measure_mib() <= 2);
-    batch.poll().await;
-    let (_, entries) = batch.server.take_received();
-    assert_eq!(entries[0].attempt.output, OutputState::Truncated);
-    // The cut is between records, which can be within a line.
-    let kept = decode_output(&entries[0]);
-    assert!(kept.ends_with(&line.repeat(205)) && line.repeat(209).ends_with(&kept));
-    assert_eq!((&*decode_output(&entries[1]), measure_mib()), ("next", 0));
+    batch.server.respond_with(200, 200);
+    assert_eq!(batch.poll().await, "succeeded=10,11");
+    assert!(batch.take_attempts() == [format!("10 0 {output}"), "11 0 next".into()]);
+    assert_eq!((measure_mib(), batch.open_journal().get(Slot::Acknowledged)), (0, 2));
+    assert_eq!(batch.read_live(10, 0, false).await, None);
+    assert_eq!(batch.read_live(11, 1, false).await.unwrap(), "ext");
 }
 
 #[tokio::test(start_paused = true)]
-async fn partly_written_record_is_awaited() {
-    let mut batch = Batch::new(1);
-    batch.append_to_journal("{\"Start\":1}\n{\"Exit\":{\"code\"");
-    assert_eq!(batch.poll().await, "running=10");
-    batch.append_to_journal(":2}}\n");
-    assert_eq!(batch.poll().await, "failed=10");
+async fn a_cut_journal_never_gives_a_success_without_its_output() {
+    for (count, kind) in [(0, SingleCommand), (1, CommandBatch)] {
+        for lost_bytes in (0..300).step_by(7) {
+            let mut batch = Batch::with_kind(count, kind);
+            batch.run_item("result", Some(0));
+            batch.writer.append(&Frame::End).unwrap();
+            let file =
+                File::options().write(true).open(batch.directory.join(JOURNAL_FILE)).unwrap();
+            file.set_len(file.metadata().unwrap().len().saturating_sub(lost_bytes)).unwrap();
+            assert_eq!(batch.finish_with_success().await, Some(lost_bytes == 0));
+            assert!(batch.take_attempts().iter().all(|text| text.ends_with(" 0 result")));
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn forged_records_affect_only_assigned_items() {
-    let item = "{\"Start\":-1}\n{\"Exit\":{\"output_end\":18446744073709551615}}\n";
-    for (journal, expected, count) in [
-        (item.repeat(5), "succeeded=10,11", 2),
-        (format!("{item}garbage\n{item}"), "succeeded=10", 1),
-        (format!("{{\"Exit\":{{}}}}\n{item}"), "", 0),
-        (" ".repeat(1 << 20) + item, "", 0),
+async fn output_is_freed_only_for_a_consumer_and_only_without_room() {
+    for (consumes, is_waiting) in [(false, true), (true, false), (true, true)] {
+        let mut batch = Batch::with_kind(0, SingleCommand);
+        batch.run_item("1234", None);
+        batch.open_journal().set(Slot::Waiting, is_waiting.into()).unwrap();
+        assert_eq!(batch.read_live(0, 0, consumes).await.unwrap(), "1234");
+        assert_eq!(batch.read_live(0, 2, consumes).await.unwrap(), "34", "it is unconfirmed");
+        assert_eq!(batch.read_live(0, 4, consumes).await.unwrap(), "");
+        batch.writer.record_output(Stream::Stdout, b"56789").unwrap();
+        batch.writer.record_exit(&ItemExit::default()).unwrap();
+        batch.writer.append(&Frame::End).unwrap();
+        assert_eq!(batch.read_live(0, 4, consumes).await.unwrap(), "56789");
+        if consumes && is_waiting {
+            assert_eq!(batch.finish_with_success().await, None, "the end is still owed");
+            batch.read_live(0, 9, consumes).await.unwrap();
+        }
+        assert_eq!(batch.finish_with_success().await, Some(true));
+        let attempt = batch.server.take_received().1.remove(0).attempt;
+        assert_eq!(attempt.output == OutputState::Dropped, consumes && is_waiting);
+        assert_eq!(attempt.checksum.unwrap(), "9+0:cbf43926");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forged_frames_affect_only_assigned_items() {
+    let start = Frame::Start { time: u64::MAX };
+    let exit = Frame::Exit { time: 0, exit: ItemExit::default() };
+    let unchecked = Frame::Output { time: 0, stream: Stream::Stdout, bytes: vec![1] };
+    for (frames, expected, count) in [
+        ([&start, &exit].repeat(5), "succeeded=10,11", 2),
+        (vec![&start, &exit, &unchecked, &start, &exit], "succeeded=10", 1),
+        (vec![&start, &unchecked, &exit], "running=10", 0),
+        (vec![&exit, &start, &exit], "", 0),
     ] {
         let mut batch = Batch::new(2);
-        batch.append_to_journal(&journal);
+        frames.iter().for_each(|frame| batch.writer.append(frame).unwrap());
         batch.poll().await;
         assert_eq!(batch.poll().await, expected);
-        let (_, entries) = batch.server.take_received();
-        assert_eq!(entries.len(), count);
-        assert!(entries.first().is_none_or(|entry| entry.attempt.output == OutputState::Lost));
+        assert_eq!(batch.take_attempts().len(), count);
     }
 }
 
@@ -215,8 +272,7 @@ fn values_are_substituted_once() {
 async fn an_item_cannot_start_before_the_previous_one_ended() {
     let mut batch = Batch::new(2);
     batch.run_item("", Some(0));
-    let forged = serde_json::to_string(&piecework_runner::journal::Record::Start(1)).unwrap();
-    batch.append_to_journal(&format!("{forged}\n"));
+    batch.writer.append(&Frame::Start { time: 1 }).unwrap();
     batch.finish(Some(false)).await;
     let entries = batch.server.take_received().1;
     assert_eq!(entries[1].attempt.started_at, Some(entries[0].attempt.finished_at));

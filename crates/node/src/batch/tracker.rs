@@ -1,7 +1,7 @@
-//! Reports a batch's items to the history, many per request.
+//! Reports the items in a journal to the history, many per request.
 //!
-//! Progress covers only items whose reports are delivered or spooled, so a client that sees an item
-//! as finished can read its output.
+//! A command's items count only once the history has acknowledged them. Until then they stay in the
+//! journal. Those of a manifest can go to the spool instead.
 
 use std::{
     io,
@@ -12,29 +12,41 @@ use piecework_api::{
     history::{Attempt, OutputState},
     items::batch::Progress,
 };
+use piecework_runner::journal::Slot;
 use piecework_runtime::log_rotation::COMPRESSION_LEVEL;
 use tokio::time::Instant;
 use zstd::bulk::Compressor;
 
-use super::{
-    output::{ItemOutput, compress_stream},
-    reader::JournalReader,
-};
+use super::{output::ItemOutput, reader::JournalReader};
 use crate::{
-    history::{Report, reporter::Reporter},
+    history::{Report, RequestError, output::Output, reporter::Reporter},
     host::disk,
-    limits::{BATCH_POLL_PERIOD, MAX_BATCH_REPORT_BYTES},
-    logs::item::{ItemRecords, ItemSlice, save_ends},
+    limits::{BATCH_POLL_PERIOD, CONSUMER_TIMEOUT, MAX_BATCH_REPORT_BYTES},
+    pod::fault::{UNRECORDED_MESSAGE, UNRECORDED_REASON},
 };
 
 /// An upper bound for the JSON of an attempt, without its input, message and output.
 const ATTEMPT_BYTES: usize = 1536;
 
-/// Follows the journal of one Pod.
+/// What a journal holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JournalKind {
+    SingleCommand,
+    CommandBatch,
+    ManifestBatch,
+}
+
+/// Follows the journal of one Pod. After an error, a method can be called again.
 pub struct BatchTracker {
     directory: PathBuf,
+    kind: JournalKind,
     /// `None` until the files have been opened.
     reader: Option<JournalReader>,
+    /// Items that have been read but not acknowledged.
+    page: Option<ItemPage>,
+    progress: Progress,
+    /// When the container was first seen to have ended.
+    ended_at: Option<Instant>,
 }
 
 /// Consecutive finished items.
@@ -49,48 +61,110 @@ struct ItemPage {
 
 impl BatchTracker {
     /// Creates a tracker for the files in `directory`, which need not exist yet.
-    pub fn new(directory: PathBuf) -> Self {
-        BatchTracker { directory, reader: None }
+    pub fn new(directory: PathBuf, kind: JournalKind) -> Self {
+        BatchTracker {
+            directory,
+            kind,
+            reader: None,
+            page: None,
+            progress: Progress::default(),
+            ended_at: None,
+        }
     }
 
     /// Reports newly finished items of a running container. It stops after a while even if more
-    /// remain, so that progress keeps being published.
-    pub async fn poll(&mut self, reporter: &Reporter, identity: &Report, log: &Path) {
+    /// remain, so that progress keeps being published. Returns whether the runner waits for room.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the history does not acknowledge a command's items.
+    pub async fn poll(
+        &mut self,
+        reporter: &Reporter,
+        identity: &Report,
+    ) -> Result<bool, RequestError> {
         let deadline = Instant::now() + BATCH_POLL_PERIOD;
-        while self.report_page(reporter, identity, log).await && Instant::now() < deadline {}
+        // A consumer can free the output of a single item while that runs.
+        while self.kind != JournalKind::SingleCommand
+            && self.report_page(reporter, identity).await?
+            && Instant::now() < deadline
+        {}
+        Ok(self.with_reader(|reader| Ok(reader.journal.get(Slot::Waiting))).await == Some(1))
     }
 
     /// Reports all remaining items of a container that has ended. If none has started, reports the
-    /// container itself with its `log`.
+    /// container itself with its `log`. Returns `false` if a command's journal lacks its end, as it
+    /// can after a power failure.
     ///
     /// `has_succeeded` is the result of an item that ended with the container. With `None`, the
     /// progress keeps showing it as running.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the history does not acknowledge a command's items.
     pub async fn finish(
         &mut self,
         reporter: &Reporter,
-        container: Report,
+        container: &Report,
         has_succeeded: Option<bool>,
-        log: PathBuf,
-    ) {
-        while self.report_page(reporter, &container, &log).await {}
-        let (exit, path) = (container.attempt.clone(), log.clone());
-        let interrupted = self.with_reader(move |reader| {
-            if let Err(error) = save_ends(&path, &Vec::from_iter(reader.list_log_ends())) {
-                tracing::debug!(log = %path.display(), %error, "failed to save the ends of items");
+        log: &Path,
+    ) -> Result<bool, RequestError> {
+        while self.report_page(reporter, container).await? {}
+        if self.kind != JournalKind::ManifestBatch && self.lacks_end(&container.attempt) {
+            return Ok(false);
+        }
+        let exit = container.attempt.clone();
+        match self.with_reader(move |reader| Ok(reader.read_last(&exit))).await.flatten() {
+            Some((attempt, output)) if self.is_owed(&attempt, &output) => {
+                return Err(RequestError::Transient(
+                    "its reader has not received all of it".into(),
+                ));
             }
-            let interrupted = reader.read_interrupted(&exit);
-            if let Some(result) = has_succeeded {
-                reader.finish_running(result, exit.finished_at);
-            }
-            Ok(interrupted)
-        });
-        match interrupted.await.flatten() {
-            Some(item) => self.report_alone(reporter, &container, item, &log).await,
-            None if self.to_progress().count_finished() == 0 => {
-                reporter.report(container, log).await;
+            Some(item) => report_alone(self.kind, reporter, container, item).await?,
+            None if self.progress.count_finished() == 0 => {
+                reporter.report(container.clone(), log.to_owned()).await;
             }
             None => {}
         }
+        if let Some((reader, result)) = self.reader.as_mut().zip(has_succeeded) {
+            reader.finish_running(result, container.attempt.finished_at);
+            self.progress = reader.to_progress();
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the rest of a result that no record will have must stay for its consumer.
+    fn is_owed(&mut self, attempt: &Attempt, output: &ItemOutput) -> bool {
+        attempt.output == OutputState::Dropped
+            && attempt.has_succeeded()
+            && output.journal.get(Slot::Delivered) == 0
+            && self.ended_at.get_or_insert_with(Instant::now).elapsed() < CONSUMER_TIMEOUT
+    }
+
+    /// A runner that exits by itself has written the last frame.
+    fn lacks_end(&self, container: &Attempt) -> bool {
+        if container.has_succeeded() {
+            return !self.reader.as_ref().is_some_and(JournalReader::has_ended);
+        }
+        let has_error = container.reason == "Error" && matches!(container.exit_code, Some(1..128));
+        has_error && self.reader.as_ref().is_some_and(JournalReader::is_cut)
+    }
+
+    /// Reports that the current item has no result, and will run again.
+    pub async fn abandon(&self, reporter: &Reporter, mut container: Report) {
+        let attempt = &mut container.attempt;
+        if self.kind != JournalKind::SingleCommand {
+            let Some(index) = self.progress.running else { return };
+            attempt.index = Some(index);
+            attempt.input = None;
+        }
+        if !attempt.interrupted {
+            attempt.reason = UNRECORDED_REASON.into();
+            attempt.message = UNRECORDED_MESSAGE.into();
+            attempt.mark_interrupted();
+        }
+        attempt.output = OutputState::Lost;
+        reporter.report_with(container, |_| Output::EMPTY).await;
     }
 
     /// Returns whether the runner may yet release items, for which idle slots would be waiting.
@@ -98,44 +172,47 @@ impl BatchTracker {
         self.reader.as_ref().is_some_and(JournalReader::may_release)
     }
 
-    /// Summarizes the reported items.
-    pub fn to_progress(&self) -> Progress {
-        self.reader.as_ref().map(JournalReader::to_progress).unwrap_or_default()
+    /// Summarizes the acknowledged items, unless the Pod's status has no progress.
+    pub fn to_progress(&self) -> Option<Progress> {
+        (self.kind != JournalKind::SingleCommand).then(|| self.progress.clone())
     }
 
     /// Returns whether the journal may have further results.
-    async fn report_page(&mut self, reporter: &Reporter, identity: &Report, log: &Path) -> bool {
-        let shared = identity.attempt.clone();
-        let page = self.with_reader(move |reader| read_page(reader, &shared)).await;
-        let ItemPage { inline, large, has_more } = page.unwrap_or_default();
-        reporter.report_many(identity, inline).await;
-        if let Some(item) = large {
-            self.report_alone(reporter, identity, item, log).await;
-        }
-        has_more
-    }
-
-    /// Takes the output from `log` if only that has all of it.
-    async fn report_alone(
-        &self,
+    async fn report_page(
+        &mut self,
         reporter: &Reporter,
-        job: &Report,
-        (attempt, output): (Attempt, ItemOutput),
-        log: &Path,
-    ) {
-        let (directory, log) = (self.directory.clone(), log.to_owned());
-        let open = move |attempt: &mut Attempt| {
-            if attempt.output == OutputState::Truncated
-                && let Some(index) = attempt.index
-                && let Ok(item) = ItemSlice::open(&directory, &log, index)
-                && let Ok(whole) = ItemRecords::open(&log, item).and_then(compress_stream)
-            {
-                attempt.output = OutputState::Complete;
-                return whole;
-            }
-            output.open(attempt)
-        };
-        reporter.report_with(job.with_attempt(attempt), open).await;
+        identity: &Report,
+    ) -> Result<bool, RequestError> {
+        // The journal has grown while an earlier page was waiting.
+        let is_repeated = self.page.is_some();
+        if !is_repeated {
+            let shared = identity.attempt.clone();
+            self.page = self.with_reader(move |reader| read_page(reader, &shared)).await;
+        }
+        let Some(page) = &mut self.page else { return Ok(false) };
+        let has_items = is_repeated || !page.inline.is_empty() || page.large.is_some();
+        if self.kind == JournalKind::ManifestBatch {
+            reporter.report_many(identity, std::mem::take(&mut page.inline)).await;
+        } else if !page.inline.is_empty() {
+            reporter.store_many(identity, &page.inline).await?;
+            page.inline.clear();
+        }
+        if let Some(item) = page.large.clone() {
+            report_alone(self.kind, reporter, identity, item).await?;
+        }
+        let has_more = page.has_more || is_repeated;
+        self.page = None;
+        if let Some(reader) = &self.reader {
+            self.progress = reader.to_progress();
+        }
+        if has_items {
+            let acknowledge = |reader: &mut JournalReader| {
+                reader.acknowledge();
+                Ok(())
+            };
+            self.with_reader(acknowledge).await;
+        }
+        Ok(has_more)
     }
 
     /// Runs `read` on a blocking thread. After an error, the next call opens the files again.
@@ -143,9 +220,12 @@ impl BatchTracker {
         &mut self,
         read: impl FnOnce(&mut JournalReader) -> io::Result<T> + Send + 'static,
     ) -> Option<T> {
-        let (reader, directory) = (self.reader.take(), self.directory.clone());
+        let reader = self.reader.take();
+        let directory = self.directory.clone();
+        let is_batch = self.kind != JournalKind::SingleCommand;
         let work = move || -> io::Result<_> {
-            let mut reader = reader.map_or_else(|| JournalReader::open(&directory), Ok)?;
+            let mut reader =
+                reader.map_or_else(|| JournalReader::open(&directory, is_batch), Ok)?;
             Ok((read(&mut reader)?, reader))
         };
         match disk::run_blocking(work).await.ok()? {
@@ -156,16 +236,36 @@ impl BatchTracker {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 let directory = self.directory.display();
-                tracing::warn!(%directory, %error, "failed to read the journal of a batch");
+                tracing::warn!(%directory, %error, "failed to read the journal of a Pod");
                 None
             }
         }
     }
 }
 
-/// Reads the next page. The previous one must have been reported.
+async fn report_alone(
+    kind: JournalKind,
+    reporter: &Reporter,
+    job: &Report,
+    (mut attempt, output): (Attempt, ItemOutput),
+) -> Result<(), RequestError> {
+    let report = job.with_attempt(attempt.clone());
+    if kind == JournalKind::ManifestBatch {
+        reporter.report_with(report, move |attempt| output.open_or_mark_lost(attempt)).await;
+        return Ok(());
+    }
+    let journal = output.journal.clone();
+    let bytes = output.frames.end - output.frames.start;
+    match reporter.store(&report, bytes, move || output.open()).await {
+        Err(RequestError::NoRoom) if journal.get(Slot::Delivered) == 1 => {
+            attempt.output = OutputState::Dropped;
+            reporter.store_many(job, &[(attempt, Vec::new())]).await
+        }
+        result => result,
+    }
+}
+
 fn read_page(reader: &mut JournalReader, identity: &Attempt) -> io::Result<ItemPage> {
-    reader.mark_reported();
     let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
     compressor.include_checksum(true)?;
     let (mut page, mut bytes) = (ItemPage::default(), 0);

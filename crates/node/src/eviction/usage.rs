@@ -7,10 +7,10 @@ use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::Cache;
+use piecework_runner::journal::MAX_OUTPUT_BYTES;
 use tokio::time::Instant;
 
 use crate::{
-    batch::{self, output::compute_output_limit},
     context::Context,
     host::{
         disk,
@@ -71,7 +71,7 @@ impl PodDiskUsage {
 }
 
 /// Measures a Pod's volumes, logs and writable layers. Each container's logs count for at most
-/// `max_log_bytes`.
+/// `max_log_bytes`. Results that wait in the journal do not count, up to what a runner writes.
 pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDiskUsage {
     let mut total = PodDiskUsage::default();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -94,24 +94,21 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
             Ok(Some(directory)) => measure_path(directory).await,
             _ => TreeSize::default(),
         };
-        let has_files = spec::has_work_directory(pod, &container);
-        if has_files {
+        if spec::has_work_directory(pod, &container) {
             let on_host = host_directory::load(&context.paths.volumes(uid)).map(|found| found.path);
             let work = measure_path(on_host.unwrap_or_else(|| context.paths.work(uid))).await;
             writable_layer.bytes = writable_layer.bytes.saturating_add(work.bytes);
             writable_layer.inodes = writable_layer.inodes.saturating_add(work.inodes);
         }
-        let journal_bytes = match has_files || batch::find_container(pod) == Some(&container) {
-            true => measure_path(context.paths.batch(uid)).await.bytes,
-            false => 0,
-        };
-        // A batch's journal counts as a log, up to the output of one running and one finished item.
-        let allowed = compute_output_limit(context.max_log_bytes).saturating_mul(2);
-        let log_bytes = (logs.bytes + journal_bytes.min(allowed)).min(max_log_bytes)
-            + journal_bytes.saturating_sub(allowed);
+        let log_bytes = logs.bytes.min(max_log_bytes);
         total.usage.containers.insert(container, log_bytes.saturating_add(writable_layer.bytes));
         total.inodes =
             total.inodes.saturating_add(logs.inodes).saturating_add(writable_layer.inodes);
+    }
+    let results = measure_path(context.paths.batch(uid)).await.bytes;
+    let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+    if let Some(bytes) = first.and_then(|first| total.usage.containers.get_mut(&first.name)) {
+        *bytes = bytes.saturating_add(results.saturating_sub(2 * MAX_OUTPUT_BYTES));
     }
     total
 }

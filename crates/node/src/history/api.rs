@@ -9,10 +9,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::{Request, Response, StatusCode, body::Frame, header::CONTENT_TYPE, http::request};
-use kube::{Client, client::Body};
-use piecework_api::history::{
-    Attempt, AttemptEntry, GROUP, OutputState, Page, PageMetadata, RESOURCE, VERSION,
-};
+use kube::{Client, client::Body, core::Status};
+use piecework_api::history::{Attempt, AttemptEntry, GROUP, Page, PageMetadata, RESOURCE, VERSION};
 use piecework_client::{error_log::format_api_error, path::escape};
 
 use super::{Report, output::Output};
@@ -30,10 +28,19 @@ pub enum RequestError {
     /// Repeating the request would not help.
     #[error("{0}")]
     Rejected(String),
+    #[error("the disk of the server's history is full")]
+    NoRoom,
     #[error("{0}")]
     Transient(String),
     #[error("no response within {0:?}")]
     TimedOut(Duration),
+}
+
+/// How long a report may take, by the size of its output.
+#[derive(Clone, Copy)]
+pub struct Timeouts {
+    pub inline: Duration,
+    pub large: Duration,
 }
 
 /// Asks discovery whether the server keeps a history. Returns `None` if it does not answer.
@@ -42,11 +49,11 @@ pub async fn is_served(client: &Client) -> Option<bool> {
     match send(client, request, Body::empty(), HISTORY_REQUEST_TIMEOUT).await {
         Ok(list) => Some(list.contains(&format!("\"{RESOURCE}/attempts\""))),
         Err(RequestError::Gone | RequestError::Rejected(_)) => Some(false),
-        Err(RequestError::Transient(_) | RequestError::TimedOut(_)) => None,
+        Err(_) => None,
     }
 }
 
-/// Sends an attempt and its output. A large output may take up to `upload_timeout`.
+/// Sends an attempt and its output.
 ///
 /// # Errors
 ///
@@ -55,24 +62,25 @@ pub async fn deliver(
     client: &Client,
     report: &Report,
     output: Output,
-    upload_timeout: Duration,
+    timeouts: Timeouts,
 ) -> Result<(), RequestError> {
     let attempt = &report.attempt;
     let reader = match output {
         Output::Inline(bytes) => {
-            return deliver_inline(client, report, &[(attempt.clone(), bytes)]).await;
+            return deliver_inline(client, report, &[(attempt.clone(), bytes)], timeouts.inline)
+                .await;
         }
         Output::Large(reader) => reader,
     };
-    let announced = Attempt { output: OutputState::Unreported, ..attempt.clone() };
-    deliver_inline(client, report, &[(announced, Vec::new())]).await?;
-
-    let record = build_record_path(report);
-    let truncated = if attempt.output == OutputState::Truncated { "&truncated=true" } else { "" };
-    let put = Request::put(format!("{record}/log?attempt={}{truncated}", escape(&attempt.id())))
-        .header(CONTENT_TYPE, "application/zstd");
-    let body = build_streaming_body(reader).await.map_err(to_transient)?;
-    send(client, put, body, upload_timeout).await.map(drop)
+    let mut line =
+        serde_json::to_vec(attempt).map_err(|error| RequestError::Rejected(error.to_string()))?;
+    line.push(b'\n');
+    let put = Request::put(format!("{}/log", build_record_path(report)))
+        .header(CONTENT_TYPE, "application/octet-stream");
+    let body = build_streaming_body(Box::new(io::Cursor::new(line).chain(reader)))
+        .await
+        .map_err(to_transient)?;
+    send(client, put, body, timeouts.large).await.map(drop)
 }
 
 /// Sends attempts of the same Job as `job`, each with its compressed output, in one request.
@@ -84,6 +92,7 @@ pub async fn deliver_inline(
     client: &Client,
     job: &Report,
     attempts: &[(Attempt, Vec<u8>)],
+    timeout: Duration,
 ) -> Result<(), RequestError> {
     let entries = attempts.iter().map(|(attempt, output)| AttemptEntry {
         attempt: Attempt { output_bytes: output.len() as u64, ..attempt.clone() },
@@ -94,7 +103,7 @@ pub async fn deliver_inline(
         serde_json::to_vec(&page).map_err(|error| RequestError::Rejected(error.to_string()))?;
     let post = Request::post(format!("{}/attempts", build_record_path(job)))
         .header(CONTENT_TYPE, "application/json");
-    send(client, post, body.into(), HISTORY_REQUEST_TIMEOUT).await.map(drop)
+    send(client, post, body.into(), timeout).await.map(drop)
 }
 
 fn build_record_path(report: &Report) -> String {
@@ -118,8 +127,12 @@ async fn send(
         .map_err(|_| RequestError::TimedOut(timeout))?
         .map_err(to_transient)?;
     let text = String::from_utf8_lossy(&body);
+    if status.is_success() {
+        return Ok(text.into_owned());
+    }
+    let text = serde_json::from_slice::<Status>(&body).map_or(text, |error| error.message.into());
     match status {
-        _ if status.is_success() => Ok(text.into_owned()),
+        StatusCode::INSUFFICIENT_STORAGE => Err(RequestError::NoRoom),
         StatusCode::GONE => Err(RequestError::Gone),
         StatusCode::BAD_REQUEST
         | StatusCode::FORBIDDEN

@@ -12,6 +12,7 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    attempts::needs_record,
     history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
     owner::GroupKind,
@@ -21,7 +22,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Report;
 use crate::{
-    batch,
+    batch::{
+        self,
+        tracker::{BatchTracker, JournalKind},
+    },
     host::paths::Paths,
     pod::{
         resources::compute_effective_limit,
@@ -45,6 +49,9 @@ pub struct JobPod {
     pub input: Option<String>,
     /// The container that runs the Pod's batch, if it has one.
     pub batch_container: Option<String>,
+    /// The container whose items are done only once they are recorded, if the Pod has one.
+    #[serde(default)]
+    pub command_container: Option<String>,
     /// By name. Ephemeral containers are not part of the Job's work, and are omitted.
     pub containers: BTreeMap<String, JobContainer>,
     #[serde(skip)]
@@ -68,6 +75,14 @@ fn find_controller_uid(pod: &Pod) -> Option<&str> {
     let owners = pod.metadata.owner_references.as_ref()?;
     let owner = owners.iter().find(|owner| owner.controller == Some(true))?;
     GroupKind::JOB.matches(owner).then_some(&owner.uid)
+}
+
+/// Returns the container whose items are done only once they are recorded. What a terminal shows is
+/// no result.
+pub fn find_command_container(pod: &Pod) -> Option<&str> {
+    let main = pod.spec.as_ref()?.containers.first()?;
+    let applies = needs_record(pod) && main.tty != Some(true) && find_controller_uid(pod).is_some();
+    applies.then_some(&main.name)
 }
 
 impl JobPod {
@@ -100,14 +115,30 @@ impl JobPod {
                 .and_then(|index| index.parse().ok()),
             input: annotation(INPUT_ANNOTATION).cloned(),
             batch_container: batch::find_container(pod).filter(|_| !is_child).map(str::to_owned),
+            command_container: find_command_container(pod).map(str::to_owned),
             containers: containers.collect(),
             log_directory: paths.pod_logs(pod),
         })
     }
 
-    /// Returns whether `attempt` is the one that runs the items of a batch.
+    /// Returns the container that writes a journal, if the Pod has one.
+    pub fn find_runner(&self) -> Option<&String> {
+        self.batch_container.as_ref().or(self.command_container.as_ref())
+    }
+
+    /// Returns whether `attempt` is the one that writes the journal.
     pub fn is_runner(&self, attempt: &Attempt) -> bool {
-        attempt.restart == 0 && self.batch_container.as_ref() == Some(&attempt.container)
+        attempt.restart == 0 && self.find_runner() == Some(&attempt.container)
+    }
+
+    /// Creates a tracker of the journal.
+    pub fn track(&self, paths: &Paths) -> BatchTracker {
+        let kind = match (&self.batch_container, &self.command_container) {
+            (None, _) => JournalKind::SingleCommand,
+            (Some(_), Some(_)) => JournalKind::CommandBatch,
+            (Some(_), None) => JournalKind::ManifestBatch,
+        };
+        BatchTracker::new(paths.batch(&self.uid), kind)
     }
 
     /// Addresses an attempt to the Pod's Job.

@@ -14,6 +14,7 @@ mod spool;
 #[cfg(test)]
 pub mod tests;
 
+pub use api::RequestError;
 use piecework_api::history::Attempt;
 use serde::{Deserialize, Serialize};
 

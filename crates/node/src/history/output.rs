@@ -22,13 +22,8 @@ impl Output {
 
     /// Opens the log of `attempt` and sets its output state, which is `Lost` on errors. Blocking.
     pub fn open_log(path: &Path, attempt: &mut Attempt) -> Self {
-        let opened = LogExport::open(path).and_then(|log| {
-            // An interrupted command runs again. For others, the rest of the log is the only copy.
-            if log.is_incomplete && attempt.interrupted {
-                return Err(io::Error::other("a part of it was lost to a full or failing disk"));
-            }
-            Ok((log.truncated || log.is_incomplete, Output::from_reader(log)?))
-        });
+        let opened = LogExport::open(path)
+            .and_then(|log| Ok((log.truncated || log.is_incomplete, Output::from_reader(log)?)));
         let (state, output) = match opened {
             Ok((false, output)) => (OutputState::Complete, output),
             Ok((true, output)) => (OutputState::Truncated, output),

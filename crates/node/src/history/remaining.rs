@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::{attempt, job_pod::JobPod, reporter::Reporter};
 use crate::{
-    batch::tracker::BatchTracker,
     files::outbox,
     host::paths::{Paths, build_log_path, parse_log_directory_uid},
     images::stop_signal::SIGKILL,
@@ -85,8 +84,10 @@ impl StoppedNode<'_> {
             let mut report = job_pod.build_report(add_exit(identity, &exit, was_stopped));
             let log = build_log_path(&log_directory, name, restart);
             if job_pod.is_runner(&report.attempt) {
-                let mut tracker = BatchTracker::new(self.paths.batch(&job_pod.uid));
-                tracker.finish(&self.reporter, report, None, log).await;
+                let mut tracker = job_pod.track(&self.paths);
+                if !matches!(tracker.finish(&self.reporter, &report, None, &log).await, Ok(true)) {
+                    tracker.abandon(&self.reporter, report).await;
+                }
             } else {
                 if pod.as_ref().is_none_or(|pod| spec::collects_files(pod, name)) {
                     report.attempt.files =

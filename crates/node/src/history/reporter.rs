@@ -1,6 +1,6 @@
-//! Delivers reports, and spools them while the server fails.
+//! Delivers reports, and spools those of manifests while the server fails.
 
-use std::{convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{
     Report,
-    api::{self, RequestError},
+    api::{self, RequestError, Timeouts},
     output::Output,
     spool::Spool,
 };
@@ -22,7 +22,7 @@ use crate::{
     limits::{
         CONCURRENT_HISTORY_REPORTS, HISTORY_DISCOVERY_PERIOD, HISTORY_REQUEST_TIMEOUT,
         HISTORY_RETRY_CAP, HISTORY_UPLOAD_TIMEOUT, MAX_HISTORY_FAILURES_PER_PASS,
-        SPOOLED_UPLOAD_TIMEOUT, WRITE_RETRY_BASE,
+        MIN_UPLOAD_BYTES_PER_SECOND, RECORD_TIMEOUT, SPOOLED_UPLOAD_TIMEOUT, WRITE_RETRY_BASE,
     },
 };
 
@@ -102,7 +102,8 @@ impl Reporter {
         let attempts = Arc::new(attempts);
         let (spooled_job, spooled) = (job.clone(), Arc::clone(&attempts));
         let delivery = async {
-            let result = api::deliver_inline(&self.client, job, &attempts).await;
+            let result =
+                api::deliver_inline(&self.client, job, &attempts, HISTORY_REQUEST_TIMEOUT).await;
             self.keep_retryable(result, job).await
         };
         let push = move |spool: &Spool| {
@@ -111,6 +112,48 @@ impl Reporter {
             }
         };
         self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
+    }
+
+    /// Delivers a command's attempt with the `bytes` of output that the blocking `open` returns.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the attempt is durable, or nothing will ever keep it.
+    pub async fn store(
+        &self,
+        report: &Report,
+        bytes: u64,
+        open: impl FnOnce() -> io::Result<Output> + Send + 'static,
+    ) -> Result<(), RequestError> {
+        let _permit = self.permits.acquire().await;
+        let output = disk::run_blocking(move || open().map_err(|error| error.to_string())).await;
+        let output = output.flatten().map_err(RequestError::Transient)?;
+        let large = RECORD_TIMEOUT + Duration::from_secs(bytes / MIN_UPLOAD_BYTES_PER_SECOND);
+        let timeouts = Timeouts { inline: RECORD_TIMEOUT, large };
+        self.confirm(api::deliver(&self.client, report, output, timeouts).await).await
+    }
+
+    /// Like [`Self::store`], for the arguments of [`Self::report_many`].
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::store`].
+    pub async fn store_many(
+        &self,
+        job: &Report,
+        attempts: &[(Attempt, Vec<u8>)],
+    ) -> Result<(), RequestError> {
+        let result = api::deliver_inline(&self.client, job, attempts, RECORD_TIMEOUT).await;
+        self.confirm(result).await
+    }
+
+    /// Accepts that a purged Job and a Kubernetes API server keep no records.
+    async fn confirm(&self, result: Result<(), RequestError>) -> Result<(), RequestError> {
+        match result {
+            Ok(()) | Err(RequestError::Gone) => Ok(()),
+            Err(_) if api::is_served(&self.client).await == Some(false) => Ok(()),
+            result => result,
+        }
     }
 
     async fn deliver_or_spool(
@@ -200,7 +243,8 @@ impl Reporter {
         if self.is_disabled() {
             return Ok(());
         }
-        let result = api::deliver(&self.client, report, output, upload_timeout).await;
+        let timeouts = Timeouts { inline: HISTORY_REQUEST_TIMEOUT, large: upload_timeout };
+        let result = api::deliver(&self.client, report, output, timeouts).await;
         self.keep_retryable(result, report).await
     }
 
@@ -212,10 +256,8 @@ impl Reporter {
     ) -> Result<(), RequestError> {
         let error = match result {
             Ok(()) | Err(RequestError::Gone) => return Ok(()),
-            Err(error @ (RequestError::Transient(_) | RequestError::TimedOut(_))) => {
-                return Err(error);
-            }
             Err(error @ RequestError::Rejected(_)) => error,
+            Err(error) => return Err(error),
         };
         // One rejected report must not turn off the history of all other Pods.
         match api::is_served(&self.client).await {

@@ -128,7 +128,7 @@ mod tests {
                 tokio::spawn(async move {
                     // Polls, because the paused clock does not wait for inotify.
                     let watch = LogWatch::new(&followed.join("missing/0.log"));
-                    send_watched(&followed, None, &options, &budget, watch, async {}, &sender).await
+                    send_watched(&followed, &options, &budget, watch, async {}, &sender).await
                 });
                 for number in [1, 2, 3] {
                     tokio::time::sleep(LOG_POLL_PERIOD * 4).await;

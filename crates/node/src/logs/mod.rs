@@ -3,11 +3,9 @@
 //! For each request, `selection` picks the container attempt, `segments` opens its rotated files,
 //! `tail` finds the start offset, and `stream` decodes and sends the output. `backlog` keeps files
 //! open for followers that lag behind rotation. `export` packages a log for the Job history.
-//! `item` narrows the log of a batch to one item.
 
 mod backlog;
 pub mod export;
-pub mod item;
 pub mod options;
 mod segments;
 pub mod selection;
@@ -15,7 +13,7 @@ pub mod stream;
 mod tail;
 #[cfg(test)]
 mod tests;
-mod watch;
+pub mod watch;
 
 pub use backlog::RetentionBudget;
 pub use stream::read_last_bytes;

@@ -18,8 +18,12 @@ pub struct LogQuery {
     pub stream: Option<String>,
     /// piecework extension: selects the attempt with this `restartCount`, if it has a log. The
     /// latest attempt can change while a request is in flight. `RESTART.INDEX` selects one item of
-    /// a batch; an older node would ignore a separate parameter, and send the whole batch.
+    /// the runner's journal instead of the log.
     pub attempt: Option<String>,
+    /// piecework extension: the bytes of the item's output, in both streams, to leave out.
+    pub offset: u64,
+    /// piecework extension: the output of a single item before `offset` may be freed for room.
+    pub consume: bool,
     /// piecework extension: see [`LogOptions::whole`].
     pub whole: Option<String>,
     /// piecework extension: `text` or `cri`.

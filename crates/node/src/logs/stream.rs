@@ -14,38 +14,34 @@ use tokio::{
 
 use super::{
     backlog::{Backlog, RetentionBudget},
-    item::ItemSlice,
     options::LogOptions,
     segments::SegmentReader,
     tail::find_start,
     watch::LogWatch,
 };
-use crate::limits::{BATCH_POLL_PERIOD, LOG_FOLLOW_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
+use crate::limits::{LOG_FOLLOW_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 
 /// Sends the log to `output`. When following, continues until `exited` resolves and everything has
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
 /// [`LogOptions::whole`]. The line [`LOG_GAP`] stands for requested output that was deleted, and
-/// the last line is [`LOG_LOSS`] if some could not be written. With `item`, only its output is
-/// sent, and following ends with it.
+/// the last line is [`LOG_LOSS`] if some could not be written.
 ///
 /// # Errors
 ///
 /// Fails if the log cannot be opened, read or watched.
 pub async fn send_log(
     path: &Path,
-    item: Option<ItemSlice>,
     options: &LogOptions,
     budget: &RetentionBudget,
     exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    send_watched(path, item, options, budget, LogWatch::new(path), exited, output).await
+    send_watched(path, options, budget, LogWatch::new(path), exited, output).await
 }
 
 /// Implements [`send_log`] with the given watch.
 pub(super) async fn send_watched(
     path: &Path,
-    mut item: Option<ItemSlice>,
     options: &LogOptions,
     budget: &RetentionBudget,
     watch: LogWatch,
@@ -53,14 +49,8 @@ pub(super) async fn send_watched(
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
     let (owned_path, owned_options) = (path.to_owned(), options.clone());
-    let (start, mut item) = tokio::task::spawn_blocking(move || {
-        let start = match &mut item {
-            Some(item) => item.find_start(&owned_path),
-            None => find_start(&owned_path, &owned_options),
-        };
-        start.map(|start| (start, item))
-    })
-    .await??;
+    let start =
+        tokio::task::spawn_blocking(move || find_start(&owned_path, &owned_options)).await??;
     let mut segment = SegmentReader::new(start.segment, start.position.offset).await?;
     let budget = (options.whole && options.follow).then_some(budget);
     let mut reader = LogReader {
@@ -79,43 +69,24 @@ pub(super) async fn send_watched(
     if segment.id.number < start.last_number {
         reader.backlog.refill().await?;
     }
-    let is_finished =
-        |item: &Option<ItemSlice>| item.as_ref().is_some_and(|item| item.slicer.is_finished());
+
     tokio::pin!(exited);
     loop {
         let next_read = Instant::now() + LOG_FOLLOW_PERIOD;
         if std::mem::take(&mut has_gap) && !reader.send(decoder.mark_gap(LOG_GAP)).await? {
             return Ok(());
         }
-        while !is_finished(&item) {
-            let chunk = segment.read().await?;
-            if let Some(item) = &mut item {
-                item.update_end().await?;
-            }
-            let Some(mut chunk) = chunk else { break };
-            if let Some(item) = &mut item {
-                chunk = item.slicer.cut(&chunk);
-            }
+        while let Some(chunk) = segment.read().await? {
             for part in chunk.chunks(step) {
                 if !reader.send(decoder.decode(part)).await? || decoder.is_at_limit() {
                     return Ok(());
                 }
             }
         }
-        if is_finished(&item) {
-            if reader.send(decoder.flush()).await? && segment.has_lost_output(path).await {
-                reader.send(decoder.mark_gap(LOG_LOSS)).await?;
-            }
-            return Ok(());
-        }
-        // The last bytes of an item that has ended can still be on their way to the log.
-        let awaits_last_bytes = item.as_ref().is_some_and(|item| item.slicer.end.is_some());
-        let follows = options.follow || awaits_last_bytes;
+        let follows = options.follow;
         if let Some(next) = reader.backlog.next() {
             has_gap = next.id.number > segment.id.number + 1;
-            if has_gap && let Some(item) = &mut item {
-                item.skip_to(path, next.id.number).await?;
-            }
+
             segment = SegmentReader::new(next, 0).await?;
             continue;
         }
@@ -138,7 +109,7 @@ pub(super) async fn send_watched(
             return Ok(());
         }
         if has_exited || !follows {
-            if awaits_last_bytes || segment.has_lost_output(path).await {
+            if segment.has_lost_output(path).await {
                 reader.send(decoder.mark_gap(LOG_LOSS)).await?;
             }
             return Ok(());
@@ -151,14 +122,12 @@ pub(super) async fn send_watched(
             reader.watch.changed().await
         };
         tokio::select! {
-            biased;
-            () = output.closed() => return Ok(()),
-            result = changed => result?,
-            // An item can end without a change to the log.
-            () = sleep_until(next_read + BATCH_POLL_PERIOD), if item.is_some() => {}
-            // Loop once more to read output written before the exit.
-            () = &mut exited => has_exited = true,
-        }
+                    biased;
+                    () = output.closed() => return Ok(()),
+                    result = changed => result?,
+        // Loop once more to read output written before the exit.
+                    () = &mut exited => has_exited = true,
+                }
     }
 }
 
@@ -216,9 +185,8 @@ impl LogReader<'_> {
 pub async fn read_last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
     let options = LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
     let (sender, mut receiver) = mpsc::channel(1);
-    let sending = async move {
-        send_log(path, None, &options, &RetentionBudget::new(0), async {}, &sender).await
-    };
+    let sending =
+        async move { send_log(path, &options, &RetentionBudget::new(0), async {}, &sender).await };
     let mut last: Vec<u8> = Vec::new();
     let receiving = async {
         while let Some(chunk) = receiver.recv().await {

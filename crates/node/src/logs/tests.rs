@@ -41,8 +41,7 @@ async fn read(path: &Path, options: &LogOptions) -> String {
     let (result, text) = tokio::join!(
         async move {
             let sender = sender;
-            send_log(path, None, options, &RetentionBudget::new(0), std::future::pending(), &sender)
-                .await
+            send_log(path, options, &RetentionBudget::new(0), std::future::pending(), &sender).await
         },
         async move {
             let mut text = Vec::new();
@@ -243,7 +242,7 @@ async fn follow_continues_across_rotations() {
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
         let exited = async move { exited.await.unwrap() };
-        send_log(&followed, None, &options, &RetentionBudget::new(0), exited, &sender).await
+        send_log(&followed, &options, &RetentionBudget::new(0), exited, &sender).await
     });
     assert_eq!(next_chunk(&mut receiver).await.unwrap(), "0\n");
     // Rotate several times while the client is not reading.
@@ -291,7 +290,7 @@ async fn follow_streams_until_container_exits() {
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, tail_lines: Some(1), ..LogOptions::default() };
         let exited = async move { exited.await.unwrap() };
-        send_log(&followed, None, &options, &RetentionBudget::new(0), exited, &sender).await
+        send_log(&followed, &options, &RetentionBudget::new(0), exited, &sender).await
     });
     assert_eq!(next_chunk(&mut receiver).await.unwrap(), "four\n");
     write(&path, "2024-01-01T00:00:05Z stdout F five\n");
@@ -317,8 +316,7 @@ async fn follow_stops_when_client_disconnects() {
     let (sender, mut receiver) = mpsc::channel(1);
     let reader = tokio::spawn(async move {
         let options = LogOptions { follow: true, ..LogOptions::default() };
-        send_log(&path, None, &options, &RetentionBudget::new(0), std::future::pending(), &sender)
-            .await
+        send_log(&path, &options, &RetentionBudget::new(0), std::future::pending(), &sender).await
     });
     assert!(next_chunk(&mut receiver).await.is_some());
     drop(receiver);

@@ -19,7 +19,7 @@ use crate::limits::{LOG_POLL_PERIOD, LOG_RETAIN_PERIOD};
 const INOTIFY_DELAY: Duration = Duration::from_millis(50);
 
 /// A watch on the directory of one log.
-pub(super) struct LogWatch {
+pub(crate) struct LogWatch {
     directory: PathBuf,
     inotify: Option<DirectoryWatch>,
     started: Instant,
@@ -27,13 +27,13 @@ pub(super) struct LogWatch {
 }
 
 impl LogWatch {
-    pub(super) fn new(log: &Path) -> Self {
+    pub(crate) fn new(log: &Path) -> Self {
         let (directory, now) = (log.parent().unwrap_or(Path::new(".")).to_owned(), Instant::now());
         Self { directory, inotify: None, started: now, next_poll: now }
     }
 
     /// Resolves when the log may have changed since the last call. Cancel safe.
-    pub(super) async fn changed(&mut self) -> io::Result<()> {
+    pub(crate) async fn changed(&mut self) -> io::Result<()> {
         if let Some(inotify) = &self.inotify {
             return inotify.changed().await;
         }

@@ -13,7 +13,7 @@ use k8s_openapi::{
 use piecework_api::{
     messages::kubelet::format_restart_delay, text::truncate, time::truncate_to_seconds,
 };
-use piecework_runner::journal::ExitCause;
+use piecework_runner::exit::ExitCause;
 use piecework_runtime::Exit;
 
 use super::{

@@ -4,7 +4,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{attempts::is_command, extensions::FAIL_STOPPED_PODS_ANNOTATION};
-use piecework_runner::journal::ExitCause;
+use piecework_runner::exit::ExitCause;
 use piecework_runtime::NodeFault;
 
 use super::{
@@ -12,6 +12,11 @@ use super::{
     observed::{ObservedPod, PodEviction},
     spec,
 };
+
+/// The reason of an attempt whose result did not reach the history.
+pub const UNRECORDED_REASON: &str = "ResultLost";
+/// The message for [`UNRECORDED_REASON`].
+pub const UNRECORDED_MESSAGE: &str = "The item's result could not be stored";
 
 /// Why the node could not run a command to its end.
 pub struct Fault {
@@ -41,9 +46,7 @@ pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
         (Some(NodeFault::DiskFull), _) | (_, ExitCause::DiskFull) => {
             ("DiskFull", format!("The command needs disk space on the node: {error}"))
         }
-        (Some(NodeFault::OutputLost), _) => {
-            ("DiskFull", "Output was lost because the node's disk is full or failing".to_owned())
-        }
+        (Some(NodeFault::OutputLost), _) => (UNRECORDED_REASON, UNRECORDED_MESSAGE.to_owned()),
         (Some(NodeFault::Rebooted), _) => ("NodeRebooted", "The node was rebooted".to_owned()),
         (Some(NodeFault::RuntimeFailed), _) => ("RuntimeFailed", error.to_owned()),
         _ if exit.lost => ("ContainerLost", "The container's shim recorded no exit".to_owned()),
@@ -65,7 +68,6 @@ pub fn is_cut_short_by_shutdown(pod: &Pod, run: &Attempt) -> bool {
 }
 
 /// Returns the Pod's eviction, unless its commands had succeeded before node pressure stopped them.
-/// The agent sees an exit late if the output had to wait for space.
 pub fn find_eviction<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a PodEviction> {
     let eviction = observed.evicted.as_ref()?;
     let had_succeeded =

@@ -73,6 +73,7 @@ pub enum NextState {
 /// Returns when `activeDeadlineSeconds` expires, if its timer is running (spec/jobs.md 9.5).
 pub fn compute_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
     let seconds = match spec::find_runner_timeout(pod) {
+        Some(_) if spec::is_timed_by_runner(pod) => return None,
         Some(timeout) => timeout
             .saturating_add(spec::termination_grace_seconds(pod))
             .saturating_add(TRANSFER_ALLOWANCE_SECONDS),

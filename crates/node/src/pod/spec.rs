@@ -5,12 +5,13 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerRestartRule, ContainerStatus, LifecycleHandler, Pod, PodSpec, PodStatus,
 };
 pub use piecework_api::pod::{has_terminated, phase};
-use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
 use piecework_api::{
+    attempts::needs_record,
     extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     host_process::is_host_process,
 };
+use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -292,12 +293,17 @@ pub fn collects_files(pod: &Pod, name: &str) -> bool {
     find_annotation(pod, COLLECT_ANNOTATION).is_some() && has_work_directory(pod, name)
 }
 
-/// Returns `activeDeadlineSeconds` if the runner applies it, so that it excludes file transfers.
+/// Returns `activeDeadlineSeconds` if the runner applies it, so that it excludes waits and transfers.
 pub fn find_runner_timeout(pod: &Pod) -> Option<i64> {
     let spec = pod.spec.as_ref()?;
     let applies = has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION)
-        && has_work_directory(pod, &spec.containers.first()?.name);
+        && (is_timed_by_runner(pod) || has_work_directory(pod, &spec.containers.first()?.name));
     spec.active_deadline_seconds.filter(|_| applies)
+}
+
+/// Returns whether the Pod has nothing to time but a command, whose result can wait for any time.
+pub fn is_timed_by_runner(pod: &Pod) -> bool {
+    needs_record(pod) && pod.spec.iter().flat_map(containers_with_roles).count() == 1
 }
 
 /// `status.startTime`, or the time the agent accepted the Pod, in whole seconds as the API keeps

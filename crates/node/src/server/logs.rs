@@ -13,9 +13,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::state::{ServerState, list_attempts};
 use crate::{
+    batch::live::LiveItem,
     limits::LOG_CHUNKS_QUEUED,
     logs::{
-        item::ItemSlice,
         options::LogQuery,
         selection::{self, LogUnavailable},
         stream::send_log,
@@ -74,15 +74,16 @@ async fn open(
     let id = build_container_id(uid, container, attempt);
     let mut item = None;
     if let Some(index) = index {
-        // The cache drops the annotations of a finished Pod, so only its files show a batch.
+        // The cache drops the annotations of a finished Pod, so only its files show a journal.
         let main = pod.spec.as_ref().and_then(|spec| spec.containers.first());
         if attempt == 0 && main.is_some_and(|main| main.name == container) {
-            let (directory, log) = (state.context.paths.batch(uid), path.clone());
-            let open = move || ItemSlice::open(&directory, &log, index).ok();
+            let directory = state.context.paths.batch(uid);
+            let LogQuery { offset, consume, .. } = *query;
+            let open = move || LiveItem::open(&directory, index, offset, consume).ok();
             item = tokio::task::spawn_blocking(open).await.ok().flatten();
         }
         if item.is_none() {
-            let message = format!("the log of pod {name:?} has no item {index}");
+            let message = format!("the journal of pod {name:?} has no item {index}");
             return Err(LogUnavailable { code: 404, message });
         }
     }
@@ -96,7 +97,11 @@ async fn open(
             exit::wait(&state.context, &id).await;
             has_exited.store(true, Ordering::Relaxed);
         };
-        match send_log(&path, item, &options, &state.retention_budget, exited, &sender).await {
+        let sent = match item {
+            Some(item) => item.send(&options, exited, &sender).await,
+            None => send_log(&path, &options, &state.retention_budget, exited, &sender).await,
+        };
+        match sent {
             Ok(()) if has_exited.load(Ordering::Relaxed) && !sender.is_closed() => {
                 state.wait_for_exit_status(&pod, &id).await
             }

@@ -1,37 +1,141 @@
-//! Decides when to read the journal of a batch, and passes its progress on to the Pod's status.
+//! Decides when to read a runner's journal, and passes its progress on to the Pod's status.
+
+use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     extensions::FAIL_STOPPED_PODS_ANNOTATION,
-    history::{Attempt, STOPPED_REASON},
+    history::{Attempt, STOPPED_REASON, WAITING_TO_STORE_REASON},
     items::batch::Progress,
 };
-use tokio::time::Instant;
+use piecework_client::{
+    backoff::{Backoff, RetryLimits},
+    recorder::WAIT_EVENT_INTERVAL,
+};
+use piecework_runtime::NodeFault;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::Worker;
 use crate::{
     batch::tracker::BatchTracker,
-    history::job_pod::JobPod,
-    limits::{BATCH_POLL_PERIOD, IDLE_BATCH_POLL_PERIOD},
-    pod::{observed::ObservedPod, spec},
+    context::{Context, events},
+    history::{RequestError, job_pod::JobPod},
+    host::paths::build_log_path,
+    limits::{
+        BATCH_POLL_PERIOD, HISTORY_RETRY_CAP, IDLE_BATCH_POLL_PERIOD, SHUTDOWN_REPORT_TIMEOUT,
+        WAITING_NOTICE_DELAY, WRITE_RETRY_BASE,
+    },
+    pod::{attempt::AttemptState, observed::ObservedPod, spec},
 };
 
-/// The state of a Pod's batch between two reads of its journal.
+/// The state of a Pod's journal between two reads.
 #[derive(Default)]
 pub struct BatchPolling {
     tracker: Option<Box<BatchTracker>>,
+    notice_at: Option<Instant>,
     /// Set while the runner is running and no read is in flight.
     pub due_at: Option<Instant>,
 }
 
-/// A read of the journal that is due.
+/// A read of the journal.
 pub struct BatchRead {
-    pub tracker: Box<BatchTracker>,
+    tracker: Box<BatchTracker>,
     /// The container's exit, or only its identity while it runs.
-    pub container: Attempt,
-    pub is_final: bool,
+    container: Attempt,
+    is_final: bool,
     /// See [`BatchTracker::finish`].
-    pub has_succeeded: Option<bool>,
+    has_succeeded: Option<bool>,
+    /// When to say why a result is waiting, if it still is.
+    notice_at: Option<Instant>,
+    /// Whether results were given up.
+    is_lost: bool,
+}
+
+impl BatchRead {
+    /// Reports what the journal has. The final read is repeated until the history has acknowledged
+    /// it, the Pod must go, or the agent stops and leaves the journal to the next one.
+    pub async fn report(
+        &mut self,
+        context: &Context,
+        job_pod: &JobPod,
+        updates: &watch::Receiver<Option<Arc<Pod>>>,
+        mut is_exiting: watch::Receiver<bool>,
+    ) {
+        let shutdown = async {
+            drop(is_exiting.wait_for(|is_set| *is_set).await);
+            sleep(SHUTDOWN_REPORT_TIMEOUT).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.report_until_done(context, job_pod, updates) => {}
+            () = shutdown => {}
+        }
+    }
+
+    async fn report_until_done(
+        &mut self,
+        context: &Context,
+        job_pod: &JobPod,
+        updates: &watch::Receiver<Option<Arc<Pod>>>,
+    ) {
+        let reporter = &context.history;
+        let report = job_pod.build_report(self.container.clone());
+        if !self.is_final {
+            let cause = match self.tracker.poll(reporter, &report).await {
+                Ok(false) => return self.notice_at = None,
+                Ok(true) => {
+                    format!("node {} has no room for more; free some of its disk", job_pod.node)
+                }
+                Err(error) => error.to_string(),
+            };
+            return self.explain_wait(context, updates.borrow().as_deref(), &cause);
+        }
+        let log = build_log_path(&job_pod.log_directory, &self.container.container, 0);
+        let mut backoff =
+            Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: HISTORY_RETRY_CAP });
+        loop {
+            let start = Instant::now();
+            let error = match self.tracker.finish(reporter, &report, self.has_succeeded, &log).await
+            {
+                Ok(true) => return,
+                Ok(false) => break,
+                Err(error) => error,
+            };
+            let Some(pod) = updates.borrow().clone() else { break };
+            let grace_period_end = pod.metadata.deletion_timestamp.as_ref();
+            // The Pod's own files may be what fills the disk, and they are removed only after this.
+            let should_make_room = grace_period_end.is_some()
+                || self.container.interrupted
+                || context.evictions.borrow().contains_key(&job_pod.uid)
+                || (self.container.failed
+                    && spec::has_work_directory(&pod, &self.container.container));
+            let has_no_room = matches!(error, RequestError::NoRoom);
+            if (has_no_room && should_make_room)
+                || grace_period_end.is_some_and(|end| end.0 <= context.clock.now())
+            {
+                break;
+            }
+            self.explain_wait(context, Some(&pod), &error.to_string());
+            // A large upload that does not fit takes the disk's free space while it lasts.
+            let wasted = if has_no_room { start.elapsed() } else { Duration::ZERO };
+            sleep(backoff.record_failure() + wasted).await;
+        }
+        self.is_lost = true;
+        self.tracker.abandon(reporter, report).await;
+    }
+
+    fn explain_wait(&mut self, context: &Context, pod: Option<&Pod>, cause: &str) {
+        let now = Instant::now();
+        let due_at = self.notice_at.get_or_insert(now + WAITING_NOTICE_DELAY);
+        if let Some(pod) = pod.filter(|_| *due_at <= now) {
+            *due_at = now + WAIT_EVENT_INTERVAL.unsigned_abs();
+            let message = format!("Failed to store the output; retrying: {cause}");
+            events::publish_warning(context, pod, None, WAITING_TO_STORE_REASON, message);
+        }
+    }
 }
 
 impl Worker {
@@ -41,7 +145,7 @@ impl Worker {
         job_pod: &JobPod,
         attempts: &mut Vec<Attempt>,
     ) -> Option<BatchRead> {
-        let name = job_pod.batch_container.as_ref()?;
+        let name = job_pod.find_runner()?;
         let due_at = self.batch.due_at.take();
         let exit = attempts.iter().position(|attempt| job_pod.is_runner(attempt));
         let mut container = match exit {
@@ -55,7 +159,7 @@ impl Worker {
                 self.describe_running(job_pod, name, started_at)?
             }
         };
-        let open = || Box::new(BatchTracker::new(self.context.paths.batch(&self.uid)));
+        let open = || Box::new(job_pod.track(&self.context.paths));
         let pod = self.desired.newest();
         let has_succeeded =
             pod.and_then(|pod| decide_last_result(&pod, &self.observed, &container));
@@ -67,12 +171,32 @@ impl Worker {
             has_succeeded,
             container,
             is_final: exit.is_some(),
+            notice_at: self.batch.notice_at,
+            is_lost: false,
         })
     }
 
     /// Takes the progress of a finished read, and schedules the next one.
-    pub(super) fn finish_batch_read(&mut self, tracker: Box<BatchTracker>) {
-        let mut progress = tracker.to_progress();
+    pub(super) fn finish_batch_read(&mut self, read: BatchRead) {
+        let BatchRead { tracker, container, notice_at, is_lost, .. } = read;
+        if is_lost
+            && let Some(state) = self.observed.containers.get_mut(&container.container)
+            && let Some(run) = state.attempts.get_mut(&0)
+            && let AttemptState::Exited(exit) = &mut run.state
+        {
+            // No status has shown this exit yet. As a fault, it makes the items run again.
+            exit.exit_code = exit.exit_code.max(1);
+            exit.fault.get_or_insert(NodeFault::OutputLost);
+        }
+        let has_advanced = tracker.to_progress().is_some_and(|progress| self.advance(progress));
+        let is_busy = has_advanced || tracker.may_release();
+        let period = if is_busy { BATCH_POLL_PERIOD } else { IDLE_BATCH_POLL_PERIOD };
+        let due_at = Some(Instant::now() + period);
+        self.batch = BatchPolling { tracker: Some(tracker), notice_at, due_at };
+    }
+
+    /// Takes a batch's progress if it is new, and returns whether it is.
+    fn advance(&mut self, mut progress: Progress) -> bool {
         // The journal is not synced, so after a power failure it can be behind the status.
         let published = || Progress::from_pod(self.desired.last_seen()?);
         let known = self.observed.batch_progress.clone().or_else(published);
@@ -86,9 +210,7 @@ impl Worker {
         if has_advanced {
             self.observed.batch_progress = Some(progress);
         }
-        let is_busy = has_advanced || tracker.may_release();
-        let period = if is_busy { BATCH_POLL_PERIOD } else { IDLE_BATCH_POLL_PERIOD };
-        self.batch = BatchPolling { tracker: Some(tracker), due_at: Some(Instant::now() + period) };
+        has_advanced
     }
 }
 

@@ -9,9 +9,8 @@ use piecework_client::{
 };
 use tokio::{task::JoinError, time::Instant};
 
-use super::Worker;
+use super::{Worker, batch::BatchRead};
 use crate::{
-    batch::tracker::BatchTracker,
     context::events,
     pod::{
         attempt::AttemptState,
@@ -30,8 +29,8 @@ pub(super) enum Completion {
     /// The Pod before the write, the new status, and the resulting resource version.
     StatusWritten(Arc<Pod>, Box<(PodStatus, Result<Option<String>, kube::Error>)>),
     Nothing,
-    /// The history reports in flight were delivered or spooled. A batch's tracker is returned.
-    Reported(Option<Box<BatchTracker>>),
+    /// The history reports in flight were delivered or spooled. A journal's read is returned.
+    Reported(Option<Box<BatchRead>>),
     Failed(RetriedOperation, String),
     /// `None` if the record could not be written.
     Saved(Option<PodRecord>),
@@ -142,10 +141,10 @@ impl Worker {
                     }
                 }
             }
-            Ok(Completion::Reported(tracker)) => {
+            Ok(Completion::Reported(read)) => {
                 self.reports.is_in_flight = false;
-                if let Some(tracker) = tracker {
-                    self.finish_batch_read(tracker);
+                if let Some(read) = read {
+                    self.finish_batch_read(*read);
                 }
             }
             Ok(Completion::Nothing) => {}

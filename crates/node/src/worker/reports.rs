@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{files::COLLECT_ANNOTATION, history::Attempt};
 use tokio::time::Instant;
 
-use super::{Worker, batch::BatchRead, completions::Completion, image_pull::PullTimes, sandbox};
+use super::{Worker, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
     files::{outbox, salvage},
     history::{
@@ -161,13 +161,14 @@ impl Worker {
         let context = Arc::clone(&self.context);
         let last_seen = self.desired.last_seen().cloned();
         let is_exiting = self.is_exiting.subscribe();
+        let updates = self.updates.clone();
         self.critical.spawn(async move {
             let saved = Arc::clone(&job_pod);
             if should_save && let Ok(Err(error)) = disk::run_blocking(move || saved.save()).await {
                 tracing::warn!(pod = job_pod.name, %error, "failed to save the Pod's Job");
             }
             if should_salvage && let Some(pod) = &last_seen {
-                Box::pin(salvage::store_remains(&context, pod, is_exiting)).await;
+                Box::pin(salvage::store_remains(&context, pod, is_exiting.clone())).await;
             }
             let find_log = |attempt: &Attempt| {
                 build_log_path(&job_pod.log_directory, &attempt.container, attempt.restart)
@@ -183,16 +184,9 @@ impl Worker {
                 let log = find_log(&attempt);
                 context.history.report(job_pod.build_report(attempt), log).await;
             }
-            let Some(BatchRead { mut tracker, container, is_final, has_succeeded }) = batch else {
-                return Completion::Reported(None);
-            };
-            let (log, report) = (find_log(&container), job_pod.build_report(container));
-            if is_final {
-                tracker.finish(&context.history, report, has_succeeded, log).await;
-            } else {
-                tracker.poll(&context.history, &report, &log).await;
-            }
-            Completion::Reported(Some(tracker))
+            let Some(mut read) = batch else { return Completion::Reported(None) };
+            Box::pin(read.report(&context, &job_pod, &updates, is_exiting)).await;
+            Completion::Reported(Some(Box::new(read)))
         });
     }
 
@@ -203,7 +197,7 @@ impl Worker {
         now: Instant,
     ) -> Option<Instant> {
         let collects = |pod: &Arc<Pod>| spec::find_annotation(pod, COLLECT_ANNOTATION).is_some();
-        let has_results = self.reports.job_pod.as_ref()?.batch_container.is_some()
+        let has_results = self.reports.job_pod.as_ref()?.find_runner().is_some()
             || self.desired.last_seen().is_some_and(collects);
         // Removing the sandbox of a force-deleted Pod would kill its containers without recording
         // their exits.

@@ -352,7 +352,7 @@ async fn try_start(
     let runtime_spec = ContainerSpec {
         devices,
         target_container,
-        max_log_bytes: context.max_log_bytes,
+        max_log_bytes: context.max_log_bytes.or(runtime_spec.max_log_bytes),
         ..runtime_spec
     };
     let started = context.permits.run_start(

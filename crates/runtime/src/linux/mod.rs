@@ -249,8 +249,8 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 
 #[async_trait::async_trait]
 impl Runtime for LinuxRuntime {
-    fn has_exact_logs(&self) -> bool {
-        true
+    fn has_log_readers(&self) -> bool {
+        !self.shared.is_host_only
     }
 
     fn version(&self) -> String {

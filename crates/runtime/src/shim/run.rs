@@ -203,7 +203,7 @@ fn claim_and_run(
                 oom_killed,
                 start_error: None,
                 lost: false,
-                fault: status.fault,
+                fault: None,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
                 termination_message: started

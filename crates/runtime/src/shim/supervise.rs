@@ -5,7 +5,6 @@
 //! because a pipe passed to another container may stay open indefinitely.
 
 use std::{
-    cell::OnceCell,
     fs::File,
     io::{self, Read},
     os::fd::{AsFd, OwnedFd},
@@ -18,7 +17,6 @@ use rustix::{
     event::{PollFd, PollFlags, poll},
     io::retry_on_intr,
     pipe::fcntl_getpipe_size,
-    process::{WaitId, WaitIdOptions, waitid},
 };
 
 use super::{
@@ -32,11 +30,10 @@ use super::{
     },
 };
 use crate::{
-    ContainerSpec, Error, ExitUsage, NodeFault,
+    ContainerSpec, Error, ExitUsage,
     attach_frames::FrameKind,
     clock,
     error::Context as _,
-    full_disk,
     linux::{peak_memory::MemorySampler, process},
     pipe_pacing,
 };
@@ -54,9 +51,7 @@ pub struct SupervisedContainer {
     log: LogFile,
     log_failed: bool,
     is_command: bool,
-    waits_for_space: bool,
-    /// Set early if the process exits while its output waits for space.
-    finished_at: OnceCell<Timestamp>,
+
     /// A pidfd for the temporary server, until that process exits.
     owner: Option<OwnedFd>,
     attach_server: AttachServer,
@@ -76,7 +71,6 @@ pub struct ExitStatus {
     pub signal: Option<i32>,
     /// The container ran out of memory on cgroup v1, and counts as killed.
     pub oom_killed: bool,
-    pub fault: Option<NodeFault>,
     pub finished_at: Timestamp,
     /// As reported by wait4(2).
     pub usage: ExitUsage,
@@ -110,8 +104,7 @@ impl SupervisedContainer {
             log,
             log_failed: false,
             is_command: spec.is_command,
-            waits_for_space: spec.is_command,
-            finished_at: OnceCell::new(),
+
             owner,
             attach_server,
         }
@@ -145,29 +138,12 @@ impl SupervisedContainer {
     /// Flushes the log. Errors must not stop supervision, and are logged only once because the
     /// shim's log is on the same disk.
     fn flush(&mut self) {
-        // A container that has failed or was evicted may itself be holding the space.
-        let wait = || {
-            let has_succeeded = peek_success(&self.child);
-            if has_succeeded.is_some() {
-                self.finished_at.get_or_init(clock::now);
-            }
-            self.waits_for_space
-                && has_succeeded != Some(false)
-                && full_disk::pause(self.owner.as_ref().map(AsFd::as_fd))
-        };
-        if let Err(error) = self.log.flush(wait)
+        if let Err(error) = self.log.flush()
             && !std::mem::replace(&mut self.log_failed, true)
         {
             super::log_line(format_args!("shim: failed to write the log: {error}"));
         }
     }
-}
-
-/// Returns whether the child has exited with 0, or `None` while it runs. Does not reap it.
-fn peek_success(child: &Child) -> Option<bool> {
-    let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-    let status = waitid(WaitId::PidFd(child.pidfd.as_fd()), options);
-    Some(status.ok()??.exit_status() == Some(0))
 }
 
 /// Copies output until the init process exits, then drains the pipes.
@@ -220,10 +196,7 @@ pub fn run_until_exit(
         for index in closed.into_iter().rev() {
             container.outputs.remove(index).records.finish(&mut container.log, clock::now());
         }
-        // The agent cannot stop a container whose start is unreported, so do not wait before then.
-        if on_running.is_none() || !container.waits_for_space {
-            container.flush();
-        }
+        container.flush();
         container.attach_server.serve(&ready.attach_sources);
         if container.attach_server.take_hangup() {
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGHUP);
@@ -242,8 +215,7 @@ pub fn run_until_exit(
     let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory);
     let (exit_code, signal) =
         if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
-    let finished_at = *container.finished_at.get_or_init(clock::now);
-    container.waits_for_space &= exit_code == 0;
+    let finished_at = clock::now();
     on_exit();
     for index in 0..container.outputs.len() {
         // Read at most the pipe's capacity, because another container may hold it and keep writing.
@@ -258,15 +230,9 @@ pub fn run_until_exit(
         container.outputs[index].records.finish(&mut container.log, clock::now());
     }
     container.flush();
-    // A command's output is its result, so it has not succeeded without it.
-    let fault =
-        (container.is_command && container.log.is_incomplete()).then_some(NodeFault::OutputLost);
-    let exit_code = exit_code.max(i32::from(fault.is_some()));
+
     container.attach_server.broadcast_exit();
-    Ok((
-        ExitStatus { exit_code, signal, oom_killed, fault, finished_at, usage },
-        container.attach_server,
-    ))
+    Ok((ExitStatus { exit_code, signal, oom_killed, finished_at, usage }, container.attach_server))
 }
 
 /// Returns the time until the start must be reported, or `None` if that is due or the clock went

@@ -11,11 +11,11 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_logs::{RecordEncoder, Stream, StreamOffsets, cri::MAX_CONTENT_BYTES};
+use piecework_logs::{RecordEncoder, Stream, cri::MAX_CONTENT_BYTES};
 
 use crate::{
     full_disk,
-    log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, record_offsets, rotate},
+    log_rotation::{DEFAULT_MAX_LOG_BYTES, MAX_FILE_BYTES, compact, rotate},
 };
 
 /// The log file of one container.
@@ -35,9 +35,6 @@ pub struct LogFile {
     /// The size at which a failed rotation is retried.
     retry_rotation_at: u64,
     encoder: RecordEncoder,
-    /// The output that [`LogStream::push_chunk`] has added, and the part of it before `buffer`.
-    pushed: StreamOffsets,
-    flushed: StreamOffsets,
 }
 
 /// Opens a log for appending, creating it if needed.
@@ -74,36 +71,26 @@ impl LogFile {
             max_log_bytes,
             retry_rotation_at: 0,
             encoder: RecordEncoder::default(),
-            pushed: [0; 2],
-            flushed: [0; 2],
         })
-    }
-
-    /// Returns whether some records could not be written.
-    pub fn is_incomplete(&self) -> bool {
-        self.is_incomplete
     }
 
     fn mark_loss(&self) -> io::Result<()> {
         if self.is_incomplete { full_disk::mark_incomplete(&self.file) } else { Ok(()) }
     }
 
-    /// Writes the buffered records, rotating first if needed. Until output has been lost, it waits
-    /// for space with `wait`; see [`full_disk::retry`].
+    /// Writes the buffered records, rotating first if needed.
     ///
     /// # Errors
     ///
     /// Fails if the write fails. Buffered records are then dropped, except for the remainder of a
     /// partly written one, and the log is marked as incomplete.
-    pub fn flush(&mut self, wait: impl Fn() -> bool) -> io::Result<()> {
-        let may_wait = !self.is_incomplete;
-        let result = self.write_buffer(|| may_wait && wait());
-        self.flushed = self.pushed;
+    pub fn flush(&mut self) -> io::Result<()> {
+        let result = self.write_buffer();
         self.is_incomplete |= result.is_err();
         result.and(self.mark_loss())
     }
 
-    fn write_buffer(&mut self, wait: impl Fn() -> bool) -> io::Result<()> {
+    fn write_buffer(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }
@@ -116,9 +103,6 @@ impl LogFile {
             match rotate(&self.path) {
                 Ok(file) => {
                     (self.file, self.size, self.retry_rotation_at) = (file, 0, 0);
-                    if self.flushed != [0; 2] {
-                        let _ = record_offsets(&self.path, self.flushed);
-                    }
                 }
                 // An oversized file is better than lost output.
                 Err(error) => {
@@ -131,7 +115,7 @@ impl LogFile {
             }
         }
         while !self.buffer.is_empty() {
-            let written = full_disk::retry(|| self.file.write(&self.buffer), &wait);
+            let written = self.file.write(&self.buffer);
             match written.and_then(|count| {
                 if count > 0 { Ok(count) } else { Err(io::ErrorKind::WriteZero.into()) }
             }) {
@@ -171,7 +155,6 @@ impl LogStream {
 
     /// Logs bytes read at `now` in multiline records, without waiting for the end of a line.
     pub fn push_chunk(&self, log: &mut LogFile, now: Timestamp, bytes: &[u8]) {
-        log.pushed[self.stream as usize] += bytes.len() as u64;
         log.encoder.encode(now, self.stream, bytes, &mut log.buffer);
     }
 
@@ -227,7 +210,7 @@ mod tests {
             stream.push(&mut log, now, chunk);
         }
         stream.finish(&mut log, now);
-        log.flush(|| false).unwrap();
+        log.flush().unwrap();
         let text = std::fs::read_to_string(path).unwrap();
         let records = text.lines().enumerate().map(|(number, line)| {
             let rest = line
@@ -247,7 +230,7 @@ mod tests {
         let line = |number: usize| format!("line {number:03}\n");
         for number in 0..60 {
             stream.push(&mut log, Timestamp::UNIX_EPOCH, line(number).as_bytes());
-            log.flush(|| false).unwrap();
+            log.flush().unwrap();
             if number == 30 {
                 // Reopening continues the numbering.
                 log = LogFile::open_with(&path, 200, 300).unwrap();
@@ -288,12 +271,12 @@ mod tests {
             (0..4000).for_each(|_| {
                 log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, line.as_bytes())
             });
-            assert!(log.flush(|| false).is_err());
+            assert!(log.flush().is_err());
         }
         let _ = content.read_to_end(&mut text);
         assert!(!text.ends_with(b"\n"));
         log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, line.as_bytes());
-        log.flush(|| false).unwrap();
+        log.flush().unwrap();
         let _ = content.read_to_end(&mut text);
         assert_eq!(log.size, text.len() as u64);
         assert!(
@@ -311,7 +294,7 @@ mod tests {
         let mut log = LogFile::open_with(&path, 100, 1000).unwrap();
         let write = |log: &mut LogFile| {
             log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, b"x");
-            (log.flush(|| false).is_ok(), full_disk::is_incomplete(&path.metadata().unwrap()))
+            (log.flush().is_ok(), full_disk::is_incomplete(&path.metadata().unwrap()))
         };
         assert_eq!(write(&mut log), (true, false));
         let writable = std::mem::replace(&mut log.file, File::open(&path).unwrap());
