@@ -23,6 +23,7 @@ mod new_pods;
 mod orphans;
 mod pacing;
 mod quota_waiters;
+mod records;
 mod service_accounts;
 mod size_limits;
 mod state;
@@ -109,6 +110,7 @@ pub(crate) fn start(
     quota_waiters.watch(informers, &options.scope);
     let recorder = Recorder::new(client.clone(), COMPONENT, clock.clone());
     let controller = Arc::new(JobController {
+        client: client.clone(),
         jobs: jobs.clone(),
         pods: pods.clone(),
         states: states.clone(),
@@ -160,6 +162,7 @@ fn compute_flow(job: &Job) -> Flow {
 }
 
 struct JobController {
+    client: Client,
     jobs: Cache<Job>,
     pods: Cache<Pod>,
     states: JobStates,
@@ -196,10 +199,12 @@ impl JobController {
             return Ok(Requeue::No);
         }
         self.applier.refresh_size_limits(&job, &mut state).await?;
-        let pods = self.pods.by_indexes([
+        let mut pods = self.pods.by_indexes([
             (BY_JOB, ownership::uid(&job.metadata)),
             (BY_SCOPE, &adoption::compute_job_scope(&job)),
         ]);
+        let has_records =
+            Box::pin(records::complete_pods(&self.client, &job, &mut pods, self.clock.now())).await;
         let (now, start) = (self.clock.now(), Instant::now());
         let quota_delay = self.quota_waiters.begin_sync(&key);
         state.quota_blocked_until =
@@ -242,6 +247,7 @@ impl JobController {
             tokio::time::sleep_until(start + min_duration).await;
         }
         match (outcome, requeue) {
+            (Ok(()), _) if !has_records => Ok(Requeue::After(records::RETRY_DELAY)),
             (Ok(()), requeue) => Ok(requeue),
             // Sync again immediately, without creating Pods, to update the status and schedule the
             // retry.

@@ -33,6 +33,7 @@ pub mod placement;
 pub mod plan;
 pub mod pod_summary;
 pub mod pods;
+pub mod records;
 pub mod replacement;
 pub mod scaling;
 mod snapshot;
