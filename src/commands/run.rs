@@ -328,7 +328,10 @@ async fn run_on_temporary_server(
     let shares_stdin =
         request.submit.caller.as_ref().is_some_and(|caller| workload.can_share_stdin(caller))
             && dashboard.is_none();
-    let is_host_only = workload.is_command() && workload.uses_host() && dashboard.is_none();
+    let is_host_only = workload.is_command()
+        && workload.uses_host()
+        && workload.has_item_records()
+        && dashboard.is_none();
     let mut config = ControlPlaneConfig {
         image_dir: base.join("images"),
         history: Some(options.history.to_config(&base, HistoryMode::Temporary)),

@@ -21,23 +21,21 @@ fn keep_order_prints_the_bytes_of_each_last_attempt() {
 }
 
 #[host_test(Root)]
-fn output_that_cannot_be_buffered_or_written_fails_the_run() {
+fn output_needs_no_buffer_but_fails_the_run_if_it_cannot_be_written() {
     let workspace = Workspace::new();
     let mut command = workspace.command("run --host --array 1,300000 -- head -c {} /dev/zero");
     let output = command.env("TMPDIR", workspace.path("absent")).output().unwrap();
-    assert_eq!(output.status.code(), Some(1));
-    assert!(text(&output).contains("item 300000 is missing"), "{}", text(&output));
+    assert_eq!((output.status.code(), output.stdout.len()), (Some(0), 300_001));
     let (_, err) = workspace.expect(1, "run --host --array 1-2 -- echo {} > /dev/full");
     assert!(err.contains("cannot write to standard output"), "{err}");
 }
 
 #[host_test(Root)]
-fn retries_of_a_single_item_are_dropped_or_reported() {
+fn retries_of_a_single_item_are_dropped() {
     let run = |items: &str| {
         let line = format!("run --host {items} --retries 1 -- sh -c 'echo a; ! mkdir once'");
         Workspace::new().expect(0, &line)
     };
     assert_eq!(run("--array 1").0, "a\n");
-    let (out, err) = run("");
-    assert!(out == "a\na\n" && err.contains("stdout has several attempts"), "{out}{err}");
+    assert_eq!(run("").0, "a\n");
 }

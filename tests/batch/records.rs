@@ -127,7 +127,7 @@ fn a_full_archive_disk_does_not_stop_jobs() {
     let failures =
         metrics.lines().find_map(|line| line.strip_prefix("piecework_history_failures_"));
     assert_ne!(failures.unwrap(), "total 0");
-    assert_eq!(server.log().matches("Jobs continue, but history").count(), 1);
+    assert_eq!(server.log().matches("commands wait, and other history").count(), 1);
 
     fs::remove_file(disk.0.join("filler")).unwrap();
     assert_eq!(kubectl.jsonpath(&["jobrecord", &name], "{.outcome}"), "Complete");
@@ -138,7 +138,7 @@ fn without_history_only_new_records_end_with_their_job() {
     let (_directory, data) = prepare_data_dir();
     let (mut server, kubectl) = start(&data, &[]);
     run_job(&kubectl, "earlier", "echo kept");
-    server.stop();
+    server.terminate();
     let (_server, kubectl) = start(&data, &["--no-history"]);
     run_job(&kubectl, "later", "echo brief");
     assert_eq!(read_output(&kubectl, "later"), "brief\n");

@@ -8,15 +8,18 @@ use futures::{
 };
 use piecework_api::{
     history::{AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION},
+    items::{ItemChanges, ItemIndexes, ItemRow},
     statistics::JobStatistics,
 };
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, JSON, append_query, paging::list_pages},
 };
-use piecework_logs::Decompressor;
+use piecework_logs::{Checksum, Decompressor, RecordSplitter};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+use crate::limits::ITEM_PAGE_ROWS;
 
 /// Returns the name or UID in a `JOB` argument: `NAME`, `job/NAME` or a UID. Suits clap's
 /// `value_parser`.
@@ -184,7 +187,39 @@ impl HistoryClient {
         self.paginate(build_attempts_path(record, "log", filter))
     }
 
-    /// Opens an attempt's output in the CRI log format. It is empty if the archive has none.
+    /// Returns the rows of the first of `indexes`, which are ascending: as many as fit into a page.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn list_items(
+        &self,
+        record: &JobRecord,
+        indexes: impl Iterator<Item = u32>,
+    ) -> Result<Vec<ItemRow>, Failure> {
+        let indexes = ItemIndexes::from_iter(indexes.take(ITEM_PAGE_ROWS)).to_string();
+        let path = build_subresource_path(record, "items", &[("indexes", &indexes)]);
+        Ok(self.client.get_typed::<Page<ItemRow>>(&path).await?.items)
+    }
+
+    /// Returns the items that have changed after `cursor`, which is empty at first. With `wait`, the
+    /// server waits a few seconds for a change.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn watch_items(
+        &self,
+        record: &JobRecord,
+        cursor: &str,
+        wait: bool,
+    ) -> Result<ItemChanges, Failure> {
+        let query = [("after", cursor), ("wait", if wait { "true" } else { "" })];
+        self.client.get_typed(&build_subresource_path(record, "items", &query)).await
+    }
+
+    /// Opens an attempt's output in the CRI log format. It is empty if the attempt says that the
+    /// archive has none, and ends with an error unless it has the attempt's length and checksum.
     ///
     /// # Errors
     ///
@@ -204,18 +239,22 @@ impl HistoryClient {
                 let path = build_subresource_path(record, "log", &[("attempt", &attempt.id())]);
                 Box::new(self.client.open_stream(&path).await?)
             }
-            None => Box::new(futures::io::empty()),
+            None if is_stored => Box::new(futures::io::empty()),
+            None => return Ok(stream::empty().boxed()),
         };
-        let state = (source, Decompressor::new().map_err(describe_read_error)?);
-        let chunks = stream::try_unfold(state, |(mut source, mut decompressor)| async move {
-            // A small input can expand to a lot of text without ever waiting for the network.
-            tokio::task::coop::consume_budget().await;
-            let step = decompressor.decompress(source.fill_buf().await?)?;
-            let Some((consumed, chunk)) = step else { return std::io::Result::Ok(None) };
-            source.consume_unpin(consumed);
-            Ok(Some((chunk.to_vec(), (source, decompressor))))
+        let reader = VerifyingReader {
+            source,
+            decompressor: Decompressor::new().map_err(describe_read_error)?,
+            records: RecordSplitter::default(),
+            length: 0,
+            checksum: Checksum::default(),
+            expected_length: attempt.output_bytes,
+            expected_checksum: attempt.checksum.clone(),
+        };
+        let chunks = stream::try_unfold(reader, |mut reader| async move {
+            Ok(reader.read_chunk().await?.map(|chunk| (chunk, reader)))
         });
-        Ok(chunks.map_err(describe_read_error).boxed())
+        Ok(chunks.boxed())
     }
 
     /// Returns the failures grouped by cause, largest group first.
@@ -264,6 +303,46 @@ impl HistoryClient {
             page.and_then(decode::<Page<T>>).map(|page| stream::iter(page.items).map(Ok))
         });
         pages.try_flatten().boxed()
+    }
+}
+
+/// Decompresses an archived output, and compares it with its record.
+struct VerifyingReader {
+    source: Box<dyn AsyncBufRead + Send + Unpin>,
+    decompressor: Decompressor,
+    records: RecordSplitter,
+    /// Compressed bytes.
+    length: u64,
+    checksum: Checksum,
+    expected_length: u64,
+    expected_checksum: Option<String>,
+}
+
+impl VerifyingReader {
+    async fn read_chunk(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        // A small input can expand to a lot of text without ever waiting for the network.
+        tokio::task::coop::consume_budget().await;
+        let input = self.source.fill_buf().await;
+        let input = input.map_err(|error| Failure::Connection(error.to_string()))?;
+        let step = self.decompressor.decompress(input).map_err(describe_read_error)?;
+        let Some((consumed, chunk)) = step else {
+            let checksum = self.checksum.to_string();
+            let is_whole = self.length == self.expected_length
+                && self.expected_checksum.as_ref().is_none_or(|expected| *expected == checksum);
+            return match is_whole {
+                true => Ok(None),
+                false => Err(describe_read_error("its length or checksum differs from its record")),
+            };
+        };
+        self.source.consume_unpin(consumed);
+        self.length += consumed as u64;
+        let mut text = Vec::new();
+        self.records.push(chunk, |record| {
+            text.clear();
+            record.write_text(&mut text);
+            self.checksum.update(record.stream, &text);
+        });
+        Ok(Some(chunk.to_vec()))
     }
 }
 

@@ -32,8 +32,14 @@ pub const LOG_ATTEMPTS: u32 = 5;
 /// Delay between attempts to open a log.
 pub const LOG_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// How long a batch shows no progress before `run` follows its running item in the Pod's log.
-pub const ITEM_FOLLOW_DELAY: Duration = Duration::from_secs(1);
+/// The least time between two reads of a Job's new records, so that one covers many items.
+pub const RECORD_POLL_PERIOD: Duration = Duration::from_millis(50);
+
+/// How long a connection of `run` may be silent before its request is repeated.
+pub const RECORD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Items in one request for rows.
+pub const ITEM_PAGE_ROWS: usize = 500;
 
 /// Maximum concurrent log streams of `logs -f` or `run`.
 pub const MAX_LOG_STREAMS: usize = 64;

@@ -33,7 +33,7 @@ use crate::{
     fields,
     history::{AttemptFilter, HistoryClient, identify_record},
     manifest::write_job,
-    output::sources::JobSources,
+    output::sources::{JobSources, find_record},
 };
 
 /// What to run again, and with which changes.
@@ -293,18 +293,14 @@ impl<'a> JobSource<'a> {
         Ok(reruns)
     }
 
-    pub async fn locate_output(&self, job: Job) -> JobSources {
+    pub async fn locate_output(&self, job: Job) -> Result<JobSources, Failure> {
         let uid = ownership::uid(&job.metadata);
         let mut archive = None;
         if let Some(history) = &self.history {
-            // The Pods stay readable while the history is unavailable.
-            match history.get(self.namespace, uid).await {
-                Ok(record) => archive = Some((history.clone(), record)),
-                Err(failure) => self.client.report(&format!("Warning: {failure}")),
-            }
+            archive = find_record(history, &job).await?.map(|record| (history.clone(), record));
         }
         let (name, is_named_job) = (job.name_any(), self.is_live(uid));
-        JobSources { namespace: self.namespace.into(), name, job, is_named_job, archive }
+        Ok(JobSources { namespace: self.namespace.into(), name, job, is_named_job, archive })
     }
 
     /// Returns copies of the input ConfigMaps that hold the items of `rerun`.

@@ -3,7 +3,7 @@
 use futures::{StreamExt, stream::BoxStream};
 use piecework_client::untyped::{
     ApiClient, Failure,
-    watcher::{Change, follow},
+    watcher::{Change, follow_through_outages},
 };
 use piecework_codec::Codec;
 
@@ -28,12 +28,12 @@ impl<T> Update<T> {
     }
 }
 
-/// Like [`follow`], but also yields an error for an object that does not match `T`.
+/// Like [`follow_through_outages`], but also yields an error for an object that does not match `T`.
 pub fn watch<T: Codec + 'static>(
     client: &ApiClient,
     path: &str,
 ) -> BoxStream<'static, Result<Update<T>, Failure>> {
-    let updates = follow(client, path).map(|change| match change? {
+    let updates = follow_through_outages(client, path).map(|change| match change? {
         Change::Listed(all) => {
             all.into_iter().map(|one| decode(&one)).collect::<Result<_, _>>().map(Update::Listed)
         }

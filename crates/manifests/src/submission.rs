@@ -141,6 +141,7 @@ impl<'a> Submission<'a> {
                 {
                     reporter.report(&warning);
                 }
+                preflight::check_history(client, &typed, request).await?;
                 default_batches::apply(client, &mut typed, request).await;
                 submission.transfer = TransferSettings::load(client, &typed, key_owner).await?;
                 match upload.as_ref() {

@@ -234,6 +234,11 @@ impl Workload {
         self.decode_only_job().as_ref().is_some_and(fields::is_command_job)
     }
 
+    /// Returns whether the output of every Job is read from its records, and none from logs.
+    pub fn has_item_records(&self) -> bool {
+        self.jobs().all(|job| piecework_api::items::has_item_records(&job))
+    }
+
     /// Returns whether a Job was built with `--host`.
     pub fn uses_host(&self) -> bool {
         self.jobs().any(|job| fields::uses_host(&job))

@@ -28,8 +28,8 @@ fn piped_input_reaches_every_attempt_of_a_single_item() {
         exits 0 $RUN -- head -1 < <(yes)
         grep y out
         seq 5 | exits 0 $RUN -- true
-        seq 5 | exits 0 $RUN --retries 1 -- sh -c 'wc -l; ! mkdir once'
-        [ "$(xargs < out)" = '5 5' ]
+        seq 5 | exits 0 $RUN --retries 1 -- sh -c 'wc -l >> counts; ! mkdir once'
+        xargs < counts | equals '5 5'; rm counts
         seq 5 | exits 0 $RUN --array 1-2 -- true
         grep 'standard input is not passed on' err
         

@@ -9,6 +9,7 @@ mod gpus;
 mod host;
 mod image;
 mod input;
+mod item_records;
 mod node_faults;
 mod process_tree;
 mod project;

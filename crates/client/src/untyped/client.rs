@@ -77,6 +77,15 @@ impl ApiClient {
         self.send(Method::GET, path, JSON, None).await
     }
 
+    /// Sends a GET request and decodes the response.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::get`].
+    pub async fn get_typed<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.send(Method::GET, path, JSON, None).await
+    }
+
     /// Sends a GET request with a custom `Accept` header.
     ///
     /// # Errors
@@ -163,7 +172,12 @@ impl ApiClient {
     /// Reports a `Warning` header, once per distinct message.
     fn warn(&self, header: &str) {
         let Some(text) = parse_warning(header) else { return };
-        if self.reported_warnings.lock().insert(text.clone()) {
+        self.warn_once(&text);
+    }
+
+    /// Reports a warning, unless this client or a clone has done so before.
+    pub fn warn_once(&self, text: &str) {
+        if self.reported_warnings.lock().insert(text.to_owned()) {
             self.report(&format!("Warning: {text}"));
         }
     }

@@ -14,6 +14,11 @@ use super::{
     paging::{ListPage, list_pages},
 };
 
+/// The number of retries after which an outage is reported.
+pub const OUTAGE_NOTICE_ATTEMPTS: u32 = 3;
+const OUTAGE_NOTICE: &str =
+    "the server is unavailable; the Job continues, so waiting for it to return";
+
 /// An item of a [`follow`] stream.
 #[derive(Debug, Clone)]
 pub enum Change {
@@ -66,7 +71,24 @@ pub fn follow(
     client: &ApiClient,
     path: &str,
 ) -> impl Stream<Item = Result<Change, Failure>> + Send + use<> {
-    stream_changes(ListWatch::new(client.clone(), path.to_owned()), RECONNECT_ATTEMPTS)
+    stream_changes(ListWatch::new(client.clone(), path.to_owned()), |failures| {
+        failures < RECONNECT_ATTEMPTS
+    })
+}
+
+/// Like [`follow`], but waits through outages of any length, and says so.
+pub fn follow_through_outages(
+    client: &ApiClient,
+    path: &str,
+) -> BoxStream<'static, Result<Change, Failure>> {
+    let client = client.clone();
+    let source = ListWatch::new(client.clone(), path.to_owned());
+    stream_changes(source, move |failures| {
+        if failures == OUTAGE_NOTICE_ATTEMPTS {
+            client.warn_once(OUTAGE_NOTICE);
+        }
+        true
+    })
 }
 
 /// Watches a collection after `version`, or from its current state if that is empty. The stream
@@ -79,7 +101,7 @@ pub fn resume(
 ) -> BoxStream<'static, Result<Change, Failure>> {
     let mut source = ListWatch::new(client.clone(), path.to_owned());
     (source.version, source.accept) = (Some(version.to_owned()), (accept, accept));
-    stream_changes(source, 0)
+    stream_changes(source, |_| false)
 }
 
 /// Returns the resource version of a watched object, which may be wrapped in a Table.
@@ -88,15 +110,19 @@ pub fn find_version(object: &Value) -> Option<&str> {
     candidates.into_iter().find_map(|object| object["metadata"]["resourceVersion"].as_str())
 }
 
-fn stream_changes(source: ListWatch, retries: u32) -> BoxStream<'static, Result<Change, Failure>> {
-    stream::try_unfold((source, 0), move |(mut source, mut failures)| async move {
+/// `may_retry` gets the number of consecutive retries so far.
+fn stream_changes(
+    source: ListWatch,
+    may_retry: impl Fn(u32) -> bool + Send + 'static,
+) -> BoxStream<'static, Result<Change, Failure>> {
+    stream::try_unfold((source, 0, may_retry), |(mut source, mut failures, may_retry)| async move {
         let mut next = NextChange::default();
         while next.change.is_none() {
             match source.step(&mut next).await {
                 Ok(Progress::Event) => failures = 0,
                 Ok(Progress::Closed { had_events: false }) => sleep(RECONNECT_DELAY).await,
                 Ok(_) => {}
-                Err(failure) if failure.is_retryable() && failures < retries => {
+                Err(failure) if failure.is_retryable() && may_retry(failures) => {
                     failures += 1;
                     if failures > 1 || !failure.is_expired() {
                         sleep(RECONNECT_DELAY).await;
@@ -105,7 +131,7 @@ fn stream_changes(source: ListWatch, retries: u32) -> BoxStream<'static, Result<
                 Err(failure) => return Err(failure),
             }
         }
-        Ok(next.change.map(|change| (change, (source, failures))))
+        Ok(next.change.map(|change| (change, (source, failures, may_retry))))
     })
     .boxed()
 }

@@ -11,7 +11,7 @@ use futures::TryStreamExt;
 use jiff::Timestamp;
 use piecework_api::{
     history::{ContainerRole, JobOutcome},
-    items::{ItemIndexes, Parameters},
+    items::{ItemChanges, ItemIndexes, Parameters, has_item_records},
 };
 use piecework_explain::text::count;
 use piecework_jobs::history::AttemptFilter;
@@ -151,17 +151,26 @@ async fn read_table(gateway: Gateway, job: ResolvedJob) -> Result<ItemTable, Api
         Ok(live) => live.attempts.into_iter().for_each(|observed| builder.add(observed)),
         Err(failure) => warnings.push(format!("Running items are missing: {failure}")),
     }
-    if let Some((history, record)) = &job.archive {
-        let mut attempts = history.list_attempts(record, &filter);
-        while let Some(entry) = attempts.try_next().await? {
-            if builder.rows.len() > MAX_ITEMS {
-                warnings.push(format!(
-                    "The table ends after {MAX_ITEMS} items. `piecework results -o csv` has all."
-                ));
-                break;
+    if let Some((history, record)) = job.archive.as_ref().filter(|_| has_item_records(&job.job)) {
+        let mut changes = ItemChanges { has_more: true, ..ItemChanges::default() };
+        while changes.has_more && builder.rows.len() <= MAX_ITEMS {
+            changes = history.watch_items(record, &changes.cursor, false).await?;
+            for entry in changes.items.iter().filter_map(|row| row.find_chosen()) {
+                builder.add(ObservedAttempt::from_finished(entry.attempt.clone()));
             }
+        }
+    } else if let Some((history, record)) = &job.archive {
+        let mut attempts = history.list_attempts(record, &filter);
+        while builder.rows.len() <= MAX_ITEMS
+            && let Some(entry) = attempts.try_next().await?
+        {
             builder.add(ObservedAttempt::from_finished(entry.attempt));
         }
+    }
+    if builder.rows.len() > MAX_ITEMS {
+        warnings.push(format!(
+            "The table ends after {MAX_ITEMS} items. `piecework results -o csv` has all."
+        ));
     }
     Ok(builder.build(warnings))
 }

@@ -15,7 +15,7 @@ use futures::TryStreamExt;
 use http::{HeaderValue, header::CONTENT_TYPE};
 use piecework_api::{
     history::{AttemptEntry, ContainerRole, OutputState},
-    items::batch::BatchSize,
+    items::{batch::BatchSize, has_item_records},
     pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::untyped::{ApiClient, Failure};
@@ -62,6 +62,9 @@ async fn get_log(
     }
     let job = job_ref::resolve(&gateway, &namespace, &reference).await?;
     if let Ok(Some(entry)) = find_archived(&job, &query.attempt).await {
+        if has_item_records(&job.job) {
+            return Ok(open_archived(&job, &entry, query.tail_lines).await?);
+        }
         if matches!(entry.attempt.output, OutputState::Complete | OutputState::Truncated)
             && let Ok(response) = open_archived(&job, &entry, query.tail_lines).await
         {

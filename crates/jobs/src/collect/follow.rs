@@ -9,8 +9,12 @@ use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use piecework_api::{attempts::derive_attempts, history::Attempt, items::ItemIndexes};
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_api::{
+    attempts::derive_attempts,
+    history::Attempt,
+    items::{ItemIndexes, explains_success},
+};
+use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use tokio::{sync::watch, task::JoinSet};
 
 use super::Downloader;
@@ -18,7 +22,6 @@ use crate::{
     build::gang::uses_gang,
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::MAX_CONCURRENT_DOWNLOADS,
-    output::missing::explains_success,
     results::ResultReader,
 };
 
@@ -81,12 +84,22 @@ impl FileFollower {
         if items.is_some_and(|items| items.iter().all(|index| self.downloader.has_item(index))) {
             return Ok(());
         }
+        loop {
+            match self.download_rest(client).await {
+                Err(Failure::Connection(_)) => tokio::time::sleep(RECONNECT_DELAY).await,
+                result => return result,
+            }
+        }
+    }
+
+    async fn download_rest(&self, client: &ApiClient) -> Result<(), Failure> {
         let namespace = self.job.namespace().unwrap_or_default();
         let (client, uid) = (client.silence(), self.job.uid().unwrap_or_default());
         let mut reader = ResultReader::open(&client, &namespace, &uid).await?;
         while let Some(item) = reader.next_item().await? {
             self.downloader.download_item(&item).await;
         }
+        reader.release().await;
         Ok(())
     }
 }

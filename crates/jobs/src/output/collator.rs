@@ -1,4 +1,5 @@
-//! Prints each item's output as one unit, once it is known to be that of the last attempt.
+//! Prints each item's log as one unit, once it is known to be that of the last attempt. This is for
+//! commands without records, as on Kubernetes.
 //!
 //! Attempts and the Job's status arrive in any order. A success is final at once, and a failure
 //! when the status agrees and all retries have arrived. Other cases are decided when the run ends.
@@ -212,14 +213,9 @@ impl Collator {
     }
 
     async fn copy(&self, attempt: &mut AttemptOutput, stream: Stream) {
-        let is_exact = attempt.prefix.is_empty() && !self.queue.is_terminal[stream as usize];
-        let mut lines = LineWriter::new(self.queue.clone(), attempt.prefix.clone());
+        let mut lines = LineWriter::alone(self.queue.clone(), attempt.prefix.clone());
         while let Some(bytes) = attempt.output.read(stream).await {
-            if is_exact {
-                self.queue.send(LogItem::Output(stream, bytes)).await;
-            } else {
-                lines.write(stream, &bytes).await;
-            }
+            lines.write(stream, &bytes).await;
         }
         lines.finish().await;
     }

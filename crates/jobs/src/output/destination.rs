@@ -66,7 +66,7 @@ impl Destination {
     }
 
     /// Reads the archived output of one item for `collator`, without sending it.
-    pub async fn spool_archived(
+    async fn spool_archived(
         &self,
         collator: &CollatorHandle,
         history: &HistoryClient,
@@ -126,7 +126,7 @@ impl Destination {
         collator.send(whole).await;
     }
 
-    async fn finish_lines(&self, lines: LineWriter, problem: Option<String>) {
+    async fn finish_lines(&self, mut lines: LineWriter, problem: Option<String>) {
         lines.finish().await;
         if let Some(problem) = problem {
             self.queue.send(LogItem::Incomplete(problem)).await;

@@ -10,9 +10,10 @@ use std::{
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
-    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
-    history::{Attempt, AttemptEntry, ContainerRole, OutputState},
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts, identify_pod},
+    history::{Attempt, AttemptEntry, OutputState},
     items::ItemIndexes,
+    pod::has_terminated,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;
@@ -26,9 +27,9 @@ use super::{
     stream::{Chunk, Gap, OutputStream, ReadOptions, open_archived, open_live},
 };
 use crate::{
-    access::job_status,
+    access::{job_status, main_container},
     batch::decode,
-    fields::{owns, uses_batches},
+    fields::{has_terminal, owns, uses_batches},
     history::AttemptFilter,
     limits::MAX_LOG_STREAMS,
     watch::watch,
@@ -67,8 +68,7 @@ pub struct JobLogReader<'a, S> {
     printed: RefCell<BTreeSet<String>>,
     /// How many items of each batch have been read, by the UID of its Pod.
     read_items: RefCell<BTreeMap<String, u32>>,
-    /// The number of items of each batch whose Pod was seen, by its UID. Empty without history.
-    batch_sizes: RefCell<BTreeMap<String, u32>>,
+
     /// The last observed state of the Job.
     job: RefCell<Job>,
     seen: RefCell<SeenAttempts>,
@@ -93,7 +93,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             inputs: InputLookup::new(&sources.job),
             printed: RefCell::default(),
             read_items: RefCell::default(),
-            batch_sizes: RefCell::default(),
+
             job: RefCell::new(sources.job.clone()),
             seen: RefCell::default(),
             missing: RefCell::default(),
@@ -117,7 +117,9 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
                 for live in pending.drain(..earlier) {
                     self.print_live(&live).await?;
                 }
-                if !matches!(attempt.output, OutputState::Complete | OutputState::Truncated) {
+                if !matches!(attempt.output, OutputState::Complete | OutputState::Truncated)
+                    && !self.sources.has_records()
+                {
                     let mut same_item =
                         pending.iter().take_while(|live| live.attempt.index == attempt.index);
                     let is_same =
@@ -181,23 +183,25 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         Ok(())
     }
 
-    /// Prints the items of a batch that have finished since the last call. Whatever the history
+    /// Prints the items of a Pod that have finished since the last call. Whatever the history
     /// lacks for now is left to [`Self::print_existing`].
     async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
-        let (Some((history, record)), Some(items)) =
-            (&self.sources.archive, PodItems::from_pod(pod))
-        else {
-            return Ok(());
-        };
+        let Some((history, record)) = &self.sources.archive else { return Ok(()) };
+        let items = PodItems::from_pod(pod);
         let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
-        let finished = items.progress.count_finished();
+        let finished = match &items {
+            Some(items) => items.progress.count_finished(),
+            None => (self.sources.has_records() && has_terminated(pod)).into(),
+        };
         let read =
             self.read_items.borrow_mut().insert(uid.unwrap_or_default(), finished).unwrap_or(0);
         if read >= finished {
             return Ok(());
         }
-        let [min_index, max_index] =
-            [read, finished - 1].map(|n| items.assignment.indexes.iter().nth(n as usize));
+        let [min_index, max_index] = [read, finished - 1].map(|n| match &items {
+            Some(items) => items.assignment.indexes.iter().nth(n as usize),
+            None => identify_pod(pod).index,
+        });
         let filter = AttemptFilter { min_index, max_index, pod: name, ..self.filter.clone() };
         let mut entries = history.list_outputs(record, &filter);
         while let Ok(Some(entry)) = entries.try_next().await {
@@ -208,12 +212,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         Ok(())
     }
 
-    /// Returns the size of the batch to which an item belongs, if its Pod was seen.
-    fn find_batch_size(&self, attempt: &Attempt) -> Option<u32> {
-        let size = self.batch_sizes.borrow().get(&attempt.pod_uid).copied();
-        size.filter(|_| attempt.container_role == ContainerRole::Main)
-    }
-
     /// Returns the selected attempts of `pod` that were not printed yet. With history, a batch
     /// contributes only its running item. `only_last` omits one that later items could overtake.
     fn select_unprinted(&self, pod: &Pod, only_last: bool) -> Vec<PodAttempt> {
@@ -221,8 +219,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         let mut attempts = derive_attempts(pod);
         self.note_attempts(pod, &attempts);
         if let Some(PodItems { assignment, progress, container }) = &batch {
-            let uid = pod.metadata.uid.clone().unwrap_or_default();
-            self.batch_sizes.borrow_mut().insert(uid, assignment.indexes.len());
             let current = progress.find_interrupted(&assignment.indexes);
             let is_last = !progress.released.is_empty() || current == assignment.indexes.last();
             let current = current.filter(|_| is_last || !only_last);
@@ -238,6 +234,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
         attempts.retain(|live @ PodAttempt { attempt, .. }| {
             live.has_started()
+                && (live.phase == AttemptPhase::Running || !self.sources.has_records())
                 && owns(&self.sources.job, pod)
                 && (attempt.failed || !self.filter.failed)
                 && self.filter.index.is_none_or(|index| attempt.index == Some(index))
@@ -251,7 +248,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     fn note_attempts(&self, pod: &Pod, attempts: &[PodAttempt]) {
         let (job, mut seen) = (&self.sources.job, self.seen.borrow_mut());
         match PodItems::from_pod(pod) {
-            _ if !owns(job, pod) => {}
+            _ if !owns(job, pod) || self.sources.has_records() => {}
             None => attempts.iter().for_each(|live| seen.add(job, &live.attempt)),
             Some(_) if self.sources.archive.is_some() => {}
             Some(items) => {
@@ -293,12 +290,11 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     async fn print_live(&self, live: &PodAttempt) -> Result<(), Failure> {
         let Some(failure) = self.try_print_live(live, false).await? else { return Ok(()) };
-        // Not every node can cut a running item out of its batch's log.
-        if let (Some(index), Some(2..)) = (live.attempt.index, self.find_batch_size(&live.attempt))
+        // A journal is removed once its items are recorded.
+        if let Some((history, record)) = &self.sources.archive
+            && let Ok(entry) = history.get_attempt(record, &live.attempt.id()).await
         {
-            let command = format!("piecework logs pod/{}", live.attempt.pod);
-            self.warn(&format!("item {index} is still running; see the end of `{command}`"));
-            return Ok(());
+            return self.print_archived(&entry).await;
         }
         self.printed.borrow_mut().insert(live.attempt.id());
         self.record_failure(&live.attempt, &failure);
@@ -317,7 +313,11 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             return Ok(None);
         }
         let follow = follow && live.phase == AttemptPhase::Running;
-        let item = attempt.index.filter(|_| self.find_batch_size(attempt) > Some(1));
+        let job = &self.sources.job;
+        let has_journal = attempt.container == main_container(job).name
+            && self.sources.archive.is_some()
+            && (uses_batches(job) || (self.sources.has_records() && !has_terminal(job)));
+        let item = has_journal.then(|| attempt.index.unwrap_or(0));
         let (options, is_previous) =
             (ReadOptions { follow, item, ..self.options }, live.is_previous);
         match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
@@ -336,20 +336,14 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
     }
 
-    /// Prints an attempt from the history, unless it was printed before. An item of a batch comes
-    /// from its Pod if the history lacks its output.
+    /// Prints an attempt from the history, unless it was printed before.
     ///
     /// # Errors
     ///
     /// Fails if the sink is closed.
     pub async fn print_archived(&self, entry: &AttemptEntry) -> Result<(), Failure> {
         self.seen.borrow_mut().add(&self.sources.job, &entry.attempt);
-        if !matches!(entry.attempt.output, OutputState::Complete | OutputState::Truncated)
-            && self.find_batch_size(&entry.attempt).is_some()
-        {
-            let (attempt, phase) = (entry.attempt.clone(), AttemptPhase::Exited);
-            self.try_print_live(&PodAttempt { attempt, phase, is_previous: false }, false).await?;
-        }
+
         if !self.printed.borrow_mut().insert(entry.attempt.id()) {
             return Ok(());
         }
@@ -371,7 +365,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         } else if let Some(&gap) = first_gap.get()
             && !self.is_harmless(attempt, gap)
         {
-            self.missing.borrow_mut().add(attempt.index, describe_gap(gap));
+            self.note_problem(attempt, describe_gap(gap));
         }
         Ok(())
     }
@@ -392,8 +386,15 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Reports an unreadable attempt, which must not hide the following ones.
     fn record_failure(&self, attempt: &Attempt, failure: &Failure) {
-        self.missing.borrow_mut().add(attempt.index, UNREADABLE);
+        self.note_problem(attempt, UNREADABLE);
         self.sink.report_unreadable(attempt, failure);
+    }
+
+    fn note_problem(&self, attempt: &Attempt, problem: &'static str) {
+        match attempt.has_succeeded() {
+            true => self.missing.borrow_mut().add_lost(attempt.index, problem),
+            false => self.missing.borrow_mut().add(attempt.index, problem),
+        }
     }
 
     fn warn(&self, message: &str) {
@@ -436,7 +437,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     pub fn finish(self) -> Result<(), Failure> {
         self.sink.finish()?;
         let name = &self.sources.name;
-        self.missing.take().ensure_empty(name)?;
+        self.missing.take().ensure_empty(&self.sources.job)?;
         if self.printed.borrow().is_empty() {
             self.client.report(&format!("No matching attempts of job/{name}."));
         }

@@ -23,6 +23,8 @@ pub enum LogItem {
     Activity,
     /// The reader has finished.
     Ended,
+    /// The reader of a Job's records has finished.
+    RecordsEnded,
     /// The collator has finished.
     Collated,
 }
@@ -79,6 +81,8 @@ pub struct LineWriter {
     ready: Vec<(Stream, Vec<u8>)>,
     turn: Option<OwnedMutexGuard<()>>,
     is_counted: bool,
+    /// Whether no other writer is active, so that a file or pipe can get the bytes as they are.
+    is_alone: bool,
 }
 
 impl LineWriter {
@@ -91,13 +95,24 @@ impl LineWriter {
             ready: Vec::new(),
             turn: None,
             is_counted: false,
+            is_alone: false,
         }
+    }
+
+    /// Like [`Self::new`], for output that is printed as a whole.
+    pub fn alone(queue: OutputQueue, prefix: String) -> Self {
+        Self { is_alone: true, ..Self::new(queue, prefix) }
     }
 
     /// Sends the lines that `bytes` completes.
     pub async fn write(&mut self, stream: Stream, bytes: &[u8]) {
-        if self.queue.is_live {
-            if stream == Stream::Stdout && !std::mem::replace(&mut self.is_counted, true) {
+        if self.queue.is_live
+            || (self.is_alone && self.prefix.is_empty() && !self.queue.is_terminal[stream as usize])
+        {
+            if self.queue.is_live
+                && stream == Stream::Stdout
+                && !std::mem::replace(&mut self.is_counted, true)
+            {
                 self.queue.live_writers.fetch_add(1, Ordering::Relaxed);
             }
             return self.queue.send(LogItem::Output(stream, bytes.to_vec())).await;
@@ -142,13 +157,19 @@ impl LineWriter {
         }
     }
 
+    /// Lets other writers continue, even within a long line of this one.
+    pub fn yield_turn(&mut self) {
+        self.turn = None;
+    }
+
     /// Sends everything, including a last line that has no newline.
-    pub async fn finish(mut self) {
+    pub async fn finish(&mut self) {
         for stream in [Stream::Stdout, Stream::Stderr] {
             if !self.partial_lines[stream as usize].is_empty() {
                 self.release(stream, false);
             }
         }
         self.flush().await;
+        self.yield_turn();
     }
 }

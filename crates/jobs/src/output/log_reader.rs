@@ -78,7 +78,7 @@ impl<'a> LogReader<'a> {
         is_previous: bool,
         pod: &watch::Receiver<PodState>,
     ) -> Option<String> {
-        let mut result = self.read_with_retries(client, is_previous, None).await;
+        let mut result = self.read_with_retries(client, is_previous).await;
         if let Err(failure) = &result
             && let Ok(found @ 1..) = self.resume_from_history(client).await
             // A batch whose Pod still exists may run more items.
@@ -106,16 +106,6 @@ impl<'a> LogReader<'a> {
         self.describe_problem(entry.attempt.index, result)
     }
 
-    /// Follows one item in the log of its batch, and returns whether its output is whole.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log cannot be read.
-    pub async fn follow_item(mut self, client: &ApiClient, index: u32) -> Result<bool, Failure> {
-        self.read_with_retries(client, false, Some(index)).await?;
-        Ok(self.gap.is_none())
-    }
-
     fn describe_problem(&self, index: Option<u32>, result: Result<(), Failure>) -> Option<String> {
         if result.is_ok() && self.gap.is_none() {
             return None;
@@ -133,16 +123,16 @@ impl<'a> LogReader<'a> {
         &mut self,
         client: &ApiClient,
         is_previous: bool,
-        item: Option<u32>,
     ) -> Result<(), Failure> {
         let mut tries = 1;
         loop {
             let written_before = self.written;
-            let Err(failure) = self.read_live(client, is_previous, item).await else {
+            let Err(failure) = self.read_live(client, is_previous).await else {
                 return Ok(());
             };
-            tries = if self.written != written_before { 1 } else { tries + 1 };
-            // Wait as long for a restarting server as the watches do.
+            // The watches wait through an outage of the server too.
+            let is_outage = matches!(failure, Failure::Connection(_));
+            tries = if self.written != written_before || is_outage { 1 } else { tries + 1 };
             let (max_tries, pause) = if failure.is_retryable() {
                 (RECONNECT_ATTEMPTS, RECONNECT_DELAY)
             } else {
@@ -155,18 +145,12 @@ impl<'a> LogReader<'a> {
         }
     }
 
-    async fn read_live(
-        &mut self,
-        client: &ApiClient,
-        is_previous: bool,
-        item: Option<u32>,
-    ) -> Result<(), Failure> {
+    async fn read_live(&mut self, client: &ApiClient, is_previous: bool) -> Result<(), Failure> {
         let (namespace, attempt) = (&self.source.record.metadata.namespace, &self.source.attempt);
         let options = ReadOptions {
             separate_streams: true,
             follow: true,
             retain_rotated: true,
-            item,
             ..ReadOptions::default()
         };
         let output = open_live(client, namespace, attempt, is_previous, options).await?;

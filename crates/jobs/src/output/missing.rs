@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_api::{
-    history::{Attempt, ContainerRole},
-    items::ItemIndexes,
+    history::Attempt,
+    items::{ItemIndexes, explains_success},
 };
 use piecework_client::untyped::Failure;
 use piecework_explain::text::{count, shorten};
@@ -14,7 +15,7 @@ use piecework_reconcile::job::conditions::is_finished;
 use super::stream::Gap;
 use crate::{
     access::{job_status, pod_spec},
-    fields::is_command_job,
+    build::rerun::select_items,
     history::AttemptFilter,
 };
 
@@ -32,7 +33,7 @@ pub fn describe_gap(gap: Gap) -> &'static str {
             "is truncated: its node deleted older lines to save disk space"
         }
         Gap::Unreported => "was not reported by its node",
-        Gap::Dropped => "was dropped by history retention",
+        Gap::Dropped => "was dropped by history retention or to make room",
         Gap::Lost => "was lost to a full disk or a damaged file",
     }
 }
@@ -42,6 +43,8 @@ pub fn describe_gap(gap: Gap) -> &'static str {
 pub struct MissingOutput {
     /// The indexes that have each problem. `None` is an attempt of a non-indexed Job.
     items: BTreeMap<&'static str, Vec<Option<u32>>>,
+    /// The items that have succeeded, but whose result is gone.
+    lost: Vec<u32>,
     /// Problems of the whole Job.
     pub notes: Vec<String>,
 }
@@ -52,12 +55,29 @@ impl MissingOutput {
         self.items.entry(problem).or_default().push(index);
     }
 
-    /// Checks that nothing is missing.
+    /// Like [`Self::add`], for an item that has succeeded.
+    pub fn add_lost(&mut self, index: Option<u32>, problem: &'static str) {
+        self.add(index, problem);
+        self.lost.push(index.unwrap_or(0));
+    }
+
+    /// Checks that nothing is missing. This decides the exit code of every reader.
     ///
     /// # Errors
     ///
     /// Returns [`Failure::Incomplete`], which has a line for each problem.
-    pub fn ensure_empty(self, job_name: &str) -> Result<(), Failure> {
+    pub fn ensure_empty(mut self, job: &Job) -> Result<(), Failure> {
+        let job_name = job.name_any();
+        let lost = ItemIndexes::from_iter(self.lost);
+        if !lost.is_empty() {
+            let selection = select_items(job, &lost).map(|_| format!(" --index {lost}"));
+            let namespace = job.namespace().filter(|name| name != "default");
+            self.notes.push(format!(
+                "to compute what is gone again: piecework rerun {job_name}{}{}",
+                selection.unwrap_or_default(),
+                namespace.map(|name| format!(" -n {name}")).unwrap_or_default(),
+            ));
+        }
         let lines = self.items.into_iter().map(|(problem, items)| {
             let indexes: ItemIndexes = items.iter().flatten().copied().collect();
             let list = shorten(&indexes.to_string(), MAX_LIST_BYTES);
@@ -74,17 +94,6 @@ impl MissingOutput {
         }
         Err(Failure::Incomplete(format!("the output of job/{job_name} is incomplete:\n  {lines}")))
     }
-}
-
-/// Returns whether `attempt` can be the one for which the status of `job` counts a success. As in
-/// Kubernetes, a manifest's Pod can succeed while it is being stopped.
-pub(crate) fn explains_success(job: &Job, attempt: &Attempt) -> bool {
-    attempt.container_role == ContainerRole::Main
-        && (attempt.has_succeeded()
-            || (attempt.exit_code == Some(0)
-                && !attempt.failed
-                && !attempt.interrupted
-                && !is_command_job(job)))
 }
 
 /// The attempts that a reader has found, to compare them with the Job's status.

@@ -3,13 +3,13 @@
 mod collator;
 mod destination;
 pub(crate) mod input_lookup;
-mod item_reader;
 pub mod job_reader;
 pub mod line_writer;
 mod log_reader;
 pub mod missing;
 mod prefix;
 pub mod readers;
+mod records;
 pub mod sources;
 mod spool;
 pub mod stream;

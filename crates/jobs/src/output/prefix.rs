@@ -8,8 +8,6 @@ pub enum PrefixStyle {
     None,
     Item,
     Container,
-    /// For a manifest whose Pods run batches.
-    ItemAndContainer,
 }
 
 impl PrefixStyle {
@@ -19,7 +17,7 @@ impl PrefixStyle {
         match (self, item) {
             (Self::None, _) => String::new(),
             (Self::Item, Some(item)) => format!("[{item}] "),
-            (Self::ItemAndContainer, Some(item)) => format!("[{item} {pod}/{container}] "),
+
             _ => format!("[{pod}/{container}] "),
         }
     }

@@ -1,6 +1,7 @@
-//! Merges the logs of all container attempts of a run into one queue.
+//! Merges the output of a run's Jobs into one queue.
 //!
-//! Each attempt is read once. State is kept for existing Pods, and a few bytes for each item.
+//! A command is read from its records. For manifests and on Kubernetes, the log of each container
+//! attempt is read once, with state for existing Pods and a few bytes for each item.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,7 +12,7 @@ use futures::TryStreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
-    attempts::{PodAttempt, PodItems, derive_attempts},
+    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
     history::{Attempt, ContainerRole, JobRecord, OutputState},
     items::{ItemIndexes, Parameters},
     pod::has_terminated,
@@ -30,10 +31,10 @@ use super::{
     collator::{Collator, Ending},
     destination::{CollatorHandle, Destination, PodState},
     input_lookup::InputLookup,
-    item_reader::ItemReader,
     line_writer::{LogItem, OutputQueue},
     log_reader::LogSource,
     prefix::PrefixStyle,
+    records::{RecordReader, RecordSource},
     spool::Spool,
 };
 use crate::{
@@ -59,15 +60,25 @@ pub enum OutputOrder {
 }
 
 impl OutputOrder {
-    fn collates(self, job: &Job, stdout_is_terminal: bool) -> bool {
-        let pod = pod_spec(job);
-        let is_live = is_single_command(job) && (stdout_is_terminal || !has_retries(job));
-        (self == Self::Input || (self == Self::Finished && !is_live))
-            && is_command_job(job)
+    /// Returns the order in which the only Job of a run can be printed.
+    fn resolve(self, created: &CreatedJob, stdout_is_terminal: bool) -> Self {
+        let job = &created.job;
+        let spec = job_spec(job);
+        // Whether the output of a gang's member is final is known only when the Job ends.
+        let has_items = is_command_job(job)
             && !has_terminal(job)
-            && job_spec(job).backoff_limit_per_index.is_some()
+            && !uses_gang(job)
+            && (created.has_records || spec.backoff_limit_per_index.is_some())
             // The manifest from `--dry-run` may have been edited.
-            && pod.containers.len() == 1
+            && pod_spec(job).containers.len() == 1;
+        let is_live = is_single_command(job) && (stdout_is_terminal || !has_retries(job));
+        match self {
+            _ if !has_items => Self::Live,
+            Self::Finished if is_live => Self::Live,
+            // With `-j1`, a short output must not overtake a long one that is still being read.
+            Self::Finished if spec.parallelism == Some(1) => Self::Input,
+            order => order,
+        }
     }
 }
 
@@ -89,8 +100,8 @@ struct JobLogs {
     is_command: bool,
     uses_batches: bool,
     has_prefix: bool,
-    /// The output arrives through the attached terminal instead.
-    has_terminal: bool,
+    /// Unset if the output comes from records or through the attached terminal.
+    reads_logs: bool,
     /// The items whose success was observed. Unused if a collator keeps track of them.
     succeeded: BTreeSet<u32>,
     /// By UID.
@@ -106,11 +117,10 @@ struct JobLogs {
 
 impl JobLogs {
     fn prefix_style(&self) -> PrefixStyle {
-        match (self.has_prefix, self.is_command, self.uses_batches) {
-            (false, ..) => PrefixStyle::None,
-            (_, true, _) => PrefixStyle::Item,
-            (_, _, true) => PrefixStyle::ItemAndContainer,
-            _ => PrefixStyle::Container,
+        match (self.has_prefix, self.is_command) {
+            (false, _) => PrefixStyle::None,
+            (true, true) => PrefixStyle::Item,
+            (true, false) => PrefixStyle::Container,
         }
     }
 
@@ -200,6 +210,12 @@ pub struct LogReaders {
     collator: Option<CollatorHandle>,
     /// Empty once the collator has finished.
     collator_task: JoinSet<()>,
+    order: OutputOrder,
+    /// The channels that tell the readers of records about running attempts, by position.
+    running_attempts: BTreeMap<usize, mpsc::UnboundedSender<Attempt>>,
+    record_readers: JoinSet<()>,
+    /// How many of those have not ended.
+    unfinished_records: usize,
     running: usize,
     permits: Arc<Semaphore>,
     queue: OutputQueue,
@@ -224,15 +240,17 @@ impl LogReaders {
                 inputs: Arc::new(InputLookup::new(&created.job)),
                 is_command,
                 uses_batches: uses_batches(&created.job),
-                has_terminal: has_terminal(&created.job),
+                reads_logs: !has_terminal(&created.job) && !created.has_records,
                 has_prefix: prefix || jobs.len() > 1 || (!is_command && is_parallel(&created.job)),
                 ..JobLogs::default()
             }
         };
-        let only = jobs.first().filter(|_| jobs.len() == 1).map(|created| &created.job);
-        // Whether the output of a gang's member is final is known only when the Job ends.
-        let collated = only.filter(|job| !uses_gang(job) && order.collates(job, is_terminal[0]));
-        let is_live = !prefix && collated.is_none() && only.is_some_and(is_single_command);
+        let only = jobs.first().filter(|_| jobs.len() == 1);
+        let order =
+            only.map_or(OutputOrder::Live, |created| order.resolve(created, is_terminal[0]));
+        let is_live = !prefix
+            && order == OutputOrder::Live
+            && only.is_some_and(|created| is_single_command(&created.job));
         let mut readers = Self {
             client: client.clone(),
             jobs: jobs.iter().map(track).collect(),
@@ -242,17 +260,46 @@ impl LogReaders {
             collated_job: None,
             collator: None,
             collator_task: JoinSet::new(),
+            order,
+            running_attempts: BTreeMap::new(),
+            record_readers: JoinSet::new(),
+            unfinished_records: 0,
             running: 0,
             permits: Arc::new(Semaphore::new(MAX_LOG_STREAMS)),
             queue: OutputQueue::new(sender, is_terminal, is_live),
             receiver,
         };
-        if let Some(job) = collated {
-            // With `-j1`, a short output must not overtake a long one that is still being read.
-            let is_serial = job_spec(job).parallelism == Some(1);
-            readers.start_collator(job, order == OutputOrder::Input || is_serial);
+        for (position, created) in jobs.iter().enumerate() {
+            if created.has_records && !has_terminal(&created.job) {
+                readers.start_record_reader(position, &created.job);
+            } else if order != OutputOrder::Live {
+                readers.start_collator(&created.job, order == OutputOrder::Input);
+            }
         }
         readers
+    }
+
+    fn start_record_reader(&mut self, position: usize, job: &Job) {
+        let logs = &self.jobs[position];
+        let reader = RecordReader {
+            source: RecordSource { client: self.client.clone(), record: logs.record.clone() },
+            items: ItemIndexes::from_job(job).unwrap_or_else(|| ItemIndexes::from_count(1)),
+            order: self.order,
+            queue: self.queue.clone(),
+            style: logs.prefix_style(),
+            parameters: self.parameters[position].clone(),
+        };
+        let (sender, running) = mpsc::unbounded_channel();
+        self.running_attempts.insert(position, sender);
+        self.unfinished_records += 1;
+        self.record_readers.spawn(async move {
+            let verdict = match reader.run(running).await {
+                Ok(missing) => LogItem::Missing(position, missing),
+                Err(failure) => LogItem::Incomplete(format!("cannot read the results: {failure}")),
+            };
+            reader.queue.send(verdict).await;
+            reader.queue.send(LogItem::RecordsEnded).await;
+        });
     }
 
     fn start_collator(&mut self, job: &Job, keep_order: bool) {
@@ -313,6 +360,10 @@ impl LogReaders {
         logs.has_prefix |= !logs.is_command && logs.pod_count > 1;
         // The previous attempt may have exited before it was observed running.
         for found in derive_attempts(pod).into_iter().filter(PodAttempt::has_started) {
+            if !self.jobs[job].reads_logs {
+                self.announce_running(job, found, items.as_ref());
+                continue;
+            }
             if self.collated_job.is_none() && found.attempt.container_role == ContainerRole::Main {
                 let succeeded = &mut self.jobs[job].succeeded;
                 if let Some(items) = &items {
@@ -337,9 +388,23 @@ impl LogReaders {
         self.jobs[job].pods.insert(uid.to_owned(), observed);
     }
 
+    fn announce_running(&self, job: usize, found: PodAttempt, items: Option<&PodItems>) {
+        let Some(reader) = self.running_attempts.get(&job) else { return };
+        if self.order == OutputOrder::Live && found.phase == AttemptPhase::Running {
+            let current =
+                |state| matches!(state, ItemState::Current).then(|| found.attempt.clone());
+            let attempt = match items {
+                Some(items) => items.build_attempts(current).pop(),
+                None => Some(found.attempt),
+            };
+            // The reader may have ended.
+            let _ = attempt.map(|attempt| reader.send(attempt));
+        }
+    }
+
     fn open(&mut self, job: usize, found: PodAttempt, items: Option<&PodItems>) {
         let logs = &self.jobs[job];
-        if logs.has_terminal || (self.collated_job.is_some() && self.collator.is_none()) {
+        if self.collated_job.is_some() && self.collator.is_none() {
             return;
         }
         let PodAttempt { attempt, is_previous, .. } = found;
@@ -350,10 +415,9 @@ impl LogReaders {
         let inputs = (logs.has_prefix && !logs.uses_batches).then(|| logs.inputs.clone());
         let destination = self.build_destination(job);
         let is_collated = destination.find_collator(&source.attempt).is_some();
-        let splits_batch = is_collated || destination.style != PrefixStyle::None;
-        let assignment = items.filter(|_| splits_batch).map(|items| items.assignment.clone());
+
         let (sender, pod) = watch::channel(PodState::default());
-        if is_collated || assignment.is_some() {
+        if is_collated {
             self.pod_states.insert(source.attempt.pod_uid.clone(), sender);
         }
         let (client, permits) = (self.client.clone(), self.permits.clone());
@@ -361,12 +425,7 @@ impl LogReaders {
             if let Some(inputs) = inputs {
                 Box::pin(inputs.complete(&client, &mut source.attempt)).await;
             }
-            if let Some(assignment) = assignment {
-                let reader = ItemReader::new(client, source, assignment, destination, pod);
-                Box::pin(reader.follow(&permits)).await;
-            } else {
-                Box::pin(destination.follow(&client, &permits, &source, is_previous, pod)).await;
-            }
+            Box::pin(destination.follow(&client, &permits, &source, is_previous, pod)).await;
         });
     }
 
@@ -387,7 +446,7 @@ impl LogReaders {
             Some(count) => (lost_track || logs.result_count < count, Timestamp::MAX),
             None => (before.pod_count > 0, logs.newest),
         };
-        if has_missed && !logs.has_terminal {
+        if has_missed && logs.reads_logs {
             let (client, destination) = (self.client.clone(), self.build_destination(job));
             self.spawn(async move {
                 if let Err(failure) =
@@ -404,8 +463,7 @@ impl LogReaders {
     /// difference as [`LogItem::Missing`]. Call it after the last [`Self::observe_all`].
     pub fn verify(&mut self, job: usize, status: &Job) {
         let (logs, is_collated) = (&self.jobs[job], self.collated_job.is_some());
-        // The collator checks the status, and gets the items of batches from the history.
-        if logs.has_terminal || (is_collated && logs.uses_batches) {
+        if !logs.reads_logs {
             return;
         }
         let mut missing = BTreeSet::new();
@@ -434,6 +492,7 @@ impl LogReaders {
     /// Tells the readers and the collator that no more Pod updates will follow.
     pub fn stop_observing(&mut self) {
         self.pod_states.clear();
+        self.running_attempts.clear();
         self.collator = None;
     }
 
@@ -465,6 +524,8 @@ impl LogReaders {
         if matches!(item, LogItem::Ended) {
             self.running = self.running.saturating_sub(1);
             while self.readers.try_join_next().is_some() {}
+        } else if matches!(item, LogItem::RecordsEnded) {
+            self.unfinished_records -= 1;
         } else if matches!(item, LogItem::Collated) {
             self.collator_task.detach_all();
         }
@@ -480,12 +541,17 @@ impl LogReaders {
     pub fn has_repeated_stdout(&self) -> bool {
         !self.queue.is_terminal[0]
             && self.queue.count_live_writers() > 1
-            && self.jobs.iter().any(|job| job.pod_count > 1)
+            && self.jobs.iter().any(|job| job.pod_count > 1 || !job.reads_logs)
     }
 
     /// Returns `true` if all readers have finished.
     pub fn is_idle(&self) -> bool {
-        self.running == 0 && self.collator_task.is_empty()
+        self.running == 0 && self.collator_task.is_empty() && !self.is_reading_records()
+    }
+
+    /// Returns `true` while records are being read. That ends by itself, however long it takes.
+    pub fn is_reading_records(&self) -> bool {
+        self.unfinished_records > 0
     }
 
     /// Returns `true` until the deletion of every observed Pod has been observed too.
@@ -497,48 +563,5 @@ impl LogReaders {
     /// count, because their readers need Pod updates to end.
     pub fn has_capacity(&self) -> bool {
         self.running < MAX_PENDING_LOGS + self.pod_states.len()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use piecework_api::history::GROUP;
-    use serde_json::json;
-
-    use piecework_client::untyped::Silent;
-
-    use super::*;
-    use crate::limits::LOG_DRAIN_TIMEOUT;
-
-    fn build_batch(number: usize, phase: &str) -> Pod {
-        let pod = json!({
-            "metadata": {
-                "uid": number.to_string(),
-                "annotations": {"piecework.dev/batch-indexes": number.to_string()},
-            },
-            "spec": {"containers": [{"name": "main"}]},
-            "status": {
-                "phase": phase,
-                "containerStatuses": [{"name": "main", "state": {"running": {}}}],
-            },
-        });
-        crate::batch::decode(&pod).unwrap()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn running_batches_block_neither_pod_updates_nor_other_readers() {
-        let respond = || async { json!({"groups": [{"name": GROUP}], "items": []}).to_string() };
-        let router: axum::Router = axum::Router::new().fallback(respond);
-        let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
-        let mut readers = LogReaders::new(&client, &[], true, OutputOrder::Live, [false; 2]);
-        readers.parameters.push(Arc::new(Parameters::from_job(&Job::default())));
-        readers.jobs.push(JobLogs { has_prefix: true, ..JobLogs::default() });
-        for number in 0..MAX_PENDING_LOGS {
-            readers.observe(0, &build_batch(number, "Running"));
-        }
-        assert!(readers.has_capacity());
-        readers.observe(0, &build_batch(MAX_LOG_STREAMS, "Failed"));
-        let item = tokio::time::timeout(LOG_DRAIN_TIMEOUT, readers.next()).await;
-        assert!(matches!(item, Ok(LogItem::Ended)));
     }
 }

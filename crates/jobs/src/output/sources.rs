@@ -1,7 +1,11 @@
 //! Finds a Job among the server's objects and in its history.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{history::JobRecord, items::ItemIndexes};
+use kube::ResourceExt;
+use piecework_api::{
+    history::JobRecord,
+    items::{ItemIndexes, has_item_records},
+};
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query},
@@ -27,7 +31,32 @@ pub struct JobSources {
     pub archive: Option<(HistoryClient, JobRecord)>,
 }
 
+/// Returns the record of a Job. The Pods of a manifest stay readable without it.
+pub(crate) async fn find_record(
+    history: &HistoryClient,
+    job: &Job,
+) -> Result<Option<JobRecord>, Failure> {
+    let namespace = job.namespace().unwrap_or_default();
+    match history.get(&namespace, &job.uid().unwrap_or_default()).await {
+        Err(failure @ Failure::Connection(_)) => Err(failure),
+        Err(failure) if has_item_records(job) => {
+            let name = job.name_any();
+            let hint = failure.is_not_found().then(|| format!("; try `piecework rerun {name}`"));
+            let hint = hint.unwrap_or_default();
+            Err(Failure::Incomplete(format!(
+                "cannot read the records of job/{name}: {failure}{hint}"
+            )))
+        }
+        record => Ok(record.ok()),
+    }
+}
+
 impl JobSources {
+    /// Returns whether finished items are read only from their records.
+    pub fn has_records(&self) -> bool {
+        self.archive.is_some() && has_item_records(&self.job)
+    }
+
     /// Looks up a name or UID. An existing Job takes precedence over records of the same name.
     ///
     /// # Errors
@@ -42,9 +71,7 @@ impl JobSources {
         let is_named_job = job.is_ok();
         let (job, archive) = match (job, HistoryClient::discover(client).await?) {
             (Ok(job), Some(history)) => {
-                // The Pods stay readable while the history is unavailable.
-                let uid = job.metadata.uid.as_deref().unwrap_or_default();
-                let record = history.get(namespace, uid).await.ok();
+                let record = find_record(&history, &job).await?;
                 (job, record.map(|record| (history, record)))
             }
             (Err(failure), Some(history)) if matches!(failure.code(), 403 | 404) => {

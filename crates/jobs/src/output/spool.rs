@@ -136,13 +136,6 @@ impl SpooledOutput {
         result.map_err(|error| self.error = Some(error)).ok()
     }
 
-    /// Frees the disk space of an output that is not needed.
-    pub async fn discard(mut self) {
-        for stream in [Stream::Stdout, Stream::Stderr] {
-            while self.read(stream).await.is_some() {}
-        }
-    }
-
     /// Returns a message if a write or a read has failed.
     pub fn describe_error(&self) -> Option<String> {
         Some(format!(

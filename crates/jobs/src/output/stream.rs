@@ -2,7 +2,7 @@
 //!
 //! Output that is known to be missing appears as a [`Gap`], and an interrupted read as an error.
 
-use std::future::ready;
+use std::{future::ready, mem::take};
 
 use futures::{
     AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt,
@@ -19,11 +19,12 @@ use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query},
 };
-use piecework_logs::{RecordSplitter, Stream, TextDecoder, TextOptions};
+use piecework_logs::{LogLine, RecordSplitter, Stream, TextDecoder, TextOptions};
 
 use crate::{
     history::HistoryClient,
     limits::{MAX_LOG_LINE_BYTES, MIN_ROTATED_OUTPUT_BYTES},
+    submit::preflight::is_piecework,
 };
 
 /// The output of one attempt. Stop reading at the first error.
@@ -60,14 +61,16 @@ pub struct ReadOptions {
     /// Start each line with its time.
     pub timestamps: bool,
     pub tail_lines: Option<usize>,
-    /// Ends a live log early. Archived output ignores it.
+    /// Lets a live log end early.
     pub limit_bytes: Option<usize>,
     /// Continue until the container exits.
     pub follow: bool,
     /// Ask the node to keep rotated files while a follower lags.
     pub retain_rotated: bool,
-    /// The index of the only item to read from the live log of a batch.
+    /// Reads the item with this index from the runner's journal, instead of the container's log.
     pub item: Option<u32>,
+    /// Leaves out this many bytes of `item`, and lets the node free them if room is short.
+    pub consume_after: Option<u64>,
 }
 
 /// Opens the log on the attempt's node. `is_previous` comes from its `PodAttempt`.
@@ -85,10 +88,13 @@ pub async fn open_live(
     if let (Some(_), Some(tail)) = (options.item, options.tail_lines) {
         // A node counts lines only from the end of a whole log.
         let all = ReadOptions { tail_lines: None, limit_bytes: None, ..options };
-        let open = |options| request_bytes(client, namespace, attempt, is_previous, options);
-        let (so_far, _) = open(ReadOptions { follow: false, ..all }).await?;
+        let open = async |options| {
+            let (log, _) = request_bytes(client, namespace, attempt, is_previous, options).await?;
+            Ok::<_, Failure>(decode_text(log, options))
+        };
+        let so_far = open(ReadOptions { follow: false, ..all }).await?;
         let skipped = count_lines(so_far).await?.saturating_sub(tail);
-        return Ok(split_text(skip_lines(open(all).await?.0, skipped)));
+        return Ok(skip_lines(open(all).await?, skipped));
     }
     let (output, is_cri) = request_log(client, namespace, attempt, is_previous, options).await?;
     if !attempt.marks_log_start || attempt.reason == "StartError" {
@@ -200,13 +206,11 @@ async fn request_log(
     options: ReadOptions,
 ) -> Result<(OutputStream, bool), Failure> {
     let (bytes, is_cri) = request_bytes(client, namespace, attempt, is_previous, options).await?;
-    let output = if is_cri {
-        split_records(bytes)
-    } else if options.separate_streams {
+    let output = match (is_cri, options.separate_streams) {
+        (true, true) => split_records(bytes),
+        (true, false) => decode_text(bytes, options),
         // A kubelet marks no gaps.
-        bytes.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed()
-    } else {
-        split_text(bytes)
+        (false, _) => bytes.map_ok(|bytes| Chunk::Data(Stream::Stdout, bytes)).boxed(),
     };
     Ok((output, is_cri))
 }
@@ -230,24 +234,30 @@ async fn request_bytes(
             // The first restart is immediate and can race with this request.
             ("attempt", &format!("{}{item}", attempt.restart)),
             ("whole", flag(options.retain_rotated)),
-            ("format", if options.separate_streams { "cri" } else { "" }),
-            ("multiline", flag(options.separate_streams)),
+            ("format", "cri"),
+            ("multiline", "true"),
+            ("consume", flag(options.consume_after.is_some())),
+            ("offset", &options.consume_after.map(|bytes| bytes.to_string()).unwrap_or_default()),
             ("sinceTime", &options.since.map(|time| time.to_string()).unwrap_or_default()),
             ("timestamps", flag(options.timestamps)),
             ("tailLines", &number(options.tail_lines)),
-            ("limitBytes", &number(options.limit_bytes)),
+            // A piecework node would count the headers of records.
+            ("limitBytes", &number(options.limit_bytes.filter(|_| attempt.marks_log_start))),
         ],
     );
     let describe = |error: std::io::Error| {
         Failure::Connection(format!("failed to read the log stream: {error}"))
     };
     let (mut source, mut first_line) = (client.open_stream(&path).await?, Vec::new());
-    if options.separate_streams {
+    if options.item.is_none() {
         let mut head = (&mut source).take(MAX_LOG_LINE_BYTES as u64);
         head.read_until(b'\n', &mut first_line).await.map_err(describe)?;
     }
-    // Kubernetes ignores `format` and sends both streams as plain text.
-    let is_cri = piecework_logs::parse(&first_line).is_some_and(|line| line.timestamp().is_some());
+    // Kubernetes ignores `format` and sends both streams as text, which can look like records.
+    let has_records =
+        piecework_logs::parse(&first_line).is_some_and(|line| line.timestamp().is_some());
+    let is_cri =
+        options.item.is_some() || (has_records && is_piecework(client).await.unwrap_or(true));
     let source = Cursor::new(first_line).chain(source);
     let bytes = stream::try_unfold(source, move |mut source| async move {
         let bytes = source.fill_buf().await.map_err(describe)?.to_vec();
@@ -285,7 +295,7 @@ pub async fn open_archived(
     let chunks = if options.separate_streams {
         split_records(log)
     } else {
-        split_text(skip_lines(decode_text(log, options), skipped))
+        skip_lines(decode_text(log, options), skipped)
     };
     Ok(stream::iter(gap.map(Chunk::Gap).map(Ok)).chain(chunks).boxed())
 }
@@ -311,83 +321,73 @@ fn append(chunks: &mut Vec<Chunk>, stream: Stream, write: impl FnOnce(&mut Vec<u
     }
 }
 
+/// Returns the gap that a record stands for. A program can print the text, but cannot choose its time.
+fn find_gap(record: &LogLine<'_>) -> Option<Gap> {
+    let markers = [(LOG_GAP, Gap::Rotated), (LOG_LOSS, Gap::Lost)];
+    let (_, gap) = markers.into_iter().find(|(text, _)| record.content == text.as_bytes())?;
+    (record.timestamp() == Some(Timestamp::UNIX_EPOCH)).then_some(gap)
+}
+
 fn split_records(log: ByteStream) -> OutputStream {
     let mut records = RecordSplitter::default();
     transform(log, move |piece| {
         let mut chunks = Vec::new();
-        records.push(&piece.unwrap_or_default(), |record| match record.content {
-            // A program can print the text, but cannot choose its time.
-            content
-                if content == LOG_GAP.as_bytes()
-                    && record.timestamp() == Some(Timestamp::UNIX_EPOCH) =>
-            {
-                chunks.push(Chunk::Gap(Gap::Rotated))
-            }
-            content
-                if content == LOG_LOSS.as_bytes()
-                    && record.timestamp() == Some(Timestamp::UNIX_EPOCH) =>
-            {
-                chunks.push(Chunk::Gap(Gap::Lost))
-            }
-            _ => append(&mut chunks, record.stream, |bytes| record.write_text(bytes)),
+        records.push(&piece.unwrap_or_default(), |record| match find_gap(&record) {
+            Some(gap) => chunks.push(Chunk::Gap(gap)),
+            None => append(&mut chunks, record.stream, |bytes| record.write_text(bytes)),
         });
         chunks
     })
 }
 
-/// Holds back an unfinished line only while it can still turn out to mark a gap.
-fn split_text(text: ByteStream) -> OutputStream {
-    let (mut held, mut starts_line) = (Vec::new(), true);
-    transform(text, move |piece| {
+/// Merges the lines of stderr into stdout.
+fn decode_text(log: ByteStream, options: ReadOptions) -> OutputStream {
+    let ReadOptions { since, timestamps, follow, .. } = options;
+    let mut decoder = TextDecoder::new(TextOptions { since, timestamps, ..TextOptions::default() });
+    let mut records = RecordSplitter::default();
+    transform(log, move |piece| {
         let mut chunks = Vec::new();
-        held.extend_from_slice(piece.as_deref().unwrap_or_default());
-        for line in std::mem::take(&mut held).split_inclusive(|byte| *byte == b'\n') {
-            if starts_line && line.strip_suffix(b"\n") == Some(LOG_GAP.as_bytes()) {
-                chunks.push(Chunk::Gap(Gap::Rotated));
-            } else if starts_line && line.strip_suffix(b"\n") == Some(LOG_LOSS.as_bytes()) {
-                chunks.push(Chunk::Gap(Gap::Lost));
-            } else if starts_line
-                && piece.is_some()
-                && [LOG_GAP, LOG_LOSS].iter().any(|marker| marker.as_bytes().starts_with(line))
-            {
-                held = line.to_vec();
-            } else {
-                append(&mut chunks, Stream::Stdout, |bytes| bytes.extend_from_slice(line));
-                starts_line = line.ends_with(b"\n");
+        let mut text = Vec::new();
+        records.push(piece.as_deref().unwrap_or_default(), |record| match find_gap(&record) {
+            Some(gap) => {
+                text.extend(decoder.flush());
+                chunks.extend([Chunk::Data(Stream::Stdout, take(&mut text)), Chunk::Gap(gap)]);
             }
+            None => decoder.decode_record(record, &mut text),
+        });
+        // A progress bar is one line that may take hours.
+        if piece.is_none() || follow {
+            text.extend(decoder.flush());
         }
+        chunks.push(Chunk::Data(Stream::Stdout, text));
+        chunks.retain(|chunk| !matches!(chunk, Chunk::Data(_, bytes) if bytes.is_empty()));
         chunks
     })
 }
 
-fn decode_text(log: ByteStream, ReadOptions { since, timestamps, .. }: ReadOptions) -> ByteStream {
-    let mut decoder = TextDecoder::new(TextOptions { since, timestamps, ..TextOptions::default() });
-    transform(log, move |piece| match piece {
-        Some(piece) => vec![decoder.decode(&piece)],
-        None => vec![decoder.flush()],
-    })
-}
-
-async fn count_lines(mut text: ByteStream) -> Result<usize, Failure> {
+async fn count_lines(mut text: OutputStream) -> Result<usize, Failure> {
     let (mut lines, mut is_mid_line) = (0, false);
     while let Some(chunk) = text.try_next().await? {
-        lines += chunk.iter().filter(|byte| **byte == b'\n').count();
-        is_mid_line = chunk.last().map_or(is_mid_line, |last| *last != b'\n');
+        if let Chunk::Data(_, bytes) = chunk {
+            lines += bytes.iter().filter(|byte| **byte == b'\n').count();
+            is_mid_line = !bytes.ends_with(b"\n");
+        }
     }
     Ok(lines + usize::from(is_mid_line))
 }
 
-fn skip_lines(text: ByteStream, mut remaining: usize) -> ByteStream {
-    let skip = move |mut chunk: Vec<u8>| {
+fn skip_lines(text: OutputStream, mut remaining: usize) -> OutputStream {
+    let skip = move |mut chunk: Chunk| {
+        let Chunk::Data(_, bytes) = &mut chunk else { return ready(Ok(Some(chunk))) };
         let mut start = 0;
-        for line in chunk.split_inclusive(|byte| *byte == b'\n').take(remaining) {
+        for line in bytes.split_inclusive(|byte| *byte == b'\n').take(remaining) {
             start += line.len();
             remaining -= usize::from(line.ends_with(b"\n"));
         }
-        chunk.drain(..start);
-        chunk
+        bytes.drain(..start);
+        ready(Ok((!bytes.is_empty()).then_some(chunk)))
     };
-    text.map_ok(skip).boxed()
+    text.try_filter_map(skip).boxed()
 }
 
 #[cfg(test)]
@@ -417,9 +417,8 @@ mod tests {
         check(split_records, &log, &format!("{LOG_GAP}\nB\n#c")).await;
         check(split_records, &format!("1970-01-01T00:00:00Z stderr F {LOG_LOSS}\n"), "#").await;
         check(split_records, "T stderr F:lines a\x1eb\nT stdout F \x1e\n", "A\nB\n\x1e\n").await;
-        check(split_text, &format!("a\n{LOG_LOSS}\n"), "a\n#").await;
-        let text = format!("a{LOG_GAP}\n{LOG_GAP}\n\npie\npie");
-        check(split_text, &text, &format!("a{LOG_GAP}\n#\npie\npie")).await;
+        let merge = |log| decode_text(log, ReadOptions::default());
+        check(merge, &log, &format!("{LOG_GAP}\nb\n#c")).await;
     }
 
     #[tokio::test]
@@ -478,14 +477,17 @@ mod tests {
     async fn counts_and_skips_lines_across_chunks() {
         for size in 1..9 {
             let open = || {
-                stream::iter(b"ab\n\ncd\ne".chunks(size)).map(|chunk| Ok(chunk.to_vec())).boxed()
+                stream::iter(b"ab\n\ncd\ne".chunks(size))
+                    .map(|chunk| Ok(Chunk::Data(Stream::Stdout, chunk.to_vec())))
+                    .boxed()
             };
             assert_eq!(count_lines(open()).await.unwrap(), 4);
             for (skipped, rest) in [(0, "ab\n\ncd\ne"), (2, "cd\ne"), (3, "e"), (4, "")] {
-                assert_eq!(
-                    skip_lines(open(), skipped).try_concat().await.unwrap(),
-                    rest.as_bytes()
-                );
+                let text = skip_lines(open(), skipped).map_ok(|chunk| match chunk {
+                    Chunk::Data(_, bytes) => bytes,
+                    Chunk::Gap(_) => b"#".into(),
+                });
+                assert_eq!(text.try_concat().await.unwrap(), rest.as_bytes());
             }
         }
     }

@@ -1,16 +1,15 @@
 //! Reads one result for each item of a Job, in index order and across its reruns.
-//!
-//! The status of a Job decides whether an item has succeeded. Attempts only supply the output.
 
-mod attempts;
+mod rows;
 
 use std::collections::VecDeque;
 
 use futures::{TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+pub use piecework_api::items::ItemOutcome;
 use piecework_api::{
-    history::Attempt,
+    history::{Attempt, AttemptEntry},
     index_set::Position,
     items::{InputChunk, ItemIndexes},
     launcher::marks_log_start,
@@ -18,13 +17,14 @@ use piecework_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_logs::Stream;
 
-use self::attempts::{AttemptCursor, FoundAttempt};
+use self::rows::RowCursor;
 use crate::{
     access::{job_spec, job_status, main_container, pod_spec},
     batch::decode,
     build::portability::MERGED_STREAMS_NOTE,
     fields::{find_inputs, uses_batches},
     image::ImageVersions,
+    lease::ReaderLease,
     output::{
         missing::{MissingOutput, NOT_RECORDED, UNREADABLE, describe_gap},
         stream::Chunk,
@@ -32,17 +32,11 @@ use crate::{
     rerun::JobSource,
 };
 
-/// What became of an item in a Job and its reruns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ItemOutcome {
-    Succeeded,
-    Failed,
-    /// It is waiting or running.
-    Pending,
-    /// The Job ended while the item was running.
-    Stopped,
-    /// The Job ended before the item started.
-    NotStarted,
+/// An attempt, and the position of its Job among the reruns.
+type FoundAttempt = (AttemptEntry, usize);
+
+fn has_started(entry: &AttemptEntry) -> bool {
+    entry.attempt.started_at.is_some() || entry.attempt.exit_code.is_some()
 }
 
 /// One item, without its output.
@@ -58,7 +52,7 @@ pub struct ItemResult {
 impl ItemResult {
     /// Returns the successful attempt if the item has succeeded, and otherwise the last one.
     pub fn attempt(&self) -> Option<&Attempt> {
-        self.chosen.as_ref().map(|found| &found.entry.attempt)
+        self.chosen.as_ref().map(|(entry, _)| &entry.attempt)
     }
 }
 
@@ -71,12 +65,12 @@ pub struct ResultReader<'a> {
     client: &'a ApiClient,
     source: JobSource<'a>,
     /// The Job and its later reruns, oldest first.
-    cursors: Vec<AttemptCursor>,
+    cursors: Vec<RowCursor>,
+    leases: Vec<ReaderLease>,
     is_active: bool,
     /// Whether an item so far has not succeeded.
     has_remaining: bool,
-    /// Whether the result of a successful item is gone.
-    has_lost: bool,
+
     position: Position,
     /// The remaining items of a non-indexed Job that have succeeded or have an attempt.
     completions: VecDeque<ItemResult>,
@@ -103,9 +97,13 @@ impl<'a> ResultReader<'a> {
         let (job, number) = (named.job.clone(), named.number());
         let (mut cursors, mut missing, mut is_active) =
             (Vec::new(), MissingOutput::default(), false);
+        let mut leases = Vec::new();
         let later = reruns.into_iter().filter(|rerun| rerun.number() > number);
         for found in std::iter::once(named).chain(later) {
-            let sources = source.locate_output(found.job).await;
+            let sources = source.locate_output(found.job).await?;
+            if let Some((_, record)) = &sources.archive {
+                leases.push(ReaderLease::acquire(client, record).await);
+            }
             let name = &sources.name;
             if found.is_active {
                 is_active = true;
@@ -119,7 +117,7 @@ impl<'a> ResultReader<'a> {
                      try `piecework logs job/{name} --all`"
                 ));
             }
-            cursors.push(AttemptCursor::open(client, sources).await?);
+            cursors.push(RowCursor::open(client, sources, found.is_active).await?);
         }
         if !source.has_history() {
             client.report(MERGED_STREAMS_NOTE);
@@ -139,9 +137,10 @@ impl<'a> ResultReader<'a> {
             client,
             source,
             cursors,
+            leases,
             is_active,
             has_remaining: false,
-            has_lost: false,
+
             position: Position(0),
             completions: VecDeque::new(),
             chunk: None,
@@ -150,6 +149,7 @@ impl<'a> ResultReader<'a> {
         };
         reader.indexes = match ItemIndexes::from_job(&reader.job) {
             Some(indexes) => indexes,
+            None if reader.cursors[0].adapter.is_none() => ItemIndexes::from_count(1),
             None => reader.number_completions().await?,
         };
         Ok(reader)
@@ -179,39 +179,40 @@ impl<'a> ResultReader<'a> {
             ItemOutcome::Stopped => "is missing: stopped",
             ItemOutcome::NotStarted => "is missing: never started",
         };
-        self.has_lost |= item.outcome == ItemOutcome::Succeeded;
-        self.missing.add(Some(index), problem);
+        match item.outcome {
+            ItemOutcome::Succeeded => self.missing.add_lost(Some(index), problem),
+            _ => self.missing.add(Some(index), problem),
+        }
         Ok(Some(item))
     }
 
+    /// The newest success is the result. Without one, an item that has failed stays so.
     async fn read_item(&mut self, index: u32) -> Result<ItemResult, Failure> {
-        let (mut attempts, mut success, mut last, mut has_failed) = (0, None, None, false);
-        for cursor in &mut self.cursors {
-            let mut found = cursor.read_item(Some(index)).await?;
-            attempts += found.iter().filter(|found| found.has_started()).count();
-            has_failed |= cursor.failed.contains(index);
-            if cursor.completed.contains(index) {
-                success = Some(found.into_iter().rfind(|found| found.is_success));
-            } else {
-                last = found.pop().or(last);
+        let outcome = if self.is_active { ItemOutcome::Pending } else { ItemOutcome::NotStarted };
+        let mut item = ItemResult { index, outcome, attempts: 0, chosen: None };
+        for (position, cursor) in self.cursors.iter_mut().enumerate() {
+            // The successes of a Job without indexes have been numbered.
+            if cursor.adapter.is_some()
+                && job_spec(&self.job).completion_mode.as_deref() != Some("Indexed")
+            {
+                continue;
             }
+            let Some(mut row) = cursor.read_row(index).await? else { continue };
+            item.attempts += row.attempts.iter().filter(|entry| has_started(entry)).count();
+            let chosen = row.chosen.and_then(|chosen| row.attempts.drain(..).nth(chosen));
+            let chosen = chosen.map(|entry| (entry, position));
+            match (item.outcome, row.outcome) {
+                (_, ItemOutcome::Succeeded) => item.chosen = chosen,
+                (ItemOutcome::Succeeded, _) => continue,
+                _ => item.chosen = chosen.or(item.chosen),
+            }
+            item.outcome = match (item.outcome, row.outcome) {
+                (_, ItemOutcome::Succeeded) => ItemOutcome::Succeeded,
+                (ItemOutcome::Failed, _) | (_, ItemOutcome::NotStarted) => item.outcome,
+                (_, outcome) => outcome,
+            };
         }
-        let (outcome, chosen) = match success {
-            Some(chosen) => (ItemOutcome::Succeeded, chosen),
-            None if has_failed => (ItemOutcome::Failed, last),
-            None => (self.classify_unfinished(last.as_ref()), last),
-        };
-        Ok(ItemResult { index, outcome, attempts, chosen })
-    }
-
-    /// Returns the outcome of an item that no status lists.
-    fn classify_unfinished(&self, last: Option<&FoundAttempt>) -> ItemOutcome {
-        match last.map(|found| &found.entry.attempt) {
-            _ if self.is_active => ItemOutcome::Pending,
-            Some(attempt) if attempt.failed => ItemOutcome::Failed,
-            Some(attempt) if attempt.started_at.is_some() => ItemOutcome::Stopped,
-            _ => ItemOutcome::NotStarted,
-        }
+        Ok(item)
     }
 
     /// Makes items of the newest successes of a non-indexed Job, followed by its newest other
@@ -219,14 +220,22 @@ impl<'a> ResultReader<'a> {
     async fn number_completions(&mut self) -> Result<ItemIndexes, Failure> {
         let (mut successes, mut others) = (Vec::new(), Vec::new());
         let (mut attempts, mut last_succeeded) = (0, 1);
-        for cursor in &mut self.cursors {
-            let found = cursor.read_item(None).await?;
-            attempts += found.iter().filter(|found| found.has_started()).count();
-            let (mut good, bad): (Vec<_>, Vec<_>) = found.into_iter().partition(|a| a.is_success);
+        for (position, cursor) in self.cursors.iter_mut().enumerate() {
+            let Some(adapter) = &mut cursor.adapter else { continue };
+            let mut good = Vec::new();
+            for (entry, is_success) in cursor.rules.select(adapter.read_item(None).await?) {
+                attempts += usize::from(has_started(&entry));
+                if is_success {
+                    good.push((entry, position));
+                } else {
+                    let outcome = cursor.rules.classify_unfinished(Some(&entry.attempt));
+                    others.push((outcome, Some((entry, position))));
+                }
+            }
             let succeeded = job_status(&cursor.sources.job).succeeded.unwrap_or(0);
             let counted = Vec::from_iter((0..succeeded).map(|_| good.pop()));
             successes.extend(counted.into_iter().rev());
-            others.extend(bad);
+
             if succeeded > 0 {
                 last_succeeded = succeeded;
             }
@@ -235,14 +244,11 @@ impl<'a> ResultReader<'a> {
         let total = job_spec(&self.job).completions.unwrap_or(last_succeeded).unsigned_abs();
         let surplus = successes.len().saturating_sub(total as usize);
         let successes = successes.drain(surplus..).map(|chosen| (ItemOutcome::Succeeded, chosen));
-        let others = others
-            .into_iter()
-            .rev()
-            .map(|last| (self.classify_unfinished(Some(&last)), Some(last)));
+
         // A failure belongs to no particular completion, unless there is only one.
         let attempts = if total == 1 { attempts } else { 1 };
         self.completions = successes
-            .chain(others)
+            .chain(others.into_iter().rev())
             .map(|(outcome, chosen)| ItemResult { index: 0, outcome, attempts, chosen })
             .collect();
         Ok(ItemIndexes::from_count(total))
@@ -283,18 +289,16 @@ impl<'a> ResultReader<'a> {
         item: &ItemResult,
         mut write: impl FnMut(Stream, &[u8]) -> Result<(), Failure>,
     ) -> Result<bool, Failure> {
-        let (ItemOutcome::Succeeded, Some(found)) = (item.outcome, &item.chosen) else {
+        let (ItemOutcome::Succeeded, Some((entry, position))) = (item.outcome, &item.chosen) else {
             return Ok(false);
         };
-        let mut output = stream::iter([found.open(self.client).await]).try_flatten();
+        let output = self.cursors[*position].open_output(self.client, entry).await;
+        let mut output = stream::iter([output]).try_flatten();
         let mut problem = None;
         loop {
             match output.try_next().await {
                 Ok(Some(Chunk::Data(stream, bytes))) => write(stream, &bytes)?,
-                Ok(Some(Chunk::Gap(gap))) => {
-                    self.has_lost = true;
-                    problem = Some(describe_gap(gap));
-                }
+                Ok(Some(Chunk::Gap(gap))) => problem = Some(describe_gap(gap)),
                 Ok(None) => break,
                 Err(failure) => {
                     let index = item.index;
@@ -305,9 +309,14 @@ impl<'a> ResultReader<'a> {
             }
         }
         if let Some(problem) = problem {
-            self.missing.add(Some(item.index), problem);
+            self.missing.add_lost(Some(item.index), problem);
         }
         Ok(problem.is_none())
+    }
+
+    /// Tells the server that the results are no longer owed to this reader.
+    pub async fn release(&mut self) {
+        futures::future::join_all(self.leases.drain(..).map(ReaderLease::release)).await;
     }
 
     /// Checks the items that were read.
@@ -325,12 +334,6 @@ impl<'a> ResultReader<'a> {
                 "try `piecework why {name}`, then `piecework rerun {name} --failed`"
             ));
         }
-        if self.has_lost {
-            self.missing.notes.push(format!(
-                "`rerun --failed` skips items that succeeded; if their output is not on an \
-                 unreachable node or server, `piecework rerun {name}` runs all items again"
-            ));
-        }
-        self.missing.ensure_empty(&name)
+        self.missing.ensure_empty(&self.job)
     }
 }

@@ -1,6 +1,10 @@
 //! A Job that has been created, and the paths at which to follow it.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::{
+    history::{GROUP, RESOURCE},
+    items::has_item_records,
+};
 use piecework_client::{
     path::escape,
     untyped::{
@@ -24,6 +28,8 @@ pub struct CreatedJob {
     pub pods_path: String,
     /// The Job as returned by the server.
     pub job: Job,
+    /// Whether the server has a record of each finished item, so that its Pods supply no results.
+    pub has_records: bool,
     /// A merge patch that restores the manifest's TTLs, if any was extended.
     pub original_ttl: Option<Value>,
 }
@@ -45,11 +51,14 @@ impl CreatedJob {
             .unwrap_or_else(|| format!("batch.kubernetes.io/job-name={name}"));
         let pods = format!("/api/v1/namespaces/{}/pods", escape(&namespace));
         let resource = resources.find_for_object(&stored)?.clone();
+        let job = decode(&stored)?;
         Ok(Self {
+            has_records: has_item_records(&job)
+                && resources.find(&format!("{RESOURCE}.{GROUP}")).is_ok(),
             pods_path: append_query(&pods, &[("labelSelector", &selector)]),
             object: SelectedObject { resource, namespace, name },
             uid,
-            job: decode(&stored)?,
+            job,
             original_ttl,
         })
     }

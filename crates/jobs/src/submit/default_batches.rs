@@ -13,7 +13,6 @@ use crate::{
     access::{find_annotation, job_spec, main_container, set_annotation},
     batch::list_typed,
     fields::{encode, uses_batches, uses_host, uses_work_directory},
-    history::HistoryClient,
 };
 
 /// Up to this many items for each parallel Pod, batches would save hardly any Pods.
@@ -46,17 +45,10 @@ pub async fn apply(client: &ApiClient, job: &mut Job, request: &SubmitRequest) {
     if !uses_batches(job)
         && is_eligible(job)
         && !request.has_live_output
-        && can_read_history(client, job).await
         && !has_default_memory_limit(client, job).await
     {
         set_annotation(job, BATCH_ANNOTATION, BatchSize::Auto.to_string());
     }
-}
-
-/// Only the history has the exit code and times of each item of a batch.
-async fn can_read_history(client: &ApiClient, job: &Job) -> bool {
-    let Ok(Some(history)) = HistoryClient::discover(client).await else { return false };
-    history.find(&job.namespace().unwrap_or_default(), &job.name_any()).await.is_ok()
 }
 
 /// Returns whether a LimitRange has the effect of `--memory` on the Job's Pods.

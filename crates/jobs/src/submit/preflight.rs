@@ -5,6 +5,7 @@ use std::path::Path;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::ResourceExt;
+use piecework_api::items::has_item_records;
 use piecework_api::{
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
@@ -18,6 +19,8 @@ use crate::{
     build::{command, portability, sources::Source},
     caller::{Caller, UnixUser},
     fields,
+    history::HistoryClient,
+    submit::request::SubmitRequest,
 };
 
 pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use --image, or start \
@@ -103,6 +106,33 @@ pub async fn check(
         return Err(Failure::usage(HOST_REFUSED));
     }
     Ok(describe_unenforced_limits(job, &node))
+}
+
+/// Checks that a command's results can be read, before it runs in vain.
+///
+/// # Errors
+///
+/// Fails if the user may not read them, or if the archive of a temporary server is unusable.
+pub async fn check_history(
+    client: &ApiClient,
+    job: &Job,
+    request: &SubmitRequest,
+) -> Result<(), Failure> {
+    if request.detach || !has_item_records(job) {
+        return Ok(());
+    }
+    let Some(history) = HistoryClient::discover(client).await? else { return Ok(()) };
+    let Err(failure) = history.find(&job.namespace().unwrap_or_default(), &job.name_any()).await
+    else {
+        return Ok(());
+    };
+    let advice = match failure.code() {
+        403 => "ask for permission to get jobrecords and their subresources",
+        _ if request.is_ephemeral_server => "repair it, or use --no-history",
+        // The items wait for it.
+        _ => return Ok(()),
+    };
+    Err(Failure::usage(format!("a command's results need the history: {failure}; {advice}")))
 }
 
 /// Tells a piecework server from another Kubernetes API server.

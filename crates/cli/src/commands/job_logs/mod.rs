@@ -14,6 +14,7 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     fields::{encode, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
+    lease::ReaderLease,
     output::{job_reader::JobLogReader, sources::JobSources, stream::ReadOptions},
 };
 
@@ -98,11 +99,20 @@ pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<
         JobSources::find(&context.client, resolve_namespace(context, &options.scope), &name)
             .await?;
     let reader = create_reader(context, options, &sources)?;
+    let lease = match &sources.archive {
+        Some((_, record)) if sources.has_records() => {
+            Some(ReaderLease::acquire(&context.client, record).await)
+        }
+        _ => None,
+    };
     reader.print_existing(!options.follow).await?;
     if options.follow {
         reader.follow().await?;
         // Pods can be removed before their logs are opened.
         reader.print_existing(true).await?;
+    }
+    if let Some(lease) = lease {
+        lease.release().await;
     }
     reader.compare_with_status();
     let result = reader.finish();

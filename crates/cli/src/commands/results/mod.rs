@@ -94,6 +94,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
             table.print_row(&item, input.as_deref(), is_whole)?;
         }
     }
+    reader.release().await;
     if let Some(table) = table {
         table.finish()?;
     }

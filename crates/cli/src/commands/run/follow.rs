@@ -10,8 +10,12 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod},
 };
 use piecework_api::{
-    attempts::derive_attempts, duration::format_human, extensions::DEPENDENCIES_MET_CONDITION,
-    history::JobOutcome, items::ItemIndexes, launcher,
+    attempts::derive_attempts,
+    duration::format_human,
+    extensions::DEPENDENCIES_MET_CONDITION,
+    history::{FAILED_TRANSFER_REASON, JobOutcome, WAITING_TO_STORE_REASON},
+    items::ItemIndexes,
+    launcher,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{
@@ -22,9 +26,7 @@ use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
     build::gang::explain_unplaced_member,
-    fields::{
-        find_program, has_retries, is_command_job, is_single_command, owns, reads_stdin, uses_host,
-    },
+    fields::{find_program, is_command_job, is_single_command, owns, reads_stdin, uses_host},
     history::{HistoryClient, identify_record},
     image::ImageVersions,
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
@@ -80,9 +82,9 @@ impl FollowedJob {
         let is_indexed = ItemIndexes::from_job(&self.job).is_some();
         let mut missing = MissingOutput::default();
         for &index in &self.missing {
-            missing.add(is_indexed.then_some(index), "is missing or partial");
+            missing.add_lost(is_indexed.then_some(index), "is missing or partial");
         }
-        missing.ensure_empty(&self.created.object.name)
+        missing.ensure_empty(&self.job)
     }
 }
 
@@ -211,7 +213,7 @@ impl JobFollower {
                 self.is_output_incomplete |= !items.is_empty();
                 self.jobs[job].missing.extend(items);
             }
-            LogItem::Activity | LogItem::Ended | LogItem::Collated => {}
+            LogItem::Activity | LogItem::Ended | LogItem::RecordsEnded | LogItem::Collated => {}
         }
     }
 
@@ -341,18 +343,22 @@ impl JobFollower {
         );
     }
 
-    /// Reports startup problems that do not appear in the Pod's status. An Event for a Pod that is
+    /// Reports waits that do not appear in the Pod's status. An Event for a Pod that is
     /// not known yet is dropped, because the node's next retry repeats it.
     fn report_warning(&mut self, event: &Event, progress: &Progress) {
         let pod = &event.involved_object;
         let [uid, name, reason, message] = [&pod.uid, &pod.name, &event.reason, &event.message]
             .map(|text| text.as_deref().unwrap_or_default());
-        let blocks_startup = matches!(reason, "FailedMount" | "FailedCreatePodSandBox");
-        if blocks_startup && let Some(index) = self.logs.find_job(uid) {
+        let state = match reason {
+            "FailedMount" | "FailedCreatePodSandBox" => "cannot start yet",
+            FAILED_TRANSFER_REASON | WAITING_TO_STORE_REASON => "is waiting",
+            _ => return,
+        };
+        if let Some(index) = self.logs.find_job(uid) {
             self.report_once(
                 index,
                 ProblemKey::Other(reason.into()),
-                &format!("pod/{name} cannot start yet: {message}"),
+                &format!("pod/{name} {state}: {message}"),
                 progress,
             );
         }
@@ -462,6 +468,7 @@ impl JobFollower {
             let since = if deleted { start } else { tokio::time::Instant::now() };
             match tokio::time::timeout_at(since + LOG_DRAIN_TIMEOUT, self.logs.next()).await {
                 Ok(item) => self.print_item(item, progress),
+                Err(_) if self.logs.is_reading_records() => start = tokio::time::Instant::now(),
                 Err(_) if self.logs.abandon_readers() => start = tokio::time::Instant::now(),
                 Err(_) => {
                     self.is_output_incomplete = true;
@@ -542,12 +549,8 @@ impl JobFollower {
         if self.logs.has_repeated_stdout() && !self.request.output.line_buffer {
             let problem =
                 format!("stdout has several attempts; `{reader}` prints the successful one");
-            // Without retries, a script has no reason to expect this.
-            if !self.jobs.iter().any(|job| has_retries(&job.job)) {
-                progress.print_note(&format!("error: {problem}"));
-                return FAILED;
-            }
-            progress.print_note(&format!("Warning: {problem}"));
+            progress.print_note(&format!("error: {problem}"));
+            return FAILED;
         }
         if has_all_files && self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
     }

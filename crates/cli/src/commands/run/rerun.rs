@@ -25,10 +25,10 @@ pub struct RerunSelection {
     #[arg(value_parser = parse_job)]
     pub job: String,
     /// Run only the items that have not succeeded in the Job or its reruns.
-    #[arg(long)]
+    #[arg(long, help_heading = "Items")]
     pub failed: bool,
     /// Run exactly these items, such as 3,7-9, even if they have succeeded.
-    #[arg(long, value_name = "INDEXES", conflicts_with = "failed")]
+    #[arg(long, value_name = "INDEXES", conflicts_with = "failed", help_heading = "Items")]
     pub index: Option<ItemIndexes>,
     /// Run the current version of this image [default: the version that the Job ran].
     #[arg(long)]

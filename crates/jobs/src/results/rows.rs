@@ -1,0 +1,171 @@
+//! Reads the rows of one Job: from the server for a command, and otherwise through an adapter that
+//! joins the history, if there is one, with the Job's Pods.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    pin::Pin,
+};
+
+use futures::{
+    StreamExt, TryStreamExt,
+    stream::{self, BoxStream, Peekable},
+};
+use k8s_openapi::api::core::v1::Pod;
+use piecework_api::{
+    attempts::{AttemptPhase, PodAttempt, derive_attempts},
+    history::{AttemptEntry, OutputState},
+    items::{ItemIndexes, ItemRow, ItemRules, Position},
+    pod::phase,
+};
+use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
+use serde_json::Value;
+
+use crate::{
+    batch::decode,
+    fields::{owns, uses_batches},
+    history::AttemptFilter,
+    output::{
+        sources::JobSources,
+        stream::{OutputStream, ReadOptions, open_archived, open_live},
+    },
+    status::is_false_success,
+};
+
+/// A position in the items of one Job.
+pub(super) struct RowCursor {
+    pub sources: JobSources,
+    pub rules: ItemRules,
+    /// The server's next rows.
+    page: VecDeque<ItemRow>,
+    /// Set unless the server has the rows.
+    pub adapter: Option<PodAdapter>,
+}
+
+impl RowCursor {
+    pub async fn open(
+        client: &ApiClient,
+        sources: JobSources,
+        is_active: bool,
+    ) -> Result<Self, Failure> {
+        let adapter = match sources.has_records() {
+            true => None,
+            false => Some(PodAdapter::open(client, &sources).await?),
+        };
+        let rules = ItemRules::new(sources.job.clone(), is_active);
+        Ok(Self { sources, rules, page: VecDeque::new(), adapter })
+    }
+
+    /// Returns the row of an item, if the Job has that. `index` must increase from call to call.
+    pub async fn read_row(&mut self, index: u32) -> Result<Option<ItemRow>, Failure> {
+        let Some(Position(first)) = self.rules.indexes.position(index) else { return Ok(None) };
+        if let Some(adapter) = &mut self.adapter {
+            return Ok(Some(self.rules.build_row(index, adapter.read_item(Some(index)).await?)));
+        }
+        self.page.drain(..self.page.partition_point(|row| row.index < index));
+        if self.page.is_empty()
+            && let Some((history, record)) = &self.sources.archive
+        {
+            let indexes = (first..).map_while(|next| self.rules.indexes.nth(Position(next)));
+            self.page = history.list_items(record, indexes).await?.into();
+        }
+        Ok(self.page.pop_front())
+    }
+
+    /// Opens the output of an attempt from one of the rows.
+    pub async fn open_output(
+        &self,
+        client: &ApiClient,
+        entry: &AttemptEntry,
+    ) -> Result<OutputStream, Failure> {
+        let options =
+            ReadOptions { separate_streams: true, retain_rotated: true, ..ReadOptions::default() };
+        let attempt = &entry.attempt;
+        let is_only_in_log =
+            !matches!(attempt.output, OutputState::Complete | OutputState::Truncated)
+                && self
+                    .adapter
+                    .as_ref()
+                    .is_some_and(|adapter| adapter.logs.contains(&attempt.id()));
+        match &self.sources.archive {
+            Some((history, record)) if !is_only_in_log => {
+                open_archived(history, record, entry, options).await
+            }
+            _ => open_live(client, &self.sources.namespace, attempt, false, options).await,
+        }
+    }
+}
+
+/// Finds the attempts of a manifest, or of a Job on a server without records.
+pub(super) struct PodAdapter {
+    archived: Peekable<BoxStream<'static, Result<AttemptEntry, Failure>>>,
+    /// The finished attempts of existing Pods, by index.
+    live: BTreeMap<Option<u32>, Vec<PodAttempt>>,
+    /// The IDs of those that are the current attempts of their containers.
+    logs: BTreeSet<String>,
+}
+
+impl PodAdapter {
+    async fn open(client: &ApiClient, sources: &JobSources) -> Result<Self, Failure> {
+        // Pods come first, because an attempt is archived before its Pod is removed.
+        let live = match list_live(client, sources).await {
+            Err(failure) if failure.code() == 403 && sources.archive.is_some() => BTreeMap::new(),
+            live => live?,
+        };
+        let filter = AttemptFilter::default();
+        let archived = match (&sources.archive, ItemIndexes::from_job(&sources.job)) {
+            (Some((history, record)), Some(_)) => history.list_outputs(record, &filter),
+            // These are all held at once, so they must not include output.
+            (Some((history, record)), None) => history.list_attempts(record, &filter),
+            (None, _) => stream::empty().boxed(),
+        };
+        let current = live.values().flatten().filter(|live| !live.is_previous);
+        let logs = current.map(|live| live.attempt.id()).collect();
+        Ok(Self { archived: archived.peekable(), live, logs })
+    }
+
+    /// Returns the attempts of all containers of an item. `index` must increase from call to call.
+    pub async fn read_item(&mut self, index: Option<u32>) -> Result<Vec<AttemptEntry>, Failure> {
+        let mut entries = BTreeMap::new();
+        let is_due = |next: &Result<AttemptEntry, Failure>| {
+            !next.as_ref().is_ok_and(|entry| entry.attempt.index > index)
+        };
+        while let Some(entry) = Pin::new(&mut self.archived).next_if(is_due).await.transpose()? {
+            if entry.attempt.index == index {
+                entries.insert(entry.attempt.id(), entry);
+            }
+        }
+        for PodAttempt { mut attempt, .. } in self.live.remove(&index).unwrap_or_default() {
+            attempt.output = OutputState::Unreported;
+            entries.entry(attempt.id()).or_insert(AttemptEntry { attempt, inline_output: None });
+        }
+        Ok(entries.into_values().collect())
+    }
+}
+
+async fn list_live(
+    client: &ApiClient,
+    sources: &JobSources,
+) -> Result<BTreeMap<Option<u32>, Vec<PodAttempt>>, Failure> {
+    let mut attempts = BTreeMap::<_, Vec<_>>::new();
+    // Only the history has the exit codes and times of the items of a batch.
+    if uses_batches(&sources.job) {
+        return Ok(attempts);
+    }
+    let mut pages = list_pages::<Value>(client, &sources.build_pods_path(), JSON);
+    while let Some(page) = pages.try_next().await? {
+        for pod in page["items"].as_array().into_iter().flatten() {
+            let pod: Pod = decode(pod)?;
+            for mut live in derive_attempts(&pod) {
+                if owns(&sources.job, &pod)
+                    && matches!(live.phase, AttemptPhase::Exited | AttemptPhase::Previous)
+                {
+                    // A container can exit with 0 after its Pod's deadline.
+                    live.attempt.failed |= phase(&pod) == "Failed" && !live.attempt.interrupted;
+                    live.attempt.failed |= is_false_success(&sources.job, &pod);
+                    attempts.entry(live.attempt.index).or_default().push(live);
+                }
+            }
+        }
+    }
+    Ok(attempts)
+}
