@@ -25,10 +25,11 @@ use crate::{
     disk::Disk,
     fixture::Fixture,
     host::SimulatedHost,
+    ledger::Ledger,
     network::{Link, Network},
     random::Random,
     webhooks::WebhookReceiver,
-    workload::{uses_extensions, uses_sharing},
+    workload::{uses_commands, uses_extensions, uses_sharing},
 };
 
 /// Choices for a node's Pod capacity. The small ones leave Pods pending.
@@ -105,6 +106,7 @@ pub struct SimulatedCluster {
     pub network: Arc<Network>,
     pub clock: SimulatedClock,
     pub disk: Disk,
+    pub ledger: Ledger,
     pub webhooks: Arc<WebhookReceiver>,
     store: Option<Arc<EmbeddedStore>>,
     /// The Job history, if the seed uses it. It survives server crashes.
@@ -150,8 +152,9 @@ impl SimulatedCluster {
         // A short history makes watches expire after a disconnection.
         let history_changes = random.pick(&[40, 400, 100_000]);
         let nodes = random.pick(&[1, 1, 2, 3]);
+        let ledger = Ledger::default();
         let node = |index: usize, random: &mut Random| SimulatedNode {
-            host: Arc::new(SimulatedHost::new(seed, NODES[index])),
+            host: Arc::new(SimulatedHost::new(seed, NODES[index], &ledger)),
             agent: None,
             max_pods: random.pick(if crate::workload::uses_services(seed) {
                 &[SERVICE_MAX_PODS][..]
@@ -161,15 +164,17 @@ impl SimulatedCluster {
         };
         let nodes = (0..nodes).map(|index| node(index, &mut random)).collect();
         let controllers = (0..random.pick(&[1, 1, 2])).map(|_| None).collect();
+        let has_history = uses_extensions(seed) || uses_commands(seed);
         let mut cluster = SimulatedCluster {
             seed,
             fixture,
             network,
             clock,
             disk: Disk::new().map_err(error_message)?,
+            ledger,
             webhooks: Arc::default(),
             store: None,
-            archive: uses_extensions(seed).then(|| Arc::new(Archive::in_memory())),
+            archive: has_history.then(|| Arc::new(Archive::in_memory())),
             controllers,
             nodes,
             cdi_spec_dirs: Vec::new(),
@@ -209,7 +214,9 @@ impl SimulatedCluster {
         order: SchedulingOrder,
     ) -> Result<(), String> {
         let build_node = |name| SimulatedNode {
-            host: Arc::new(SimulatedHost::new(self.seed, name).without_start_faults()),
+            host: Arc::new(
+                SimulatedHost::new(self.seed, name, &self.ledger).without_start_faults(),
+            ),
             agent: None,
             max_pods,
         };

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use crate::{cluster::Component, random::Random};
+use crate::{cluster::Component, random::Random, readers::READERS};
 
 /// A fault of a request or a component.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,6 +153,8 @@ pub struct Faults {
     request_counts: BTreeMap<&'static str, u64>,
     /// If set, only this many further Bindings reach the server. Later ones hang.
     pub remaining_bindings: Option<usize>,
+    /// If set, the next report of attempts is the last request of its agent.
+    pub cuts_after_report: bool,
     /// The faults injected so far, in order.
     pub injected: Vec<InjectedFault>,
 }
@@ -183,6 +185,7 @@ impl Faults {
             healed: false,
             request_counts: BTreeMap::new(),
             remaining_bindings: None,
+            cuts_after_report: false,
             injected: Vec::new(),
         }
     }
@@ -213,7 +216,8 @@ impl Faults {
             return (None, random);
         }
         let id = format!("{client}#{number}");
-        if random.chance(self.crashes_per_thousand) {
+        // A reader is not a component that restarts.
+        if client != READERS && random.chance(self.crashes_per_thousand) {
             let client_crash = if matches!(Component::from_client(client), Component::Agent(_)) {
                 FaultKind::CrashAgent
             } else {

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, OnceLock,
+        OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -20,10 +20,7 @@ use piecework_runtime::{
 use piecework_scripted_runtime::{Behaviour, ScriptedExit, ScriptedRuntime};
 
 use crate::{
-    clock::SimulatedClock,
-    devices,
-    random::Random,
-    runner::{ItemSuccesses, SimulatedRunner},
+    clock::SimulatedClock, devices, ledger::Ledger, random::Random, runner::SimulatedRunner,
 };
 
 /// The behaviour of one Job's containers.
@@ -69,12 +66,12 @@ pub struct SimulatedHost {
     service_starts: AtomicU64,
     starts: Mutex<Vec<ContainerStart>>,
     device_conflict: OnceLock<String>,
-    item_successes: Arc<Mutex<ItemSuccesses>>,
+    ledger: Ledger,
 }
 
 impl SimulatedHost {
     /// Creates a host whose rates of slow and failed starts are drawn from `seed`.
-    pub fn new(seed: u64, node: &'static str) -> Self {
+    pub fn new(seed: u64, node: &'static str, ledger: &Ledger) -> Self {
         let mut random = Random::new(seed, node, 0);
         SimulatedHost {
             scripted: ScriptedRuntime::new(SimulatedClock::epoch()),
@@ -86,7 +83,7 @@ impl SimulatedHost {
             service_starts: AtomicU64::new(0),
             starts: Mutex::default(),
             device_conflict: OnceLock::new(),
-            item_successes: Arc::default(),
+            ledger: ledger.clone(),
         }
     }
 
@@ -111,11 +108,6 @@ impl SimulatedHost {
         self.device_conflict.get().map(String::as_str)
     }
 
-    /// Returns the items of batches and commands that have succeeded on this host.
-    pub fn item_successes(&self) -> ItemSuccesses {
-        self.item_successes.lock().clone()
-    }
-
     fn find_script(&self, container: &str) -> Option<ContainerScript> {
         let scripts = self.scripts.lock();
         scripts.get(container).map(|(script, _)| script.clone())
@@ -131,19 +123,6 @@ impl SimulatedHost {
         }
         let start = ContainerStart { container: spec.name.clone(), device_count };
         self.starts.lock().push(start);
-    }
-
-    /// Adds the item of a command to the successes once it exits with 0.
-    fn record_success(&self, spec: &ContainerSpec) {
-        let index = spec.env.iter().find(|(name, _)| name == "JOB_COMPLETION_INDEX");
-        let Some(index) = index.and_then(|(_, value)| value.parse::<i64>().ok()) else { return };
-        let (runtime, successes) = (self.scripted.clone(), Arc::clone(&self.item_successes));
-        let (id, pod_uid) = (spec.id.clone(), spec.sandbox.clone());
-        tokio::spawn(async move {
-            if runtime.wait_container(&id).await.is_ok_and(|exit| exit.exit_code == 0) {
-                successes.lock().insert((pod_uid, index));
-            }
-        });
     }
 
     /// Sets the script for containers with this name.
@@ -211,8 +190,8 @@ impl Runtime for SimulatedHost {
         if random.chance(self.failed_start_rate) {
             return Err(Error::Failed("simulated: failed to start the container".into()));
         }
-        let batch = SimulatedRunner::open(spec).zip(self.find_script(&spec.name));
-        let behaviour = match &batch {
+        let runner = SimulatedRunner::open(spec, &self.ledger).zip(self.find_script(&spec.name));
+        let behaviour = match &runner {
             Some((_, script)) if script.ignores_sigterm => Behaviour::run_forever().ignores_term(),
             Some(_) => Behaviour::run_forever(),
             None => behaviour,
@@ -223,11 +202,8 @@ impl Runtime for SimulatedHost {
         let status = self.scripted.start_container(spec).await?;
         if is_new {
             self.record_start(spec);
-            if let Some((runner, script)) = batch {
-                let successes = Arc::clone(&self.item_successes);
-                tokio::spawn(runner.run(self.scripted.clone(), script, random, successes));
-            } else if spec.host.is_some() {
-                self.record_success(spec);
+            if let Some((runner, script)) = runner {
+                tokio::spawn(runner.run(self.scripted.clone(), script, random));
             }
         }
         Ok(status)

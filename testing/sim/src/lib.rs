@@ -17,9 +17,11 @@ pub mod faults;
 pub mod fixture;
 mod host;
 mod journal;
+mod ledger;
 pub mod linearizability;
 mod network;
 pub mod random;
+mod readers;
 mod runner;
 pub mod search;
 mod simulation;
@@ -57,6 +59,8 @@ pub struct SimulationReport {
     pub succeeded_items: usize,
     /// Number of attempts that batches reported as failed.
     pub failed_items: usize,
+    /// Number of commands' successes whose output was compared with the ledger.
+    pub verified_results: usize,
     /// The last audited store revision.
     pub revisions: u64,
     /// Number of requests sent by controllers and agents.
@@ -100,6 +104,7 @@ pub fn simulate(
             pods: 0,
             succeeded_items: 0,
             failed_items: 0,
+            verified_results: 0,
             revisions: 0,
             requests: 0,
         };
@@ -114,6 +119,7 @@ pub fn simulate(
                 (report.jobs, report.pods) = simulation.audit.count_jobs_and_pods();
                 (report.succeeded_items, report.failed_items) =
                     simulation.audit.count_item_results();
+                report.verified_results = simulation.verified_results;
                 report.revisions = simulation.audit.revision;
                 report.requests = simulation.request_count();
                 if report.violation.is_some() {

@@ -7,7 +7,7 @@ use std::{
     future::Future as _,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::Poll,
     time::Duration,
@@ -65,6 +65,8 @@ pub struct Network {
     partitions: Mutex<BTreeMap<&'static str, Arc<SetOnce<()>>>>,
     /// The start and request count of the current one-second window.
     rate_window: Mutex<(Instant, u32)>,
+    /// Creations of Pods that reached the server, but whose response was not read.
+    unconfirmed_pods: AtomicUsize,
 }
 
 /// The connection of one component instance. It is cut permanently when the component crashes.
@@ -92,8 +94,23 @@ impl Network {
             crashes,
             partitions: Mutex::default(),
             rate_window: Mutex::new((Instant::now(), 0)),
+            unconfirmed_pods: AtomicUsize::new(0),
         };
         (Arc::new(network), crash_requests)
+    }
+
+    /// Returns whether a Pod may have been created without its controller's knowledge.
+    pub fn has_unconfirmed_pods(&self) -> bool {
+        self.unconfirmed_pods.load(Ordering::Relaxed) > 0
+    }
+
+    /// Confirms the creation of a Pod once its client has read `body` to the end.
+    fn confirm_pod_after(self: Arc<Self>, body: Body) -> Body {
+        let end = stream::once(async move {
+            self.unconfirmed_pods.fetch_sub(1, Ordering::Relaxed);
+            Ok::<_, axum::Error>(Bytes::new())
+        });
+        Body::from_stream(body.into_data_stream().chain(end))
     }
 
     /// Counts a request and returns its minimum latency.
@@ -344,13 +361,26 @@ impl Link {
         let user = format!("system:piecework:{}", self.client);
         let identity = Identity::new(user, &["system:masters"]);
         let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
+        let is_post_to =
+            |suffix: &str| parts.method == Method::POST && parts.uri.path().ends_with(suffix);
+        if is_post_to("/pods") {
+            self.network.unconfirmed_pods.fetch_add(1, Ordering::Relaxed);
+        }
+        if is_post_to("/attempts") && std::mem::take(&mut self.network.faults().cuts_after_report) {
+            self.cut();
+        }
         let response = tokio::select! {
             biased;
             _ = current_server.down.wait() => return Err(connection_reset("the server crashed")),
             _ = partition_signal.wait() => return Err(connection_reset("network partition")),
             response = current_server.server.service(identity).oneshot(request) => response?,
         };
-        Ok(response.map(|body| abort_on_disconnect(body, current_server.down, partition_signal)))
+        let response =
+            response.map(|body| abort_on_disconnect(body, current_server.down, partition_signal));
+        if is_post_to("/pods") {
+            return Ok(response.map(|body| Arc::clone(&self.network).confirm_pod_after(body)));
+        }
+        Ok(response)
     }
 }
 

@@ -1,47 +1,77 @@
-//! A stand-in for the runner of a batch, which writes the journal on the simulated clock.
+//! A stand-in for the runner of a command or a batch, which writes the journal on the simulated
+//! clock. Unlike the real one, it never waits for acknowledgements or for room.
 
 use std::{
-    collections::BTreeSet,
     fs::File,
-    io::{self, Write},
-    sync::Arc,
+    io::{self, Seek, SeekFrom, Write},
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use piecework_logs::{Checksum, Stream};
 use piecework_runner::{
-    journal::{ItemExit, JOURNAL_FILE, Record},
-    plan::{PLAN_FILE, Plan},
+    exit::ItemExit,
+    journal::{FIRST_FRAME, Frame, JOURNAL_FILE},
+    plan::{PLAN_FILE, PLAN_VARIABLE, Plan},
 };
 use piecework_runtime::ContainerSpec;
 use piecework_scripted_runtime::{ScriptedExit, ScriptedRuntime};
 
-use crate::{clock::SimulatedClock, host::ContainerScript, random::Random};
+use crate::{
+    clock::SimulatedClock,
+    host::ContainerScript,
+    ledger::{Execution, Ledger},
+    random::Random,
+};
 
 /// How many of a thousand failing items take their container with them.
 const OUT_OF_MEMORY_RATE: u64 = 200;
-
-/// The Pod UID and index of each item that exited with 0.
-pub type ItemSuccesses = BTreeSet<(String, i64)>;
+/// How many of a thousand items write to stderr.
+const STDERR_RATE: u64 = 300;
+/// How many of a thousand items of a command print [`LARGE_OUTPUT_BYTES`].
+const LARGE_OUTPUT_RATE: u64 = 50;
+/// This many random bytes need an upload of their own.
+const LARGE_OUTPUT_BYTES: usize = 40 << 10;
 
 /// The runner in one container.
 pub struct SimulatedRunner {
     container_id: String,
     pod_uid: String,
     plan: Plan,
+    indexes: Vec<u32>,
     journal: File,
+    ledger: Ledger,
+    /// In nanoseconds. Only the differences between these times affect the Job.
+    time: u64,
+    /// The current item.
+    execution: Execution,
+    checksum: Checksum,
 }
 
 impl SimulatedRunner {
-    /// Opens the files that the agent has prepared. Returns `None` if the container has no batch.
-    pub fn open(spec: &ContainerSpec) -> Option<Self> {
+    /// Opens the files that the agent has prepared. Returns `None` if there is no journal.
+    pub fn open(spec: &ContainerSpec, ledger: &Ledger) -> Option<Self> {
         let files = &spec.host.as_ref()?.files;
         let locate = |wanted: &str| Some(&files.iter().find(|(name, _)| name == wanted)?.1);
+        let variable = |wanted: &str| Some(&spec.env.iter().find(|(name, _)| name == wanted)?.1);
+        let plan: Plan = match variable(PLAN_VARIABLE) {
+            Some(json) => serde_json::from_str(json).ok()?,
+            None => Plan::load(locate(PLAN_FILE)?).ok()?,
+        };
+        let mut indexes = Vec::from_iter(plan.items.iter().map(|item| item.index));
+        if indexes.is_empty() {
+            let index = variable("JOB_COMPLETION_INDEX").and_then(|text| text.parse().ok());
+            indexes.push(index.unwrap_or(0));
+        }
         Some(SimulatedRunner {
             container_id: spec.id.clone(),
             pod_uid: spec.sandbox.clone(),
-            plan: Plan::load(locate(PLAN_FILE)?).ok()?,
-            journal: File::options().append(true).open(locate(JOURNAL_FILE)?).ok()?,
+            plan,
+            indexes,
+            journal: File::options().write(true).open(locate(JOURNAL_FILE)?).ok()?,
+            ledger: ledger.clone(),
+            time: SimulatedClock::epoch().as_nanosecond() as u64,
+            execution: Execution::default(),
+            checksum: Checksum::default(),
         })
     }
 
@@ -51,54 +81,86 @@ impl SimulatedRunner {
     ///
     /// Fails if the journal cannot be written. The container then never ends.
     pub async fn run(
-        self,
+        mut self,
         runtime: ScriptedRuntime,
         script: ContainerScript,
         mut random: Random,
-        successes: Arc<Mutex<ItemSuccesses>>,
     ) -> io::Result<()> {
-        let is_running = || runtime.running().contains(&self.container_id);
+        let container_id = self.container_id.clone();
+        let is_running = || runtime.running().contains(&container_id);
         if !is_running() {
             return Ok(());
         }
-        // Only the differences between these times affect the Job.
-        let mut time = SimulatedClock::epoch().as_nanosecond() as i64;
+        self.journal.seek(SeekFrom::Start(FIRST_FRAME))?;
         let mut exit = ScriptedExit::Code(0);
         let mut slice_left = self.plan.time_slice.unwrap_or(Duration::MAX);
-        for item in &self.plan.items {
-            self.append(&Record::Start(time))?;
+        for index in std::mem::take(&mut self.indexes) {
+            self.start_item(index)?;
             let run_time = Duration::from_millis(random.pick(&script.run_times_ms));
             tokio::time::sleep(run_time.min(slice_left)).await;
             if run_time > slice_left && is_running() {
-                self.append(&Record::Release)?;
+                self.append(&Frame::Release)?;
                 tokio::time::sleep(run_time.saturating_sub(slice_left)).await;
             }
             slice_left = slice_left.saturating_sub(run_time);
-            time += run_time.as_nanos() as i64;
+            self.time += run_time.as_nanos() as u64;
             if !is_running() {
                 return Ok(());
             }
             let has_failed = random.chance(script.failures_per_thousand);
-            if !has_failed {
-                let mut successes = successes.lock();
-                successes.insert((self.pod_uid.clone(), item.index.into()));
-            } else if random.chance(OUT_OF_MEMORY_RATE) {
+            if has_failed && random.chance(OUT_OF_MEMORY_RATE) {
                 exit = ScriptedExit::OutOfMemory;
                 break;
-            } else {
+            } else if has_failed {
                 exit = ScriptedExit::Code(1);
             }
-            let code = has_failed.into();
-            self.append(&Record::Exit(ItemExit { time, code, ..ItemExit::default() }))?;
+            self.finish_item(has_failed.into())?;
             if slice_left.is_zero() {
                 break;
             }
         }
-        runtime.finish(&self.container_id, exit);
+        self.append(&Frame::End)?;
+        runtime.finish(&container_id, exit);
         Ok(())
     }
 
-    fn append(&self, record: &Record) -> io::Result<()> {
-        writeln!(&self.journal, "{}", serde_json::to_string(record)?)
+    fn start_item(&mut self, index: u32) -> io::Result<()> {
+        self.execution = Execution { pod_uid: self.pod_uid.clone(), index, ..Execution::default() };
+        self.checksum = Checksum::default();
+        self.append(&Frame::Start { time: self.time })?;
+        let name = format!("item {index} of Pod {}", self.pod_uid);
+        let mut random = Random::new(0, &name, 0);
+        self.print(Stream::Stdout, format!("{name}\n").into_bytes())?;
+        if random.chance(STDERR_RATE) {
+            self.print(Stream::Stderr, format!("warning from {name}\n").into_bytes())?;
+        }
+        if self.plan.awaits_records && random.chance(LARGE_OUTPUT_RATE) {
+            let noise = (0..LARGE_OUTPUT_BYTES).map(|_| random.next() as u8).collect();
+            self.print(Stream::Stdout, noise)?;
+        }
+        self.ledger.record(&self.execution);
+        Ok(())
+    }
+
+    fn finish_item(&mut self, code: u8) -> io::Result<()> {
+        // No reader may add the missing newline.
+        self.print(Stream::Stdout, format!("exit {code};").into_bytes())?;
+        self.execution.has_succeeded = code == 0;
+        self.ledger.record(&self.execution);
+        let exit = ItemExit { code, checksum: self.checksum, ..ItemExit::default() };
+        self.append(&Frame::Exit { time: self.time, exit })
+    }
+
+    fn print(&mut self, stream: Stream, bytes: Vec<u8>) -> io::Result<()> {
+        self.checksum.update(stream, &bytes);
+        match stream {
+            Stream::Stdout => self.execution.stdout.extend_from_slice(&bytes),
+            Stream::Stderr => self.execution.stderr.extend_from_slice(&bytes),
+        }
+        self.append(&Frame::Output { time: self.time, stream, bytes })
+    }
+
+    fn append(&self, frame: &Frame) -> io::Result<()> {
+        (&self.journal).write_all(&frame.encode())
     }
 }

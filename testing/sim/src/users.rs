@@ -75,13 +75,13 @@ impl Users {
         self.send(Method::POST, &self.format_path(PODS), JSON, manifest).await.map(drop)
     }
 
-    /// Creates a Job.
+    /// Creates a Job, and returns it as stored.
     ///
     /// # Errors
     ///
     /// Fails if the server is down or rejects the request.
-    pub async fn create_job(&self, manifest: &Value) -> Result<(), kube::Error> {
-        self.send(Method::POST, &self.format_path(JOBS), JSON, manifest).await.map(drop)
+    pub async fn create_job(&self, manifest: &Value) -> Result<Value, kube::Error> {
+        self.send(Method::POST, &self.format_path(JOBS), JSON, manifest).await
     }
 
     /// Creates a CronJob.

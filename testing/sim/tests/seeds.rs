@@ -9,7 +9,7 @@ use piecework_sim::{FIRST_BATCH_SEED, SimulationReport, fixture::Fixture, search
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of consecutive seeds in `make test`. Twenty reach every workload except batches.
+/// The number of consecutive seeds in `make test`. Twenty reach every kind of added Job.
 const SEEDS: u64 = 20;
 
 fn fixture() -> Arc<Fixture> {
@@ -43,12 +43,14 @@ fn check_invariants(seeds: impl IntoIterator<Item = u64>) -> Vec<SimulationRepor
 
 #[test]
 fn odd_seeds_uphold_all_invariants() {
-    check_invariants((1..=SEEDS).step_by(2));
+    let reports = check_invariants((1..=SEEDS).step_by(2));
+    assert!(reports.iter().any(|report| report.verified_results > 0));
 }
 
 #[test]
 fn even_seeds_uphold_all_invariants() {
-    check_invariants((2..=SEEDS).step_by(2));
+    let reports = check_invariants((2..=SEEDS).step_by(2));
+    assert!(reports.iter().any(|report| report.verified_results > 0));
 }
 
 #[test]

@@ -10,13 +10,12 @@ use serde_json::Value;
 use super::{
     Audit, Violation, fail_invariant,
     object::{
-        as_i64, as_str, find_true_condition, is_deleting, is_finished, is_terminal, is_tracked,
-        owner_job_uid, parse_indexes,
+        as_i64, as_str, find_true_condition, is_command, is_deleting, is_finished, is_terminal,
+        is_tracked, owner_job_uid, parse_indexes, phase,
     },
     pod::selects,
     policy,
 };
-use crate::runner::ItemSuccesses;
 
 /// Results that Pods have reported.
 #[derive(Debug, Clone, Default)]
@@ -52,7 +51,8 @@ impl ItemResults {
         let is_collected = find_true_condition(pod, "DisruptionTarget")
             .is_some_and(|target| target["reason"] == "DeletionByPodGC");
         // A Pod that ends by itself fails its running item, or its first if none has started.
-        if is_terminal(pod) && !is_deleting(pod) && !is_collected && !policy::is_interrupted(pod) {
+        let is_stopped = is_deleting(pod) || is_collected || policy::is_interrupted(pod);
+        if is_terminal(pod) && !policy::read_interruption(pod).unwrap_or(is_stopped) {
             failed.extend(running);
             if succeeded.is_empty() && failed.is_empty() {
                 failed.extend(parse_indexes(&annotations["piecework.dev/batch-indexes"]).first());
@@ -121,6 +121,13 @@ impl Audit {
         let reported = &mut self.jobs.entry(job_uid.to_owned()).or_default().items;
         reported.succeeded.extend(results.succeeded);
         reported.failed.extend(results.failed);
+        if is_command(pod) && phase(pod) == "Failed" {
+            // Its records can be ahead of its status. Simulated commands have no gaps in indexes.
+            let items =
+                parse_indexes(&pod["metadata"]["annotations"]["piecework.dev/batch-indexes"]);
+            let successes = items.into_iter().filter(|item| self.ledger.has_succeeded(uid, *item));
+            reported.succeeded.extend(successes);
+        }
         Ok(())
     }
 
@@ -164,9 +171,9 @@ impl Audit {
     }
 
     /// Checks the progress of every batch against what its items did.
-    pub(crate) fn check_item_exits(&self, successes: &ItemSuccesses) -> Result<(), Violation> {
+    pub(crate) fn check_item_exits(&self) -> Result<(), Violation> {
         for (uid, progress) in &self.batch_progress {
-            let has_succeeded = |index: &i64| successes.contains(&(uid.clone(), *index));
+            let has_succeeded = |index: &i64| self.ledger.has_succeeded(uid, *index);
             if !progress.succeeded.iter().all(has_succeeded)
                 || progress.failed.iter().chain(&progress.released).any(has_succeeded)
             {

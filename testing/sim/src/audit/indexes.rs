@@ -71,11 +71,16 @@ impl Audit {
             return Ok(());
         }
         for index in completed.difference(&was_completed) {
-            let owned = self
+            let mut owned = self
                 .pods
-                .values()
-                .filter(|pod| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
-            if !owned.into_iter().any(|pod| pod.phase == "Succeeded") {
+                .iter()
+                .filter(|(_, pod)| pod.job.as_deref() == Some(job) && pod.index == Some(*index));
+            // A command's Pod can be lost between its record and its status.
+            let has_succeeded = owned.any(|(uid, pod)| {
+                pod.phase == "Succeeded"
+                    || (pod.phase == "Failed" && self.ledger.has_succeeded(uid, *index))
+            });
+            if !has_succeeded {
                 return fail_invariant(
                     "an index is completed by a Pod that succeeded",
                     format!("Job {name}: index {index}"),

@@ -43,6 +43,8 @@ pub struct JobRecord {
     pub succeeded: i64,
     /// The latest `status.failed`.
     pub failed: i64,
+    /// The status with which it finished, unless it was deleted first.
+    pub final_status: Option<Value>,
     pub policies: PolicyRecord,
     /// The results of all its batches.
     pub items: ItemResults,
@@ -76,6 +78,9 @@ impl Audit {
             if before.is_none() { completions } else { record.min_completions.min(completions) };
         record.was_deleting |= is_deleting(after);
         record.finished |= is_finished(after);
+        if record.finished && !record.was_deleting {
+            record.final_status = Some(after["status"].clone());
+        }
         record.complete |= find_true_condition(after, "Complete").is_some();
         record.succeeded = as_i64(&after["status"]["succeeded"]);
         record.failed = as_i64(&after["status"]["failed"]);
@@ -185,7 +190,8 @@ impl Audit {
                     // The Pod may have succeeded after the controller decided to count it as
                     // failed. Upstream has the same race.
                     "Succeeded" => succeeded || failing || pod.was_deleting,
-                    "Failed" => !succeeded,
+                    // A command's Pod can be lost between its record and its status.
+                    "Failed" => !succeeded || self.ledger.has_succeeded(uid, 0),
                     // The policy may have changed since. Counting too late is caught by the final
                     // checks.
                     _ => {

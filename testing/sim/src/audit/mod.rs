@@ -1,13 +1,16 @@
 //! The auditors check invariants after every store revision, after a crash and at quiescence.
 //!
-//! They only read the store's change stream, and share no logic with the controllers that they
-//! check. [`Audit`] mirrors the store, so it can compare each object before and after a change. It
+//! They read the store's change stream and the ledger, and share no logic with the controllers that
+//! they check.
+//!
+//! [`Audit`] mirrors the store, so it can compare each object before and after a change. It
 //! also keeps a record of every Job and Pod ever seen, from which the final check derives the
 //! counters that each Job must report.
 
 #[cfg(test)]
 mod batch_tests;
 mod batches;
+mod commands;
 mod extensions;
 mod indexes;
 mod job;
@@ -26,7 +29,9 @@ use std::{
     sync::Arc,
 };
 
+pub(crate) use commands::ObservedCommand;
 use job::JobRecord;
+pub(crate) use object::is_command;
 #[cfg(test)]
 pub(crate) use object::parse_indexes;
 use object::{as_str, is_true, owner_job_uid};
@@ -34,7 +39,7 @@ use piecework_store::{Change, Entry, Revision};
 use pod::PodRecord;
 use serde_json::Value;
 
-use crate::random::hash_fnv1a;
+use crate::{ledger::Ledger, random::hash_fnv1a};
 
 /// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +84,7 @@ pub struct Audit {
     pub(crate) scheduled_runs: BTreeSet<(String, String)>,
     /// The latest progress of every batch, by Pod UID.
     batch_progress: BTreeMap<String, batches::BatchProgress>,
+    ledger: Ledger,
     services: services::ServiceHistory,
     /// Names of Jobs that users have deleted.
     requested_deletions: BTreeSet<String>,
@@ -89,6 +95,10 @@ pub struct Audit {
 }
 
 impl Audit {
+    pub(crate) fn new(ledger: Ledger) -> Self {
+        Audit { ledger, ..Audit::default() }
+    }
+
     /// Audits a batch of changes, and calls `log` with one line for each.
     ///
     /// # Errors

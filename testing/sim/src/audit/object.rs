@@ -36,6 +36,11 @@ pub fn find_true_condition<'a>(object: &'a Value, name: &str) -> Option<&'a Valu
         .find(|condition| as_str(&condition["type"]) == name && is_true(condition))
 }
 
+/// Returns whether the Job or Pod runs a command.
+pub fn is_command(object: &Value) -> bool {
+    object["metadata"]["annotations"]["piecework.dev/command"] == "true"
+}
+
 /// Returns whether the Pod has the tracking finalizer.
 pub fn is_tracked(pod: &Value) -> bool {
     to_string_set(&pod["metadata"]["finalizers"]).contains(TRACKING_FINALIZER)

@@ -43,6 +43,8 @@ pub struct PodRecord {
     pub controlled: bool,
     /// The completion index, for a Pod of an Indexed Job.
     pub index: Option<i64>,
+    /// The store revision at which the Pod was created.
+    pub created: u64,
     pub phase: String,
     /// Whether the Pod has the tracking finalizer.
     pub tracked: bool,
@@ -123,6 +125,9 @@ impl Audit {
         let record = self.pods.entry(uid).or_default();
         record.name = as_str(&newest["metadata"]["name"]).to_owned();
         record.job = owner_job_uid(newest).map(str::to_owned).or_else(|| record.job.take());
+        if before.is_none() {
+            record.created = self.revision;
+        }
         record.controlled = owner_job_uid(newest).is_some();
         record.index = completion_index(newest);
         record.phase = phase(newest).to_owned();
@@ -206,6 +211,10 @@ impl Audit {
             completion_index(pod)
                 .is_some_and(|index| parse_indexes(&job["status"][list]).contains(&index))
         };
+        let has_completed_index = || {
+            completion_index(pod).is_some_and(|index| self.ledger.has_succeeded(uid, index))
+                && is_index_listed("completedIndexes")
+        };
         // `None` means that the Pod should have been recorded but was not.
         let count_as = match phase(pod) {
             // It may have succeeded after the controller counted it as failed (see
@@ -226,6 +235,9 @@ impl Audit {
                 || is_index_listed("failedIndexes"))
             .then_some(CountAs::Optional),
             "Succeeded" => recorded.map(|_| CountAs::Succeeded),
+            // Only its record shows the success (see `check_counters`).
+            "Failed" if recorded == Some(&true) => Some(CountAs::Succeeded),
+            "Failed" if has_completed_index() => Some(CountAs::Ignored),
             "Failed" if criteria_met => Some(CountAs::Optional),
             "Failed" => exempt.then_some(CountAs::Ignored),
             _ if criteria_met => Some(CountAs::Optional),

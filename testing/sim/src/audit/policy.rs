@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::object::{as_str, find_true_condition, is_true};
+use super::object::{as_str, find_true_condition, is_command, is_deleting, is_true, phase};
 
 /// Returns whether the Job counts a Pod only once it has reached a terminal phase.
 pub fn counts_only_terminal_pods(job: &Value) -> bool {
@@ -37,11 +37,19 @@ pub fn is_gang_released(pod: &Value) -> bool {
 
 /// Returns whether the Pod runs a command that was ended from outside (ADR 0055).
 pub fn is_interrupted(pod: &Value) -> bool {
-    let is_command = pod["metadata"]["annotations"]["piecework.dev/command"] == "true";
-    let has_lost_node = find_true_condition(pod, "DisruptionTarget")
-        .is_some_and(|condition| condition["reason"] == "DeletionByPodGC");
-    find_true_condition(pod, "piecework.dev/Interrupted").is_some()
-        || (is_command && (has_lost_node || pod["spec"]["nodeName"].is_null()))
+    let is_disrupted = is_deleting(pod) || find_true_condition(pod, "DisruptionTarget").is_some();
+    let is_abandoned = is_disrupted && phase(pod) != "Succeeded";
+    read_interruption(pod)
+        .unwrap_or(is_command(pod) && (is_abandoned || pod["spec"]["nodeName"].is_null()))
+}
+
+/// Returns whether the node considers a command interrupted, if it has decided.
+pub fn read_interruption(pod: &Value) -> Option<bool> {
+    let conditions = pod["status"]["conditions"].as_array()?;
+    conditions
+        .iter()
+        .find(|condition| condition["type"] == "piecework.dev/Interrupted")
+        .map(is_true)
 }
 
 fn rule_matches(rule: &Value, pod: &Value) -> bool {

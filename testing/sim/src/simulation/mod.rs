@@ -1,6 +1,7 @@
 //! Drives one simulation: runs the workload under faults, heals the cluster, then waits for
 //! quiescence and checks the final state.
 
+mod commands;
 #[cfg(test)]
 mod custom_resource_tests;
 mod device_checks;
@@ -50,6 +51,9 @@ pub struct Simulation {
     cluster: SimulatedCluster,
     workload: Workload,
     users: Users,
+    commands: Vec<commands::FollowedCommand>,
+    /// See [`crate::SimulationReport::verified_results`].
+    pub verified_results: usize,
     pub audit: Audit,
     journal: Journal,
     clock: SimulatedClock,
@@ -91,14 +95,18 @@ impl Simulation {
             .map_err(harness_error)?;
         let (client, _) = network.client("users", false);
         let (nodes, controllers) = cluster.size();
+        let audit = Audit::new(cluster.ledger.clone());
         Ok(Simulation {
             cluster,
             workload: Workload::new(seed, nodes, controllers)
                 .with_policies(seed)
                 .with_services(seed)
-                .with_sharing(seed),
+                .with_sharing(seed)
+                .with_commands(seed),
             users: Users::new(client),
-            audit: Audit::default(),
+            commands: Vec::new(),
+            verified_results: 0,
+            audit,
             journal,
             clock,
             started_at: Instant::now(),
@@ -156,6 +164,7 @@ impl Simulation {
         self.audit_until(self.started_at + Duration::from_millis(self.workload.chaos_ms)).await?;
         self.heal().await?;
         self.wait_for_quiescence().await?;
+        self.check_commands().await?;
         if self.cluster.has_devices() {
             self.check_devices_released().await?;
         }
@@ -339,7 +348,12 @@ impl Simulation {
                 self.users.create_cron_job(&self.workload.cron_jobs[*index].manifest).await
             }
             TimelineAction::CreateJob(index) => {
-                self.users_of(*index).create_job(&self.workload.jobs[*index].manifest).await
+                let created =
+                    self.users_of(*index).create_job(&self.workload.jobs[*index].manifest).await;
+                if let Ok(job) = &created {
+                    self.follow_command(job.clone()).await?;
+                }
+                created.map(drop)
             }
             TimelineAction::CreateConfigMap(manifest) => {
                 self.users.create_config_map(manifest).await
@@ -448,8 +462,7 @@ impl Simulation {
         let collect_from_hosts = |accessor: fn(&ScriptedRuntime) -> Vec<String>| -> Vec<String> {
             self.cluster.hosts().flat_map(|host| accessor(&host.scripted)).collect()
         };
-        let successes = self.cluster.hosts().flat_map(|host| host.item_successes()).collect();
-        self.audit.check_item_exits(&successes)?;
+        self.audit.check_item_exits()?;
         self.audit.check_webhooks(&self.cluster.webhooks.requests())?;
         self.audit.check_final_state(
             &collect_from_hosts(ScriptedRuntime::starts),

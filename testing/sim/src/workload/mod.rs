@@ -2,6 +2,7 @@
 //! once the simulation has healed the cluster.
 
 mod batches;
+mod commands;
 mod extensions;
 mod generators;
 mod policies;
@@ -9,6 +10,7 @@ mod services;
 mod sharing;
 
 pub use batches::FIRST_BATCH_SEED;
+pub use commands::uses_commands;
 pub use extensions::uses_extensions;
 use serde_json::{Value, json};
 pub use services::{ServiceAction, uses_services};

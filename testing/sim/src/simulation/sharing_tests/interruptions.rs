@@ -50,8 +50,9 @@ fn read_status(scenario: &Scenario) -> [Vec<i64>; 2] {
 
 /// Returns an item's index for each time that its program has succeeded, in order.
 fn read_ledger(scenario: &Scenario) -> Vec<i64> {
-    let successes = scenario.simulation.cluster.hosts().flat_map(|host| host.item_successes());
-    let mut ledger = Vec::from_iter(successes.map(|(_, index)| index));
+    let executions = scenario.simulation.cluster.ledger.list();
+    let successes = executions.iter().filter(|run| run.has_succeeded);
+    let mut ledger = Vec::from_iter(successes.map(|run| i64::from(run.index)));
     ledger.sort_unstable();
     ledger
 }
@@ -92,7 +93,6 @@ async fn fill_disk(scenario: &mut Scenario) {
 
 /// Deletes the node while it is down, and waits until its Pods are gone.
 async fn lose_node(scenario: &mut Scenario) {
-    assert!(scenario.wait_until(|now| now.count_running(NAME) > 0).await);
     scenario.simulation.crash(Component::Agent(0)).await.unwrap();
     scenario.advance(1).await;
     scenario.simulation.cluster.reset_host(0);
@@ -134,11 +134,12 @@ fn status_and_history_match_what_the_items_did() {
         Layout::new(seed).run(async |scenario| {
             scenario.submit(build_sweep(batch, failures)).await;
             fill_disk(scenario).await;
+            assert!(scenario.wait_until(|now| now.count_running(NAME) > 0).await);
             lose_node(scenario).await;
-            // Only what the lost node had not written to a Pod's status may be repeated.
+            // Only what the lost node had not reported may be repeated.
             let (status, history) = (read_status(scenario), read_history(scenario));
-            let unreported = subtract(&read_ledger(scenario), &status[0]);
-            let uncounted = [0, 1].map(|list| subtract(&history[list], &status[list]));
+            let unreported = subtract(&read_ledger(scenario), &history[0]);
+            let uncounted_failures = subtract(&history[1], &status[1]);
             scenario.simulation.restart(Component::Agent(0)).await.unwrap();
 
             let mut random = Random::new(seed, "disturbances", 0);
@@ -153,8 +154,34 @@ fn status_and_history_match_what_the_items_did() {
             let expected = merge(&completed, &unreported);
             assert_eq!(read_ledger(scenario), expected, "a success was repeated or not counted");
 
-            let expected = [merge(&completed, &uncounted[0]), merge(&failed, &uncounted[1])];
+            let expected = [completed, merge(&failed, &uncounted_failures)];
             assert_eq!(read_history(scenario), expected, "the history contradicts the status");
+        });
+    }
+}
+
+#[test]
+fn recorded_item_does_not_run_again_if_its_node_is_lost_before_the_status() {
+    for batch in [None, Some("2")] {
+        Layout::new(4).run(async |scenario| {
+            let mut job = build_sweep(batch, 0);
+            job.manifest["spec"]["completions"] = json!(3);
+            job.manifest["spec"]["parallelism"] = json!(1);
+            job.script.run_times_ms = vec![7000];
+            scenario.simulation.cluster.network.faults().cuts_after_report = true;
+            scenario.submit(job).await;
+            assert!(scenario.wait_until(|now| read_history(now)[0] == [0]).await);
+            scenario.advance(1).await;
+            assert_eq!(scenario.list_pods(NAME)[0]["status"]["phase"], "Running");
+            assert_eq!(scenario.simulation.audit.count_item_results(), (0, 0));
+
+            lose_node(scenario).await;
+            scenario.simulation.restart(Component::Agent(0)).await.unwrap();
+            assert!(scenario.wait_until(|now| read_status(now)[0] == [0, 1, 2]).await);
+            assert_eq!(read_history(scenario), read_status(scenario));
+            let cluster = &scenario.simulation.cluster;
+            assert_eq!(cluster.ledger.list().iter().filter(|run| run.index == 0).count(), 1);
+            assert!(!cluster.network.has_unconfirmed_pods(), "random seeds would excuse a repeat");
         });
     }
 }
