@@ -145,6 +145,15 @@ spec:
         "{state}"
     );
 
+    // A command's output bypasses containerd, which drops carriage returns and last lines.
+    let mut cli = Kubectl::new(&newest_kubectl(), &server, "default");
+    cli.program = piecework_fixture::binary_path().into();
+    let script = r"seq 30000 > /f; cat /f; printf 'a,b\r\nend'";
+    let expected = String::from_iter((1..=30000).map(|line| format!("{line}\n"))) + "a,b\r\nend";
+    let run = ["run", "--attach", "--name=exact", "--image=busybox:test", "--", "sh", "-c", script];
+    assert!(cli.ok(&run) == expected && cli.ok(&["results", "exact"]) == expected);
+    cli.ok(&["delete", "job/exact", "--cascade=foreground"]);
+
     // A long-running Pod for probes, exec, networking and recovery after a server crash.
     let server_pod = r#"
 apiVersion: v1

@@ -202,7 +202,7 @@ impl HistoryClient {
         Ok(self.client.get_typed::<Page<ItemRow>>(&path).await?.items)
     }
 
-    /// Returns the items that have changed after `cursor`, which is empty at first. With `wait`, the
+    /// Returns the items that changed after `cursor`, which is empty at first. With `wait`, the
     /// server waits a few seconds for a change.
     ///
     /// # Errors

@@ -113,7 +113,8 @@ fn a_command_is_refused_if_its_results_cannot_be_stored() {
 #[host_test(Root)]
 fn an_edited_command_without_item_rows_is_read_from_its_logs() {
     let script = r#"
-        piecework run --dry-run --host -- echo hi | sed 's/completions: 1/completions: 3/' > job.yaml
+        piecework run --dry-run --host -- echo hi |
+            sed 's/completions: 1/completions: 3/' > job.yaml
         piecework run --allow-host-processes job.yaml | xargs | equals 'hi hi hi'
     "#;
     Shell::new(Account::Root).check(script);

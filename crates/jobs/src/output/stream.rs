@@ -321,7 +321,7 @@ fn append(chunks: &mut Vec<Chunk>, stream: Stream, write: impl FnOnce(&mut Vec<u
     }
 }
 
-/// Returns the gap that a record stands for. A program can print the text, but cannot choose its time.
+/// Returns the gap that a record marks. A program can print the text, but cannot choose its time.
 fn find_gap(record: &LogLine<'_>) -> Option<Gap> {
     let markers = [(LOG_GAP, Gap::Rotated), (LOG_LOSS, Gap::Lost)];
     let (_, gap) = markers.into_iter().find(|(text, _)| record.content == text.as_bytes())?;

@@ -1,7 +1,7 @@
 //! Streams the output of one item from its journal.
 //!
 //! The stream has no gaps. If a part has been freed, it fails, and the client reads the record.
-//! A consumer confirms output with the offset of its next request, so its stream ends early when the
+//! A consumer confirms output with the offset of its next request, so its stream ends when the
 //! runner waits for room.
 
 use std::{io, path::Path};
@@ -160,7 +160,7 @@ impl LiveItem {
         }
     }
 
-    /// Gives up what the client has, as far as room is short. If that fails, the item keeps waiting.
+    /// Gives up what the client has, as far as room is short. If that fails, the item waits.
     fn consume(&mut self) {
         let (end, bytes) = self.confirmed;
         if self.has_ended {

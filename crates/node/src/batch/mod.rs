@@ -2,7 +2,7 @@
 //! batch of one, whose outcome is that of its container.
 //!
 //! `reader` turns the journal into attempts, whose output `output` compresses. `tracker` reports
-//! them to the history and returns the progress for the Pod's status. `live` streams a running item.
+//! them to the history and returns the progress for the Pod's status. `live` streams an item.
 
 pub mod live;
 pub mod output;

@@ -1,4 +1,4 @@
-//! Turns an item's frames into the compressed log records that the history stores. The methods block.
+//! Turns an item's frames into the compressed log records of the history. The methods block.
 
 use std::{
     io::{self, BufRead, Cursor, Read},

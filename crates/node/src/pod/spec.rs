@@ -293,7 +293,7 @@ pub fn collects_files(pod: &Pod, name: &str) -> bool {
     find_annotation(pod, COLLECT_ANNOTATION).is_some() && has_work_directory(pod, name)
 }
 
-/// Returns `activeDeadlineSeconds` if the runner applies it, so that it excludes waits and transfers.
+/// Returns `activeDeadlineSeconds` if the runner applies it, to exclude waits and transfers.
 pub fn find_runner_timeout(pod: &Pod) -> Option<i64> {
     let spec = pod.spec.as_ref()?;
     let applies = has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION)

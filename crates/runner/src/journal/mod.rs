@@ -119,7 +119,7 @@ impl Journal {
         file.map(Self).map_err(crate::add_path(path))
     }
 
-    /// Reads the frame at `offset` and moves past it. Returns `None` if it is incomplete or invalid.
+    /// Reads the frame at `offset` and moves past it. Returns `None` if it is partial or invalid.
     pub fn read_frame(&self, offset: &mut u64) -> Option<Frame> {
         let mut header = [0; HEADER_BYTES];
         self.0.read_exact_at(&mut header, *offset).ok()?;

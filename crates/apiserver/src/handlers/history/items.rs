@@ -1,6 +1,6 @@
 //! Lists and watches the items of a record (spec/history.md 3).
 //!
-//! A watch is a series of requests, so a slow reader holds nothing on the server. Rows are sent only
+//! A watch is a series of requests, so a slow reader holds nothing here. Rows are sent only
 //! once they are durable: a reader must not print a result that a power failure can take back.
 
 use std::time::Duration;

@@ -94,13 +94,14 @@ impl RecordReader {
         loop {
             // The items before a running one must be printed first, so those are read at once.
             let may_wait = started.is_empty();
+            let listens = is_observing && may_wait;
             let read = async {
                 sleep_until(next_read).await;
                 self.source.watch(&cursor, may_wait).await
             };
             let changes = tokio::select! {
                 biased;
-                count = running.recv_many(&mut started, usize::MAX), if is_observing && may_wait => {
+                count = running.recv_many(&mut started, usize::MAX), if listens => {
                     is_observing = count > 0;
                     next_read = Instant::now();
                     continue;
