@@ -22,8 +22,9 @@ fn program_that_fills_the_disk_keeps_its_outcome() {
         grep 'cat: .*No space left' err
         piecework history full -o json | grep '"exitCode":7'
     "#;
-    for mebibytes in [20, 200] {
-        run_with_small_disk(Account::Root, "../data", mebibytes, |shell| shell.check(script));
+    for (account, mebibytes) in [(Account::Root, 20), (Account::Root, 200), (Account::Rootless, 60)]
+    {
+        run_with_small_disk(account, "../data", mebibytes, |shell| shell.check(script));
     }
 }
 

@@ -17,8 +17,8 @@ pub(super) fn run_with_small_disk(
 ) {
     let shell = Shell::new(account);
     shell.check(&format!("umask 077; mkdir -p source {directory}; touch source/input"));
-    let mount =
-        format!("mount --make-rprivate /; mount -t tmpfs -o size={mebibytes}m tmpfs {directory}");
+    let options = format!("size={mebibytes}m,uid=$(stat -c %u {directory})");
+    let mount = format!("mount --make-rprivate /; mount -t tmpfs -o {options} tmpfs {directory}");
     // Only a thread outside the namespace can remove the mount point.
     thread::scope(|scope| {
         scope.spawn(|| {

@@ -10,9 +10,11 @@ use std::{
     os::fd::{AsFd, AsRawFd, OwnedFd},
     path::{Path, PathBuf},
     sync::OnceLock,
+    time::Duration,
 };
 
 use jiff::{SignedDuration, Timestamp};
+use serde::Serialize;
 
 use super::{
     confinement,
@@ -169,7 +171,7 @@ fn claim_and_run(
                     started_at: started.started_at,
                     restricts_devices: started.restricts_devices,
                 };
-                records::write(&directory.join(records::RUNNING), &running, false)
+                write_record(&intent, &directory.join(records::RUNNING), &running)
                     .context(|| "write running.json".into())?;
                 notify(report);
                 Ok(())
@@ -228,7 +230,7 @@ fn claim_and_run(
     }
     // Not synced. After a host crash the container counts as lost, unless its exit already reached
     // the API server.
-    let recorded = records::write(&directory.join(records::EXIT), &exit, false)
+    let recorded = write_record(&intent, &directory.join(records::EXIT), &exit)
         .context(|| "write exit.json".into());
     notify(report);
     if let Some(attach_server) = attach_server {
@@ -244,6 +246,22 @@ fn claim_and_run(
     let reusable =
         intent.has_private_pid_namespace() && exit.start_error.is_none() && exit.signal.is_none();
     recorded.map(|()| ContainerCompletion { liveness, reusable })
+}
+
+/// Waits up to half a minute for space, because a command without its record would run again. The
+/// records are on the data disk if the agent cannot mount.
+#[allow(clippy::disallowed_methods, reason = "free space has no event")]
+fn write_record(intent: &StartIntent, path: &Path, record: &impl Serialize) -> io::Result<()> {
+    let deadline = clock::instant() + Duration::from_secs(30);
+    loop {
+        let may_wait = intent.spec.is_command && clock::instant() < deadline;
+        match records::write(path, record, false) {
+            Err(error) if may_wait && full_disk::is_out_of_space(&error) => {
+                std::thread::sleep(Duration::from_millis(100));
+            }
+            result => return result,
+        }
+    }
 }
 
 /// Returns the node's part in a start error. The child's errors are only text, so this also checks
