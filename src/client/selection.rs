@@ -308,7 +308,11 @@ async fn probe_directory(path: PathBuf) -> anyhow::Result<Selection> {
             tracing::debug!(%error, "the local server is not reachable");
             Selection::Directory { path, stopped_url: connection.url, team_error: None }
         }
-        _ => Selection::Server(Connection { data_dir: Some(path), ..connection }),
+        _ => Selection::Server(Connection {
+            client: LocalServer::DataDir(path.clone()).follow(connection.client),
+            data_dir: Some(path),
+            ..connection
+        }),
     })
 }
 

@@ -23,7 +23,7 @@ use piecework_telemetry::format_error_chain;
 
 use crate::{
     cli::ui::UiOptions,
-    client::{job_location::locate, print_note, reconnect::LocalServer, selection::Connection},
+    client::{job_location::locate, print_note, selection::Connection},
     process::{browser::BrowserLauncher, signals},
 };
 
@@ -44,13 +44,12 @@ pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> an
         (None, Some(namespace)) => format!("/?namespace={}", escape(namespace)),
         (None, None) => "/".to_owned(),
     };
-    let (client, mode, server) = match (url, data_dir) {
-        (Some(url), Some(path)) => (LocalServer::DataDir(path).follow(client), Mode::Server, url),
-        (Some(url), None) => (client, Mode::Server, url),
+    let (mode, server) = match (url, data_dir) {
+        (Some(url), _) => (Mode::Server, url),
         (None, path) => {
             let path = path.unwrap_or_default().display().to_string();
             print_note(&format!("This shows the Job history in {path}, without a server."));
-            (client, Mode::History, path)
+            (Mode::History, path)
         }
     };
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();

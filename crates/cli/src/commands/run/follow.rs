@@ -2,7 +2,7 @@
 //!
 //! Success and failure come from the Job's conditions, not from the state of its Pods.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::{
@@ -26,7 +26,9 @@ use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
     build::gang::explain_unplaced_member,
-    fields::{find_program, is_command_job, is_single_command, owns, reads_stdin, uses_host},
+    fields::{
+        find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin, uses_host,
+    },
     history::{HistoryClient, identify_record},
     image::ImageVersions,
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
@@ -44,7 +46,7 @@ use piecework_jobs::{
 };
 use piecework_logs::Stream as OutputStream;
 use piecework_manifests::error::{COMPLETE, FAILED, REJECTED};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::{RunRequest, files::RunFiles, progress::Progress};
 use crate::{
@@ -171,9 +173,19 @@ impl JobFollower {
                     self.handle_change(change, progress)?
                 }
                 () = progress.wait_for_failure() => {}
+                // The records show that the Job has ended, so its watch is on a dead connection.
+                () = sleep(CLEANUP_TIMEOUT), if self.has_read_all_records() => {
+                    let jobs = Vec::from_iter(self.jobs.iter().map(|job| job.created.clone()));
+                    self.changes = watch_jobs(&self.client, &jobs);
+                }
             }
         }
         Ok(())
+    }
+
+    fn has_read_all_records(&self) -> bool {
+        !self.logs.is_reading_records()
+            && self.jobs.iter().all(|job| job.created.has_records && !has_terminal(&job.job))
     }
 
     /// Returns whether every Job has an outcome.
@@ -445,7 +457,9 @@ impl JobFollower {
     pub async fn drain(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         for index in 0..self.jobs.len() {
             // Best effort: the Pods may already be deleted.
-            if let Ok(pods) = self.jobs[index].created.list_pods(&self.client, "").await {
+            let created = &self.jobs[index].created;
+            let limit = if created.has_records { CLEANUP_TIMEOUT } else { Duration::MAX };
+            if let Ok(Ok(pods)) = timeout(limit, created.list_pods(&self.client, "")).await {
                 let job = &self.jobs[index];
                 let status = job_status(&job.job);
                 let counted = match job.outcome {
