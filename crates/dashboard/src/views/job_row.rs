@@ -13,6 +13,7 @@ use piecework_api::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
+use piecework_jobs::build::rerun::RERUN_OF_LABEL;
 use piecework_reconcile::{job::conditions, ownership};
 use serde::Serialize;
 
@@ -191,7 +192,9 @@ impl JobEntry {
         keywords.extend(row.controller.iter().flat_map(|controller| [" ", controller.as_str()]));
         for (key, value) in labels {
             // With the generated labels, words such as "batch" would match every Job.
-            if !JOB_NAME_LABELS.iter().chain(&CONTROLLER_UID_LABELS).any(|label| label == key) {
+            if !JOB_NAME_LABELS.iter().chain(&CONTROLLER_UID_LABELS).any(|label| label == key)
+                && key != RERUN_OF_LABEL
+            {
                 keywords.extend([" ", key, "=", value]);
             }
         }
