@@ -437,7 +437,7 @@ fn build_request(
         },
         server_flags: server.clone(),
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
-        success_note: None,
+        final_note: None,
         stdin_client: connection.map(|connection| connection.client.clone()),
         output,
         scratch_history: None,

@@ -1,6 +1,5 @@
 //! What `run` prints for several items.
 
-use piecework_fixture::text;
 use piecework_harness::host_test;
 
 use super::run::Workspace;

@@ -22,7 +22,7 @@ use serde_json::Value;
 
 use super::{
     input_lookup::InputLookup,
-    missing::{MissingOutput, NOT_RECORDED, SeenAttempts, UNREADABLE, describe_gap},
+    missing::{MissingOutput, NOT_RECORDED, SeenAttempts, describe_failure, describe_gap},
     sources::JobSources,
     stream::{Chunk, Gap, OutputStream, ReadOptions, open_archived, open_live},
 };
@@ -386,7 +386,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Reports an unreadable attempt, which must not hide the following ones.
     fn record_failure(&self, attempt: &Attempt, failure: &Failure) {
-        self.note_problem(attempt, UNREADABLE);
+        self.note_problem(attempt, describe_failure(failure));
         self.sink.report_unreadable(attempt, failure);
     }
 

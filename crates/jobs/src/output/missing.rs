@@ -25,6 +25,12 @@ const MAX_LIST_BYTES: usize = 1000;
 /// The problem of output whose attempt is known only from the Job's status.
 pub(crate) const NOT_RECORDED: &str = "is missing: neither the history nor a Pod has it";
 pub(crate) const UNREADABLE: &str = "could not be read";
+const UNAVAILABLE: &str = "could not be read for now; try again";
+
+/// Returns the problem of output whose request has failed.
+pub(crate) fn describe_failure(failure: &Failure) -> &'static str {
+    if failure.is_retryable() && !failure.is_expired() { UNAVAILABLE } else { UNREADABLE }
+}
 
 /// Returns the problem of output that has a gap. It continues "the output of ...".
 pub fn describe_gap(gap: Gap) -> &'static str {
@@ -33,7 +39,7 @@ pub fn describe_gap(gap: Gap) -> &'static str {
             "is truncated: its node deleted older lines to save disk space"
         }
         Gap::Unreported => "was not reported by its node",
-        Gap::Dropped => "was dropped by history retention or to make room",
+        Gap::Dropped => "was dropped by history retention (see --history-max-size) or to make room",
         Gap::Lost => "was lost to a full disk or a damaged file",
     }
 }
@@ -58,7 +64,9 @@ impl MissingOutput {
     /// Like [`Self::add`], for an item that has succeeded.
     pub fn add_lost(&mut self, index: Option<u32>, problem: &'static str) {
         self.add(index, problem);
-        self.lost.push(index.unwrap_or(0));
+        if problem != UNAVAILABLE {
+            self.lost.push(index.unwrap_or(0));
+        }
     }
 
     /// Checks that nothing is missing. This decides the exit code of every reader.

@@ -26,7 +26,7 @@ use crate::{
     image::ImageVersions,
     lease::ReaderLease,
     output::{
-        missing::{MissingOutput, NOT_RECORDED, UNREADABLE, describe_gap},
+        missing::{MissingOutput, NOT_RECORDED, describe_failure, describe_gap},
         stream::Chunk,
     },
     rerun::JobSource,
@@ -303,7 +303,7 @@ impl<'a> ResultReader<'a> {
                 Err(failure) => {
                     let index = item.index;
                     self.client.report(&format!("Warning: cannot read item {index}: {failure}"));
-                    problem = Some(UNREADABLE);
+                    problem = Some(describe_failure(&failure));
                     break;
                 }
             }

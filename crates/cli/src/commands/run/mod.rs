@@ -78,8 +78,8 @@ pub struct RunRequest {
     pub server_flags: ServerFlags,
     /// Where else to look if the Job to rerun is not found.
     pub not_found_hint: Option<String>,
-    /// Printed last if the run succeeds.
-    pub success_note: Option<String>,
+    /// Printed last if the run gets to its end.
+    pub final_note: Option<String>,
     pub output: OutputOptions,
     /// Set if the server's history ends with the run, so that nothing can be rerun.
     pub scratch_history: Option<Arc<ScratchHistory>>,
@@ -138,7 +138,7 @@ pub(crate) async fn run_with_context(
     };
     let code =
         submit_and_follow(context, workload, &request, interrupts.as_mut(), &mut progress).await;
-    if let Some(note) = request.success_note.as_ref().filter(|_| code == COMPLETE) {
+    if let Some(note) = request.final_note.as_ref().filter(|_| matches!(code, COMPLETE | FAILED)) {
         progress.print_note(note);
     }
     progress.finish();

@@ -78,7 +78,7 @@ pub fn prepare_rerun<'a>(
                 false => format!("to get the output of all items: {reader}"),
             };
             match workload {
-                Some(_) => request.success_note = Some(note),
+                Some(_) => request.final_note = Some(note),
                 None => client.report(&note),
             }
         }

@@ -200,7 +200,8 @@ impl RecordReader {
                 None => self.print_whole(entry, is_chosen && has_result).await,
             };
             if let Err(problem) = result
-                && (attempt.has_succeeded() || (is_chosen && has_result))
+                && (attempt.has_succeeded()
+                    || (is_chosen && has_result && attempt.checksum.is_some()))
             {
                 printout.missing.push(row.index);
                 let note = format!("the output of item {} {problem}", row.index);

@@ -93,13 +93,15 @@ async fn read(
 ) -> (String, Vec<u32>) {
     let steps = Arc::new(Mutex::new(VecDeque::from(steps)));
     let remaining = steps.clone();
+    let advanced = Arc::new(tokio::sync::Notify::new());
     let router = Router::new().fallback(move |uri: Uri| async move {
         while !uri.path().ends_with("/lease") {
             let step = steps.lock().pop_front_if(|step| uri.to_string().contains(step.0));
-            match step {
-                Some((_, code, body)) => return (code, body),
-                None => tokio::time::sleep(RECORD_POLL_PERIOD).await,
+            if let Some((_, code, body)) = step {
+                advanced.notify_waiters();
+                return (code, body);
             }
+            advanced.notified().await;
         }
         (StatusCode::OK, Body::from("{}"))
     });
