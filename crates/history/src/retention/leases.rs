@@ -14,9 +14,9 @@ const MAX_SECONDS: u64 = 3600;
 const MAX_LEASES_PER_JOB: usize = 64;
 const MAX_READER_BYTES: usize = 64;
 /// A Job up to this size keeps its output even on a full disk.
-const SMALL_JOB_BYTES: u64 = 1 << 20;
+const SMALL_JOB_BYTES: u64 = 4 << 20;
 /// A larger Job wants as much free space as it has stored, within these bounds.
-const MIN_FREE_BYTES: u64 = 128 << 20;
+const MIN_FREE_BYTES: u64 = 32 << 20;
 const MAX_FREE_BYTES: u64 = 2 << 30;
 /// The first lease creates the table, so that an archive without it works on a full disk.
 const TABLE: &str = "CREATE TABLE IF NOT EXISTS leases
@@ -152,8 +152,8 @@ mod tests {
     #[test]
     fn the_free_space_that_a_job_needs_grows_with_its_size() {
         let is_short = |mib: u64, free: u64| is_short_of_room(mib << 20, 10 << 30, free << 20);
-        assert!(!is_short(1, 0));
-        for (size, enough) in [(2, 128), (500, 500), (9000, 2048)] {
+        assert!(!is_short(4, 0));
+        for (size, enough) in [(5, 32), (500, 500), (9000, 2048)] {
             assert!(is_short(size, enough - 1) && !is_short(size, enough), "{size}");
         }
     }

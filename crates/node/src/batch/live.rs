@@ -9,7 +9,7 @@ use std::{io, path::Path};
 use bytes::Bytes;
 use piecework_logs::{RecordEncoder, TextDecoder};
 use piecework_runner::{
-    journal::{FIRST_FRAME, Frame, JOURNAL_FILE, Journal, Slot},
+    journal::{FIRST_FRAME, Frame, JOURNAL_FILE, Journal, MIN_CONSUMED_BYTES, Slot},
     plan::{PLAN_FILE, Plan},
 };
 use tokio::{sync::mpsc, time::sleep};
@@ -144,7 +144,7 @@ impl LiveItem {
         }
         if self.consumes {
             self.journal.announce_consumer();
-            if records.is_empty() {
+            if records.is_empty() && self.offset >= MIN_CONSUMED_BYTES {
                 self.consume();
             }
         }

@@ -13,7 +13,7 @@ use piecework_api::history::{Attempt, AttemptEntry, OutputState};
 use piecework_logs::{Stream, TextReader};
 use piecework_runner::{
     exit::ItemExit,
-    journal::{Frame, JOURNAL_FILE, Journal, JournalWriter, Slot},
+    journal::{Frame, JOURNAL_FILE, Journal, JournalWriter, MIN_CONSUMED_BYTES, Slot},
     plan::{Plan, PlannedItem},
 };
 
@@ -219,26 +219,31 @@ async fn a_cut_journal_never_gives_a_success_without_its_output() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn output_is_freed_only_for_a_consumer_and_only_without_room() {
-    for (consumes, is_waiting) in [(false, true), (true, false), (true, true)] {
+async fn only_long_output_is_freed_and_only_for_a_consumer_without_room() {
+    let long = MIN_CONSUMED_BYTES;
+    for (size, consumes, is_waiting) in
+        [(long, false, true), (long, true, false), (4, true, true), (long, true, true)]
+    {
+        let is_freed = size == long && consumes && is_waiting;
         let mut batch = Batch::with_kind(0, SingleCommand);
-        batch.run_item("1234", None);
+        batch.run_item(&"x".repeat(size as usize), None);
         batch.open_journal().set(Slot::Waiting, is_waiting.into()).unwrap();
-        assert_eq!(batch.read_live(0, 0, consumes).await.unwrap(), "1234");
-        assert_eq!(batch.read_live(0, 2, consumes).await.unwrap(), "34", "it is unconfirmed");
-        assert_eq!(batch.read_live(0, 4, consumes).await.unwrap(), "");
-        batch.writer.record_output(Stream::Stdout, b"56789").unwrap();
+        // Output that was sent stays until an offset confirms it.
+        for (offset, rest) in [(size - 2, "xx"), (size - 2, "xx"), (size, "")] {
+            assert_eq!(batch.read_live(0, offset, consumes).await.unwrap(), rest);
+        }
+        batch.writer.record_output(Stream::Stdout, b"end").unwrap();
         batch.writer.record_exit(&ItemExit::default()).unwrap();
         batch.writer.append(&Frame::End).unwrap();
-        assert_eq!(batch.read_live(0, 4, consumes).await.unwrap(), "56789");
-        if consumes && is_waiting {
+        assert_eq!(batch.read_live(0, size, consumes).await.unwrap(), "end");
+        if is_freed {
             assert_eq!(batch.finish_with_success().await, None, "the end is still owed");
-            batch.read_live(0, 9, consumes).await.unwrap();
+            batch.read_live(0, size + 3, consumes).await.unwrap();
         }
         assert_eq!(batch.finish_with_success().await, Some(true));
         let attempt = batch.server.take_received().1.remove(0).attempt;
-        assert_eq!(attempt.output == OutputState::Dropped, consumes && is_waiting);
-        assert_eq!(attempt.checksum.unwrap(), "9+0:cbf43926");
+        assert_eq!(attempt.output == OutputState::Dropped, is_freed);
+        assert!(attempt.checksum.unwrap().starts_with(&format!("{}+0:", size + 3)));
     }
 }
 

@@ -27,6 +27,9 @@ use crate::exit::ItemExit;
 pub const JOURNAL_FILE: &str = "frames";
 /// The offset of the first frame.
 pub const FIRST_FRAME: u64 = 32;
+/// A shorter journal waits for room instead of giving up delivered output: it is not what fills
+/// the disk.
+pub const MIN_CONSUMED_BYTES: u64 = 4 << 20;
 const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 const HEADER_BYTES: usize = 21;
 const CRC_OFFSET: usize = 17;

@@ -13,7 +13,7 @@ use rustix::{
     time::ClockId,
 };
 
-use super::{FIRST_FRAME, Frame, Journal, MAX_PAYLOAD_BYTES, Slot};
+use super::{FIRST_FRAME, Frame, Journal, MAX_PAYLOAD_BYTES, MIN_CONSUMED_BYTES, Slot};
 use crate::{
     exit::{ItemExit, MAX_MESSAGE_LENGTH},
     sys::read_clock,
@@ -86,7 +86,11 @@ impl JournalWriter {
     pub fn record_output(&mut self, stream: Stream, bytes: &[u8]) -> io::Result<()> {
         for bytes in bytes.chunks(MAX_PAYLOAD_BYTES) {
             if self.end - self.checked >= CHECK_BYTES {
-                self.retry_while_full(check_room)?;
+                let is_short = self.end < MIN_CONSUMED_BYTES;
+                self.retry_while_full(|journal| match is_short && journal.has_consumer() {
+                    true => Ok(()),
+                    false => check_room(journal),
+                })?;
                 self.checked = self.end;
             }
             self.append(&Frame::Output { time: read_wall_clock(), stream, bytes: bytes.into() })?;
