@@ -155,6 +155,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn detaches_after_input(&self) -> bool {
         false
     }
+    /// Returns whether a container sees an ordinary end of its input when the agent dies.
+    fn hides_lost_input(&self) -> bool {
+        false
+    }
     /// Attaches to the container's future output and, if `stdin` is set and the container has one,
     /// to its stdin.
     ///

@@ -175,7 +175,7 @@ impl HostProcess {
 
 impl ContainerSpec {
     /// Returns whether the container is killed if its client leaves without ending the input.
-    pub(crate) fn needs_all_input(&self) -> bool {
+    pub fn needs_all_input(&self) -> bool {
         self.is_command && self.stdin_once && !self.tty
     }
 

@@ -291,6 +291,12 @@ async fn try_start(
         context.evict(uid, PodEviction { message, by_pressure: false });
         return Err((CANCELLED, String::new()));
     }
+    if runtime_spec.needs_all_input() && context.runtime.hides_lost_input() {
+        let message = "piping input to a command requires the built-in runtime; pass a file with \
+                       --upload, or add < /dev/null if it reads none";
+        context.evict(uid, PodEviction { message: message.into(), by_pressure: false });
+        return Err((CANCELLED, String::new()));
+    }
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
         let prune = move || {

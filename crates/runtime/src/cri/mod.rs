@@ -664,6 +664,10 @@ impl Runtime for CriRuntime {
         true
     }
 
+    fn hides_lost_input(&self) -> bool {
+        true
+    }
+
     async fn attach(&self, id: &str, stdin: bool) -> Result<Process, Error> {
         let container = self.find_running(id).await?;
         let tty = container.annotations.contains_key(config::TERMINAL_ANNOTATION);
