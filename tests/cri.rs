@@ -1,7 +1,11 @@
 //! Runs Pods through the CRI on a private containerd with runc and Debian's CNI plugins, and checks
 //! that nothing leaks. The host's own containerd is not used.
 
-use std::fs;
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    process::Stdio,
+};
 
 use piecework_fixture::{
     Kubectl, PRINT_TERMINAL_SIZE, Server,
@@ -233,20 +237,7 @@ spec:
         .unwrap(),
     );
     assert!(output.contains("33 99"), "{output}");
-    let stdin_pod = r#"
-apiVersion: v1
-kind: Pod
-metadata: {name: listens}
-spec:
-  restartPolicy: Never
-  containers: [{name: main, image: "busybox:test", stdin: true, stdinOnce: true, command: [sh, -c, "while read line; do echo \"<$line>\"; done; echo over"]}]
-"#;
-    k.apply(stdin_pod);
-    k.wait("condition=ready", "pod/listens");
-    let attached = text(&k.run_with_stdin(&["attach", "-i", "listens"], "one\ntwo\n"));
-    assert!(attached.contains("<one>\n<two>\n"), "{attached}");
-    k.wait("jsonpath={.status.phase}=Succeeded", "pod/listens");
-    assert_eq!(k.ok(&["logs", "listens"]), "<one>\n<two>\nover\n");
+    check_attach(&k);
     // A stop signal that overrides the image's.
     let stop_signal_pod = r#"
 apiVersion: v1
@@ -353,4 +344,37 @@ spec:
     let leftover: Vec<&str> =
         mounts.lines().filter(|line| line.contains(directory.path().to_str().unwrap())).collect();
     assert!(leftover.is_empty(), "{leftover:#?}");
+}
+
+/// containerd forwards input before it subscribes the client to output, so only the log is sure to
+/// have the reply to the first line.
+fn check_attach(k: &Kubectl) {
+    let pod = r#"
+apiVersion: v1
+kind: Pod
+metadata: {name: listens}
+spec:
+  restartPolicy: Never
+  activeDeadlineSeconds: 120
+  containers:
+  - name: main
+    image: busybox:test
+    stdin: true
+    stdinOnce: true
+    command: [sh, -c, 'while usleep 100000; do echo tick; done & while read line; do echo "<$line>"; done']
+"#;
+    k.apply(pod);
+    k.wait("condition=ready", "pod/listens");
+    let mut command = k.command(&["attach", "-i", "listens"]);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    for (input, expected) in [("one", "tick"), ("two", "<two>")] {
+        writeln!(stdin, "{input}").unwrap();
+        assert!(lines.any(|line| line.unwrap() == expected), "attach did not print {expected}");
+    }
+    drop(stdin);
+    child.wait().unwrap();
+    k.wait("jsonpath={.status.phase}=Succeeded", "pod/listens");
+    assert_eq!(k.ok(&["logs", "listens"]).replace("tick\n", ""), "<one>\n<two>\n");
 }
