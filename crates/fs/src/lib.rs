@@ -30,5 +30,5 @@ pub mod private;
 mod remove;
 
 pub use atomic::{Durability, write_atomic};
-pub use network::{is_network_directory, is_network_file};
+pub use network::{has_global_locks, is_network_directory, is_network_file};
 pub use remove::{remove_own_tree, remove_tree};

@@ -8,6 +8,7 @@
 //! damaged/       the most recent damaged generation
 //! limits.json    the retention limits, unless they are the defaults
 //! lock           guards the layout, and every transaction of a shared archive
+//! owner          the only host that may use the archive, if locks do not reach the others
 //! partial/       a generation that is being salvaged or restored
 //! runs/          one lock file per `piecework run`
 //! shared         exists once the archive has been used through a network filesystem
@@ -26,7 +27,10 @@ use jiff::Timestamp;
 use piecework_fs::private::make_directory;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
-use crate::lock::{self, Mode};
+use crate::{
+    lock::{self, Mode},
+    owner,
+};
 
 const DAMAGED: &str = "damaged";
 pub(crate) const INCOMPLETE: &str = "incomplete";
@@ -37,7 +41,11 @@ pub(crate) const SHARED: &str = "shared";
 
 /// Creates and locks the archive directory. Dropping the result unlocks it.
 pub(crate) fn lock(root: &Path) -> io::Result<File> {
-    let locked = make_directory(root).and_then(|()| lock::open(&root.join(LOCK), Mode::Exclusive));
+    let locked = make_directory(root).and_then(|()| {
+        let file = lock::open(&root.join(LOCK), Mode::Exclusive)?;
+        owner::claim(root, piecework_fs::has_global_locks(&file)?)?;
+        Ok(file)
+    });
     locked.map_err(|error| {
         io::Error::new(error.kind(), format!("cannot use {}: {error}", root.display()))
     })

@@ -20,6 +20,7 @@ mod inputs;
 mod items;
 mod lock;
 mod outputs;
+mod owner;
 mod query;
 mod records;
 mod removal;

@@ -52,7 +52,11 @@ pub(crate) fn acquire(file: &File, mode: Mode) -> io::Result<()> {
         match try_acquire(file, mode) {
             #[allow(clippy::disallowed_methods, reason = "see MAX_DELAY")]
             Err(TryLockError::WouldBlock) => std::thread::sleep(delay),
-            result => return Ok(result?),
+            Err(TryLockError::Error(error)) => {
+                let message = format!("file locks do not work ({error}); use a local --data-dir");
+                return Err(io::Error::new(error.kind(), message));
+            }
+            Ok(()) => return Ok(()),
         }
     }
     Err(io::Error::new(ErrorKind::TimedOut, "another process keeps it locked"))

@@ -26,3 +26,25 @@ fn file_server_respects_the_locks_of_nfs_clients() {
     rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::LockShared).unwrap();
     assert!(lock::claim_unused(file.path()).is_none());
 }
+
+#[test]
+fn first_host_without_global_locks_excludes_all_others() {
+    let root = tempfile::tempdir().unwrap();
+    let reopen = || Archive::open(root.path(), Retention::default());
+    owner::claim(root.path(), false).unwrap();
+    add(&reopen(), "a", [attempt(0, false, b"kept")]);
+    owner::claim(root.path(), false).unwrap();
+
+    fs::write(root.path().join("owner"), "elsewhere\n").unwrap();
+    let error = reopen().find_record(&Scope::ALL, "a").unwrap_err().to_string();
+    assert!(error.contains(r#"belongs to the host "elsewhere""#), "{error}");
+}
+
+#[test]
+fn host_without_global_locks_does_not_take_an_existing_archive() {
+    let (root, archive) = open(u64::MAX);
+    add(&archive, "a", [attempt(0, false, b"kept")]);
+    let error = owner::claim(root.path(), false).unwrap_err().to_string();
+    assert!(error.contains("another host may be using it"), "{error}");
+    assert!(!root.path().join("owner").exists());
+}
