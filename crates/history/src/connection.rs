@@ -48,6 +48,8 @@ pub(crate) struct Connection {
     inode: u64,
     /// Whether other hosts may use the archive. Every commit is then synced, and there is no WAL.
     is_shared: bool,
+    /// Whether this locks out all other connections until it is dropped.
+    pub(crate) is_exclusive: bool,
     /// The Jobs for which the current operation has skipped a row.
     pub(crate) skipped_jobs: RefCell<BTreeSet<i64>>,
 }
@@ -64,6 +66,7 @@ impl Connection {
                 generation: None,
                 inode: 0,
                 is_shared: false,
+                is_exclusive: false,
                 skipped_jobs: RefCell::default(),
             });
         };
@@ -73,11 +76,17 @@ impl Connection {
             Err(Error::Damaged(cause)) => {
                 Self::open_generation(&salvage::replace(&generation, &cause)?)
             }
+            // Even a reader needs room for the index of the WAL, unless it is the only connection.
+            Err(Error::Full) => Self::connect(&generation, true),
             other => other,
         }
     }
 
     pub(crate) fn open_generation(generation: &Generation) -> Result<Self> {
+        Self::connect(generation, false)
+    }
+
+    fn connect(generation: &Generation, is_exclusive: bool) -> Result<Self> {
         let path = generation.database();
         // The outputs directory is created last. SQLite would take a truncated file for a new one.
         let initialized = generation.outputs().exists();
@@ -88,6 +97,8 @@ impl Connection {
         sqlite.busy_timeout(BUSY_TIMEOUT)?;
         if is_shared {
             generation.refresh();
+        }
+        if is_shared || is_exclusive {
             // Reads an existing WAL without shared memory, and only if nobody else has it open.
             sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
         }
@@ -130,6 +141,7 @@ impl Connection {
             generation: Some(generation.clone()),
             inode,
             is_shared,
+            is_exclusive,
             skipped_jobs: RefCell::default(),
         })
     }

@@ -86,12 +86,16 @@ impl Database {
         };
         let result = db.run(&operation);
         self.skipped_jobs.lock().extend(db.skipped_jobs.take());
-        match (result, root, &db.generation) {
+        let generation = db.generation.clone();
+        slot.take_if(|db| db.is_exclusive);
+        match (result, root, &generation) {
             (Err(Error::Damaged(cause)), Some(root), Some(generation)) => {
                 let lock = directory::lock(root)?;
                 salvage::replace(generation, &cause)?;
                 drop(lock);
-                slot.insert(Connection::open(Some(root))?).run(operation)
+                let result = slot.insert(Connection::open(Some(root))?).run(operation);
+                slot.take_if(|db| db.is_exclusive);
+                result
             }
             (result, ..) => result,
         }

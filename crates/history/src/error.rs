@@ -2,7 +2,7 @@
 
 use std::io;
 
-use rusqlite::ErrorCode;
+use rusqlite::{ErrorCode, ffi::SQLITE_IOERR_SHMSIZE};
 
 /// The result of an archive operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -26,7 +26,7 @@ pub enum Error {
     #[error("this version of piecework cannot decode a row of the history: {0}")]
     InvalidRow(String),
     /// The disk has no room. A later call can succeed.
-    #[error("the disk of the history archive is full")]
+    #[error("the disk of the history archive is full; free some space")]
     Full,
     /// The disk is failing or busy. A later call can succeed.
     #[error("the history archive is unavailable: {0}")]
@@ -44,7 +44,7 @@ impl From<io::Error> for Error {
 
 impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Self {
-        use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType};
+        use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType, SqliteFailure};
 
         let message = error.to_string();
         match (error.sqlite_error_code(), error) {
@@ -52,6 +52,9 @@ impl From<rusqlite::Error> for Error {
                 Error::Damaged(message)
             }
             (Some(ErrorCode::DiskFull), _) => Error::Full,
+            (_, SqliteFailure(cause, _)) if cause.extended_code == SQLITE_IOERR_SHMSIZE => {
+                Error::Full
+            }
             (_, FromSqlConversionFailure(..) | InvalidColumnType(..)) => Error::InvalidRow(message),
             // SQLite's JSON operators have no error code of their own.
             _ if message.contains("malformed JSON") => Error::InvalidRow(message),

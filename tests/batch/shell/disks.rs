@@ -58,3 +58,14 @@ fn another_file_that_fills_the_disk_erases_no_result() {
     "#;
     run_with_small_disk(Account::Root, "../data", 400, |shell| shell.check(script));
 }
+
+#[host_test(Root)]
+fn results_are_readable_without_any_free_space() {
+    let script = r#"
+        piecework run --name a --host --array 10,300000 -k -- head -c {} /dev/urandom > expected
+        exits 1 cp /dev/zero ../data/filler
+        timeout 60 piecework results a > actual
+        cmp actual expected
+    "#;
+    run_with_small_disk(Account::Root, "../data", 60, |shell| shell.check(script));
+}
