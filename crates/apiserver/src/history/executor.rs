@@ -181,7 +181,9 @@ impl ArchiveExecutor {
         let message = error.to_string();
         match error {
             Error::NotFound(_) => Status::failure(404, "NotFound", message).into(),
-            Error::Gone(_) | Error::InvalidRow(_) => build_gone_error(message),
+            Error::Gone(_) => build_gone_error(message),
+            // After a 410, an agent would discard a result that another version could store.
+            Error::InvalidRow(_) => Status::failure(422, "Invalid", message).into(),
             Error::Invalid(_) => Status::bad_request(message).into(),
             Error::Full => {
                 self.count_failure(pool, &message);

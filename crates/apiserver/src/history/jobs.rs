@@ -98,13 +98,13 @@ impl History {
         self.executor.run(Pool::Read, move |archive| archive.get_summary(&uid)).await
     }
 
-    /// Records a Job unless its record is current or was purged.
+    /// Records a Job unless its record is current, was purged or cannot be decoded.
     pub(super) async fn refresh_job(&self, job: &Value) -> ApiResult<()> {
         let result = match self.get_summary(meta::uid(job)).await {
             Ok(summary) if summary.revision >= parse_revision(job) => self.record_inputs(job).await,
             _ => self.record_job(job).await,
         };
-        if has_code(&result, 410) { Ok(()) } else { result }
+        if has_code(&result, 410) || has_code(&result, 422) { Ok(()) } else { result }
     }
 
     pub(super) async fn find_stored(

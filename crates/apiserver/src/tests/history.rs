@@ -629,3 +629,19 @@ async fn a_list_records_only_the_changes_that_it_shows() {
     server.store.commit(piecework_store::Transaction { ops, relaxed: false }).await.unwrap();
     assert_eq!(server.get(RECORDS).await.expect(200)["items"][0]["outcome"], "Interrupted");
 }
+
+#[tokio::test]
+async fn an_undecodable_record_does_not_pass_for_a_purged_one() {
+    let (server, _archive) = server_with_archive().await;
+    let job = server.post(JOBS, &job("pi")).await.expect(201);
+    let pod = server.post(PODS, &build_pod("p", &job, Some("a"))).await.expect(201);
+    let database = rusqlite::Connection::open(server._dir.path().join("history/1/archive.db"));
+    let sql = "UPDATE jobs SET snapshot = json_set(snapshot, '$.record.outcome', 'Newer')";
+    assert_eq!(database.unwrap().execute(sql, []).unwrap(), 1);
+
+    let (node, uid) = ("system:node:a", get_uid(&job));
+    let (report, upload) = (build_report(&pod, "a"), build_upload(&pod, b""));
+    server.send_as(node, "POST", &format!("/{uid}/attempts"), report).await.expect(422);
+    server.send_as(node, "PUT", &format!("/{uid}/log"), upload).await.expect(422);
+    server.get(RECORDS).await.expect(200);
+}
