@@ -94,3 +94,42 @@ fn history_is_readable_and_purged_through_either_server() {
     other_server.terminate();
     assert!(read_output(&new, "large") == large);
 }
+
+#[host_test(Root, Program("etcd"))]
+fn a_list_of_reruns_fails_only_if_it_lacks_a_deleted_one() {
+    let (directory, etcd) = (tempfile::tempdir().unwrap(), Etcd::start(1, None));
+    let store = format!("--store=etcd={}", etcd.urls().join(","));
+    let start = |name: &str| {
+        let server = Server::start_in(&directory.path().join(name), &["--no-agent", &store]);
+        let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");
+        (server, kubectl)
+    };
+    let (mut writer_server, writer) = start("writer");
+    let rerun_and_delete = |original: &str| {
+        let metadata =
+            format!("metadata:\n  annotations: {{piecework.dev/rerun-of: {original}}}\n");
+        writer.apply(&job("again", "  suspend: true\n", "Never", "true").replacen(
+            "metadata:\n",
+            &metadata,
+            1,
+        ));
+        writer.ok(&["delete", "job/again"]);
+        wait_for_record(&writer, "again", "Interrupted");
+    };
+    let (mut reader_server, reader) = start("reader");
+    rerun_and_delete("copied");
+    wait_for_copy(&reader, &writer_server);
+    reader_server.kill();
+    rerun_and_delete("missed");
+    writer_server.kill();
+
+    let (_reader_server, reader) = start("reader");
+    let select = |original: &str| format!("--raw={RECORDS}?fieldSelector=rerunOf={original}");
+    assert!(reader.ok(&["get", &select("copied")]).contains("again"));
+    assert!(!reader.ok(&["get", &select("never")]).contains("again"));
+    assert!(reader.fails(&["get", &select("missed")]).contains("ServiceUnavailable"));
+
+    let (writer_server, _) = start("writer");
+    wait_for_copy(&reader, &writer_server);
+    assert!(reader.ok(&["get", &select("missed")]).contains("again"));
+}

@@ -6,6 +6,7 @@
 mod client;
 mod follower;
 mod members;
+mod removed_reruns;
 
 use std::{
     collections::BTreeMap,
