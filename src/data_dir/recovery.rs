@@ -4,7 +4,7 @@ use std::path::Path;
 
 use piecework_cli::terminal::Terminal;
 use piecework_client::untyped::ApiClient;
-use piecework_jobs::rerun::recount_successes;
+use piecework_jobs::sweep::recount_successes;
 use piecework_runtime::Runtime;
 
 use super::claims::ClaimOwners;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::custom_owner::CustomOwner;
+use crate::{custom_owner::CustomOwner, sweep::Continuation};
 
 /// The API group of the history resources.
 pub const GROUP: &str = "piecework.dev";
@@ -52,6 +52,15 @@ pub struct JobRecord {
     /// The UID of the original Job, if this one is a rerun.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rerun_of: Option<String>,
+    /// The place of a rerun in its sweep, without `indexes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sweep: Option<Continuation>,
+    /// A command as it was typed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// The directory in which a command was started.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     /// The name of the CronJob that controls the Job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron_job: Option<String>,
@@ -124,6 +133,9 @@ pub struct JobTotals {
     pub items: Option<u64>,
     /// `status.succeeded`, as last recorded.
     pub succeeded_items: u64,
+    /// When the first attempt started. The time before was spent waiting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<Timestamp>,
     pub attempts: u64,
     pub failed_attempts: u64,
     pub cpu_microseconds: u64,

@@ -84,6 +84,7 @@ pub mod statistics;
 pub mod status;
 pub mod strategy;
 pub mod supported;
+pub mod sweep;
 pub mod table;
 pub mod team;
 pub mod transfer;

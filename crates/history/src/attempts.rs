@@ -173,6 +173,7 @@ pub(crate) fn recount(db: &Connection, mut job: JobRow) -> Result<()> {
 
 fn adjust_totals(job: &mut JobRow, attempt: &Attempt, adjust: fn(u64, u64) -> u64) {
     let totals = &mut job.snapshot.record.totals;
+    totals.started_at = totals.started_at.into_iter().chain(attempt.started_at).min();
     totals.attempts = adjust(totals.attempts, 1);
     totals.failed_attempts = adjust(totals.failed_attempts, attempt.failed.into());
     totals.cpu_microseconds =

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use piecework_api::{
-    history::{Attempt, ContainerRole},
-    items::{ItemIndexes, ItemRow, ItemRules},
+    history::{Attempt, ContainerRole, OutputState},
+    items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
 };
 
 use crate::{
@@ -96,15 +96,24 @@ impl Archive {
     }
 
     /// Returns the items that have a successful attempt of their main container.
-    pub fn list_successes(&self, job_uid: &str) -> Result<ItemIndexes> {
-        self.database.read(|db| {
-            let sql = "SELECT attempt FROM attempts WHERE job = ? AND NOT failed";
-            let found = db.query_all(sql, [records::load(db, job_uid)?.id], |row| {
-                let Ok(Json::<Attempt>(attempt)) = row.get(0) else { return Ok(None) };
-                let is_main = attempt.container_role == ContainerRole::Main;
-                Ok((is_main && attempt.has_succeeded()).then(|| attempt.index.unwrap_or(0)))
-            })?;
-            Ok(found.into_iter().flatten().collect())
-        })
+    pub fn summarize_items(&self, job_uid: &str) -> Result<ItemSummary> {
+        self.database.read(|db| summarize(db, records::load(db, job_uid)?.id))
     }
+}
+
+pub(crate) fn summarize(db: &Connection, job: i64) -> Result<ItemSummary> {
+    let (mut succeeded, mut whole) = (Vec::new(), Vec::new());
+    db.query_all("SELECT attempt FROM attempts WHERE job = ? AND NOT failed", [job], |row| {
+        if let Ok(Json::<Attempt>(attempt)) = row.get(0)
+            && attempt.container_role == ContainerRole::Main
+            && attempt.has_succeeded()
+        {
+            let index = attempt.index.unwrap_or(0);
+            succeeded.push(index);
+            whole.extend((attempt.output == OutputState::Complete).then_some(index));
+        }
+        Ok(())
+    })?;
+    let [succeeded, whole] = [succeeded, whole].map(|all| ItemIndexes::from_iter(all).to_string());
+    Ok(ItemSummary { succeeded, whole })
 }

@@ -8,7 +8,7 @@ use futures::{
 };
 use piecework_api::{
     history::{AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION},
-    items::{ItemChanges, ItemIndexes, ItemRow},
+    items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
     statistics::JobStatistics,
 };
 use piecework_client::{
@@ -187,7 +187,7 @@ impl HistoryClient {
         self.paginate(build_attempts_path(record, "log", filter))
     }
 
-    /// Returns the rows of the first of `indexes`, which are ascending: as many as fit into a page.
+    /// Returns the rows of the first of `indexes`, in ascending order: as many as fit into a page.
     ///
     /// # Errors
     ///
@@ -200,6 +200,17 @@ impl HistoryClient {
         let indexes = ItemIndexes::from_iter(indexes.take(ITEM_PAGE_ROWS)).to_string();
         let path = build_subresource_path(record, "items", &[("indexes", &indexes)]);
         Ok(self.client.get_typed::<Page<ItemRow>>(&path).await?.items)
+    }
+
+    /// Returns the successes of a command, without reading its rows.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the request fails.
+    pub async fn summarize_items(&self, record: &JobRecord) -> Result<ItemSummary, Failure> {
+        self.client
+            .get_typed(&build_subresource_path(record, "items", &[("summary", "true")]))
+            .await
     }
 
     /// Returns the items that changed after `cursor`, which is empty at first. With `wait`, the

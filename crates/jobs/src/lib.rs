@@ -4,6 +4,7 @@
 //! [`Reporter`](piecework_client::untyped::Reporter).
 //!
 //! - Creating: [`build`], [`submit`], [`rerun`], [`trigger`].
+//! - Finding: [`sweep`].
 //! - Changing: [`control`], [`batch`].
 //! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`snapshot`].
 
@@ -29,6 +30,7 @@ pub mod results;
 pub mod snapshot;
 pub mod status;
 pub mod submit;
+pub mod sweep;
 pub mod trigger;
 pub mod usage;
 pub mod watch;

@@ -16,7 +16,7 @@ pub use parse::{
 };
 pub use validation::{validate_cron_job, validate_job};
 
-use crate::{backoff_curve, files, image_pin::IMAGE_ANNOTATION, items};
+use crate::{backoff_curve, files, image_pin::IMAGE_ANNOTATION, items, sweep};
 
 /// The prefix of every extension.
 pub const PREFIX: &str = "piecework.dev/";
@@ -92,6 +92,10 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     items::batch::BATCH_ANNOTATION,
     items::batch::MAY_BATCH_ANNOTATION,
     items::RERUN_OF_ANNOTATION,
+    sweep::SWEEP_ANNOTATION,
+    sweep::DIRECTORY_ANNOTATION,
+    sweep::COMMAND_LINE_ANNOTATION,
+    sweep::OPTIONS_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,
     AFTER_FAILURE_ANNOTATION,
     AFTER_ANY_ANNOTATION,

@@ -21,6 +21,7 @@ use crate::{
     },
     names,
     quantity::Quantity,
+    sweep::{Continuation, SWEEP_ANNOTATION},
 };
 
 /// The extensions of one Job. An invalid annotation is left unset and listed in `errors`.
@@ -124,6 +125,8 @@ impl JobExtensions {
         reader.read(files::UPLOAD_ANNOTATION, files::check_digest);
         reader.read(files::COLLECT_ANNOTATION, files::parse_patterns);
         reader.read(PARAMETERS_ANNOTATION, Parameters::parse);
+        reader.require(SWEEP_ANNOTATION, RERUN_OF_ANNOTATION);
+        reader.read(SWEEP_ANNOTATION, Continuation::parse);
         let mut dependencies = Vec::new();
         for kind in DependencyKind::ALL {
             reader.read(kind.annotation(), |text| add_dependencies(&mut dependencies, kind, text));
@@ -156,6 +159,8 @@ impl JobExtensions {
         let error = |annotation, detail| Some(AnnotationError { annotation, detail });
         let (annotation, count) = match (&self.indexes, &self.inputs) {
             (Some(indexes), _) => (INDEXES_ANNOTATION, indexes.len()),
+            // A resumed sweep can have nothing left to run.
+            (None, _) if completions == Some(0) && self.rerun_of.is_some() => return None,
             (None, Some(inputs)) => (INPUTS_ANNOTATION, inputs.line_count()),
             (None, None) => return None,
         };

@@ -18,6 +18,7 @@ use crate::{
     meta, names,
     quantity::Quantity,
     status::{FieldError, MAX_REPORTED_ERRORS},
+    sweep,
 };
 
 const CRON_JOB_ANNOTATIONS: &[&str] =
@@ -30,6 +31,9 @@ const IMMUTABLE_ANNOTATIONS: &[&str] = &[
     PARAMETERS_ANNOTATION,
     batch::BATCH_ANNOTATION,
     RERUN_OF_ANNOTATION,
+    sweep::SWEEP_ANNOTATION,
+    sweep::DIRECTORY_ANNOTATION,
+    sweep::OPTIONS_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,
     AFTER_FAILURE_ANNOTATION,
     AFTER_ANY_ANNOTATION,

@@ -20,7 +20,9 @@ pub use inputs::{
 };
 pub use parameters::Parameters;
 pub use placeholder::{PathPart, Placeholder};
-pub use rows::{ItemChanges, ItemOutcome, ItemRow, ItemRules, explains_success, has_item_records};
+pub use rows::{
+    ItemChanges, ItemOutcome, ItemRow, ItemRules, ItemSummary, explains_success, has_item_records,
+};
 
 pub use crate::index_set::{IndexesError, MAX_INDEX, Position};
 

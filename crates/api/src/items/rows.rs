@@ -61,13 +61,35 @@ pub struct ItemChanges {
     pub has_ended: bool,
 }
 
+/// What the records of a command say about all its items, in the format of [`ItemIndexes`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ItemSummary {
+    /// The items that have a recorded success.
+    pub succeeded: String,
+    /// Those of them whose output is stored.
+    pub whole: String,
+}
+
+impl ItemSummary {
+    /// Parses [`Self::succeeded`].
+    pub fn list_succeeded(&self) -> ItemIndexes {
+        ItemIndexes::parse(&self.succeeded).unwrap_or_default()
+    }
+
+    /// Parses [`Self::whole`].
+    pub fn list_whole(&self) -> ItemIndexes {
+        ItemIndexes::parse(&self.whole).unwrap_or_default()
+    }
+}
+
 /// Returns whether a piecework server has a record of every finished item of the Job, so that
 /// readers need no Pods. The manifest of a command may have been edited.
 pub fn has_item_records(job: &Job) -> bool {
     let Some(spec) = &job.spec else { return false };
     let Some(pod) = &spec.template.spec else { return false };
     is_command(&job.metadata)
-        && (spec.completion_mode.as_deref() == Some("Indexed") || spec.completions == Some(1))
+        && (spec.completion_mode.as_deref() == Some("Indexed")
+            || matches!(spec.completions, Some(0 | 1)))
         && pod.restart_policy.as_deref() == Some("Never")
         && pod.containers.len() == 1
         && pod.init_containers.as_ref().is_none_or(Vec::is_empty)

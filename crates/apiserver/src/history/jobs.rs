@@ -11,6 +11,7 @@ use piecework_api::{
     items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     meta,
     owner::GroupKind,
+    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
     usage::find_submitter,
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
@@ -81,9 +82,9 @@ impl History {
     async fn store_record(&self, mut record: JobRecord, revision: Revision) -> ApiResult<()> {
         if record.succeeds_once && record.outcome == JobOutcome::Interrupted {
             let uid = record.metadata.uid.clone();
-            let list = move |archive: &Archive| archive.list_successes(&uid);
+            let list = move |archive: &Archive| archive.summarize_items(&uid);
             if let Ok(successes) = self.executor.run(Pool::Read, list).await {
-                set_successes(&mut record, &successes);
+                set_successes(&mut record, &successes.list_succeeded());
             }
         }
         let origin = self.resolve_origin(&record.metadata.namespace).await?;
@@ -286,6 +287,8 @@ fn build_record(job: &Value) -> JobRecord {
 /// Builds a record without its manifest.
 pub(super) fn build_summary(job: &Value) -> JobRecord {
     let (metadata, (outcome, finished_at)) = (&job["metadata"], find_outcome(job));
+    let find_annotation = |key: &str| metadata["annotations"][key].as_str();
+    let sweep = find_annotation(SWEEP_ANNOTATION).and_then(|text| Continuation::parse(text).ok());
     JobRecord {
         metadata: RecordMetadata {
             name: meta::name(job).to_owned(),
@@ -296,7 +299,10 @@ pub(super) fn build_summary(job: &Value) -> JobRecord {
         },
         outcome,
         finished_at,
-        rerun_of: metadata["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
+        rerun_of: find_annotation(RERUN_OF_ANNOTATION).map(str::to_owned),
+        sweep: sweep.map(|place| Continuation { indexes: None, ..place }),
+        command: find_annotation(COMMAND_LINE_ANNOTATION).map(str::to_owned),
+        directory: find_annotation(DIRECTORY_ANNOTATION).map(str::to_owned),
         cron_job: meta::controller(job)
             .filter(|owner| GroupKind::CRON_JOB.matches_json(owner))
             .and_then(|owner| owner["name"].as_str().map(str::to_owned)),

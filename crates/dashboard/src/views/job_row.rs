@@ -4,6 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use piecework_api::sweep::RERUN_OF_LABEL;
 use piecework_api::{
     custom_owner::CustomOwner,
     extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
@@ -13,7 +14,6 @@ use piecework_api::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
-use piecework_jobs::build::rerun::RERUN_OF_LABEL;
 use piecework_reconcile::{job::conditions, ownership};
 use serde::Serialize;
 

@@ -7,6 +7,7 @@ use kube::ResourceExt;
 use piecework_api::{
     history::Attempt,
     items::{ItemIndexes, explains_success},
+    sweep::Continuation,
 };
 use piecework_client::untyped::Failure;
 use piecework_explain::text::{count, shorten};
@@ -15,7 +16,7 @@ use piecework_reconcile::job::conditions::is_finished;
 use super::stream::Gap;
 use crate::{
     access::{job_status, pod_spec},
-    build::rerun::select_items,
+    build::rerun::runs_items_separately,
     history::AttemptFilter,
 };
 
@@ -75,10 +76,10 @@ impl MissingOutput {
     ///
     /// Returns [`Failure::Incomplete`], which has a line for each problem.
     pub fn ensure_empty(mut self, job: &Job) -> Result<(), Failure> {
-        let job_name = job.name_any();
+        let job_name = Continuation::from_job(job).name;
         let lost = ItemIndexes::from_iter(self.lost);
         if !lost.is_empty() {
-            let selection = select_items(job, &lost).map(|_| format!(" --index {lost}"));
+            let selection = runs_items_separately(job).then(|| format!(" --index {lost}"));
             let namespace = job.namespace().filter(|name| name != "default");
             self.notes.push(format!(
                 "to compute what is gone again: piecework rerun {job_name}{}{}",

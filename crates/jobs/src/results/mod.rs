@@ -1,4 +1,4 @@
-//! Reads one result for each item of a Job, in index order and across its reruns.
+//! Reads one result for each item of a sweep, in index order.
 
 mod rows;
 
@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 
 use futures::{TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
-use kube::ResourceExt;
+
 pub use piecework_api::items::ItemOutcome;
 use piecework_api::{
-    history::{Attempt, AttemptEntry},
+    history::{Attempt, AttemptEntry, JobOutcome},
     index_set::Position,
     items::{InputChunk, ItemIndexes},
     launcher::marks_log_start,
@@ -20,7 +20,6 @@ use piecework_logs::Stream;
 use self::rows::RowCursor;
 use crate::{
     access::{job_spec, job_status, main_container, pod_spec},
-    batch::decode,
     build::portability::MERGED_STREAMS_NOTE,
     fields::{find_inputs, uses_batches},
     image::ImageVersions,
@@ -29,7 +28,7 @@ use crate::{
         missing::{MissingOutput, NOT_RECORDED, describe_failure, describe_gap},
         stream::Chunk,
     },
-    rerun::JobSource,
+    sweep::{Execution, Sweep},
 };
 
 /// An attempt, and the position of its Job among the reruns.
@@ -44,7 +43,7 @@ pub struct ItemResult {
     /// The item index. The completions of a non-indexed Job are numbered from 0.
     pub index: u32,
     pub outcome: ItemOutcome,
-    /// The number of known attempts that started.
+    /// The number of known attempts that started in its execution.
     pub attempts: usize,
     chosen: Option<FoundAttempt>,
 }
@@ -58,13 +57,15 @@ impl ItemResult {
 
 /// Yields the items of a Job, and keeps track of those without a whole result.
 pub struct ResultReader<'a> {
-    /// The Job that was named.
+    pub sweep: Sweep,
+    /// The Job of its newest execution.
     pub job: Job,
     /// The indexes of all items.
     pub indexes: ItemIndexes,
     client: &'a ApiClient,
-    source: JobSource<'a>,
-    /// The Job and its later reruns, oldest first.
+    /// The execution that has all input lines.
+    listing: Execution,
+    /// The executions that have results, oldest first.
     cursors: Vec<RowCursor>,
     leases: Vec<ReaderLease>,
     is_active: bool,
@@ -81,7 +82,7 @@ pub struct ResultReader<'a> {
 }
 
 impl<'a> ResultReader<'a> {
-    /// Looks up a Job's name or UID, and its later reruns.
+    /// Looks up a name or UID with [`Sweep::find`].
     ///
     /// # Errors
     ///
@@ -91,25 +92,26 @@ impl<'a> ResultReader<'a> {
         namespace: &'a str,
         reference: &str,
     ) -> Result<Self, Failure> {
-        let source = JobSource::open(client, namespace).await?;
-        let named = source.find(reference).await?;
-        let reruns = source.list_reruns(named.original_uid()).await?;
-        let (job, number) = (named.job.clone(), named.number());
-        let (mut cursors, mut missing, mut is_active) =
-            (Vec::new(), MissingOutput::default(), false);
-        let mut leases = Vec::new();
-        let later = reruns.into_iter().filter(|rerun| rerun.number() > number);
-        for found in std::iter::once(named).chain(later) {
-            let sources = source.locate_output(found.job).await?;
+        let sweep = Sweep::find(client, namespace, reference).await?;
+        let (indexes, shares) = sweep.read_shares().await?;
+        let job = sweep.newest.job.clone();
+        let is_indexed = ItemIndexes::from_job(&job).is_some();
+        let is_active = sweep.newest.outcome == JobOutcome::Active;
+        let (mut cursors, mut leases, mut missing) =
+            (Vec::new(), Vec::new(), MissingOutput::default());
+        if is_active {
+            let name = sweep.name();
+            missing.notes.push(format!(
+                "job/{name} has not finished; wait with `piecework wait job/{name}`"
+            ));
+        }
+        for share in
+            shares.into_iter().rev().filter(|share| !is_indexed || !share.indexes.is_empty())
+        {
+            let cursor = RowCursor::open(&sweep.reader, share).await?;
+            let (sources, name) = (&cursor.sources, &cursor.sources.name);
             if let Some((_, record)) = &sources.archive {
                 leases.push(ReaderLease::acquire(client, record).await);
-            }
-            let name = &sources.name;
-            if found.is_active {
-                is_active = true;
-                missing.notes.push(format!(
-                    "job/{name} has not finished; wait with `piecework wait job/{name}`"
-                ));
             }
             if sources.archive.is_none() && uses_batches(&sources.job) {
                 client.report(&format!(
@@ -117,9 +119,9 @@ impl<'a> ResultReader<'a> {
                      try `piecework logs job/{name} --all`"
                 ));
             }
-            cursors.push(RowCursor::open(client, sources, found.is_active).await?);
+            cursors.push(cursor);
         }
-        if !source.has_history() {
+        if sweep.reader.history.is_none() {
             client.report(MERGED_STREAMS_NOTE);
             if !marks_log_start(main_container(&job)) {
                 client.report(
@@ -132,10 +134,11 @@ impl<'a> ResultReader<'a> {
             client.report(&format!("Using the output of the first container, {:?}.", first.name));
         }
         let mut reader = Self {
-            indexes: ItemIndexes::default(),
+            listing: sweep.read_listing().await?,
+            sweep,
+            indexes,
             job,
             client,
-            source,
             cursors,
             leases,
             is_active,
@@ -147,11 +150,9 @@ impl<'a> ResultReader<'a> {
             missing,
             images: ImageVersions::default(),
         };
-        reader.indexes = match ItemIndexes::from_job(&reader.job) {
-            Some(indexes) => indexes,
-            None if reader.cursors[0].adapter.is_none() => ItemIndexes::from_count(1),
-            None => reader.number_completions().await?,
-        };
+        if !is_indexed && reader.cursors.iter().any(|cursor| cursor.adapter.is_some()) {
+            reader.indexes = reader.number_completions().await?;
+        }
         Ok(reader)
     }
 
@@ -186,33 +187,36 @@ impl<'a> ResultReader<'a> {
         Ok(Some(item))
     }
 
-    /// The newest success is the result. Without one, an item that has failed stays so.
     async fn read_item(&mut self, index: u32) -> Result<ItemResult, Failure> {
-        let outcome = if self.is_active { ItemOutcome::Pending } else { ItemOutcome::NotStarted };
-        let mut item = ItemResult { index, outcome, attempts: 0, chosen: None };
-        for (position, cursor) in self.cursors.iter_mut().enumerate() {
-            // The successes of a Job without indexes have been numbered.
-            if cursor.adapter.is_some()
-                && job_spec(&self.job).completion_mode.as_deref() != Some("Indexed")
+        let is_indexed = job_spec(&self.job).completion_mode.as_deref() == Some("Indexed");
+        let owner =
+            self.cursors.iter().position(|cursor| cursor.rows.share.indexes.contains(index));
+        let place = &self.sweep.newest.place;
+        let outcome = match owner {
+            // The attempts of a manifest without indexes have been numbered.
+            Some(position) if is_indexed || self.cursors[position].adapter.is_none() => {
+                let mut row = self.cursors[position].read_row(self.client, index).await?;
+                let attempts = row.attempts.iter().filter(|entry| has_started(entry)).count();
+                let chosen = row.chosen.and_then(|chosen| row.attempts.drain(..).nth(chosen));
+                let chosen = chosen.map(|entry| (entry, position));
+                return Ok(ItemResult { index, outcome: row.outcome, attempts, chosen });
+            }
+            // Its record is gone.
+            None if is_indexed
+                && place.succeeded > 0
+                && u64::from(place.succeeded) == place.count_other_items() =>
             {
-                continue;
+                ItemOutcome::Succeeded
             }
-            let Some(mut row) = cursor.read_row(index).await? else { continue };
-            item.attempts += row.attempts.iter().filter(|entry| has_started(entry)).count();
-            let chosen = row.chosen.and_then(|chosen| row.attempts.drain(..).nth(chosen));
-            let chosen = chosen.map(|entry| (entry, position));
-            match (item.outcome, row.outcome) {
-                (_, ItemOutcome::Succeeded) => item.chosen = chosen,
-                (ItemOutcome::Succeeded, _) => continue,
-                _ => item.chosen = chosen.or(item.chosen),
-            }
-            item.outcome = match (item.outcome, row.outcome) {
-                (_, ItemOutcome::Succeeded) => ItemOutcome::Succeeded,
-                (ItemOutcome::Failed, _) | (_, ItemOutcome::NotStarted) => item.outcome,
-                (_, outcome) => outcome,
-            };
-        }
-        Ok(item)
+            _ if self.is_active => ItemOutcome::Pending,
+            _ => ItemOutcome::NotStarted,
+        };
+        Ok(ItemResult { index, outcome, attempts: 0, chosen: None })
+    }
+
+    /// Returns the execution that ran [`ItemResult::attempt`].
+    pub fn find_execution(&self, item: &ItemResult) -> Option<&Execution> {
+        Some(&self.cursors[item.chosen.as_ref()?.1].rows.share.execution)
     }
 
     /// Makes items of the newest successes of a non-indexed Job, followed by its newest other
@@ -241,7 +245,11 @@ impl<'a> ResultReader<'a> {
             }
         }
         // Each successful Pod of a work queue has a result.
-        let total = job_spec(&self.job).completions.unwrap_or(last_succeeded).unsigned_abs();
+        let total = job_spec(&self.listing.job)
+            .completions
+            .unwrap_or(last_succeeded)
+            .unsigned_abs()
+            .saturating_add(self.listing.place.succeeded);
         let surplus = successes.len().saturating_sub(total as usize);
         let successes = successes.drain(surplus..).map(|chosen| (ItemOutcome::Succeeded, chosen));
 
@@ -257,18 +265,17 @@ impl<'a> ResultReader<'a> {
     /// Returns an item's input line. `None` if the Job has no inputs, or if the line cannot be
     /// read, which [`Self::finish`] reports.
     pub async fn read_input(&mut self, item: &ItemResult) -> Option<String> {
-        if let Some(input) = item.attempt().and_then(|attempt| attempt.input.clone()) {
+        // Another list may encode the same values differently.
+        if let Some(execution) = self.find_execution(item)
+            && execution.place.list == self.listing.place.list
+            && let Some(input) = item.attempt().and_then(|attempt| attempt.input.clone())
+        {
             return Some(input);
         }
-        let inputs = find_inputs(&self.job)?;
+        let inputs = find_inputs(&self.listing.job)?;
         let number = inputs.find_chunk(item.index)?;
         if self.chunk.as_ref().is_none_or(|(last, _)| *last != number) {
-            let object =
-                self.source.read_chunk(&self.job, &inputs.chunk_name(number), number).await;
-            let lines = object.and_then(|object| {
-                let lines = inputs.decode_chunk(number, &decode(&object)?);
-                lines.map_err(|error| Failure::usage(error.to_string()))
-            });
+            let lines = self.sweep.reader.read_chunk(&self.listing, &inputs, number).await;
             if let Err(failure) = &lines {
                 let note = format!("cannot read the input of item {}: {failure}", item.index);
                 self.missing.notes.push(note);
@@ -325,7 +332,7 @@ impl<'a> ResultReader<'a> {
     ///
     /// Returns [`Failure::Incomplete`] if a Job is unfinished or an item has no whole result.
     pub fn finish(mut self) -> Result<(), Failure> {
-        let name = self.job.name_any();
+        let name = self.sweep.name();
         if let Some(warning) = self.images.describe_mixture(&self.job) {
             self.client.report(&warning);
         }

@@ -2,7 +2,7 @@
 //! joins the history, if there is one, with the Job's Pods.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     pin::Pin,
 };
 
@@ -13,8 +13,8 @@ use futures::{
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     attempts::{AttemptPhase, PodAttempt, derive_attempts},
-    history::{AttemptEntry, OutputState},
-    items::{ItemIndexes, ItemRow, ItemRules, Position},
+    history::{AttemptEntry, JobOutcome, OutputState},
+    items::{ItemIndexes, ItemRow, ItemRules},
     pod::phase,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
@@ -23,52 +23,43 @@ use serde_json::Value;
 use crate::{
     batch::decode,
     fields::{owns, uses_batches},
-    history::AttemptFilter,
+    history::{AttemptFilter, HistoryClient},
     output::{
         sources::JobSources,
         stream::{OutputStream, ReadOptions, open_archived, open_live},
     },
     status::is_false_success,
+    sweep::{ExecutionReader, Share, ShareRows},
 };
 
 /// A position in the items of one Job.
 pub(super) struct RowCursor {
     pub sources: JobSources,
     pub rules: ItemRules,
-    /// The server's next rows.
-    page: VecDeque<ItemRow>,
+    pub rows: ShareRows,
     /// Set unless the server has the rows.
     pub adapter: Option<PodAdapter>,
 }
 
 impl RowCursor {
-    pub async fn open(
-        client: &ApiClient,
-        sources: JobSources,
-        is_active: bool,
-    ) -> Result<Self, Failure> {
+    pub async fn open(reader: &ExecutionReader, share: Share) -> Result<Self, Failure> {
+        let sources = reader.locate_output(&share.execution).await?;
         let adapter = match sources.has_records() {
             true => None,
-            false => Some(PodAdapter::open(client, &sources).await?),
+            false => Some(PodAdapter::open(&reader.client, &sources).await?),
         };
-        let rules = ItemRules::new(sources.job.clone(), is_active);
-        Ok(Self { sources, rules, page: VecDeque::new(), adapter })
+        let rules =
+            ItemRules::new(sources.job.clone(), share.execution.outcome == JobOutcome::Active);
+        Ok(Self { sources, rules, rows: ShareRows::new(share), adapter })
     }
 
-    /// Returns the row of an item, if the Job has that. `index` must increase from call to call.
-    pub async fn read_row(&mut self, index: u32) -> Result<Option<ItemRow>, Failure> {
-        let Some(Position(first)) = self.rules.indexes.position(index) else { return Ok(None) };
-        if let Some(adapter) = &mut self.adapter {
-            return Ok(Some(self.rules.build_row(index, adapter.read_item(Some(index)).await?)));
+    /// Returns the row of one of the share's items. `index` must increase from call to call.
+    pub async fn read_row(&mut self, client: &ApiClient, index: u32) -> Result<ItemRow, Failure> {
+        match &mut self.adapter {
+            // Only the items of a Job with records can move.
+            Some(adapter) => Ok(self.rules.build_row(index, adapter.read_item(Some(index)).await?)),
+            None => self.rows.read(&HistoryClient::new(client), index).await,
         }
-        self.page.drain(..self.page.partition_point(|row| row.index < index));
-        if self.page.is_empty()
-            && let Some((history, record)) = &self.sources.archive
-        {
-            let indexes = (first..).map_while(|next| self.rules.indexes.nth(Position(next)));
-            self.page = history.list_items(record, indexes).await?.into();
-        }
-        Ok(self.page.pop_front())
     }
 
     /// Opens the output of an attempt from one of the rows.

@@ -33,6 +33,9 @@ pub(super) async fn get(
 ) -> ApiResult<Response<Body>> {
     let response = match (request.get_parameter("indexes"), request.get_parameter("after")) {
         (Some(indexes), None) => list(request, reference, &indexes).await?,
+        (None, None) if request.exchange.request.query.is_enabled("summary") => {
+            summarize(request, reference).await?
+        }
         (None, after) => watch(request, reference, &after.unwrap_or_default()).await?,
         _ => return Err(Status::bad_request("indexes cannot be combined with after").into()),
     };
@@ -52,6 +55,14 @@ async fn list(
     let list = move |archive: &Archive| archive.list_items(&uid, &rules, &indexes);
     let items = request.history.executor.run(Pool::Download, list).await?;
     Ok(response::build_json(StatusCode::OK, &Page { metadata: PageMetadata::default(), items }))
+}
+
+async fn summarize(request: &HistoryRequest<'_>, reference: &str) -> ApiResult<Response<Body>> {
+    request.exchange.throttle.acquire_read_seat().await?;
+    let (uid, _) = read_rules(request, reference).await?;
+    let summarize = move |archive: &Archive| archive.summarize_items(&uid);
+    let summary = request.history.executor.run(Pool::Download, summarize).await?;
+    Ok(response::build_json(StatusCode::OK, &summary))
 }
 
 async fn watch(

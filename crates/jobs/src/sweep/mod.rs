@@ -1,0 +1,194 @@
+//! Finds the sweep that a name means, and the executions that hold its results (ADR 0066).
+
+mod execution;
+mod shares;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, path::Path};
+
+use futures::TryStreamExt;
+use kube::ResourceExt;
+use piecework_api::{
+    history::JobRecord,
+    sweep::{Continuation, RERUN_OF_LABEL, SweepStatus, find_original_uid},
+};
+use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
+use piecework_explain::text::neutralize;
+use serde_json::json;
+
+pub use self::{
+    execution::{Execution, ExecutionReader, add_archived_successes, recount_successes},
+    shares::{ItemList, Share, ShareRows},
+};
+use crate::{batch::jobs_path, history::HistoryClient};
+
+/// A Job and its reruns.
+pub struct Sweep {
+    pub reader: ExecutionReader,
+    /// The execution that describes the sweep.
+    pub newest: Execution,
+    /// The UID of each known execution, by number.
+    pub uids: BTreeMap<u32, String>,
+}
+
+impl Sweep {
+    /// Looks up a name or UID. That of a rerun gives the sweep as of that rerun.
+    ///
+    /// A name means the last Job that was started under it in the current directory, or else
+    /// anywhere. Another directory is reported.
+    ///
+    /// # Errors
+    ///
+    /// Fails with a 404 if there is no such Job. Also fails if the history cannot be read, because
+    /// an older result could pass for the newest.
+    pub async fn find(
+        client: &ApiClient,
+        namespace: &str,
+        reference: &str,
+    ) -> Result<Self, Failure> {
+        let history = HistoryClient::discover(client).await?;
+        Self::read(ExecutionReader::new(client, namespace, history), reference).await
+    }
+
+    /// Like [`Self::find`], but sees only the Jobs that exist, so it works with a failing archive.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no such Job, or if a request fails.
+    pub async fn find_existing(
+        client: &ApiClient,
+        namespace: &str,
+        reference: &str,
+    ) -> Result<Self, Failure> {
+        Self::read(ExecutionReader::new(client, namespace, None), reference).await
+    }
+
+    async fn read(reader: ExecutionReader, reference: &str) -> Result<Self, Failure> {
+        let mut named = match reader.get(reference).await {
+            Err(failure) if failure.is_not_found() => Err(describe_missing(reference, &failure)),
+            result => result,
+        }?;
+        if named.job.name_any() == reference {
+            named = prefer_current_directory(&reader, named).await?;
+        }
+        let uids = list_executions(&reader, find_original_uid(&named.job)).await?;
+        let sweep = Self { reader, newest: named, uids };
+        if sweep.newest.place.number == 0 { sweep.advance().await } else { Ok(sweep) }
+    }
+
+    /// Moves on to the last execution, even if an earlier rerun was named.
+    ///
+    /// # Errors
+    ///
+    /// Fails if that cannot be read.
+    pub async fn advance(mut self) -> Result<Self, Failure> {
+        if let Some((&number, uid)) = self.uids.last_key_value()
+            && number > self.newest.place.number
+        {
+            self.newest = self.reader.get(uid).await?;
+        }
+        Ok(self)
+    }
+
+    /// Returns the name of the original Job.
+    pub fn name(&self) -> &str {
+        &self.newest.place.name
+    }
+
+    /// Returns the name, total and outcome.
+    pub fn status(&self) -> SweepStatus {
+        SweepStatus::from_job(&self.newest.job, self.newest.outcome)
+    }
+
+    /// Returns the executions whose results can count, newest first.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn read_chain(&self) -> Result<Vec<Execution>, Failure> {
+        let mut chain = vec![self.newest.clone()];
+        let mut previous = self.newest.place.previous;
+        // A missing execution may have superseded the results of those before it.
+        while let Some(uid) = previous.and_then(|number| self.uids.get(&number)) {
+            let execution = match self.reader.get(uid).await {
+                Err(failure) if failure.is_not_found() => break,
+                result => result?,
+            };
+            previous = execution.place.previous.filter(|number| Some(*number) < previous);
+            chain.push(execution);
+        }
+        Ok(chain)
+    }
+}
+
+/// Returns whether a Job that was started in `directory` can be meant in the current one. Only
+/// commands have a directory.
+pub fn is_here(directory: Option<&str>) -> bool {
+    directory.is_none_or(|path| std::env::current_dir().is_ok_and(|here| here == Path::new(path)))
+}
+
+/// Replaces the last Job of a name with the last one from the current directory, if there is one.
+async fn prefer_current_directory(
+    reader: &ExecutionReader,
+    last: Execution,
+) -> Result<Execution, Failure> {
+    let Some(directory) = last.directory().filter(|path| !is_here(Some(path))) else {
+        return Ok(last);
+    };
+    let (name, directory) = (last.job.name_any(), neutralize(directory));
+    let records = list_records(reader, &format!("metadata.name={name}")).await?;
+    let is_local =
+        |record: &&JobRecord| record.directory.is_some() && is_here(record.directory.as_deref());
+    let Some(record) = records.iter().find(is_local) else {
+        reader.client.report(&format!("job/{name} was started in {directory}"));
+        return Ok(last);
+    };
+    reader.client.report(&format!(
+        "Using the job/{name} of this directory. A later one from {directory} has the UID {}.",
+        last.uid()
+    ));
+    reader.get(&record.metadata.uid).await
+}
+
+async fn list_executions(
+    reader: &ExecutionReader,
+    original_uid: &str,
+) -> Result<BTreeMap<u32, String>, Failure> {
+    let selector = format!("{RERUN_OF_LABEL}={original_uid}");
+    let path = append_query(&jobs_path(&reader.namespace), &[("labelSelector", &selector)]);
+    // Jobs come first, because each is recorded before it is removed.
+    let existing = ignore_denial(list(&reader.client, &path).await.map(|(jobs, _)| jobs))?;
+    let records = list_records(reader, &format!("rerunOf={original_uid}")).await?;
+    let mut uids = BTreeMap::new();
+    for record in records.into_iter().rev() {
+        uids.insert(Continuation::from_record(&record).number, record.metadata.uid);
+    }
+    for manifest in existing {
+        let rerun = reader.add_existing(manifest)?;
+        if find_original_uid(&rerun.job) == original_uid {
+            uids.insert(rerun.place.number, rerun.uid().to_owned());
+        }
+    }
+    uids.insert(0, original_uid.to_owned());
+    Ok(uids)
+}
+
+/// Lists the records that match a field selector, newest first.
+async fn list_records(reader: &ExecutionReader, fields: &str) -> Result<Vec<JobRecord>, Failure> {
+    let Some(history) = &reader.history else { return Ok(Vec::new()) };
+    ignore_denial(history.list(Some(&reader.namespace), "", fields).try_collect().await)
+}
+
+/// A user may have access to only Jobs, or only their records.
+fn ignore_denial<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> {
+    listed.or_else(|failure| if failure.code() == 403 { Ok(Vec::new()) } else { Err(failure) })
+}
+
+/// Rewords a 404, and keeps what the history has added about dropped records.
+fn describe_missing(reference: &str, failure: &Failure) -> Failure {
+    let text = failure.to_string();
+    let gaps = text.split_once(" not found").map_or("", |(_, rest)| rest);
+    let message = format!("job/{reference} was not found{gaps}");
+    Failure::Status(json!({"code": 404, "reason": "NotFound", "message": message}))
+}

@@ -1,0 +1,194 @@
+//! Divides the items of a sweep among its executions, by their values.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{
+    items::{ItemIndexes, ItemRow, Parameters, Position},
+    sweep::SWEEP_ANNOTATION,
+};
+use piecework_client::untyped::Failure;
+
+use super::{Execution, Sweep};
+use crate::{access::find_annotation, history::HistoryClient, limits::ITEM_PAGE_ROWS};
+
+/// All items of a sweep at one time. A Job that is not Indexed has only the item 0.
+#[derive(Debug, Clone)]
+pub struct ItemList {
+    /// See [`piecework_api::sweep::Continuation::list`].
+    pub number: u32,
+    pub indexes: ItemIndexes,
+    pub parameters: Parameters,
+    /// By index. Empty if the items are only numbers, or until the lines are needed.
+    pub lines: Vec<String>,
+}
+
+impl ItemList {
+    /// Returns the items that `job` runs itself, without their lines.
+    pub fn from_job(job: &Job, number: u32) -> Self {
+        let is_empty = crate::access::job_spec(job).completions == Some(0);
+        let single = || ItemIndexes::from_count((!is_empty).into());
+        let indexes = ItemIndexes::from_job(job).unwrap_or_else(single);
+        Self { number, indexes, parameters: Parameters::from_job(job), lines: Vec::new() }
+    }
+
+    /// Returns the items of the sweep as of `execution`, without their lines.
+    pub fn from_execution(execution: &Execution) -> Self {
+        let own = Self::from_job(&execution.job, execution.place.list);
+        let all = execution.place.indexes.as_deref().and_then(|text| text.parse().ok());
+        Self { indexes: all.unwrap_or(own.indexes), ..own }
+    }
+
+    /// Iterates over each item's index and values. How a line is encoded depends on the others.
+    fn iter_values(&self) -> impl Iterator<Item = (u32, Vec<String>)> {
+        let decode = |index| Some((index, self.parameters.decode(self.lines.get(index as usize)?)));
+        self.indexes.iter().filter_map(decode)
+    }
+
+    /// Pairs the index of each item with its index in `earlier`. Repeated values pair in order.
+    pub(super) fn pair_with(&self, earlier: &Self) -> Vec<(u32, u32)> {
+        let mut places = HashMap::<_, VecDeque<u32>>::new();
+        for (index, values) in earlier.iter_values() {
+            places.entry(values).or_default().push_back(index);
+        }
+        self.iter_values()
+            .filter_map(|(index, values)| Some((index, places.get_mut(&values)?.pop_front()?)))
+            .collect()
+    }
+}
+
+/// The items of a sweep whose outcomes one execution decides.
+#[derive(Debug, Clone)]
+pub struct Share {
+    pub execution: Execution,
+    /// Their indexes in the sweep.
+    pub indexes: ItemIndexes,
+    /// Their indexes in the execution, where those differ.
+    moved: BTreeMap<u32, u32>,
+}
+
+impl Share {
+    /// Translates one of [`Self::indexes`] to the index that the execution's Job and record use.
+    pub fn find_own_index(&self, index: u32) -> u32 {
+        self.moved.get(&index).copied().unwrap_or(index)
+    }
+
+    /// Translates indexes of the execution to those of the sweep, and drops superseded ones.
+    pub fn select(&self, own: &ItemIndexes) -> ItemIndexes {
+        self.indexes.iter().filter(|index| own.contains(self.find_own_index(*index))).collect()
+    }
+}
+
+impl Sweep {
+    /// Returns the execution that has the current items and all their lines.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn read_listing(&self) -> Result<Execution, Failure> {
+        self.complete_listing(&self.newest).await
+    }
+
+    /// The reruns of earlier versions have only their own part of the original's list.
+    async fn complete_listing(&self, execution: &Execution) -> Result<Execution, Failure> {
+        let is_partial = execution.place.number > 0
+            && find_annotation(&execution.job, SWEEP_ANNOTATION).is_none();
+        if is_partial { self.reader.get(&self.uids[&0]).await } else { Ok(execution.clone()) }
+    }
+
+    /// Returns the current items, and the share of each execution of [`Self::read_chain`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn read_shares(&self) -> Result<(ItemIndexes, Vec<Share>), Failure> {
+        let mut items = ItemList::from_execution(&self.read_listing().await?);
+        let shares = self.divide(&mut items).await?;
+        Ok((items.indexes, shares))
+    }
+
+    /// Gives each of `items` to the newest execution that included it. An item that is new, or
+    /// whose record is gone, is in no share.
+    pub(crate) async fn divide(&self, items: &mut ItemList) -> Result<Vec<Share>, Failure> {
+        let mut shares = Vec::new();
+        let mut remaining = items.indexes.clone();
+        for execution in self.read_chain().await? {
+            let own = ItemList::from_job(&execution.job, execution.place.list);
+            let mut share =
+                Share { execution, indexes: ItemIndexes::default(), moved: BTreeMap::new() };
+            if own.parameters.names() != items.parameters.names() {
+                break;
+            } else if own.number == items.number || own.parameters.names().is_empty() {
+                share.indexes = remaining.difference(&remaining.difference(&own.indexes));
+            } else if !remaining.is_empty() && !own.indexes.is_empty() {
+                if items.lines.is_empty() {
+                    items.lines = self.reader.read_lines(&self.newest).await?;
+                }
+                let mut pairs = match self.read_list(&share.execution).await {
+                    // Its run was killed before it had recorded its inputs, or any result.
+                    Err(failure) if failure.is_not_found() && has_no_success(&share) => Vec::new(),
+                    earlier => items.pair_with(&earlier?),
+                };
+                pairs.retain(|(new, old)| remaining.contains(*new) && own.indexes.contains(*old));
+                share.indexes = pairs.iter().map(|(new, _)| *new).collect();
+                share.moved = pairs.into_iter().filter(|(new, old)| new != old).collect();
+            }
+            remaining = remaining.difference(&share.indexes);
+            shares.push(share);
+        }
+        Ok(shares)
+    }
+
+    /// Returns the items of the sweep as of `execution`, with their lines.
+    pub(crate) async fn read_list(&self, execution: &Execution) -> Result<ItemList, Failure> {
+        let listing = self.complete_listing(execution).await?;
+        let lines = self.reader.read_lines(&listing).await?;
+        Ok(ItemList { lines, ..ItemList::from_execution(&listing) })
+    }
+}
+
+fn has_no_success(share: &Share) -> bool {
+    ItemIndexes::completed(&share.execution.job).is_empty()
+}
+
+/// Reads the rows of a command's share from its records, a page at a time.
+pub struct ShareRows {
+    pub share: Share,
+    /// By the execution's index.
+    page: BTreeMap<u32, ItemRow>,
+    page_rows: usize,
+}
+
+impl ShareRows {
+    /// Starts before the first row.
+    pub fn new(share: Share) -> Self {
+        Self { share, page: BTreeMap::new(), page_rows: ITEM_PAGE_ROWS }
+    }
+
+    /// Returns the row of one of the share's indexes. Ascending order needs the fewest requests.
+    /// Its attempts keep the execution's index, which is part of their IDs.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a request fails.
+    pub async fn read(&mut self, history: &HistoryClient, index: u32) -> Result<ItemRow, Failure> {
+        let share = &self.share;
+        loop {
+            if let Some(row) = self.page.remove(&share.find_own_index(index)) {
+                return Ok(ItemRow { index, ..row });
+            }
+            let missing = || Failure::usage(format!("the history has no row for item {index}"));
+            let Position(first) = share.indexes.position(index).ok_or_else(missing)?;
+            let next = (first..).map_while(|position| share.indexes.nth(Position(position)));
+            let own = next.take(self.page_rows).map(|index| share.find_own_index(index));
+            let rows = history.list_items(&share.execution.identify_record(), own).await?;
+            self.page = rows.into_iter().map(|row| (row.index, row)).collect();
+            // A full page has only the lowest indexes, which may not be the next if items moved.
+            self.page_rows = match self.page.contains_key(&share.find_own_index(index)) {
+                true => (self.page.len() * 2).min(ITEM_PAGE_ROWS),
+                false if self.page_rows == 1 => return Err(missing()),
+                false => self.page.len().clamp(1, self.page_rows / 2),
+            };
+        }
+    }
+}
