@@ -33,10 +33,10 @@ def _list_commands(server: Server) -> Iterator[list[str]]:
     history = server.run("history", "-A", "-o", "json", timeout=COMMAND_TIMEOUT_SECONDS)
     yield ["history", "-A", f"--limit={MAX_LINES_PER_SECTION - 2}"]
     yield ["get", "pods", "-A"]
-    jobs = sorted(json.loads(history.stdout)["items"], key=lambda job: job["outcome"] == "Complete")
+    jobs = sorted(json.loads(history.stdout)["items"], key=lambda job: job["state"] == "Complete")
     for job in jobs[:MAX_JOBS]:
-        target = [f"job/{job['metadata']['name']}", "-n", job["metadata"]["namespace"]]
-        if job["outcome"] != "Complete":
+        target = [f"job/{job['name']}", "-n", job["namespace"]]
+        if job["state"] != "Complete":
             yield ["why", *target]
         yield ["logs", *target, "--all", f"--tail={MAX_LINES_PER_SECTION}"]
 

@@ -37,11 +37,11 @@ check_shared_home() {
   on b results sweep-a | cmp - /tmp/sweep-a
   on server results sweep-b | cmp - /tmp/sweep-b
   on a results sweep-server | cmp - /tmp/sweep-server
-  on b history live -o json | grep '"outcome": "Active"'
+  on b history live -o json | grep '"state": "Running"'
 
   kill -KILL "$(pgrep -of '^piecework run --name live')"
   wait
-  on b history live -o json | grep '"outcome": "Interrupted"'
+  on b history live -o json | grep '"state": "Interrupted"'
   on a run --host -- true
   expect "earlier result" kept "$(on b results earlier)"
   expect "leftovers" "" "$(find /homes/server /var/tmp -name 'run-*' -o -name damaged)"

@@ -84,7 +84,7 @@ fn a_local_run_does_not_hide_a_later_submission() {
     user.expect("cancel exp", 0, &[url, "already finished"]);
     user.expect("rerun exp", 0, &[url]);
     user.expect("wait exp-rerun-1", 1, &[url]);
-    user.expect("history", 0, &["exp-rerun-1", "For local runs, add --data-dir"]);
+    user.expect("history", 0, &["exp ", "For local runs, add --data-dir"]);
     user.expect("history --purge", 2, &[url, LOCAL]);
     assert!(user.read_dashboard_note("exp").contains(url));
     assert!(user.read_dashboard_note("").contains(url));

@@ -219,7 +219,7 @@ fn forced_quit_archives_output_and_the_original_ttl() {
     assert_eq!(child.wait().unwrap().code(), Some(130));
     assert_eq!(workspace.expect(0, "logs job/a --all").0, "stuck\n");
     assert!(workspace.expect(1, "wait job/a").0.contains("interrupted"));
-    for command in ["history a -o json", "rerun a --dry-run -o json"] {
+    for command in ["history a --manifest -o json", "rerun a --dry-run -o json"] {
         let (out, _) = workspace.expect(0, command);
         assert!(out.replace(' ', "").contains("\"ttlSecondsAfterFinished\":7"), "{out}");
     }

@@ -121,14 +121,14 @@ def read_history(server, *arguments):
 
 def list_jobs(server):
     """Return the names of all Jobs, including those that the engine has deleted."""
-    return {job["metadata"]["name"] for job in read_history(server)["items"]}
+    return {job["name"] for job in read_history(server)["items"]}
 
 
 def check_job(server, name, outcome, exit_code, message):
     # An engine that watches the Pod can exit, or delete the Job, before the Job has its condition.
     server.run("wait", f"job/{name}", check=False, timeout=TIMEOUT_SECONDS)
     record = read_history(server, name)
-    assert record["outcome"] in (outcome, "Interrupted")
+    assert record["state"] in (outcome, "Interrupted")
     exits = [(attempt.get("exitCode"), attempt["reason"]) for attempt in record["attempts"]]
     assert exits == [(exit_code, "Error" if exit_code else "Completed")]
     logs = server.run("logs", f"job/{name}")

@@ -176,7 +176,7 @@ fn usage_of_a_local_run_outlives_its_history() {
     let specs = "--cdi-spec-dir tests/sharing/specs";
     // The pause is the usage to be measured.
     execute("run", &format!("{specs} --image busybox --gpus {NVIDIA}=2 -- sleep 1"));
-    assert!(execute("history", "--since 1d").contains("kubernetes-admin"));
+    assert!(execute("history", "--since 1d -o wide").contains("kubernetes-admin"));
     assert_eq!(execute("history", "--since 2999-01-01"), "");
     execute("history", "--purge");
 

@@ -12,7 +12,10 @@ fn the_queue_shows_other_members_jobs_without_their_contents() {
     team.alice.ok("piecework kubeconfig
         kubectl create job second --image hidden --dry-run=client -o yaml |
             kubectl set serviceaccount --local -f - hidden -o yaml | kubectl create -f -");
-    poll_output(&mut team.alice.command("piecework queue"), |text| text.contains("hidden"));
+    let mut queue = team.alice.command("piecework queue -o json");
+    poll_output(&mut queue, |text| text.contains("hidden"));
+    assert!(team.alice.ok("piecework queue").contains("echo hidden"));
+    assert!(!team.bob.ok("piecework queue").contains("hidden"));
 
     let view = team.bob.ok("piecework queue -o json");
     for expected in ["first", "second", r#""owner": "alice""#] {

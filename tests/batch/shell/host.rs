@@ -52,6 +52,7 @@ fn inherited_variables_are_not_recorded() {
         piecework run --dry-run --host -- true > record
         piecework rerun a --dry-run >> record
         piecework history a -o json >> record
+        piecework history a --manifest >> record
         [ -z "$WHERE" ] || piecework get jobs,pods -o yaml >> record
         exits 1 grep -r -e $TOKEN -e 'kind: Secret' record ../data/history
         TOKEN=changed exits 1 piecework rerun a --attach

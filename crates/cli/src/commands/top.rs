@@ -13,7 +13,11 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::select::resolve_namespace;
-use crate::{Context, JobAccess, JobQuery, options::Scope, output::align::align};
+use crate::{
+    Context, JobAccess, JobQuery,
+    options::Scope,
+    output::{align::align_and_cut, sweep_cells::SweepCells},
+};
 
 /// The version that every metrics-server also has.
 const METRICS_API: &str = "/apis/metrics.k8s.io/v1beta1";
@@ -80,6 +84,8 @@ struct UsageRow {
     #[serde(skip_serializing_if = "Option::is_none")]
     namespace: Option<String>,
     name: String,
+    #[serde(skip)]
+    sweep: Option<SweepCells>,
     /// The running Pods of a Job.
     #[serde(skip_serializing_if = "Option::is_none")]
     pods: Option<usize>,
@@ -131,6 +137,17 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
         _ => failure,
     })?;
     let mut rows = build_rows(subject, &metrics);
+    if subject == Subject::Jobs {
+        let jobs = rows.iter().map(|row| (row.namespace.as_deref().unwrap_or(""), &*row.name));
+        let sweeps = SweepCells::read_all(&context.client, jobs.collect()).await;
+        for (row, sweep) in rows.iter_mut().zip(sweeps) {
+            // A rerun can also be selected by its own name.
+            if name != Some(&row.name) {
+                row.name.clone_from(&sweep.name);
+            }
+            row.sweep = Some(sweep);
+        }
+    }
     let noun = match subject {
         Subject::Jobs => "running Job",
         Subject::Pods => "running Pod",
@@ -220,6 +237,8 @@ fn format_table(rows: &[UsageRow], options: &TopOptions) -> String {
             ("CPU%", percent(row.cpu_percent)),
             ("MEMORY", Some(format!("{}Mi", row.usage.memory_bytes >> 20))),
             ("MEMORY%", percent(row.memory_percent)),
+            ("ITEMS", row.sweep.as_ref().map(|sweep| sweep.items.clone())),
+            ("COMMAND", row.sweep.as_ref().map(|sweep| sweep.command.clone())),
         ];
         let (headers, cells): (Vec<_>, Vec<_>) =
             columns.into_iter().filter_map(|(header, cell)| Some((header, cell?))).unzip();
@@ -228,5 +247,5 @@ fn format_table(rows: &[UsageRow], options: &TopOptions) -> String {
         }
         lines.push(cells.join("\t"));
     }
-    align(&lines.join("\n"))
+    align_and_cut(&lines.join("\n"))
 }

@@ -1,6 +1,7 @@
 //! Output formats: tables, YAML, JSON, names and JSONPath.
 
 pub mod align;
+pub mod sweep_cells;
 pub mod table;
 
 use piecework_api::jsonpath;

@@ -25,7 +25,6 @@ use super::{
 };
 
 const JOB: &str = "sweep";
-const RERUN: &str = "sweep-rerun-1";
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(15);
 
 struct Round<'a> {
@@ -249,10 +248,7 @@ impl Round<'_> {
 
     /// Copies the recorded successes to the ledger, and checks that no item has two.
     async fn observe_history(&mut self) -> Result<()> {
-        let mut successes = self.list_successes(JOB).await?.unwrap_or_default();
-        if self.directory.join("rerun.out").exists() {
-            successes.extend(self.list_successes(RERUN).await?.unwrap_or_default());
-        }
+        let successes = self.list_successes(JOB).await?.unwrap_or_default();
         let mut seen = BTreeSet::new();
         for index in successes {
             self.ledger.append(&format!("recorded {index}"))?;

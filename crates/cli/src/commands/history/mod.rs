@@ -1,14 +1,22 @@
 //! The `history` command: lists recorded Jobs, shows the attempts of one, or erases records.
 
 mod tables;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, future::ready};
 
 use clap::Args;
-use futures::{Stream, StreamExt, TryStreamExt};
-use piecework_api::{history::JobRecord, items::Parameters};
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use piecework_api::{
+    history::{JobOutcome, JobRecord},
+    items::Parameters,
+    sweep::{Continuation, SweepStatus, find_original_uid},
+};
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    batch::decode,
-    history::{AttemptFilter, HistoryClient, parse_job},
+    history::{AttemptFilter, HistoryClient, identify_record, parse_job},
+    sweep::Sweep,
 };
 use piecework_manifests::{json, yaml};
 use serde::Serialize;
@@ -19,7 +27,11 @@ use crate::{
     Context,
     limits::HISTORY_DEFAULT_JOBS,
     options::Scope,
-    output::{self, align::align},
+    output::{
+        self,
+        align::{align, align_and_cut},
+        job_summary::JobSummary,
+    },
     since::Since,
     terminal::Terminal,
 };
@@ -34,7 +46,7 @@ const ROWS_PER_BLOCK: usize = 10_000;
   piecework history sweep --failed
   piecework history --limit 10 -o json")]
 pub struct HistoryOptions {
-    /// Show the attempts of this Job: NAME or job/NAME for the newest of that name, or a UID.
+    /// Show the runs and attempts of this Job: NAME, job/NAME or a UID.
     #[arg(value_name = "JOB", value_parser = parse_job)]
     pub job: Option<String>,
     #[command(flatten)]
@@ -55,18 +67,22 @@ pub struct HistoryOptions {
     /// Show only failed Jobs, or only the failed attempts of JOB.
     #[arg(long)]
     pub failed: bool,
-    /// Print the Job as it was last recorded.
+    /// Print the manifest of the newest run of JOB.
     #[arg(long, requires = "job", conflicts_with_all = ["failed", "limit"])]
     pub manifest: bool,
     /// The output format.
-    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"])]
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json", "wide"])]
     pub output: Option<String>,
-    /// Erase the record and output of JOB, or of all finished Jobs in the namespace.
+    /// Erase the records and output of JOB and its reruns, or of all finished Jobs in the namespace.
     #[arg(long, conflicts_with_all = ["selector", "limit", "failed", "manifest", "output"])]
     pub purge: bool,
 }
 
 impl HistoryOptions {
+    fn has_format(&self, format: &str) -> bool {
+        self.output.as_deref() == Some(format)
+    }
+
     fn max_rows(&self) -> usize {
         self.limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX)
     }
@@ -93,16 +109,27 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
         let scope = describe_scope(namespace);
         return terminal.write_line(&format!("history of finished Jobs in {scope} purged"));
     };
-    let record = history.get(namespace, job).await?;
+    let sweep = Sweep::find(&context.client, namespace, job).await?;
+    let original = identify_record(namespace, find_original_uid(&sweep.newest.job));
+    let mut runs = Vec::from_iter(history.find(namespace, &original.metadata.uid).await?);
+    runs.extend(history.list_reruns(&original).await?);
+    if runs.is_empty() {
+        return Err(Failure::usage(format!("job/{job} was not found in the history")));
+    }
     if options.purge {
-        purge_job(terminal, &history, &record).await
+        purge_job(terminal, &history, &sweep, &runs).await
     } else if options.manifest {
-        let job = output::strip_managed_fields(&record.job.unwrap_or_default());
-        let render = if options.output.is_some() { json::format_pretty } else { yaml::render };
+        let job = output::strip_managed_fields(&sweep.newest.manifest);
+        let render = if options.has_format("json") { json::format_pretty } else { yaml::render };
         terminal.write_line(render(&job).trim_end())
     } else {
-        show_job(terminal, &history, &record, &options).await
+        runs.retain(|run| Continuation::from_record(run).number <= sweep.newest.place.number);
+        show_job(context, &history, &sweep, &runs, &options).await
     }
+}
+
+fn find_sweep_uid(record: &JobRecord) -> &str {
+    record.rerun_of.as_deref().unwrap_or(&record.metadata.uid)
 }
 
 fn describe_scope(namespace: Option<&str>) -> String {
@@ -116,30 +143,38 @@ async fn list_jobs(
     options: &HistoryOptions,
 ) -> Result<(), Failure> {
     let labels = options.selector.as_deref().unwrap_or_default();
-    let fields = if options.failed { "outcome=Failed" } else { "" };
     let now = context.clock.now();
     let since = options.since.map(|since| since.resolve(now).as_second());
-    let is_recent = |record: &JobRecord| {
+    // A list that the server has filtered could lack the newest run of a sweep.
+    let mut labelled = BTreeSet::<String>::new();
+    if !labels.is_empty() {
+        let matches = history.list(namespace, labels, "");
+        labelled = matches.map_ok(|run| find_sweep_uid(&run).to_owned()).try_collect().await?;
+    }
+    let mut seen = BTreeSet::new();
+    let is_listed = |record: &JobRecord| {
+        let uid = find_sweep_uid(record);
+        let is_newest = seen.insert((record.metadata.namespace.clone(), uid.to_owned()));
         let end = record.finished_at.or(record.deleted_at);
-        std::future::ready(end.is_none_or(|end| Some(end.as_second()) >= since))
+        let is_selected = end.is_none_or(|end| Some(end.as_second()) >= since)
+            && (labels.is_empty() || labelled.contains(uid))
+            && (!options.failed || SweepStatus::from_record(record).outcome == JobOutcome::Failed);
+        ready(is_newest && is_selected)
     };
-    let mut records = history
-        .list(namespace, labels, fields)
-        .try_filter(is_recent)
-        .take(options.max_rows())
-        .fuse();
-    if options.output.is_some() {
-        return print_json(&context.terminal, &json!({}), "items", records).await;
+    let mut records =
+        history.list(namespace, "", "").try_filter(is_listed).take(options.max_rows()).fuse();
+    if options.has_format("json") {
+        let jobs = records.map_ok(|record| describe_job(&record));
+        return print_json(&context.terminal, &json!({}), "items", jobs).await;
     }
     let is_filtered = options.failed || since.is_some() || !labels.is_empty();
     let shown =
         if options.limit.is_some() || is_filtered { usize::MAX } else { HISTORY_DEFAULT_JOBS };
-    let rows = records
-        .by_ref()
-        .take(shown)
-        .map_ok(|record| tables::format_job(&record, namespace.is_none(), now));
+    let listed: Vec<_> = records.by_ref().take(shown).try_collect().await?;
+    let is_wide = options.has_format("wide");
+    let rows = stream::iter(tables::format_jobs(&listed, namespace.is_none(), is_wide, now));
     let if_empty = format!("No Jobs found in the history of {}.", describe_scope(namespace));
-    print_table(&context.terminal, rows, &if_empty).await?;
+    print_table(&context.terminal, rows.map(Ok), is_wide, &if_empty).await?;
     if records.try_next().await?.is_some() {
         let note = format!("Only the newest {shown} Jobs are shown; list all with --limit 0.");
         context.terminal.write_stderr_line(&note);
@@ -147,38 +182,88 @@ async fn list_jobs(
     Ok(())
 }
 
-async fn show_job(
-    terminal: &Terminal,
-    history: &HistoryClient,
-    record: &JobRecord,
-    options: &HistoryOptions,
-) -> Result<(), Failure> {
-    let reruns = history.list_reruns(record).await?;
-    let filter = AttemptFilter { failed: options.failed, ..AttemptFilter::default() };
-    let attempts = history.list_attempts(record, &filter).take(options.max_rows());
-    if options.output.is_some() {
-        let mut fields = json!(record);
-        fields["job"] = output::strip_managed_fields(&fields["job"]);
-        fields["reruns"] = json!(reruns);
-        return print_json(terminal, &fields, "attempts", attempts).await;
-    }
-    terminal.write_line(&tables::format_summary(record, &reruns))?;
-    let job = record.job.as_ref().unwrap_or(&Value::Null);
-    let parameters = Parameters::from_job(&decode(job).unwrap_or_default());
-    let rows = attempts.map_ok(|entry| tables::format_attempt(&entry.attempt, job, &parameters));
-    print_table(terminal, rows, "No matching attempts.").await
+/// Returns the entry of a sweep in the JSON list.
+fn describe_job(newest: &JobRecord) -> Value {
+    let mut job = json!(JobSummary::from_record(newest));
+    job["lastRun"] = describe_run(newest);
+    job
 }
 
+/// Describes one execution as JSON, without the rest of its sweep.
+fn describe_run(run: &JobRecord) -> Value {
+    json!({
+        "name": run.metadata.name,
+        "uid": run.metadata.uid,
+        "state": tables::format_state(run.outcome),
+        "items": run.totals.items,
+        "succeeded": run.totals.succeeded_items,
+        "failed": run.failed_items.unwrap_or(0),
+        "command": run.command,
+        "owner": tables::format_owner(run),
+        "submitter": run.submitter,
+        "createdAt": run.metadata.creation_timestamp,
+        "startedAt": run.totals.started_at,
+        "finishedAt": run.finished_at.or(run.deleted_at),
+        "cpuMicroseconds": run.totals.cpu_microseconds,
+        "peakMemoryBytes": run.totals.peak_memory_bytes,
+        "dropped": run.dropped,
+    })
+}
+
+async fn show_job(
+    context: &Context,
+    history: &HistoryClient,
+    sweep: &Sweep,
+    runs: &[JobRecord],
+    options: &HistoryOptions,
+) -> Result<(), Failure> {
+    let (terminal, newest) = (&context.terminal, &sweep.newest);
+    let filter = AttemptFilter { failed: options.failed, ..AttemptFilter::default() };
+    let lists = runs.iter().map(|run| {
+        history.list_attempts(run, &filter).map_ok(move |entry| (&run.metadata.name, entry.attempt))
+    });
+    let attempts = stream::iter(lists).flatten().take(options.max_rows());
+    if options.has_format("json") {
+        let mut fields = json!(JobSummary::from_job(&newest.job, newest.outcome));
+        fields["runs"] = runs.iter().map(describe_run).collect();
+        let attempts = attempts.map_ok(|(run, attempt)| {
+            let mut attempt = json!(attempt);
+            attempt["run"] = json!(run);
+            attempt
+        });
+        return print_json(terminal, &fields, "attempts", attempts).await;
+    }
+    terminal.write_line(&tables::format_summary(sweep, runs))?;
+    let rows = stream::iter(runs).map(|run| Ok(tables::format_run(run, context.clock.now())));
+    print_table(terminal, rows, options.has_format("wide"), "No recorded runs.").await?;
+    terminal.write_line("")?;
+    let parameters = Parameters::from_job(&newest.job);
+    let rows = attempts.map_ok(|(run, attempt)| {
+        let mut row = tables::format_attempt(&attempt, &newest.manifest, &parameters);
+        row.extend((runs.len() > 1).then(|| ("RUN", run.clone())));
+        row
+    });
+    print_table(terminal, rows, true, "No matching attempts.").await
+}
+
+/// Erases `runs` oldest first, so that a failure cannot bring a superseded result back.
 async fn purge_job(
     terminal: &Terminal,
     history: &HistoryClient,
-    record: &JobRecord,
+    sweep: &Sweep,
+    runs: &[JobRecord],
 ) -> Result<(), Failure> {
-    history.purge(record).await?;
-    let name = &record.metadata.name;
+    let name = sweep.name();
+    let mut outcomes = runs.iter().map(|run| run.outcome).chain([sweep.newest.outcome]);
+    if outcomes.any(|outcome| outcome == JobOutcome::Active) {
+        return Err(Failure::usage(format!("job/{name} is running; cancel it or wait for it")));
+    }
+    for run in runs {
+        history.purge(run).await?;
+    }
     terminal.write_line(&format!("history of job/{name} purged"))?;
     // The purge has succeeded even if an unreachable server makes this lookup fail.
-    if let Ok(Some(other)) = history.find(&record.metadata.namespace, name).await {
+    if let Ok(Some(other)) = history.find(&sweep.reader.namespace, name).await {
         terminal.write_stderr_line(&format!(
             "Another Job named {name} is still in the history, with UID {}.",
             other.metadata.uid
@@ -190,8 +275,10 @@ async fn purge_job(
 async fn print_table(
     terminal: &Terminal,
     rows: impl Stream<Item = Result<tables::Row, Failure>> + Unpin,
+    is_wide: bool,
     if_empty: &str,
 ) -> Result<(), Failure> {
+    let lay_out = if is_wide { align } else { align_and_cut };
     let (mut blocks, mut is_first) = (rows.try_chunks(ROWS_PER_BLOCK), true);
     while let Some(block) = blocks.try_next().await.map_err(|error| error.1)? {
         let mut lines = Vec::new();
@@ -202,7 +289,7 @@ async fn print_table(
             }
             lines.push(cells.join("\t"));
         }
-        terminal.write(align(&lines.join("\n")).as_bytes())?;
+        terminal.write(lay_out(&lines.join("\n")).as_bytes())?;
     }
     if is_first {
         terminal.write_stderr_line(if_empty);

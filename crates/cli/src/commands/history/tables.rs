@@ -1,15 +1,20 @@
 //! Formats Job records and attempts as text.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::{SignedDuration, Timestamp};
 use piecework_api::{
     duration::format_human,
     history::{Attempt, JobOutcome, JobRecord, OutputState},
     items::Parameters,
+    sweep::{SweepStatus, find_original_uid},
 };
 use piecework_explain::text::{count, format_bytes, format_interval, neutralize, shorten};
+use piecework_jobs::sweep::Sweep;
 use serde_json::Value;
 
-use crate::output::align::align;
+use super::find_sweep_uid;
+use crate::output::{align::align, sweep_cells::format_items};
 
 /// Longer inputs are cut in the table, but not in JSON.
 const MAX_INPUT_BYTES: usize = 100;
@@ -17,28 +22,67 @@ const MAX_INPUT_BYTES: usize = 100;
 /// The header and cell of each column.
 pub type Row = Vec<(&'static str, String)>;
 
-/// Returns a row of the table of Jobs.
-pub fn format_job(record: &JobRecord, show_namespace: bool, now: Timestamp) -> Row {
-    let JobRecord { metadata, totals, .. } = record;
-    let is_active = record.outcome == JobOutcome::Active;
-    let end = record.finished_at.or(record.deleted_at).or(is_active.then_some(now));
-    let mut row = vec![
-        ("NAME", metadata.name.clone()),
-        ("STATUS", format!("{:?}", record.outcome)),
-        ("COMPLETIONS", format_completions(record)),
-        ("FAILURES", totals.failed_attempts.to_string()),
-        ("DURATION", format_cell(end.map(|end| format_interval(metadata.creation_timestamp, end)))),
-        ("CPU", format_total(totals.cpu_microseconds, format_cpu)),
-        ("MEMORY", format_total(totals.peak_memory_bytes, format_bytes)),
-        ("AGE", format_interval(metadata.creation_timestamp, now)),
-        ("OWNER", format_cell(format_owner(record))),
-        ("USER", format_cell(record.submitter.as_ref())),
-        ("UID", metadata.uid.clone()),
-    ];
-    if show_namespace {
-        row.insert(0, ("NAMESPACE", metadata.namespace.clone()));
+/// Returns the table of sweeps, given the record of the newest run of each.
+pub fn format_jobs(
+    records: &[JobRecord],
+    show_namespace: bool,
+    is_wide: bool,
+    now: Timestamp,
+) -> Vec<Row> {
+    let mut directories = BTreeMap::<String, BTreeSet<&str>>::new();
+    for record in records {
+        let name = SweepStatus::from_record(record).name;
+        directories.entry(name).or_default().extend(record.directory.as_deref());
     }
-    row
+    directories.retain(|_, paths| paths.len() > 1);
+    let has_owners = records.iter().any(|record| format_owner(record).is_some());
+    let rows = records.iter().map(|record| {
+        let JobRecord { metadata, totals, .. } = record;
+        let status = SweepStatus::from_record(record);
+        let namesakes = record.directory.as_deref().zip(directories.get(&status.name));
+        let difference = namesakes.map(|(path, all)| abbreviate_directory(path, all));
+        let columns = [
+            (show_namespace, "NAMESPACE", metadata.namespace.clone()),
+            (true, "NAME", status.name.clone()),
+            (true, "STATUS", format_state(status.outcome)),
+            (true, "ITEMS", format_items(&status)),
+            (is_wide, "FAILED", status.failed.to_string()),
+            (true, "DURATION", format_run_time(record, now)),
+            (is_wide, "CPU", format_total(totals.cpu_microseconds, format_cpu)),
+            (is_wide, "MEMORY", format_total(totals.peak_memory_bytes, format_bytes)),
+            (true, "AGE", format_interval(metadata.creation_timestamp, now)),
+            (is_wide || has_owners, "OWNER", format_cell(format_owner(record))),
+            (is_wide, "USER", format_cell(record.submitter.as_ref())),
+            (is_wide, "UID", neutralize(find_sweep_uid(record))),
+            (is_wide, "DIRECTORY", format_cell(record.directory.as_ref())),
+            (!is_wide && !directories.is_empty(), "DIRECTORY", format_cell(difference)),
+            (true, "COMMAND", format_cell(record.command.as_ref())),
+        ];
+        let shown = columns.into_iter().filter(|(is_shown, ..)| *is_shown);
+        shown.map(|(_, header, cell)| (header, cell)).collect::<Row>()
+    });
+    rows.collect()
+}
+
+/// Returns the shortest end of `path` that no other of `all` has.
+fn abbreviate_directory(path: &str, all: &BTreeSet<&str>) -> String {
+    let mut ends = path.rmatch_indices('/').map(|(start, _)| &path[start..]);
+    match ends.find(|end| all.iter().all(|other| *other == path || !other.ends_with(*end))) {
+        Some(end) if end != path => format!("...{end}"),
+        _ => path.to_owned(),
+    }
+}
+
+/// Returns a row of the table of a sweep's runs.
+pub fn format_run(run: &JobRecord, now: Timestamp) -> Row {
+    vec![
+        ("RUN", run.metadata.name.clone()),
+        ("STATUS", format_state(run.outcome)),
+        ("ITEMS", format!("{}/{}", run.totals.succeeded_items, run.totals.items.unwrap_or(1))),
+        ("DURATION", format_run_time(run, now)),
+        ("AGE", format_interval(run.metadata.creation_timestamp, now)),
+        ("COMMAND", format_cell(run.command.as_ref())),
+    ]
 }
 
 /// Returns a row of the table of attempts, with the columns that apply to `job`.
@@ -77,43 +121,49 @@ pub fn format_attempt(attempt: &Attempt, job: &Value, parameters: &Parameters) -
     row
 }
 
-/// Returns the lines above the table of attempts.
-pub fn format_summary(record: &JobRecord, reruns: &[JobRecord]) -> String {
-    let JobRecord { metadata, totals, dropped, .. } = record;
-    let dropped = (*dropped != Default::default()).then(|| {
-        let (attempts, outputs) = (count(dropped.attempts, "attempt"), dropped.outputs);
-        format!("retention removed {attempts} and the output of {outputs} more")
+/// Returns the lines above the table of runs. Attempts and resources are those of all `runs`.
+pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
+    let sum = |read: fn(&JobRecord) -> u64| runs.iter().map(read).sum::<u64>();
+    let (removed, outputs) = (sum(|run| run.dropped.attempts), sum(|run| run.dropped.outputs));
+    let dropped = (removed + outputs > 0).then(|| {
+        format!("retention removed {} and the output of {outputs} more", count(removed, "attempt"))
     });
+    let failures = sum(|run| run.totals.failed_attempts);
+    let memory = runs.iter().map(|run| run.totals.peak_memory_bytes).max();
+    let output = format_bytes(sum(|run| run.totals.output_bytes));
+    let status = sweep.status();
     let fields = [
-        ("Name", Some(metadata.name.clone())),
-        ("Namespace", Some(metadata.namespace.clone())),
-        ("UID", Some(metadata.uid.clone())),
-        ("Owner", format_owner(record).as_deref().map(neutralize)),
-        ("Submitter", record.submitter.as_deref().map(neutralize)),
-        ("Status", Some(format!("{:?}", record.outcome))),
-        ("Created", Some(format_time(metadata.creation_timestamp))),
-        ("Finished", record.finished_at.map(format_time)),
-        ("Deleted", record.deleted_at.map(format_time)),
-        ("Completions", Some(format_completions(record))),
-        ("Attempts", Some(format!("{} ({} failed)", totals.attempts, totals.failed_attempts))),
-        ("CPU time", Some(format_total(totals.cpu_microseconds, format_cpu))),
-        ("Peak memory", Some(format_total(totals.peak_memory_bytes, format_bytes))),
-        ("Output", Some(format!("{} compressed", format_bytes(totals.output_bytes)))),
+        ("Name", Some(status.name.clone())),
+        ("Namespace", Some(sweep.reader.namespace.clone())),
+        ("UID", Some(find_original_uid(&sweep.newest.job).to_owned())),
+        ("Command", sweep.newest.command_line().map(str::to_owned)),
+        ("Directory", sweep.newest.directory().map(str::to_owned)),
+        ("Owner", runs.first().and_then(format_owner)),
+        ("Submitter", runs.first().and_then(|run| run.submitter.clone())),
+        ("Status", Some(format_state(status.outcome))),
+        ("Created", runs.first().map(|run| format_time(run.metadata.creation_timestamp))),
+        ("Finished", runs.last().and_then(|run| run.finished_at).map(format_time)),
+        ("Deleted", runs.last().and_then(|run| run.deleted_at).map(format_time)),
+        ("Items", Some(format_items(&status))),
+        ("Attempts", Some(format!("{} ({failures} failed)", sum(|run| run.totals.attempts)))),
+        ("CPU time", Some(format_total(sum(|run| run.totals.cpu_microseconds), format_cpu))),
+        ("Peak memory", memory.map(|bytes| format_total(bytes, format_bytes))),
+        ("Output", Some(format!("{output} compressed"))),
         ("Dropped", dropped),
-        ("Rerun of", record.rerun_of.as_deref().map(neutralize)),
     ];
-    let reruns = reruns.iter().map(|rerun| {
-        let (name, completions) = (&rerun.metadata.name, format_completions(rerun));
-        ("Rerun", Some(format!("{name} ({:?}, {completions})", rerun.outcome)))
-    });
     let lines = fields
         .into_iter()
-        .chain(reruns)
-        .filter_map(|(name, value)| Some(format!("{name}:\t{}\n", value?)));
+        .filter_map(|(name, value)| Some(format!("{name}:\t{}\n", neutralize(&value?))));
     align(&lines.collect::<String>())
 }
 
-fn format_owner(record: &JobRecord) -> Option<String> {
+/// Returns the word for an outcome, which is the same in tables and JSON.
+pub fn format_state(outcome: JobOutcome) -> String {
+    if outcome == JobOutcome::Active { "Running".into() } else { format!("{outcome:?}") }
+}
+
+/// Returns the CronJob or custom resource that controls a Job, as `KIND/NAME`.
+pub fn format_owner(record: &JobRecord) -> Option<String> {
     let cron_job = record.cron_job.as_ref().map(|name| format!("CronJob/{name}"));
     record.controller.as_ref().map(ToString::to_string).or(cron_job)
 }
@@ -128,8 +178,10 @@ fn format_total(total: u64, format: fn(u64) -> String) -> String {
     format_cell((total > 0).then(|| format(total)))
 }
 
-fn format_completions(record: &JobRecord) -> String {
-    format!("{}/{}", record.totals.succeeded_items, record.totals.items.unwrap_or(1))
+fn format_run_time(run: &JobRecord, now: Timestamp) -> String {
+    let is_active = run.outcome == JobOutcome::Active;
+    let end = run.finished_at.or(run.deleted_at).or(is_active.then_some(now));
+    format_cell(run.totals.started_at.zip(end).map(|(start, end)| format_interval(start, end)))
 }
 
 fn format_time(time: Timestamp) -> String {

@@ -8,7 +8,7 @@ use piecework_jobs::queue::read_queue;
 use piecework_manifests::json::format_pretty;
 use serde_json::json;
 
-use crate::{Context, limits::QUEUE_DEFAULT_JOBS};
+use crate::{Context, limits::QUEUE_DEFAULT_JOBS, output::sweep_cells::SweepCells};
 
 /// Options for `queue`.
 #[derive(Debug, Clone, Args)]
@@ -42,7 +42,9 @@ pub async fn queue(context: &Context, options: QueueOptions) -> Result<(), Failu
     if options.output.is_some() {
         return context.terminal.write_result(&format_pretty(&json!(view)));
     }
-    context.terminal.write_result(&tables::format_queue(&view, context.clock.now()))?;
+    let jobs = view.waiting.iter().map(|job| (&*job.namespace, &*job.name)).collect();
+    let sweeps = SweepCells::read_all(&context.client, jobs).await;
+    context.terminal.write_result(&tables::format_queue(&view, &sweeps, context.clock.now()))?;
     view.notes.iter().for_each(|note| context.terminal.write_stderr_line(note));
     Ok(())
 }

@@ -3,13 +3,16 @@
 use jiff::Timestamp;
 use piecework_explain::{
     queue::{DeviceUsage, NamespaceUsage, QueueView, WaitingJob},
-    text::{count, format_interval, neutralize, shorten},
+    text::{count, format_interval, neutralize},
 };
 
-use crate::{limits::QUEUE_MAX_MESSAGE_BYTES, output::align::align};
+use crate::{
+    limits::{QUEUE_COMMAND_WIDTH, QUEUE_DEFAULT_JOBS},
+    output::{align::align_and_cut, sweep_cells::SweepCells},
+};
 
-/// Returns the tables of namespaces, waiting Jobs and devices.
-pub fn format_queue(view: &QueueView, now: Timestamp) -> String {
+/// Returns the tables of namespaces, waiting Jobs and devices. `sweeps` has each waiting Job.
+pub fn format_queue(view: &QueueView, sweeps: &[SweepCells], now: Timestamp) -> String {
     let mut lines = Vec::new();
     if !view.namespaces.is_empty() {
         lines.push("NAMESPACE\tWEIGHT\tSHARE\tOF\tRUNNING\tWAITING".to_owned());
@@ -19,8 +22,9 @@ pub fn format_queue(view: &QueueView, now: Timestamp) -> String {
     if view.waiting.is_empty() {
         lines.push("No Jobs are waiting.".into());
     } else {
-        lines.push("NAMESPACE\tJOB\tPODS\tAGE\tWAITS FOR".into());
-        lines.extend(view.waiting.iter().map(|job| format_job(job, now)));
+        lines.push("NAMESPACE\tJOB\tITEMS\tPODS\tAGE\tCOMMAND\tWAITS FOR".into());
+        let jobs = view.waiting.iter().zip(sweeps);
+        lines.extend(jobs.map(|(job, sweep)| format_job(job, sweep, now)));
     }
     if view.omitted_jobs > 0 {
         let omitted = count(view.omitted_jobs as u64, "more Job");
@@ -33,7 +37,15 @@ pub fn format_queue(view: &QueueView, now: Timestamp) -> String {
     if view.namespaces.len() > 1 && !view.waiting.is_empty() {
         lines.push("\nFair share also counts recent usage; see `piecework usage`.".into());
     }
-    align(&lines.join("\n"))
+    let mut text = align_and_cut(&lines.join("\n"));
+    // The end of a reason often has the remedy, so one that was cut is repeated, once.
+    for (job, sweep) in view.waiting.iter().zip(sweeps).take(QUEUE_DEFAULT_JOBS) {
+        let message = neutralize(&job.message);
+        if !text.contains(message.trim_end()) {
+            text += &format!("\njob/{} waits for {message}\n", sweep.name);
+        }
+    }
+    text
 }
 
 fn format_optional(value: Option<impl ToString>) -> String {
@@ -57,14 +69,16 @@ fn format_namespace(usage: &NamespaceUsage) -> String {
     .join("\t")
 }
 
-fn format_job(job: &WaitingJob, now: Timestamp) -> String {
+fn format_job(job: &WaitingJob, sweep: &SweepCells, now: Timestamp) -> String {
     let pods = match job.running_pods + job.waiting_pods {
         0 => "-".to_owned(),
         total => format!("{}/{total}", job.running_pods),
     };
     let age = format_optional(job.created.map(|created| format_interval(created, now)));
-    let message = neutralize(&shorten(&job.message, QUEUE_MAX_MESSAGE_BYTES));
-    format!("{}\t{}\t{pods}\t{age}\t{message}", job.namespace, job.name)
+    let SweepCells { name, items, command } = sweep;
+    let command = console::truncate_str(command, QUEUE_COMMAND_WIDTH, "...");
+    let message = neutralize(&job.message);
+    format!("{}\t{name}\t{items}\t{pods}\t{age}\t{command}\t{message}", job.namespace)
 }
 
 /// Returns one line per holder.

@@ -1,0 +1,42 @@
+//! The name, total and command that lists show for the sweep of a Job.
+
+use futures::{StreamExt, stream};
+use piecework_api::{
+    history::JobOutcome,
+    sweep::{COMMAND_LINE_ANNOTATION, SweepStatus},
+};
+use piecework_client::untyped::ApiClient;
+use piecework_explain::text::neutralize;
+use piecework_jobs::{access::find_annotation, batch::get_job};
+
+const MAX_CONCURRENT_READS: usize = 16;
+
+/// Table cells, which are `-` if they are unknown.
+pub struct SweepCells {
+    pub name: String,
+    pub items: String,
+    pub command: String,
+}
+
+impl SweepCells {
+    /// Reads unfinished Jobs by namespace and name. One that cannot be read, such as that of
+    /// another team member, has only its own name.
+    pub async fn read_all(client: &ApiClient, jobs: Vec<(&str, &str)>) -> Vec<Self> {
+        let reads = jobs.into_iter().map(|(namespace, name)| Self::read(client, namespace, name));
+        stream::iter(Vec::from_iter(reads)).buffered(MAX_CONCURRENT_READS).collect().await
+    }
+
+    async fn read(client: &ApiClient, namespace: &str, name: &str) -> Self {
+        let Ok(job) = get_job(client, namespace, name).await else {
+            return Self { name: name.into(), items: "-".into(), command: "-".into() };
+        };
+        let status = SweepStatus::from_job(&job, JobOutcome::Active);
+        let command = neutralize(find_annotation(&job, COMMAND_LINE_ANNOTATION).unwrap_or("-"));
+        Self { items: format_items(&status), name: status.name, command }
+    }
+}
+
+/// Formats the successes and the total, such as `197/200`.
+pub fn format_items(status: &SweepStatus) -> String {
+    format!("{}/{}", status.succeeded, status.items.unwrap_or(1))
+}
