@@ -116,6 +116,9 @@ impl NodeRuntime {
                 // A rootless server runs Pods only for its user and those whom that user admits.
                 let host_processes = host_processes
                     || (lifetime == Lifetime::Persistent && rootless::read_host_uid() != 0);
+                if !matches!(lifetime, Lifetime::Temporary { is_host_only: true, .. }) {
+                    rootless::warn_about_network();
+                }
                 let shim = rootless::executable_path();
                 let embedded = LinuxRuntime::open(LinuxOptions {
                     root,

@@ -102,7 +102,11 @@ pub enum ProblemKey {
 
 /// Returns the problems that keep a Pod from running, with their messages.
 pub fn find_startup_problems(pod: &Pod) -> Vec<(ProblemKey, String)> {
-    let name = pod.metadata.name.as_deref().unwrap_or_default();
+    describe_startup_problems(pod, &format!("pod/{}", pod.metadata.name.as_deref().unwrap_or("")))
+}
+
+/// Like [`find_startup_problems`], but the messages call the Pod `subject`.
+pub fn describe_startup_problems(pod: &Pod, subject: &str) -> Vec<(ProblemKey, String)> {
     let mut problems = Vec::new();
     for container in container_statuses(pod) {
         let mut states = container.state.iter().chain(&container.last_state);
@@ -113,7 +117,7 @@ pub fn find_startup_problems(pod: &Pod) -> Vec<(ProblemKey, String)> {
             let cause = format_cause(reason, exit.message.as_deref().map(str::trim));
             problems.push((
                 ProblemKey::Other(format!("{}/StartError", container.name)),
-                format!("pod/{name}: container {} did not start: {cause}", container.name),
+                format!("{subject}: container {} did not start: {cause}", container.name),
             ));
         }
         if let Some(waiting) = container.state.as_ref().and_then(|state| state.waiting.as_ref())
@@ -127,7 +131,7 @@ pub fn find_startup_problems(pod: &Pod) -> Vec<(ProblemKey, String)> {
             let cause = format_cause(reason, waiting.message.as_deref());
             problems.push((
                 key,
-                format!("pod/{name}: container {} cannot start yet: {cause}", container.name),
+                format!("{subject}: container {} cannot start yet: {cause}", container.name),
             ));
         }
     }
@@ -140,11 +144,11 @@ pub fn find_startup_problems(pod: &Pod) -> Vec<(ProblemKey, String)> {
         let unquoted = message.split('"').step_by(2).flat_map(str::chars);
         problems.push((
             ProblemKey::Other(unquoted.filter(|c| !c.is_numeric()).collect()),
-            format!("pod/{name} cannot be scheduled yet: {message}"),
+            format!("{subject} cannot be scheduled yet: {message}"),
         ));
     }
     for hold in find_scheduling_holds(pod) {
-        problems.push((ProblemKey::Other(hold.field), format!("pod/{name}: {}", hold.message)));
+        problems.push((ProblemKey::Other(hold.field), format!("{subject}: {}", hold.message)));
     }
     problems
 }

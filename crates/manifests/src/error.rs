@@ -14,6 +14,9 @@ pub const REJECTED: u8 = 2;
 /// The run was interrupted (128 + SIGINT).
 pub const INTERRUPTED: u8 = 130;
 
+/// The reader of standard output has gone (128 + SIGPIPE).
+pub const CLOSED_PIPE: u8 = 141;
+
 /// A failed submission, with the exit code for the process.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]

@@ -99,7 +99,7 @@ fn compare_with_shell(account: Account, options: &str) {
             messages.contains(" created\n") && messages.contains(&errors),
             "{line}\n{errors}\n{messages}"
         );
-        let is_expected = |text: &str| text.starts_with("job.batch/") || errors.contains(text);
+        let is_expected = |text: &str| text.starts_with("job/") || errors.contains(text);
         assert!(!actual.has_succeeded || messages.lines().all(is_expected), "{line}\n{messages}");
     });
 }

@@ -10,6 +10,7 @@ mod host;
 mod image;
 mod input;
 mod item_records;
+mod messages;
 mod node_faults;
 mod process_tree;
 mod project;

@@ -17,6 +17,10 @@ pub enum LogItem {
     Output(Stream, Vec<u8>),
     /// A notice that a log is incomplete.
     Incomplete(String),
+    /// Advice that does not affect the result.
+    Notice(String),
+    /// The input or index of an item that was running when its Job ended.
+    Stopped(String),
     /// The position of a Job, and items whose output is missing or not whole.
     Missing(usize, Vec<u32>),
     /// A reader is making progress without printing.

@@ -1,9 +1,12 @@
 //! A Job that has been created, and the paths at which to follow it.
 
+use std::sync::Arc;
+
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     history::{GROUP, RESOURCE},
     items::has_item_records,
+    sweep::Continuation,
 };
 use piecework_client::{
     path::escape,
@@ -16,7 +19,8 @@ use serde_json::{Value, json};
 
 use crate::{
     batch::decode,
-    fields::{format_selector, owns},
+    fields::{format_selector, is_command_job, owns},
+    sweep::Share,
 };
 
 /// A Job created by this run.
@@ -32,6 +36,8 @@ pub struct CreatedJob {
     pub has_records: bool,
     /// A merge patch that restores the manifest's TTLs, if any was extended.
     pub original_ttl: Option<Value>,
+    /// The results of earlier executions that a resumed run delivers too.
+    pub earlier: Arc<[Share]>,
 }
 
 impl CreatedJob {
@@ -60,7 +66,24 @@ impl CreatedJob {
             uid,
             job,
             original_ttl,
+            earlier: Arc::default(),
         })
+    }
+
+    /// Names the Job in messages: a command by its sweep, and a manifest as kubectl does.
+    pub fn format_title(&self) -> String {
+        match is_command_job(&self.job) {
+            true => format!("job/{}", Continuation::from_job(&self.job).name),
+            false => self.object.qualified_name(),
+        }
+    }
+
+    /// Names one of the Job's Pods in messages.
+    pub fn describe_pod(&self, name: &str) -> String {
+        match is_command_job(&self.job) {
+            true => format!("an item of {}", self.format_title()),
+            false => format!("pod/{name}"),
+        }
     }
 
     /// Returns the API path of one of the Job's Pods.

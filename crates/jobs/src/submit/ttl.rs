@@ -65,7 +65,7 @@ pub async fn restore(
             reporter.report(&format!(
                 "failed to restore the TTL of {}; \
                  it will be kept for {MIN_RUN_TTL_SECONDS}s: {reason}",
-                job.object.qualified_name()
+                job.format_title()
             ))
         };
         match tokio::time::timeout(CLEANUP_TIMEOUT, client.merge_patch(&path, &patch)).await {

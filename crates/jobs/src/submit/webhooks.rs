@@ -21,7 +21,7 @@ pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter
         if find_annotation(&job.job, WEBHOOK_URL_ANNOTATION).is_some()
             && let Err(cause) = wait_for_job(client, job, deadline, reporter).await
         {
-            let name = job.object.qualified_name();
+            let name = job.format_title();
             reporter.report(&format!("the webhook of {name} was not delivered: {cause}"));
         }
     }
@@ -49,7 +49,7 @@ async fn wait_for_job(
         }
         if let Some(message) = message.filter(|_| !is_announced) {
             is_announced = true;
-            let name = job.object.qualified_name();
+            let name = job.format_title();
             reporter.report(&format!("waiting for the webhook of {name}: {message}"));
         }
         sleep(WEBHOOK_POLL_INTERVAL).await;

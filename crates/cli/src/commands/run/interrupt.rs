@@ -7,15 +7,17 @@ use std::{convert::Infallible, future::pending, pin::Pin, time::Duration};
 
 use futures::{Stream, StreamExt, future::join};
 use nix::sys::signal::Signal;
+use piecework_explain::text::count;
 use piecework_jobs::{
     access::pod_spec,
+    fields::is_command_job,
     limits::CLEANUP_TIMEOUT,
     submit::{
         created::CreatedJob,
         stop::{delete_jobs_and_wait, force_delete_pods},
     },
 };
-use piecework_manifests::error::INTERRUPTED;
+use piecework_manifests::error::{CLOSED_PIPE, INTERRUPTED};
 use tokio::time::{sleep, timeout};
 
 use super::{follow::JobFollower, progress::Progress};
@@ -25,7 +27,8 @@ use crate::{
 };
 
 /// Deletes `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
-/// Commands are stopped with `signal`, if one has caused this.
+/// Commands are stopped with `signal`. Without one, stdout was closed: only problems are
+/// reported, and the result is [`CLOSED_PIPE`].
 pub async fn stop(
     context: &Context,
     jobs: &[CreatedJob],
@@ -38,10 +41,14 @@ pub async fn stop(
         let grace_period =
             jobs.iter().filter_map(|job| pod_spec(&job.job).termination_grace_period_seconds).max();
         let grace_period = grace_period.unwrap_or_default();
-        progress.set_status(format!(
-            "interrupted: deleting the Job; \
-             waiting up to {grace_period}s for its Pods to exit (press Ctrl-C again to force)"
-        ));
+        let are_commands = jobs.iter().all(|job| is_command_job(&job.job));
+        let parts = if are_commands { "items" } else { "Pods" };
+        if signal.is_some() {
+            progress.set_status(format!(
+                "interrupted: deleting the Job; waiting up to {grace_period}s for its {parts} to \
+                 exit (press Ctrl-C again to force)"
+            ));
+        }
         // Bound the wait, in case of a third-party finalizer or an unresponsive server.
         let force_stop = async {
             interrupts.next().await;
@@ -68,6 +75,7 @@ pub async fn stop(
             never = keep_printing(follower.as_mut(), progress) => match never {},
         };
         if let Some(follower) = &mut follower
+            && signal.is_some()
             && timeout(INTERRUPTED_OUTPUT_TIMEOUT, follower.print_remaining(progress))
                 .await
                 .is_err()
@@ -84,12 +92,21 @@ pub async fn stop(
             Some(Err(failure)) => {
                 progress.print_note(&format!("failed to delete the Job: {failure}"))
             }
-            None => progress.print_note("timed out waiting for the Job and its Pods to be deleted"),
+            None => progress.print_note(&format!("timed out waiting for the {parts} to exit")),
         }
     }
     progress.finish();
+    if signal.is_none() {
+        return CLOSED_PIPE;
+    }
     progress.print_note("interrupted");
-    if let Some(follower) = follower.filter(|_| signal.is_some()) {
+    if let Some(follower) = follower {
+        let stopped = &follower.stopped_items;
+        if !stopped.is_empty() {
+            // All are named, because each may have left a partial file.
+            let items = count(stopped.len() as u64, "running item");
+            progress.print_note(&format!("stopped {items}:\n  {}", stopped.join("\n  ")));
+        }
         follower.suggest_reruns(progress).await;
     }
     INTERRUPTED

@@ -12,6 +12,7 @@ use std::{
         unix::{net::UnixStream, process::CommandExt},
     },
     process::{Child, Command, Stdio},
+    sync::OnceLock,
 };
 
 use nix::{
@@ -32,6 +33,15 @@ use crate::{
 
 /// Provides user-mode networking for a network namespace.
 const SLIRP: &str = "slirp4netns";
+
+static SLIRP_FAILURE: OnceLock<String> = OnceLock::new();
+
+/// Logs why this process could not start `slirp4netns`, if so. Call it once Pods need a network.
+pub fn warn_about_network() {
+    if let Some(failure) = SLIRP_FAILURE.get() {
+        tracing::warn!("containers cannot reach external networks: {SLIRP}: {failure}");
+    }
+}
 
 /// Starts the holder and, if installed, `slirp4netns`. The caller must be single-threaded and root
 /// in its user namespace.
@@ -84,18 +94,18 @@ fn run_holder(mut channel: UnixStream, exit_pipe: &OwnedFd) -> ! {
     sys::process::exit(1)
 }
 
-/// Starts `slirp4netns`, logging failures. Without it, Pods can still reach Services, DNS and each
+/// Starts `slirp4netns`, noting a failure. Without it, Pods can still reach Services, DNS and each
 /// other.
 fn try_start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> Option<Child> {
     let result = start_slirp(holder, exit_pipe);
-    let warn = |error: &io::Error| {
+    let note = |error: &io::Error| {
         let advice = match error.kind() {
             io::ErrorKind::NotFound => "install the slirp4netns package",
             _ => "check that /dev/net/tun is accessible to all users",
         };
-        tracing::warn!("Pods cannot reach external networks: {SLIRP}: {error}: {advice}");
+        SLIRP_FAILURE.get_or_init(|| format!("{error}: {advice}"));
     };
-    result.inspect_err(warn).ok()
+    result.inspect_err(note).ok()
 }
 
 fn start_slirp(holder: &ProcessIdentity, exit_pipe: &OwnedFd) -> io::Result<Child> {

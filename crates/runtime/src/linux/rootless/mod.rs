@@ -28,7 +28,7 @@ use nix::{
 };
 use rustix::mount::{MountPropagationFlags, mount_change};
 
-pub use self::ids::has_subordinate_ids;
+pub use self::{holder::warn_about_network, ids::has_subordinate_ids};
 use super::{
     process::{self, ProcessIdentity},
     shims::spawner,
