@@ -64,6 +64,26 @@ fn two_items_with_one_path_keep_both_versions() {
 }
 
 #[host_test(Root)]
+fn items_with_one_path_get_their_own_directories() {
+    let workspace = Workspace::new();
+    let run = "run --name a --resume --image busybox --collect 'out/*' --each-line lines \
+        --shell -- 'mkdir -p out; echo {} | tee out/model > out/{}'";
+    workspace.write("lines", "a\nb\n");
+    let (_, err) = workspace.expect(1, run);
+    assert!(err.contains("its own directory: piecework results a"), "{err}");
+    for _ in 0..2 {
+        workspace.expect(0, "results a --dir saved");
+        assert_eq!(read_all(&workspace, "saved/0/out/*"), "a\na\n");
+        assert_eq!(read_all(&workspace, "saved/1/out/*"), "b\nb\n");
+        assert!(!workspace.path("work/saved/out").exists());
+    }
+    // The items print nothing, so only their files show that they have moved.
+    workspace.write("lines", "b\na\n");
+    workspace.expect(1, run);
+    assert!(workspace.expect(2, "results a --dir saved").1.contains("saved/0/out/a exists"));
+}
+
+#[host_test(Root)]
 fn a_run_without_history_keeps_files_that_it_cannot_write() {
     let workspace = Workspace::new();
     workspace.write("x", "old");

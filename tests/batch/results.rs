@@ -4,7 +4,7 @@ use std::fs;
 
 use piecework_fixture::{Kubectl, Server, newest_kubectl};
 use piecework_harness::host_test;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::run::Workspace;
 
@@ -20,9 +20,9 @@ fn collects_one_result_for_each_item_across_reruns() {
         assert_eq!(out, "a\nc,\"\n");
         assert!(err.contains("note\n") && err.contains("item 1 is missing: failed"), "{err}");
         let table = workspace.expect(1, "results a -o csv --dir out").0;
-        assert!(table.starts_with("index,input,outcome,exit_code,attempts,"), "{table}");
+        assert!(table.starts_with("index,input,state,reason,message,exitCode,"), "{table}");
         assert!(
-            table.contains(",a\n1,b,Failed,1,1,") && table.ends_with(",\"c,\"\"\"\n"),
+            table.contains(",a\n1,b,Failed,Error,") && table.ends_with(",\"c,\"\"\"\n"),
             "{table}"
         );
         assert_eq!((read("0/stderr").as_deref(), read("1/stdout")), (Some("note\n"), None));
@@ -63,12 +63,42 @@ fn output_that_cannot_be_written_is_a_failure() {
 }
 
 #[host_test(Root)]
+fn rows_have_the_fields_and_the_origin_of_each_result() {
+    let workspace = Workspace::new();
+    workspace.write("task", r#"echo log; echo "{\"score\": $1}"; [ $1$2 = 9 -o $1$2 = 10x ]"#);
+    workspace.write("lines", "8\n9\n10\n");
+    workspace.expect(1, "run --name a --host --each-line lines -- sh task {}");
+    workspace.command("rerun a --index 2 -- sh task {} x").output().unwrap();
+    let (out, _) = workspace.expect(1, "results a -o json --sort=-score");
+    let mut rows: Vec<Value> = serde_json::from_str(&out).unwrap();
+    for row in &mut rows {
+        for varying in ["message", "node", "seconds", "cpuSeconds", "peakMemoryBytes"] {
+            row.as_object_mut().unwrap().remove(varying).expect(varying);
+        }
+    }
+    let expected = [
+        json!({"index": 2, "input": "10", "state": "Succeeded", "reason": null, "exitCode": 0,
+            "attempts": 1, "run": "a-rerun-1", "command": "sh task {} x", "score": 10,
+            "outputEncoding": "utf-8", "output": "log\n{\"score\": 10}\n"}),
+        json!({"index": 1, "input": "9", "state": "Succeeded", "reason": null, "exitCode": 0,
+            "attempts": 1, "run": "a", "command": "sh task {}", "score": 9,
+            "outputEncoding": "utf-8", "output": "log\n{\"score\": 9}\n"}),
+        json!({"index": 0, "input": "8", "state": "Failed", "reason": "Error", "exitCode": 1,
+            "attempts": 1, "run": "a", "command": "sh task {}", "score": null,
+            "outputEncoding": null, "output": null}),
+    ];
+    assert_eq!(rows, expected);
+    let (out, err) = workspace.expect(2, "results a --sort loss");
+    assert!(out.is_empty() && err.contains("index, input,") && err.contains("score"), "{err}");
+}
+
+#[host_test(Root)]
 fn tables_encode_binary_output() {
     let workspace = Workspace::new();
     workspace.expect(0, r"run --name a --host -- printf '\377\n' > /dev/null");
     assert_eq!(workspace.command("results a").output().unwrap().stdout, b"\xff\n");
     let rows: Value = serde_json::from_str(&workspace.expect(0, "results a -o json").0).unwrap();
-    assert_eq!([&rows[0]["output_encoding"], &rows[0]["output"]], ["base64", "/wo="]);
+    assert_eq!([&rows[0]["outputEncoding"], &rows[0]["output"]], ["base64", "/wo="]);
 }
 
 #[host_test(Root)]

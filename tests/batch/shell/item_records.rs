@@ -119,3 +119,22 @@ fn an_edited_command_without_item_rows_is_read_from_its_logs() {
     "#;
     Shell::new(Account::Root).check(script);
 }
+
+#[host_test(Root)]
+fn results_tell_running_items_from_waiting_ones() {
+    let shell = Shell::new(Account::Root);
+    let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(
+        r#"
+        for size in 1 2; do
+            piecework submit --name a$size --host --array 4-5 -j1 --batch $size --shell -- \
+                "until [ -e go$size ]; do sleep 0.05; done; echo {}"
+            eventually "piecework results a$size -o csv > rows || grep ^4,Running rows"
+            grep ^5,Pending rows
+            touch go$size
+            timeout 60 piecework wait a$size
+        done
+        "#,
+    );
+    server.stop();
+}

@@ -190,7 +190,7 @@ fn transfers_can_be_repeated_after_the_client_or_agent_is_killed() {
         [ ! -e saved/copy ]
         piecework results a --dir saved
         cmp source/input saved/copy
-        [ "$(ls -A saved | xargs)" = '0 copy' ]
+        [ "$(LC_ALL=C ls -A saved | xargs)" = '.piecework-files 0 copy' ]
         timeout 60 piecework delete job a --cascade=foreground
         "#,
     );

@@ -70,10 +70,10 @@ pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failu
             terminal.write_line(format_pretty(&report).trim_end())?;
         }
         Some(TableFormat::Csv) => terminal.write_line(&format_csv(&rows)?)?,
-        None if rows.is_empty() => {
+        Some(TableFormat::Table) | None if rows.is_empty() => {
             terminal.write_stderr_line(&format!("No usage since {since:.0}."))
         }
-        None => {
+        Some(TableFormat::Table) | None => {
             terminal.write(format_table(rows).as_bytes())?;
             terminal.write_stderr_line(&format!(
                 "\nCore hours, GiB hours and GPU hours since {since:.0}.\n{LEGEND}"

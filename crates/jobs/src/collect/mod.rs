@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use piecework_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, parse_patterns},
     items::ItemIndexes,
+    sweep::Continuation,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_content::{BlobStore, Digest};
@@ -40,7 +41,7 @@ use self::{
 use crate::{
     access::find_annotation,
     content::open_retrying_store,
-    results::{ItemOutcome, ItemResult},
+    results::{ItemOutcome, ItemResult, ResultReader},
 };
 
 /// The directory for files whose path is taken.
@@ -72,6 +73,8 @@ pub struct Downloader {
     directory: PathBuf,
     /// See [`Self::reserve_outputs`].
     outputs: Arc<ItemIndexes>,
+    /// See [`Self::plan_layout`].
+    separates_items: bool,
     umask: Option<u32>,
     store: OnceCell<Arc<dyn BlobStore>>,
     /// The directories that were searched for abandoned downloads.
@@ -88,6 +91,7 @@ impl Downloader {
             job: job.clone(),
             directory,
             outputs: Arc::default(),
+            separates_items: false,
             umask: None,
             store: OnceCell::new(),
             swept: Mutex::default(),
@@ -104,6 +108,54 @@ impl Downloader {
     /// Treats `INDEX/stdout` and `INDEX/stderr` of these items as taken.
     pub fn reserve_outputs(self, items: ItemIndexes) -> Self {
         Self { outputs: Arc::new(items), ..self }
+    }
+
+    /// Gives every item the directory `INDEX` if two successful ones have collected the same path.
+    /// Returns the relative paths that their files will get, which are all unless
+    /// [`Self::lacks_files`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the items cannot be listed.
+    pub async fn plan_layout(&mut self) -> Result<Vec<PathBuf>, Failure> {
+        let [namespace, uid] =
+            [self.job.namespace(), self.job.uid()].map(Option::unwrap_or_default);
+        let client = self.client.silence();
+        let mut reader = ResultReader::open(&client, &namespace, &uid).await?;
+        let mut files = Vec::new();
+        while let Some(item) = reader.next_item().await? {
+            let success = item.attempt().filter(|_| item.outcome == ItemOutcome::Succeeded);
+            let Some(root) = success.and_then(|attempt| attempt.files.as_deref()) else { continue };
+            match self.load(root).await {
+                Ok((_, snapshot)) => {
+                    let own =
+                        snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
+                    files.extend(own.map(|entry| (entry.path.clone(), item.index)));
+                }
+                Err(error) => {
+                    let report = self.report.get_mut();
+                    report.items.insert(item.index);
+                    report.add_missing(item.index, error.to_string());
+                }
+            }
+        }
+        reader.release().await;
+        files.sort();
+        // One item's file can also be another's directory.
+        self.separates_items = files.windows(2).any(|pair| pair[1].0.starts_with(&pair[0].0));
+        Ok(files.into_iter().map(|(path, index)| self.choose_prefix(index).join(path)).collect())
+    }
+
+    fn choose_prefix(&self, index: u32) -> PathBuf {
+        if self.separates_items { index.to_string().into() } else { PathBuf::new() }
+    }
+
+    async fn load(&self, root: &str) -> Result<(Arc<dyn BlobStore>, Snapshot), BoxError> {
+        let root: Digest = root.parse()?;
+        let namespace = self.job.namespace().unwrap_or_default();
+        let open = || open_retrying_store(&self.client, &namespace);
+        let store = self.store.get_or_try_init(open).await?;
+        Ok((store.clone(), Snapshot::load(&**store, &root).await?))
     }
 
     /// Downloads the files of an item that has ended. [`Self::ensure_whole`] reports any failure.
@@ -133,14 +185,12 @@ impl Downloader {
         }
         let patterns = find_annotation(&self.job, COLLECT_ANNOTATION).unwrap_or_default();
         let patterns = Patterns::new(&parse_patterns(patterns)?)?;
+        let (store, snapshot) = self.load(root).await?;
         let root: Digest = root.parse()?;
         let job_name = self.job.name_any().replace('/', "-");
         let name = format!("{job_name}-{index}-{}", &root.hex()[..8]);
-        let layout = ItemLayout { patterns, outputs: self.outputs.clone(), name, has_succeeded };
-        let namespace = self.job.namespace().unwrap_or_default();
-        let open = || open_retrying_store(&self.client, &namespace);
-        let store = self.store.get_or_try_init(open).await?;
-        let snapshot = Snapshot::load(&**store, &root).await?;
+        let (outputs, prefix) = (self.outputs.clone(), self.choose_prefix(index));
+        let layout = ItemLayout { patterns, outputs, prefix, name, has_succeeded };
         self.sweep(&snapshot).await?;
         let (all, directory) = (snapshot.clone(), self.directory.clone());
         let compare = move || {
@@ -148,7 +198,7 @@ impl Downloader {
             (needed, layout)
         };
         let (needed, layout) = spawn_blocking(compare).await?;
-        let staging = self.fetch(&**store, &needed).await?;
+        let staging = self.fetch(&*store, &needed, layout.prefix.clone()).await?;
         let placements = spawn_blocking(move || {
             let entries = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
             let mut placements = Vec::from_iter(entries.map(|entry| {
@@ -157,7 +207,7 @@ impl Downloader {
                     None if has_succeeded => Ok(Placement::InPlace { bytes: entry.size() }),
                     None => Ok(Placement::OfFailedItem),
                 };
-                (entry.path.clone(), placement.unwrap_or_else(Placement::Unwritten))
+                (layout.prefix.join(&entry.path), placement.unwrap_or_else(Placement::Unwritten))
             }));
             placements.extend(layout.place_empty_directories(&staging, snapshot.entries()));
             placements
@@ -167,9 +217,15 @@ impl Downloader {
         Ok(())
     }
 
-    async fn fetch(&self, store: &dyn BlobStore, snapshot: &Snapshot) -> Result<Staging, BoxError> {
+    async fn fetch(
+        &self,
+        store: &dyn BlobStore,
+        snapshot: &Snapshot,
+        prefix: PathBuf,
+    ) -> Result<Staging, BoxError> {
         let (directory, bytes, umask) = (self.directory.clone(), snapshot.size(), self.umask);
-        let staging = spawn_blocking(move || Staging::create(&directory, bytes, umask)).await?;
+        let staging =
+            spawn_blocking(move || Staging::create(&directory, &prefix, bytes, umask)).await?;
         let staging = staging
             .map_err(|error| format!("cannot write to {}: {error}", self.directory.display()))?;
         let counted = AtomicU64::new(0);
@@ -201,7 +257,13 @@ impl Downloader {
 
     /// Says how many files have arrived, and where they are.
     pub fn summarize(&self) -> String {
-        self.report.lock().summarize(&self.directory)
+        let note = "; items share a path, so each has its files beside its stdout";
+        self.report.lock().summarize(&self.directory) + if self.separates_items { note } else { "" }
+    }
+
+    /// Returns whether a file was set aside because another item has its path.
+    pub fn has_shared_paths(&self) -> bool {
+        self.report.lock().has_shared_paths()
     }
 
     /// Returns whether a file is nowhere in the directory, not even under another path.
@@ -215,7 +277,7 @@ impl Downloader {
     ///
     /// Returns [`Failure::Incomplete`] if a file is missing or not in its place.
     pub fn ensure_whole(&self) -> Result<(), Failure> {
-        self.report.lock().ensure_whole(&self.job.name_any(), &self.directory)
+        self.report.lock().ensure_whole(&Continuation::from_job(&self.job).name, &self.directory)
     }
 }
 
@@ -231,6 +293,8 @@ fn blocks_output(path: &Path, items: &ItemIndexes) -> bool {
 struct ItemLayout {
     patterns: Patterns,
     outputs: Arc<ItemIndexes>,
+    /// The relative directory for the files of a success. Empty if all items share one.
+    prefix: PathBuf,
     /// Names the item's directory for files that are set aside.
     name: String,
     has_succeeded: bool,
@@ -250,7 +314,7 @@ impl ItemLayout {
         if self.find_refusal(entry).is_some() {
             None
         } else if self.has_succeeded {
-            (!blocks_output(&entry.path, &self.outputs)).then(|| entry.path.clone())
+            Some(self.prefix.join(&entry.path)).filter(|path| !blocks_output(path, &self.outputs))
         } else {
             Some(Path::new(FAILED_DIRECTORY).join(&self.name).join(&entry.path))
         }
@@ -279,7 +343,9 @@ impl ItemLayout {
         } else if !self.has_succeeded {
             staging.set_aside(entry, FAILED_DIRECTORY, &self.name)?;
             Placement::OfFailedItem
-        } else if !blocks_output(&entry.path, &self.outputs) && staging.place(entry, &entry.path)? {
+        } else if let Some(path) = self.locate(entry)
+            && staging.place(entry, &path)?
+        {
             Placement::InPlace { bytes: entry.size() }
         } else {
             Placement::Conflict(staging.set_aside(entry, CONFLICTS_DIRECTORY, &self.name)?)

@@ -78,6 +78,10 @@ impl Report {
         !self.missing.is_empty() || !self.unwritten.is_empty()
     }
 
+    pub fn has_shared_paths(&self) -> bool {
+        self.conflicts.iter().any(|(_, path, _)| self.owners.contains_key(path))
+    }
+
     pub fn summarize(&self, directory: &Path) -> String {
         let (files, bytes) = (count(self.owners.len() as u64, "file"), format_bytes(self.bytes));
         let mut summary = format!("collected {files} ({bytes}) in {}", directory.display());

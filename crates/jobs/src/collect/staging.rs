@@ -28,6 +28,8 @@ use super::PartialDirectory;
 pub(super) struct Staging {
     /// Where the snapshot is to be restored.
     pub files: PathBuf,
+    /// Corresponds to the destination, and contains `files`.
+    root: PathBuf,
     destination: OwnedFd,
     /// The permission bits that the umask leaves.
     allowed_mode: u32,
@@ -36,8 +38,13 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Fails if `destination` is not writable or has no room for `bytes`. `umask` replaces
-    /// that of the process.
-    pub fn create(destination: &Path, bytes: u64, umask: Option<u32>) -> io::Result<Self> {
+    /// that of the process. The snapshot belongs in the relative directory `prefix`.
+    pub fn create(
+        destination: &Path,
+        prefix: &Path,
+        bytes: u64,
+        umask: Option<u32>,
+    ) -> io::Result<Self> {
         // Some network filesystems report no size.
         if statvfs(destination).is_ok_and(|disk| {
             disk.f_blocks > 0 && disk.f_bfree.saturating_mul(disk.f_frsize) < bytes
@@ -45,13 +52,15 @@ impl Staging {
             return Err(io::Error::other(format!("no room for {}", format_bytes(bytes))));
         }
         let directory = PartialDirectory::create(destination)?;
-        let files = directory.path().join("incomplete");
-        fs::create_dir(&files)?;
+        let root = directory.path().join("incomplete");
+        let files = PathBuf::from_iter(root.iter().chain(prefix));
+        fs::create_dir_all(&files)?;
         let default_mode = files.metadata()?.permissions().mode();
         Ok(Self {
             allowed_mode: umask.map_or(default_mode, |mask| !mask) & 0o777,
             destination: File::open(destination)?.into(),
             files,
+            root,
             _directory: directory,
         })
     }
@@ -97,7 +106,7 @@ impl Staging {
     pub fn create_directories(&self, path: &Path) -> io::Result<OwnedFd> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut directory = self.destination.try_clone()?;
-        let mut staged = self.files.clone();
+        let mut staged = self.root.clone();
         for name in path {
             staged.push(name);
             let original = staged.symlink_metadata().ok().filter(fs::Metadata::is_dir);

@@ -1,5 +1,6 @@
 //! Reads one result for each item of a sweep, in index order.
 
+pub mod fields;
 mod rows;
 
 use std::collections::VecDeque;
@@ -17,7 +18,7 @@ use piecework_api::{
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_logs::Stream;
 
-use self::rows::RowCursor;
+use self::rows::{RowCursor, list_running};
 use crate::{
     access::{job_spec, job_status, main_container, pod_spec},
     build::portability::MERGED_STREAMS_NOTE,
@@ -69,6 +70,8 @@ pub struct ResultReader<'a> {
     cursors: Vec<RowCursor>,
     leases: Vec<ReaderLease>,
     is_active: bool,
+    /// The items that were running at the start.
+    running: ItemIndexes,
     /// Whether an item so far has not succeeded.
     has_remaining: bool,
 
@@ -133,6 +136,11 @@ impl<'a> ResultReader<'a> {
         if let [first, _, ..] = &pod_spec(&job).containers[..] {
             client.report(&format!("Using the output of the first container, {:?}.", first.name));
         }
+        let running = match cursors.last().filter(|_| is_active) {
+            // Without access to Pods, the items count as pending.
+            Some(newest) => list_running(client, &newest.sources).await.unwrap_or_default(),
+            None => ItemIndexes::default(),
+        };
         let mut reader = Self {
             listing: sweep.read_listing().await?,
             sweep,
@@ -142,6 +150,7 @@ impl<'a> ResultReader<'a> {
             cursors,
             leases,
             is_active,
+            running,
             has_remaining: false,
 
             position: Position(0),
@@ -202,16 +211,16 @@ impl<'a> ResultReader<'a> {
                 return Ok(ItemResult { index, outcome: row.outcome, attempts, chosen });
             }
             // Its record is gone.
-            None if is_indexed
-                && place.succeeded > 0
-                && u64::from(place.succeeded) == place.count_other_items() =>
-            {
-                ItemOutcome::Succeeded
-            }
+            None if is_indexed && place.has_only_successes() => ItemOutcome::Succeeded,
             _ if self.is_active => ItemOutcome::Pending,
             _ => ItemOutcome::NotStarted,
         };
         Ok(ItemResult { index, outcome, attempts: 0, chosen: None })
+    }
+
+    /// Returns whether a pending item is known to be running.
+    pub fn is_running(&self, item: &ItemResult) -> bool {
+        item.outcome == ItemOutcome::Pending && self.running.contains(item.index)
     }
 
     /// Returns the execution that ran [`ItemResult::attempt`].

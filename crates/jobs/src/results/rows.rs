@@ -12,12 +12,14 @@ use futures::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::{AttemptPhase, PodAttempt, derive_attempts},
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
     history::{AttemptEntry, JobOutcome, OutputState},
     items::{ItemIndexes, ItemRow, ItemRules},
     pod::phase,
 };
-use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
+use piecework_client::untyped::{
+    ApiClient, Failure, JSON, append_query, paging::list_pages, watcher::list,
+};
 use serde_json::Value;
 
 use crate::{
@@ -131,6 +133,22 @@ impl PodAdapter {
         }
         Ok(entries.into_values().collect())
     }
+}
+
+/// Returns the items that the Job's Pods are running. A Job without indexes has only the item 0.
+pub(super) async fn list_running(
+    client: &ApiClient,
+    sources: &JobSources,
+) -> Result<ItemIndexes, Failure> {
+    let path =
+        append_query(&sources.build_pods_path(), &[("fieldSelector", "status.phase=Running")]);
+    let pods: Vec<Pod> =
+        list(client, &path).await?.0.iter().map(decode).collect::<Result<_, _>>()?;
+    let find_item = |pod: &Pod| match PodItems::from_pod(pod) {
+        Some(batch) => batch.progress.find_interrupted(&batch.assignment.indexes),
+        None => derive_attempts(pod).pop().map(|live| live.attempt.index.unwrap_or(0)),
+    };
+    Ok(pods.iter().filter(|pod| owns(&sources.job, pod)).filter_map(find_item).collect())
 }
 
 async fn list_live(

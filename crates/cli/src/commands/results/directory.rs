@@ -1,22 +1,28 @@
 //! Writes results to `DIR/INDEX/stdout` and `DIR/INDEX/stderr`.
 //!
-//! A file gets its name only when it is whole, and an existing file is never changed.
+//! A file gets its name only when it is whole, and an existing result is never changed.
 
 use std::{
+    collections::BTreeSet,
+    ffi::OsStr,
     fs::{self, Permissions},
     io::{self, ErrorKind, Write},
-    os::unix::fs::PermissionsExt,
+    os::unix::{ffi::OsStrExt, fs::PermissionsExt},
     path::{Path, PathBuf},
 };
 
 use piecework_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
+use piecework_explain::text::neutralize;
 use piecework_jobs::{
     collect::{PartialDirectory, have_same_bytes},
     results::{ItemOutcome, ItemResult},
 };
 use piecework_logs::Stream;
 use tempfile::NamedTempFile;
+
+/// Lists the collected files in the directory, separated by NUL, to tell them from the user's own.
+const FILE_LIST: &str = ".piecework-files";
 
 /// Creates the directory, and one for unfinished files. Fails if it has items other than `indexes`,
 /// which would pass for results.
@@ -33,6 +39,36 @@ pub(super) fn prepare(root: &Path, indexes: &ItemIndexes) -> Result<PartialDirec
     }
     PartialDirectory::remove_abandoned(root);
     PartialDirectory::create(root).map_err(describe)
+}
+
+/// Records the relative `paths` of the files that are about to be collected. If that list
+/// `is_whole`, fails if an earlier download has left another file, which would pass for a result.
+pub(super) fn record_files(
+    root: &Path,
+    partial: &PartialDirectory,
+    paths: &[PathBuf],
+    is_whole: bool,
+) -> Result<(), Failure> {
+    let (list, draft) = (root.join(FILE_LIST), partial.path().join(FILE_LIST));
+    let earlier = match fs::read(&list) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        bytes => bytes.map_err(|error| describe_error(&list, error))?,
+    };
+    let mut names = BTreeSet::from_iter(paths.iter().map(|path| path.as_os_str().as_bytes()));
+    for name in earlier.split(|byte| *byte == 0) {
+        let path = root.join(OsStr::from_bytes(name));
+        let remains = path.symlink_metadata().is_ok_and(|found| !found.is_dir());
+        if remains && names.insert(name) && is_whole {
+            return Err(describe_conflict(&path));
+        }
+    }
+    let current = Vec::from_iter(names).join(&0_u8);
+    if current == earlier {
+        return Ok(());
+    }
+    fs::write(&draft, current)
+        .and_then(|()| fs::rename(&draft, &list))
+        .map_err(|error| describe_error(&list, error))
 }
 
 /// The unfinished files of one item. Dropping them removes them.
@@ -105,10 +141,34 @@ fn describe_conflict(path: &Path) -> Failure {
     Failure::Rejected(format!(
         "{} exists and does not match this Job's results; remove the earlier files or choose \
          another --dir",
-        path.display()
+        neutralize(&path.to_string_lossy())
     ))
 }
 
 fn describe_error(path: &Path, error: io::Error) -> Failure {
     Failure::Incomplete(format!("cannot write {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refuses_only_files_that_are_no_longer_results() {
+        let root = tempfile::tempdir().unwrap();
+        let partial = PartialDirectory::create(root.path()).unwrap();
+        let record = |names: &[&str], is_whole| {
+            let paths = Vec::from_iter(names.iter().map(PathBuf::from));
+            record_files(root.path(), &partial, &paths, is_whole)
+        };
+        record(&["a"], true).unwrap();
+        for name in ["a", "own"] {
+            fs::write(root.path().join(name), "").unwrap();
+        }
+        record(&["a", "b"], true).unwrap();
+        record(&["b"], false).unwrap();
+        assert!(record(&["b"], true).unwrap_err().to_string().contains("/a exists"));
+        fs::remove_file(root.path().join("a")).unwrap();
+        record(&["b"], true).unwrap();
+    }
 }

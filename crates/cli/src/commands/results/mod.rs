@@ -1,5 +1,6 @@
 //! The `results` command: one result for each item, as bytes, files or a table.
 
+mod columns;
 mod directory;
 pub(super) mod table;
 
@@ -28,6 +29,7 @@ use crate::{Context, options::Scope};
 #[command(after_help = "Examples:
   piecework results sweep > all.txt
   piecework results sweep --dir out
+  piecework results sweep -o table --sort=-accuracy
   piecework results sweep -o csv > sweep.csv")]
 pub struct ResultsOptions {
     /// The Job: NAME, job/NAME or a UID. Its reruns are included.
@@ -36,11 +38,18 @@ pub struct ResultsOptions {
     #[command(flatten)]
     pub scope: Scope,
     /// Write DIR/INDEX/stdout and DIR/INDEX/stderr, and download the files of --collect to DIR.
+    ///
+    /// If items collect the same path, the files of every item go to DIR/INDEX.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Print a table with each item's parameters, outcome, usage and output.
+    /// Print a table with each item's parameters, state, usage and output.
+    ///
+    /// If an item's last line of output is a JSON object, its fields become columns.
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<TableFormat>,
+    /// Sort the table by a field, a parameter or another column. --sort=-FIELD descends.
+    #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
+    pub sort: Option<String>,
 }
 
 /// Runs the command.
@@ -55,14 +64,22 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
     let partial = partial.transpose()?;
     let has_files = collects_files(&reader.job);
-    let downloader = (options.dir.clone().filter(|_| has_files))
+    let mut downloader = (options.dir.clone().filter(|_| has_files))
         .map(|directory| Downloader::new(&context.client, &reader.job, directory))
         .map(|downloader| downloader.reserve_outputs(reader.indexes.clone()));
-    // A spinner would overwrite the rows of a table.
-    let shows_table = options.output.is_some() && terminal.stdout_is_terminal;
-    let spinner = (downloader.is_some() && terminal.interactive && !shows_table).then(bar::create);
-    let start = |format| ResultTable::start(terminal, format, Parameters::from_job(&reader.job));
-    let mut table = options.output.map(start).transpose()?;
+    if let Some((root, partial)) = options.dir.as_ref().zip(partial.as_ref()) {
+        let paths = match &mut downloader {
+            Some(downloader) => downloader.plan_layout().await?,
+            None => Vec::new(),
+        };
+        let is_whole = !downloader.as_ref().is_some_and(Downloader::lacks_files);
+        directory::record_files(root, partial, &paths, is_whole)?;
+    }
+    let spinner = (downloader.is_some() && terminal.interactive).then(bar::create);
+    let format = options.output.or(options.sort.as_ref().map(|_| TableFormat::Table));
+    let sort = options.sort.as_deref().unwrap_or("index");
+    let parameters = Parameters::from_job(&reader.job);
+    let mut table = format.map(|format| ResultTable::new(format, parameters.names(), sort));
     let prints_bytes = options.dir.is_none() && table.is_none();
     while let Some(item) = reader.next_item().await? {
         let mut files = match options.dir.as_ref().zip(partial.as_ref()) {
@@ -90,15 +107,14 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
             show_progress(downloader, downloader.download_item(&item), show).await;
         }
         if let Some(table) = &mut table {
-            let input = reader.read_input(&item).await;
-            table.print_row(&item, input.as_deref(), is_whole)?;
+            table.add_row(columns::describe_item(&mut reader, &item).await, is_whole)?;
         }
     }
     reader.release().await;
-    if let Some(table) = table {
-        table.finish()?;
-    }
     spinner.iter().for_each(|bar| bar.finish_and_clear());
+    if let Some(table) = table {
+        table.print(terminal)?;
+    }
     let Some(downloader) = downloader else {
         if has_files {
             terminal.write_stderr_line("this Job collects files; add --dir DIR to download them");

@@ -1,155 +1,224 @@
-//! Prints results as CSV or JSON, with one row for each item.
+//! Prints results as a table, CSV or JSON, with one row for each item.
+//!
+//! The last item can add a column or sort first, so the rows wait in a temporary file.
 
 use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use clap::ValueEnum;
-use piecework_api::items::{Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
-use piecework_jobs::{output::list_spool_directories, results::ItemResult};
+use piecework_explain::text::neutralize;
+use piecework_jobs::{
+    output::list_spool_directories,
+    results::fields::{
+        FieldScanner, FieldValue, MAX_FIELD_BYTES, MAX_FIELDS, MAX_LINE_BYTES, SortKey,
+    },
+};
 use rustix::fs::{Access, access};
 use serde_json::{Value, json};
 use tempfile::SpooledTempFile;
 
+use super::columns::Columns;
 use crate::terminal::Terminal;
 
 /// Bytes of output in memory. A multiple of 3, so that Base64 pads only the last block.
 const BLOCK_BYTES: usize = 3 << 18;
-/// The parameters follow the first column.
-const COLUMNS: [&str; 10] = [
-    "index",
-    "outcome",
-    "exit_code",
-    "attempts",
-    "node",
-    "seconds",
-    "cpu_seconds",
-    "peak_memory_bytes",
-    "output_encoding",
-    "output",
-];
+/// The width of a table that does not go to a terminal.
+const DEFAULT_WIDTH: u16 = 100;
 
 /// The formats of `results -o` and `usage -o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum TableFormat {
+    Table,
     Csv,
     Json,
 }
 
-/// A table whose header has been printed.
+/// Locates a row in the spool: its cells as JSON, followed by its encoded output.
+struct SpooledRow {
+    key: SortKey,
+    start: u64,
+    cell_bytes: usize,
+    output_bytes: usize,
+}
+
+/// Gathers rows, and prints them at the end.
 pub(super) struct ResultTable<'a> {
-    terminal: &'a Terminal,
     format: TableFormat,
-    parameters: Parameters,
-    columns: Vec<String>,
-    has_rows: bool,
+    /// The name of the column to sort by.
+    sort: &'a str,
+    descends: bool,
+    columns: Columns,
+    rows: Vec<SpooledRow>,
+    spool: SpooledTempFile,
     /// The output of the next row. Its encoding is known only at its end.
     output: SpooledTempFile,
+    scanner: FieldScanner,
 }
 
 impl<'a> ResultTable<'a> {
-    pub fn start(
-        terminal: &'a Terminal,
-        format: TableFormat,
-        parameters: Parameters,
-    ) -> Result<Self, Failure> {
-        let columns = name_columns(parameters.names());
-        match format {
-            TableFormat::Csv => terminal.write_line(&format_record(&columns)?)?,
-            TableFormat::Json => terminal.write(b"[")?,
+    /// `sort` is the value of `--sort`.
+    pub fn new(format: TableFormat, parameters: &[String], sort: &'a str) -> Self {
+        Self {
+            format,
+            sort: sort.strip_prefix('-').unwrap_or(sort),
+            descends: sort.starts_with('-'),
+            columns: Columns::new(parameters),
+            rows: Vec::new(),
+            spool: create_buffer(),
+            output: create_buffer(),
+            scanner: FieldScanner::default(),
         }
-        let output = create_buffer();
-        Ok(Self { terminal, format, parameters, columns, has_rows: false, output })
     }
 
     /// Appends to the output of the next row.
     pub fn add_output(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.scanner.feed(bytes);
+        if self.format == TableFormat::Table {
+            return Ok(());
+        }
         self.output.write_all(bytes).map_err(describe_buffer_error)
     }
 
-    /// Prints a row, with the added output if that `is_whole`.
-    pub fn print_row(
-        &mut self,
-        item: &ItemResult,
-        input: Option<&str>,
-        is_whole: bool,
-    ) -> Result<(), Failure> {
+    /// Adds a row from its cells before `outputEncoding`, and the added output if that `is_whole`.
+    pub fn add_row(&mut self, mut cells: Vec<Value>, is_whole: bool) -> Result<(), Failure> {
         let mut output = std::mem::replace(&mut self.output, create_buffer());
+        let scanner = std::mem::take(&mut self.scanner);
         let is_text = is_whole && contains_only_text(&mut output)?;
-        let mut cells = self.build_cells(item, input);
         cells.push(json!(is_whole.then_some(if is_text { "utf-8" } else { "base64" })));
-        let (start, null, end) = match self.format {
-            TableFormat::Csv => {
-                let cells = Vec::from_iter(cells.into_iter().map(|cell| match cell {
-                    Value::Null => String::new(),
-                    Value::String(text) => text,
-                    number => number.to_string(),
-                }));
-                (format_record(&cells)? + ",", "", "\n")
-            }
+        let mut cells = Vec::from_iter(cells.into_iter().map(FieldValue::from));
+        if is_whole {
+            self.columns.add_fields(&mut cells, scanner);
+        }
+        let sorted = self.columns.find(self.sort).and_then(|column| cells.get(column));
+        let key = sorted.map_or(SortKey::Missing, |cell| SortKey::from_text(&cell.to_text()));
+
+        let start = self.spool.stream_position().map_err(describe_buffer_error)?;
+        let encoded = serde_json::to_vec(&cells).map_err(describe_buffer_error)?;
+        self.spool.write_all(&encoded).map_err(describe_buffer_error)?;
+        let mut output_bytes = 0;
+        let mut write = |text: &str| {
+            output_bytes += text.len();
+            self.spool.write_all(text.as_bytes()).map_err(describe_buffer_error)
+        };
+        match self.format {
+            TableFormat::Table => self.columns.measure(&cells),
+            format if is_whole => encode_output(&mut output, format, is_text, write)?,
+            TableFormat::Json => write("null")?,
+            TableFormat::Csv => {}
+        }
+        self.rows.push(SpooledRow { key, start, cell_bytes: encoded.len(), output_bytes });
+        Ok(())
+    }
+
+    /// Prints all rows. Fails before the first if there is no column to sort by.
+    pub fn print(mut self, terminal: &Terminal) -> Result<(), Failure> {
+        if self.columns.lacks_fields {
+            terminal.write_stderr_line(&format!(
+                "Warning: some fields were left out; the limits are {MAX_FIELDS} fields, \
+                 {MAX_FIELD_BYTES} bytes for a name or value, and {MAX_LINE_BYTES} for the line"
+            ));
+        }
+        let Some(sorted) = self.columns.find(self.sort) else {
+            let (name, known) = (self.sort, neutralize(&self.columns.names.join(", ")));
+            return Err(Failure::Rejected(format!("cannot sort by {name:?}; choose from {known}")));
+        };
+        let mut rows = std::mem::take(&mut self.rows);
+        rows.sort_by(|a, b| a.key.compare(&b.key, self.descends));
+
+        let (shown, hidden) = self.choose_columns(terminal, sorted);
+        let [header, hidden] = [&shown, &hidden].map(|columns| {
+            Vec::from_iter(columns.iter().map(|&column| self.columns.names[column].clone()))
+        });
+        let (start, separator, end) = match self.format {
+            TableFormat::Table => (self.columns.align(&shown, &header), "\n", ""),
+            TableFormat::Csv => (format_record(&header)? + ",output", "\n", ""),
+            TableFormat::Json => ("[".to_owned(), ",\n", "\n]"),
+        };
+        terminal.write(start.as_bytes())?;
+        for (position, row) in rows.iter().enumerate() {
+            terminal.write(if position == 0 { "\n" } else { separator }.as_bytes())?;
+            self.print_row(terminal, row, &shown)?;
+        }
+        terminal.write_line(end)?;
+        if !hidden.is_empty() {
+            let names = neutralize(&hidden.join(", "));
+            terminal.write_stderr_line(&format!("no room for {names}; -o csv has all columns"));
+        }
+        Ok(())
+    }
+
+    /// Returns the columns to print before the encoded output, and those that have no room.
+    fn choose_columns(&self, terminal: &Terminal, sorted: usize) -> (Vec<usize>, Vec<usize>) {
+        if self.format == TableFormat::Table {
+            let size =
+                console::Term::stdout().size_checked().filter(|_| terminal.stdout_is_terminal);
+            return self.columns.fit(size.map_or(DEFAULT_WIDTH, |(_, width)| width).into(), sorted);
+        }
+        let encoding = self.columns.output - 1;
+        let fields = self.columns.output + 1..self.columns.names.len();
+        ((0..encoding).chain(fields).chain([encoding]).collect(), Vec::new())
+    }
+
+    fn print_row(
+        &mut self,
+        terminal: &Terminal,
+        row: &SpooledRow,
+        shown: &[usize],
+    ) -> Result<(), Failure> {
+        let mut block = vec![0; row.cell_bytes];
+        self.spool.seek(SeekFrom::Start(row.start)).map_err(describe_buffer_error)?;
+        self.spool.read_exact(&mut block).map_err(describe_buffer_error)?;
+        let mut cells: Vec<FieldValue> =
+            serde_json::from_slice(&block).map_err(describe_buffer_error)?;
+        cells.resize(self.columns.names.len(), FieldValue::default());
+        let list_texts = || Vec::from_iter(shown.iter().map(|&column| cells[column].to_text()));
+        let (start, end) = match self.format {
+            TableFormat::Table => (self.columns.align(shown, &list_texts()), ""),
+            TableFormat::Csv => (format_record(&list_texts())? + ",", ""),
             TableFormat::Json => {
-                let fields = self.columns.iter().zip(cells);
-                let fields = fields.map(|(name, cell)| format!("{}:{cell}", json!(name)));
-                let fields = Vec::from_iter(fields).join(",");
-                let separator = if self.has_rows { "," } else { "" };
-                (format!("{separator}\n{{{fields},\"output\":"), "null", "}")
+                let members = shown.iter().map(|&column| {
+                    format!("{}:{}", json!(self.columns.names[column]), cells[column].as_json())
+                });
+                (format!("{{{},\"output\":", Vec::from_iter(members).join(",")), "}")
             }
         };
-        self.has_rows = true;
-        if !is_whole {
-            return self.terminal.write(format!("{start}{null}{end}").as_bytes());
+        terminal.write(start.as_bytes())?;
+        for offset in (0..row.output_bytes).step_by(BLOCK_BYTES) {
+            block.resize(BLOCK_BYTES.min(row.output_bytes - offset), 0);
+            self.spool.read_exact(&mut block).map_err(describe_buffer_error)?;
+            terminal.write(&block)?;
         }
-        let mut needs_quotes = self.format == TableFormat::Json;
-        if self.format == TableFormat::Csv && is_text {
-            remove_final_newline(&mut output).map_err(describe_buffer_error)?;
-            visit_blocks(&mut output, false, |block| {
-                needs_quotes |= block.iter().any(|byte| b"\",\r\n".contains(byte));
-                Ok(())
-            })?;
-        }
-        // The libraries need a whole field in memory, so this one is quoted block by block.
-        let quote = if needs_quotes { "\"" } else { "" };
-        self.terminal.write(format!("{start}{quote}").as_bytes())?;
-        visit_blocks(&mut output, is_text, |block| {
-            let escaped = match self.format {
-                _ if !is_text => BASE64_STANDARD.encode(block),
-                TableFormat::Csv => String::from_utf8_lossy(block).replace('"', "\"\""),
-                TableFormat::Json => {
-                    let quoted = json!(String::from_utf8_lossy(block)).to_string();
-                    quoted[1..quoted.len() - 1].to_owned()
-                }
-            };
-            self.terminal.write(escaped.as_bytes())
+        terminal.write(end.as_bytes())
+    }
+}
+
+/// Passes `output` to `write` as one CSV or JSON value. The libraries need a whole value in memory.
+fn encode_output(
+    output: &mut SpooledTempFile,
+    format: TableFormat,
+    is_text: bool,
+    mut write: impl FnMut(&str) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut needs_quotes = format == TableFormat::Json;
+    if format == TableFormat::Csv && is_text {
+        remove_final_newline(output).map_err(describe_buffer_error)?;
+        visit_blocks(output, false, |block| {
+            needs_quotes |= block.iter().any(|byte| b"\",\r\n".contains(byte));
+            Ok(())
         })?;
-        self.terminal.write(format!("{quote}{end}").as_bytes())
     }
-
-    /// Returns the cells before `output_encoding`.
-    fn build_cells(&self, item: &ItemResult, input: Option<&str>) -> Vec<Value> {
-        let values = input.map(|input| self.parameters.decode(input)).unwrap_or_default();
-        let values = Vec::from_iter(values.iter().map(|value| raw_bytes::escape(value)));
-        let attempt = item.attempt().cloned().unwrap_or_default();
-        let duration = attempt.started_at.map(|start| attempt.finished_at.duration_since(start));
-        let mut cells = vec![json!(item.index)];
-        cells.extend((0..self.parameters.names().len()).map(|column| json!(values.get(column))));
-        cells.extend([
-            json!(format!("{:?}", item.outcome)),
-            json!(attempt.exit_code),
-            json!(item.attempts),
-            json!(Some(&attempt.node).filter(|node| !node.is_empty())),
-            json!(duration.map(|duration| duration.as_micros().max(0) as f64 / 1e6)),
-            json!(attempt.cpu_microseconds.map(|microseconds| microseconds as f64 / 1e6)),
-            json!(attempt.peak_memory_bytes),
-        ]);
-        cells
-    }
-
-    pub fn finish(self) -> Result<(), Failure> {
-        match self.format {
-            TableFormat::Csv => Ok(()),
-            TableFormat::Json => self.terminal.write_line("\n]"),
+    let quote = if needs_quotes { "\"" } else { "" };
+    write(quote)?;
+    visit_blocks(output, is_text, |block| match format {
+        _ if !is_text => write(&BASE64_STANDARD.encode(block)),
+        TableFormat::Csv => write(&String::from_utf8_lossy(block).replace('"', "\"\"")),
+        _ => {
+            let quoted = json!(String::from_utf8_lossy(block)).to_string();
+            write(&quoted[1..quoted.len() - 1])
         }
-    }
+    })?;
+    write(quote)
 }
 
 fn create_buffer() -> SpooledTempFile {
@@ -160,19 +229,6 @@ fn create_buffer() -> SpooledTempFile {
         Some(directory) => SpooledTempFile::new_in(BLOCK_BYTES, directory),
         None => SpooledTempFile::new(BLOCK_BYTES),
     }
-}
-
-/// Returns distinct column names. A parameter gets a prefix if its name is taken.
-fn name_columns(parameters: &[String]) -> Vec<String> {
-    let mut columns = Vec::from(COLUMNS.map(String::from));
-    for (position, parameter) in parameters.iter().enumerate() {
-        let mut name = parameter.clone();
-        while columns.contains(&name) || parameters[position + 1..].contains(&name) {
-            name.insert_str(0, "parameter_");
-        }
-        columns.insert(position + 1, name);
-    }
-    columns
 }
 
 /// Returns a CSV record without its newline.
@@ -223,9 +279,9 @@ fn visit_blocks(
     }
 }
 
-fn describe_buffer_error(error: io::Error) -> Failure {
+fn describe_buffer_error(error: impl std::error::Error) -> Failure {
     Failure::Incomplete(format!(
-        "cannot buffer an item's output in a temporary file: {error}; set TMPDIR or use --dir"
+        "cannot buffer the results in a temporary file: {error}; set TMPDIR or use --dir"
     ))
 }
 
@@ -233,11 +289,56 @@ fn describe_buffer_error(error: io::Error) -> Failure {
 mod tests {
     use super::*;
 
+    /// Returns stdout and stderr for items with these outputs. The parameter `rate` counts from 9.
+    fn print(format: TableFormat, sort: &str, outputs: &[&str]) -> Result<[String; 2], Failure> {
+        let mut table = ResultTable::new(format, &["rate".to_owned()], sort);
+        for (index, output) in outputs.iter().enumerate() {
+            let mut cells = vec![json!(index), json!((index + 9).to_string()), json!("Succeeded")];
+            cells.resize(table.columns.output - 1, Value::Null);
+            table.add_output(output.as_bytes())?;
+            table.add_row(cells, true)?;
+        }
+        let files = [(); 2].map(|()| tempfile::NamedTempFile::new().unwrap());
+        table.print(&Terminal::new(files[0].reopen().unwrap(), files[1].reopen().unwrap()))?;
+        Ok(files.map(|file| std::fs::read_to_string(file).unwrap()))
+    }
+
     #[test]
-    fn renames_only_parameters_whose_name_is_taken() {
-        let columns = name_columns(&["node", "parameter_node", "rate"].map(String::from));
-        let expected = ["index", "parameter_parameter_node", "parameter_node", "rate", "outcome"];
-        assert_eq!(columns[..5], expected);
+    fn fields_become_columns_without_hiding_others() {
+        let outputs = [r#"{"loss":NaN}"#, r#"{"loss":18446744073709551617,"rate":"\n"}"#];
+        let table = r"index  rate  state      loss                  field_rate
+1      10    Succeeded  18446744073709551617  \n
+0      9     Succeeded  NaN
+";
+        for sort in ["loss", "-loss", "-rate", "-index"] {
+            assert_eq!(print(TableFormat::Table, sort, &outputs).unwrap(), [table, ""]);
+        }
+        let csv = concat!(
+            "index,rate,state,reason,message,exitCode,attempts,node,seconds,cpuSeconds,",
+            "peakMemoryBytes,run,command,loss,outputEncoding,output\n",
+            "0,9,Succeeded,,,,,,,,,,,NaN,utf-8,\"{\"\"loss\"\":NaN}\"\n",
+        );
+        assert_eq!(print(TableFormat::Csv, "index", &outputs[..1]).unwrap(), [csv, ""]);
+        let [json, _] = print(TableFormat::Json, "index", &outputs).unwrap();
+        assert!(json.contains(r#""loss":18446744073709551617,"field_rate":"\n","#), "{json}");
+        assert_eq!(serde_json::from_str::<Value>(&json).unwrap()[0]["loss"], "NaN");
+    }
+
+    #[test]
+    fn a_wide_table_keeps_the_sorted_column_and_says_what_it_leaves_out() {
+        let outputs = Vec::from_iter((0..=MAX_FIELDS).map(|number| format!("{{\"f{number}\":1}}")));
+        let outputs = Vec::from_iter(outputs.iter().map(String::as_str));
+        let [out, err] = print(TableFormat::Table, "f60", &outputs).unwrap();
+        assert!(out.contains("f60\n60 ") && out.lines().all(|line| line.len() <= 100), "{out}");
+        assert!(err.contains("fields were left out") && err.contains("f59, f61"), "{err}");
+    }
+
+    #[test]
+    fn large_outputs_stay_with_their_rows() {
+        let large = "é\n".repeat(BLOCK_BYTES) + "10";
+        let [json, _] = print(TableFormat::Json, "output", &[&large, "9"]).unwrap();
+        let rows: Value = serde_json::from_str(&json).unwrap();
+        assert!(rows[0]["output"] == "9" && rows[1]["output"] == large);
     }
 
     #[test]
