@@ -53,14 +53,14 @@ fn comparisons_add_to_one_results_file_and_clean_up() {
         let output = command.output().unwrap();
         assert!(output.status.success(), "{}", text(&output));
     };
-    compare(&["--only=items,uneven,output,startup,queue,backlog,nodes,etcd"]);
+    compare(&["--only=items,uneven,output,startup,resume,queue,backlog,nodes,etcd"]);
     let baseline = Path::new(BENCH).with_file_name("piecework");
     compare(&["--only=items", "--baseline", baseline.to_str().unwrap()]);
 
     let results: Vec<serde_json::Value> =
         serde_json::from_slice(&fs::read(&results).unwrap()).unwrap();
-    assert_eq!(results.len(), 9, "{results:?}");
-    assert_eq!(results[8]["rows"][0]["against"], "baseline");
+    assert_eq!(results.len(), 10, "{results:?}");
+    assert_eq!(results[9]["rows"][0]["against"], "baseline");
     for row in results.iter().flat_map(|comparison| comparison["rows"].as_array().unwrap()) {
         let count = |field: &str| row[field].as_array().unwrap().len();
         let has_reference = row["against"] != "";

@@ -42,6 +42,8 @@ pub enum Comparison {
     Output,
     /// One host command from start to exit, against GNU parallel.
     Startup,
+    /// Resuming 100,000 finished host items with 10 new ones, against their first run.
+    Resume,
     /// `why`, `queue`, `history` and the dashboard with 20,000 waiting Jobs, against 200.
     Queue,
     /// 20,000 tiny tasks in batches, against HyperQueue (needs root).
@@ -87,7 +89,7 @@ impl Comparison {
             Self::Tasks => &[Tool::HyperQueue],
             Self::ControlPlane => &[Tool::Kubernetes, Tool::Etcd],
             Self::Upload => &[Tool::Rsync],
-            Self::Queue | Self::Pods | Self::Backlog | Self::Nodes => &[],
+            Self::Resume | Self::Queue | Self::Pods | Self::Backlog | Self::Nodes => &[],
         };
         futures::future::try_join_all(tools.iter().map(|tool| tool.read_version())).await
     }
@@ -117,7 +119,10 @@ impl Contender<'_> {
                 };
                 testbed.supervise(self.queue.insert(queue).measure(testbed)).await
             }
-            Comparison::Pods | Comparison::Etcd if side == Side::Reference => Ok(Sample::new()),
+            Comparison::Resume | Comparison::Pods | Comparison::Etcd if side == Side::Reference => {
+                Ok(Sample::new())
+            }
+            Comparison::Resume => shell::measure_resume(testbed).await,
             Comparison::Tasks => containers::measure_tasks(testbed, side).await,
             Comparison::Pods => containers::measure_pods(testbed).await,
             Comparison::Backlog => backlog::measure(testbed, side).await,

@@ -81,6 +81,27 @@ pub(super) async fn measure_startup(testbed: &Testbed, side: Side) -> anyhow::Re
     Ok(vec![(metric, 1000.0 * seconds / f64::from(starts))])
 }
 
+/// Measures 100,000 `echo` items, and the same line with 10 more. Both must print every item.
+pub(super) async fn measure_resume(testbed: &Testbed) -> anyhow::Result<Sample> {
+    let count = testbed.scale(100_000);
+    let lists = [count, count + 10].map(format_sequence);
+    let mut shell = Shell::prepare(testbed, Side::Subject, "", "").await?;
+    shell.allows_any_order = true;
+    let path = shell.home.path().join("list");
+    let arguments = format!("--name x --resume --each-line {} -- echo", path.display());
+    let mut seconds = Vec::new();
+    for list in &lists {
+        fs::write(&path, list)?;
+        shell.output = list;
+        seconds.push(shell.time_piecework(&arguments).await?);
+    }
+    let metric = |name, unit| Metric { name, unit, against: "" };
+    Ok(vec![
+        (metric("100,000 tiny items", "s"), seconds[0]),
+        (metric("resume with 10 more", "% of the first"), 100.0 * seconds[1] / seconds[0]),
+    ])
+}
+
 /// Runs commands that get the same input and must print the same output.
 struct Shell<'a> {
     testbed: &'a Testbed,
