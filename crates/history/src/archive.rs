@@ -86,6 +86,20 @@ impl Archive {
     /// Creates or updates a record, unless it already has a later outcome or revision. Returns
     /// [`Gone`](crate::Error::Gone) if the record or its namespace was removed.
     pub fn record_job(&self, snapshot: &JobSnapshot, now: Timestamp) -> Result<()> {
+        self.record_job_with_inputs(snapshot, [], now)
+    }
+
+    /// Like [`Archive::record_job`] and [`Archive::record_input`] in one transaction.
+    pub fn record_job_with_inputs(
+        &self,
+        snapshot: &JobSnapshot,
+        chunks: impl IntoIterator<Item = (u32, String)>,
+        now: Timestamp,
+    ) -> Result<()> {
+        let mut compressed = Vec::new();
+        for (chunk, json) in chunks {
+            compressed.push((chunk, crate::connection::compress(json.as_bytes())?));
+        }
         if let Origin::Local(run) = &snapshot.origin {
             self.runs.hold(&self.database, run)?;
         }
@@ -93,6 +107,9 @@ impl Archive {
         self.database.write(|db| {
             records::upsert(db, snapshot, now)?;
             let uid = &snapshot.record.metadata.uid;
+            compressed
+                .iter()
+                .try_for_each(|(chunk, data)| inputs::insert(db, uid, *chunk, data))?;
             limits.map_or(Ok(()), |limits| records::set_limits(db, uid, limits))
         })
     }

@@ -113,17 +113,18 @@ pub(crate) fn upsert(
         None if was_dropped(db, job, &id)? => return Ok(false),
         None => {}
     }
-    if job.snapshot.record.succeeds_once && attempt.has_succeeded() {
+    let is_success = attempt.container_role == ContainerRole::Main && attempt.has_succeeded();
+    if job.snapshot.record.succeeds_once && is_success {
         let earlier = list_by_item(db, job.id, attempt.index.unwrap_or(0))?;
         let is_rival = |other: &Attempt| {
             other.container_role == ContainerRole::Main
                 && other.container == attempt.container
                 && other.has_succeeded()
         };
-        if attempt.container_role == ContainerRole::Main
-            && earlier.iter().any(|row| is_rival(&row.attempt))
-        {
+        if earlier.iter().any(|row| is_rival(&row.attempt)) {
             attempt.mark_superseded();
+        } else if job.counts_successes() {
+            job.new_successes.push(attempt.index.unwrap_or(0));
         }
     }
     if source == AttemptSource::Agent && !was_reported {

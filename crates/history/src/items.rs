@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
     history::{Attempt, ContainerRole, OutputState},
+    index_set::CompletionIndexes,
     items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
 };
 
 use crate::{
     Archive, Cursor, MAX_PAGE_ITEMS, PageRequest, Result, attempts, changes,
-    connection::{Connection, Json},
-    records,
+    connection::{Connection, Json, compress},
+    records::{self, JobRow},
 };
 
 /// The rows of one response.
@@ -116,4 +118,25 @@ pub(crate) fn summarize(db: &Connection, job: i64) -> Result<ItemSummary> {
     })?;
     let [succeeded, whole] = [succeeded, whole].map(|all| ItemIndexes::from_iter(all).to_string());
     Ok(ItemSummary { succeeded, whole })
+}
+
+/// Moves the new successes of a record into its totals and the status of its manifest.
+pub(crate) fn count_successes(db: &Connection, row: &mut JobRow) -> Result<()> {
+    let successes = std::mem::take(&mut row.new_successes);
+    // A damaged manifest must not keep attempts from being stored.
+    let stored = records::read_manifest(db, row.id)?.unwrap_or_default();
+    let Ok(mut manifest) = records::decode_manifest(&stored) else { return Ok(()) };
+    let Ok(job) = piecework_codec::from_value::<Job>(&manifest) else { return Ok(()) };
+    let (status, mut count) = (&mut manifest["status"], 1);
+    if let Some(items) = ItemIndexes::from_job(&job) {
+        let positions = successes.into_iter().filter_map(|index| Some(items.position(index)?.0));
+        let counted = status["completedIndexes"].as_str().unwrap_or_default();
+        let completed = CompletionIndexes::parse(counted, i32::MAX).union(positions);
+        status["completedIndexes"] = completed.to_string().into();
+        count = completed.len().unsigned_abs();
+    }
+    status["succeeded"] = count.into();
+    row.snapshot.record.totals.succeeded_items = count;
+    let data = compress(manifest.to_string().as_bytes())?;
+    db.execute("REPLACE INTO manifests VALUES (?, ?)", (row.id, data)).map(drop)
 }

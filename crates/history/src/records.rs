@@ -9,6 +9,7 @@ use rusqlite::{Row, params};
 use crate::{
     Error, JobSnapshot, Origin, RecordQuery, Result, RetentionOverrides, Scope,
     connection::{Connection, Json, compress},
+    items,
     query::build_page,
     removal,
 };
@@ -24,18 +25,30 @@ pub(crate) struct JobRow {
     pub(crate) snapshot: JobSnapshot,
     /// When the Job was first recorded. Orders Jobs that were created in the same second.
     pub(crate) recorded_at: Timestamp,
+    /// Successful items that the Job's status may lack.
+    pub(crate) new_successes: Vec<u32>,
 }
 
 impl JobRow {
     fn decode(row: &Row) -> rusqlite::Result<Self> {
         let Json(snapshot) = row.get(2)?;
         let recorded_at = Timestamp::from_microsecond(row.get(4)?).unwrap_or_default();
-        Ok(JobRow { id: row.get(0)?, attempt_bytes: row.get(1)?, snapshot, recorded_at })
+        let (id, attempt_bytes) = (row.get(0)?, row.get(1)?);
+        Ok(JobRow { id, attempt_bytes, snapshot, recorded_at, new_successes: Vec::new() })
+    }
+
+    /// Returns whether the archive counts the Job's successes, because no controller does any more.
+    pub(crate) fn counts_successes(&self) -> bool {
+        let record = &self.snapshot.record;
+        record.succeeds_once && record.outcome == JobOutcome::Interrupted
     }
 
     /// Patches the stored JSON, which keeps the fields that this version does not know. A patch
     /// cannot clear an optional field, so those are removed first.
-    pub(crate) fn save(&self, db: &Connection) -> Result<()> {
+    pub(crate) fn save(&mut self, db: &Connection) -> Result<()> {
+        if !self.new_successes.is_empty() {
+            items::count_successes(db, self)?;
+        }
         let sql = "UPDATE jobs SET attempt_bytes = ?,
             snapshot = json_patch(json_remove(snapshot, '$.record.metadata.labels',
                 '$.record.finishedAt', '$.record.cronJob', '$.record.failureReason',
@@ -62,6 +75,10 @@ pub(crate) fn load_by_id(db: &Connection, id: i64) -> Result<Option<JobRow>> {
 /// Returns the compressed JSON of the Job.
 pub(crate) fn read_manifest(db: &Connection, id: i64) -> Result<Option<Vec<u8>>> {
     db.query_first("SELECT data FROM manifests WHERE job = ?", [id], |row| row.get(0))
+}
+
+pub(crate) fn decode_manifest(compressed: &[u8]) -> io::Result<serde_json::Value> {
+    Ok(serde_json::from_slice(&zstd::decode_all(compressed)?)?)
 }
 
 pub(crate) fn visit_documents(
@@ -141,6 +158,9 @@ pub(crate) fn merge(
     let ended = (stored.record.outcome != JobOutcome::Active)
         .then(|| stored.record.finished_at.or(deleted_at).unwrap_or(now).as_microsecond());
     db.execute("UPDATE jobs SET seq = ?, ended = ? WHERE id = ?", (db.next_seq()?, ended, job.id))?;
+    if job.counts_successes() {
+        job.new_successes = items::summarize(db, job.id)?.list_succeeded().iter().collect();
+    }
     job.save(db)
 }
 
@@ -171,7 +191,8 @@ fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<Job
     let mut snapshot = snapshot.clone();
     snapshot.record.totals = JobTotals::default();
     snapshot.record.dropped = DroppedData::default();
-    Ok(JobRow { id: db.sqlite.last_insert_rowid(), attempt_bytes: 0, snapshot, recorded_at: now })
+    let id = db.sqlite.last_insert_rowid();
+    Ok(JobRow { id, attempt_bytes: 0, snapshot, recorded_at: now, new_successes: Vec::new() })
 }
 
 pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Option<JobRecord>> {
@@ -185,10 +206,7 @@ pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Op
     // An older record with the same name must not stand in for an undecodable one.
     let Some(job) = load_by_id(db, id)? else { return Ok(None) };
     let mut record = JobRecord { recorded_at: Some(job.recorded_at), ..job.snapshot.record };
-    if let Some(manifest) = read_manifest(db, job.id)? {
-        let json = zstd::decode_all(manifest.as_slice())?;
-        record.job = Some(serde_json::from_slice(&json).map_err(io::Error::from)?);
-    }
+    record.job = read_manifest(db, job.id)?.as_deref().map(decode_manifest).transpose()?;
     Ok(Some(record))
 }
 

@@ -9,6 +9,7 @@ use piecework_api::{
     extensions::SUBMITTER_ANNOTATION,
     history::{JobOutcome, JobRecord, JobTotals},
     items::RERUN_OF_ANNOTATION,
+    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
 };
 use rusqlite::{ErrorCode, TransactionBehavior::Immediate, params_from_iter, types::ToSqlOutput};
 use serde_json::Value;
@@ -169,7 +170,9 @@ fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result
 }
 
 fn summarize_manifest(compressed: &[u8]) -> Option<JobRecord> {
-    let job: Value = serde_json::from_slice(&zstd::decode_all(compressed).ok()?).ok()?;
+    let job: Value = records::decode_manifest(compressed).ok()?;
+    let find_annotation = |key: &str| job["metadata"]["annotations"][key].as_str();
+    let sweep = find_annotation(SWEEP_ANNOTATION).and_then(|text| Continuation::parse(text).ok());
     let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
     let end = conditions.find_map(|condition| {
         let outcome: JobOutcome = serde_json::from_value(condition["type"].clone()).ok()?;
@@ -180,8 +183,11 @@ fn summarize_manifest(compressed: &[u8]) -> Option<JobRecord> {
         metadata: serde_json::from_value(job["metadata"].clone()).ok()?,
         outcome: end.map_or(JobOutcome::Active, |(outcome, _)| outcome),
         finished_at: end.map(|(_, time)| time),
-        rerun_of: job["metadata"]["annotations"][RERUN_OF_ANNOTATION].as_str().map(str::to_owned),
-        submitter: job["metadata"]["annotations"][SUBMITTER_ANNOTATION].as_str().map(str::to_owned),
+        rerun_of: find_annotation(RERUN_OF_ANNOTATION).map(str::to_owned),
+        sweep: sweep.map(|place| Continuation { indexes: None, ..place }),
+        command: find_annotation(COMMAND_LINE_ANNOTATION).map(str::to_owned),
+        directory: find_annotation(DIRECTORY_ANNOTATION).map(str::to_owned),
+        submitter: find_annotation(SUBMITTER_ANNOTATION).map(str::to_owned),
         totals: JobTotals {
             items: job["spec"]["completions"].as_u64(),
             succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),

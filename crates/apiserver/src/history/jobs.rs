@@ -7,7 +7,6 @@ use piecework_api::{
     custom_owner::CustomOwner,
     extensions::{COMMAND_ANNOTATION, restore_original_ttls},
     history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
-    index_set::CompletionIndexes,
     items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     meta,
     owner::GroupKind,
@@ -29,8 +28,8 @@ const OUTCOME_CONDITIONS: [&str; 4] = ["Complete", "Failed", "FailureTarget", "S
 impl History {
     /// Records the current state of a Job, and its inputs.
     pub(super) async fn record_job(&self, job: &Value) -> ApiResult<()> {
-        self.store_record(self.prepare_record(job).await, parse_revision(job)).await?;
-        self.record_inputs(job).await
+        let inputs = self.read_new_inputs(job).await?;
+        self.store_record(self.prepare_record(job).await, inputs, parse_revision(job)).await
     }
 
     /// Records that a Job was removed at `revision`.
@@ -40,7 +39,8 @@ impl History {
         revision: Revision,
         time: Timestamp,
     ) -> ApiResult<()> {
-        self.store_record(mark_deleted(self.prepare_record(job).await, time), revision).await
+        let record = mark_deleted(self.prepare_record(job).await, time);
+        self.store_record(record, self.read_new_inputs(job).await?, revision).await
     }
 
     /// Builds a record without any outcome that the Job reached after its deletion began. The Job
@@ -79,19 +79,22 @@ impl History {
         Ok(())
     }
 
-    async fn store_record(&self, mut record: JobRecord, revision: Revision) -> ApiResult<()> {
-        if record.succeeds_once && record.outcome == JobOutcome::Interrupted {
-            let uid = record.metadata.uid.clone();
-            let list = move |archive: &Archive| archive.summarize_items(&uid);
-            if let Ok(successes) = self.executor.run(Pool::Read, list).await {
-                set_successes(&mut record, &successes.list_succeeded());
-            }
-        }
+    /// Writes both at once, because a record without its inputs makes its sweep unreadable.
+    async fn store_record(
+        &self,
+        record: JobRecord,
+        inputs: Vec<(u32, Value)>,
+        revision: Revision,
+    ) -> ApiResult<()> {
         let origin = self.resolve_origin(&record.metadata.namespace).await?;
         let ends_with_job = self.executor.archive.retention().ends_with_job;
         let snapshot = JobSnapshot { record, origin, revision, ends_with_job };
         let now = self.storage.now();
-        self.executor.run(Pool::Write, move |archive| archive.record_job(&snapshot, now)).await
+        let write = move |archive: &Archive| {
+            let chunks = inputs.into_iter().map(|(chunk, object)| (chunk, object.to_string()));
+            archive.record_job_with_inputs(&snapshot, chunks, now)
+        };
+        self.executor.run(Pool::Write, write).await
     }
 
     pub(crate) async fn get_summary(&self, uid: &str) -> ApiResult<JobSnapshot> {
@@ -170,8 +173,9 @@ impl History {
         {
             return Ok(());
         }
+        let record = mark_deleted(record, self.storage.now());
         // The lowest possible revision, so that it cannot hide a later state from another server.
-        self.store_record(mark_deleted(record, self.storage.now()), summary.revision + 1).await
+        self.store_record(record, Vec::new(), summary.revision + 1).await
     }
 
     pub(super) async fn interrupt_abandoned_runs(&self) {
@@ -322,23 +326,6 @@ pub(super) fn build_summary(job: &Value) -> JobRecord {
             ..JobTotals::default()
         },
         ..JobRecord::default()
-    }
-}
-
-/// Brings the status of a deleted Job up to its records, which its controller no longer does.
-fn set_successes(record: &mut JobRecord, successes: &ItemIndexes) {
-    let Some(job) = &mut record.job else { return };
-    if u64::from(successes.len()) <= record.totals.succeeded_items {
-        return;
-    }
-    record.totals.succeeded_items = successes.len().into();
-    job["status"]["succeeded"] = successes.len().into();
-    if let Some(items) =
-        piecework_codec::from_value(&*job).ok().as_ref().and_then(ItemIndexes::from_job)
-    {
-        let positions = successes.iter().filter_map(|index| Some(items.position(index)?.0));
-        let completed = CompletionIndexes::default().union(positions);
-        job["status"]["completedIndexes"] = completed.to_string().into();
     }
 }
 

@@ -1,7 +1,7 @@
 //! Measures the archive and executes the retention plan in short transactions.
 
 use jiff::Timestamp;
-use piecework_api::history::JobOutcome;
+use piecework_api::{history::JobOutcome, sweep::Continuation};
 
 use super::{
     Retention, leases,
@@ -40,11 +40,15 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
             _ => {}
         }
     }
+    removable.sort_by_key(|job| (job.number, job.id));
+    let is_kept = "SELECT 1 FROM jobs WHERE id = ? AND NOT removed";
     for jobs in removable.chunks(BATCH_ROWS as usize) {
         database.write(|db| {
             for job in jobs {
                 // A reader may have come since the plan was made.
-                if leases::list(db, job.id, now)?.is_empty() {
+                if leases::list(db, job.id, now)?.is_empty()
+                    && !db.exists(is_kept, [job.predecessor])?
+                {
                     removal::drop_record(db, job.id)?;
                     log_loss(job, "the record");
                 }
@@ -85,15 +89,20 @@ fn measure_candidates(
     Ok((measure_jobs(db, Some(now.as_microsecond().saturating_sub(max_age)), now)?, None))
 }
 
-/// Omits undecodable records, which retention leaves alone. `ended_by` is in Unix microseconds.
+/// Omits undecodable records, which retention leaves alone. `ended_by`, in Unix microseconds,
+/// selects the sweeps that had ended by then, or that have such a record without items.
 fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Result<Vec<JobUsage>> {
-    let sql = "SELECT id, ended, snapshot,
+    let sql = r#"SELECT id, ended, snapshot,
             ?1 + length(snapshot) + attempt_bytes
                 + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
                 + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0),
             (SELECT coalesce(sum(size), 0) FROM outputs WHERE job = jobs.id), run,
             coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{}')
-        FROM jobs WHERE NOT removed AND (?2 IS NULL OR ended <= ?2)";
+        FROM jobs WHERE NOT removed AND (?2 IS NULL OR coalesce(rerun_of, uid) IN (
+            SELECT coalesce(rerun_of, uid) FROM jobs WHERE ended <= ?2
+                AND (snapshot GLOB '*"items":0*' OR namespace || coalesce(rerun_of, uid) NOT IN (
+                    SELECT namespace || rerun_of FROM jobs
+                    WHERE rerun_of IS NOT NULL AND (ended IS NULL OR ended > ?2)))))"#;
     let jobs = db.query_all(sql, (RECORD_BYTES, ended_by), |row| {
         let Ok(Json(JobSnapshot { record, ends_with_job, .. })) = row.get(2) else {
             return Ok(None);
@@ -104,6 +113,9 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
         let output_bytes = row.get::<_, i64>(4)?.unsigned_abs();
         Ok(Some(JobUsage {
             id: row.get(0)?,
+            number: Continuation::from_record(&record).number,
+            is_empty_rerun: record.rerun_of.is_some() && record.totals.items == Some(0),
+            sweep: record.rerun_of.unwrap_or(record.metadata.uid),
             namespace: record.metadata.namespace,
             name: record.metadata.name,
             // The Jobs of a run disappear with its store, without being deleted.

@@ -3,7 +3,11 @@
 //! Space is divided by max-min fairness: all namespaces get the same share, and those that need
 //! less leave the rest to the others. A namespace within its share loses nothing.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use jiff::Timestamp;
 
@@ -15,6 +19,13 @@ pub(super) struct JobUsage {
     pub(super) id: i64,
     pub(super) namespace: String,
     pub(super) name: String,
+    /// The UID of the original Job of its sweep, and its own number there.
+    pub(super) sweep: String,
+    pub(super) number: u32,
+    /// Whether it is a rerun that had nothing to run.
+    pub(super) is_empty_rerun: bool,
+    /// The older record that must go first, or the results that this one superseded would return.
+    pub(super) predecessor: Option<i64>,
     /// The `piecework run` that wrote the record, and its flags.
     pub(super) run: Option<String>,
     pub(super) limits: RetentionOverrides,
@@ -61,6 +72,13 @@ impl JobUsage {
             self.loss = Some(Loss::Record);
         }
     }
+
+    /// Returns whether the record's time is up, if its age counts from `end`.
+    fn is_due(&self, end: Option<Timestamp>, limits: &Retention, now: Timestamp) -> bool {
+        let own = self.limits.apply(*limits);
+        let is_old = end.is_some_and(|time| own.has_expired(time, self.has_failures, now));
+        !self.is_leased && (is_old || (self.ends_with_job && !self.exists))
+    }
 }
 
 impl Retention {
@@ -79,13 +97,13 @@ pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64
     let density = actual.map_or(1.0, |actual| estimated as f64 / actual.max(1) as f64);
     let to_budget = |max_bytes: u64| (max_bytes as f64 * density.clamp(0.5, 1.0)) as u64;
 
+    let mut sweeps = BTreeMap::<_, Vec<_>>::new();
+    for job in jobs.iter_mut() {
+        sweeps.entry((job.namespace.clone(), job.sweep.clone())).or_default().push(job);
+    }
+    sweeps.into_values().for_each(|sweep| expire_sweep(sweep, limits, now));
     let mut runs = BTreeMap::<_, Vec<_>>::new();
     for job in jobs.iter_mut().filter(|job| !job.is_leased) {
-        let own = job.limits.apply(*limits);
-        let is_old = job.ended_at.is_some_and(|time| own.has_expired(time, job.has_failures, now));
-        if is_old || (job.ends_with_job && !job.exists) {
-            job.evict(u64::MAX);
-        }
         if let Some(max_bytes) = job.limits.max_bytes {
             runs.entry((job.run.clone(), max_bytes)).or_default().push(job);
         }
@@ -98,6 +116,29 @@ pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64
         .iter_mut()
         .filter(|job| !job.is_leased && job.limits.apply(*limits).max_bytes <= limits.max_bytes);
     fit(shared.collect(), to_budget(limits.max_bytes));
+}
+
+/// Expires the records of one sweep together, and links each to its predecessor.
+fn expire_sweep(mut jobs: Vec<&mut JobUsage>, limits: &Retention, now: Timestamp) {
+    jobs.sort_by_key(|job| (job.number, job.id));
+    for job in jobs.iter_mut().rev().skip(1) {
+        if job.is_empty_rerun && job.is_due(job.ended_at, limits, now) {
+            job.evict(u64::MAX);
+        }
+    }
+    jobs.retain(|job| job.loss != Some(Loss::Record));
+    let end = jobs.iter().try_fold(Timestamp::MIN, |end, job| Some(end.max(job.ended_at?)));
+    let is_due = jobs.iter().all(|job| job.is_due(end, limits, now));
+    let exists = jobs.iter().any(|job| job.exists);
+    let mut predecessor = None;
+    for job in jobs {
+        job.predecessor = predecessor.replace(job.id);
+        if is_due && exists {
+            job.drop_output(u64::MAX);
+        } else if is_due {
+            job.evict(u64::MAX);
+        }
+    }
 }
 
 fn sum_bytes(jobs: &[&mut JobUsage]) -> u64 {
@@ -121,10 +162,15 @@ fn fit(mut jobs: Vec<&mut JobUsage>, budget: u64) {
 
 /// Frees `excess` bytes, or as many as it can.
 fn trim_namespace(jobs: &mut [&mut JobUsage], share: u64, mut excess: u64) {
+    let mut dropped = BTreeSet::<i64>::new();
     let mut take = |job: &mut JobUsage, action: fn(&mut JobUsage, u64)| {
         let before = job.bytes();
         if excess > 0 {
-            action(job, excess);
+            match job.predecessor {
+                Some(older) if !dropped.contains(&older) => job.drop_output(excess),
+                _ => action(job, excess),
+            }
+            dropped.extend((job.loss == Some(Loss::Record)).then_some(job.id));
             job.lacks_room |= job.bytes() < before;
             excess = excess.saturating_sub(before - job.bytes());
         }
@@ -163,7 +209,9 @@ mod tests {
     /// Builds a deleted Job, in which all but 10 bytes are output.
     fn job(namespace: &str, ended: i64, bytes: u64) -> JobUsage {
         JobUsage {
+            id: ended,
             namespace: namespace.into(),
+            sweep: ended.to_string(),
             ended_at: Timestamp::from_second(ended).ok(),
             fixed_bytes: 10,
             output_bytes: bytes - 10,
@@ -206,6 +254,18 @@ mod tests {
         let finished = || JobUsage { exists: true, ..job("a", 1, 300) };
         assert_eq!(retain([active(800), finished()]), [800, 200]);
         assert_eq!(retain([active(1000), finished()]), [990, 10]);
+    }
+
+    #[test]
+    fn a_rerun_keeps_its_record_while_an_older_one_of_its_sweep_stays() {
+        let rerun = || JobUsage { sweep: "1".into(), number: 1, ..job("a", 2, 300) };
+        let original = || job("a", 1, 300);
+        assert_eq!(retain([original(), rerun(), job("a", 3, 900)]), [0, 0, 900]);
+        let existing = JobUsage { exists: true, ..original() };
+        assert_eq!(retain([existing, rerun(), job("a", 3, 900)]), [10, 90, 900]);
+        let leased = JobUsage { is_leased: true, ..original() };
+        assert_eq!(retain([leased, rerun(), job("a", 3, 900)]), [300, 100, 900]);
+        assert_eq!(retain([original(), JobUsage { fixed_bytes: 5000, ..rerun() }]), [0, 0]);
     }
 
     #[test]

@@ -144,3 +144,52 @@ fn attempts_of_an_index_are_listed_by_start() {
         query.page.continue_token = page.metadata.continue_token;
     }
 }
+
+#[test]
+fn an_interrupted_command_counts_each_recorded_success_once() {
+    let archive = Archive::in_memory();
+    let origin = Origin::Local("run".into());
+    let mut snapshot = JobSnapshot { origin, ..job("a", JobOutcome::Active) };
+    snapshot.record.succeeds_once = true;
+    snapshot.record.job = Some(serde_json::json!({
+        "metadata": {"annotations": {"piecework.dev/indexes": "10-14"}},
+        "spec": {"completionMode": "Indexed", "completions": 5, "template": {}},
+    }));
+    let report = |index, failed| {
+        let mut entry = attempt(index, failed, b"");
+        entry.attempt.exit_code = Some(i32::from(failed));
+        archive.record_attempts("a", &[entry], AttemptSource::Agent).unwrap();
+    };
+    let expect = |count: u64, indexes: &str| {
+        let record = record(&archive, "a");
+        assert_eq!(record.totals.succeeded_items, count);
+        let status = serde_json::json!({"succeeded": count, "completedIndexes": indexes});
+        assert_eq!(record.job.unwrap()["status"], status);
+    };
+    archive.record_job(&snapshot, NOW).unwrap();
+    report(10, false);
+    report(11, true);
+    archive.interrupt_run("run", NOW).unwrap();
+    expect(1, "0");
+    report(13, false);
+    report(13, false);
+    expect(2, "0,3");
+    // Recovery records the Job again, with its outdated status.
+    (snapshot.revision, snapshot.record.outcome) = (2, JobOutcome::Interrupted);
+    archive.record_job(&snapshot, NOW).unwrap();
+    expect(2, "0,3");
+}
+
+#[test]
+fn a_record_is_stored_with_its_inputs_or_not_at_all() {
+    let archive = Archive::in_memory();
+    let execute = |sql: &str| archive.database.with_writer(|db| db.execute(sql, [])).unwrap();
+    let snapshot = job("a", JobOutcome::Complete);
+    let write = || archive.record_job_with_inputs(&snapshot, [(0, "lines".to_owned())], NOW);
+    execute("CREATE TRIGGER refuse BEFORE INSERT ON inputs BEGIN SELECT RAISE(ABORT, 'no'); END");
+    write().unwrap_err();
+    assert!(list_uids(&archive, &Scope::ALL).is_empty());
+    execute("DROP TRIGGER IF EXISTS refuse");
+    write().unwrap();
+    assert_eq!(archive.read_input("a", 0).unwrap().unwrap(), b"lines");
+}

@@ -144,3 +144,51 @@ fn limits_of_a_run_govern_only_its_records_and_outlast_it() {
     plain.maintain(Timestamp::from_second(31 * DAY as i64).unwrap()).unwrap();
     assert_eq!(list_uids(&plain, &Scope::ALL), ["long"]);
 }
+
+fn to_time(day: i64) -> Timestamp {
+    Timestamp::from_second(day * 86_400).unwrap()
+}
+
+/// Builds a Job of the sweep "0" that was deleted on `day`, or else is active.
+fn build_execution(number: u32, items: u64, day: Option<i64>) -> JobSnapshot {
+    let outcome = if day.is_some() { JobOutcome::Complete } else { JobOutcome::Active };
+    let mut snapshot = job(&number.to_string(), outcome);
+    let record = &mut snapshot.record;
+    record.metadata.name = format!("a-rerun-{number}");
+    record.rerun_of = (number > 0).then(|| "0".to_owned());
+    (record.totals.items, record.deleted_at) = (Some(items), day.map(to_time));
+    snapshot
+}
+
+#[test]
+fn a_sweep_expires_with_its_newest_job_apart_from_earlier_empty_reruns() {
+    let archive = Archive::in_memory();
+    let write = |number, items, day| {
+        archive.record_job(&build_execution(number, items, day), NOW).unwrap();
+    };
+    let list_on = |day| {
+        archive.maintain(to_time(day)).unwrap();
+        list_uids(&archive, &Scope::ALL)
+    };
+    write(0, 5, Some(0));
+    write(1, 0, Some(1));
+    write(2, 0, Some(20));
+    assert_eq!(list_on(31), ["2", "1", "0"]);
+    assert_eq!(list_on(32), ["2", "0"]);
+    write(3, 1, None);
+    assert_eq!(list_on(100), ["3", "0"]);
+    write(3, 1, Some(100));
+    assert_eq!(list_on(130), ["3", "0"]);
+    assert!(list_on(131).is_empty());
+}
+
+#[test]
+fn records_that_end_with_their_jobs_stay_until_the_whole_sweep_is_deleted() {
+    let archive = Archive::in_memory();
+    for (number, day, kept) in [(1, None, 1), (0, Some(0), 2), (1, Some(0), 0)] {
+        let snapshot = JobSnapshot { ends_with_job: true, ..build_execution(number, 1, day) };
+        archive.record_job(&snapshot, NOW).unwrap();
+        archive.maintain(NOW).unwrap();
+        assert_eq!(list_uids(&archive, &Scope::ALL).len(), kept);
+    }
+}
