@@ -32,10 +32,10 @@ rules:
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get]
-# Only for dependencies on Jobs that do not exist.
+# Only for dependencies on deleted Jobs and reruns.
 - apiGroups: [piecework.dev]
   resources: [jobrecords]
-  verbs: [get]
+  verbs: [get, list]
 # The finalizer and delivery condition of webhooks. For piecework.dev/webhook-secret, also grant
 # `get` on that Secret with a Role in its namespace.
 - apiGroups: [batch]

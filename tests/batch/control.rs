@@ -213,16 +213,26 @@ fn a_missed_start_and_its_dependents_are_explained() {
     let why = text(&w.command("why big").output().unwrap());
     assert_eq!(why.matches("Insufficient memory").count(), 1, "{why}");
 
+    let warning = ["job/big has already failed", "piecework rerun big --failed"];
+    w.expect("submit --name next --after big --image busybox -- true", 0, &warning);
+    w.expect("wait next", 1, &[]);
+    w.expect("why next", 0, &["big"]);
+    w.expect("rerun next --failed", 0, &warning);
+    w.expect("wait next", 1, &[]);
+
     w.k.ok(&["annotate", "job/big", "piecework.dev/start-deadline-"]);
     w.expect("rerun big --memory 64Mi", 0, &[]);
     w.expect("wait big-rerun-1", 0, &[]);
     // Deletion brings the record up to date.
     w.k.ok(&["delete", "job/big-rerun-1"]);
     wait_for_record(&w.k, "big-rerun-1", "Complete");
-    let warning = ["job/big has already failed", "--after big-rerun-1"];
-    w.expect("submit --name next --after big --image busybox -- true", 0, &warning);
-    w.expect("wait next", 1, &[]);
-    w.expect("why next", 0, &["drops the dependency on big"]);
+    w.expect("rerun next", 0, &[]);
+    w.expect("wait next", 0, &[]);
+
+    w.k.ok(&["delete", "job/big"]);
+    w.k.ok(&["delete", "jobrecords", "big", "big-rerun-1"]);
+    w.expect("rerun next", 0, &["Not waiting for job/big"]);
+    w.expect("wait next", 0, &[]);
 }
 
 #[host_test(Root)]

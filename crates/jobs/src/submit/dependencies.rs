@@ -1,22 +1,30 @@
 //! Checks the dependencies of new Jobs, so that a mistake is reported before anything is created.
 
-use futures::StreamExt;
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use piecework_api::{
-    extensions::{Dependency, DependencyKind, JobExtensions},
+    extensions::{DEPENDENCIES_MET_CONDITION, Dependency, DependencyKind, JobExtensions},
     history::JobOutcome,
+    sweep::find_original_uid,
 };
 use piecework_client::untyped::{ApiClient, Failure};
+use piecework_reconcile::job::conditions::find_true;
 use serde_json::{Value, json};
 
-use crate::{batch, history::HistoryClient, status::determine_outcome};
+use crate::{access::job_status, batch, sweep::Sweep};
 
 /// Returns a warning for each dependency that already has the wrong outcome. `jobs` must have
 /// their namespaces set, and may depend on each other.
 ///
 /// # Errors
 ///
-/// Fails if a dependency has neither a Job nor a record.
-pub async fn check(client: &ApiClient, jobs: &[Value]) -> Result<Vec<String>, Failure> {
+/// Fails if a dependency has neither a Job nor a record, if its name is ambiguous, or if it is
+/// unfinished and the server `is_temporary`.
+pub async fn check(
+    client: &ApiClient,
+    jobs: &[Value],
+    is_temporary: bool,
+) -> Result<Vec<String>, Failure> {
     let mut warnings = Vec::new();
     for metadata in jobs.iter().map(|job| &job["metadata"]) {
         let namespace = metadata["namespace"].as_str().unwrap_or_default();
@@ -28,7 +36,8 @@ pub async fn check(client: &ApiClient, jobs: &[Value]) -> Result<Vec<String>, Fa
                 .map(|job| &job["metadata"])
                 .any(|other| other["name"] == *dependency.name && other["namespace"] == namespace);
             if !is_new {
-                warnings.extend(check_dependency(client, namespace, &dependency).await?);
+                warnings
+                    .extend(check_dependency(client, namespace, &dependency, is_temporary).await?);
             }
         }
     }
@@ -39,50 +48,81 @@ async fn check_dependency(
     client: &ApiClient,
     namespace: &str,
     Dependency { name, kind }: &Dependency,
+    is_temporary: bool,
 ) -> Result<Option<String>, Failure> {
-    let problem = match (read_outcome(client, namespace, name).await, kind) {
-        (Err(failure), _) if failure.is_not_found() => {
+    let sweep = match Sweep::find(client, namespace, name).await {
+        Err(failure) if failure.is_not_found() => {
             return Err(Failure::usage(format!(
                 "the dependency job/{name} is neither in namespace {namespace} nor in its \
                  history; check the name, or submit that Job first"
             )));
         }
-        (Ok(JobOutcome::Failed), DependencyKind::Success) => "has already failed",
-        (Ok(JobOutcome::Complete), DependencyKind::Failure) => "has already succeeded",
-        (Ok(JobOutcome::Interrupted), _) => "was deleted before it finished",
         // The Job controller may be able to read what this user cannot.
+        Err(_) if !is_temporary => return Ok(None),
+        sweep => sweep?,
+    };
+    // The Job controller knows no directories, and takes the last Job of the name.
+    let last = sweep.reader.get(name).await?;
+    if find_original_uid(&last.job) != find_original_uid(&sweep.newest.job) {
+        return Err(Failure::usage(format!(
+            "the dependency job/{name} would mean a later Job from another directory; use \
+             `piecework wait {name}` instead, or submit that work under a name of its own"
+        )));
+    }
+    let problem = match (sweep.status().outcome, kind) {
+        (JobOutcome::Active, _) if is_temporary => {
+            return Err(Failure::usage(format!(
+                "the dependency job/{name} has not finished, and a temporary server cannot run it; \
+                 start its server, or wait for its `piecework run` to end"
+            )));
+        }
+        (JobOutcome::Failed, DependencyKind::Success) => "has already failed",
+        (JobOutcome::Complete, DependencyKind::Failure) => "has already succeeded",
+        (JobOutcome::Interrupted, _) => "was interrupted before it finished",
         _ => return Ok(None),
     };
     let mut warning =
         format!("Warning: job/{name} {problem}, so a Job that waits for it will fail");
-    if *kind != DependencyKind::Failure
-        && let Some(rerun) = find_completed_rerun(client, namespace, name).await
-    {
-        warning += &format!("; its rerun completed, so use --after {rerun}");
+    if *kind != DependencyKind::Failure {
+        warning += &format!("; first use `piecework rerun {} --failed`", sweep.name());
     }
     Ok(Some(warning))
 }
 
-/// Reads the Job before its record, because a Job is recorded before it is removed.
-async fn read_outcome(
-    client: &ApiClient,
-    namespace: &str,
-    name: &str,
-) -> Result<JobOutcome, Failure> {
-    match batch::get_job(client, namespace, name).await {
-        Err(failure) if failure.is_not_found() => {
-            let history = HistoryClient::discover(client).await?.ok_or(failure)?;
-            Ok(history.get(namespace, name).await?.outcome)
+/// Removes the dependencies of a rerun that were met earlier in its sweep and have since expired,
+/// and reports them. What cannot be read is left to [`check`].
+pub async fn remove_expired(client: &ApiClient, job: &mut Job) {
+    let JobExtensions { rerun_of, dependencies, errors, .. } = JobExtensions::from_job(job);
+    let Some(original) = rerun_of.filter(|_| !dependencies.is_empty() && errors.is_empty()) else {
+        return;
+    };
+    let namespace = job.namespace().unwrap_or_default();
+    let Ok(sweep) = Sweep::find(client, &namespace, &original).await else { return };
+    let annotations = job.annotations_mut();
+    for kind in DependencyKind::ALL {
+        annotations.remove(kind.annotation());
+    }
+    for dependency in &dependencies {
+        let Dependency { name, kind } = dependency;
+        let is_gone = sweep.reader.get(name).await.is_err_and(|failure| failure.is_not_found());
+        if is_gone && was_met(&sweep, dependency).await {
+            client
+                .report(&format!("Not waiting for job/{name}, which finished earlier and is gone"));
+        } else {
+            let names = annotations.entry(kind.annotation().into());
+            names.and_modify(|names| *names += &format!(",{name}")).or_insert_with(|| name.clone());
         }
-        job => Ok(determine_outcome(&job?).map_or(JobOutcome::Active, |(outcome, _)| outcome)),
     }
 }
 
-async fn find_completed_rerun(client: &ApiClient, namespace: &str, name: &str) -> Option<String> {
-    let history = HistoryClient::discover(client).await.ok()??;
-    let record = history.get(namespace, name).await.ok()?;
-    let original = record.rerun_of.unwrap_or(record.metadata.uid);
-    let mut reruns =
-        history.list(Some(namespace), "", &format!("rerunOf={original},outcome=Complete"));
-    Some(reruns.next().await?.ok()?.metadata.name)
+async fn was_met(sweep: &Sweep, dependency: &Dependency) -> bool {
+    for uid in sweep.uids.values() {
+        if let Ok(earlier) = sweep.reader.get(uid).await
+            && find_true(job_status(&earlier.job), DEPENDENCIES_MET_CONDITION).is_some()
+            && JobExtensions::from_job(&earlier.job).dependencies.contains(dependency)
+        {
+            return true;
+        }
+    }
+    false
 }

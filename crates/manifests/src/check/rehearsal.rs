@@ -204,7 +204,7 @@ impl Rehearsal<'_> {
                 && let Some(job) = &self.stored[index]
             {
                 known.push(job.clone());
-                if let Err(failure) = dependencies::check(self.client, &known).await {
+                if let Err(failure) = dependencies::check(self.client, &known, false).await {
                     let message = read_message(&failure);
                     self.add(
                         index,

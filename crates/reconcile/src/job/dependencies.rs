@@ -108,7 +108,7 @@ pub(super) fn update(
             }
             (DependencyState::Complete | DependencyState::Failed, _) => continue,
             (DependencyState::Interrupted, _) => {
-                missing.push(describe("was deleted before it finished"));
+                missing.push(describe("was interrupted before it finished"));
             }
             (DependencyState::Missing(detail), _) => {
                 missing.push(describe(&format!("does not exist (history: {detail})")));

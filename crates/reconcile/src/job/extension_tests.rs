@@ -125,3 +125,21 @@ fn pods_wait_for_their_input_chunk() {
         assert!(!annotations.contains_key("piecework.dev/input-stem"));
     }
 }
+
+#[test]
+fn a_rerun_without_items_completes_without_reading_its_inputs() {
+    for is_batched in [false, true] {
+        let mut cluster = TestCluster::with_job(|spec| {
+            spec.completion_mode = Some("Indexed".into());
+            (spec.completions, spec.backoff_limit_per_index) = (Some(0), Some(0));
+        });
+        annotate(&mut cluster, "rerun-of", "original");
+        annotate(&mut cluster, "inputs", "lines:2");
+        if is_batched {
+            annotate(&mut cluster, "batch", "auto");
+        }
+        cluster.settle();
+        assert_eq!(last_condition(&cluster), "Complete/CompletionsReached");
+        assert!(cluster.pods.is_empty());
+    }
+}

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::items::InputChunk;
+use piecework_api::{history::JobOutcome, items::InputChunk, sweep::Continuation};
 use piecework_json::Value;
 
 use super::conditions;
@@ -44,22 +44,33 @@ pub enum DependencyState {
     Unfinished,
     Complete,
     Failed,
-    /// It was deleted before it finished.
+    /// It was deleted before it finished, or its last rerun left items unfinished.
     Interrupted,
     /// Neither the Job nor a record of it exists. The server's message says if records were lost.
     Missing(String),
-    /// The Job is gone and its outcome cannot be read at the moment.
+    /// The history, which may have the Job or a rerun of it, cannot be read at the moment.
     Unknown,
 }
 
 impl DependencyState {
-    /// Returns the state of a Job that exists.
+    /// Returns the state of a sweep as of a Job that exists.
     pub fn from_job(job: &Job) -> Self {
         let find = |type_| conditions::find_true(job.status.as_ref()?, type_);
-        match (find(conditions::COMPLETE), find(conditions::FAILED)) {
-            (Some(_), _) => Self::Complete,
-            (_, Some(_)) => Self::Failed,
-            _ => Self::Unfinished,
+        let own = match (find(conditions::COMPLETE), find(conditions::FAILED)) {
+            (Some(_), _) => JobOutcome::Complete,
+            (_, Some(_)) => JobOutcome::Failed,
+            _ => return Self::Unfinished,
+        };
+        Self::from_outcome(own, &Continuation::from_job(job))
+    }
+
+    /// Returns the state of a sweep as of the Job at `place`, whose own outcome is `own`.
+    pub fn from_outcome(own: JobOutcome, place: &Continuation) -> Self {
+        match place.combine_outcome(own) {
+            JobOutcome::Complete => Self::Complete,
+            JobOutcome::Failed => Self::Failed,
+            JobOutcome::Interrupted => Self::Interrupted,
+            JobOutcome::Active => Self::Unfinished,
         }
     }
 }
