@@ -65,7 +65,7 @@ fn why_and_wait_work_after_deletion_and_without_a_server() {
     wait_for_record(&w.k, "good", "Complete");
     wait_for_record(&w.k, "bad", "Failed");
     let check = |w: &Workspace| {
-        w.expect("wait good -o json", 0, &[r#""outcome": "Complete""#]);
+        w.expect("wait good -o json", 0, &[r#""state": "Complete""#]);
         w.expect("wait bad", 1, &[]);
         w.expect("logs job/typo --all", 2, &["typo"]);
         w.expect("wait typo", 2, &["typo"]);
@@ -111,7 +111,9 @@ fn wait_follows_a_job_through_suspension_restart_and_cancellation() {
     w.k.wait("condition=Suspended", "job/long");
     w.expect("why long", 0, &["piecework resume long"]);
 
+    wait_for_record(&w.k, "long", "Active");
     w.server.kill();
+    w.expect("wait long --timeout 0 -o json", 2, &[r#""state": "Unreachable""#]);
     let address = w.server.url.trim_start_matches("https://");
     w.server = Server::start_at(&w.server.data, address, &["--no-agent"]);
     w.expect("resume job/long", 0, &[]);

@@ -280,6 +280,9 @@ pub struct WaitOptions {
     /// Select objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
+    /// The named Jobs whose server is stopped, so that only its history can be read.
+    #[arg(skip)]
+    pub stranded: Vec<String>,
 }
 
 /// Parses a duration in Go syntax, such as `1h30m`.

@@ -78,6 +78,7 @@ impl From<Failure> for ApiError {
                     status["message"].as_str().unwrap_or("the server gave no reason"),
                 )
             },
+            Failure::NotFound(message) => Self::new(StatusCode::NOT_FOUND, "NotFound", message),
             Failure::Usage(message) | Failure::Rejected(message) => Self::bad_request(message),
             Failure::Multiple(failures) => {
                 let combined = failures.into_iter().map(Self::from).reduce(|mut all, next| {

@@ -9,6 +9,9 @@ use crate::text::{count, neutralize};
 
 /// Failure groups in the text form. The serialized form has all of them.
 const MAX_PRINTED_GROUPS: usize = 5;
+/// Reasons that are named after fields, which the user of a command has never seen.
+const FIELD_REASONS: [&str; 3] =
+    ["BackoffLimitExceeded", "FailedIndexes", "MaxFailedIndexesExceeded"];
 
 /// What a Job is doing or how it ended, why, and what to do next.
 ///
@@ -19,6 +22,10 @@ const MAX_PRINTED_GROUPS: usize = 5;
 pub struct Explanation {
     pub name: String,
     pub namespace: String,
+    /// Whether the text form avoids the terms of the API.
+    #[serde(skip)]
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub is_command: bool,
     pub state: JobState,
     /// The Job's counters, such as `197 of 200 succeeded, 3 failed`.
     pub summary: String,
@@ -77,7 +84,7 @@ pub struct FailureSummary {
     pub reason: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
-    /// The counts, reason and items as one sentence.
+    /// The counts, reason and items as one sentence. Long items follow on lines of their own.
     pub message: String,
     pub attempts: u64,
     /// The number of distinct items, or 0 unless the Job is Indexed.
@@ -124,12 +131,16 @@ impl fmt::Display for Explanation {
             JobState::Cancelled => "was cancelled",
             JobState::Interrupted => "was interrupted",
         };
-        let mut lines = vec![format!("job.batch/{} {state}: {}", self.name, self.summary)];
+        let kind = if self.is_command { "job" } else { "job.batch" };
+        let mut lines = vec![format!("{kind}/{} {state}: {}", self.name, self.summary)];
         for StateReason { reason, message } in &self.causes {
-            lines.push(format!("  {reason}: {message}"));
+            lines.push(match self.is_command && FIELD_REASONS.contains(&reason.as_str()) {
+                true => format!("  {message}"),
+                false => format!("  {reason}: {message}"),
+            });
         }
         for failure in self.failures.iter().take(MAX_PRINTED_GROUPS) {
-            lines.push(format!("  {}", failure.message));
+            lines.extend(failure.message.lines().map(|line| format!("  {line}")));
             lines.extend(failure.last_lines.iter().map(|line| format!("    | {line}")));
         }
         if let omitted @ 1.. = self.failures.len().saturating_sub(MAX_PRINTED_GROUPS) {

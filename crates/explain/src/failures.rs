@@ -5,12 +5,13 @@ use piecework_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions},
     gang,
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
-    items::Parameters,
+    items::{ItemIndexes, Parameters},
+    sweep::{Continuation, SweepStatus},
 };
 
 use crate::{
     Explanation, FailedItem, FailureSummary, JobSnapshot, JobState, RerunHint, scheduling, seccomp,
-    text::{count, format_bytes, format_list, neutralize, shorten, strip_styles},
+    text::{MAX_LISTED, count, format_bytes, format_list, neutralize, shorten, strip_styles},
 };
 
 /// Log lines shown for each group of failures.
@@ -19,6 +20,8 @@ pub const MAX_LOG_LINES: usize = 5;
 const MAX_LINE_BYTES: usize = 300;
 /// Longer inputs are cut in the text form.
 const MAX_INPUT_BYTES: usize = 80;
+/// A longer list of items gets a line for each, so that a terminal does not break their inputs.
+const MAX_INLINE_BYTES: usize = 60;
 const OOM_KILLED: &str = "OOMKilled";
 /// How a shell reports a program that SIGPIPE has ended.
 const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
@@ -45,6 +48,8 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if matches!(explanation.state, JobState::Failed | JobState::Cancelled | JobState::Interrupted) {
         suggest_rerun(snapshot, explanation);
     }
+    explanation.notes.extend(describe_common_value(snapshot));
+    explain_lost_items(snapshot, explanation);
     let is_sigpipe = |group: &FailureGroup| group.example.exit_code == Some(SIGPIPE_EXIT_CODE);
     if snapshot.is_from_options() && snapshot.failures.iter().any(is_sigpipe) {
         explanation.notes.push(SIGPIPE_NOTE.into());
@@ -69,6 +74,41 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
 }
 
+/// Names a parameter value that separates the failed items from the successful ones.
+fn describe_common_value(snapshot: &JobSnapshot) -> Option<String> {
+    let SweepStatus { items, succeeded, failed, .. } =
+        SweepStatus::from_job(&snapshot.job, JobOutcome::Active);
+    let is_known = items? == succeeded + failed && items? == snapshot.inputs.len() as u64;
+    let indexes = ItemIndexes::failed(&snapshot.job);
+    if !is_known || succeeded == 0 || failed < 2 || u64::from(indexes.len()) != failed {
+        return None;
+    }
+    let parameters = Parameters::from_job(&snapshot.job);
+    let values = parameters.decode(snapshot.inputs.get(&indexes.last()?)?);
+    let column = (0..values.len()).find(|&column| {
+        snapshot.inputs.iter().all(|(index, line)| {
+            (parameters.decode(line).get(column) == values.get(column)) == indexes.contains(*index)
+        })
+    })?;
+    let (name, value) =
+        (parameters.names().get(column)?, shorten(&values[column], MAX_INPUT_BYTES));
+    Some(format!("All {failed} failed items have {name}={value}, and no other item does."))
+}
+
+fn explain_lost_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    if snapshot.lost_items.is_empty() {
+        return;
+    }
+    let (name, indexes) = (snapshot.name(), snapshot.lost_items.to_string());
+    let items = count(snapshot.lost_items.len().into(), "successful item");
+    let list = shorten(&indexes, MAX_LINE_BYTES);
+    explanation.add_cause("OutputLost", format!("the output of {items} is gone: {list}"));
+    explanation.suggest(match ItemIndexes::from_job(&snapshot.job) {
+        Some(_) => snapshot.format_command(&["rerun", &name, "--index", &indexes]),
+        None => snapshot.format_command(&["rerun", &name]),
+    });
+}
+
 fn describe_device_remedy(group: &FailureGroup) -> Option<String> {
     let node = group.node.as_ref().filter(|_| !group.devices.is_empty())?;
     Some(format!(
@@ -88,14 +128,18 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
     let items: Vec<FailedItem> =
         group.indexes.iter().map(|&index| FailedItem { index, input: find_input(index) }).collect();
     let cause = describe_cause(snapshot, example);
-    let mut message = if items.is_empty() {
-        let attempts = count(group.attempts, "attempt");
-        format!("{attempts} failed with {cause}: pod/{}", example.pod)
-    } else {
-        let labels: Vec<String> = items.iter().map(format_item).collect();
-        let labels = format_list(&labels, group.items);
-        format!("{} failed with {cause}: {labels}", count(group.items, "item"))
+    let labels: Vec<String> = items.iter().take(MAX_LISTED).map(format_item).collect();
+    let list = format_list(&labels, group.items);
+    let subject = match items.is_empty() {
+        true => count(group.attempts, "attempt"),
+        false => count(group.items, "item"),
     };
+    let mut message = format!("{subject} failed with {cause}");
+    if items.is_empty() && !snapshot.is_from_options() {
+        message += &format!(": pod/{}", example.pod);
+    } else if !items.is_empty() && list.len() <= MAX_INLINE_BYTES {
+        message += &format!(": {list}");
+    }
     if let Some(node) = &group.node {
         message += &match group.devices.join(", ").as_str() {
             "" => format!("; all on node {node}, while other nodes had successes"),
@@ -120,6 +164,12 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
         OutputState::Unreported if example.started_at.is_some() => "; no output was reported",
         _ => "",
     };
+    // Only the line breaks that are added below may reach the terminal.
+    message = neutralize(&message);
+    if list.len() > MAX_INLINE_BYTES {
+        let lines = Vec::from_iter(labels.iter().map(|label| format!("\n  {}", neutralize(label))));
+        message += &format!(":{}", format_list(&lines, group.items).replace(" \n", "\n"));
+    }
     let last_lines = &group.last_lines[group.last_lines.len().saturating_sub(MAX_LOG_LINES)..];
     let clean = |line: &String| {
         // A progress bar redraws its line after each carriage return.
@@ -170,7 +220,8 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
                 details.extend(bytes.map(|bytes| format!("{label} {}", format_bytes(bytes))));
             }
         }
-        "DeadlineExceeded" => {
+        // An earlier execution may have had another limit.
+        "DeadlineExceeded" if !is_from_earlier_execution(snapshot, attempt) => {
             let limit = pod.and_then(|pod| pod.active_deadline_seconds);
             let name = if snapshot.is_from_options() { "--timeout" } else { "timeout" };
             details.extend(limit.map(|seconds| format!("{name} {seconds}s")));
@@ -183,19 +234,17 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
     format!("{} ({})", attempt.reason, details.join(", "))
 }
 
+fn is_from_earlier_execution(snapshot: &JobSnapshot, attempt: &Attempt) -> bool {
+    let created = snapshot.job.metadata.creation_timestamp.as_ref();
+    Continuation::from_job(&snapshot.job).previous.is_some()
+        && created.is_some_and(|created| attempt.created_at < created.0)
+}
+
 fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if let Some(owner) = CustomOwner::from_metadata(&snapshot.job.metadata) {
         explanation.notes.push(format!("The operator of {owner} decides whether it runs again."));
         return explanation
             .suggest(snapshot.format_command(&["describe", &owner.qualified_name()]));
-    }
-    if let Some(rerun) = snapshot.reruns.first() {
-        let name = &rerun.metadata.name;
-        explanation.notes.push(format!("It was rerun as job/{name} ({:?}).", rerun.outcome));
-        if rerun.outcome != JobOutcome::Complete {
-            explanation.suggest(snapshot.format_command(&["why", name]));
-        }
-        return;
     }
     let examples = |reason: &'static str| {
         let examples = snapshot.failures.iter().map(|group| &group.example);
@@ -212,8 +261,9 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     });
     let memory = scheduling::suggest_request(snapshot, "memory").or(memory);
     let cpus = scheduling::suggest_request(snapshot, "cpu");
-    note_dropped_dependencies(snapshot, explanation);
-    let mut arguments = vec!["rerun", snapshot.name(), "--failed"];
+    note_unmet_dependencies(snapshot, explanation);
+    let name = snapshot.name();
+    let mut arguments = vec!["rerun", name.as_str(), "--failed"];
     for (flag, value) in [("--cpus", &cpus), ("--memory", &memory), ("--timeout", &timeout)] {
         arguments.extend(value.iter().flat_map(|value| [flag, value]));
     }
@@ -223,13 +273,11 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     explanation.rerun = Some(RerunHint { cpus, memory, timeout });
 }
 
-fn note_dropped_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+fn note_unmet_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let dependencies = JobExtensions::from_job(&snapshot.job).dependencies;
     let names: Vec<String> = dependencies.into_iter().map(|dependency| dependency.name).collect();
     if !names.is_empty() && snapshot.find_condition(DEPENDENCIES_MET_CONDITION).is_none() {
         let names = format_list(&names, names.len() as u64);
-        explanation
-            .notes
-            .push(format!("A rerun drops the dependency on {names} and starts at once."));
+        explanation.notes.push(format!("A rerun still depends on {names}."));
     }
 }

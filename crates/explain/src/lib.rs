@@ -67,7 +67,8 @@ pub use webhook::WebhookSource;
 /// Explains the state of a Job.
 pub fn explain(snapshot: &JobSnapshot) -> Explanation {
     let mut explanation = Explanation {
-        name: snapshot.name().to_owned(),
+        name: snapshot.name(),
+        is_command: snapshot.is_from_options(),
         namespace: snapshot.job.metadata.namespace.clone().unwrap_or_default(),
         state: outcome::determine_state(snapshot),
         summary: outcome::summarize(snapshot),

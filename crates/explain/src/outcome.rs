@@ -6,9 +6,9 @@ use piecework_api::{
         reason::{CANCELLED, DEPENDENCY_FAILED},
     },
     history::JobOutcome,
-    index_set::CompletionIndexes,
     items::{ItemIndexes, batch::BatchSize},
     pod::container_statuses,
+    sweep::{Continuation, SweepStatus},
     validation::MANY_COMPLETIONS_LIMIT,
 };
 use piecework_reconcile::job::{
@@ -23,7 +23,7 @@ use crate::{
     waiting,
 };
 
-/// Returns the state of a Job. Without Pods in the snapshot, only ready Pods count as running.
+/// Returns the state of a sweep. Without Pods in the snapshot, only ready Pods count as running.
 pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
     let is_running = snapshot.job.status.as_ref().is_some_and(|status| status.ready > Some(0))
         || (snapshot.pods.iter().flat_map(container_statuses))
@@ -33,7 +33,13 @@ pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
         Some(failure) if failure.reason.as_deref() == Some("Cancelled") => JobState::Cancelled,
         Some(_) if is_cancelled_by_deadline(&snapshot.job) => JobState::Cancelled,
         Some(_) => JobState::Failed,
-        None if snapshot.find_condition(COMPLETE).is_some() => JobState::Complete,
+        None if snapshot.find_condition(COMPLETE).is_some() => {
+            match Continuation::from_job(&snapshot.job).combine_outcome(JobOutcome::Complete) {
+                JobOutcome::Complete => JobState::Complete,
+                JobOutcome::Failed => JobState::Failed,
+                _ => JobState::Interrupted,
+            }
+        }
         None if snapshot.is_archived && outcome != Some(JobOutcome::Active) => {
             JobState::Interrupted
         }
@@ -45,23 +51,25 @@ pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
     }
 }
 
-/// Formats the Job's counters and duration.
+/// Formats the sweep's counters, and the run time of its newest execution.
 pub fn summarize(snapshot: &JobSnapshot) -> String {
     let status = snapshot.job.status.clone().unwrap_or_default();
-    let succeeded = status.succeeded.unwrap_or(0);
-    let mut parts = vec![match snapshot.job.spec.as_ref().and_then(|spec| spec.completions) {
+    let SweepStatus { items, succeeded, failed, .. } =
+        SweepStatus::from_job(&snapshot.job, JobOutcome::Active);
+    let mut parts = vec![match items {
         Some(completions) => format!("{succeeded} of {completions} succeeded"),
         None => format!("{succeeded} succeeded"),
     }];
-    let failed_indexes = status.failed_indexes.as_deref().unwrap_or_default();
     let mut failed_pods = u64::from(status.failed.unwrap_or(0).unsigned_abs());
     if let (Some(record), Some(_)) = (&snapshot.record, snapshot.find_failure()) {
         // The status also counts Pods that were only stopped, for example by a cancellation.
         failed_pods = failed_pods.min(record.totals.failed_attempts);
     }
-    match (CompletionIndexes::parse(failed_indexes, i32::MAX).len(), failed_pods) {
+    match (failed, failed_pods) {
         (0, 0) => {}
-        (0, attempts) if BatchSize::from_job(&snapshot.job).is_some() => {
+        (0, attempts)
+            if snapshot.is_from_options() || BatchSize::from_job(&snapshot.job).is_some() =>
+        {
             parts.push(count(attempts, "failed attempt"))
         }
         (0, pods) => parts.push(count(pods, "failed Pod")),
@@ -72,17 +80,24 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
     }
     let failed_at =
         snapshot.find_failure().and_then(|failure| failure.last_transition_time.clone());
-    // Resuming resets `startTime`, so count from the creation, as the history does.
-    let created = &snapshot.job.metadata.creation_timestamp;
-    if let (Some(start), Some(end)) = (created, status.completion_time.or(failed_at)) {
-        parts.push(format!("after {}", format_interval(start.0, end.0)));
+    let start = match &snapshot.record {
+        Some(record) => record.totals.started_at,
+        // Resuming resets `startTime`.
+        None => snapshot.job.metadata.creation_timestamp.as_ref().map(|time| time.0),
+    };
+    if let (Some(start), Some(end)) = (start, status.completion_time.or(failed_at)) {
+        let is_rerun = Continuation::from_job(&snapshot.job).number > 0;
+        let label = if is_rerun { "after a rerun of" } else { "after" };
+        parts.push(format!("{label} {}", format_interval(start, end.0)));
     }
     parts.join(", ")
 }
 
 /// Explains a Job that will start no more Pods.
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
-    if explanation.state == JobState::Interrupted {
+    if explanation.state != JobState::Complete && snapshot.find_condition(COMPLETE).is_some() {
+        explanation.add_cause("ItemsLeft", "the last rerun left out items that have not succeeded");
+    } else if explanation.state == JobState::Interrupted {
         let message = "the Job was deleted, or its `piecework run` exited, before it finished";
         explanation.add_cause("Interrupted", message);
     }
@@ -113,13 +128,15 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     }
     if reason == DEPENDENCY_FAILED {
         let blamed = parse_blamed(failure.message.as_deref().unwrap_or_default());
-        let mut names = snapshot.dependencies.iter().filter_map(|job| job.metadata.name.as_deref());
-        if let Some(name) = names.find(|name| blamed.contains(name)) {
-            explanation.suggest(snapshot.format_command(&["why", name]));
+        let mut names = snapshot.dependencies.iter().map(|job| Continuation::from_job(job).name);
+        if let Some(name) = names.find(|name| blamed.contains(&name.as_str())) {
+            explanation.suggest(snapshot.format_command(&["why", &name]));
         }
     }
     if !is_finished(&snapshot.job) && !snapshot.is_archived {
-        explanation.notes.push("Its remaining Pods are being stopped.".into());
+        explanation
+            .notes
+            .push(format!("Its remaining {} are being stopped.", snapshot.name_units()));
     }
 }
 

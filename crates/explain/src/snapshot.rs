@@ -10,7 +10,9 @@ use k8s_openapi::api::{
 use piecework_api::{
     extensions::COMMAND_ANNOTATION,
     history::{FailureGroup, JobRecord},
+    items::ItemIndexes,
     pod::{has_terminated, is_ready, node, phase},
+    sweep::Continuation,
 };
 use piecework_reconcile::job::conditions;
 
@@ -19,7 +21,7 @@ use crate::{WebhookSource, kueue::QueueEntry, queue::QueueView, scheduling, text
 /// What is known about a Job. Only `job` and `now` are required.
 #[derive(Debug, Clone, Default)]
 pub struct JobSnapshot {
-    /// The Job, or its last recorded version.
+    /// The newest execution of the sweep, or its last recorded version.
     pub job: Job,
     /// Set if `job` comes from `record`.
     pub is_archived: bool,
@@ -41,15 +43,15 @@ pub struct JobSnapshot {
     pub webhooks: Vec<WebhookSource>,
     /// Set if the Job is suspended and is meant for Kueue.
     pub kueue: Option<QueueEntry>,
-    /// The Jobs that this one depends on.
+    /// The newest execution of each sweep that this one depends on.
     pub dependencies: Vec<Job>,
     pub record: Option<JobRecord>,
     /// From the history API or [`group_pod_failures`](crate::group_pod_failures).
     pub failures: Vec<FailureGroup>,
-    /// The input lines of failed items, by index.
+    /// The input lines of at least the listed failed items, by index.
     pub inputs: BTreeMap<u32, String>,
-    /// Later reruns of the Job, newest first.
-    pub reruns: Vec<JobRecord>,
+    /// The items that have succeeded, but whose output is gone.
+    pub lost_items: ItemIndexes,
     /// What could not be read, such as `nodes (Forbidden)`.
     pub unreadable: Vec<String>,
     /// Appended to suggested commands, such as `["-n", "team"]`.
@@ -75,8 +77,9 @@ impl JobSnapshot {
         self.find_condition(conditions::FAILED).or(self.find_condition(conditions::FAILURE_TARGET))
     }
 
-    pub(crate) fn name(&self) -> &str {
-        self.job.metadata.name.as_deref().unwrap_or_default()
+    /// Returns the name of the sweep.
+    pub(crate) fn name(&self) -> String {
+        Continuation::from_job(&self.job).name
     }
 
     pub(crate) fn annotation(&self, key: &str) -> Option<&str> {
@@ -86,6 +89,11 @@ impl JobSnapshot {
     /// Returns whether the Job was made from options, so that its user does not know its fields.
     pub(crate) fn is_from_options(&self) -> bool {
         self.annotation(COMMAND_ANNOTATION) == Some("true")
+    }
+
+    /// Returns the user's word for what the Job runs.
+    pub(crate) fn name_units(&self) -> &'static str {
+        if self.is_from_options() { "items" } else { "Pods" }
     }
 
     /// Formats the retry limit in `field` as the user has set it.

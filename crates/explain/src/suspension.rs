@@ -19,10 +19,11 @@ pub fn describe_operator_hold(job: &Job) -> Option<String> {
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let owner = CustomOwner::from_metadata(&snapshot.job.metadata);
+    let units = snapshot.name_units();
     let (reason, message) = match (&snapshot.kueue, &owner) {
         (Some(entry), _) => ("Kueue", format!("the Job waits for {}", entry.describe())),
         (None, Some(owner)) => ("Suspended", format!("no Pods run until {owner} resumes the Job")),
-        (None, None) => ("Suspended", "no Pods run until the Job is resumed".into()),
+        (None, None) => ("Suspended", format!("no {units} run until the Job is resumed")),
     };
     explanation.add_cause(reason, message);
     let command = |verb: &str, target: &str| snapshot.format_command(&[verb, target]);
@@ -38,11 +39,12 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
                 .into(),
         ),
         Some(WorkloadLookup::Missing) => {
-            explanation.suggest(command("describe", &format!("job/{}", snapshot.name())))
+            let name = snapshot.job.metadata.name.as_deref().unwrap_or_default();
+            explanation.suggest(command("describe", &format!("job/{name}")))
         }
         Some(WorkloadLookup::NotInstalled) | None => explanation.suggest(match owner {
             Some(owner) => command("describe", &owner.qualified_name()),
-            None => command("resume", snapshot.name()),
+            None => command("resume", &snapshot.name()),
         }),
     }
 }

@@ -1,6 +1,10 @@
 //! Table-driven tests of [`explain`].
 #![allow(clippy::unwrap_used)]
 
+use piecework_api::{
+    extensions::COMMAND_ANNOTATION,
+    items::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION},
+};
 use piecework_codec::{Codec, from_value};
 use serde_json::{Value, json};
 
@@ -25,7 +29,6 @@ fn build_snapshot(input: &Value) -> JobSnapshot {
         pods,
         is_archived: input["record"].is_object(),
         record: serde_json::from_value(input["record"].clone()).unwrap(),
-        reruns: serde_json::from_value(input["reruns"].clone()).unwrap_or_default(),
         events: decode_list(&input["events"]).unwrap_or_default(),
         nodes: decode_list(&input["nodes"]),
         holdings: decode_list(&input["placed"]).map(|pods| {
@@ -164,7 +167,6 @@ fn explains_finished_jobs() {
     let spec = json!({"backoffLimit": 2, "activeDeadlineSeconds": 60});
     let ended = |reason: &str| json!({"spec": spec, "status": failed(reason)});
     let indexed = json!({"completionMode": "Indexed", "completions": 2});
-    let rerun = json!({"metadata": {"name": "again"}, "outcome": "Complete"});
     let failure = pod("Failed", exited(3));
     check(&[
         (json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}}), "complete"),
@@ -176,7 +178,6 @@ fn explains_finished_jobs() {
         (json!({"record": {"outcome": "Interrupted"}}), "job.batch/j was interrupted"),
         (json!({"record": {"outcome": "Active"}}), "last recorded state"),
         (json!({"record": {"dropped": {"attempts": 7}}}), "dropped 7 attempts"),
-        (json!({"status": failed("X"), "reruns": [rerun]}), "!piecework rerun"),
         (json!({"status": failed("X"), "pods": [failure]}), "1 item failed with exit code 3: 1"),
         (
             json!({"spec": indexed, "status": {"completedIndexes": "1"}, "pods": [failure]}),
@@ -214,8 +215,9 @@ fn summary_agrees_with_the_history_after_a_resume() {
     let (mut status, resumed) = (failed("Cancelled"), json!("2026-01-01T00:00:08Z"));
     status["conditions"][0]["lastTransitionTime"] = resumed.clone();
     (status["startTime"], status["failed"]) = (resumed, json!(1));
-    let ended = |n: u32| json!({"status": status, "record": {"totals": {"failedAttempts": n}}});
-    check(&[(ended(0), "0 succeeded, after 8s"), (ended(1), "1 failed Pod, after 8s")]);
+    let totals = |n: u32| json!({"failedAttempts": n, "startedAt": "2026-01-01T00:00:03Z"});
+    let ended = |n: u32| json!({"status": status, "record": {"totals": totals(n)}});
+    check(&[(ended(0), "0 succeeded, after 5s"), (ended(1), "1 failed Pod, after 5s")]);
 }
 
 #[test]
@@ -410,4 +412,37 @@ fn reports_a_wait_to_store_results_only_while_it_lasts() {
         (input("Pending", "FailedTransfer", EARLIER), "!wait to store"),
         (input("Succeeded", "WaitingToStore", EARLIER), "!wait to store"),
     ]);
+}
+
+#[test]
+fn a_command_is_explained_by_its_items() {
+    let spec = json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 0});
+    let mut status = failed("FailedIndexes");
+    (status["succeeded"], status["failedIndexes"]) = (json!(1), json!("0,2"));
+    let group = json!({"items": 2, "indexes": [0, 2], "example": {"exitCode": 1}});
+    let mut snapshot =
+        build_snapshot(&json!({"spec": spec, "status": status, "failures": [group]}));
+    let annotations = [
+        (COMMAND_ANNOTATION, "true"),
+        (INPUTS_ANNOTATION, ""),
+        (PARAMETERS_ANNOTATION, r#"["file","gamma"]"#),
+    ];
+    snapshot.job.metadata.annotations =
+        Some(annotations.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect());
+    let encode = |gamma: &str| json!(["samples/january/first.csv", gamma]).to_string();
+    snapshot.inputs = (0..).zip(["scale", "auto", "scale"].map(encode)).collect();
+    snapshot.lost_items = "1".parse().unwrap();
+    let text = explain(&snapshot).to_string();
+    for phrase in [
+        "job/j failed: 1 of 3 succeeded, 2 failed\n  the failed items",
+        "exit code 1:\n    0 (file=",
+        "),\n    2 (file=",
+        "All 2 failed items have gamma=scale",
+        "the output of 1 successful item is gone: 1\n",
+        "piecework rerun j --index 1\n",
+    ] {
+        assert!(text.contains(phrase), "{phrase}:\n{text}");
+    }
+    snapshot.inputs.insert(1, encode("scale"));
+    assert!(!explain(&snapshot).to_string().contains("All 2"));
 }

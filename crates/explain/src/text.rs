@@ -1,10 +1,11 @@
 //! Formats numbers, lists and untrusted text.
 
 use jiff::Timestamp;
-use piecework_api::duration::format_human;
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{attempts::is_command, duration::format_human, sweep::Continuation};
 
 /// Entries of a list that are spelled out.
-const MAX_LISTED: usize = 5;
+pub(crate) const MAX_LISTED: usize = 5;
 
 /// Escapes the characters with which text could control a terminal or reorder a line.
 pub fn neutralize(text: &str) -> String {
@@ -56,6 +57,12 @@ pub fn quote(word: &str) -> String {
 pub(crate) fn format_command(arguments: &[&str], common: &[String]) -> String {
     let words = arguments.iter().copied().chain(common.iter().map(String::as_str));
     format!("piecework {}", Vec::from_iter(words.map(quote)).join(" "))
+}
+
+/// Names the sweep of `job`: `job/NAME` for a command, and as in kubectl for a manifest.
+pub fn format_title(job: &Job) -> String {
+    let kind = if is_command(&job.metadata) { "job" } else { "job.batch" };
+    format!("{kind}/{}", Continuation::from_job(job).name)
 }
 
 /// Formats `1 item` or `2 items`.

@@ -7,6 +7,7 @@ use piecework_api::{
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
     status::Status,
+    sweep::Continuation,
 };
 use piecework_reconcile::job::{
     conditions::is_finished, dependencies::find_unmet_dependencies, pods,
@@ -57,8 +58,8 @@ fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let Some(message) = find_unmet_dependencies(&snapshot.job) else { return };
     explanation.add_cause("Dependencies", message);
     let unfinished = snapshot.dependencies.iter().find(|job| !is_finished(job));
-    if let Some(name) = unfinished.and_then(|job| job.metadata.name.as_deref()) {
-        explanation.suggest(snapshot.format_command(&["why", name]));
+    if let Some(name) = unfinished.map(|job| Continuation::from_job(job).name) {
+        explanation.suggest(snapshot.format_command(&["why", &name]));
     }
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use piecework_api::sweep::Continuation;
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, watcher::list},
@@ -57,13 +58,13 @@ pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<
 ///
 /// Fails if the Job has finished or was recreated, or if the request fails.
 pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Result<(), Failure> {
-    let name = job.name_any();
     if is_finished(job) {
+        let name = Continuation::from_job(job).name;
         return Err(Failure::usage(format!(
             "job/{name} has already finished; `piecework rerun` runs it again"
         )));
     }
-    let path = job_path(&job.namespace().unwrap_or_default(), &name);
+    let path = job_path(&job.namespace().unwrap_or_default(), &job.name_any());
     let patch = json!({"metadata": {"uid": job.metadata.uid}, "spec": spec});
     client.merge_patch(&path, &patch).await.map(drop)
 }

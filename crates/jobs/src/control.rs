@@ -5,13 +5,36 @@ use kube::ResourceExt;
 use piecework_api::{
     custom_owner::CustomOwner,
     extensions::{CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX},
+    history::JobOutcome,
+    sweep::Continuation,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_explain::{kueue::WorkloadLookup, text::neutralize};
+use piecework_explain::{
+    kueue::WorkloadLookup,
+    text::{format_title, neutralize},
+};
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::json;
 
-use crate::{access::job_spec, batch, history::HistoryClient, kueue};
+use crate::{access::job_spec, batch, history::HistoryClient, kueue, sweep::Sweep};
+
+/// Returns the newest execution of the sweep that a name or UID means.
+///
+/// # Errors
+///
+/// Fails if it cannot be read, or if only the history has it.
+pub async fn find_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
+    let (sweep, _) = Sweep::find_available(client, namespace, name).await?;
+    let newest = sweep.advance().await?.newest;
+    let problem = match newest.outcome {
+        _ if newest.exists => return Ok(newest.job),
+        JobOutcome::Active => {
+            "belongs to a `piecework run`; interrupt that run with Ctrl-C or SIGINT"
+        }
+        _ => "is not running; `piecework rerun` runs it again",
+    };
+    Err(Failure::usage(format!("job/{name} {problem}")))
+}
 
 /// Asks the Job controller to cancel `job`, unless it has finished.
 ///
@@ -23,9 +46,9 @@ pub async fn request_cancellation(
     job: &Job,
     history: Option<&HistoryClient>,
 ) -> Result<String, Failure> {
-    let name = job.name_any();
+    let name = Continuation::from_job(job).name;
     if is_finished(job) {
-        return Ok(format!("job.batch/{name} has already finished"));
+        return Ok(format!("{} has already finished", format_title(job)));
     }
     if !can_cancel(job) {
         let manager = find_manager(job);
@@ -44,9 +67,9 @@ pub async fn request_cancellation(
                 seconds.to_string().into();
         }
     }
-    let path = batch::job_path(&job.namespace().unwrap_or_default(), &name);
+    let path = batch::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
     client.merge_patch(&path, &patch).await?;
-    Ok(format!("job.batch/{name} cancelled"))
+    Ok(format!("{} cancelled", format_title(job)))
 }
 
 /// Returns whether the Job's controller is known to honour a cancellation.
@@ -69,7 +92,7 @@ pub async fn set_job_suspended(
     job: &Job,
     suspend: bool,
 ) -> Result<String, Failure> {
-    let name = job.name_any();
+    let name = Continuation::from_job(job).name;
     let has_effect = !is_finished(job) && (suspend || job_spec(job).suspend == Some(true));
     let entry = if has_effect { kueue::find_entry(client, job).await } else { None };
     if let Some(entry) = entry.as_ref().filter(|entry| entry.is_managed()) {
@@ -93,7 +116,7 @@ pub async fn set_job_suspended(
             "Warning: Kueue may undo this; the Workload of job/{name} could not be read ({reason})"
         )));
     }
-    Ok(describe_suspension("job", &name, suspend))
+    Ok(describe_suspension(&format_title(job), suspend))
 }
 
 /// Suspends or resumes a CronJob.
@@ -109,9 +132,9 @@ pub async fn set_cron_job_suspended(
 ) -> Result<String, Failure> {
     let path = batch::cron_job_path(namespace, name);
     client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
-    Ok(describe_suspension("cronjob", name, suspend))
+    Ok(describe_suspension(&format!("cronjob.batch/{name}"), suspend))
 }
 
-fn describe_suspension(kind: &str, name: &str, suspend: bool) -> String {
-    format!("{kind}.batch/{name} {}", if suspend { "suspended" } else { "resumed" })
+fn describe_suspension(title: &str, suspend: bool) -> String {
+    format!("{title} {}", if suspend { "suspended" } else { "resumed" })
 }

@@ -1,15 +1,20 @@
-//! Reads what the explanation of a Job or CronJob needs. For a Job, the requests are bounded.
+//! Reads what the explanation of a Job or CronJob needs.
 
-use std::sync::Arc;
+use std::{cmp::Reverse, sync::Arc};
 
 use futures::{AsyncReadExt, StreamExt};
-use k8s_openapi::api::{batch::v1::CronJob, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::{CronJob, Job},
+    core::v1::Pod,
+};
 use piecework_api::{
     extensions::JobExtensions,
-    history::{Attempt, JobRecord},
+    history::{Attempt, FailureGroup, JobRecord},
+    items::{ItemIndexes, ItemRules, Parameters, has_item_records},
     launcher::LOG_START,
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
+    sweep::Continuation,
 };
 use piecework_client::{
     clock::Clock,
@@ -21,35 +26,45 @@ use piecework_explain::{
     CronJobSnapshot, JobSnapshot, MAX_LOG_LINES, STORING_REASONS, WebhookSource,
     group_pod_failures, needs_pods,
     queue::{PLACED_PODS, QueueBuilder, QueueView},
+    text::count,
 };
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use crate::{
     access::job_spec,
     batch,
-    history::{AttemptFilter, HistoryClient},
+    fields::find_inputs,
+    history::{AttemptFilter, HistoryClient, identify_record},
     kueue,
     limits::{
         MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT, WHY_MAX_EXAMPLES, WHY_MAX_OBJECTS, WHY_MAX_PODS,
     },
     output::input_lookup::InputLookup,
     queue::fetch_holdings,
+    sweep::{Share, Sweep},
 };
 
-/// Builds the snapshot of the Job with this name, or else of the record with this name or UID.
+/// Builds the snapshot of the sweep that a name or UID means.
 ///
 /// # Errors
 ///
-/// Fails if neither can be read.
+/// Fails if neither its Job nor its record can be read.
 pub async fn gather(
     client: &ApiClient,
     clock: &dyn Clock,
     namespace: &str,
     name: &str,
 ) -> Result<JobSnapshot, Failure> {
-    let history = HistoryClient::discover(client).await?;
-    let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
-    reader.read_job(history.as_ref(), name).await?;
+    let (sweep, failure) = Sweep::find_available(client, namespace, name).await?;
+    let (history, newest) = (sweep.reader.history, sweep.newest);
+    let record = match &history {
+        Some(history) => history.find(namespace, newest.uid()).await,
+        None => failure.map_or(Ok(None), Err),
+    };
+    let snapshot =
+        JobSnapshot { job: newest.job, is_archived: !newest.exists, ..JobSnapshot::default() };
+    let mut reader = SnapshotReader { client, namespace, snapshot };
+    reader.snapshot.record = reader.note_failure("the history", record).flatten();
     Ok(read_details(client, clock, history, reader.snapshot).await)
 }
 
@@ -86,8 +101,8 @@ pub async fn gather_cron_job(
     })
 }
 
-/// Completes a snapshot whose `job`, `is_archived` and `record` are set. Failed requests are listed
-/// in `unreadable`.
+/// Completes a snapshot whose `job`, `is_archived` and `record` are those of a sweep's newest
+/// execution. Failed requests are listed in `unreadable`.
 pub async fn read_details(
     client: &ApiClient,
     clock: &dyn Clock,
@@ -117,8 +132,31 @@ pub async fn read_details(
             reader.read_pod_failures().await;
         }
     }
+    if Continuation::from_job(&reader.snapshot.job).count_other_items() > 0 {
+        let result = reader.read_earlier_executions().await;
+        reader.note_failure("the earlier runs", result);
+    }
     reader.read_capacity().await;
     JobSnapshot { now: clock.now(), ..reader.snapshot }
+}
+
+/// Reduces the failures of an earlier execution to its share, in the indexes of the sweep.
+fn select_failures(share: &Share, mut group: FailureGroup) -> Option<FailureGroup> {
+    let indexes = share.select(&ItemIndexes::parse(&group.all_indexes).ok()?);
+    let example = share.select(&ItemIndexes::from_iter(group.example.index)).last();
+    if example.is_none() {
+        // The output is that of an item that has been run again.
+        (group.last_lines, group.error_line) = (Vec::new(), None);
+    }
+    let items = u64::from(indexes.len());
+    (items > 0).then_some(FailureGroup {
+        items,
+        attempts: group.attempts.saturating_sub(group.items.saturating_sub(items)),
+        indexes: indexes.iter().take(group.indexes.len()).collect(),
+        all_indexes: indexes.to_string(),
+        example: Attempt { index: example, ..group.example },
+        ..group
+    })
 }
 
 struct SnapshotReader<'a> {
@@ -128,55 +166,24 @@ struct SnapshotReader<'a> {
 }
 
 impl SnapshotReader<'_> {
-    async fn read_job(
-        &mut self,
-        history: Option<&HistoryClient>,
-        name: &str,
-    ) -> Result<(), Failure> {
-        match (batch::get_job(self.client, self.namespace, name).await, history) {
-            (Ok(job), Some(history)) => {
-                let record = history.find(self.namespace, ownership::uid(&job.metadata)).await;
-                self.snapshot.record = self.note_failure("the history", record).flatten();
-                self.snapshot.job = job;
-            }
-            (Err(failure), Some(history)) if failure.is_not_found() => {
-                let record = history.get(self.namespace, name).await?;
-                // The argument may have been the UID of a Job that still exists.
-                let live = batch::get_job(self.client, self.namespace, &record.metadata.name).await;
-                match live {
-                    Ok(job) if ownership::uid(&job.metadata) == record.metadata.uid => {
-                        self.snapshot.job = job
-                    }
-                    _ => {
-                        self.snapshot.job = batch::decode(record.job.as_ref().ok_or(failure)?)?;
-                        self.snapshot.is_archived = true;
-                    }
-                }
-                self.snapshot.record = Some(record);
-            }
-            (job, _) => self.snapshot.job = job?,
-        }
-        Ok(())
-    }
-
     async fn read_dependencies(&mut self) {
         for dependency in JobExtensions::from_job(&self.snapshot.job).dependencies {
             // The Job's condition already names those that are missing.
-            let job = batch::get_job(self.client, self.namespace, &dependency.name).await;
-            self.snapshot.dependencies.extend(job);
+            let client = self.client.silence();
+            let sweep = Sweep::find_existing(&client, self.namespace, &dependency.name).await;
+            self.snapshot.dependencies.extend(sweep.map(|sweep| sweep.newest.job));
         }
     }
 
     /// Returns `None` if the failures are unreadable.
     async fn read_history(&mut self, history: &HistoryClient, record: &JobRecord) -> Option<()> {
-        let original = record.rerun_of.as_ref().unwrap_or(&record.metadata.uid);
-        let mut reruns = history.list(Some(self.namespace), "", &format!("rerunOf={original}"));
-        let newest = self.note_failure("the reruns", reruns.next().await.transpose()).flatten();
-        self.snapshot
-            .reruns
-            .extend(newest.filter(|rerun| rerun.metadata.uid != record.metadata.uid));
-
         let failures = self.note_failure("the history", history.list_failures(record).await)?;
+        let lost = self.read_lost_items(history, &self.snapshot.job).await;
+        self.snapshot.lost_items = self.note_failure("the results", lost).unwrap_or_default();
+        if !failures.is_empty() && self.read_parameters(history, record).await.is_some() {
+            self.snapshot.failures = failures;
+            return Some(());
+        }
         let with_inputs = failures.iter().filter(|group| group.example.input.is_some());
         let indexes: Vec<u32> =
             with_inputs.take(WHY_MAX_EXAMPLES).flat_map(|group| group.indexes.clone()).collect();
@@ -190,6 +197,72 @@ impl SnapshotReader<'_> {
         }
         self.snapshot.failures = failures;
         Some(())
+    }
+
+    /// Reads all inputs, if they have several parameters to compare and take only one request.
+    async fn read_parameters(&mut self, history: &HistoryClient, record: &JobRecord) -> Option<()> {
+        let has_several = Parameters::from_job(&self.snapshot.job).names().len() > 1;
+        let inputs =
+            find_inputs(&self.snapshot.job).filter(|all| has_several && all.chunk_count() == 1)?;
+        let object = history.get_inputs(record, 0).await.ok()?;
+        let chunk = inputs.decode_chunk(0, &batch::decode(&object).ok()?).ok()?;
+        let lines = chunk.text().split_terminator('\n').map(str::to_owned);
+        self.snapshot.inputs = (0..).zip(lines).collect();
+        Some(())
+    }
+
+    /// Returns the successful items of an execution whose output is gone, once the sweep has ended.
+    async fn read_lost_items(
+        &self,
+        history: &HistoryClient,
+        job: &Job,
+    ) -> Result<ItemIndexes, Failure> {
+        let has_ended = is_finished(&self.snapshot.job)
+            || self.snapshot.record.as_ref().is_some_and(|record| record.finished_at.is_some());
+        if !has_ended || !has_item_records(job) || !ItemRules::succeeds_once(job) {
+            return Ok(ItemIndexes::default());
+        }
+        let record = identify_record(self.namespace, ownership::uid(&job.metadata));
+        let summary = history.summarize_items(&record).await?;
+        let (recorded, counted) = (summary.list_succeeded(), ItemIndexes::completed(job));
+        let succeeded: ItemIndexes = recorded.iter().chain(counted.iter()).collect();
+        Ok(succeeded.difference(&summary.list_whole()))
+    }
+
+    /// Adds the failures and lost results of the items that the newest execution left out.
+    async fn read_earlier_executions(&mut self) -> Result<(), Failure> {
+        if self.snapshot.record.is_none() {
+            return Ok(());
+        }
+        let (history, uid) =
+            (HistoryClient::new(self.client), ownership::uid(&self.snapshot.job.metadata));
+        let sweep = Sweep::find(self.client, self.namespace, uid).await?;
+        let (mut unrecorded, shares) = sweep.read_shares().await?;
+        let mut failures = Vec::new();
+        for share in shares {
+            unrecorded = unrecorded.difference(&share.indexes);
+            if share.indexes.is_empty() || share.execution.uid() == sweep.newest.uid() {
+                continue;
+            }
+            let lost = share.select(&self.read_lost_items(&history, &share.execution.job).await?);
+            self.snapshot.lost_items = self.snapshot.lost_items.iter().chain(lost.iter()).collect();
+            if sweep.newest.place.failed > 0 || sweep.newest.place.unfinished > 0 {
+                let groups = history.list_failures(&share.execution.identify_record()).await?;
+                failures
+                    .extend(groups.into_iter().filter_map(|group| select_failures(&share, group)));
+            }
+        }
+        if !unrecorded.is_empty() {
+            let items = count(unrecorded.len().into(), "item");
+            self.snapshot.unreadable.push(format!("the records of {items} (no longer stored)"));
+        }
+        if !failures.is_empty() {
+            self.snapshot.failures.extend(failures);
+            self.snapshot.failures.sort_by_key(|group| Reverse(group.attempts));
+            let lines = sweep.reader.read_lines(&sweep.newest).await?;
+            self.snapshot.inputs = (0..).zip(lines).collect();
+        }
+        Ok(())
     }
 
     /// Samples each phase separately, so that many finished Pods cannot hide a pending one.

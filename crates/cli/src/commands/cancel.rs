@@ -1,11 +1,9 @@
 //! The `cancel` command: fails a Job without deleting it.
 
 use clap::Args;
-use piecework_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    batch,
-    control::request_cancellation,
+    control::{find_job, request_cancellation},
     history::{HistoryClient, parse_job},
 };
 
@@ -48,17 +46,7 @@ async fn cancel_job(
     name: &str,
     history: Option<&HistoryClient>,
 ) -> Result<(), Failure> {
-    let job = batch::get_job(&context.client, namespace, name).await;
-    if job.as_ref().is_err_and(Failure::is_not_found)
-        && let Some(history) = history
-        && let Ok(record) = history.get(namespace, name).await
-        && record.metadata.name == name
-        && record.outcome == JobOutcome::Active
-    {
-        return Err(Failure::usage(format!(
-            "job/{name} belongs to a `piecework run`; interrupt that run with Ctrl-C or SIGINT"
-        )));
-    }
-    let result = request_cancellation(&context.client, &job?, history).await?;
+    let job = find_job(&context.client, namespace, name).await?;
+    let result = request_cancellation(&context.client, &job, history).await?;
     context.terminal.write_result(&format!("{result}\n"))
 }

@@ -14,7 +14,7 @@ use piecework_client::{
 };
 use piecework_jobs::{
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
-    output::sources::JobSources,
+    sweep::Sweep,
 };
 use serde_json::Value;
 
@@ -44,7 +44,7 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     {
         name.insert_str(0, "job/");
     }
-    if job_logs::print_if_archived(context, &options).await? {
+    if job_logs::print_if_archived(context, &mut options).await? {
         return Ok(());
     }
     let resources = Resources::discover(&context.client).await?;
@@ -99,7 +99,7 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
 async fn is_only_a_job(context: &Context, namespace: &str, name: &str) -> bool {
     let pod = format!("/api/v1/namespaces/{}/pods/{}", escape(namespace), escape(name));
     context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
-        && JobSources::find(&context.client, namespace, name).await.is_ok()
+        && Sweep::find_available(&context.client.silence(), namespace, name).await.is_ok()
 }
 
 /// Copies a log to stdout byte for byte.

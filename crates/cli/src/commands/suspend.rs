@@ -75,7 +75,7 @@ async fn update(
 ) -> Result<(), Failure> {
     let result = match workload {
         Workload::Job(name) => {
-            let job = batch::get_job(&context.client, namespace, name).await?;
+            let job = control::find_job(&context.client, namespace, name).await?;
             control::set_job_suspended(&context.client, &job, suspend).await?
         }
         Workload::CronJob(name) => {

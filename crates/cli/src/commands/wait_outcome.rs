@@ -2,28 +2,28 @@
 //!
 //! The wait follows the first UID that it sees, so a recreated Job cannot answer for the original.
 
-use std::pin::pin;
+use std::{collections::BTreeSet, pin::pin, time::Duration};
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::history::JobOutcome;
+use piecework_api::{attempts::is_command, history::JobOutcome};
 use piecework_client::untyped::{
-    Failure,
+    Failure, append_query,
     discovery::Resources,
     limits::RECONNECT_DELAY,
     object::SelectedObject,
     watcher::{Change, follow},
 };
+use piecework_explain::text::format_title;
 use piecework_jobs::{
-    access::job_status,
     batch,
     collect::collects_files,
     history::{HistoryClient, parse_job},
-    status::{determine_outcome, to_count},
+    status::determine_outcome,
+    sweep::{Sweep, is_here},
 };
 use piecework_manifests::json::format_pretty;
-use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,58 +32,98 @@ use super::{
     wait::parse_timeout,
 };
 use crate::{
-    Context, ServerFlags,
+    Context, JobAccess, JobQuery, ServerFlags,
     exit_code::EXIT_FAILED,
     limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
     options::WaitOptions,
+    output::job_summary::JobSummary,
+    terminal::Terminal,
 };
 
-/// The last known state of a Job.
-#[derive(Debug, Serialize)]
-struct JobResult {
-    name: String,
-    namespace: String,
-    uid: String,
+const UNREACHABLE: &str = "Unreachable";
+
+/// The last known state of a sweep's newest execution.
+struct AwaitedJob {
+    job: Job,
+    /// The outcome of this execution alone.
     outcome: JobOutcome,
-    reason: String,
-    message: String,
-    succeeded: u64,
-    failed: u64,
-    /// Set if only the history has the Job.
-    #[serde(skip)]
-    is_archived: bool,
-    #[serde(skip)]
-    collects_files: bool,
+    /// Unset if only the history has the Job.
+    exists: bool,
+    /// Why the state may be out of date.
+    problem: Option<String>,
 }
 
-impl JobResult {
-    /// Reads a Job, whose outcome is `otherwise` unless it has finished.
-    fn decode(job: &Value, otherwise: JobOutcome) -> Result<Self, Failure> {
-        let job: Job = batch::decode(job)?;
-        let (outcome, condition) = determine_outcome(&job).unzip();
-        Ok(Self {
-            name: job.name_any(),
-            namespace: job.namespace().unwrap_or_default(),
-            uid: job.uid().unwrap_or_default(),
-            outcome: outcome.unwrap_or(otherwise),
-            reason: condition.and_then(|found| found.reason.clone()).unwrap_or_default(),
-            message: condition.and_then(|found| found.message.clone()).unwrap_or_default(),
-            succeeded: to_count(job_status(&job).succeeded),
-            failed: to_count(job_status(&job).failed),
-            is_archived: false,
-            collects_files: collects_files(&job),
-        })
+impl AwaitedJob {
+    /// Takes a later version, whose outcome is `otherwise` unless it has finished.
+    fn update(&mut self, job: &Value, otherwise: JobOutcome) -> Result<(), Failure> {
+        self.job = batch::decode(job)?;
+        self.outcome = determine_outcome(&self.job).map_or(otherwise, |(outcome, _)| outcome);
+        self.problem = None;
+        Ok(())
+    }
+
+    fn summarize(&self) -> JobSummary {
+        JobSummary::from_job(&self.job, self.outcome)
+    }
+
+    /// Returns the reason and message of the outcome, which are empty if there is none.
+    fn find_cause(&self) -> [&str; 2] {
+        match determine_outcome(&self.job) {
+            Some((own, _)) if own != self.summarize().state => {
+                ["ItemsLeft", "the last rerun left out items that have not succeeded"]
+            }
+            Some((_, found)) => {
+                [&found.reason, &found.message].map(|text| text.as_deref().unwrap_or_default())
+            }
+            None => ["", ""],
+        }
     }
 
     fn format_line(&self) -> String {
-        let Self { name, reason, message, .. } = self;
-        match self.outcome {
-            JobOutcome::Complete => format!("job.batch/{name} completed\n"),
-            JobOutcome::Failed => {
-                format!("job.batch/{name} failed: {reason}: {message}; see `piecework why`\n")
-            }
-            _ => format!("job.batch/{name} was deleted or interrupted before it finished\n"),
+        let JobSummary { name, state, items, succeeded, .. } = self.summarize();
+        let (title, [reason, message]) = (format_title(&self.job), self.find_cause());
+        let cause = match items.filter(|_| is_command(&self.job.metadata)) {
+            Some(items) => format!("{succeeded} of {items} succeeded"),
+            None => format!("{reason}: {message}"),
+        };
+        match state {
+            JobOutcome::Complete => format!("{title} completed\n"),
+            JobOutcome::Failed => format!("{title} failed: {cause}; see `piecework why {name}`\n"),
+            _ => format!("{title} was deleted or interrupted before it finished\n"),
         }
+    }
+
+    fn format_json(&self, is_server_stopped: bool) -> String {
+        let mut object = json!(self.summarize());
+        let [reason, message] = self.find_cause();
+        let problem =
+            self.problem.as_deref().or(is_server_stopped.then_some("its server is not running"));
+        let problem = problem.filter(|_| self.outcome == JobOutcome::Active);
+        if problem.is_some() {
+            object["state"] = UNREACHABLE.into();
+        }
+        object["reason"] = reason.into();
+        object["message"] = problem.unwrap_or(message).into();
+        format_pretty(&object)
+    }
+}
+
+fn format_unknown(namespace: Option<&str>, name: &str, state: &str, message: &str) -> String {
+    format_pretty(
+        &json!({"name": name, "namespace": namespace, "state": state, "message": message}),
+    )
+}
+
+/// With `-o json`, prints a record for each named Job that says why no server could be asked.
+pub fn report_unreachable(terminal: &Terminal, options: &WaitOptions, message: &str) {
+    if options.output.is_none() {
+        return;
+    }
+    let query = JobQuery::new(JobAccess::Outcome, &options.scope, list_names(options));
+    for job in query.add_manifests(&options.scope, &options.filenames).jobs {
+        let record = format_unknown(job.namespace.as_deref(), &job.name, UNREACHABLE, message);
+        // The command is about to fail anyway.
+        let _ = terminal.write_result(&record);
     }
 }
 
@@ -100,37 +140,56 @@ pub async fn wait(
     let limit = options.timeout.as_deref().map(parse_timeout).transpose()?;
     let start = Instant::now();
     // Look up every Job first, so that a mistyped name is reported at once.
-    let lookup_limit = limit.map(|limit| limit.max(WAIT_LOOKUP_TIMEOUT));
-    let jobs =
-        timeout(lookup_limit.unwrap_or(std::time::Duration::MAX), find_jobs(context, options))
-            .await
-            .map_err(|_| Failure::usage("timed out waiting for the server"))??;
-    let waits = stream::iter(jobs).map(|(object, job)| async move {
-        let ended = wait_for_end(context, &object, job);
-        let Some(limit) = limit else { return ended.await };
-        timeout(limit.saturating_sub(start.elapsed()), ended)
-            .await
-            .map_err(|_| Failure::usage(format!("timed out waiting for job/{}", object.name)))?
+    let lookup_limit = limit.map_or(Duration::MAX, |limit| limit.max(WAIT_LOOKUP_TIMEOUT));
+    let jobs = timeout(lookup_limit, find_jobs(context, options))
+        .await
+        .unwrap_or_else(|_| Err(Failure::Connection("timed out waiting for the server".into())))
+        .inspect_err(|failure| {
+            if !matches!(failure, Failure::Usage(_)) {
+                report_unreachable(&context.terminal, options, &failure.to_string());
+            }
+        })?;
+    let are_all_found = jobs.iter().all(|(_, found)| found.is_ok());
+    let waits = stream::iter(jobs).map(|(object, mut found)| async move {
+        let mut result = Ok(());
+        if are_all_found && let Ok(job) = &mut found {
+            let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
+            result = timeout(left, wait_for_end(context, job)).await.unwrap_or_else(|_| {
+                Err(Failure::usage(format!("timed out waiting for job/{}", object.name)))
+            });
+        }
+        (object, found, result)
     });
     let mut waits = pin!(waits.buffered(MAX_CONCURRENT_WAITS));
     let (mut code, mut failures) = (0, Vec::new());
-    while let Some(result) = waits.next().await {
-        match result {
-            Ok(job) => {
-                if job.outcome != JobOutcome::Complete {
-                    code = EXIT_FAILED;
+    while let Some((SelectedObject { namespace, name, .. }, found, result)) = waits.next().await {
+        failures.extend(result.err());
+        let job = match found {
+            Ok(job) => job,
+            Err(failure) => {
+                if options.output.is_some() {
+                    let state = if failure.is_not_found() { "NotFound" } else { UNREACHABLE };
+                    let record =
+                        format_unknown(Some(&namespace), &name, state, &failure.to_string());
+                    context.terminal.write_result(&record)?;
                 }
-                context.terminal.write_result(&match options.output {
-                    Some(_) => format_pretty(&json!(job)),
-                    None => job.format_line(),
-                })?;
-                if job.collects_files {
-                    let reader = server.suggest_results(&context.client, &job.namespace, &job.name);
-                    let hint = format!("to download its files: {reader} --dir DIR");
-                    context.terminal.write_stderr_line(&hint);
-                }
+                failures.push(failure);
+                continue;
             }
-            Err(failure) => failures.push(failure),
+        };
+        let (summary, has_ended) = (job.summarize(), job.outcome != JobOutcome::Active);
+        if summary.state != JobOutcome::Complete {
+            code = EXIT_FAILED;
+        }
+        if options.output.is_some() {
+            context.terminal.write_result(&job.format_json(options.stranded.contains(&name)))?;
+        } else if has_ended {
+            context.terminal.write_result(&job.format_line())?;
+        }
+        if has_ended && collects_files(&job.job) {
+            let reader = server.suggest_results(&context.client, &namespace, &summary.name);
+            let hint = format!("to download its files: {reader} --dir DIR");
+            context.terminal.write_stderr_line(&hint);
         }
     }
     Failure::combine(failures).map(|()| code)
@@ -153,7 +212,7 @@ pub(crate) fn list_names(options: &WaitOptions) -> &[String] {
 async fn find_jobs(
     context: &Context,
     options: &WaitOptions,
-) -> Result<Vec<(SelectedObject, JobResult)>, Failure> {
+) -> Result<Vec<(SelectedObject, Result<AwaitedJob, Failure>)>, Failure> {
     let not_a_job =
         |name: &str| Failure::usage(format!("{name:?} is not a Job; add --for CONDITION"));
     let mut targets = vec!["jobs.batch".to_owned()];
@@ -169,18 +228,16 @@ async fn find_jobs(
     };
     let resources = Resources::discover(&context.client).await?;
     let selected = select(context, &resources, &options.scope, selection).await?;
-    let mut jobs = Vec::new();
+    let is_named = !options.all && options.selector.is_none();
+    let (mut jobs, mut seen) = (Vec::new(), BTreeSet::new());
     // A manifest may also hold the objects that its Jobs need.
     for object in
         selected.into_iter().filter(|object| object.resource.full_singular() == "job.batch")
     {
-        let job = match context.client.get(&object.path()).await {
-            Err(failure) if failure.is_not_found() => {
-                read_record(context, &object.namespace, &object.name).await?.ok_or(failure)?
-            }
-            job => JobResult::decode(&job?, JobOutcome::Active)?,
-        };
-        jobs.push((object, job));
+        match find_job(context, &object, is_named).await {
+            Ok(job) if !is_named && !seen.insert(job.summarize().uid) => {}
+            found => jobs.push((object, found)),
+        }
     }
     if jobs.is_empty() {
         return Err(Failure::usage("no matching Jobs found"));
@@ -188,72 +245,83 @@ async fn find_jobs(
     Ok(jobs)
 }
 
-/// Returns `None` if the server keeps no history.
-async fn read_record(
-    context: &Context,
-    namespace: &str,
-    reference: &str,
-) -> Result<Option<JobResult>, Failure> {
-    let Some(history) = HistoryClient::discover(&context.client).await? else { return Ok(None) };
-    let record = history.get(namespace, reference).await?;
-    let Some(job) = record.job else { return Ok(None) };
-    Ok(Some(JobResult { is_archived: true, ..JobResult::decode(&job, record.outcome)? }))
-}
-
-async fn wait_for_end(
+async fn find_job(
     context: &Context,
     object: &SelectedObject,
-    mut job: JobResult,
-) -> Result<JobResult, Failure> {
-    if job.is_archived && job.outcome == JobOutcome::Active {
+    is_named: bool,
+) -> Result<AwaitedJob, Failure> {
+    let (client, mut reference) = (&context.client, object.name.clone());
+    // The name of a listed command could mean another Job in this directory.
+    if !is_named
+        && let Ok(job) = batch::get_job(client, &object.namespace, &object.name).await
+        && is_command(&job.metadata)
+    {
+        reference = job.uid().unwrap_or_default();
+    }
+    let (sweep, failure) = Sweep::find_available(client, &object.namespace, &reference).await?;
+    let newest = if is_named { sweep.newest } else { sweep.advance().await?.newest };
+    // Only an unfinished execution is known to have no successor in the history.
+    let is_certain = newest.outcome == JobOutcome::Active && is_here(newest.directory());
+    if let Some(failure) = failure.filter(|_| is_command(&newest.job.metadata) && !is_certain) {
+        return Err(failure);
+    }
+    Ok(AwaitedJob {
+        job: newest.job,
+        outcome: newest.outcome,
+        exists: newest.exists,
+        problem: None,
+    })
+}
+
+async fn wait_for_end(context: &Context, job: &mut AwaitedJob) -> Result<(), Failure> {
+    if !job.exists && job.outcome == JobOutcome::Active {
         context.terminal.write_stderr_line(&format!(
             "job/{} belongs to a `piecework run` or a stopped server; waiting for it to finish",
-            job.name
+            job.summarize().name
         ));
     }
-    let mut has_warned = false;
     while job.outcome == JobOutcome::Active {
-        match wait_for_update(context, object, &job).await {
-            Ok(update) => job = update,
-            Err(failure) if failure.is_retryable() => {
-                if !std::mem::replace(&mut has_warned, true) {
-                    context.terminal.write_stderr_line(&format!("{failure}; still waiting"));
-                }
-                sleep(RECONNECT_DELAY).await;
-            }
-            Err(failure) => return Err(failure),
+        let Err(failure) = wait_for_update(context, job).await else { continue };
+        let is_new = job.problem.replace(failure.to_string()).is_none();
+        if !failure.is_retryable() {
+            return Err(failure);
+        } else if is_new {
+            context.terminal.write_stderr_line(&format!("{failure}; still waiting"));
         }
+        sleep(RECONNECT_DELAY).await;
     }
-    Ok(job)
+    Ok(())
 }
 
 /// Watches the Job until it ends. Reads its record if it disappears unobserved.
-async fn wait_for_update(
-    context: &Context,
-    object: &SelectedObject,
-    job: &JobResult,
-) -> Result<JobResult, Failure> {
-    if job.is_archived {
-        sleep(RECORD_POLL_INTERVAL).await;
-    } else {
-        let mut changes = pin!(follow(&context.client, &object.watch_path()));
+async fn wait_for_update(context: &Context, awaited: &mut AwaitedJob) -> Result<(), Failure> {
+    let name = awaited.job.name_any();
+    let [namespace, uid] =
+        [awaited.job.namespace(), awaited.job.uid()].map(Option::unwrap_or_default);
+    if awaited.exists {
+        let selector = format!("metadata.name={name}");
+        let path = append_query(&batch::jobs_path(&namespace), &[("fieldSelector", &selector)]);
+        let mut changes = pin!(follow(&context.client, &path));
         while let Some(change) = changes.next().await {
-            let update = match change? {
-                Change::Listed(jobs) => {
-                    jobs.first().map(|j| JobResult::decode(j, JobOutcome::Active))
-                }
-                Change::Changed(job) => Some(JobResult::decode(&job, JobOutcome::Active)),
-                Change::Deleted(job) => Some(JobResult::decode(&job, JobOutcome::Interrupted)),
+            let (job, otherwise) = match change? {
+                Change::Listed(mut jobs) => (jobs.pop().unwrap_or_default(), JobOutcome::Active),
+                Change::Changed(job) => (job, JobOutcome::Active),
+                Change::Deleted(job) => (job, JobOutcome::Interrupted),
             };
-            let Some(update) = update.transpose()?.filter(|update| update.uid == job.uid) else {
+            if job["metadata"]["uid"] != uid {
                 break;
-            };
-            if update.outcome != JobOutcome::Active {
-                return Ok(update);
+            }
+            awaited.update(&job, otherwise)?;
+            if awaited.outcome != JobOutcome::Active {
+                return Ok(());
             }
         }
+        awaited.exists = false;
+    } else {
+        sleep(RECORD_POLL_INTERVAL).await;
     }
-    read_record(context, &job.namespace, &job.uid).await?.ok_or_else(|| {
-        Failure::usage(format!("job/{} was deleted, and this server keeps no history", job.name))
-    })
+    let gone = || Failure::usage(format!("job/{name} was deleted, and no history has its outcome"));
+    let history = HistoryClient::discover(&context.client).await?.ok_or_else(gone)?;
+    let record = history.find(&namespace, &uid).await?.ok_or_else(gone)?;
+    awaited.update(&record.job.ok_or_else(gone)?, record.outcome)
 }

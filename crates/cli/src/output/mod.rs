@@ -1,6 +1,7 @@
 //! Output formats: tables, YAML, JSON, names and JSONPath.
 
 pub mod align;
+pub mod job_summary;
 pub mod sweep_cells;
 pub mod table;
 

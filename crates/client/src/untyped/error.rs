@@ -9,6 +9,9 @@ pub enum Failure {
     /// The server returned an error `Status`.
     #[error("Error from server ({}): {}", reason(.0), message(.0))]
     Status(Value),
+    /// A 404, reworded for users who do not know the API's resources.
+    #[error("error: {0}")]
+    NotFound(String),
     /// The server is unreachable or sent an invalid response.
     #[error("Unable to connect to the server: {0}")]
     Connection(String),
@@ -70,6 +73,7 @@ impl Failure {
     pub fn code(&self) -> u64 {
         match self {
             Self::Status(status) => status["code"].as_u64().unwrap_or(0),
+            Self::NotFound(_) => 404,
             _ => 0,
         }
     }

@@ -14,6 +14,7 @@ use piecework_api::{
     history::{Attempt, AttemptEntry, OutputState},
     items::ItemIndexes,
     pod::has_terminated,
+    sweep::Continuation,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;
@@ -32,6 +33,7 @@ use crate::{
     fields::{has_terminal, owns, uses_batches},
     history::AttemptFilter,
     limits::MAX_LOG_STREAMS,
+    sweep::Share,
     watch::watch,
 };
 
@@ -56,14 +58,25 @@ pub trait AttemptSink {
     fn finish(&self) -> Result<(), Failure>;
 }
 
+/// Where an item of a sweep is read.
+struct SweepItem {
+    index: u32,
+    reader: usize,
+    /// Its index in that reader's Job, and its position among that Job's items.
+    own_index: u32,
+    position: usize,
+}
+
 /// Passes each attempt of one Job to a sink, once.
 pub struct JobLogReader<'a, S> {
     client: &'a ApiClient,
     sources: &'a JobSources,
     filter: AttemptFilter,
     options: ReadOptions,
-    sink: S,
+    sink: &'a S,
     inputs: InputLookup,
+    /// The sweep's index for each of the Job's that still counts. `None` if the Job is read alone.
+    sweep_indexes: Option<BTreeMap<u32, u32>>,
     /// The IDs of the attempts that were printed.
     printed: RefCell<BTreeSet<String>>,
     /// How many items of each batch have been read, by the UID of its Pod.
@@ -77,19 +90,26 @@ pub struct JobLogReader<'a, S> {
 
 impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     /// Creates a reader of the attempts that `filter` selects by index, container and failure.
+    /// With a `share`, it reads only those items, and shows them under the indexes of the sweep.
     pub fn new(
         client: &'a ApiClient,
         sources: &'a JobSources,
+        share: Option<&Share>,
         filter: AttemptFilter,
         options: ReadOptions,
-        sink: S,
+        sink: &'a S,
     ) -> Self {
+        let share = share.filter(|_| ItemIndexes::from_job(&sources.job).is_some());
+        let sweep_indexes = share.map(|share| {
+            share.indexes.iter().map(|index| (share.find_own_index(index), index)).collect()
+        });
         Self {
             client,
             sources,
             filter,
             options,
             sink,
+            sweep_indexes,
             inputs: InputLookup::new(&sources.job),
             printed: RefCell::default(),
             read_items: RefCell::default(),
@@ -100,6 +120,43 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
     }
 
+    /// Like [`Self::print_existing`], for the executions of a sweep, in the order of its items.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the attempts cannot be listed or the sink is closed.
+    pub async fn print_sweep(readers: &[Self], include_running: bool) -> Result<(), Failure> {
+        let (mut items, mut live) = (Vec::new(), BTreeMap::new());
+        for (number, reader) in readers.iter().enumerate() {
+            let (Some(indexes), None) = (&reader.sweep_indexes, reader.filter.index) else {
+                reader.print_existing(include_running).await?;
+                continue;
+            };
+            live.insert(number, reader.list_live(include_running).await?);
+            let all = ItemIndexes::from_job(&reader.sources.job).unwrap_or_default();
+            items.extend(all.iter().enumerate().filter_map(|(position, own_index)| {
+                Some(SweepItem {
+                    index: *indexes.get(&own_index)?,
+                    reader: number,
+                    own_index,
+                    position,
+                })
+            }));
+        }
+        items.sort_by_key(|item| item.index);
+        // Neighbours in both the sweep and their execution share a request.
+        for run in items.chunk_by(|a, b| a.reader == b.reader && a.position + 1 == b.position) {
+            let (reader, live) = (&readers[run[0].reader], live.entry(run[0].reader).or_default());
+            let (min_index, max_index) =
+                (Some(run[0].own_index), run.last().map(|last| last.own_index));
+            let start = live.partition_point(|live| live.attempt.index < min_index);
+            let end = live.partition_point(|live| live.attempt.index <= max_index);
+            let filter = AttemptFilter { min_index, max_index, ..reader.filter.clone() };
+            reader.print_merged(live.drain(start..end).collect(), &filter).await?;
+        }
+        Ok(())
+    }
+
     /// Prints, in index order, the attempts that were not printed before.
     ///
     /// # Errors
@@ -107,10 +164,16 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     /// Fails if the attempts cannot be listed or the sink is closed.
     pub async fn print_existing(&self, include_running: bool) -> Result<(), Failure> {
         // Pods come first, because an attempt is archived before its Pod is removed.
-        let mut pending = self.list_live().await?;
-        pending.retain(|live| include_running || live.phase != AttemptPhase::Running);
+        self.print_merged(self.list_live(include_running).await?, &self.filter).await
+    }
+
+    async fn print_merged(
+        &self,
+        mut pending: VecDeque<PodAttempt>,
+        filter: &AttemptFilter,
+    ) -> Result<(), Failure> {
         if let Some((history, record)) = &self.sources.archive {
-            let mut entries = history.list_outputs(record, &self.filter);
+            let mut entries = history.list_outputs(record, filter);
             while let Some(entry) = entries.try_next().await? {
                 let attempt = &entry.attempt;
                 let earlier = pending.partition_point(|live| live.attempt.index < attempt.index);
@@ -268,7 +331,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Converts each page at once, because the Pods of a large Job would take too much memory.
-    async fn list_live(&self) -> Result<VecDeque<PodAttempt>, Failure> {
+    async fn list_live(&self, include_running: bool) -> Result<VecDeque<PodAttempt>, Failure> {
         let mut pages = list_pages::<Value>(self.client, &self.sources.build_pods_path(), JSON);
         let mut attempts = Vec::new();
         while let Some(page) = pages.next().await {
@@ -284,6 +347,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
                 attempts.extend(self.select_unprinted(pod, false));
             }
         }
+        attempts.retain(|live| include_running || live.phase != AttemptPhase::Running);
         attempts.sort_by_key(|live| (live.attempt.index, live.attempt.created_at));
         Ok(attempts.into())
     }
@@ -360,7 +424,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
                 found.get_or_init(|| *gap);
             }
         });
-        if let Some(failure) = self.sink.write(attempt, output.boxed()).await? {
+        if let Some(failure) = self.sink.write(&self.renumber(attempt), output.boxed()).await? {
             self.record_failure(attempt, &failure);
         } else if let Some(&gap) = first_gap.get()
             && !self.is_harmless(attempt, gap)
@@ -387,13 +451,22 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     /// Reports an unreadable attempt, which must not hide the following ones.
     fn record_failure(&self, attempt: &Attempt, failure: &Failure) {
         self.note_problem(attempt, describe_failure(failure));
-        self.sink.report_unreadable(attempt, failure);
+        self.sink.report_unreadable(&self.renumber(attempt), failure);
+    }
+
+    /// Returns the sweep's index for one of the Job's, or `None` if that no longer counts.
+    fn translate(&self, index: Option<u32>) -> Option<u32> {
+        self.sweep_indexes.as_ref().map_or(index, |indexes| indexes.get(&index?).copied())
+    }
+
+    fn renumber(&self, attempt: &Attempt) -> Attempt {
+        Attempt { index: self.translate(attempt.index), ..attempt.clone() }
     }
 
     fn note_problem(&self, attempt: &Attempt, problem: &'static str) {
         match attempt.has_succeeded() {
-            true => self.missing.borrow_mut().add_lost(attempt.index, problem),
-            false => self.missing.borrow_mut().add(attempt.index, problem),
+            true => self.missing.borrow_mut().add_lost(self.translate(attempt.index), problem),
+            false => self.missing.borrow_mut().add(self.translate(attempt.index), problem),
         }
     }
 
@@ -406,7 +479,9 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     pub fn compare_with_status(&self) {
         let (name, mut missing) = (&self.sources.name, self.missing.borrow_mut());
         for index in self.seen.borrow().find_missing(&self.job.borrow(), &self.filter) {
-            missing.add(index, NOT_RECORDED);
+            if self.sweep_indexes.is_none() || self.translate(index).is_some() {
+                missing.add(self.translate(index), NOT_RECORDED);
+            }
         }
         let Some((_, record)) = &self.sources.archive else {
             return self.warn(&format!(
@@ -416,7 +491,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         if record.dropped.attempts > 0 {
             let dropped = count(record.dropped.attempts, "attempt");
             let note = format!("retention dropped {dropped} of job/{name} from the history");
-            if self.filter.index.is_some() || self.filter.failed {
+            if self.filter.index.is_some() || self.filter.failed || self.sweep_indexes.is_some() {
                 self.warn(&note);
             } else {
                 missing.notes.push(note);
@@ -429,17 +504,22 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
     }
 
-    /// Ends the output.
+    /// Ends the output of `readers`, which share their sink. `unrecorded` are the selected items
+    /// that none of them has.
     ///
     /// # Errors
     ///
     /// Returns [`Failure::Incomplete`] if any output is missing. Fails if the sink is closed.
-    pub fn finish(self) -> Result<(), Failure> {
-        self.sink.finish()?;
-        let name = &self.sources.name;
-        self.missing.take().ensure_empty(&self.sources.job)?;
-        if self.printed.borrow().is_empty() {
-            self.client.report(&format!("No matching attempts of job/{name}."));
+    pub fn finish(readers: &[Self], unrecorded: &ItemIndexes) -> Result<(), Failure> {
+        let Some(first) = readers.first() else { return Ok(()) };
+        first.sink.finish()?;
+        let mut missing = MissingOutput::default();
+        readers.iter().for_each(|reader| missing.merge(reader.missing.take()));
+        unrecorded.iter().for_each(|index| missing.add_lost(Some(index), NOT_RECORDED));
+        missing.ensure_empty(&first.sources.job)?;
+        if readers.iter().all(|reader| reader.printed.borrow().is_empty()) {
+            let name = Continuation::from_job(&first.sources.job).name;
+            first.client.report(&format!("No matching attempts of job/{name}."));
         }
         Ok(())
     }

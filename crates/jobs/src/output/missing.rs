@@ -70,6 +70,15 @@ impl MissingOutput {
         }
     }
 
+    /// Adds the problems of another execution of the same sweep.
+    pub(crate) fn merge(&mut self, other: Self) {
+        for (problem, indexes) in other.items {
+            self.items.entry(problem).or_default().extend(indexes);
+        }
+        self.lost.extend(other.lost);
+        self.notes.extend(other.notes);
+    }
+
     /// Checks that nothing is missing. This decides the exit code of every reader.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Finds a Job among the server's objects and in its history.
+//! Locates a Job's output among the server's Pods and in its history.
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::{
     access::{job_spec, pod_spec},
-    batch::{decode, get_job, jobs_path},
+    batch::jobs_path,
     fields::{format_selector, uses_batches},
     history::{AttemptFilter, HistoryClient},
 };
@@ -25,7 +25,7 @@ pub struct JobSources {
     pub name: String,
     /// The Job, or its last recorded state.
     pub job: Job,
-    /// Whether the argument is the name of a Job that still exists.
+    /// Whether the Job still exists.
     pub is_named_job: bool,
     /// `None` if the server has no record that the user may read.
     pub archive: Option<(HistoryClient, JobRecord)>,
@@ -55,37 +55,6 @@ impl JobSources {
     /// Returns whether finished items are read only from their records.
     pub fn has_records(&self) -> bool {
         self.archive.is_some() && has_item_records(&self.job)
-    }
-
-    /// Looks up a name or UID. An existing Job takes precedence over records of the same name.
-    ///
-    /// # Errors
-    ///
-    /// Fails if there is neither a Job nor a record.
-    pub async fn find(
-        client: &ApiClient,
-        namespace: &str,
-        reference: &str,
-    ) -> Result<Self, Failure> {
-        let job = get_job(client, namespace, reference).await;
-        let is_named_job = job.is_ok();
-        let (job, archive) = match (job, HistoryClient::discover(client).await?) {
-            (Ok(job), Some(history)) => {
-                let record = find_record(&history, &job).await?;
-                (job, record.map(|record| (history, record)))
-            }
-            (Err(failure), Some(history)) if matches!(failure.code(), 403 | 404) => {
-                let mut record = match history.get(namespace, reference).await {
-                    Err(denied) if denied.code() == 403 => return Err(failure),
-                    record => record?,
-                };
-                let job = record.job.take().as_ref().map(decode).transpose()?;
-                (job.unwrap_or_default(), Some((history, record)))
-            }
-            (job, _) => (job?, None),
-        };
-        let name = job.metadata.name.as_deref().unwrap_or(reference).to_owned();
-        Ok(JobSources { namespace: namespace.to_owned(), name, job, is_named_job, archive })
     }
 
     /// Checks that the Job has the index and container that `filter` names.

@@ -8,7 +8,7 @@ use clap::Args;
 use futures::TryStreamExt;
 use piecework_api::{
     history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord},
-    items::Parameters,
+    items::{ItemIndexes, Parameters, has_item_records},
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
@@ -16,6 +16,7 @@ use piecework_jobs::{
     history::{AttemptFilter, HistoryClient, parse_job},
     lease::ReaderLease,
     output::{job_reader::JobLogReader, sources::JobSources, stream::ReadOptions},
+    sweep::{Share, Sweep},
 };
 
 use self::printer::Printer;
@@ -49,14 +50,96 @@ impl JobLogsOptions {
     }
 }
 
+/// The executions of a sweep that have the selected items.
+struct SweepSources {
+    sweep: Sweep,
+    /// Newest first, and never empty. One without a share is read as a whole.
+    executions: Vec<(JobSources, Option<Share>)>,
+    /// The selected items whose execution is gone.
+    unrecorded: ItemIndexes,
+}
+
+impl SweepSources {
+    async fn find(context: &Context, options: &LogsOptions, name: &str) -> Result<Self, Failure> {
+        let namespace = resolve_namespace(context, &options.scope);
+        let (sweep, failure) = Sweep::find_available(&context.client, namespace, name).await?;
+        if let Some(failure) = failure.filter(|_| has_item_records(&sweep.newest.job)) {
+            let message = format!("cannot read the records of job/{name}: {failure}");
+            return Err(Failure::Incomplete(message));
+        }
+        let (mut executions, mut unrecorded) = (Vec::new(), ItemIndexes::default());
+        if sweep.newest.place.previous.is_some() {
+            let (items, shares) = sweep.read_shares().await?;
+            unrecorded = match options.job.index {
+                None => items,
+                Some(index) if items.contains(index) => ItemIndexes::from_iter([index]),
+                Some(index) => {
+                    return Err(Failure::Rejected(format!(
+                        "job/{name} has no index {index}: its indexes are {items}"
+                    )));
+                }
+            };
+            for share in shares {
+                let rest = unrecorded.difference(&share.indexes);
+                if rest.len() < unrecorded.len() {
+                    executions
+                        .push((sweep.reader.locate_output(&share.execution).await?, Some(share)));
+                }
+                unrecorded = rest;
+            }
+        }
+        if executions.is_empty() && !unrecorded.is_empty() {
+            return Err(Failure::Incomplete(format!(
+                "the selected output of job/{name} is no longer stored; to compute it again: \
+                 piecework rerun {name} --index {unrecorded}"
+            )));
+        } else if executions.is_empty() {
+            executions.push((sweep.reader.locate_output(&sweep.newest).await?, None));
+        }
+        Ok(Self { sweep, executions, unrecorded })
+    }
+
+    async fn print(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
+        let (newest, (first, _)) = (&self.sweep.newest, &self.executions[0]);
+        let printer = Printer::new(&context.terminal, options, Parameters::from_job(&first.job));
+        let (mut readers, mut leases) = (Vec::new(), Vec::new());
+        for (sources, share) in &self.executions {
+            readers.push(create_reader(context, options, sources, share.as_ref(), &printer)?);
+            if let Some((_, record)) = sources.archive.as_ref().filter(|_| sources.has_records()) {
+                leases.push(ReaderLease::acquire(&context.client, record).await);
+            }
+        }
+        let follows = options.follow && first.job.metadata.uid == newest.job.metadata.uid;
+        JobLogReader::print_sweep(&readers, !follows).await?;
+        if follows {
+            readers[0].follow().await?;
+            // Pods can be removed before their logs are opened.
+            readers[0].print_existing(true).await?;
+        }
+        for lease in leases {
+            lease.release().await;
+        }
+        readers.iter().for_each(JobLogReader::compare_with_status);
+        if newest.outcome == JobOutcome::Active && !newest.exists {
+            context.terminal.write_stderr_line(&format!(
+                "Warning: job/{} is still running elsewhere; only finished attempts are shown",
+                self.sweep.name()
+            ));
+        }
+        JobLogReader::finish(&readers, &self.unrecorded)
+    }
+}
+
 /// Returns [`Failure::Rejected`] if the options are malformed or do not fit the Job.
 fn create_reader<'a>(
     context: &'a Context,
     options: &LogsOptions,
     sources: &'a JobSources,
+    share: Option<&Share>,
+    printer: &'a Printer<'a>,
 ) -> Result<JobLogReader<'a, Printer<'a>>, Failure> {
     let filter = AttemptFilter {
-        index: options.job.index,
+        index: options.job.index.map(|index| share.map_or(index, |own| own.find_own_index(index))),
         container: options.named_container().cloned(),
         failed: options.job.failed,
         ..AttemptFilter::default()
@@ -74,17 +157,15 @@ fn create_reader<'a>(
         since,
         timestamps: options.timestamps,
         tail_lines: options.tail.and_then(|tail| tail.try_into().ok()),
-        limit_bytes: options.limit_bytes.and_then(|n| n.try_into().ok()).filter(|n| *n > 0),
+        limit_bytes: printer.limit_bytes,
         retain_rotated: true,
         ..ReadOptions::default()
     };
-    let parameters = Parameters::from_job(&sources.job);
-    let printer = Printer::new(&context.terminal, options, parameters, read.limit_bytes);
     // As in kubectl, these options apply to the merged streams.
     let is_filtered =
         since.is_some() || read.timestamps || read.tail_lines.or(read.limit_bytes).is_some();
     read.separate_streams = options.job.is_set() && !is_filtered && printer.separates_streams();
-    Ok(JobLogReader::new(&context.client, sources, filter, read, printer))
+    Ok(JobLogReader::new(&context.client, sources, share, filter, read, printer))
 }
 
 /// Prints the attempts that [`JobLogsOptions`] select.
@@ -95,61 +176,33 @@ fn create_reader<'a>(
 pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<(), Failure> {
     let name =
         parse_job(options.target.as_deref().unwrap_or_default()).map_err(Failure::Rejected)?;
-    let sources =
-        JobSources::find(&context.client, resolve_namespace(context, &options.scope), &name)
-            .await?;
-    let reader = create_reader(context, options, &sources)?;
-    let lease = match &sources.archive {
-        Some((_, record)) if sources.has_records() => {
-            Some(ReaderLease::acquire(&context.client, record).await)
-        }
-        _ => None,
-    };
-    reader.print_existing(!options.follow).await?;
-    if options.follow {
-        reader.follow().await?;
-        // Pods can be removed before their logs are opened.
-        reader.print_existing(true).await?;
-    }
-    if let Some(lease) = lease {
-        lease.release().await;
-    }
-    reader.compare_with_status();
-    let result = reader.finish();
-    if let Some((history, record)) = &sources.archive {
-        if record.outcome == JobOutcome::Active && !sources.is_named_job && sources.name == name {
-            context.terminal.write_stderr_line(&format!(
-                "Warning: job/{name} is still running elsewhere; only finished attempts are shown"
-            ));
-        }
-        // Listing is a separate permission, and this is only a hint.
-        for rerun in history.list_reruns(record).await.unwrap_or_default() {
-            context.terminal.write_stderr_line(&format!(
-                "job/{name} was rerun as job/{}, which has its own logs",
-                rerun.metadata.name
-            ));
-        }
-    }
-    result
+    SweepSources::find(context, options, &name).await?.print(context, options).await
 }
 
 /// Serves a plain `logs job/NAME` from the history if the Job has no Pods left. Returns `false` if
-/// the caller should read a Pod instead.
+/// the caller should read a Pod instead, of the execution that `options.target` then names.
 ///
 /// # Errors
 ///
 /// Fails if the Job does not exist or has no such attempt, or if the output cannot be read.
-pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Result<bool, Failure> {
+pub async fn print_if_archived(
+    context: &Context,
+    options: &mut LogsOptions,
+) -> Result<bool, Failure> {
     let target = options.target.as_deref().filter(|target| target.contains('/'));
     let Some(Ok(name)) = target.map(parse_job) else { return Ok(false) };
-    let sources =
-        JobSources::find(&context.client, resolve_namespace(context, &options.scope), &name)
-            .await?;
+    let found = SweepSources::find(context, options, &name).await?;
+    let (sources, _) = &found.executions[0];
+    options.target = Some(format!("job/{}", sources.name));
+    let options = &*options;
+    if options.all_pods && !options.previous && found.sweep.newest.place.previous.is_some() {
+        return found.print(context, options).await.map(|()| true);
+    }
     let Some((history, record)) = &sources.archive else { return Ok(false) };
     let awaits_pod =
         record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
     if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
-        if let Some(items @ 2..) = record.totals.items.filter(|_| !options.all_pods) {
+        if let Some(items @ 2..) = found.sweep.status().items.filter(|_| !options.all_pods) {
             let part = if uses_batches(&sources.job) { "one batch of the" } else { "one of" };
             context.terminal.write_stderr_line(&format!(
                 "Showing {part} {items} items; use --all, --index N or --failed for others"
@@ -157,16 +210,15 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
         }
         return Ok(false);
     }
-    let reader = create_reader(context, options, &sources)?;
     if options.all_pods && options.previous {
         return Err(Failure::Rejected(format!(
             "job/{name} has no Pods left: use --all instead of --all-pods --previous"
         )));
     } else if options.all_pods {
-        reader.print_existing(true).await?;
-        reader.compare_with_status();
-        return reader.finish().map(|()| true);
+        return found.print(context, options).await.map(|()| true);
     }
+    let printer = Printer::new(&context.terminal, options, Parameters::from_job(&sources.job));
+    let reader = create_reader(context, options, sources, None, &printer)?;
     let attempts = list_example_pod(history, record).await?;
     let containers =
         select_containers(context, options, &encode(&sources.job)?["spec"]["template"])?;
@@ -177,7 +229,8 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
             restarts.rev().nth(usize::from(options.previous))
         })
         .collect();
-    let total = record.totals.attempts;
+    let archives = found.executions.iter().filter_map(|(sources, _)| sources.archive.as_ref());
+    let total: u64 = archives.map(|(_, record)| record.totals.attempts).sum();
     let Some(first) = selected.first() else {
         return Err(Failure::usage(format!(
             "job/{name} has no Pods and no such attempt in its history ({total} recorded, {} \
@@ -195,7 +248,7 @@ pub async fn print_if_archived(context: &Context, options: &LogsOptions) -> Resu
     for entry in selected {
         reader.print_archived(entry).await?;
     }
-    reader.finish().map(|()| true)
+    JobLogReader::finish(&[reader], &ItemIndexes::default()).map(|()| true)
 }
 
 /// Returns the attempts of one Pod: the latest of the first item, or of the first failed item if

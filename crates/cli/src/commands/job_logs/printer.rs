@@ -35,7 +35,8 @@ pub struct Printer<'a> {
     terminal: &'a Terminal,
     style: Style,
     parameters: Parameters,
-    limit_bytes: usize,
+    /// The limit for each attempt.
+    pub limit_bytes: Option<usize>,
     /// The number of writers so far.
     started: Cell<u64>,
     /// The number of the writer that printed last.
@@ -44,13 +45,8 @@ pub struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    /// Chooses the style from `options` and the kind of stdout. The limit is for each attempt.
-    pub fn new(
-        terminal: &'a Terminal,
-        options: &LogsOptions,
-        parameters: Parameters,
-        limit_bytes: Option<usize>,
-    ) -> Self {
+    /// Chooses the style from `options` and the kind of stdout.
+    pub fn new(terminal: &'a Terminal, options: &LogsOptions, parameters: Parameters) -> Self {
         let style = if options.job.output.is_some() {
             Style::Json
         } else if options.prefix || options.all_pods {
@@ -64,7 +60,7 @@ impl<'a> Printer<'a> {
             terminal,
             style,
             parameters,
-            limit_bytes: limit_bytes.unwrap_or(usize::MAX),
+            limit_bytes: options.limit_bytes.and_then(|n| n.try_into().ok()).filter(|n| *n > 0),
             started: Cell::default(),
             last_writer: Cell::default(),
             is_mid_line: Cell::default(),
@@ -94,7 +90,7 @@ impl<'a> Printer<'a> {
             attempt,
             number,
             pending: Vec::new(),
-            remaining_bytes: self.limit_bytes,
+            remaining_bytes: self.limit_bytes.unwrap_or(usize::MAX),
         })
     }
 

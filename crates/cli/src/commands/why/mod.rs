@@ -2,17 +2,20 @@
 
 use clap::Args;
 use jiff::tz::TimeZone;
+use piecework_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
-use piecework_explain::{CronJobExplanation, Explanation};
-use piecework_jobs::snapshot;
+use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
+use piecework_jobs::{snapshot, status::determine_outcome};
 use piecework_manifests::json::format_pretty;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     select::resolve_namespace,
     suspend::{Workload, parse_workload},
 };
-use crate::{Context, JobAccess, JobQuery, ServerFlags, options::Scope};
+use crate::{
+    Context, JobAccess, JobQuery, ServerFlags, options::Scope, output::job_summary::JobSummary,
+};
 
 /// Options for `why`.
 #[derive(Debug, Clone, Args)]
@@ -58,38 +61,61 @@ pub async fn why(
     let namespace = resolve_namespace(context, &options.scope);
     let arguments = server.to_arguments(options.scope.namespace.as_deref());
     let (text, object) = match &options.workload {
-        Workload::Job(name) => {
-            let explanation = explain_job(context, namespace, name, &arguments).await?;
-            (explanation.to_string(), json!(explanation))
-        }
-        Workload::CronJob(name) => {
-            let explanation = explain_cron_job(context, namespace, name, &arguments).await?;
-            (explanation.to_string(), json!(explanation))
-        }
+        Workload::Job(name) => render_job(&read_job(context, namespace, name, &arguments).await?),
+        Workload::CronJob(name) => render_cron_job(context, namespace, name, &arguments).await?,
     };
     context.terminal.write_result(&options.output.as_ref().map_or(text, |_| format_pretty(&object)))
 }
 
-async fn explain_cron_job(
+/// Returns the explanation as text and as JSON.
+fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
+    let explanation = explain(snapshot);
+    let outcome = match (determine_outcome(&snapshot.job), &snapshot.record) {
+        (Some((outcome, _)), _) => outcome,
+        (None, Some(record)) if snapshot.is_archived => record.outcome,
+        (None, _) => JobOutcome::Active,
+    };
+    let summary = JobSummary::from_job(&snapshot.job, outcome);
+    let mut text = explanation.to_string();
+    if let (Some(command), Some(directory)) = (&summary.command, &summary.directory) {
+        let (command, directory) = (neutralize(command), neutralize(directory));
+        text =
+            text.replacen('\n', &format!("\n  Command: {command}\n  Directory: {directory}\n"), 1);
+    }
+    let mut object = json!(explanation);
+    object["detailedState"] = json!(explanation.state);
+    if let (Value::Object(fields), Value::Object(common)) = (&mut object, json!(summary)) {
+        fields.extend(common);
+    }
+    (text, object)
+}
+
+async fn render_cron_job(
     context: &Context,
     namespace: &str,
     name: &str,
     arguments: &[String],
-) -> Result<CronJobExplanation, Failure> {
+) -> Result<(String, Value), Failure> {
     let mut snapshot =
         snapshot::gather_cron_job(&context.client, &*context.clock, namespace, name).await?;
     snapshot.command_arguments = arguments.to_vec();
     let job = match snapshot.select_job() {
-        Some(job) => match explain_job(context, namespace, job, arguments).await {
+        Some(job) => match read_job(context, namespace, job, arguments).await {
             Err(failure) if failure.is_not_found() => None,
             result => Some(result?),
         },
         None => None,
     };
-    Ok(snapshot.explain(TimeZone::try_system().unwrap_or(TimeZone::UTC), job))
+    let zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
+    let explanation = snapshot.explain(zone, job.as_ref().map(explain));
+    let mut object = json!(explanation);
+    if let Some(job) = &job {
+        object["job"] = render_job(job).1;
+    }
+    Ok((explanation.to_string(), object))
 }
 
-/// Explains the Job with this name, or else the newest record of one. `arguments`, which come from
+/// Explains the sweep that a name or UID means. `arguments`, which come from
 /// [`ServerFlags::to_arguments`], are appended to the suggested commands.
 ///
 /// # Errors
@@ -101,7 +127,15 @@ pub async fn explain_job(
     name: &str,
     arguments: &[String],
 ) -> Result<Explanation, Failure> {
-    let mut snapshot = snapshot::gather(&context.client, &*context.clock, namespace, name).await?;
-    snapshot.command_arguments = arguments.to_vec();
-    Ok(piecework_explain::explain(&snapshot))
+    Ok(explain(&read_job(context, namespace, name, arguments).await?))
+}
+
+async fn read_job(
+    context: &Context,
+    namespace: &str,
+    name: &str,
+    arguments: &[String],
+) -> Result<JobSnapshot, Failure> {
+    let snapshot = snapshot::gather(&context.client, &*context.clock, namespace, name).await?;
+    Ok(JobSnapshot { command_arguments: arguments.to_vec(), ..snapshot })
 }

@@ -1,0 +1,62 @@
+//! The fields that describe a Job in the JSON of every command (docs/json.md).
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_api::{
+    history::{JobOutcome, JobRecord},
+    sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, SweepStatus, find_original_uid},
+};
+use serde::{Serialize, Serializer};
+
+/// A Job together with its reruns.
+#[derive(Debug, Clone, Serialize)]
+pub struct JobSummary {
+    pub name: String,
+    pub namespace: String,
+    /// The UID of the original Job.
+    pub uid: String,
+    #[serde(serialize_with = "serialize_state")]
+    pub state: JobOutcome,
+    /// `None` for a work queue.
+    pub items: Option<u64>,
+    pub succeeded: u64,
+    pub failed: u64,
+    /// `None` for a manifest, as is `directory`.
+    pub command: Option<String>,
+    pub directory: Option<String>,
+}
+
+impl JobSummary {
+    /// Reads the newest execution of a sweep, whose own outcome is `outcome`.
+    pub fn from_job(job: &Job, outcome: JobOutcome) -> Self {
+        let status = SweepStatus::from_job(job, outcome);
+        Self {
+            command: job.annotations().get(COMMAND_LINE_ANNOTATION).cloned(),
+            directory: job.annotations().get(DIRECTORY_ANNOTATION).cloned(),
+            ..Self::new(status, &job.namespace().unwrap_or_default(), find_original_uid(job))
+        }
+    }
+
+    /// Reads the record of the newest execution of a sweep.
+    pub fn from_record(record: &JobRecord) -> Self {
+        let uid = record.rerun_of.as_ref().unwrap_or(&record.metadata.uid);
+        Self {
+            command: record.command.clone(),
+            directory: record.directory.clone(),
+            ..Self::new(SweepStatus::from_record(record), &record.metadata.namespace, uid)
+        }
+    }
+
+    fn new(status: SweepStatus, namespace: &str, uid: &str) -> Self {
+        let SweepStatus { name, outcome: state, items, succeeded, failed } = status;
+        let (namespace, uid, command, directory) = (namespace.into(), uid.into(), None, None);
+        Self { name, namespace, uid, state, items, succeeded, failed, command, directory }
+    }
+}
+
+fn serialize_state<S: Serializer>(outcome: &JobOutcome, serializer: S) -> Result<S::Ok, S::Error> {
+    match outcome {
+        JobOutcome::Active => serializer.serialize_str("Running"),
+        ended => ended.serialize(serializer),
+    }
+}
