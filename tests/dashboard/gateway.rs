@@ -85,7 +85,7 @@ impl Session {
 
     /// Posts to a path of the default namespace, checks the status and returns the body.
     #[track_caller]
-    fn post(&self, path: &str, body: Value, status: u16) -> Value {
+    pub fn post(&self, path: &str, body: Value, status: u16) -> Value {
         let target = format!("POST /ui/api/namespaces/default/{path}");
         let reply = self.send(&format_request(&target, &self.token, &body.to_string()));
         assert_eq!(reply.status, status, "{path}: {}", reply.body);

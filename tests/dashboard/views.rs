@@ -49,22 +49,25 @@ fn shows_item_indexes_of_live_rerun_and_archived_jobs() {
     run(&server, "submit", &[&options[..], &["--", "sh", "-c", script, "{}"]].concat());
     k.wait("condition=Failed", "job/a");
     run(&server, "rerun", &["a", "--failed"]);
-    let rerun = json!({
-        "indexes": {"all": "20", "failed": "20"},
-        "related": [{"relation": "rerun-of", "name": "a"}],
-    });
-    wait_for(&ui, &format!("{JOBS}/a-rerun-1"), rerun);
     let mut expected = json!({
         "job": {"state": "Failed", "archived": false, "succeeded": 2, "failed": 1},
         "indexes": {"all": "10,20,30", "succeeded": "10,30", "failed": "20"},
         "explanation": {"failures": [{"lastLines": ["item 20"]}]},
-        "related": [{"relation": "rerun", "state": "Failed"}],
+        "runs": [{"runName": "a"}, {"runName": "a-rerun-1", "state": "Failed"}],
     });
+    wait_for(&ui, &format!("{JOBS}/a-rerun-1"), expected.clone());
+    for (item, run) in [(10, "a"), (20, "a-rerun-1")] {
+        let location = json!({"job": {"runName": run}, "index": item});
+        wait_for(&ui, &format!("{JOBS}/a-rerun-1/run?item={item}"), location);
+    }
+    let items = json!([{"index": 10}, {"index": 20, "state": "Failed"}, {"index": 30}]);
+    wait_for(&ui, &format!("{JOBS}/a-rerun-1/items"), json!({"items": items, "warnings": []}));
     let uid = k.jsonpath(&["job/a"], "{.metadata.uid}");
     wait_for(&ui, &format!("{JOBS}/{uid}"), expected.clone());
 
     // A new Job takes the name. It has no backoffLimitPerIndex.
-    k.ok(&["delete", "job/a"]);
+    ui.post(&format!("jobs/{uid}/delete?name=a"), json!({}), 200);
+    assert_eq!(k.jsonpath(&["jobs"], "{.items[*].metadata.name}"), "");
     let spec = "  completionMode: Indexed\n  completions: 100000\n  parallelism: 2\n";
     k.apply(&job("a", spec, "Never", "test $JOB_COMPLETION_INDEX = 0 && sleep 600"));
     expected["job"]["archived"] = json!(true);

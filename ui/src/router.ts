@@ -26,11 +26,16 @@ export function navigate(url: string): void {
   readLocation();
 }
 
+/** Like `navigate`, without adding a history entry. */
+export function redirect(url: string): void {
+  history.replaceState(null, "", url);
+  readLocation();
+}
+
 /** Changes or removes parameters of the current URL without adding a history entry. */
 export function setQuery(changes: Query): void {
   const query = { ...Object.fromEntries(current.get().searchParams), ...changes };
-  history.replaceState(null, "", withQuery(location.pathname, query));
-  readLocation();
+  redirect(withQuery(location.pathname, query));
 }
 
 /** The page of the Job with the given name or UID. */
@@ -57,5 +62,6 @@ export function startRouter(): void {
   });
 }
 
-/** The page of a listed Job. An archived Job needs its UID, since its name can be reused. */
-export const jobRowUrl = (job: JobRow) => jobUrl(job.namespace, job.archived ? job.uid : job.name);
+/** The page of a listed Job. It needs the UID if a later Job may have taken the name. */
+export const jobRowUrl = (job: JobRow) =>
+  jobUrl(job.namespace, job.archived || job.runNumber > 0 ? job.uid : job.name);

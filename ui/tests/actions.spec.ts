@@ -95,7 +95,8 @@ test("reruns only the failed items", async ({ page, open, server, namespace, gat
   gate.open();
   await confirm(page, "Rerun");
   await expect(explanation(page)).toContainText("is complete");
-  await expect(link(page, "some")).toBeVisible();
+  await expect(heading(page, "some")).toBeVisible();
+  await expect(region(page, "Runs").getByRole("link")).toHaveText(["some-rerun-1", "some"]);
   await link(page, "Logs").click();
   await expect(page.getByRole("log")).toHaveText("item 1");
   await expect(page.getByRole("radio")).toHaveCount(1);

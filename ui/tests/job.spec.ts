@@ -24,6 +24,8 @@ test("explains a failed Job and charts its attempts", async ({ page, open }) => 
   await expect(page.getByRole("img", { name: "Histogram of durations" })).toBeVisible();
   await expect(region(page, "CPU")).toContainText("% of the request");
   await expect(region(page, "Peak memory")).toContainText(/Request\s*32\sMiB/);
+  await expect(explanation(page)).not.toContainText("FailedIndexes");
+  await page.getByText("Kubernetes Events").click();
   await expect(region(page, "Events")).toContainText("FailedIndexes");
 
   await expect(region(page, "Timeline").getByRole("img")).toContainText(NODE_NAME);
@@ -92,5 +94,6 @@ test("shows what a running Job runs and uses", async ({ page, open }) => {
   await open("/jobs/default/train");
   const workload = region(page, "Workload");
   await expect(workload).toContainText(/CPU now[\d.]+ cores of 0.2 cores.*iB of 512 MiB/);
-  await expect(workload).toContainText(/0.1 cores · 256 MiB.*busybox.*for epoch in \$\(seq/);
+  await expect(workload).toContainText(/0.1 cores · 256 MiB.*busybox/);
+  await expect(page.locator(".workload-command")).toContainText("for epoch in $(seq");
 });

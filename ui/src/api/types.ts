@@ -164,6 +164,8 @@ items: Array<FailedItem>,
  */
 pod: string, lastLines: Array<string>, };
 
+export type FieldColumn = { name: string, numeric: boolean, };
+
 /**
  * Sets of item indexes, such as `0-9,17,20-80:10`, where `:10` is a step. All but `all` are
  * disjoint. Items in none of those have not started.
@@ -173,12 +175,20 @@ export type IndexSets = { all: string, succeeded: string, failed: string, runnin
 /**
  * GET /namespaces/NAMESPACE/jobs/JOB/items, one page of the items that have an attempt.
  */
-export type ItemList = { parameters: Array<string>, items: Array<ItemRow>, matches: number, page: number, pages: number, warnings: Array<string>, };
+export type ItemList = { parameters: Array<string>, fields: Array<FieldColumn>, items: Array<ItemRow>,
+/**
+ * The field of `points`, which cover all pages.
+ */
+plotted: string | null, points: Array<PlotPoint>, matches: number, page: number, pages: number, warnings: Array<string>, };
 
 /**
  * An item with its successful or else latest attempt. Without indexes, each Pod is an item.
  */
-export type ItemRow = { index?: number, pod: string, values: Array<string>, node: string, state: AttemptState, detail: string, durationSeconds?: number, cpuSeconds?: number, peakMemoryBytes?: number, };
+export type ItemRow = { index?: number,
+/**
+ * Set if an earlier run has the Pod of an item without an index.
+ */
+runUid?: string, pod: string, values: Array<string>, fields: Array<string>, node: string, state: AttemptState, detail: string, durationSeconds?: number, cpuSeconds?: number, peakMemoryBytes?: number, };
 
 export type JobAction = "suspend" | "resume" | "scale" | "rerun" | "cancel" | "delete";
 
@@ -189,7 +199,15 @@ export type JobDetail = { job: JobRow, workload: Workload, explanation: Explanat
 /**
  * The actions that suit the Job's state, regardless of permissions.
  */
-actions: Array<JobAction>, related: Array<RelatedJob>, events: Array<EventRow>,
+actions: Array<JobAction>,
+/**
+ * Replaces the rerun action if that needs a terminal.
+ */
+rerunCommand?: string,
+/**
+ * The sweep as of each of its runs, oldest first. May be empty if there is only one.
+ */
+runs: Array<JobRow>, related: Array<RelatedJob>, events: Array<EventRow>,
 /**
  * YAML.
  */
@@ -205,9 +223,13 @@ export type JobList = { jobs: Array<JobRow>,
 counts: { [key in JobState]?: number }, hasMore: boolean, warnings: Warnings, };
 
 /**
- * A Job's identity, state and counters.
+ * A sweep's name, state and counters as of one run, to which `uid` and the times belong.
  */
-export type JobRow = { namespace: string, name: string, uid: string, state: JobState, archived: boolean, owner?: string, waitsFor?: string, cronJob?: string,
+export type JobRow = { namespace: string, name: string, uid: string, originalUid: string, runName: string,
+/**
+ * 0 for the original Job.
+ */
+runNumber: number, command?: string, directory?: string, state: JobState, archived: boolean, owner?: string, waitsFor?: string, cronJob?: string,
 /**
  * The custom resource that controls the Job, as `KIND/NAME`.
  */
@@ -301,6 +323,8 @@ export type Phase = { phase: PhaseKind, start: string, end?: string, };
 
 export type PhaseKind = "back-off" | "queued" | "pulling" | "starting" | "running";
 
+export type PlotPoint = { index: number, values: Array<string>, value: number, };
+
 /**
  * A main container. A host process has no image, and an empty command means the image's own.
  */
@@ -337,7 +361,7 @@ notes: Array<string>, };
  */
 export type QuickJob = { name: string, image: string, command: string, count: string, parallelism: string, inputs: string, cpus: string, memory: string, gpus: string, timeout: string, };
 
-export type RelatedJob = { relation: `after-${'success' | 'failure' | 'any'}` | 'rerun-of' | 'rerun', name: string, uid?: string, state?: JobState, };
+export type RelatedJob = { relation: `after-${'success' | 'failure' | 'any'}`, name: string, uid?: string, state?: JobState, };
 
 /**
  * The options of the suggested `piecework rerun`.
@@ -354,6 +378,15 @@ export type Resources = { cpuCores: number, memoryBytes: number,
  * The counts of extended resources, by name.
  */
 devices?: { [key in string]: number }, };
+
+/**
+ * GET /namespaces/NAMESPACE/jobs/JOB/run, that very run, or the one that has the sweep's `item`.
+ */
+export type RunLocation = { job: JobRow,
+/**
+ * The index of the item in that run.
+ */
+index: number | null, };
 
 /**
  * GET /session

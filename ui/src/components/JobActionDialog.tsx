@@ -8,13 +8,14 @@ const MAX_NAMES = 10;
 
 const EFFECTS = {
   Suspend: "Running items stop, and start from the beginning after a resume.",
-  Cancel: "Running Pods stop and no more start. A cancelled Job can be rerun, but not resumed.",
-  Delete: "All Pods are removed too. If the server keeps a history, results and logs remain there.",
+  Cancel: "Running items stop and no more start. A cancelled Job can be rerun, but not resumed.",
+  Delete: "Running items stop, and reruns are deleted too. A history keeps the results and logs.",
 };
 
-/** Addresses the Job by UID. The caller refreshes the views. */
+/** Addresses the newest run by UID, or the original to delete all. The caller refreshes the views. */
 export function postJobAction(job: JobRow, action: JobAction, body: object = {}) {
-  const path = withQuery(`${jobPath(job.namespace, job.uid)}/${action}`, { name: job.name });
+  const [uid, name] = action === "delete" ? [job.originalUid, job.name] : [job.uid, job.runName];
+  const path = withQuery(`${jobPath(job.namespace, uid)}/${action}`, { name });
   return postQuery<ActionResult>(path, body);
 }
 

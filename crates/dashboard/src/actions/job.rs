@@ -3,6 +3,7 @@
 use axum::extract::{Path, Query, State};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
+use piecework_api::sweep::Continuation;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     batch,
@@ -13,7 +14,11 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{ActionResponse, perform};
-use crate::{ApiError, Gateway, error::JsonBody, views::job_ref::find_job};
+use crate::{
+    ApiError, Gateway,
+    error::JsonBody,
+    views::{job_ref::find_job, runs::list_existing_runs},
+};
 
 pub(super) async fn set_suspended<const SUSPEND: bool>(
     State(gateway): State<Gateway>,
@@ -43,7 +48,7 @@ pub(super) async fn scale(
         let job = find_live_job(client, target).await?;
         batch::patch_job_spec(client, &job, json!({"parallelism": parallelism})).await?;
         let name = job.name_any();
-        client.report(&format!("job.batch/{name} has parallelism {parallelism}"));
+        client.report(&format!("job/{name} has parallelism {parallelism}"));
         Ok(Vec::new())
     })
     .await
@@ -59,11 +64,22 @@ pub(super) async fn cancel(State(gateway): State<Gateway>, target: JobTarget) ->
     .await
 }
 
+/// Given the UID of an original Job, which may be gone, also deletes its reruns.
 pub(super) async fn delete(State(gateway): State<Gateway>, target: JobTarget) -> ActionResponse {
-    perform(gateway, async move |client| {
-        let job = find_live_job(client, target).await?;
-        batch::delete_job(client, &job).await?;
-        client.report(&format!("job.batch/{} deleted", job.name_any()));
+    perform(gateway.clone(), async move |client| {
+        let (Path((namespace, uid)), _) = &target;
+        let mut jobs = Vec::new();
+        for run in list_existing_runs(&gateway, namespace, uid).await? {
+            let job = find_job(client, namespace, &run.run_name).await?;
+            jobs.extend(job.filter(|job| job.metadata.uid.as_ref() == Some(&run.uid)));
+        }
+        if jobs.is_empty() {
+            jobs.push(find_live_job(client, target).await?);
+        }
+        for job in &jobs {
+            batch::delete_job(client, job).await?;
+        }
+        client.report(&format!("job/{} deleted", Continuation::from_job(&jobs[0]).name));
         Ok(Vec::new())
     })
     .await

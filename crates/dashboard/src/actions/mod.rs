@@ -7,14 +7,13 @@ mod submit;
 use std::sync::Arc;
 
 use axum::{Json, Router, routing::post};
-use http::StatusCode;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use piecework_client::untyped::{ApiClient, Reporter};
 use serde::Serialize;
 
-use crate::{ApiError, Gateway};
+use crate::{ApiError, Gateway, gateway::run_on_thread};
 
 /// Returns the routes of all actions.
 pub fn routes() -> Router<Gateway> {
@@ -87,18 +86,16 @@ impl Reporter for Transcript {
 }
 
 /// Runs `action`, which returns the Jobs that it created, and responds with what it reported.
-///
-/// It gets its own thread, because the futures of the commands are not `Send`, and because closing
-/// the page must not stop it halfway.
+/// Closing the page does not stop it halfway.
 async fn perform(
     gateway: Gateway,
     action: impl AsyncFnOnce(&ApiClient) -> Result<Vec<Job>, ApiError> + Send + 'static,
 ) -> ActionResponse {
     gateway.mode.check_writable()?;
-    let task = tokio::task::spawn_blocking(move || {
+    run_on_thread(async move || {
         let output = Arc::new(Transcript::default());
         let client = ApiClient::new(gateway.client(), output.clone());
-        match tokio::runtime::Handle::current().block_on(action(&client)) {
+        match action(&client).await {
             Ok(jobs) => Ok(Json(ActionResult::new(&output.text(), &jobs))),
             Err(mut error) => {
                 // The output says what was changed before the failure.
@@ -106,8 +103,6 @@ async fn perform(
                 Err(error)
             }
         }
-    });
-    task.await.map_err(|error| {
-        ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", error.to_string())
-    })?
+    })
+    .await
 }

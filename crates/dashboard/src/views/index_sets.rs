@@ -6,6 +6,8 @@ use piecework_explain::JobSnapshot;
 use piecework_reconcile::job::pods::{self, parse_pod_index};
 use serde::Serialize;
 
+use super::runs::EarlierItems;
+
 /// Sets of item indexes, such as `0-9,17,20-80:10`, where `:10` is a step. All but `all` are
 /// disjoint. Items in none of those have not started.
 #[derive(Debug, Serialize)]
@@ -58,8 +60,15 @@ fn is_running(pod: &Pod) -> bool {
 impl IndexSets {
     /// Returns `None` unless the Job is Indexed. Once it `has_ended`, items that would have been
     /// retried count as failed.
-    pub fn new(job: &Job, activity: &ItemActivity, has_ended: bool) -> Option<Self> {
-        let (all, spec) = (ItemIndexes::from_job(job)?, job.spec.as_ref()?);
+    pub fn new(
+        job: &Job,
+        activity: &ItemActivity,
+        earlier: &EarlierItems,
+        has_ended: bool,
+    ) -> Option<Self> {
+        let spec =
+            job.spec.as_ref().filter(|spec| spec.completion_mode.as_deref() == Some("Indexed"))?;
+        let all = ItemIndexes::from_job(job).unwrap_or_default();
         let status = job.status.clone().unwrap_or_default();
         let succeeded = select_items(&all, &status.completed_indexes.unwrap_or_default());
         let mut failed = select_items(&all, &status.failed_indexes.unwrap_or_default());
@@ -71,13 +80,20 @@ impl IndexSets {
             failed = failed.iter().chain(std::mem::take(&mut retrying).iter()).collect();
         }
         Some(Self {
-            all: all.to_string(),
-            succeeded: succeeded.to_string(),
-            failed: failed.to_string(),
+            all: if earlier.all.is_empty() { all.to_string() } else { earlier.all.to_string() },
+            succeeded: format_union(&succeeded, &earlier.succeeded),
+            failed: format_union(&failed, &earlier.failed),
             running: running.to_string(),
             retrying: retrying.to_string(),
         })
     }
+}
+
+fn format_union(own: &ItemIndexes, earlier: &ItemIndexes) -> String {
+    if earlier.is_empty() {
+        return own.to_string();
+    }
+    own.iter().chain(earlier.iter()).collect::<ItemIndexes>().to_string()
 }
 
 /// Maps completion indexes to item indexes, without visiting each one if they are the same.
@@ -112,19 +128,20 @@ mod tests {
             running: [10, 20].into_iter().collect(),
             with_failures: [10, 20, 30].into_iter().collect(),
         };
-        let sets = IndexSets::new(&job, &activity, false).unwrap();
+        let sets = IndexSets::new(&job, &activity, &EarlierItems::default(), false).unwrap();
         assert_eq!(
             [sets.succeeded, sets.running, sets.retrying, sets.failed],
             ["10", "20", "30", ""]
         );
-        let sets = IndexSets::new(&job, &activity, true).unwrap();
+        let sets = IndexSets::new(&job, &activity, &EarlierItems::default(), true).unwrap();
         assert_eq!([sets.retrying, sets.failed], ["", "30"]);
     }
 
     #[test]
     fn keeps_large_ranges_compact() {
         let job = build_job("0-1999999999", "0-999999999");
-        let sets = IndexSets::new(&job, &ItemActivity::default(), true).unwrap();
+        let sets =
+            IndexSets::new(&job, &ItemActivity::default(), &EarlierItems::default(), true).unwrap();
         assert_eq!([sets.all, sets.succeeded], ["0-1999999999", "0-999999999"]);
     }
 }

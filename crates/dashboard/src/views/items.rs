@@ -14,19 +14,26 @@ use piecework_api::{
     items::{ItemChanges, ItemIndexes, Parameters, has_item_records},
 };
 use piecework_explain::text::count;
-use piecework_jobs::history::AttemptFilter;
+use piecework_jobs::{history::AttemptFilter, results::fields::SortKey};
 use piecework_reconcile::{job::conditions, ownership};
 use serde::{Deserialize, Serialize};
 
 use super::{
     attempts::read_live,
     job_ref::{self, ResolvedJob},
+    job_row::JobRow,
     live_attempts::{AttemptState, ObservedAttempt},
+    result_fields::{FieldColumn, FieldTable, find_fields},
+    runs::find_earlier_items,
+    warnings::Warnings,
 };
 use crate::{ApiError, Gateway};
 
 const PAGE_ITEMS: usize = 20;
 const MAX_ITEMS: usize = 200_000;
+
+/// The index of an item, or else the name of its Pod.
+pub(super) type ItemKey = Result<u32, String>;
 
 /// Returns the route of a Job's items.
 pub fn routes() -> Router<Gateway> {
@@ -39,9 +46,11 @@ struct ItemQuery {
     /// Words that must all occur in a row. `NAME=VALUE` matches a parameter exactly.
     search: String,
     sort: Column,
-    /// The position of the parameter, for [`Column::Parameter`].
+    /// The position of the parameter or field by which to sort.
     parameter: usize,
     descending: bool,
+    /// The field to plot. The default is the first numeric one.
+    plot: String,
     /// Starts at 0.
     page: usize,
 }
@@ -52,6 +61,7 @@ enum Column {
     #[default]
     Item,
     Parameter,
+    Field,
     Outcome,
     Duration,
     Cpu,
@@ -64,11 +74,23 @@ enum Column {
 #[cfg_attr(test, derive(ts_rs::TS))]
 pub(crate) struct ItemList {
     parameters: Vec<String>,
+    fields: Vec<FieldColumn>,
     items: Vec<ItemRow>,
+    /// The field of `points`, which cover all pages.
+    plotted: Option<String>,
+    points: Vec<PlotPoint>,
     matches: usize,
     page: usize,
     pages: usize,
     warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[cfg_attr(test, derive(ts_rs::TS))]
+struct PlotPoint {
+    index: u32,
+    values: Vec<String>,
+    value: f64,
 }
 
 /// An item with its successful or else latest attempt. Without indexes, each Pod is an item.
@@ -78,8 +100,12 @@ pub(crate) struct ItemList {
 struct ItemRow {
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u32>,
+    /// Set if an earlier run has the Pod of an item without an index.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    run_uid: Option<String>,
     pod: String,
     values: Vec<String>,
+    fields: Vec<String>,
     node: String,
     state: AttemptState,
     detail: String,
@@ -91,7 +117,8 @@ struct ItemRow {
     peak_memory_bytes: Option<u64>,
 }
 
-/// All rows of a Job, by index.
+/// The rows of one run, or those that it leaves to earlier runs.
+#[derive(Default)]
 pub struct ItemTable {
     parameters: Vec<String>,
     rows: Vec<ItemRow>,
@@ -113,8 +140,7 @@ struct TableBuilder {
     completed: ItemIndexes,
     failed: ItemIndexes,
     is_active: bool,
-    /// By index, or else by the name of the Pod.
-    rows: BTreeMap<Result<u32, String>, (Precedence, ItemRow)>,
+    rows: BTreeMap<ItemKey, (Precedence, ItemRow)>,
 }
 
 async fn list_items(
@@ -123,6 +149,7 @@ async fn list_items(
     Query(query): Query<ItemQuery>,
 ) -> Result<Json<ItemList>, ApiError> {
     let job = job_ref::resolve(&gateway, &namespace, &reference).await?;
+    let run = job.summarize();
     // The table of a finished Job is read again only if the Job or its totals change.
     let record = job.archive.as_ref().map(|(_, record)| record);
     let ended = record.filter(|record| record.outcome != JobOutcome::Active);
@@ -135,7 +162,41 @@ async fn list_items(
         Some(table) => table,
         None => gateway.caches.items.start(key, read_table(gateway.clone(), job)).wait().await?,
     };
-    Ok(Json(table.select(&query)))
+    let read = read_earlier_table(gateway.clone(), run.clone());
+    let earlier = gateway.caches.items.read_once(format!("{}/earlier", run.uid), read).await?;
+    let mut warnings = Warnings([&table.warnings[..], &earlier.warnings[..]].concat());
+    let fields = warnings.recover("the results", find_fields(&gateway, run.clone()).await);
+    warnings.0.extend(fields.describe_gap(&run));
+    Ok(Json(ItemList { warnings: warnings.0, ..table.select(&earlier, &fields, &query) }))
+}
+
+/// Reads the rows that `run` leaves to earlier runs, under their current indexes.
+async fn read_earlier_table(gateway: Gateway, run: JobRow) -> Result<ItemTable, ApiError> {
+    let mut table = ItemTable::default();
+    let earlier = find_earlier_items(&gateway, &run).await?;
+    for share in &earlier.shares {
+        let is_superseded =
+            share.indexes.is_empty() && ItemIndexes::from_job(&share.execution.job).is_some();
+        if is_superseded || run.other_items == 0 || table.rows.len() > MAX_ITEMS {
+            continue;
+        }
+        let job = job_ref::resolve(&gateway, &run.namespace, share.execution.uid()).await?;
+        let rows = read_table(gateway.clone(), job).await?.rows;
+        let indexes: BTreeMap<_, _> =
+            share.indexes.iter().map(|index| (share.find_own_index(index), index)).collect();
+        table.rows.extend(rows.into_iter().filter_map(|row| match row.index {
+            Some(own) => Some(ItemRow { index: Some(*indexes.get(&own)?), ..row }),
+            None if row.state == AttemptState::Succeeded => {
+                Some(ItemRow { run_uid: Some(share.execution.uid().to_owned()), ..row })
+            }
+            None => None,
+        }));
+    }
+    if let missing @ 1.. = run.other_items.saturating_sub(table.rows.len() as u64) {
+        let items = count(missing, "item");
+        table.warnings.push(format!("The table lacks {items} that the last run did not include."));
+    }
+    Ok(table)
 }
 
 async fn read_table(gateway: Gateway, job: ResolvedJob) -> Result<ItemTable, ApiError> {
@@ -214,7 +275,9 @@ impl TableBuilder {
         let (start, end) = (attempt.started_at.filter(|_| is_finished), attempt.finished_at);
         let row = ItemRow {
             index: attempt.index,
+            run_uid: None,
             pod: attempt.pod,
+            fields: Vec::new(),
             values: attempt.input.map(|input| self.parameters.decode(&input)).unwrap_or_default(),
             node: attempt.node,
             state,
@@ -239,8 +302,8 @@ impl TableBuilder {
 }
 
 impl ItemTable {
-    fn select(&self, query: &ItemQuery) -> ItemList {
-        let mut rows: Vec<&ItemRow> = self.rows.iter().collect();
+    fn select(&self, earlier: &Self, fields: &FieldTable, query: &ItemQuery) -> ItemList {
+        let mut rows: Vec<&ItemRow> = self.rows.iter().chain(&earlier.rows).collect();
         for term in query.search.split_whitespace() {
             let exact = term.split_once('=').and_then(|(name, value)| {
                 Some((self.parameters.iter().position(|known| known == name)?, value))
@@ -251,27 +314,32 @@ impl ItemTable {
                 None => row.format_text().contains(&term),
             });
         }
+        rows.sort_by_key(|row| row.index);
+        let plotted = (fields.columns.iter().position(|column| column.name == query.plot))
+            .or_else(|| fields.columns.iter().position(|column| column.numeric))
+            .filter(|_| fields.rows.keys().any(Result::is_ok));
+        let points = rows.iter().filter_map(|row| row.build_point(fields, plotted?)).collect();
         let mut rows: Vec<_> =
-            rows.into_iter().map(|row| (row.build_sort_key(query), row)).collect();
-        rows.sort_by(|((a, a_text), _), ((b, b_text), _)| {
-            let order = a.unwrap_or(0.0).total_cmp(&b.unwrap_or(0.0)).then(a_text.cmp(b_text));
-            // Rows without a number come last in both directions.
-            b.is_some().cmp(&a.is_some()).then(if query.descending {
-                order.reverse()
-            } else {
-                order
-            })
-        });
+            rows.into_iter().map(|row| (row.build_sort_key(fields, query), row)).collect();
+        rows.sort_by(|(a, _), (b, _)| a.compare(b, query.descending));
         let pages = rows.len().div_ceil(PAGE_ITEMS).max(1);
         let page = query.page.min(pages - 1);
         let shown = rows.iter().skip(page * PAGE_ITEMS).take(PAGE_ITEMS);
         ItemList {
             parameters: self.parameters.clone(),
-            items: shown.map(|&(_, row)| row.clone()).collect(),
+            fields: fields.columns.clone(),
+            items: shown
+                .map(|&(_, row)| ItemRow {
+                    fields: row.find_fields(fields).to_vec(),
+                    ..row.clone()
+                })
+                .collect(),
+            plotted: plotted.map(|position| fields.columns[position].name.clone()),
+            points,
             matches: rows.len(),
             page,
             pages,
-            warnings: self.warnings.clone(),
+            warnings: Vec::new(),
         }
     }
 }
@@ -288,27 +356,44 @@ impl ItemRow {
         format!("{name} {} {state:?} {detail} {node}", self.values.join(" ")).to_lowercase()
     }
 
-    fn build_sort_key(&self, query: &ItemQuery) -> (Option<f64>, &str) {
+    fn find_fields<'a>(&self, fields: &'a FieldTable) -> &'a [String] {
+        let row = fields.rows.get(&self.index.ok_or_else(|| self.pod.clone()));
+        row.map(Vec::as_slice).unwrap_or_default()
+    }
+
+    fn build_point(&self, fields: &FieldTable, position: usize) -> Option<PlotPoint> {
+        let value: f64 = self.find_fields(fields).get(position)?.parse().ok()?;
+        value.is_finite().then_some(PlotPoint {
+            index: self.index?,
+            values: self.values.clone(),
+            value,
+        })
+    }
+
+    fn build_sort_key(&self, fields: &FieldTable, query: &ItemQuery) -> SortKey {
+        let number =
+            |value: Option<f64>| value.map_or(SortKey::Missing, |value| SortKey::Number(value, 0));
         match query.sort {
-            Column::Item => (self.index.map(f64::from), self.pod.as_str()),
-            Column::Parameter => {
-                let value = self.value(query.parameter);
-                (value.parse().ok(), value)
-            }
+            Column::Item if self.index.is_none() => SortKey::from_text(&self.pod),
+            Column::Item => number(self.index.map(f64::from)),
+            Column::Parameter => SortKey::from_text(self.value(query.parameter)),
+            Column::Field => SortKey::from_text(
+                self.find_fields(fields).get(query.parameter).map_or("", String::as_str),
+            ),
             Column::Outcome => {
                 let rank = match self.state {
-                    AttemptState::Failed => 0.0,
-                    AttemptState::Stopped => 1.0,
-                    AttemptState::Running => 2.0,
-                    AttemptState::Waiting => 3.0,
-                    AttemptState::Succeeded => 4.0,
+                    AttemptState::Failed => 0,
+                    AttemptState::Stopped => 1,
+                    AttemptState::Running => 2,
+                    AttemptState::Waiting => 3,
+                    AttemptState::Succeeded => 4,
                 };
-                (Some(rank), self.detail.as_str())
+                SortKey::Text(format!("{rank} {}", self.detail))
             }
-            Column::Duration => (self.duration_seconds, ""),
-            Column::Cpu => (self.cpu_seconds, ""),
-            Column::Memory => (self.peak_memory_bytes.map(|bytes| bytes as f64), ""),
-            Column::Node => (None, self.node.as_str()),
+            Column::Duration => number(self.duration_seconds),
+            Column::Cpu => number(self.cpu_seconds),
+            Column::Memory => number(self.peak_memory_bytes.map(|bytes| bytes as f64)),
+            Column::Node => SortKey::from_text(&self.node),
         }
     }
 }

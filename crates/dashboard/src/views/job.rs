@@ -1,6 +1,6 @@
-//! The page of one Job.
+//! The page of one Job with its reruns.
 //!
-//! The Job itself is read for every request. What needs Pods, Events or attempts is throttled.
+//! The newest run is read for every request. What needs Pods, Events or attempts is throttled.
 
 use std::{cmp::Reverse, sync::Arc};
 
@@ -15,6 +15,7 @@ use piecework_api::{
     extensions::{JobExtensions, PREFIX},
     history::JobRecord,
     pod::phase,
+    sweep::Continuation,
 };
 use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_explain::{Explanation, JobSnapshot, JobState, explain};
@@ -28,6 +29,9 @@ use super::{
     index_sets::{IndexSets, ItemActivity},
     job_ref::resolve_with,
     job_row::{JobEntry, JobRow},
+    nodes::find_running_since,
+    rerun_offer,
+    runs::{find_earlier_items, list_existing_runs, list_runs},
     warnings::Warnings,
     workload::Workload,
 };
@@ -39,6 +43,7 @@ const MAX_AWAITED_FAILURES: u64 = 2000;
 
 /// GET /namespaces/NAMESPACE/jobs/JOB, where JOB is a name or UID.
 #[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
 #[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 pub(crate) struct JobDetail {
     job: JobRow,
@@ -48,6 +53,11 @@ pub(crate) struct JobDetail {
     indexes: Option<IndexSets>,
     /// The actions that suit the Job's state, regardless of permissions.
     actions: Vec<JobAction>,
+    /// Replaces the rerun action if that needs a terminal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rerun_command: Option<String>,
+    /// The sweep as of each of its runs, oldest first. May be empty if there is only one.
+    runs: Vec<JobRow>,
     related: Vec<RelatedJob>,
     events: Vec<EventRow>,
     /// YAML.
@@ -70,7 +80,7 @@ enum JobAction {
 #[derive(Clone, Serialize)]
 #[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
 struct RelatedJob {
-    #[cfg_attr(test, ts(type = "`after-${'success' | 'failure' | 'any'}` | 'rerun-of' | 'rerun'"))]
+    #[cfg_attr(test, ts(type = "`after-${'success' | 'failure' | 'any'}`"))]
     relation: &'static str,
     name: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -94,6 +104,7 @@ struct EventRow {
 pub struct Diagnosis {
     explanation: Explanation,
     is_held_by_kueue: bool,
+    running_since: Option<Timestamp>,
     activity: ItemActivity,
     workload: Workload,
     related: Vec<RelatedJob>,
@@ -111,14 +122,15 @@ async fn get_job(
     Path((namespace, reference)): Path<(String, String)>,
 ) -> Result<Json<JobDetail>, ApiError> {
     let client = gateway.api();
-    let resolved = resolve_with(&gateway, &client, &namespace, &reference).await?;
-    let mut snapshot = JobSnapshot {
-        job: resolved.job,
-        is_archived: resolved.archived,
-        record: resolved.archive.map(|(_, record)| record),
-        now: SystemClock.now(),
-        ..JobSnapshot::default()
-    };
+    let mut resolved = resolve_with(&gateway, &client, &namespace, &reference).await?;
+    let mut warnings = Warnings::default();
+    let runs = warnings.recover("the reruns", list_runs(&gateway, &resolved).await);
+    if let Some(newest) = runs.last()
+        && newest.run_number > Continuation::from_job(&resolved.job).number
+    {
+        resolved = resolve_with(&gateway, &client, &namespace, &newest.uid).await?;
+    }
+    let mut snapshot = JobSnapshot { now: SystemClock.now(), ..resolved.to_snapshot() };
     snapshot.job.metadata.managed_fields = None;
     let needs_namespace = namespace != "default" || namespace != gateway.default_namespace;
     snapshot.command_arguments = [
@@ -129,19 +141,35 @@ async fn get_job(
     let mut row = JobRow::from_snapshot(&snapshot);
     let diagnosis = find_diagnosis(&gateway, &snapshot, &row).await?;
     row.state = diagnosis.explanation.state;
+    row.started_at = row.started_at.into_iter().chain(diagnosis.running_since).min();
     gateway.caches.rates.update([&mut row], snapshot.now);
 
-    let mut warnings = diagnosis.warnings.clone();
+    let earlier = warnings.recover("the earlier runs", find_earlier_items(&gateway, &row).await);
+    warnings.0.extend_from_slice(&diagnosis.warnings.0);
     for warning in resolved.warnings.into_iter().chain(client.warnings()) {
         warnings.add(warning);
     }
     let can_cancel = control::can_cancel(&snapshot.job);
     let mut actions = select_actions(&row, gateway.mode, can_cancel);
     actions.retain(|action| !(diagnosis.is_held_by_kueue && matches!(action, JobAction::Resume)));
+    let mut rerun_command = None;
+    if can_rerun(&row)
+        && (gateway.mode != Mode::Server || rerun_offer::needs_terminal(&client, &snapshot).await)
+    {
+        actions.retain(|action| !matches!(action, JobAction::Rerun));
+        rerun_command = Some(rerun_offer::format_command(&client, &snapshot, &row).await);
+    }
+    if row.archived && row.run_number > 0 {
+        let existing = list_existing_runs(&gateway, &namespace, &row.original_uid).await;
+        row.archived = existing.unwrap_or_default().is_empty();
+        actions.extend((!row.archived).then_some(JobAction::Delete));
+    }
     Ok(Json(JobDetail {
         explanation: Explanation { state: row.state, ..diagnosis.explanation.clone() },
-        indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, row.has_ended()),
+        indexes: IndexSets::new(&snapshot.job, &diagnosis.activity, &earlier, row.has_ended()),
         actions,
+        rerun_command,
+        runs,
         related: diagnosis.related.clone(),
         events: diagnosis.events.clone(),
         manifest: render_manifest(&snapshot.job),
@@ -177,7 +205,7 @@ async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, 
         read_details(&client, &SystemClock, has_record.then(|| history.clone()), snapshot).await;
     let mut diagnosis = Diagnosis::new(&snapshot);
     if let Some(record) = &snapshot.record
-        && let Err(error) = read_related(&history, &snapshot, record, &mut diagnosis.related).await
+        && let Err(error) = read_related(&history, record, &mut diagnosis.related).await
     {
         diagnosis.warnings.add_failure("related Jobs", &error);
     }
@@ -185,10 +213,9 @@ async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, 
     Ok(diagnosis)
 }
 
-/// Adds deleted dependencies, the original Job and the reruns.
+/// Adds deleted dependencies.
 async fn read_related(
     history: &HistoryClient,
-    snapshot: &JobSnapshot,
     record: &JobRecord,
     related: &mut Vec<RelatedJob>,
 ) -> Result<(), ApiError> {
@@ -197,16 +224,10 @@ async fn read_related(
         if dependency.uid.is_none()
             && let Some(found) = history.find(namespace, &dependency.name).await?
         {
+            let found = history.list_reruns(&found).await?.pop().unwrap_or(found);
             *dependency = RelatedJob::new(dependency.relation, JobRow::from_record(&found));
         }
     }
-    let (relation, records) = match &record.rerun_of {
-        Some(uid) => ("rerun-of", Vec::from_iter(history.find(namespace, uid).await?)),
-        None if snapshot.reruns.is_empty() => return Ok(()),
-        None => ("rerun", history.list_reruns(record).await?),
-    };
-    related
-        .extend(records.iter().map(|found| RelatedJob::new(relation, JobRow::from_record(found))));
     Ok(())
 }
 
@@ -222,6 +243,7 @@ impl Diagnosis {
         Self {
             is_held_by_kueue: snapshot.kueue.as_ref().is_some_and(|entry| entry.is_managed()),
             explanation: explain(snapshot),
+            running_since: snapshot.pods.iter().filter_map(find_running_since).min(),
             activity: ItemActivity::new(snapshot),
             workload: Workload::new(snapshot),
             related: list_dependencies(snapshot),
@@ -259,7 +281,7 @@ fn list_dependencies(snapshot: &JobSnapshot) -> Vec<RelatedJob> {
     for dependency in JobExtensions::from_job(&snapshot.job).dependencies {
         let relation = dependency.kind.annotation().trim_start_matches(PREFIX);
         let mut jobs = snapshot.dependencies.iter();
-        related.push(match jobs.find(|job| job.metadata.name.as_ref() == Some(&dependency.name)) {
+        related.push(match jobs.find(|job| Continuation::from_job(job).name == dependency.name) {
             Some(job) => RelatedJob::new(relation, JobEntry::from_job(job.clone()).row),
             None => RelatedJob { relation, name: dependency.name, uid: None, state: None },
         });
@@ -267,17 +289,21 @@ fn list_dependencies(snapshot: &JobSnapshot) -> Vec<RelatedJob> {
     related
 }
 
+/// Not even `piecework rerun` repeats the Job of an operator.
+fn can_rerun(row: &JobRow) -> bool {
+    row.has_ended() && (row.archived || row.finished_at.is_some()) && row.controller.is_none()
+}
+
 fn select_actions(row: &JobRow, mode: Mode, can_cancel: bool) -> Vec<JobAction> {
     if mode == Mode::History {
         return Vec::new();
     }
     let is_active = !row.archived && !row.has_ended();
-    let is_over = row.has_ended() && (row.archived || row.finished_at.is_some());
     let actions = [
         (JobAction::Suspend, is_active && row.state != JobState::Suspended),
         (JobAction::Resume, is_active && row.state == JobState::Suspended),
         (JobAction::Scale, is_active),
-        (JobAction::Rerun, is_over && row.controller.is_none()),
+        (JobAction::Rerun, can_rerun(row)),
         (JobAction::Cancel, is_active && can_cancel),
         (JobAction::Delete, !row.archived),
     ];

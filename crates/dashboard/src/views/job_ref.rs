@@ -3,10 +3,11 @@
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::history::JobRecord;
 use piecework_client::untyped::ApiClient;
+use piecework_explain::JobSnapshot;
 use piecework_jobs::{batch, history::HistoryClient};
 use piecework_reconcile::ownership;
 
-use super::warnings::Warnings;
+use super::{job_row::JobRow, warnings::Warnings};
 use crate::{ApiError, Gateway};
 
 /// The length of a UUID, which is the format of UIDs.
@@ -27,6 +28,20 @@ pub struct ResolvedJob {
 }
 
 impl ResolvedJob {
+    /// Returns a snapshot of only the Job and its record.
+    pub(super) fn to_snapshot(&self) -> JobSnapshot {
+        JobSnapshot {
+            job: self.job.clone(),
+            is_archived: self.archived,
+            record: self.archive.as_ref().map(|(_, record)| record.clone()),
+            ..JobSnapshot::default()
+        }
+    }
+
+    pub(super) fn summarize(&self) -> JobRow {
+        JobRow::from_snapshot(&self.to_snapshot())
+    }
+
     fn new(job: Job) -> Self {
         Self {
             namespace: job.metadata.namespace.clone().unwrap_or_default(),
@@ -126,6 +141,6 @@ async fn find_by_uid(
     }
     let jobs = gateway.caches.list_jobs(client, Some(namespace)).await?;
     let Some(entry) = jobs.iter().find(|entry| entry.row.uid == uid) else { return Ok(None) };
-    let job = find_job(client, namespace, &entry.row.name).await?;
+    let job = find_job(client, namespace, &entry.row.run_name).await?;
     Ok(job.filter(|job| ownership::uid(&job.metadata) == uid))
 }

@@ -4,7 +4,6 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::sweep::RERUN_OF_LABEL;
 use piecework_api::{
     custom_owner::CustomOwner,
     extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
@@ -12,12 +11,17 @@ use piecework_api::{
     items::ItemIndexes,
     owner::GroupKind,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+    sweep::{
+        COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, RERUN_OF_LABEL, SweepStatus,
+        find_original_uid,
+    },
 };
 use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
+use piecework_jobs::access::find_annotation;
 use piecework_reconcile::{job::conditions, ownership};
 use serde::Serialize;
 
-/// A Job's identity, state and counters.
+/// A sweep's name, state and counters as of one run, to which `uid` and the times belong.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(test, derive(ts_rs::TS), ts(optional_fields))]
@@ -25,6 +29,14 @@ pub struct JobRow {
     pub namespace: String,
     pub name: String,
     pub uid: String,
+    pub original_uid: String,
+    pub run_name: String,
+    /// 0 for the original Job.
+    pub run_number: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
     pub state: JobState,
     pub archived: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,7 +66,10 @@ pub struct JobRow {
     pub rate: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub eta_seconds: Option<u64>,
-    /// Items that will not run again.
+    /// Items that this run leaves to earlier ones.
+    #[serde(skip)]
+    pub other_items: u64,
+    /// Items of this run that will not run again.
     #[serde(skip)]
     pub finished_items: u64,
     /// Resuming resets `started_at`, so items may have finished before it.
@@ -72,7 +87,12 @@ impl JobRow {
             let indexes = status.failed_indexes.as_deref().unwrap_or_default();
             u64::from(ItemIndexes::parse(indexes).unwrap_or_default().len())
         });
+        let place = Continuation::from_job(&snapshot.job);
         let state = determine_state(snapshot);
+        let sweep = SweepStatus::from_job(&snapshot.job, JobOutcome::Active);
+        let annotation = |key: &str| find_annotation(&snapshot.job, key).map(str::to_owned);
+        let has_started = state != JobState::Waiting || status.succeeded > Some(0);
+        let start_time = status.start_time.as_ref().filter(|_| has_started).map(|time| time.0);
         let finished_at = [conditions::COMPLETE, conditions::FAILED].iter().find_map(|type_| {
             Some(conditions::find_true(&status, type_)?.last_transition_time.as_ref()?.0)
         });
@@ -80,28 +100,31 @@ impl JobRow {
             ownership::controller(metadata).filter(|owner| GroupKind::CRON_JOB.matches(owner));
         Self {
             namespace: metadata.namespace.clone().unwrap_or_default(),
-            name: metadata.name.clone().unwrap_or_default(),
+            name: sweep.name,
+            run_name: metadata.name.clone().unwrap_or_default(),
+            run_number: place.number,
+            original_uid: find_original_uid(&snapshot.job).to_owned(),
+            command: annotation(COMMAND_LINE_ANNOTATION),
+            directory: annotation(DIRECTORY_ANNOTATION),
             uid: ownership::uid(metadata).to_owned(),
             state,
             archived: snapshot.is_archived,
-            owner: metadata
-                .annotations
-                .as_ref()
-                .and_then(|all| all.get(SUBMITTER_ANNOTATION).cloned()),
+            owner: annotation(SUBMITTER_ANNOTATION),
             waits_for: describe_operator_hold(&snapshot.job)
                 .filter(|_| state == JobState::Suspended),
             cron_job: cron_job.map(|owner| owner.name.clone()),
             controller: CustomOwner::from_metadata(metadata).map(|owner| owner.to_string()),
             created_at: metadata.creation_timestamp.as_ref().map(|time| time.0).unwrap_or_default(),
-            started_at: status.start_time.as_ref().map(|time| time.0),
+            started_at: snapshot.record.as_ref().map_or(start_time, find_start),
             finished_at: finished_at.or_else(|| snapshot.record.as_ref()?.finished_at),
-            completions: spec.and_then(|spec| spec.completions?.try_into().ok()),
+            completions: sweep.items,
             parallelism: spec.and_then(|spec| spec.parallelism),
-            succeeded: count(status.succeeded),
-            failed: failed_items.unwrap_or(count(status.failed)),
+            succeeded: sweep.succeeded,
+            failed: failed_items.unwrap_or(count(status.failed)) + u64::from(place.failed),
             active: count(status.active.filter(|_| !snapshot.is_archived)),
             rate: None,
             eta_seconds: None,
+            other_items: place.count_other_items(),
             finished_items: count(status.succeeded) + failed_items.unwrap_or(0),
             was_suspended: status.conditions.iter().flatten().any(|c| c.type_ == "Suspended"),
         }
@@ -111,11 +134,17 @@ impl JobRow {
     pub fn from_record(record: &JobRecord) -> Self {
         let JobRecord { metadata, totals, .. } = record;
         let failed_items = record.failed_items.map(u64::from);
+        let (sweep, place) = (SweepStatus::from_record(record), Continuation::from_record(record));
         Self {
             namespace: metadata.namespace.clone(),
-            name: metadata.name.clone(),
+            name: sweep.name,
+            run_name: metadata.name.clone(),
+            run_number: place.number,
+            original_uid: record.rerun_of.as_ref().unwrap_or(&metadata.uid).clone(),
+            command: record.command.clone(),
+            directory: record.directory.clone(),
             uid: metadata.uid.clone(),
-            state: match (record.outcome, record.failure_reason.as_deref()) {
+            state: match (sweep.outcome, record.failure_reason.as_deref()) {
                 (JobOutcome::Active, _) => JobState::Running,
                 (JobOutcome::Complete, _) => JobState::Complete,
                 (JobOutcome::Failed, Some(CANCELLED)) => JobState::Cancelled,
@@ -128,23 +157,24 @@ impl JobRow {
             cron_job: record.cron_job.clone(),
             controller: record.controller.as_ref().map(ToString::to_string),
             created_at: metadata.creation_timestamp,
-            started_at: None,
+            started_at: find_start(record),
             finished_at: record.finished_at,
-            completions: totals.items,
+            completions: sweep.items,
             parallelism: None,
-            succeeded: totals.succeeded_items,
-            failed: failed_items.unwrap_or(totals.failed_attempts),
+            succeeded: sweep.succeeded,
+            failed: failed_items.unwrap_or(totals.failed_attempts) + u64::from(place.failed),
             active: 0,
             rate: None,
             eta_seconds: None,
+            other_items: place.count_other_items(),
             finished_items: totals.succeeded_items + failed_items.unwrap_or(0),
             was_suspended: false,
         }
     }
 
-    /// Returns the duration in seconds that the list shows. The history lists no start time.
+    /// Returns the duration in seconds that the list shows.
     pub fn measure_duration(&self, now: Timestamp) -> Option<i64> {
-        let start = self.started_at.or(self.archived.then_some(self.created_at))?;
+        let start = self.started_at?;
         let in_progress = matches!(self.state, JobState::Running | JobState::Waiting);
         Some(self.finished_at.or(in_progress.then_some(now))?.as_second() - start.as_second())
     }
@@ -155,13 +185,20 @@ impl JobRow {
     }
 }
 
+/// The records of earlier versions have no start.
+fn find_start(JobRecord { metadata, totals, .. }: &JobRecord) -> Option<Timestamp> {
+    totals.started_at.or((totals.succeeded_items > 0).then_some(metadata.creation_timestamp))
+}
+
 /// A row with the text that a search looks at.
 #[derive(Clone)]
 pub struct JobEntry {
     pub row: JobRow,
     /// No Pod is ready, but the template allows containers to run in a Pod that is not.
     pub may_be_running: bool,
-    /// The name, the controller, and the owner and labels as `key=value`, in lower case.
+    /// The start is from the history, and so excludes waiting.
+    pub has_recorded_start: bool,
+    /// Name, controller, command, directory, and owner and labels as `key=value`, in lower case.
     keywords: String,
 }
 
@@ -187,9 +224,11 @@ impl JobEntry {
     }
 
     fn new(row: JobRow, labels: &BTreeMap<String, String>) -> Self {
-        let mut keywords = row.name.clone();
+        let mut keywords = row.run_name.clone();
         keywords.extend(row.owner.iter().flat_map(|owner| [" owner=", owner.as_str()]));
-        keywords.extend(row.controller.iter().flat_map(|controller| [" ", controller.as_str()]));
+        for text in [&row.controller, &row.command, &row.directory].into_iter().flatten() {
+            keywords.extend([" ", text.as_str()]);
+        }
         for (key, value) in labels {
             // With the generated labels, words such as "batch" would match every Job.
             if !JOB_NAME_LABELS.iter().chain(&CONTROLLER_UID_LABELS).any(|label| label == key)
@@ -198,7 +237,8 @@ impl JobEntry {
                 keywords.extend([" ", key, "=", value]);
             }
         }
-        Self { row, may_be_running: false, keywords: keywords.to_lowercase() }
+        let has_recorded_start = row.archived;
+        Self { row, has_recorded_start, may_be_running: false, keywords: keywords.to_lowercase() }
     }
 
     /// Returns whether every word of a lower-case search is the UID, or is among the keywords.

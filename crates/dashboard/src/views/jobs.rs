@@ -1,12 +1,6 @@
 //! The list of existing and archived Jobs.
 
-use std::{
-    borrow::Cow,
-    cmp::Ordering,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{borrow::Cow, cmp::Ordering, collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::{
     Json, Router,
@@ -108,15 +102,14 @@ async fn list_jobs(
     let list = |namespace| caches.list_jobs(&client, namespace);
     let (mut jobs, namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
-    if jobs.iter().any(|job| job.may_be_running) {
+    let has_backlog = jobs.iter().filter(|job| !job.row.has_ended()).count() > MAX_EXPLAINED_JOBS;
+    // The newest run of an existing Job may be archived.
+    caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
+    if jobs.iter().any(|job| needs_pods(job)) {
         match caches.list_unfinished_pods(&client, namespace).await {
             Ok(pods) => mark_running(&mut jobs, &pods),
             Err(error) => warnings.add_failure("Pods", &error),
         }
-    }
-    let has_backlog = jobs.iter().filter(|job| !job.row.has_ended()).count() > MAX_EXPLAINED_JOBS;
-    if query.archived != Some(false) {
-        caches.records.append_archived(&gateway, namespace, &mut jobs, &mut warnings).await;
     }
     let mut list = build_list(jobs, &query, &caches.rates, SystemClock.now());
     if !has_backlog && let Err(error) = add_wait_reasons(&gateway, namespace, &mut list.jobs).await
@@ -146,28 +139,59 @@ async fn add_wait_reasons(
         view.waiting.iter().map(|job| ((&job.namespace, &job.name), &job.message)),
     );
     for row in rows.iter_mut().filter(|row| is_waiting(row)) {
-        let message = messages.get(&(&row.namespace, &row.name)).map(|text| (*text).clone());
+        let message = messages.get(&(&row.namespace, &row.run_name)).map(|text| (*text).clone());
         row.waits_for = message.or(row.waits_for.take());
     }
     Ok(())
 }
 
-/// Corrects the state of Jobs whose containers run in Pods that are not ready.
+/// The history learns of the start only when an attempt ends.
+fn needs_pods(JobEntry { row, may_be_running, .. }: &JobEntry) -> bool {
+    *may_be_running || (row.state == JobState::Running && !row.archived && row.started_at.is_none())
+}
+
+/// Corrects the state of Jobs whose containers run in Pods that are not ready, and adds starts.
 fn mark_running(jobs: &mut [Arc<JobEntry>], pods: &[Arc<PodDemand>]) {
-    let running: BTreeSet<_> = pods.iter().filter_map(|pod| pod.running_for.as_ref()).collect();
-    for job in jobs.iter_mut().filter(|job| job.may_be_running && running.contains(&job.row.uid)) {
-        Arc::make_mut(job).row.state = JobState::Running;
+    let mut running = BTreeMap::<&str, Vec<Timestamp>>::new();
+    for pod in pods {
+        if let Some(uid) = pod.running_for.as_deref() {
+            running.entry(uid).or_default().extend(pod.running_since);
+        }
+    }
+    for job in jobs.iter_mut().filter(|job| needs_pods(job)) {
+        if let Some(starts) = running.get(job.row.uid.as_str()) {
+            let row = &mut Arc::make_mut(job).row;
+            row.state = JobState::Running;
+            row.started_at = starts.iter().copied().chain(row.started_at).min();
+        }
     }
 }
 
+/// Returns the newest run of each sweep in which any run matches. It is archived if all are.
+fn select_sweeps(jobs: &[Arc<JobEntry>], query: &JobQuery) -> Vec<Arc<JobEntry>> {
+    let search = query.search.to_lowercase();
+    let mut sweeps = BTreeMap::<_, Vec<&Arc<JobEntry>>>::new();
+    for job in jobs {
+        sweeps.entry((&job.row.namespace, &job.row.original_uid)).or_default().push(job);
+    }
+    let matching = sweeps.values().filter(|runs| runs.iter().any(|run| run.matches(&search)));
+    let newest = matching.filter_map(|runs| {
+        let mut newest = Arc::clone(runs.iter().copied().max_by_key(|run| run.row.run_number)?);
+        if newest.row.archived && runs.iter().any(|run| !run.row.archived) {
+            Arc::make_mut(&mut newest).row.archived = false;
+        }
+        (!newest.row.archived || query.archived != Some(false)).then_some(newest)
+    });
+    newest.collect()
+}
+
 fn build_list(
-    mut jobs: Vec<Arc<JobEntry>>,
+    jobs: Vec<Arc<JobEntry>>,
     query: &JobQuery,
     rates: &RateTracker,
     now: Timestamp,
 ) -> JobList {
-    let search = query.search.to_lowercase();
-    jobs.retain(|job| job.matches(&search));
+    let mut jobs = select_sweeps(&jobs, query);
     sort_newest_first(&mut jobs);
     let mut rows: Vec<_> = jobs.iter().map(|job| Cow::Borrowed(&job.row)).collect();
     let in_progress = rows.iter_mut().filter(|row| !row.has_ended() && row.finished_items > 0);
@@ -205,6 +229,7 @@ mod tests {
         let jobs = jobs.map(|(second, name, outcome, (key, value))| {
             let mut record = JobRecord { outcome, ..JobRecord::default() };
             record.metadata.name = name.into();
+            record.metadata.uid = name.into();
             record.metadata.creation_timestamp = Timestamp::from_second(second).unwrap();
             record.metadata.labels.insert(key.into(), value.into());
             Arc::new(JobEntry::from_record(&record))
@@ -229,6 +254,35 @@ mod tests {
             let mut jobs = [Arc::new(JobEntry::from_job(decode(&job).unwrap()))];
             mark_running(&mut jobs, &[Arc::new(PodDemand::new(&decode(&pod).unwrap()))]);
             assert_eq!(jobs[0].row.state, expected);
+        }
+    }
+
+    #[test]
+    fn lists_a_sweep_once_and_finds_it_by_any_command_or_its_directory() {
+        let mut original = JobRecord {
+            outcome: JobOutcome::Failed,
+            command: Some("python Fit.py".into()),
+            directory: Some("/home/ann".into()),
+            ..JobRecord::default()
+        };
+        (original.metadata.name, original.metadata.uid) = ("a".into(), "u0".into());
+        let place = json!({"name": "a", "number": 1, "previous": 0, "succeeded": 8});
+        let mut rerun = JobRecord {
+            outcome: JobOutcome::Complete,
+            command: Some("fixed".into()),
+            rerun_of: Some("u0".into()),
+            sweep: serde_json::from_value(place).unwrap(),
+            ..JobRecord::default()
+        };
+        (rerun.totals.items, rerun.totals.succeeded_items) = (Some(2), 2);
+        for search in ["", "fit.py", "fixed", "/ann"] {
+            let jobs = [&rerun, &original].map(|record| Arc::new(JobEntry::from_record(record)));
+            let query = JobQuery { search: search.into(), ..JobQuery::default() };
+            let list =
+                build_list(jobs.into(), &query, &RateTracker::default(), Timestamp::UNIX_EPOCH);
+            assert_eq!(list.counts, BTreeMap::from([(JobState::Complete, 1)]));
+            let row = &list.jobs[0];
+            assert_eq!((&*row.name, row.succeeded, row.completions), ("a", 10, Some(10)));
         }
     }
 

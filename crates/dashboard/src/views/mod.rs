@@ -17,6 +17,9 @@ pub mod nodes;
 mod phases;
 mod queue;
 mod rates;
+mod rerun_offer;
+mod result_fields;
+pub mod runs;
 pub mod session;
 pub mod statistics;
 pub mod usage;
@@ -43,6 +46,7 @@ pub fn routes() -> Router<Gateway> {
         .merge(log::routes())
         .merge(nodes::routes())
         .merge(queue::routes())
+        .merge(runs::routes())
         .merge(session::routes())
         .merge(statistics::routes())
         .merge(usage::routes())

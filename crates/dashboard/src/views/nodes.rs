@@ -4,10 +4,11 @@ use std::{cmp::Reverse, collections::BTreeMap, ops::AddAssign, sync::Arc};
 
 use axum::{Json, Router, extract::State, routing::get};
 use http::StatusCode;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_api::{
     owner::GroupKind,
-    pod::{condition, node},
+    pod::{condition, container_statuses, node},
     quantity::Quantity,
 };
 use piecework_jobs::queue::fetch_holdings;
@@ -74,6 +75,8 @@ pub struct PodDemand {
     message: Option<String>,
     /// The UID of the Pod's controller, if a container is running.
     pub running_for: Option<String>,
+    /// When the first of its running containers started.
+    pub running_since: Option<Timestamp>,
 }
 
 #[derive(Clone, Default, Serialize)]
@@ -205,6 +208,13 @@ impl NodeRow {
     }
 }
 
+/// Returns when the first of the running containers started.
+pub(super) fn find_running_since(pod: &Pod) -> Option<Timestamp> {
+    let running =
+        container_statuses(pod).filter_map(|status| status.state.as_ref()?.running.as_ref());
+    running.filter_map(|state| Some(state.started_at.as_ref()?.0)).min()
+}
+
 impl PodDemand {
     /// Summarizes a Pod, with its requests as the scheduler counts them.
     pub fn new(pod: &Pod) -> Self {
@@ -221,6 +231,7 @@ impl PodDemand {
             .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
         let running_for = ownership::controller(&pod.metadata).filter(|_| is_running);
         Self {
+            running_since: find_running_since(pod),
             running_for: running_for.map(|owner| owner.uid.clone()),
             owner: PodOwner { namespace, kind, name },
             node: node(pod).map(str::to_owned),

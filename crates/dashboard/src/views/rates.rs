@@ -66,7 +66,8 @@ impl Progress {
         let seconds = now.duration_since(start).as_secs_f64();
         if count > before && seconds >= 1.0 {
             let rate = (count - before) as f64 / seconds;
-            let remaining = row.completions.map(|total| total.saturating_sub(count));
+            let remaining =
+                row.completions.map(|total| total.saturating_sub(count + row.other_items));
             row.rate = Some(rate);
             row.eta_seconds = remaining.map(|items| (items as f64 / rate).ceil() as u64);
         }

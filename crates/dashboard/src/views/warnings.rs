@@ -28,6 +28,11 @@ impl Warnings {
         });
     }
 
+    /// Returns the value, or else reports the failure and returns the default.
+    pub fn recover<T: Default>(&mut self, what: &str, result: Result<T, ApiError>) -> T {
+        result.inspect_err(|error| self.add_failure(what, error)).unwrap_or_default()
+    }
+
     /// Reports that the history is unreadable. `None` means that the server keeps none.
     pub fn add_history_failure(&mut self, error: Option<ApiError>) {
         match error {

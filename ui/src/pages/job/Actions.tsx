@@ -90,7 +90,7 @@ function ScaleDialog({ job, onClose }: ActionDialogProps) {
           onInput={(event) => setValue(event.currentTarget.value)}
         />
       </label>
-      <p class="muted">The number of Pods that run at once. Lowering it stops the excess Pods.</p>
+      <p class="muted">The number of items that run at once. Lowering it stops the excess ones.</p>
     </ConfirmDialog>
   );
 }
@@ -116,7 +116,7 @@ function RerunDialog({ job, hint, onClose }: ActionDialogProps & { hint?: RerunH
       onConfirm={rerun}
       onClose={onClose}
     >
-      <p>This creates a new Job from the same manifest and inputs.</p>
+      <p>This adds a run to the Job. Its results replace the earlier ones of the same items.</p>
       {hasFailedItems(job) && (
         <label class="row">
           <input type="checkbox" checked={failedOnly} onChange={() => setFailedOnly(!failedOnly)} />

@@ -1,10 +1,11 @@
-// A Job's related Jobs, Events and manifest.
+// A Job's runs, dependencies, Events and manifest.
 
 import type { JobDetail } from "../../api/types";
 import {
   Badge,
   Button,
   Card,
+  Progress,
   RelativeTime,
   showError,
   showToast,
@@ -12,19 +13,59 @@ import {
 } from "../../components";
 import { jobUrl } from "../../router";
 import { Fact } from "./Header";
+import { logsUrl } from "./links";
 
 const RELATIONS: Record<JobDetail["related"][number]["relation"], string> = {
   "after-success": "Starts after the success of",
   "after-failure": "Starts after the failure of",
   "after-any": "Starts after the end of",
-  "rerun-of": "Rerun of",
-  rerun: "Rerun as",
 };
+
+export function Runs({ detail: { job, runs } }: { detail: JobDetail }) {
+  if (job.runNumber === 0) return null;
+  const rows = [job, ...runs.filter((run) => run.uid !== job.uid).reverse()];
+  return (
+    <Card title="Runs" flush>
+      <div class="item-table job-scroller">
+        <table>
+          <thead>
+            <tr>
+              {["Run", "Command", "Job's state", "Job's total", "Created"].map((title) => (
+                <th>{title}</th>
+              ))}
+            </tr>
+          </thead>
+          <tbody>
+            {rows.map((run) => (
+              <tr key={run.uid}>
+                <td>
+                  <a href={logsUrl(run)}>{run.runName}</a>
+                </td>
+                <td>
+                  <pre class="item-value">{run.command ?? "–"}</pre>
+                </td>
+                <td>
+                  <StateBadge state={run.state} />
+                </td>
+                <td>
+                  <Progress job={run} />
+                </td>
+                <td>
+                  <RelativeTime time={run.createdAt} />
+                </td>
+              </tr>
+            ))}
+          </tbody>
+        </table>
+      </div>
+    </Card>
+  );
+}
 
 export function Dependencies({ detail: { job, related } }: { detail: JobDetail }) {
   if (related.length === 0) return null;
   return (
-    <Card title="Dependencies and reruns">
+    <Card title="Dependencies">
       <dl class="facts">
         {related.map(({ relation, name, uid, state }) => (
           <Fact name={RELATIONS[relation]}>

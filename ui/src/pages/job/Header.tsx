@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
 import type { JobDetail } from "../../api/types";
-import { Badge, Progress, RelativeTime, StateBadge } from "../../components";
+import { Badge, CopyCommand, Progress, RelativeTime, StateBadge } from "../../components";
 import { formatCount, formatDuration, formatRate, secondsBetween } from "../../format";
 import { withQuery } from "../../router";
 import { Actions } from "./Actions";
@@ -40,13 +40,15 @@ export function Header({ detail }: { detail: JobDetail }) {
           )}
           {!!job.rate && <Fact name="Rate">{formatRate(job.rate)}</Fact>}
           {startedAt && (finishedAt || elapsing) && (
-            <Fact name="Duration">{formatDuration(secondsBetween(startedAt, finishedAt))}</Fact>
+            <Fact name={job.runNumber > 0 ? "Duration of last run" : "Duration"}>
+              {formatDuration(secondsBetween(startedAt, finishedAt))}
+            </Fact>
           )}
           {job.parallelism !== undefined && (
             <Fact name="Parallelism">{formatCount(job.parallelism)}</Fact>
           )}
           {job.owner && <Fact name="Owner">{job.owner}</Fact>}
-          <Fact name="Created">
+          <Fact name={job.runNumber > 0 ? "Last run" : "Created"}>
             <RelativeTime time={job.createdAt} />
           </Fact>
           {finishedAt && (
@@ -66,6 +68,27 @@ export function Header({ detail }: { detail: JobDetail }) {
           )}
         </dl>
       </div>
+      {job.command && (
+        <dl class="facts">
+          <Command text={job.command} />
+          {job.directory && <Fact name="Directory">{job.directory}</Fact>}
+        </dl>
+      )}
+      {detail.rerunCommand && (
+        <div class="row" role="group" aria-label="Rerun">
+          <span class="small muted">Rerun from a terminal</span>
+          <CopyCommand command={detail.rerunCommand} />
+        </div>
+      )}
+    </div>
+  );
+}
+
+export function Command({ text }: { text: string }) {
+  return (
+    <div class="workload-command">
+      <dt>Command</dt>
+      <dd>{text ? <pre tabIndex={0}>{text}</pre> : "The image's default"}</dd>
     </div>
   );
 }

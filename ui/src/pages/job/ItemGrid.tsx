@@ -18,7 +18,7 @@ import {
   summarize,
 } from "./grid-model";
 import type { IndexSet } from "./index-set";
-import { logsUrl } from "./links";
+import { itemUrl } from "./links";
 
 interface ItemGridProps {
   job: JobRow;
@@ -48,7 +48,7 @@ export function ItemGrid({ job, indexes, onDrawn }: ItemGridProps) {
   function open(position: number) {
     const cell = cells[position];
     if (!cell) return;
-    if (cell.length === 1) return navigate(logsUrl(job, { index: cell.firstIndex }));
+    if (cell.length === 1) return navigate(itemUrl(job, cell.firstIndex));
     setZooms([...zooms, { ...cell, cursor: position }]);
     setCursor(0);
   }
@@ -179,7 +179,7 @@ function GoToIndex({ job, all }: { job: JobRow; all: IndexSet }) {
   function submit(event: Event) {
     event.preventDefault();
     const index = Number(value);
-    if (all.has(index)) navigate(logsUrl(job, { index }));
+    if (all.has(index)) navigate(itemUrl(job, index));
     else showToast(`${job.name} has no item with index ${value}.`, "info");
   }
   return (

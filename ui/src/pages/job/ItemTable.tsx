@@ -1,4 +1,4 @@
-// The items of a Job with their parameters, outcome and usage. The gateway searches and sorts.
+// The items of a Job with their parameters, results and usage. The gateway searches and sorts.
 
 import { useState } from "preact/hooks";
 import { jobPath } from "../../api/client";
@@ -8,7 +8,8 @@ import { Button, Card, SortHeader, StateBadge, Warnings } from "../../components
 import { formatBytes, formatCount, formatDuration, pluralize } from "../../format";
 import { withQuery } from "../../router";
 import type { ChartSectionProps } from "./chart";
-import { logsUrl } from "./links";
+import { itemUrl, logsUrl } from "./links";
+import { ResultPlot } from "./ResultPlot";
 
 interface Column {
   title: string;
@@ -18,9 +19,15 @@ interface Column {
   numeric?: boolean;
 }
 
-const listColumns = (parameters: string[]): Column[] => [
+const listColumns = ({ parameters, fields }: ItemList): Column[] => [
   { title: "Item", sort: "item" },
   ...parameters.map((title, parameter) => ({ title, sort: "parameter", parameter })),
+  ...fields.map(({ name, numeric }, parameter) => ({
+    title: name,
+    sort: "field",
+    parameter,
+    numeric,
+  })),
   { title: "Outcome", sort: "outcome" },
   { title: "Duration", sort: "duration", numeric: true },
   { title: "CPU time", sort: "cpu", numeric: true },
@@ -32,8 +39,9 @@ const INITIAL_QUERY = { search: "", sort: "item", parameter: 0, descending: fals
 
 export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWarnings">) {
   const [query, setQuery] = useState(INITIAL_QUERY);
+  const [plot, setPlot] = useState("");
   const update = (changes: Partial<typeof query>) => setQuery({ ...query, page: 0, ...changes });
-  const path = withQuery(`${jobPath(job.namespace, job.uid)}/items`, query);
+  const path = withQuery(`${jobPath(job.namespace, job.uid)}/items`, { ...query, plot });
   const { data, error } = usePoll<ItemList>(path, { intervalMs, keepPrevious: true });
 
   function renderHeader({ title, sort, parameter = 0, numeric = false }: Column) {
@@ -63,22 +71,20 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
   return (
     <>
       <Warnings warnings={data?.warnings} />
+      {data?.plotted && (
+        <ResultPlot job={job} list={data} field={data.plotted} onFieldChange={setPlot} />
+      )}
       <Card title="Results" actions={search} flush>
         {data?.matches ? (
           <>
-            <div class="item-table">
+            <div class="item-table" id="results">
               <table>
                 <thead>
-                  <tr>{listColumns(data.parameters).map(renderHeader)}</tr>
+                  <tr>{listColumns(data).map(renderHeader)}</tr>
                 </thead>
                 <tbody>
                   {data.items.map((item) => (
-                    <Row
-                      key={item.index ?? item.pod}
-                      job={job}
-                      item={item}
-                      parameters={data.parameters}
-                    />
+                    <Row key={item.index ?? item.pod} job={job} item={item} list={data} />
                   ))}
                 </tbody>
               </table>
@@ -93,7 +99,7 @@ export function ItemTable({ job, intervalMs }: Omit<ChartSectionProps, "shownWar
   );
 }
 
-function Row({ job, item, parameters }: { job: JobRow; item: ItemRow; parameters: string[] }) {
+function Row({ job, item, list }: { job: JobRow; item: ItemRow; list: ItemList }) {
   const { index, pod } = item;
   const renderNumber = (value: number | undefined, format: (value: number) => string) => (
     <td class="numeric">{value === undefined ? "–" : format(value)}</td>
@@ -102,16 +108,23 @@ function Row({ job, item, parameters }: { job: JobRow; item: ItemRow; parameters
     <tr>
       <td>
         <a
-          href={logsUrl(job, index === undefined ? { pod } : { index })}
+          href={
+            index === undefined
+              ? logsUrl({ ...job, uid: item.runUid ?? job.uid }, { pod })
+              : itemUrl(job, index)
+          }
           aria-label={`Item ${index ?? pod}`}
         >
           {index ?? pod}
         </a>
       </td>
-      {parameters.map((_, position) => (
+      {list.parameters.map((_, position) => (
         <td>
           <div class="item-value">{item.values[position]}</div>
         </td>
+      ))}
+      {list.fields.map(({ numeric }, position) => (
+        <td class={numeric ? "numeric" : undefined}>{item.fields[position]}</td>
       ))}
       <td>
         <StateBadge state={item.state} /> <span class="muted">{item.detail}</span>

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import type { Explanation, FailureSummary, JobRow, JobState } from "../../api/types";
 import { Button, CopyCommand, Icon, RelativeTime, STATE_APPEARANCE } from "../../components";
 import { formatCount } from "../../format";
-import { logsUrl } from "./links";
+import { itemUrl, logsUrl } from "./links";
 
 const MAX_INITIAL_GROUPS = 4;
 
@@ -32,7 +32,7 @@ export function Why({ job, explanation }: { job: JobRow; explanation: Explanatio
           </h2>
           {causes.map(({ reason, message }) => (
             <p key={reason}>
-              <span class="why-reason">{reason}:</span> {message}
+              {!job.command && <span class="why-reason">{reason}:</span>} {message}
             </p>
           ))}
           {nextRetry && (
@@ -67,18 +67,21 @@ export function Why({ job, explanation }: { job: JobRow; explanation: Explanatio
 
 function FailureGroup({ job, failure }: { job: JobRow; failure: FailureSummary }) {
   const { message, items, itemCount, pod, lastLines } = failure;
-  const example = items[0] ? { index: items[0].index } : { pod };
+  const failed = { failed: true };
+  const example = items[0]
+    ? itemUrl(job, items[0].index, failed)
+    : logsUrl(job, { pod, ...failed });
   return (
     <div class="failure">
       <div>
         <h3>{message}</h3>
         <div class="failure-links">
-          <a href={logsUrl(job, { ...example, failed: true })}>Open log</a>
+          <a href={example}>Open log</a>
           {items.map(({ index, input }) => (
             <a
               key={index}
               class="failure-item"
-              href={logsUrl(job, { index, failed: true })}
+              href={itemUrl(job, index, failed)}
               title={input}
               aria-label={`Log of item ${index}`}
             >
@@ -86,7 +89,7 @@ function FailureGroup({ job, failure }: { job: JobRow; failure: FailureSummary }
             </a>
           ))}
           {itemCount > items.length && (
-            <a href={logsUrl(job, { failed: true })}>
+            <a href={job.runNumber > 0 ? "#results" : logsUrl(job, failed)}>
               {formatCount(itemCount - items.length)} more
             </a>
           )}

@@ -4,7 +4,7 @@ import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
 import type { JobDetail, LiveUsage } from "../../api/types";
 import { formatBytes, formatCores, formatResources } from "../../format";
-import { Fact } from "./Header";
+import { Command, Fact } from "./Header";
 
 const USAGE_INTERVAL_MS = 2000;
 const MAX_DEVICES = 8;
@@ -22,14 +22,13 @@ export function Workload({ detail }: { detail: JobDetail }) {
             {devices.length > MAX_DEVICES && ` and ${devices.length - MAX_DEVICES} more`}
           </Fact>
         )}
-        <Fact name="Requests per Pod">{formatResources(requests).join(" · ") || "None"}</Fact>
+        <Fact name={`Requests per ${job.command ? "item" : "Pod"}`}>
+          {formatResources(requests).join(" · ") || "None"}
+        </Fact>
         {programs.map(({ image, command }) => (
           <>
             <Fact name="Image">{image ?? "None (runs on the host)"}</Fact>
-            <div class="workload-command">
-              <dt>Command</dt>
-              <dd>{command ? <pre tabIndex={0}>{command}</pre> : "The image's default"}</dd>
-            </div>
+            {!job.command && <Command text={command} />}
           </>
         ))}
       </dl>
@@ -38,7 +37,7 @@ export function Workload({ detail }: { detail: JobDetail }) {
 }
 
 function UsageFacts({ detail: { job, workload } }: { detail: JobDetail }) {
-  const path = `${jobPath(job.namespace, job.name)}/usage`;
+  const path = `${jobPath(job.namespace, job.runName)}/usage`;
   const { data, error } = usePoll<LiveUsage>(path, { intervalMs: USAGE_INTERVAL_MS });
   function render(resource: "cpuCores" | "memoryBytes", format: (amount: number) => string) {
     if (!data?.pods)

@@ -6,7 +6,7 @@ import { usePoll } from "../../api/poll";
 import type { JobDetail } from "../../api/types";
 import { ErrorState, Loading, Warnings } from "../../components";
 import { useTitle } from "../../router";
-import { Dependencies, Events, Manifest } from "./Details";
+import { Dependencies, Events, Manifest, Runs } from "./Details";
 import { Header } from "./Header";
 import { ItemGrid } from "./ItemGrid";
 import { ItemTable } from "./ItemTable";
@@ -52,12 +52,21 @@ function JobView({ detail }: { detail: JobDetail }) {
       <Why job={job} explanation={detail.explanation} />
       {!job.finishedAt && <Workload detail={detail} />}
       {indexes?.all && <ItemGrid job={job} indexes={indexes} onDrawn={() => setGridDrawn(true)} />}
+      <ItemTable job={job} intervalMs={intervalMs} />
+      <Runs detail={detail} />
+      {job.runNumber > 0 && <h2>Last run only: {job.runName}</h2>}
       <Timeline job={job} intervalMs={intervalMs} shownWarnings={detail.warnings} />
       <Statistics job={job} intervalMs={intervalMs} shownWarnings={detail.warnings} />
-      <ItemTable job={job} intervalMs={intervalMs} />
       {job.finishedAt && <Workload detail={detail} />}
       <Dependencies detail={detail} />
-      <Events detail={detail} />
+      {job.command ? (
+        <details>
+          <summary class="muted">Kubernetes Events</summary>
+          <Events detail={detail} />
+        </details>
+      ) : (
+        <Events detail={detail} />
+      )}
       <Manifest detail={detail} />
     </div>
   );

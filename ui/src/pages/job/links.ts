@@ -6,6 +6,11 @@ export function logsUrl(job: JobRow, query: Query = {}): string {
   return withQuery(`${jobUrl(job.namespace, job.uid)}/logs`, query);
 }
 
+/** The log of an item of the sweep. The page finds out which run has it. */
+export function itemUrl(job: JobRow, index: number, query: Query = {}): string {
+  return logsUrl(job, { [job.runNumber > 0 ? "item" : "index"]: index, ...query });
+}
+
 export function attemptUrl(job: JobRow, { id, index, pod }: Attempt): string {
   return logsUrl(job, index === undefined ? { pod, attempt: id } : { index, attempt: id });
 }

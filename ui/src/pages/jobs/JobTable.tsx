@@ -85,11 +85,14 @@ function Row({ job, checkbox }: { job: JobRow; checkbox: ComponentChildren }) {
     <tr>
       <td class="jobs-select">{checkbox}</td>
       <td class="jobs-name">
-        <a class="object-name" href={jobRowUrl(job)} data-row>
+        <a class="object-name" href={jobRowUrl(job)} title={job.command} data-row>
           {job.name}
         </a>
+        {job.command && <code class="small jobs-command">{job.command}</code>}
         <div class="small muted">
           {job.namespace}
+          {job.directory && ` · ${job.directory}`}
+          {job.runNumber > 0 && ` · ${job.runNumber + 1} runs`}
           {job.cronJob && ` · CronJob ${job.cronJob}`}
           {job.controller && ` · ${job.controller.replace("/", " ")}`}
           {job.archived && " · archived"}
@@ -126,9 +129,7 @@ function Row({ job, checkbox }: { job: JobRow; checkbox: ComponentChildren }) {
 }
 
 function formatElapsed(job: JobRow): string | undefined {
-  const { state, finishedAt } = job;
-  // The history lists no start time, so the duration of an archived Job includes its wait.
-  const startedAt = job.startedAt ?? (job.archived ? job.createdAt : undefined);
+  const { state, startedAt, finishedAt } = job;
   const inProgress = state === "Running" || state === "Waiting";
   if (!startedAt || !(finishedAt || inProgress)) return undefined;
   // A Job's timestamps have a resolution of one second.

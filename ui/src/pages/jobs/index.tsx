@@ -82,7 +82,7 @@ export function JobsPage() {
             type="search"
             aria-label="Search Jobs"
             aria-keyshortcuts="/"
-            placeholder="Search names, owners and labels"
+            placeholder="Search names, commands, directories"
             value={search}
             onInput={(event) => setQuery({ search: event.currentTarget.value })}
           />

@@ -1,11 +1,11 @@
 // The logs of a Job: a list of attempts and the output of one of them.
 
-import { useRef } from "preact/hooks";
+import { useLayoutEffect, useRef } from "preact/hooks";
 import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
-import type { Attempt, AttemptList, JobDetail, JobRow } from "../../api/types";
+import type { Attempt, AttemptList, JobRow, RunLocation } from "../../api/types";
 import { EmptyState, ErrorState, Loading, Warnings } from "../../components";
-import { jobUrl, useQuery, useTitle, withQuery } from "../../router";
+import { jobUrl, redirect, useQuery, useTitle, withQuery } from "../../router";
 import { logsUrl } from "../job/links";
 import { type AttemptFilter, AttemptPicker } from "./AttemptPicker";
 import { chooseAttempt } from "./attempts";
@@ -17,7 +17,12 @@ const ATTEMPTS_POLL = { intervalMs: 2000 };
 const JOB_POLL = { intervalMs: 10_000 };
 
 export function LogsPage({ namespace, jobRef }: { namespace: string; jobRef: string }) {
-  const { data, error } = usePoll<JobDetail>(jobPath(namespace, jobRef), JOB_POLL);
+  const { item, failed } = Object.fromEntries(useQuery());
+  const path = withQuery(`${jobPath(namespace, jobRef)}/run`, { item });
+  const { data, error } = usePoll<RunLocation>(path, JOB_POLL);
+  useLayoutEffect(() => {
+    if (data && item) redirect(logsUrl(data.job, { index: data.index ?? item, failed }));
+  }, [data]);
   const name = data?.job.name ?? "Job";
   useTitle(`Logs of ${name}`);
   return (
@@ -31,9 +36,10 @@ export function LogsPage({ namespace, jobRef }: { namespace: string; jobRef: str
             {name}
           </a>
           <h1>Logs</h1>
+          {!!data?.job.runNumber && <span class="muted">of {data.job.runName}</span>}
         </div>
       </div>
-      {data ? (
+      {data && !item ? (
         <JobLogs key={data.job.uid} job={data.job} />
       ) : error ? (
         <ErrorState error={error} />

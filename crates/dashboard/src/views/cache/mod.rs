@@ -18,6 +18,8 @@ use super::{
     job_row::JobEntry,
     nodes::{NodeRow, PodDemand},
     rates::RateTracker,
+    result_fields::FieldTable,
+    runs::EarlierItems,
     warnings::Warnings,
 };
 use crate::ApiError;
@@ -34,6 +36,8 @@ pub struct Caches {
     pods: WatchCache<PodDemand>,
     pub(super) records: RecordCache,
     pub(super) diagnoses: Throttle<Diagnosis>,
+    pub(super) earlier_items: Throttle<EarlierItems>,
+    pub(super) fields: Throttle<FieldTable>,
     pub(super) items: Throttle<ItemTable>,
     pub(super) queues: Throttle<QueueView>,
     pub(super) rates: RateTracker,

@@ -2,7 +2,10 @@
 //!
 //! The newest records are read separately, so they stay current however large the history is.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
 use futures::TryStreamExt;
 use piecework_client::untyped::{ApiClient, limits::LIST_PAGE_SIZE};
@@ -29,7 +32,8 @@ struct RecordList {
 }
 
 impl RecordCache {
-    /// Appends the records of Jobs that are not in `jobs`. Failures become warnings.
+    /// Appends the records of Jobs that are not in `jobs`, and corrects the start of the others.
+    /// Failures become warnings.
     pub async fn append_archived(
         &self,
         gateway: &Gateway,
@@ -54,6 +58,14 @@ impl RecordCache {
 }
 
 fn append_missing(jobs: &mut Vec<Arc<JobEntry>>, records: &[Arc<JobEntry>]) {
+    let starts: HashMap<_, _> =
+        records.iter().map(|record| (&*record.row.uid, record.row.started_at)).collect();
+    for job in jobs.iter_mut().filter(|job| !job.has_recorded_start) {
+        if let Some(start) = starts.get(job.row.uid.as_str()).copied() {
+            let job = Arc::make_mut(job);
+            (job.row.started_at, job.has_recorded_start) = (start, true);
+        }
+    }
     let known: HashSet<&str> = jobs.iter().map(|job| &*job.row.uid).collect();
     let missing = records.iter().filter(|record| !known.contains(&*record.row.uid));
     let mut missing = missing.cloned().collect();

@@ -47,6 +47,22 @@ impl<T: Send + Sync + 'static> Throttle<T> {
         read.result.peek()?.as_ref().ok().map(|(value, _)| Arc::clone(value))
     }
 
+    /// Runs `read` only if [`Self::reuse`] has no result.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the read fails or times out.
+    pub async fn read_once(
+        &self,
+        key: String,
+        read: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+    ) -> Result<Arc<T>, ApiError> {
+        match self.reuse(&key) {
+            Some(value) => Ok(value),
+            None => self.start(key, read).wait().await,
+        }
+    }
+
     /// Starts `read`, unless an earlier one is running or can be reused. Failures are not reused.
     pub fn start(
         &self,
