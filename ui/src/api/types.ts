@@ -148,7 +148,7 @@ export type FailedItem = { index: number, input?: string, };
  */
 export type FailureSummary = { reason: string, exitCode?: number,
 /**
- * The counts, reason and items as one sentence.
+ * The counts, reason and items as one sentence. Long items follow on lines of their own.
  */
 message: string, attempts: number,
 /**
