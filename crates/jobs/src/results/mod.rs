@@ -16,7 +16,7 @@ use piecework_api::{
     launcher::marks_log_start,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_logs::Stream;
+pub use piecework_logs::Stream;
 
 use self::rows::{RowCursor, list_running};
 use crate::{
