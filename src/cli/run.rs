@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Args, CommandFactory, parser::ValueSource};
+use clap::{Args, CommandFactory, builder::Resettable, parser::ValueSource};
 use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
@@ -28,12 +28,12 @@ Examples:
   piecework run --attach --host --gpus 1 -it -- bash
   ls *.csv | piecework run --host --each-line - -j 8 -- gzip -k {}
   piecework run --image sim:1 --array 0-999 --retries 2 -- sim --seed {}
-  piecework run --host --each-line files.txt -- sha256sum {}
+  piecework run --name sums --resume --host --each-line files.txt -- sha256sum {}
   piecework run job.yaml secrets.yaml
   piecework run --check k8s/
   piecework run --adapt --volume data=./data train.yaml
 
-Exit codes: 0 complete, 1 failed, 2 rejected or cannot run here, 130 interrupted.";
+Exit codes: 0 complete, 1 failed, 2 rejected or cannot run here, 130 interrupted, 141 closed pipe.";
 
 const SUBMIT_EXAMPLES: &str = "\
 Examples:
@@ -43,13 +43,15 @@ Examples:
   piecework wait job/$(piecework submit job.yaml)";
 
 const RERUN_EXAMPLES: &str = "\
-The new Job is named JOB-rerun-N, and its items keep their indexes and inputs. If the Job is on a
-server, this behaves like `submit`. Otherwise it behaves like `run`.
+Items run as the Job JOB-rerun-N, and their outcomes replace the earlier ones of JOB. Options that
+are not given stay as they were in its last run. If the Job is on a server, this behaves like
+`submit`. Otherwise it behaves like `run`.
 
 Examples:
   piecework rerun sweep --failed
   piecework rerun sweep --failed --memory 8Gi --timeout 2h
   piecework rerun sweep --index 3,7-9
+  piecework rerun flac --failed -- flac --force {}
   piecework rerun train -f secrets.yaml";
 
 #[derive(Debug, Clone, Args)]
@@ -89,6 +91,10 @@ pub struct RunOptions {
 
 #[derive(Debug, Clone, Args)]
 #[command(after_help = format!("{PLACEHOLDERS}\n\n{SUBMIT_EXAMPLES}"))]
+#[command(mut_arg("output", |output| {
+    let help = "Format of --dry-run [default: yaml], or json for a summary of the new Job";
+    output.requires(Resettable::<clap::Id>::Reset).help(help)
+}))]
 pub struct SubmitOptions {
     #[command(flatten)]
     pub files: ManifestSources,

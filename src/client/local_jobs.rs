@@ -10,11 +10,15 @@ use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{ResourceExt, client::Body};
-use piecework_api::history::{JobOutcome, RecordMetadata};
+use piecework_api::history::{JobOutcome, JobRecord, RecordMetadata};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
-use piecework_history::{Archive, Origin, Retention, Scope};
-use piecework_jobs::{batch::decode, fields::uses_host};
+use piecework_history::{Archive, Origin, PageRequest, RecordQuery, Retention, Scope};
+use piecework_jobs::{
+    batch::decode,
+    fields::uses_host,
+    sweep::{is_here, was_started_here},
+};
 use piecework_telemetry::format_error_chain;
 use serde::{Deserialize, Serialize};
 use tower::BoxError;
@@ -29,7 +33,7 @@ pub struct LocalHistory {
     pub data_dir: PathBuf,
 }
 
-/// The newest record of a name.
+/// The sweep that a name means in the local history.
 pub struct LocalJob {
     pub metadata: RecordMetadata,
     pub started_at: Timestamp,
@@ -64,15 +68,28 @@ impl LocalHistory {
     pub fn find_job(&self, namespace: &str, reference: &str) -> anyhow::Result<Option<LocalJob>> {
         let archive = Archive::open(self.data_dir.join("history"), Retention::default());
         let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
-        let Some(record) = archive.find_record(&scope, reference)? else { return Ok(None) };
+        let Some(mut record) = archive.find_record(&scope, reference)? else { return Ok(None) };
+        let find_newest = |query: RecordQuery, filter: fn(&JobRecord) -> bool| {
+            let query =
+                RecordQuery { page: PageRequest { limit: 1, continue_token: None }, ..query };
+            let found = archive.list_records(&scope, &query, filter)?.items.pop();
+            found.map_or(Ok(None), |found| archive.find_record(&scope, &found.metadata.uid))
+        };
+        if !is_here(record.directory.as_deref()) {
+            let query = RecordQuery { name: Some(reference.into()), ..RecordQuery::default() };
+            record = find_newest(query, was_started_here)?.unwrap_or(record);
+        }
+        let rerun_of = record.rerun_of.clone().or(Some(record.metadata.uid.clone()));
+        let rerun = find_newest(RecordQuery { rerun_of, ..RecordQuery::default() }, |_| true)?;
+        let newest = rerun.as_ref().unwrap_or(&record);
         Ok(Some(LocalJob {
-            is_run: matches!(archive.get_summary(&record.metadata.uid)?.origin, Origin::Local(_)),
+            is_run: matches!(archive.get_summary(&newest.metadata.uid)?.origin, Origin::Local(_)),
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
-            uses_host: record
+            uses_host: newest
                 .job
                 .as_ref()
                 .is_some_and(|job| decode(job).is_ok_and(|job| uses_host(&job))),
-            outcome: record.outcome,
+            outcome: newest.outcome,
             metadata: record.metadata,
         }))
     }

@@ -149,7 +149,8 @@ fn reruns_on_host(options: &RerunOptions) -> bool {
     let history = options.temporary.directory.as_deref().and_then(LocalHistory::open);
     let job =
         history.and_then(|history| history.find_job(namespace, &options.selection.job).ok()?);
-    job.is_some_and(|job| job.uses_host)
+    let changes = &options.selection.changes;
+    changes.host || (changes.image.is_none() && job.is_some_and(|job| job.uses_host))
 }
 
 /// Returns the `--data-dir` option if the command uses the embedded runtime or its image store.

@@ -5,6 +5,7 @@
 //! 2 if it was rejected or cannot run here, and 130 if interrupted.
 
 use std::{
+    fs::File,
     path::{Path, PathBuf},
     process::ExitCode,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -54,7 +55,7 @@ use crate::{
         self,
         claims::{self, ClaimOwners},
         ephemeral::{self, EphemeralDir},
-        reserve,
+        reserve, sweep_lock,
     },
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
@@ -107,6 +108,9 @@ pub async fn run(
         let fix = "add --attach, or use `piecework submit`";
         return Err(RunError::rejected(format!("{flag} needs a running server; {fix}")).into());
     }
+    if job.resume && temporary.history.no_history {
+        return Err(RunError::rejected("--resume needs the history; remove --no-history").into());
+    }
     temporary.allow_host_processes |= job.host;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
@@ -121,7 +125,7 @@ pub async fn run(
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
-    let request = RunRequest { upload, ..request };
+    let request = RunRequest { upload, resumes: workload.resumes, ..request };
     let changes = Adaptations::from(changes);
     let check = Check {
         options: &changes,
@@ -154,6 +158,7 @@ pub async fn run(
     };
     let verdict = unless_interrupted(async { Ok(checking.await) }, &mut interrupts).await?;
     if target.dry_run {
+        preview_resume(&mut workload, &request, &target, local).await?;
         // A partly adapted manifest is still a starting point for editing.
         print_manifest(workload, &target)?;
         return Ok(verdict.map(|_| COMPLETE)?);
@@ -175,6 +180,7 @@ pub async fn run(
     let dashboard = ui.then_some(RunDashboard { port: dashboard.port, browser, keeps_history });
     match connection {
         Some(Connection { client, .. }) => {
+            let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
             Ok(follow(client, workload, request, dashboard, interrupts).await)
         }
         None => run_on_temporary_server(workload, request, temporary, dashboard, interrupts).await,
@@ -201,6 +207,9 @@ async fn follow(
 /// Fails if the input is invalid or there is no server.
 pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Result<u8> {
     let SubmitOptions { files, target, job, server } = options;
+    if !target.dry_run && !matches!(target.output, None | Some(run::ManifestFormat::Json)) {
+        return Err(RunError::rejected("this format needs --dry-run; use -o json").into());
+    }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
@@ -209,7 +218,11 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let connection = if target.dry_run { None } else { Some(connect_for(&server, &after).await?) };
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
-    let Some(connection) = connection else { return print_manifest(workload, &target) };
+    let Some(connection) = connection else {
+        let request = build_request(&target, &server, &caller, None, OutputOptions::default());
+        preview_resume(&mut workload, &request, &target, None).await?;
+        return print_manifest(workload, &target);
+    };
     let mut request =
         build_request(&target, &server, &caller, Some(&connection), OutputOptions::default());
     request.submit.detach = true;
@@ -227,6 +240,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         &mut interrupts,
     )
     .await?;
+    let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
     Ok(run::run(connection.client, workload, request, interrupts).await)
 }
 
@@ -239,6 +253,12 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
     let RerunOptions { attach, printing, target, selection, server, mut temporary } = options;
     let (client, connection) = match &temporary.directory {
         Some(directory) => {
+            if let Some(flag) = selection.changes.policies.find_server_only_flag() {
+                return Err(RunError::rejected(format!(
+                    "{flag} needs a running server; start one first"
+                ))
+                .into());
+            }
             // Items of a killed run may have succeeded since.
             if !target.dry_run {
                 prepare_data_dir(&temporary).await?;
@@ -252,7 +272,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         }
     };
     let mut request = build_request(&target, &server, &caller, connection.as_ref(), printing);
-    request.upload.clone_from(&selection.upload);
+    request.upload.clone_from(&selection.changes.upload);
     request.submit.detach = connection.is_some() && !attach;
     if request.submit.detach
         && let Some(flag) = printing.find_flag()
@@ -270,19 +290,62 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         workload.connect_caller(&caller, true, &Terminal::standard())?;
     }
     request.submit.detach &= !workload.reads_stdin();
-    let (gpus, local) = (selection.changes.gpus, Some(&temporary));
+    let (gpus, local) = (workload.gpus.take(), Some(&temporary));
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     match connection {
         _ if target.dry_run => print_manifest(workload, &target),
-        Some(connection) => Ok(run::run(connection.client, workload, request, interrupts).await),
+        Some(connection) => {
+            let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
+            Ok(run::run(connection.client, workload, request, interrupts).await)
+        }
         None => {
             LocalHost::new(&temporary).check_devices(&workload)?;
             temporary.allow_host_image |= workload.uses_host_image();
             temporary.allow_host_processes |= workload.uses_host();
             run_on_temporary_server(workload, request, temporary, None, interrupts).await
         }
+    }
+}
+
+/// Keeps local runs away from a sweep on a server, which may share their history.
+async fn lock_sweep(
+    workload: &Workload,
+    request: &RunRequest,
+    interrupts: &mut Interrupts,
+) -> Result<Option<File>, RunError> {
+    let path = selection::find_data_dir(&request.server_flags);
+    let Some(history) = path.as_deref().and_then(LocalHistory::open) else { return Ok(None) };
+    unless_interrupted(
+        sweep_lock::acquire(&history.data_dir, workload, request.submit.detach),
+        interrupts,
+    )
+    .await
+}
+
+/// Applies `--resume` for a dry run, from the history of the `temporary` server or a running one.
+async fn preview_resume(
+    workload: &mut Workload,
+    request: &RunRequest,
+    target: &TargetOptions,
+    temporary: Option<&TemporaryServerOptions>,
+) -> anyhow::Result<()> {
+    if !workload.resumes {
+        return Ok(());
+    }
+    let client = match temporary {
+        Some(options) => {
+            offline::serve_history(&data_dir::prepare(options.directory.clone())?).await?
+        }
+        None => connect(&request.server_flags).await?.client,
+    };
+    let namespace = target.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
+    let request = SubmitRequest { namespace, detach: true, ..request.submit.clone() };
+    let client = ApiClient::new(client, Terminal::standard());
+    match workload.resume(&client, &request).await.map_err(RunError::from)? {
+        Some(name) => Err(RunError::rejected(format!("job/{name} is already running")).into()),
+        None => Ok(()),
     }
 }
 
@@ -319,8 +382,12 @@ async fn run_on_temporary_server(
     mut request: RunRequest,
     options: TemporaryServerOptions,
     dashboard: Option<RunDashboard>,
-    interrupts: Interrupts,
+    mut interrupts: Interrupts,
 ) -> anyhow::Result<u8> {
+    let shared = data_dir::prepare(options.directory.clone())?;
+    // Its holder may be killed, so this precedes the cleanup.
+    let _lock =
+        unless_interrupted(sweep_lock::acquire(&shared, &workload, false), &mut interrupts).await?;
     let base = prepare_data_dir(&options).await?;
     warn_about_empty_claims(&workload, &base);
     let ephemeral = EphemeralDir::new(&base)?;
@@ -438,8 +505,10 @@ fn build_request(
         server_flags: server.clone(),
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
         final_note: None,
+        resumes: false,
         stdin_client: connection.map(|connection| connection.client.clone()),
         output,
+        prints_json: target.output.is_some(),
         scratch_history: None,
         upload: None,
     }

@@ -7,6 +7,7 @@ pub mod ephemeral;
 pub mod local;
 mod recovery;
 pub mod reserve;
+pub mod sweep_lock;
 
 use std::{
     os::unix::fs::MetadataExt,

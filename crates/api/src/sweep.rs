@@ -91,6 +91,11 @@ impl Continuation {
         }
     }
 
+    /// Returns whether there are items outside this Job, and all of them have succeeded.
+    pub fn has_only_successes(&self) -> bool {
+        self.succeeded > 0 && self.failed == 0 && self.unfinished == 0
+    }
+
     /// Returns the number of items outside this Job.
     pub fn count_other_items(&self) -> u64 {
         [self.succeeded, self.failed, self.unfinished].into_iter().map(u64::from).sum()

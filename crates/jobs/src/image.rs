@@ -129,6 +129,21 @@ impl ImageVersions {
     }
 }
 
+/// Says how the image of `job` differs from that of `earlier`. A node looks up a tag only if the
+/// Job `has_items`.
+pub(crate) fn describe_change(earlier: &Job, job: &Job, has_items: bool) -> Option<String> {
+    let (old, new) = (find_reference(earlier)?, find_reference(job)?);
+    if old != new {
+        return Some(format!("the image has changed from {old} to {new}"));
+    }
+    let before = find_pin(earlier)?;
+    match find_pin(job) {
+        Some(now) => (now != before).then(|| format!("the image {new} has changed")),
+        None => (has_items && !new.contains('@'))
+            .then(|| format!("the image {new} may have changed since it was {before}")),
+    }
+}
+
 /// Gives a rerun the current version of `image`, if set, and reports which version it runs.
 pub(crate) fn choose_for_rerun(
     client: &ApiClient,

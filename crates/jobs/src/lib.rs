@@ -3,7 +3,7 @@
 //! Nothing here parses flags or prints. Notes for the user go to a
 //! [`Reporter`](piecework_client::untyped::Reporter).
 //!
-//! - Creating: [`build`], [`submit`], [`rerun`], [`trigger`].
+//! - Creating: [`build`], [`submit`], [`rerun`], [`resume`], [`trigger`].
 //! - Finding: [`sweep`].
 //! - Changing: [`control`], [`batch`].
 //! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`snapshot`].
@@ -27,6 +27,7 @@ pub mod output;
 pub mod queue;
 pub mod rerun;
 pub mod results;
+pub mod resume;
 pub mod snapshot;
 pub mod status;
 pub mod submit;

@@ -7,9 +7,9 @@ use k8s_openapi::api::{
 use piecework_api::{
     attempts::is_command,
     history::JobOutcome,
-    items::ItemIndexes,
     launcher::marks_log_start,
     pod::{condition, container_statuses, phase},
+    sweep::{Continuation, SweepStatus},
 };
 use piecework_explain::startup::find_scheduling_holds;
 
@@ -40,16 +40,17 @@ pub fn to_count(counter: Option<i32>) -> u64 {
     counter.and_then(|count| count.try_into().ok()).unwrap_or(0)
 }
 
-/// Sums the items of `jobs`, or returns `None` if one of them has no fixed number.
+/// Sums the items of the sweeps of `jobs`, or returns `None` if one has no fixed number.
 pub fn count_items<'a>(mut jobs: impl Iterator<Item = &'a Job>) -> Option<ItemCounts> {
     jobs.try_fold(ItemCounts::default(), |sum, job| {
-        let status = job_status(job);
-        let failed = ItemIndexes::parse(status.failed_indexes.as_deref().unwrap_or_default());
+        let place = Continuation::from_job(job);
+        let sweep = SweepStatus::from_job(job, JobOutcome::Active);
         Some(ItemCounts {
-            total: sum.total + u64::try_from(job_spec(job).completions?).ok()?,
-            active: sum.active + to_count(status.active),
-            succeeded: sum.succeeded + to_count(status.succeeded),
-            failed: sum.failed + u64::from(failed.unwrap_or_default().len()),
+            total: sum.total + sweep.items?,
+            earlier: sum.earlier + u64::from(place.succeeded) + u64::from(place.failed),
+            active: sum.active + to_count(job_status(job).active),
+            succeeded: sum.succeeded + sweep.succeeded,
+            failed: sum.failed + sweep.failed,
         })
     })
 }
@@ -168,6 +169,8 @@ pub struct ItemCounts {
     pub succeeded: u64,
     /// Items that will not be retried.
     pub failed: u64,
+    /// The part of `succeeded` and `failed` that comes from earlier executions.
+    pub earlier: u64,
 }
 
 #[cfg(test)]

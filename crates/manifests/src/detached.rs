@@ -6,9 +6,10 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause};
 use piecework_jobs::{
-    build::spec::ExecutionSpec,
+    build::spec::{CommandSpec, ExecutionSpec},
     rerun::RerunSpec,
     submit::{inputs, request::SubmitRequest},
+    sweep::ItemSelection,
 };
 
 use crate::{
@@ -110,9 +111,10 @@ pub async fn submit_rerun(
     changes: ExecutionSpec,
 ) -> Result<Vec<Job>, SubmitError> {
     let mut request = build_request(namespace);
-    let spec = RerunSpec { job: job.to_owned(), failed_only, indexes: None, image: None, changes };
-    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), None, &mut request).await?
-    else {
+    let selection = if failed_only { ItemSelection::Unsuccessful } else { ItemSelection::All };
+    let changes = CommandSpec { execution: changes, ..CommandSpec::default() };
+    let spec = RerunSpec { job: job.to_owned(), selection, changes };
+    let Some(workload) = rerun::prepare(client, &spec, Vec::new(), &mut request).await? else {
         return Ok(Vec::new());
     };
     validate(client, namespace, &workload.documents).await?;

@@ -12,16 +12,18 @@ use piecework_jobs::{
         files::{mirror_output_directories, request_upload},
         host::runs_as,
         references,
+        sources::{Grid, read_file},
     },
     caller::Caller,
     collect::collects_files,
-    fields::{reads_stdin, uses_upload, uses_work_directory},
+    fields::{encode, reads_stdin, uses_upload},
     manifest::write_job,
-    rerun::{RerunSpec, plan},
+    rerun::{Rerun, RerunSpec, plan},
     submit::{
         request::SubmitRequest,
         upload::{Upload, abbreviate, reuse},
     },
+    sweep::{Sweep, SweepBase},
 };
 use serde_json::Value;
 
@@ -33,8 +35,8 @@ use crate::{
 };
 
 /// Builds a rerun with the objects in `files`, except those that are work. Reports a note and
-/// returns `None` if no item is left. `directory` replaces the Job's snapshot. If the Job is
-/// another user's, this removes the caller from `request`.
+/// returns `None` if no item is left. If the Job is another user's, this removes the caller from
+/// `request`.
 ///
 /// # Errors
 ///
@@ -44,19 +46,21 @@ pub async fn prepare(
     client: &ApiClient,
     spec: &RerunSpec,
     files: Vec<String>,
-    directory: Option<PathBuf>,
     request: &mut SubmitRequest,
 ) -> Result<Option<Workload>, Failure> {
-    let Some(rerun) = plan(client, &request.namespace, spec).await? else { return Ok(None) };
+    let sweep = Sweep::find(client, &request.namespace, &spec.job).await?.advance().await?;
     if let Some(caller) = &request.caller
-        && let Some(user) = find_other_user(client, &rerun.earlier, caller).await?
+        && let Some(user) = find_other_user(client, &sweep.newest.job, caller).await?
     {
-        if let Some(risk) = find_risk(&rerun.earlier, spec, request, directory.is_some()) {
+        if let Some(risk) = find_risk(&sweep.newest.job, spec, request) {
             return Err(Failure::usage(format!("job/{} belongs to {user}, and {risk}", spec.job)));
         }
         request.caller = None;
     }
-    let mut job = rerun.manifest.clone();
+    let (caller, sources) = (request.caller.as_ref(), spec.changes.sources.clone());
+    let grid = read_on_thread(move || Grid::load(&sources, &read_file)).await?;
+    let Some(rerun) = plan(&sweep, spec, grid, caller).await? else { return Ok(None) };
+    let Rerun { manifest: mut job, inputs, options } = rerun;
     let mut objects = read_supplied(client.clone(), files).await?;
     if request.is_ephemeral_server {
         let missing = references::find_missing(&job, &objects);
@@ -68,44 +72,47 @@ pub async fn prepare(
             )));
         }
     }
-    let inputs = rerun.copy_inputs().await?;
-    let decode_chunks = || inputs.iter().map(decode::<ConfigMap>).collect::<Result<Vec<_>, _>>();
-    let caller = request.caller.as_ref();
+
     let mut upload = None;
-    if let Some(directory) = directory {
-        upload =
-            Some(replace_upload(&mut job, decode_chunks()?, directory, caller.cloned()).await?);
+    if let Some(directory) = spec.changes.upload.clone() {
+        upload = Some(replace_upload(&mut job, inputs.clone(), directory, caller.cloned()).await?);
     } else if let Some(digest) = job["metadata"]["annotations"][UPLOAD_ANNOTATION].as_str() {
         client.report(&format!(
             "using the same files as before (snapshot {}); --upload DIR takes a new snapshot",
             abbreviate(digest)
         ));
         let mut typed: Job = decode(&job)?;
-        // Otherwise the variables are those of the earlier Job.
-        if caller.is_some_and(|caller| runs_as(&typed, caller) || !spec.changes.env.is_empty()) {
-            reuse(client, &mut typed, &request.namespace, &decode_chunks()?, caller).await?;
+        // Otherwise the command and variables are those of the earlier Job.
+        let has_new_paths = options.is_some() || !spec.changes.execution.env.is_empty();
+        if caller.is_some_and(|caller| runs_as(&typed, caller) || has_new_paths) {
+            reuse(client, &mut typed, &request.namespace, &inputs, caller).await?;
             write_job(&mut job, &typed)?;
         }
     }
-    objects.extend(inputs);
+    for chunk in &inputs {
+        objects.push(encode(chunk)?);
+    }
     objects.push(job);
-    Ok(Some(Workload { upload, ..Workload::from_objects(objects, false) }))
+    let name = sweep.name().to_owned();
+    Ok(Some(Workload {
+        upload,
+        base: Some(SweepBase { name, newest: Some(sweep.newest), shares: Vec::new() }),
+        gpus: options.as_ref().unwrap_or(&spec.changes).execution.gpus.clone(),
+        ..Workload::from_objects(objects, options.is_some())
+    }))
 }
 
 /// Says how a rerun of another user's Job would use the caller's rights, and what to do instead.
-fn find_risk(
-    job: &Job,
-    spec: &RerunSpec,
-    request: &SubmitRequest,
-    has_upload: bool,
-) -> Option<&'static str> {
+fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'static str> {
     if request.is_ephemeral_server {
         Some("would run with your rights here; rerun it on its own server, or ask them to")
     } else if reads_stdin(job) {
         Some("would read your standard input; ask them to rerun it")
-    } else if has_upload {
+    } else if spec.changes.upload.is_some() {
         Some("its command could select your ignored files; remove --upload")
-    } else if uses_upload(job) && spec.changes.env.iter().any(|(_, value)| value.contains('/')) {
+    } else if uses_upload(job)
+        && spec.changes.execution.env.iter().any(|(_, value)| value.contains('/'))
+    {
         Some("a path in --env would not lead to its uploaded files; ask them to rerun it")
     } else if collects_files(job) && !request.detach {
         Some(
@@ -123,12 +130,7 @@ async fn replace_upload(
     caller: Option<Caller>,
 ) -> Result<Upload, Failure> {
     let mut job: Job = decode(manifest)?;
-    if !uses_work_directory(&job) {
-        return Err(Failure::usage(
-            "--upload needs a Job that was made with --upload or --collect; start a new one with \
-             `piecework run`",
-        ));
-    }
+
     request_upload(&mut job, &directory)?;
     let (upload, job) = read_on_thread(move || {
         mirror_output_directories(&mut job, &directory);

@@ -8,18 +8,20 @@ use std::{
 };
 
 use k8s_openapi::api::batch::v1::Job;
+use piecework_api::sweep::find_original_uid;
 use piecework_client::untyped::{
     ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
 };
 use piecework_jobs::{
     authorship::find_other_user,
     batch::decode,
-    build::{host, rerun::find_original_uid},
+    build::host,
     caller::Caller,
     collect::collects_files,
-    fields::{is_job, reads_stdin},
+    fields::{is_command_job, is_job, reads_stdin},
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
+    resume,
     submit::{
         created::{CreatedJob, delete},
         default_batches, dependencies, gang,
@@ -30,6 +32,7 @@ use piecework_jobs::{
         ttl,
         upload::check_stored,
     },
+    sweep::SweepBase,
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -69,6 +72,8 @@ pub struct Submission<'a> {
     serves_webhooks: bool,
     /// Set if the caller has named the directory to which collected files return.
     has_upload: bool,
+    /// Set if the only Job continues a sweep.
+    base: Option<SweepBase>,
 }
 
 impl Drop for Submission<'_> {
@@ -92,7 +97,7 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
-        let Workload { documents, is_generated, sources, upload, .. } = workload;
+        let Workload { documents, is_generated, sources, upload, base, .. } = workload;
         let mut submission = Self {
             client,
             request,
@@ -100,6 +105,7 @@ impl<'a> Submission<'a> {
             inputs: Vec::new(),
             transfer: None,
             has_upload: upload.is_some(),
+            base: base.take(),
             all_jobs: Vec::new(),
             jobs: Vec::new(),
             services: Services::default(),
@@ -142,6 +148,7 @@ impl<'a> Submission<'a> {
                     reporter.report(&warning);
                 }
                 preflight::check_history(client, &typed, request).await?;
+                dependencies::remove_expired(client, &mut typed).await;
                 default_batches::apply(client, &mut typed, request).await;
                 submission.transfer = TransferSettings::load(client, &typed, key_owner).await?;
                 match upload.as_ref() {
@@ -150,17 +157,20 @@ impl<'a> Submission<'a> {
                     }
                     None => check_stored(client, &typed).await?,
                 }
+                if let Some(base) = &submission.base {
+                    resume::report_changes(client, base, &typed).await;
+                }
                 write_job(job, &typed)?;
             }
             if needs_dry_run
                 && let Err(failure) = submission.post(job, "All").await
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))
             {
-                return Err(describe_rejection(failure));
+                return Err(submission.describe_rejection(failure));
             }
             jobs.push(job.clone());
         }
-        for warning in dependencies::check(client, &jobs).await? {
+        for warning in dependencies::check(client, &jobs, request.is_ephemeral_server).await? {
             reporter.report(&warning);
         }
         Ok(submission)
@@ -280,10 +290,18 @@ impl<'a> Submission<'a> {
             write_job(&mut job, &typed)?;
         }
         let original_ttl = if self.request.detach { None } else { ttl::extend(&mut job) };
-        let stored = self.post(&job, "").await.map_err(describe_rejection)?;
-        let created = CreatedJob::new(&self.resources, stored, original_ttl)?;
+        if let Some(base) = &self.base {
+            base.ensure_current(client, &self.request.namespace).await?;
+        }
+        let stored =
+            self.post(&job, "").await.map_err(|failure| self.describe_rejection(failure))?;
+        let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
+        created.earlier = self.base.take().map(|base| base.shares.into()).unwrap_or_default();
         let server = self.request.server_url.as_ref().map(|url| format!(" on {url}"));
-        let name = created.object.qualified_name();
+        let name = match is_command_job(&created.job) {
+            true => format!("job/{}", created.object.name),
+            false => created.object.qualified_name(),
+        };
         reporter.report(&format!("{name} created{}", server.unwrap_or_default()));
         self.all_jobs.push(created.clone());
         self.jobs.push(created.clone());
@@ -304,7 +322,8 @@ impl<'a> Submission<'a> {
             return Ok(Some(caller));
         }
         // Unlike reading the Namespace, this needs no further permission.
-        let admitted = self.post(manifest, "All").await.map_err(describe_rejection)?;
+        let admitted =
+            self.post(manifest, "All").await.map_err(|failure| self.describe_rejection(failure))?;
         match find_other_user(self.client, &decode(&admitted)?, caller).await? {
             None => Ok(Some(caller)),
             Some(user) if writes_here => Err(RunError::rejected(format!(
@@ -319,6 +338,18 @@ impl<'a> Submission<'a> {
                 Ok(None)
             }
         }
+    }
+
+    fn describe_rejection(&self, failure: Failure) -> RunError {
+        let exists = failure.code() == 409;
+        if let Some(base) = self.base.as_ref().filter(|base| exists && base.newest.is_some()) {
+            return base.describe_conflict().into();
+        }
+        let mut error = RunError::from(failure);
+        if exists {
+            error.message.push_str("; delete it first, or use a different name");
+        }
+        error
     }
 
     async fn post(&self, object: &Value, dry_run: &str) -> Result<Value, Failure> {
@@ -356,7 +387,7 @@ impl<'a> Submission<'a> {
     /// Deletes the inputs and the Jobs of the current stage.
     pub async fn roll_back(&self, reporter: &dyn Reporter) {
         for job in &self.jobs {
-            if !clean_up(&job.object.qualified_name(), delete(self.client, job), reporter).await {
+            if !clean_up(&job.format_title(), delete(self.client, job), reporter).await {
                 return;
             }
         }
@@ -416,15 +447,6 @@ async fn finish_creation(
         let _ = tokio::time::timeout(INTERRUPTED_CREATION_TIMEOUT, creating).await;
     }
     result
-}
-
-fn describe_rejection(failure: Failure) -> RunError {
-    let exists = failure.code() == 409;
-    let mut error = RunError::from(failure);
-    if exists {
-        error.message.push_str("; delete it first, or use a different name");
-    }
-    error
 }
 
 /// Creates the namespaces that the manifest uses, which an ephemeral server does not have yet.

@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{
-    extensions::OOM_MEMORY_CAP_ANNOTATION, items::RERUN_OF_ANNOTATION, kinds::explain_unsupported,
+    extensions::OOM_MEMORY_CAP_ANNOTATION,
+    items::RERUN_OF_ANNOTATION,
+    kinds::explain_unsupported,
+    sweep::{Continuation, DIRECTORY_ANNOTATION},
 };
-use piecework_client::untyped::{Failure, Reporter};
+use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{
     Argument,
     text::{neutralize, quote},
@@ -17,14 +20,18 @@ use piecework_jobs::{
     build::{
         command::{build, draw_name_suffix},
         files::mirror_output_directories,
-        gang, host, portability, preview,
+        gang,
+        gpus::GpuRequest,
+        host, portability, preview,
         sources::{Grid, Source, read_file},
         spec::CommandSpec,
     },
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
-    submit::{inputs, upload::Upload},
+    resume,
+    submit::{inputs, request::SubmitRequest, upload::Upload},
+    sweep::SweepBase,
 };
 use serde_json::Value;
 
@@ -87,6 +94,12 @@ pub struct Workload {
     pub(crate) sources: Vec<Source>,
     /// The files to store for the only Job.
     pub upload: Option<Upload>,
+    /// Set for `--resume`, which [`Self::resume`] applies.
+    pub resumes: bool,
+    /// Set if the only Job was planned from the state of a sweep.
+    pub(crate) base: Option<SweepBase>,
+    /// The `--gpus` that a rerun has yet to request.
+    pub gpus: Option<GpuRequest>,
 }
 
 impl Workload {
@@ -124,7 +137,7 @@ impl Workload {
         let grid = Grid::load(&spec.sources, &read_file)?;
         if grid.as_ref().is_some_and(|grid| grid.count_items() == 0) {
             // `results NAME` and `--after NAME` would take an earlier Job for this one.
-            let Some(name) = &spec.name else { return Ok(None) };
+            let Some(name) = spec.name.as_ref().filter(|_| !spec.resume) else { return Ok(None) };
             return Err(Failure::usage(format!(
                 "cannot create job/{name}, because the input has no items; check the input, or \
                  remove --name to allow an empty one"
@@ -140,9 +153,43 @@ impl Workload {
             chunks.into_iter().map(|chunk| fields::encode(&chunk)).chain([fields::encode(&job)]);
         Ok(Some(Self {
             sources: spec.sources.clone(),
+            resumes: spec.resume,
             upload,
             ..Self::from_objects(objects.collect::<Result<_, _>>()?, true)
         }))
+    }
+
+    /// Returns the name and directory of the sweep that a rerun or a resume continues.
+    pub fn find_continued_sweep(&self) -> Option<(String, String)> {
+        let job = self.jobs().next().filter(|_| self.resumes || self.base.is_some())?;
+        let directory = find_annotation(&job, DIRECTORY_ANNOTATION).unwrap_or_default();
+        Some((Continuation::from_job(&job).name, directory.to_owned()))
+    }
+
+    /// Applies `--resume`, if it is set. Returns the name of the sweep if that is already running
+    /// these items, so that nothing is to be submitted.
+    ///
+    /// # Errors
+    ///
+    /// See [`resume::plan`].
+    pub async fn resume(
+        &mut self,
+        client: &ApiClient,
+        request: &SubmitRequest,
+    ) -> Result<Option<String>, Failure> {
+        if !self.resumes {
+            return Ok(None);
+        }
+        let chunks = self.decode_chunks()?;
+        let Some(Document { object, .. }) = self.documents.last_mut() else { return Ok(None) };
+        let mut job = decode(object)?;
+        self.base = resume::plan(client, request, &mut job, &chunks).await?;
+        write_job(object, &job)?;
+        Ok(job.metadata.name.filter(|_| self.base.is_none()))
+    }
+
+    fn decode_chunks(&self) -> Result<Vec<ConfigMap>, Failure> {
+        self.objects().filter(|object| inputs::is_chunk(object)).map(decode).collect()
     }
 
     /// Passes the command of each item to `print`, quoted for a shell.
@@ -154,8 +201,7 @@ impl Workload {
         &self,
         print: &mut dyn FnMut(String) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let chunks = self.objects().filter(|object| inputs::is_chunk(object));
-        let chunks: Vec<ConfigMap> = chunks.map(decode::<ConfigMap>).collect::<Result<_, _>>()?;
+        let chunks = self.decode_chunks()?;
         self.jobs().try_for_each(|mut job| {
             portability::restore(&mut job);
             preview::print_commands(&job, &chunks, print)
@@ -281,6 +327,8 @@ impl Workload {
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let warn = |text: &str| reporter.report(&neutralize(text));
+        // A list that has one item today may have more tomorrow.
+        let is_followed = is_followed && (!self.resumes || self.sources.is_empty());
         for Document { object, .. } in &mut self.documents {
             let Some(job) = &mut read_job(object) else { continue };
             if host::runs_as(job, caller)
@@ -291,7 +339,7 @@ impl Workload {
             if !self.is_generated && host::runs_as(job, caller) {
                 warn("this Job runs on the host as you, with the variables of this shell");
             }
-            let is_new = self.is_generated && fields::is_command_job(job);
+            let is_new = self.is_generated && self.base.is_none() && fields::is_command_job(job);
             match (caller.stdin, fields::reads_stdin(job)) {
                 (StdinKind::Null, true) if !is_new => {
                     return Err(RunError::rejected(

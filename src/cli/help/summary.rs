@@ -8,7 +8,7 @@ const JOB_OPTIONS: &str = "\
 Options:
   --host              Run on this machine, as your shell would
   --image IMAGE       Run in a container; --here adds the current directory
-  --name NAME         Name the Job, for `results`, `why` and `rerun`
+  --name NAME, --resume   Name the Job; skip the items that it has finished
   --upload DIR, --collect PATTERN   Work in a copy of DIR; bring files back
   --array RANGE       One item for each number, such as 1-100, as {}
   --each-line FILE    One item for each line (- is standard input), as {}

@@ -7,7 +7,7 @@ use piecework_api::{
     admission::{network_policy, quota},
     backoff_curve, cron, driver_volume, extensions, files,
     items::{self, PathPart, Placeholder, batch},
-    node_labels, share_weight, team, volume_binding,
+    node_labels, share_weight, sweep, team, volume_binding,
 };
 
 use super::NOTICE;
@@ -188,6 +188,13 @@ const JOB: Section = Section {
             items::RERUN_OF_ANNOTATION,
             "The UID of the original Job. Set by `piecework rerun`, also as a label.",
         ),
+        (
+            sweep::SWEEP_ANNOTATION,
+            "The place of a rerun among the others, and how the items outside it ended.",
+        ),
+        (sweep::DIRECTORY_ANNOTATION, "The directory in which a command was started."),
+        (sweep::COMMAND_LINE_ANNOTATION, "A command as it was typed, for lists."),
+        (sweep::OPTIONS_ANNOTATION, "The options of a command, for `--resume` and `rerun`."),
     ],
 };
 

@@ -98,15 +98,6 @@ impl Inputs {
         Ok(inputs)
     }
 
-    /// Returns the same layout under another name, for a copy of the chunks.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the name is invalid.
-    pub fn with_name(&self, name: &str) -> Result<Self, InputsError> {
-        Ok(Inputs { ends: self.ends.clone(), ..Self::new(name)? })
-    }
-
     /// Returns the name, which is the value of each chunk's [`INPUTS_LABEL`].
     pub fn name(&self) -> &str {
         &self.name

@@ -50,6 +50,11 @@ impl Parameters {
         &self.names
     }
 
+    /// Returns whether each line is a JSON array.
+    pub fn has_rows(&self) -> bool {
+        self.has_rows
+    }
+
     /// Returns one value for each name. Those that a malformed line lacks are empty.
     pub fn decode(&self, input: &str) -> Vec<String> {
         let row = if self.has_rows { decode_row(input) } else { None };

@@ -8,7 +8,7 @@ use piecework_api::items::ItemIndexes;
 use piecework_jobs::build::sources::Source;
 
 /// Options of GNU parallel, and what to use instead.
-const UNSUPPORTED: [(&str, &str); 10] = [
+const UNSUPPORTED: [(&str, &str); 8] = [
     ("arg-file", "--each-line FILE"),
     ("colsep", "--each-row FILE, for CSV or TSV with a header"),
     ("header", "--each-row FILE, for CSV or TSV with a header"),
@@ -16,8 +16,6 @@ const UNSUPPORTED: [(&str, &str); 10] = [
     ("halt", "--max-fails N"),
     ("joblog", "`piecework results JOB -o csv` afterwards"),
     ("results", "`piecework results JOB --dir DIR` afterwards"),
-    ("resume", "`piecework rerun JOB --failed`"),
-    ("resume-failed", "`piecework rerun JOB --failed`"),
     ("pipe", "split(1), and --each-line for the names of the parts"),
 ];
 

@@ -37,6 +37,11 @@ pub struct CommandOptions {
     /// Name of the Job [default: the program's name and a random suffix].
     #[arg(long, value_parser = parse_name)]
     pub name: Option<String>,
+    /// Continue the Job of this name and directory: run only the items that have no result yet,
+    /// and deliver the output and files of all.
+    #[arg(long, alias = "resume-failed", requires = "name")]
+    #[arg(conflicts_with_all = ["gang", "interactive", "tty"], help_heading = "Items")]
+    pub resume: bool,
     /// Container image to run the command in. Files are kept by --here, --mount or --collect.
     #[arg(long, conflicts_with = "host", value_parser = check_image)]
     pub image: Option<String>,
@@ -80,7 +85,7 @@ pub struct CommandOptions {
     pub policies: PolicyOptions,
 }
 
-/// The settings that `rerun` can change.
+/// How items run.
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Execution")]
 pub struct ExecutionOptions {
@@ -197,10 +202,15 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
         _ => "Directory",
     };
     let source = path.to_str().ok_or("the path is not valid UTF-8; rename it")?.to_owned();
-    Ok(Mount { source, kind, destination: parse_container_path(destination)?, is_read_only })
+    Ok(Mount {
+        source,
+        kind: kind.into(),
+        destination: parse_container_path(destination)?,
+        is_read_only,
+    })
 }
 
-pub(crate) fn parse_upload(text: &str) -> Result<PathBuf, String> {
+fn parse_upload(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text).canonicalize().map_err(|error| error.to_string())?;
     path.is_dir().then_some(path).ok_or_else(|| "expected a directory, such as .".into())
 }
@@ -231,6 +241,7 @@ impl From<CommandOptions> for CommandSpec {
         Self {
             command: options.command,
             name: options.name,
+            resume: options.resume,
             image: options.image,
             keep_entrypoint: options.keep_entrypoint,
             host: options.host,

@@ -9,12 +9,13 @@ use piecework_jobs::{
     build::{
         command::build,
         preview::print_commands,
-        rerun::{self, Portion},
+        rerun::{self, Template},
         sources::Grid,
         spec::CommandSpec,
     },
     caller::Caller,
     submit::default_batches,
+    sweep::ItemList,
 };
 use serde_json::json;
 
@@ -163,27 +164,37 @@ fn errors_name_the_fix() {
 }
 
 #[test]
-fn reruns_narrow_to_the_items_that_never_succeeded() {
-    let mut job = build_job("--name a --image i --array 10-14 --after b -- a {}");
-    job.metadata.uid = Some("11111111-1111-1111-1111-111111111111".into());
-    job.status.get_or_insert_default().completed_indexes = Some("0,2-3".into());
-    let portion = rerun::find_remaining(&job, &[]).unwrap();
-    let name = rerun::format_name(&job, 1);
-    let mut next = rerun::build(&job, &name, &portion, &Default::default(), [0; 5]).unwrap();
-    assert_eq!(
-        json!(next.metadata.annotations),
-        json!({
-            "piecework.dev/command": "true",
-            "piecework.dev/fail-stopped-pods": "true",
-            "piecework.dev/indexes": "11,14",
-            "piecework.dev/rerun-of": job.metadata.uid,
-        })
-    );
-    assert_eq!(rerun::format_name(&next, 2), "a-rerun-2");
-    for (completed, expected) in [("0", Some(Portion::Items("14".parse().unwrap()))), ("0,1", None)]
-    {
-        next.status.get_or_insert_default().completed_indexes = Some(completed.into());
-        assert_eq!(rerun::find_remaining(&job, &[next.clone()]), expected);
+fn a_rebuilt_job_equals_one_that_was_given_all_options() {
+    for (earlier, changes, expected) in [
+        (
+            "--host --array 1-9 -j3 -e A=1 -- a {}",
+            "-- b {}",
+            "--host --array 1-9 -j3 -e A=1 -- b {}",
+        ),
+        (
+            "--host --timeout 5s --after b -- a",
+            "--image i",
+            "--image i --here --timeout 5s --after b -- a",
+        ),
+        ("--image i --mount /:/m -- a", "--host", "--host -- a"),
+        (
+            "--image i -e A=1 -e B=1 -- a",
+            "-e B=2 --gang 2",
+            "--image i -e A=1 -e B=2 --gang 2 -- a",
+        ),
+        ("--image i --collect x -- a", "--collect y", "--image i --collect x --collect y -- a"),
+        ("--host --shell -- a|b", "-- c|d", "--host --shell -- c|d"),
+        ("--host --shell -- a|b", "-- c d", "--host -- c d"),
+        ("--host --array 1-9 --max-fails 1 -- a", "--array 5-20", "--host --array 5-20 -- a"),
+    ] {
+        let job = build_job(&format!("--name a {earlier}"));
+        let changes =
+            CommandLine::parse_from(["rerun"].into_iter().chain(changes.split(' '))).options.into();
+        assert!(rerun::needs_rebuild(&job, &changes));
+        let template = Template { newest: &job, first: &job, items: &ItemList::from_job(&job, 0) };
+        let elsewhere = Caller { cpus: 4, directory: Some("/tmp".into()), ..Caller::default() };
+        let (_, next) = template.rebuild(&changes, None, Some(&elsewhere), [0; 5]).unwrap();
+        assert_eq!(next, build_job(&format!("--name a {expected}")), "{expected}");
     }
 }
 
@@ -216,8 +227,9 @@ fn rerun_keeps_batches_unless_an_option_changes_them() {
         ("--batch=off", None),
         ("--max-memory=2Gi", None),
     ] {
-        let changes = CommandLine::parse_from(["rerun", flag]).options.execution.into();
-        let next = rerun::build(&job, "b", &Portion::All, &changes, [0; 5]).unwrap();
+        let changes = CommandLine::parse_from(["rerun", flag]).options.into();
+        let template = Template { newest: &job, first: &job, items: &ItemList::from_job(&job, 0) };
+        let (_, next) = template.copy(&changes, [0; 5]).unwrap();
         assert_eq!(find_annotation(&next, "piecework.dev/batch"), expected);
     }
 }
@@ -225,14 +237,5 @@ fn rerun_keeps_batches_unless_an_option_changes_them() {
 #[test]
 fn rerun_name_leaves_room_for_the_highest_index() {
     let job = build_job(&format!("--name {} --image i --array 7,100000 -- a", "a".repeat(55)));
-    assert_eq!(format!("{}-100000", rerun::format_name(&job, 1)).len(), 63);
-}
-
-#[test]
-fn non_indexed_rerun_runs_the_missing_completions() {
-    let job = |succeeded| -> Job {
-        decode(&json!({"spec": {"completions": 5}, "status": {"succeeded": succeeded}})).unwrap()
-    };
-    assert_eq!(rerun::find_remaining(&job(2), &[job(1)]), Some(Portion::Completions(2)));
-    assert_eq!(rerun::find_remaining(&job(2), &[job(3)]), None);
+    assert_eq!(format!("{}-100000", rerun::format_name(&job, &"a".repeat(55), 1)).len(), 63);
 }

@@ -217,7 +217,7 @@ async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, 
 async fn read_related(
     history: &HistoryClient,
     record: &JobRecord,
-    related: &mut Vec<RelatedJob>,
+    related: &mut [RelatedJob],
 ) -> Result<(), ApiError> {
     let namespace = &record.metadata.namespace;
     for dependency in related.iter_mut() {

@@ -9,7 +9,7 @@ use k8s_openapi::api::{
         ObjectFieldSelector, PodSpec, PodTemplateSpec, Volume, VolumeMount,
     },
 };
-use kube::core::ObjectMeta;
+use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
     extensions, host_process,
     items::{
@@ -19,6 +19,7 @@ use piecework_api::{
         raw_bytes,
     },
     names,
+    sweep::DIRECTORY_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
 
@@ -32,8 +33,8 @@ use crate::{
     access::{add_reference, job_spec_mut, pod_spec_mut, set_annotation},
     caller::{Caller, UnixUser},
     fields::{
-        HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER, is_single_command, open_stdin,
-        uses_host,
+        HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER, find_inputs, is_single_command,
+        open_stdin, uses_host,
     },
 };
 
@@ -58,7 +59,7 @@ pub fn build(
     let name = options.name.clone().unwrap_or_else(|| generate_name(options, random));
     let mut job = Job {
         metadata: ObjectMeta {
-            name: Some(name.clone()),
+            name: Some(name),
             labels: Some([(MANAGED_BY_LABEL.into(), MANAGER.into())].into()),
             ..ObjectMeta::default()
         },
@@ -88,17 +89,13 @@ pub fn build(
     if let [Source::Array(indexes)] = &options.sources[..] {
         items = Some(indexes.clone());
     } else if let Some(grid) = grid {
-        let (inputs, chunks) =
-            Inputs::split(&generate_inputs_name(&name, random), grid.iter_lines())
-                .map_err(|error| Failure::usage(format!("cannot store the items: {error}")))?;
+        objects = store_lines(&mut job, grid.iter_lines(), random)?;
         if !grid.has_plain_lines() {
             let names = grid.list_names();
             let names = Vec::from_iter(names.iter().map(String::as_str));
             set_annotation(&mut job, PARAMETERS_ANNOTATION, Parameters::encode(&names));
         }
-        objects = chunks;
-        set_annotation(&mut job, INPUTS_ANNOTATION, inputs.to_string());
-        items = Some(ItemIndexes::from_count(inputs.line_count()));
+        items = find_inputs(&job).map(|inputs| ItemIndexes::from_count(inputs.line_count()));
     }
     if let Some(items) = items {
         let spec = job_spec_mut(&mut job);
@@ -128,13 +125,26 @@ pub fn build(
         }
         open_stdin(&mut job, options.tty);
     }
-    for (_, annotation, value) in list_policies(&options.policies) {
-        if let Some(value) = value {
-            set_annotation(&mut job, annotation, value);
-        }
+    apply_policies(&mut job, &options.policies);
+    options.record(&mut job);
+    if let Some(directory) = &caller.directory {
+        set_annotation(
+            &mut job,
+            DIRECTORY_ANNOTATION,
+            raw_bytes::encode(directory.as_os_str().as_encoded_bytes()),
+        );
     }
     validate(&job)?;
     Ok((objects, job))
+}
+
+/// Writes the policies that are set.
+pub(super) fn apply_policies(job: &mut Job, policies: &PolicySpec) {
+    for (_, annotation, value) in list_policies(policies) {
+        if let Some(value) = value {
+            set_annotation(job, annotation, value);
+        }
+    }
 }
 
 /// Runs a Job with these IDs.
@@ -168,10 +178,18 @@ pub fn find_flag(annotation: &str) -> Option<&'static str> {
     }
 }
 
-/// Returns a name that differs from the inputs of an earlier Job of the same name, which the
-/// garbage collector may be about to delete.
-pub(super) fn generate_inputs_name(job: &str, random: [u8; 5]) -> String {
-    names::generate(&format!("{job}-inputs-"), random)
+/// Returns the ConfigMaps that hold `lines`, and makes `job` refer to them.
+pub(super) fn store_lines(
+    job: &mut Job,
+    lines: impl IntoIterator<Item = impl AsRef<str>>,
+    random: [u8; 5],
+) -> Result<Vec<ConfigMap>, Failure> {
+    // The garbage collector may be about to delete the inputs of an earlier Job of this name.
+    let name = names::generate(&format!("{}-inputs-", job.name_any()), random);
+    let (inputs, chunks) = Inputs::split(&name, lines)
+        .map_err(|error| Failure::usage(format!("cannot store the items: {error}")))?;
+    set_annotation(job, INPUTS_ANNOTATION, inputs.to_string());
+    Ok(chunks)
 }
 
 /// Returns the flag, annotation and value of each policy.
@@ -246,7 +264,7 @@ fn build_pod_spec(
         // The same path inside and outside keeps absolute file names valid.
         let mount = Mount {
             source: path.into(),
-            kind: "Directory",
+            kind: "Directory".into(),
             destination: path.into(),
             is_read_only: false,
         };
@@ -269,7 +287,7 @@ fn build_pod_spec(
 
 fn add_mount(pod: &mut PodSpec, name: &str, mount: &Mount) {
     let source =
-        HostPathVolumeSource { path: mount.source.clone(), type_: Some(mount.kind.into()) };
+        HostPathVolumeSource { path: mount.source.clone(), type_: Some(mount.kind.clone()) };
     let volume = Volume { name: name.into(), host_path: Some(source), ..Volume::default() };
     add_volume(pod, volume, &mount.destination, mount.is_read_only);
 }

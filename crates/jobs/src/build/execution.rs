@@ -29,7 +29,7 @@ use crate::{
         find_annotation, find_limit, job_spec, job_spec_mut, main_container, main_container_mut,
         pod_spec, pod_spec_mut, remove_annotations, set_annotation, set_resource,
     },
-    fields::{escape, is_command_job},
+    fields::{escape, find_inputs, is_command_job},
 };
 
 /// The first and the longest retry delay of a command Job.
@@ -45,8 +45,11 @@ pub fn set_items(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
     if let Some(limit) = spec.max_failed_indexes.map(i64::from).or(required) {
         spec.max_failed_indexes = Some(narrow("maxFailedIndexes", limit.min(count))?);
     }
-    if items.last() != items.len().checked_sub(1)
+    if items.is_empty() {
+        remove_annotations(job, &[INDEXES_ANNOTATION]);
+    } else if items.last() != items.len().checked_sub(1)
         || find_annotation(job, INDEXES_ANNOTATION).is_some()
+        || find_inputs(job).is_some_and(|inputs| inputs.line_count() != items.len())
     {
         set_annotation(job, INDEXES_ANNOTATION, items.to_string());
     }

@@ -16,7 +16,7 @@ use crate::access::{iter_limits, pod_spec, pod_spec_mut, set_resource};
 pub const DEFAULT_KIND: &str = "nvidia.com/gpu";
 
 /// The value of `--gpus`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct GpuRequest {
     /// An extended resource, such as `amd.com/gpu`.
     pub kind: Option<String>,

@@ -8,6 +8,7 @@ pub mod gang;
 pub mod gpus;
 pub mod host;
 mod interpreters;
+mod options;
 pub mod portability;
 pub mod preview;
 pub mod references;

@@ -17,6 +17,7 @@ use piecework_api::{
         RERUN_OF_ANNOTATION, batch::MAY_BATCH_ANNOTATION,
     },
     launcher::{self, LOG_START, LOG_START_VARIABLE, Launcher},
+    sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION, SWEEP_ANNOTATION},
     team::ACCOUNT_ANNOTATION,
 };
 use piecework_client::untyped::{Failure, Reporter};
@@ -48,11 +49,15 @@ const ADVISORY: &[&str] = &[
     ACCOUNT_ANNOTATION,
     BASE_ANNOTATION,
     CAP_ANNOTATION,
+    COMMAND_LINE_ANNOTATION,
+    DIRECTORY_ANNOTATION,
     MAY_BATCH_ANNOTATION,
+    OPTIONS_ANNOTATION,
     PARAMETERS_ANNOTATION,
     PROGRAM_ANNOTATION,
     RERUN_OF_ANNOTATION,
     SUBMITTER_ANNOTATION,
+    SWEEP_ANNOTATION,
     UPLOAD_DIRECTORY_ANNOTATION,
 ];
 /// The launcher implements these for a command.
@@ -81,6 +86,8 @@ pub fn translate(
 pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     // Users have other names on other servers.
     remove_annotations(job, &[SUBMITTER_ANNOTATION]);
+    // These would be wrong once the manifest is edited or moved.
+    remove_annotations(job, &[COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION]);
     // Only a submission can connect these to a bucket.
     let transfers = [(UPLOAD_ANNOTATION, "--upload"), (COLLECT_ANNOTATION, "--collect")]
         .into_iter()

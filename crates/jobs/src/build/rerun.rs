@@ -1,32 +1,48 @@
 //! Derives a new Job from a finished one.
 
-use k8s_openapi::api::batch::v1::{Job, JobSpec};
+use k8s_openapi::api::{
+    batch::v1::{Job, JobSpec},
+    core::v1::ConfigMap,
+};
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
-    extensions::{self, DependencyKind},
+    extensions,
+    files::UPLOAD_ANNOTATION,
     gang::min_count,
-    items::{INPUTS_ANNOTATION, ItemIndexes, RERUN_OF_ANNOTATION},
+    image_pin::IMAGE_ANNOTATION,
+    items::{ItemIndexes, RERUN_OF_ANNOTATION},
     names::MAX_LABEL_BYTES,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+    sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
 };
 use piecework_client::untyped::Failure;
-use piecework_reconcile::job::conditions::{COMPLETE, find_true};
 
 use super::{
-    command::generate_inputs_name, execution, gang, portability, spec::ExecutionSpec,
+    command, execution, files, gang, portability,
+    sources::{Grid, Source},
+    spec::CommandSpec,
     validate::validate,
 };
 use crate::{
-    access::{find_annotation, job_spec, job_spec_mut, job_status, remove_keys, set_annotation},
-    fields::{find_inputs, is_command_job},
+    access::{
+        find_annotation, job_spec, job_spec_mut, main_container, main_container_mut, remove_keys,
+        set_annotation,
+    },
+    caller::Caller,
+    fields::{
+        has_terminal, is_command_job, is_single_command, open_stdin, reads_stdin, uses_host,
+        uses_work_directory,
+    },
+    sweep::ItemList,
 };
 
-/// Repeats the annotation, by which Jobs cannot be selected.
-pub const RERUN_OF_LABEL: &str = RERUN_OF_ANNOTATION;
-const NAME_INFIX: &str = "-rerun-";
+/// The most that the indexes of a Job can take of the 256 KiB for all its annotations.
+const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 5] = [
+const STALE_ANNOTATIONS: [&str; 7] = [
+    RERUN_OF_ANNOTATION,
+    SWEEP_ANNOTATION,
     "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
@@ -42,132 +58,184 @@ const KUEUE_ADMISSION_KEYS: [&str; 5] = [
     "kueue.x-k8s.io/workload",
 ];
 
-/// The part of a Job to run again.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Portion {
-    All,
-    /// These items of an Indexed Job.
-    Items(ItemIndexes),
-    /// This many completions of a non-indexed Job.
-    Completions(i32),
+/// Returns whether `changes` need a Job that is built from options. The others can be made to a
+/// copy of any Job.
+pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
+    let CommandSpec { name, image, upload, execution, policies, .. } = changes.clone();
+    let image = image.filter(|_| !uses_host(earlier));
+    let upload = upload.filter(|_| uses_work_directory(earlier));
+    *changes != CommandSpec { name, image, upload, execution, policies, ..CommandSpec::default() }
 }
 
-/// Returns what has succeeded neither in `job` nor in `reruns`, or `None` if nothing is left.
-/// A gang remains as a whole until one of them is complete.
-pub fn find_remaining(job: &Job, reruns: &[Job]) -> Option<Portion> {
-    let mut jobs = reruns.iter().chain([job]);
-    if is_gang(job) {
-        return jobs
-            .all(|job| find_true(job_status(job), COMPLETE).is_none())
-            .then_some(Portion::All);
+/// The source of a Job that runs all items of a sweep, and is not linked to it yet.
+pub struct Template<'a> {
+    pub newest: &'a Job,
+    /// The last Job that ran all items.
+    pub first: &'a Job,
+    /// With their lines.
+    pub items: &'a ItemList,
+}
+
+impl Template<'_> {
+    /// Returns new inputs, and a copy of the newest Job with `changes`, apart from its image and upload.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `changes` do not suit the Job.
+    pub fn copy(
+        &self,
+        changes: &CommandSpec,
+        random: [u8; 5],
+    ) -> Result<(Vec<ConfigMap>, Job), Failure> {
+        let mut job = copy_definition(self.newest);
+        portability::restore(&mut job);
+        let inputs = match &self.items.lines[..] {
+            [] => Vec::new(),
+            lines => command::store_lines(&mut job, lines, random)?,
+        };
+        let (spec, whole) = (job_spec_mut(&mut job), job_spec(self.first));
+        let earlier_successes = Continuation::from_job(self.first).succeeded;
+        spec.completions =
+            whole.completions.map(|own| own.saturating_add_unsigned(earlier_successes));
+        spec.success_policy.clone_from(&whole.success_policy);
+        // With the earlier `--max-fails`, the same items would stop the Job before the rest ran.
+        spec.max_failed_indexes = whole.max_failed_indexes.filter(|_| !is_command_job(self.newest));
+        if ItemIndexes::from_job(self.newest).is_some() {
+            execution::set_items(&mut job, &self.items.indexes)?;
+        }
+        if gang::uses_gang(&job) {
+            gang::check_execution(&changes.execution)?;
+        }
+        execution::apply(&mut job, &changes.execution)?;
+        command::apply_policies(&mut job, &changes.policies);
+        if let Ok(options) = CommandSpec::from_job(self.newest) {
+            options.merge(changes)?.record(&mut job);
+        }
+        Ok((inputs, job))
     }
-    if let Some(items) = ItemIndexes::from_job(job) {
-        let remaining = jobs.fold(items, |rest, job| rest.difference(&ItemIndexes::completed(job)));
-        return (!remaining.is_empty()).then_some(Portion::Items(remaining));
+
+    /// Like [`Self::copy`], but builds the Job from its recorded options. `grid` has the items of any
+    /// sources in `changes`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no `caller` or the Job has no options, or if the result is invalid.
+    pub fn rebuild(
+        &self,
+        changes: &CommandSpec,
+        mut grid: Option<Grid>,
+        caller: Option<&Caller>,
+        random: [u8; 5],
+    ) -> Result<(Vec<ConfigMap>, Job), Failure> {
+        let name = Continuation::from_job(self.newest).name;
+        let refuse = |reason| {
+            Failure::usage(format!(
+                "cannot change the command, items or files of job/{name}, because {reason}; start \
+                 a new Job with `piecework run`"
+            ))
+        };
+        let mut options = CommandSpec::from_job(self.newest).map_err(refuse)?.merge(changes)?;
+        let caller = caller.ok_or_else(|| refuse("it is another user's"))?;
+        let directory = find_annotation(self.newest, DIRECTORY_ANNOTATION).map(Into::into);
+        let caller = Caller { directory, ..caller.clone() };
+        (options.name, options.sources) = (Some(name), changes.sources.clone());
+        let keeps_items = changes.sources.is_empty() && runs_items_separately(self.newest);
+        if keeps_items && self.items.lines.is_empty() {
+            options.sources = vec![Source::Array(self.items.indexes.clone())];
+        } else if keeps_items {
+            options.sources = vec![Source::Lines { file: String::new(), is_null_separated: false }];
+            grid = Some(Grid::from_lines(&self.items.parameters, &self.items.lines));
+        }
+        gang::check_options(&options)?;
+        let (inputs, mut job) = command::build(&options, grid.as_ref(), &caller, random)?;
+        if keeps_items {
+            execution::set_items(&mut job, &self.items.indexes)?;
+        }
+        if let Some(directory) = options.upload.as_ref().or(caller.directory.as_ref()) {
+            files::mirror_output_directories(&mut job, directory);
+        }
+        self.keep_submitted(&mut job, &options);
+        Ok((inputs, job))
     }
-    let succeeded = jobs.filter_map(|job| job_status(job).succeeded).fold(0, i32::saturating_add);
-    match job_spec(job).completions {
-        Some(total) => (succeeded < total).then(|| Portion::Completions(total - succeeded)),
-        // One success means that a work queue is empty.
-        None => (succeeded == 0).then_some(Portion::All),
+
+    /// Keeps what the submission has added to the options: versions of files, and standard input.
+    fn keep_submitted(&self, job: &mut Job, options: &CommandSpec) {
+        let keeps_image = !options.host && !uses_host(self.newest);
+        if keeps_image {
+            main_container_mut(job).image.clone_from(&main_container(self.newest).image);
+        }
+        for (key, is_kept) in
+            [(IMAGE_ANNOTATION, keeps_image), (UPLOAD_ANNOTATION, options.upload.is_some())]
+        {
+            if let Some(value) = find_annotation(self.newest, key).filter(|_| is_kept) {
+                set_annotation(job, key, value);
+            }
+        }
+        if reads_stdin(self.newest) && is_single_command(job) {
+            open_stdin(job, has_terminal(self.newest));
+        }
     }
 }
 
-/// Selects `items` of `job`, whatever their outcome.
-///
-/// # Errors
-///
-/// Fails if the Job lacks one of them, or cannot run them on their own.
-pub fn select_items(job: &Job, items: &ItemIndexes) -> Result<Portion, Failure> {
-    let problem = match ItemIndexes::from_job(job) {
-        _ if is_gang(job) => "is a gang, whose members only run together; remove --index".into(),
-        None => "is not an Indexed Job; remove --index".into(),
-        Some(all) => match items.iter().find(|index| !all.contains(*index)) {
-            Some(index) => format!("has no item {index}; choose from {all}"),
-            None => return Ok(Portion::Items(items.clone())),
-        },
-    };
-    Err(Failure::usage(format!("job/{} {problem}", job.name_any())))
+/// Returns whether some items of `job` can run without the others.
+pub fn runs_items_separately(job: &Job) -> bool {
+    ItemIndexes::from_job(job).is_some() && !is_gang(job)
 }
 
 fn is_gang(job: &Job) -> bool {
     min_count(job_spec(job)).is_some() || gang::uses_gang(job)
 }
 
-/// Returns the UID of the Job that `job` reruns, or else its own.
-pub fn find_original_uid(job: &Job) -> &str {
-    find_annotation(job, RERUN_OF_ANNOTATION).or(job.metadata.uid.as_deref()).unwrap_or_default()
+/// Checks `--index` against a Job that has all items of the sweep `name`.
+pub(crate) fn check_indexes(job: &Job, name: &str, items: &ItemIndexes) -> Result<(), Failure> {
+    let problem = match ItemIndexes::from_job(job) {
+        _ if is_gang(job) => "is a gang, whose members only run together; remove --index".into(),
+        None => "is not an Indexed Job; remove --index".into(),
+        Some(all) => match items.iter().find(|index| !all.contains(*index)) {
+            Some(index) => format!("has no item {index}; choose from {all}"),
+            None => return Ok(()),
+        },
+    };
+    Err(Failure::usage(format!("job/{name} {problem}")))
 }
 
-/// Splits a Job's name into the original's name and the rerun number, which is 0 for an original.
-pub fn split_name(job: &Job) -> (&str, u32) {
-    let name = job.metadata.name.as_deref().unwrap_or_default();
-    name.rsplit_once(NAME_INFIX)
-        .filter(|_| find_annotation(job, RERUN_OF_ANNOTATION).is_some())
-        .and_then(|(base, number)| Some((base, number.parse().ok()?)))
-        .unwrap_or((name, 0))
+/// Makes `job` run only `items`.
+pub(crate) fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
+    if items.to_string().len() > MAX_INDEXES_BYTES {
+        return Err(Failure::usage(format!(
+            "the {} items to run are too scattered for one Job; keep the input in the same order, \
+             or run a part of them with `piecework rerun --index`",
+            items.len()
+        )));
+    }
+    if ItemIndexes::from_job(job).as_ref() != Some(items) {
+        // Its rules count and name completions of the whole Job.
+        job_spec_mut(job).success_policy = None;
+    }
+    execution::set_items(job, items)
 }
 
-/// Returns `NAME-rerun-NUMBER`, shortened so that Pod hostnames have room for their index.
-pub fn format_name(job: &Job, number: u64) -> String {
+/// Returns `SWEEP-rerun-NUMBER`, shortened so that the Pod hostnames of `job` have room for their
+/// index.
+pub fn format_name(job: &Job, sweep: &str, number: u32) -> String {
     let suffix = format!("{NAME_INFIX}{number}");
     let last_index = ItemIndexes::from_job(job).and_then(|items| items.last());
     let index_bytes = last_index.map_or(0, |index| format!("-{index}").len());
-    let room = MAX_LABEL_BYTES - suffix.len() - index_bytes;
-    let base: String = split_name(job).0.chars().take(room).collect();
+    let base: String = sweep.chars().take(MAX_LABEL_BYTES - suffix.len() - index_bytes).collect();
     format!("{}{suffix}", base.trim_end_matches(['-', '.']))
 }
 
-/// Builds the new Job. It names its own inputs, whose ConfigMaps the caller must copy.
-///
-/// # Errors
-///
-/// Fails if `changes` make the Job invalid, or if its Pods would not find each other.
-pub fn build(
-    earlier: &Job,
-    name: &str,
-    portion: &Portion,
-    changes: &ExecutionSpec,
-    random: [u8; 5],
-) -> Result<Job, Failure> {
-    let mut job = copy_definition(earlier, name);
-    set_annotation(&mut job, RERUN_OF_ANNOTATION, find_original_uid(earlier));
-    job.labels_mut().insert(RERUN_OF_LABEL.into(), find_original_uid(earlier).into());
-    portability::restore(&mut job);
-    if let Some(inputs) = find_inputs(earlier) {
-        let copy = inputs.with_name(&generate_inputs_name(name, random));
-        let copy = copy.map_err(|error| Failure::usage(error.to_string()))?;
-        set_annotation(&mut job, INPUTS_ANNOTATION, copy.to_string());
-    }
-    if let Some(items) = ItemIndexes::from_job(earlier).filter(|_| is_command_job(earlier)) {
-        // With the earlier `--max-fails`, the same items would stop the Job before the rest ran.
-        job_spec_mut(&mut job).max_failed_indexes = None;
-        execution::set_items(&mut job, &items)?;
-    }
-    match portion {
-        Portion::Items(items) if ItemIndexes::from_job(earlier).as_ref() != Some(items) => {
-            // Its rules count and name completions of the whole Job.
-            job_spec_mut(&mut job).success_policy = None;
-            execution::set_items(&mut job, items)?;
-        }
-        Portion::Completions(count) => job_spec_mut(&mut job).completions = Some(*count),
-        Portion::All | Portion::Items(_) => {}
-    }
-    if gang::uses_gang(&job) {
-        gang::check_execution(changes)?;
-    }
-    execution::apply(&mut job, changes)?;
-    gang::rename_members(&mut job, &earlier.name_any())?;
-    if is_command_job(&job) {
-        validate(&job)?;
-    }
-    Ok(job)
+/// Gives a new Job its final name. Fails if its Pods would not find each other, or it is invalid.
+pub(crate) fn rename(job: &mut Job, name: &str) -> Result<(), Failure> {
+    let earlier = job.metadata.name.replace(name.to_owned()).unwrap_or_default();
+    gang::rename_members(job, &earlier)?;
+    if is_command_job(job) { validate(job) } else { Ok(()) }
 }
 
-/// Copies a Job without its identity, generated fields, dependencies and state.
-fn copy_definition(earlier: &Job, name: &str) -> Job {
+/// Copies a Job without its UID, generated fields and state.
+fn copy_definition(earlier: &Job) -> Job {
     let mut metadata = ObjectMeta {
-        name: Some(name.into()),
+        name: Some(earlier.name_any()),
         labels: earlier.metadata.labels.clone(),
         annotations: earlier.metadata.annotations.clone(),
         ..ObjectMeta::default()
@@ -187,7 +255,7 @@ fn copy_definition(earlier: &Job, name: &str) -> Job {
         remove_keys(&mut metadata.labels, &KUEUE_ADMISSION_KEYS);
         remove_keys(&mut metadata.annotations, &KUEUE_ADMISSION_KEYS);
     }
-    remove_keys(&mut metadata.annotations, &DependencyKind::ALL.map(DependencyKind::annotation));
+    remove_keys(&mut metadata.labels, &[RERUN_OF_LABEL]);
     remove_keys(&mut metadata.annotations, &STALE_ANNOTATIONS);
     Job { metadata, spec: Some(spec), status: None }
 }

@@ -91,11 +91,14 @@ impl Table {
     }
 
     fn push(&mut self, value: &[u8]) {
-        let value = raw_bytes::encode(value);
+        self.push_encoded(&raw_bytes::encode(value));
+    }
+
+    fn push_encoded(&mut self, value: &str) {
         let number = self.ends.len() % self.columns.len();
         let class = &mut self.columns[number].class;
-        *class = ValueClass::classify(&value).max(*class);
-        self.text.push_str(&value);
+        *class = ValueClass::classify(value).max(*class);
+        self.text.push_str(value);
         self.ends.push(self.text.len());
     }
 
@@ -153,6 +156,24 @@ impl Grid {
             return Err(Failure::usage(describe_excess("the grid")));
         }
         Ok(Some(grid))
+    }
+
+    /// Reverses [`Self::iter_lines`] and [`Self::list_names`].
+    pub(super) fn from_lines(parameters: &Parameters, lines: &[String]) -> Self {
+        let names =
+            parameters.names().iter().map(|name| parameters.has_rows().then(|| name.clone()));
+        let mut table = Table::new(names);
+        lines
+            .iter()
+            .flat_map(|line| parameters.decode(line))
+            .for_each(|value| table.push_encoded(&value));
+        for (number, column) in (1..).zip(&mut table.columns) {
+            if column.class == ValueClass::Integer && column.name == Some(format!("array{number}"))
+            {
+                column.class = ValueClass::Index;
+            }
+        }
+        Self { tables: vec![table] }
     }
 
     /// Returns the number of combinations.

@@ -3,6 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use piecework_api::{duration, items::batch::BatchSize, quantity::Quantity};
+use serde::{Deserialize, Serialize};
 
 use super::{gpus::GpuRequest, sources::Source};
 use crate::limits::MIN_MEMORY_BYTES;
@@ -10,14 +11,19 @@ use crate::limits::MIN_MEMORY_BYTES;
 /// A Job that runs one command, once or for each item.
 ///
 /// Each field has the meaning of the corresponding flag of `piecework run`.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct CommandSpec {
     pub command: Vec<String>,
+    #[serde(skip)]
     pub name: Option<String>,
+    #[serde(skip)]
+    pub resume: bool,
     pub image: Option<String>,
     pub keep_entrypoint: bool,
     pub host: bool,
     pub gang: Option<u16>,
+    #[serde(skip)]
     pub sources: Vec<Source>,
     pub shell: bool,
     pub replace: Option<String>,
@@ -29,14 +35,17 @@ pub struct CommandSpec {
     pub workdir: Option<String>,
     pub interactive: bool,
     pub tty: bool,
+    #[serde(flatten)]
     pub execution: ExecutionSpec,
+    #[serde(flatten)]
     pub policies: PolicySpec,
 }
 
-/// The settings that `rerun` can change.
+/// How items run. These settings also apply to a manifest that is rerun.
 ///
 /// Each field has the meaning of the corresponding flag of `piecework run`.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct ExecutionSpec {
     pub parallelism: Option<u32>,
     pub batch: Option<Batching>,
@@ -52,8 +61,16 @@ pub struct ExecutionSpec {
     pub env: Vec<(String, String)>,
 }
 
+impl ExecutionSpec {
+    /// Returns whether `--memory` is above an earlier `--max-memory`.
+    pub(super) fn has_outgrown(&self, cap: &str) -> bool {
+        self.memory.as_deref().and_then(|size| Quantity::parse(size).ok())
+            > Quantity::parse(cap).ok()
+    }
+}
+
 /// The value of `--batch`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Batching {
     /// Each item has its own Pod.
     Off,
@@ -74,7 +91,8 @@ impl std::str::FromStr for Batching {
 /// Options that each set one `piecework.dev/` annotation.
 ///
 /// Each field has the meaning of the corresponding flag of `piecework run`.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct PolicySpec {
     pub after: Vec<String>,
     pub after_failure: Vec<String>,
@@ -88,12 +106,13 @@ pub struct PolicySpec {
 }
 
 /// A host path that is mounted into the container.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct Mount {
     /// The canonical path on the host.
     pub source: String,
     /// The `hostPath` type, which keeps a node from creating a missing source.
-    pub kind: &'static str,
+    pub kind: String,
     pub destination: String,
     pub is_read_only: bool,
 }

@@ -23,6 +23,7 @@ use crate::{
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::MAX_CONCURRENT_DOWNLOADS,
     results::ResultReader,
+    submit::created::CreatedJob,
 };
 
 /// Items whose indexes are at most this far apart are looked up in one request.
@@ -35,6 +36,8 @@ type Snapshots = Arc<Mutex<BTreeMap<u32, String>>>;
 pub struct FileFollower {
     pub downloader: Arc<Downloader>,
     job: Job,
+    /// Set if the files of earlier executions are downloaded too.
+    is_resumed: bool,
     /// `None` once the Job has ended.
     completed: Option<watch::Sender<ItemIndexes>>,
     snapshots: Snapshots,
@@ -42,8 +45,9 @@ pub struct FileFollower {
 }
 
 impl FileFollower {
-    /// Starts to wait for the items of `job`.
-    pub fn start(client: &ApiClient, job: &Job, downloader: Downloader) -> Self {
+    /// Starts to wait for the items of a Job.
+    pub fn start(client: &ApiClient, created: &CreatedJob, downloader: Downloader) -> Self {
+        let (job, is_resumed) = (&created.job, !created.earlier.is_empty());
         let (downloader, snapshots) = (Arc::new(downloader), Snapshots::default());
         let (completed, updates) = watch::channel(ItemIndexes::default());
         let mut task = JoinSet::new();
@@ -52,7 +56,14 @@ impl FileFollower {
             let (client, job, snapshots) = (client.clone(), job.clone(), snapshots.clone());
             task.spawn(download_completed(client, job, updates, snapshots, downloader.clone()));
         }
-        Self { downloader, job: job.clone(), completed: Some(completed), snapshots, task }
+        Self {
+            downloader,
+            job: job.clone(),
+            is_resumed,
+            completed: Some(completed),
+            snapshots,
+            task,
+        }
     }
 
     /// Starts the downloads of the items that the status of `job` counts as successes.
@@ -81,7 +92,9 @@ impl FileFollower {
         self.completed = None;
         self.task.join_next().await;
         let items = ItemIndexes::from_job(&self.job);
-        if items.is_some_and(|items| items.iter().all(|index| self.downloader.has_item(index))) {
+        if !self.is_resumed
+            && items.is_some_and(|items| items.iter().all(|index| self.downloader.has_item(index)))
+        {
             return Ok(());
         }
         loop {
@@ -96,8 +109,11 @@ impl FileFollower {
         let namespace = self.job.namespace().unwrap_or_default();
         let (client, uid) = (client.silence(), self.job.uid().unwrap_or_default());
         let mut reader = ResultReader::open(&client, &namespace, &uid).await?;
+        let own = ItemIndexes::from_job(&self.job);
         while let Some(item) = reader.next_item().await? {
-            self.downloader.download_item(&item).await;
+            if self.is_resumed || own.as_ref().is_none_or(|own| own.contains(item.index)) {
+                self.downloader.download_item(&item).await;
+            }
         }
         reader.release().await;
         Ok(())

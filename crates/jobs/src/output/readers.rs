@@ -71,7 +71,9 @@ impl OutputOrder {
             && (created.has_records || spec.backoff_limit_per_index.is_some())
             // The manifest from `--dry-run` may have been edited.
             && pod_spec(job).containers.len() == 1;
-        let is_live = is_single_command(job) && (stdout_is_terminal || !has_retries(job));
+        let is_live = is_single_command(job)
+            && created.earlier.is_empty()
+            && (stdout_is_terminal || !has_retries(job));
         match self {
             _ if !has_items => Self::Live,
             Self::Finished if is_live => Self::Live,
@@ -250,7 +252,9 @@ impl LogReaders {
             only.map_or(OutputOrder::Live, |created| order.resolve(created, is_terminal[0]));
         let is_live = !prefix
             && order == OutputOrder::Live
-            && only.is_some_and(|created| is_single_command(&created.job));
+            && only.is_some_and(|created| {
+                is_single_command(&created.job) && created.earlier.is_empty()
+            });
         let mut readers = Self {
             client: client.clone(),
             jobs: jobs.iter().map(track).collect(),
@@ -271,7 +275,7 @@ impl LogReaders {
         };
         for (position, created) in jobs.iter().enumerate() {
             if created.has_records && !has_terminal(&created.job) {
-                readers.start_record_reader(position, &created.job);
+                readers.start_record_reader(position, created);
             } else if order != OutputOrder::Live {
                 readers.start_collator(&created.job, order == OutputOrder::Input);
             }
@@ -279,11 +283,13 @@ impl LogReaders {
         readers
     }
 
-    fn start_record_reader(&mut self, position: usize, job: &Job) {
+    fn start_record_reader(&mut self, position: usize, created: &CreatedJob) {
         let logs = &self.jobs[position];
         let reader = RecordReader {
             source: RecordSource { client: self.client.clone(), record: logs.record.clone() },
-            items: ItemIndexes::from_job(job).unwrap_or_else(|| ItemIndexes::from_count(1)),
+            earlier: created.earlier.clone(),
+            items: ItemIndexes::from_job(&created.job)
+                .unwrap_or_else(|| ItemIndexes::from_count(1)),
             order: self.order,
             queue: self.queue.clone(),
             style: logs.prefix_style(),

@@ -208,8 +208,9 @@ pub async fn reuse(
     caller: Option<&Caller>,
 ) -> Result<(), Failure> {
     let root = find_annotation(job, UPLOAD_ANNOTATION).and_then(|text| text.parse::<Digest>().ok());
-    let directory = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).map(Path::new);
-    let Some((root, directory)) = root.zip(directory) else { return Ok(()) };
+    let directory = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).map(PathBuf::from);
+    let Some((root, directory)) = root.zip(directory.as_deref()) else { return Ok(()) };
+    anchor_program(directory, job);
     let store = open_retrying_store(client, namespace).await?;
     let snapshot =
         Snapshot::load(&*store, &root).await.map_err(|error| describe_unusable(&root, &error))?;

@@ -138,7 +138,7 @@ impl ExecutionReader {
             Failure::usage(format!("history has no manifest of job/{name}; submit it again"))
         })?;
         let mut execution = Execution::decode(manifest)?;
-        if record.outcome == JobOutcome::Interrupted {
+        if record.outcome == JobOutcome::Interrupted && !record.succeeds_once {
             add_archived_successes(history, &record, &mut execution.job).await?;
         }
         Ok(Execution { outcome: record.outcome, exists: false, ..execution })

@@ -1,24 +1,26 @@
 //! Finds the sweep that a name means, and the executions that hold its results (ADR 0066).
 
 mod execution;
+mod extension;
 mod shares;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 use futures::TryStreamExt;
 use kube::ResourceExt;
 use piecework_api::{
     history::JobRecord,
+    items::raw_bytes,
     sweep::{Continuation, RERUN_OF_LABEL, SweepStatus, find_original_uid},
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
 use piecework_explain::text::neutralize;
-use serde_json::json;
 
 pub use self::{
     execution::{Execution, ExecutionReader, add_archived_successes, recount_successes},
+    extension::{ItemSelection, SweepBase},
     shares::{ItemList, Share, ShareRows},
 };
 use crate::{batch::jobs_path, history::HistoryClient};
@@ -64,9 +66,33 @@ impl Sweep {
         Self::read(ExecutionReader::new(client, namespace, None), reference).await
     }
 
+    /// Like [`Self::find`], but falls back to [`Self::find_existing`]. It then also returns the
+    /// failure of the history, which may hide a later execution.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`Self::find`] if the fallback does not help.
+    pub async fn find_available(
+        client: &ApiClient,
+        namespace: &str,
+        reference: &str,
+    ) -> Result<(Self, Option<Failure>), Failure> {
+        match Self::find(client, namespace, reference).await {
+            Err(failure) if failure.code() >= 500 => {
+                match Self::find_existing(client, namespace, reference).await {
+                    Ok(sweep) => Ok((sweep, Some(failure))),
+                    Err(_) => Err(failure),
+                }
+            }
+            sweep => Ok((sweep?, None)),
+        }
+    }
+
     async fn read(reader: ExecutionReader, reference: &str) -> Result<Self, Failure> {
         let mut named = match reader.get(reference).await {
-            Err(failure) if failure.is_not_found() => Err(describe_missing(reference, &failure)),
+            Err(failure) if failure.is_not_found() => find_by_reruns(&reader, reference)
+                .await?
+                .ok_or_else(|| describe_missing(reference, &failure)),
             result => result,
         }?;
         if named.job.name_any() == reference {
@@ -125,7 +151,13 @@ impl Sweep {
 /// Returns whether a Job that was started in `directory` can be meant in the current one. Only
 /// commands have a directory.
 pub fn is_here(directory: Option<&str>) -> bool {
-    directory.is_none_or(|path| std::env::current_dir().is_ok_and(|here| here == Path::new(path)))
+    let here = std::env::current_dir().unwrap_or_default();
+    directory.is_none_or(|path| raw_bytes::encode(here.as_os_str().as_encoded_bytes()) == path)
+}
+
+/// Returns whether a record is that of a command from the current directory.
+pub fn was_started_here(record: &JobRecord) -> bool {
+    record.directory.is_some() && is_here(record.directory.as_deref())
 }
 
 /// Replaces the last Job of a name with the last one from the current directory, if there is one.
@@ -138,9 +170,8 @@ async fn prefer_current_directory(
     };
     let (name, directory) = (last.job.name_any(), neutralize(directory));
     let records = list_records(reader, &format!("metadata.name={name}")).await?;
-    let is_local =
-        |record: &&JobRecord| record.directory.is_some() && is_here(record.directory.as_deref());
-    let Some(record) = records.iter().find(is_local) else {
+
+    let Some(record) = records.iter().find(|record| was_started_here(record)) else {
         reader.client.report(&format!("job/{name} was started in {directory}"));
         return Ok(last);
     };
@@ -149,6 +180,21 @@ async fn prefer_current_directory(
         last.uid()
     ));
     reader.get(&record.metadata.uid).await
+}
+
+/// Finds a sweep of the current directory whose original has been removed for lack of room.
+async fn find_by_reruns(
+    reader: &ExecutionReader,
+    name: &str,
+) -> Result<Option<Execution>, Failure> {
+    let Some(history) = &reader.history else { return Ok(None) };
+    let mut reruns = history.list(Some(&reader.namespace), RERUN_OF_LABEL, "");
+    while let Ok(Some(record)) = reruns.try_next().await {
+        if Continuation::from_record(&record).name == name && is_here(record.directory.as_deref()) {
+            return reader.get(&record.metadata.uid).await.map(Some);
+        }
+    }
+    Ok(None)
 }
 
 async fn list_executions(
@@ -189,6 +235,5 @@ fn ignore_denial<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> 
 fn describe_missing(reference: &str, failure: &Failure) -> Failure {
     let text = failure.to_string();
     let gaps = text.split_once(" not found").map_or("", |(_, rest)| rest);
-    let message = format!("job/{reference} was not found{gaps}");
-    Failure::Status(json!({"code": 404, "reason": "NotFound", "message": message}))
+    Failure::NotFound(format!("job/{reference} was not found{gaps}"))
 }

@@ -2,15 +2,19 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{
-    items::{ItemIndexes, ItemRow, Parameters, Position},
+    items::{ItemIndexes, ItemRow, LINES_KEY, Parameters, Position},
     sweep::SWEEP_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
 
 use super::{Execution, Sweep};
-use crate::{access::find_annotation, history::HistoryClient, limits::ITEM_PAGE_ROWS};
+use crate::{
+    access::{find_annotation, job_spec},
+    history::HistoryClient,
+    limits::ITEM_PAGE_ROWS,
+};
 
 /// All items of a sweep at one time. A Job that is not Indexed has only the item 0.
 #[derive(Debug, Clone)]
@@ -24,9 +28,19 @@ pub struct ItemList {
 }
 
 impl ItemList {
+    /// The number of a list that no execution has yet.
+    pub(crate) const NEW: u32 = u32::MAX;
+
+    /// Returns the items of a Job that has just been built.
+    pub(crate) fn from_inputs(job: &Job, inputs: &[ConfigMap]) -> Self {
+        let texts = inputs.iter().filter_map(|chunk| chunk.data.as_ref()?.get(LINES_KEY));
+        let lines = texts.flat_map(|text| text.split_terminator('\n')).map(str::to_owned).collect();
+        Self { lines, ..Self::from_job(job, Self::NEW) }
+    }
+
     /// Returns the items that `job` runs itself, without their lines.
     pub fn from_job(job: &Job, number: u32) -> Self {
-        let is_empty = crate::access::job_spec(job).completions == Some(0);
+        let is_empty = job_spec(job).completions == Some(0);
         let single = || ItemIndexes::from_count((!is_empty).into());
         let indexes = ItemIndexes::from_job(job).unwrap_or_else(single);
         Self { number, indexes, parameters: Parameters::from_job(job), lines: Vec::new() }
@@ -154,6 +168,8 @@ fn has_no_success(share: &Share) -> bool {
 /// Reads the rows of a command's share from its records, a page at a time.
 pub struct ShareRows {
     pub share: Share,
+    /// Decodes the inputs of its attempts.
+    pub parameters: Parameters,
     /// By the execution's index.
     page: BTreeMap<u32, ItemRow>,
     page_rows: usize,
@@ -162,7 +178,12 @@ pub struct ShareRows {
 impl ShareRows {
     /// Starts before the first row.
     pub fn new(share: Share) -> Self {
-        Self { share, page: BTreeMap::new(), page_rows: ITEM_PAGE_ROWS }
+        Self {
+            parameters: Parameters::from_job(&share.execution.job),
+            share,
+            page: BTreeMap::new(),
+            page_rows: ITEM_PAGE_ROWS,
+        }
     }
 
     /// Returns the row of one of the share's indexes. Ascending order needs the fewest requests.

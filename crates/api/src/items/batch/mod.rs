@@ -42,7 +42,7 @@ pub const MAX_BATCH_ITEMS: u32 = 10_000;
 pub const MAX_BATCH_BYTES: usize = 64 << 10;
 
 /// How many items each Pod of a Job runs. `Display` gives the annotation value.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum BatchSize {
     /// Up to this many, from 1 to [`MAX_BATCH_ITEMS`].
     Fixed(u32),

@@ -55,8 +55,8 @@ fn build_style(template: &str) -> ProgressStyle {
 fn format_details(counts: ItemCounts, elapsed: Duration, columns: usize) -> String {
     let (mut speed, mut eta) = (None, None);
     let finished = counts.succeeded + counts.failed;
-    if finished > 0 {
-        let rate = finished as f64 / elapsed.as_secs_f64();
+    if finished > counts.earlier {
+        let rate = (finished - counts.earlier) as f64 / elapsed.as_secs_f64();
         let (unit, seconds) = [("s", 1.0), ("min", 60.0)]
             .into_iter()
             .find(|(_, seconds)| rate * seconds >= 1.0)
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn drops_whole_fields_on_narrow_terminals() {
-        let counts = ItemCounts { total: 40, active: 2, succeeded: 17, failed: 3 };
+        let counts = ItemCounts { total: 40, earlier: 0, active: 2, succeeded: 17, failed: 3 };
         for (columns, expected) in [
             (31, "· ETA 10s · 3 failed · 2 active"),
             (30, "· ETA 10s · 3 failed"),
@@ -104,7 +104,7 @@ mod tests {
             (17, 3, "· 2.0/s · ETA 10s · 3 failed · 2 active"),
             (5, 0, "· 30.0/min · ETA 70s · 2 active"),
         ] {
-            let counts = ItemCounts { total: 40, active: 2, succeeded, failed };
+            let counts = ItemCounts { total: 40, earlier: 0, active: 2, succeeded, failed };
             assert_eq!(format_details(counts, Duration::from_secs(10), 80), expected);
         }
     }

@@ -4,6 +4,7 @@ use std::pin::{Pin, pin};
 
 use futures::{Stream, StreamExt};
 use nix::sys::signal::Signal;
+use piecework_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     collect::collects_files,
@@ -11,14 +12,15 @@ use piecework_jobs::{
 };
 use piecework_manifests::{
     check::BlockerMonitor,
-    error::{COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError},
+    error::{CLOSED_PIPE, COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError},
     stages::{describe, plan_stages},
     submission::{Submission, unless_interrupted},
     workload::Workload,
 };
+use serde_json::json;
 
 use super::{RunRequest, follow, interrupt, progress::Progress, stdin::StdinForwarder};
-use crate::{Context, limits::BLOCKER_DRAIN_TIMEOUT};
+use crate::{Context, limits::BLOCKER_DRAIN_TIMEOUT, output::job_summary::JobSummary};
 
 /// Runs or submits the workload and returns the exit code. A failed stage stops the later ones.
 pub async fn submit_and_follow(
@@ -38,6 +40,11 @@ pub async fn submit_and_follow(
             return Err(RunError::rejected(
                 "--gang cannot be combined with --keep-order; use `piecework results` instead",
             ));
+        }
+        if let Some(name) = workload.resume(&context.client, &request.submit).await? {
+            progress.write_output(format!("{name}\n").into_bytes());
+            let message = format!("job/{name} is already running these items");
+            return Err(RunError { message, exit_code: COMPLETE });
         }
         let stages = plan_stages(&workload.documents, &request.submit)?;
         let submission =
@@ -141,7 +148,11 @@ async fn follow_jobs(
     let jobs = &submission.jobs;
     if request.submit.detach {
         for job in jobs {
-            progress.write_output(format!("{}\n", job.object.name).into_bytes());
+            let line = match request.prints_json {
+                true => json!(JobSummary::from_job(&job.job, JobOutcome::Active)).to_string(),
+                false => job.object.name.clone(),
+            };
+            progress.write_output(format!("{line}\n").into_bytes());
             if collects_files(&job.job) {
                 let reader = request.suggest_results(&context.client, &job.object);
                 progress.print_note(&format!("to download its files later: {reader} --dir DIR"));
@@ -213,11 +224,11 @@ async fn follow_jobs(
                     progress.print_note("interrupted before all logs were printed");
                     INTERRUPTED
                 }
-                Some(Err(failure)) if !matches!(failure, Failure::ClosedPipe) => {
+                Some(Err(failure)) => {
                     follower.report_files(progress);
                     report_failure(progress, &failure)
                 }
-                Some(_) => follower.report(context, progress).await,
+                Some(Ok(())) => follower.report(context, progress).await,
             };
             ttl::restore(&context.client, &request.submit, jobs, progress).await;
             if !request.submit.is_ephemeral_server || code == INTERRUPTED {
@@ -231,8 +242,7 @@ async fn follow_jobs(
         }
         // Stop on a broken pipe, like other programs in a pipeline.
         Err(Failure::ClosedPipe) => {
-            interrupt::stop(context, jobs, Some(follower), None, interrupts, progress).await;
-            FAILED
+            interrupt::stop(context, jobs, Some(follower), None, interrupts, progress).await
         }
         Err(failure) => {
             ttl::restore(&context.client, &request.submit, jobs, progress).await;
@@ -245,6 +255,9 @@ async fn follow_jobs(
 
 fn report_failure(progress: &Progress, failure: &Failure) -> u8 {
     progress.finish();
+    if matches!(failure, Failure::ClosedPipe) {
+        return CLOSED_PIPE;
+    }
     progress.print_note(&failure.to_string());
     FAILED
 }

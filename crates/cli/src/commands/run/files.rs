@@ -2,9 +2,11 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
-use piecework_jobs::collect::{Downloader, FileFollower, choose_directory, collects_files};
+use piecework_jobs::{
+    collect::{Downloader, FileFollower, choose_directory, collects_files},
+    submit::created::CreatedJob,
+};
 
 use super::{RunRequest, bar::TICK, progress::Progress};
 use crate::ServerFlags;
@@ -18,13 +20,14 @@ pub struct RunFiles {
 
 impl RunFiles {
     /// Returns `None` unless the Job collects files.
-    pub fn start(client: &ApiClient, request: &RunRequest, job: &Job) -> Option<Self> {
+    pub fn start(client: &ApiClient, request: &RunRequest, created: &CreatedJob) -> Option<Self> {
+        let job = &created.job;
         collects_files(job).then(|| {
             let directory = request.upload.clone().unwrap_or_else(|| choose_directory(job));
             let umask = request.submit.caller.as_ref().map_or(0o022, |caller| caller.umask);
             let downloader = Downloader::new(client, job, directory).with_umask(umask);
             Self {
-                follower: FileFollower::start(client, job, downloader),
+                follower: FileFollower::start(client, created, downloader),
                 checked: Err("the download was interrupted".into()),
             }
         })
@@ -55,7 +58,11 @@ impl RunFiles {
         match &request.scratch_history {
             None if !problems.is_empty() => {
                 let reader = request.suggest_results(client, job);
-                progress.print_note(&format!("to download the files again: {reader} --dir DIR"));
+                let purpose = match downloader.has_shared_paths() {
+                    true => "give each item its own directory",
+                    false => "download the files again",
+                };
+                progress.print_note(&format!("to {purpose}: {reader} --dir DIR"));
             }
             Some(history) if self.checked.is_err() || downloader.lacks_files() => {
                 history.is_needed.store(true, Relaxed);

@@ -16,6 +16,7 @@ use piecework_api::{
     history::{FAILED_TRANSFER_REASON, JobOutcome, WAITING_TO_STORE_REASON},
     items::ItemIndexes,
     launcher,
+    sweep::{Continuation, SweepStatus},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{
@@ -33,15 +34,15 @@ use piecework_jobs::{
     image::ImageVersions,
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
     output::{line_writer::LogItem, missing::MissingOutput, readers::LogReaders},
-    rerun::add_archived_successes,
     status::{
-        ProblemKey, count_items, determine_outcome, find_main_state, find_startup_problems,
+        ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
         format_summary, is_false_success, to_count,
     },
     submit::{
         created::CreatedJob,
         updates::{WatchUpdate, WatchUpdates, watch_jobs},
     },
+    sweep::add_archived_successes,
     watch::Update,
 };
 use piecework_logs::Stream as OutputStream;
@@ -76,6 +77,12 @@ struct FollowedJob {
 }
 
 impl FollowedJob {
+    /// Returns whether the whole sweep is complete, including any items outside this Job.
+    fn is_complete(&self) -> bool {
+        let place = Continuation::from_job(&self.job);
+        self.outcome.is_some_and(|own| place.combine_outcome(own) == JobOutcome::Complete)
+    }
+
     fn note_image(&mut self, pod: &Pod) {
         derive_attempts(pod).iter().for_each(|found| self.images.add(&self.job, &found.attempt));
     }
@@ -99,6 +106,8 @@ pub struct JobFollower {
     request: RunRequest,
     is_interactive: bool,
     is_output_incomplete: bool,
+    /// The inputs or indexes of the items that were running when their Job ended.
+    pub stopped_items: Vec<String>,
     /// Why no item can start, if a command's image lacks its program.
     missing_program: Option<String>,
     /// The notices that were already printed, as pairs of Job position and deduplication key.
@@ -119,7 +128,7 @@ impl JobFollower {
                     outcome: None,
                     missing: Vec::new(),
                     images: ImageVersions::default(),
-                    files: RunFiles::start(&context.client, request, &created.job),
+                    files: RunFiles::start(&context.client, request, created),
                 })
                 .collect(),
             changes: watch_jobs(&context.client, jobs),
@@ -133,6 +142,7 @@ impl JobFollower {
             request: request.clone(),
             is_interactive: context.terminal.interactive,
             is_output_incomplete: false,
+            stopped_items: Vec::new(),
             missing_program: None,
             reported: BTreeSet::new(),
             started: tokio::time::Instant::now(),
@@ -221,6 +231,8 @@ impl JobFollower {
                 self.is_output_incomplete = true;
                 progress.print_note(&message);
             }
+            LogItem::Notice(message) => progress.print_note(&message),
+            LogItem::Stopped(item) => self.stopped_items.push(neutralize(&item)),
             LogItem::Missing(job, items) => {
                 self.is_output_incomplete |= !items.is_empty();
                 self.jobs[job].missing.extend(items);
@@ -303,7 +315,7 @@ impl JobFollower {
     fn print_status(&mut self, index: usize, progress: &mut Progress) {
         let counts = count_items(self.jobs.iter().map(|job| &job.job));
         let job = &mut self.jobs[index];
-        let name = job.created.object.qualified_name();
+        let name = job.created.format_title();
         let status_line = format!("{name}: {}", format_summary(&job.job));
         if let Some(counts) = counts.filter(|counts| self.is_interactive && counts.total > 1) {
             progress.set_counts(counts);
@@ -343,14 +355,16 @@ impl JobFollower {
     }
 
     fn report_failed_create(&mut self, index: usize, event: &Event, progress: &Progress) {
-        let name = self.jobs[index].created.object.qualified_name();
+        let name = self.jobs[index].created.format_title();
         let message = event.message.as_deref().unwrap_or_default();
+        let is_command = is_command_job(&self.jobs[index].job);
+        let action = if is_command { "start an item" } else { "create a Pod" };
         // Quoted parts include the Pod's generated name.
         let key: String = message.split('"').step_by(2).collect();
         self.report_once(
             index,
             ProblemKey::Other(key),
-            &format!("{name} cannot create a Pod yet: {message}"),
+            &format!("{name} cannot {action} yet: {message}"),
             progress,
         );
     }
@@ -367,10 +381,11 @@ impl JobFollower {
             _ => return,
         };
         if let Some(index) = self.logs.find_job(uid) {
+            let subject = self.jobs[index].created.describe_pod(name);
             self.report_once(
                 index,
                 ProblemKey::Other(reason.into()),
-                &format!("pod/{name} {state}: {message}"),
+                &format!("{subject} {state}: {message}"),
                 progress,
             );
         }
@@ -430,7 +445,9 @@ impl JobFollower {
         if launcher::lacks_shell(pod) {
             self.missing_program = Some(launcher::MISSING_SHELL.into());
         }
-        for (key, message) in find_startup_problems(pod) {
+        let name = pod.metadata.name.as_deref().unwrap_or_default();
+        let subject = self.jobs[index].created.describe_pod(name);
+        for (key, message) in describe_startup_problems(pod, &subject) {
             let is_image = matches!(key, ProblemKey::Image { .. });
             // The `BlockerMonitor` is about to report it.
             if self.request.submit.is_ephemeral_server
@@ -532,9 +549,9 @@ impl JobFollower {
     /// Prints the outcome of each Job and returns the exit code.
     pub async fn report(&self, context: &Context, progress: &Progress) -> u8 {
         progress.finish();
-        let is_complete = |job: &FollowedJob| job.outcome == Some(JobOutcome::Complete);
+
         if let Some(message) = &self.missing_program
-            && !self.jobs.iter().all(is_complete)
+            && !self.jobs.iter().all(FollowedJob::is_complete)
         {
             let hint = match message.as_str() {
                 launcher::MISSING_SHELL => "",
@@ -566,7 +583,11 @@ impl JobFollower {
             progress.print_note(&format!("error: {problem}"));
             return FAILED;
         }
-        if has_all_files && self.jobs.iter().all(is_complete) { COMPLETE } else { FAILED }
+        if has_all_files && self.jobs.iter().all(FollowedJob::is_complete) {
+            COMPLETE
+        } else {
+            FAILED
+        }
     }
 
     /// Returns the command that prints the run's output again.
@@ -591,13 +612,17 @@ impl JobFollower {
             let counted =
                 timeout(CLEANUP_TIMEOUT, add_archived_successes(&history, &record, &mut job)).await;
             let flags = self.format_server_flags(&object.namespace);
+            let sweep = SweepStatus::from_job(&job, JobOutcome::Interrupted);
+            let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
+            let advice = match self.request.resumes {
+                true => "repeat this command".to_owned(),
+                false => format!("piecework rerun {} --failed{flags}", sweep.name),
+            };
             progress.print_note(&format!(
-                "{}{} of {} succeeded; to continue: piecework rerun {} --failed{}",
+                "{}{} of {} succeeded; to continue: {advice}",
                 if matches!(counted, Ok(Ok(()))) { "" } else { "at least " },
-                job_status(&job).succeeded.unwrap_or(0),
-                job_spec(&job).completions.unwrap_or(1),
-                object.name,
-                String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))))
+                sweep.succeeded,
+                sweep.items.unwrap_or(1)
             ));
         }
     }
@@ -609,16 +634,16 @@ impl JobFollower {
 
     async fn summarize(&self, context: &Context, job: &FollowedJob) -> String {
         let object = &job.created.object;
-        let title = object.qualified_name();
+        let title = job.created.format_title();
         match determine_outcome(&job.job) {
-            Some((JobOutcome::Complete, _)) => {
+            Some(_) if job.is_complete() => {
                 let elapsed = format_human(self.started.elapsed().as_secs().cast_signed());
                 let items = count_items([&job.job].into_iter())
                     .filter(|counts| counts.total > 1)
                     .map(|counts| format!(": {} of {} succeeded", counts.succeeded, counts.total));
                 format!("{title} complete after {elapsed}{}", items.unwrap_or_default())
             }
-            Some((JobOutcome::Failed, condition)) => {
+            Some((_, condition)) => {
                 let [reason, message] = [&condition.reason, &condition.message]
                     .map(|text| text.as_deref().unwrap_or_default());
                 let namespace = object.namespace.as_str();

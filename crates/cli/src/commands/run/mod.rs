@@ -1,7 +1,7 @@
 //! The client side of `run`, `submit` and `rerun`: creates Jobs and streams their output.
 //!
 //! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, `FAILED`,
-//! `REJECTED` or `INTERRUPTED`. Interrupting a run deletes its Jobs.
+//! `REJECTED`, `INTERRUPTED` or `CLOSED_PIPE`. Interrupting a run deletes its Jobs.
 
 pub(super) mod bar;
 mod execute;
@@ -81,6 +81,10 @@ pub struct RunRequest {
     /// Printed last if the run gets to its end.
     pub final_note: Option<String>,
     pub output: OutputOptions,
+    /// Set for `--resume`.
+    pub resumes: bool,
+    /// Whether a detached Job is printed as a line of JSON instead of its name.
+    pub prints_json: bool,
     /// Set if the server's history ends with the run, so that nothing can be rerun.
     pub scratch_history: Option<Arc<ScratchHistory>>,
     /// The directory of `--upload`, to which collected files return.

@@ -1,25 +1,22 @@
 //! The options of `rerun`.
 
-use std::path::PathBuf;
-
-use clap::Args;
+use clap::{Arg, Args};
 use futures::future::LocalBoxFuture;
 use piecework_api::items::ItemIndexes;
 use piecework_jobs::{
     collect::collects_files,
     history::parse_job,
-    rerun::{RerunSpec, find_job},
+    rerun::RerunSpec,
+    sweep::{ItemSelection, Sweep},
 };
 use piecework_manifests::{error::RunError, rerun::prepare, workload::Workload};
 
 use super::RunRequest;
-use crate::{
-    Context,
-    job_options::{ExecutionOptions, parse_upload},
-};
+use crate::{Context, job_options::CommandOptions};
 
 /// What to run again, and with which changes.
 #[derive(Debug, Clone, Args)]
+#[command(mut_args = describe_as_change)]
 pub struct RerunSelection {
     /// The Job, as NAME or job/NAME. It may have been deleted.
     #[arg(value_parser = parse_job)]
@@ -30,18 +27,27 @@ pub struct RerunSelection {
     /// Run exactly these items, such as 3,7-9, even if they have succeeded.
     #[arg(long, value_name = "INDEXES", conflicts_with = "failed", help_heading = "Items")]
     pub index: Option<ItemIndexes>,
-    /// Run the current version of this image [default: the version that the Job ran].
-    #[arg(long)]
-    pub image: Option<String>,
+
     /// Apply the Secrets, ConfigMaps, claims and other objects in this manifest first, skipping its
     /// Jobs and CronJobs; may be repeated.
     #[arg(short, long, value_name = "FILE")]
     pub filename: Vec<String>,
-    /// Take a new snapshot of this directory [default: use the Job's snapshot again].
-    #[arg(long, value_name = "DIR", value_parser = parse_upload)]
-    pub upload: Option<PathBuf>,
+
     #[command(flatten)]
-    pub changes: ExecutionOptions,
+    pub changes: CommandOptions,
+}
+
+/// Replaces the help of the options whose defaults differ from those of a new Job.
+fn describe_as_change(option: Arg) -> Arg {
+    let help = match option.get_id().as_str() {
+        "resume" => return option.hide(true),
+        "command" => "Run this instead. One word replaces the script of a Job with --shell",
+        "name" => "Start a separate Job of this name, and leave the earlier one as it is",
+        "image" => "Run the current version of this image [default: the version that the Job ran]",
+        "upload" => "Take a new snapshot of this directory [default: use the Job's snapshot again]",
+        _ => return option,
+    };
+    option.help(help)
 }
 
 /// Builds the rerun with [`prepare`]. Prints a message and returns `None` if no item is left.
@@ -55,25 +61,32 @@ pub fn prepare_rerun<'a>(
     request: &'a mut RunRequest,
 ) -> LocalBoxFuture<'a, Result<Option<Workload>, RunError>> {
     Box::pin(async move {
-        let RerunSelection { job, failed, index, image, filename, upload, changes } =
-            selection.clone();
-        let spec =
-            RerunSpec { job, failed_only: failed, indexes: index, image, changes: changes.into() };
+        let RerunSelection { job, failed, index, filename, changes } = selection.clone();
+        if changes.resume {
+            return Err(RunError::rejected("--resume is for `run` and `submit`; use --failed"));
+        }
+        let selection = match index {
+            Some(indexes) => ItemSelection::Indexes(indexes),
+            None if failed => ItemSelection::Unsuccessful,
+            None => ItemSelection::All,
+        };
+        let spec = RerunSpec { job, selection, changes: changes.into() };
         let client = Context::new(client).client;
-        let workload = prepare(&client, &spec, filename, upload, &mut request.submit)
-            .await
-            .map_err(|failure| {
+        let workload =
+            prepare(&client, &spec, filename, &mut request.submit).await.map_err(|failure| {
                 let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());
                 let mut error = RunError::from(failure);
                 error.message.extend(hint.map(|hint| format!("\n{hint}")));
                 error
             })?;
         // A killed run may not have delivered the results of all items that succeeded.
-        if failed || spec.indexes.is_some() {
+        if spec.selection != ItemSelection::All && spec.changes.name.is_none() {
             let namespace = &request.submit.namespace;
-            let reader = request.server_flags.suggest_results(&client, namespace, &spec.job);
-            let earlier = find_job(&client.silence(), namespace, &spec.job).await?;
-            let note = match collects_files(&earlier) {
+            let sweep = Sweep::find(&client.silence(), namespace, &spec.job).await?;
+            let is_rerun = sweep.newest.job.metadata.name.as_ref() == Some(&spec.job);
+            let name = if is_rerun { sweep.name() } else { &spec.job };
+            let reader = request.server_flags.suggest_results(&client, namespace, name);
+            let note = match collects_files(&sweep.newest.job) {
                 true => format!("to get the output and files of all items: {reader} --dir DIR"),
                 false => format!("to get the output of all items: {reader}"),
             };

@@ -23,6 +23,7 @@ use crate::{
         missing::{UNREADABLE, describe_gap},
         stream::{Chunk, Gap, ReadOptions, open_archived, open_live},
     },
+    sweep::ShareRows,
 };
 
 /// The records of one Job. Requests are repeated until the server answers or refuses them.
@@ -41,6 +42,20 @@ impl RecordSource {
     pub(super) async fn list(&self, indexes: &[u32]) -> Result<Vec<ItemRow>, Failure> {
         let history = HistoryClient::new(&self.client);
         self.retry(|| history.list_items(&self.record, indexes.iter().copied())).await
+    }
+
+    pub(super) async fn read_row(
+        &self,
+        rows: &mut ShareRows,
+        index: u32,
+    ) -> Result<ItemRow, Failure> {
+        let (history, mut failures) = (HistoryClient::new(&self.client), 0);
+        loop {
+            match limit_silence(rows.read(&history, index)).await {
+                Err(failure) => self.pause_after(failure, &mut failures).await?,
+                result => return result,
+            }
+        }
     }
 
     async fn retry<T, F: Future<Output = Result<T, Failure>>>(

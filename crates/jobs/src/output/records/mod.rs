@@ -4,6 +4,8 @@
 //! output start earlier. Every request can be repeated, so an outage loses nothing.
 
 mod delivery;
+mod earlier;
+mod early_failures;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +26,11 @@ use tokio::{
 };
 
 pub(super) use self::delivery::RecordSource;
-use self::delivery::{Delivery, JournalFollower};
+use self::{
+    delivery::{Delivery, JournalFollower},
+    earlier::EarlierResults,
+    early_failures::EarlyFailures,
+};
 use super::{
     line_writer::{LineWriter, LogItem, OutputQueue},
     prefix::PrefixStyle,
@@ -33,12 +39,15 @@ use super::{
 use crate::{
     lease::ReaderLease,
     limits::{ITEM_PAGE_ROWS, MAX_LOG_STREAMS, RECORD_POLL_PERIOD},
+    sweep::Share,
 };
 
 /// Prints the items of one Job.
 pub(super) struct RecordReader {
     pub source: RecordSource,
     pub items: ItemIndexes,
+    /// Results of earlier executions, which come first unless the order is that of the input.
+    pub earlier: Arc<[Share]>,
     pub order: OutputOrder,
     pub queue: OutputQueue,
     pub style: PrefixStyle,
@@ -48,6 +57,7 @@ pub(super) struct RecordReader {
 /// What a [`RecordReader`] has printed.
 struct Printout {
     lease: ReaderLease,
+    earlier: EarlierResults,
     done: BTreeSet<u32>,
     /// Items with a final outcome, whose rows are read again when it is their turn.
     ready: BTreeSet<u32>,
@@ -71,6 +81,7 @@ impl RecordReader {
     ) -> Result<Vec<u32>, Failure> {
         let mut printout = Printout {
             lease: ReaderLease::acquire(&self.source.client, &self.source.record).await,
+            earlier: EarlierResults::open(&self.source.client, &self.earlier).await,
             done: BTreeSet::new(),
             ready: BTreeSet::new(),
             open: BTreeMap::new(),
@@ -79,6 +90,7 @@ impl RecordReader {
         };
         let result = self.follow(&mut printout, running).await;
         printout.lease.release().await;
+        printout.earlier.release().await;
         result.map(|()| printout.missing)
     }
 
@@ -90,8 +102,12 @@ impl RecordReader {
         let mut cursor = String::new();
         let mut started = Vec::new();
         let mut is_observing = true;
+        let mut failures = EarlyFailures::default();
         let mut next_read = Instant::now();
         loop {
+            let next = self.items.nth(Position(printout.done.len() as i32));
+            let end = next.filter(|_| self.order == OutputOrder::Input);
+            self.print_earlier(printout, end.unwrap_or(u32::MAX)).await?;
             // The items before a running one must be printed first, so those are read at once.
             let may_wait = started.is_empty();
             let listens = is_observing && may_wait;
@@ -112,8 +128,13 @@ impl RecordReader {
             if is_observing && !changes.has_more {
                 next_read = Instant::now() + RECORD_POLL_PERIOD;
             }
+            if !changes.has_ended
+                && let Some(notice) = failures.observe(&changes.items, self.items.len())
+            {
+                self.queue.send(LogItem::Notice(notice)).await;
+            }
             for row in changes.items {
-                self.observe(printout, row).await;
+                self.observe(printout, row).await?;
             }
             let has_ended = changes.has_ended && !changes.has_more;
             if !changes.has_more {
@@ -125,14 +146,14 @@ impl RecordReader {
             }
             self.print_ready(printout, has_ended).await?;
             if has_ended {
-                return Ok(());
+                return self.print_earlier(printout, u32::MAX).await;
             }
         }
     }
 
-    async fn observe(&self, printout: &mut Printout, row: ItemRow) {
+    async fn observe(&self, printout: &mut Printout, row: ItemRow) -> Result<(), Failure> {
         if printout.done.contains(&row.index) {
-            return;
+            return Ok(());
         }
         // Another server's large output is copied after its attempt.
         let has_output =
@@ -140,10 +161,12 @@ impl RecordReader {
         if row.outcome == ItemOutcome::Pending || !has_output {
             self.print_attempts(printout, &row, false).await;
         } else if self.is_due(row.index, printout.done.len()) {
+            self.print_earlier(printout, row.index).await?;
             self.print_item(printout, &row).await;
         } else {
             printout.ready.insert(row.index);
         }
+        Ok(())
     }
 
     /// Returns whether an item may follow `count` printed ones.
@@ -160,6 +183,7 @@ impl RecordReader {
                 return Ok(());
             }
             for row in self.source.list(&due).await? {
+                self.print_earlier(printout, row.index).await?;
                 self.print_item(printout, &row).await;
             }
         }
@@ -169,6 +193,13 @@ impl RecordReader {
         self.print_attempts(printout, row, true).await;
         if row.outcome == ItemOutcome::Succeeded && row.chosen.is_none() {
             printout.missing.push(row.index);
+        }
+        if row.outcome == ItemOutcome::Stopped
+            && let Some(AttemptEntry { attempt, .. }) = row.find_chosen()
+            && let Some(index) = attempt.index
+        {
+            let input = attempt.input.as_ref().map(|input| self.parameters.describe(input));
+            self.queue.send(LogItem::Stopped(input.unwrap_or_else(|| index.to_string()))).await;
         }
         printout.open.remove(&row.index);
         printout.ready.remove(&row.index);
@@ -197,7 +228,10 @@ impl RecordReader {
                 Some(follower) => follower.complete(&self.source, entry).await,
                 None if attempt.reason == NODE_LOST_REASON => Ok(()),
                 None if is_live => self.start_live(attempt).complete(&self.source, entry).await,
-                None => self.print_whole(entry, is_chosen && has_result).await,
+                None => {
+                    self.print_whole(&self.source, &self.parameters, entry, is_chosen && has_result)
+                        .await
+                }
             };
             if let Err(problem) = result
                 && (attempt.has_succeeded()
@@ -211,19 +245,25 @@ impl RecordReader {
     }
 
     /// Prints stdout and then stderr. Reading the record twice needs no room for a copy.
-    async fn print_whole(&self, entry: &AttemptEntry, with_stdout: bool) -> Result<(), String> {
+    async fn print_whole(
+        &self,
+        source: &RecordSource,
+        parameters: &Parameters,
+        entry: &AttemptEntry,
+        with_stdout: bool,
+    ) -> Result<(), String> {
         let start = |stream| {
-            let prefix = self.style.format_item(&entry.attempt, &self.parameters);
+            let prefix = self.style.format_item(&entry.attempt, parameters);
             Delivery::new(LineWriter::alone(self.queue.clone(), prefix), Some(stream))
         };
         if with_stdout {
             let mut stdout = start(Stream::Stdout);
-            stdout.complete(&self.source, entry).await?;
+            stdout.complete(source, entry).await?;
             if !stdout.has_skipped {
                 return Ok(());
             }
         }
-        start(Stream::Stderr).complete(&self.source, entry).await
+        start(Stream::Stderr).complete(source, entry).await
     }
 
     fn start_live(&self, attempt: &Attempt) -> Delivery {

@@ -112,6 +112,7 @@ async fn read(
             record: identify_record("default", "uid"),
         },
         items: ItemIndexes::from_count(3),
+        earlier: Arc::default(),
         order,
         queue: OutputQueue::new(sender, [false; 2], order == OutputOrder::Live),
         style: PrefixStyle::None,
@@ -213,4 +214,23 @@ async fn output_that_was_freed_after_its_delivery_is_whole() {
         ];
         assert_eq!(read(OutputOrder::Live, rows.first(), steps).await, (live.into(), missing));
     }
+}
+
+#[test]
+fn early_failures_are_reported_once_and_only_if_they_are_alike() {
+    let fail = |index| build_row(index, Failed, &[""]);
+    let list_notices = |first: ItemRow, total: u32| {
+        let mut failures = EarlyFailures::default();
+        // Rows can be repeated.
+        let rows = [first].into_iter().chain((1..total).flat_map(|index| vec![fail(index); 2]));
+        Vec::from_iter(rows.filter_map(|row| failures.observe(&[row], total)))
+    };
+    let notices = list_notices(fail(0), 20);
+    assert_eq!(notices.len(), 1);
+    assert!(notices[0].starts_with("the first 5 items all failed with exit code 1;"));
+    assert!(list_notices(fail(0), 5).is_empty());
+    assert!(list_notices(build_row(0, Succeeded, &[""]), 20).is_empty());
+    let mut different = fail(0);
+    different.attempts[0].attempt.exit_code = Some(2);
+    assert!(list_notices(different, 20).is_empty());
 }

@@ -1,0 +1,137 @@
+//! Records a command's options in its Job, so that they can be compared and changed (ADR 0066).
+
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{
+    items::raw_bytes,
+    sweep::{COMMAND_LINE_ANNOTATION, OPTIONS_ANNOTATION},
+};
+use piecework_client::untyped::Failure;
+use piecework_explain::text::{quote, shorten};
+use serde_json::{Map, Value};
+
+use super::spec::CommandSpec;
+use crate::access::{find_annotation, remove_annotations, set_annotation};
+
+/// Longer options are not recorded, because all annotations share 256 KiB.
+const MAX_OPTIONS_BYTES: usize = 64 << 10;
+const MAX_COMMAND_LINE_BYTES: usize = 1000;
+
+impl CommandSpec {
+    /// Reads the options of a command, without its name and sources.
+    ///
+    /// # Errors
+    ///
+    /// Fails with the reason why `job` has none, which continues "because".
+    pub fn from_job(job: &Job) -> Result<Self, &'static str> {
+        let text = find_annotation(job, OPTIONS_ANNOTATION).ok_or(
+            "it comes from a manifest or an earlier version, or its command exceeds 64 KiB",
+        )?;
+        serde_json::from_str(text).map_err(|_| "this version cannot read its options")
+    }
+
+    pub(super) fn record(&self, job: &mut Job) {
+        let text = Value::Object(self.list_given()).to_string();
+        if text.len() <= MAX_OPTIONS_BYTES {
+            set_annotation(job, OPTIONS_ANNOTATION, text);
+        } else {
+            remove_annotations(job, &[OPTIONS_ANNOTATION]);
+        }
+        let line = match &self.image {
+            Some(image) if self.command.is_empty() => image.clone(),
+            _ if self.shell => self.command.join(" "),
+            _ => self.quote_command(),
+        };
+        let line = shorten(&raw_bytes::escape(&line), MAX_COMMAND_LINE_BYTES);
+        set_annotation(job, COMMAND_LINE_ANNOTATION, line);
+    }
+
+    /// Formats the words after `--` for a shell, which needs no quotes around a placeholder.
+    pub fn quote_command(&self) -> String {
+        let words = self.command.iter().map(|word| {
+            let rest = word.replace("{#}", "x").replace(['{', '}'], "x");
+            let may_expand = word.contains(',') || word.contains("..");
+            if quote(&rest) == rest && !may_expand { word.clone() } else { quote(word) }
+        });
+        Vec::from_iter(words).join(" ")
+    }
+
+    /// Returns the options that differ from their defaults, by field name.
+    fn list_given(&self) -> Map<String, Value> {
+        let [given, defaults] =
+            [self, &Self::default()].map(|spec| serde_json::to_value(spec).unwrap_or_default());
+        let Value::Object(mut given) = given else { return Map::new() };
+        given.retain(|name, value| defaults[name] != *value);
+        given
+    }
+
+    /// Returns these options with the `changes` of a rerun. Variables, mounts and patterns are
+    /// added. Any other option replaces its earlier value, and those that contradict it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the options cannot be encoded.
+    pub fn merge(mut self, changes: &Self) -> Result<Self, Failure> {
+        self.remove_contradicted(changes);
+        let mut given = self.list_given();
+        given.extend(changes.list_given());
+        let mut merged: Self = serde_json::from_value(given.into())
+            .map_err(|error| Failure::usage(format!("cannot combine the options: {error}")))?;
+        merged.execution.env = [self.execution.env, changes.execution.env.clone()].concat();
+        merged.mount = [self.mount, changes.mount.clone()].concat();
+        merged.collect = [self.collect, changes.collect.clone()].concat();
+        Ok(merged)
+    }
+
+    fn remove_contradicted(&mut self, changes: &Self) {
+        // The same items would stop the Job again, before the rest ran.
+        self.execution.max_fails = None;
+        let (execution, new) = (&mut self.execution, &changes.execution);
+        execution.env.retain(|(name, _)| new.env.iter().all(|(other, _)| other != name));
+        execution.batch.take_if(|_| new.max_memory.is_some());
+        execution.max_memory.take_if(|cap| new.has_outgrown(cap));
+        let mounts = &changes.mount;
+        self.mount.retain(|old| mounts.iter().all(|new| new.destination != old.destination));
+        self.collect.retain(|pattern| !changes.collect.contains(pattern));
+        // Joining several words into a script would lose their quotes.
+        self.shell &= changes.command.len() <= 1 && !changes.keep_entrypoint;
+        self.keep_entrypoint &= !changes.shell && !changes.host;
+        if changes.host {
+            (self.image, self.here) = (None, false);
+            self.mount.clear();
+        } else if self.host && changes.image.is_some() {
+            // The command goes on reading and writing the same files.
+            (self.host, self.here) = (false, self.upload.is_none());
+        }
+        if changes.here || changes.workdir.is_some() {
+            (self.upload, self.workdir, self.here) = (None, None, false);
+            self.collect.clear();
+        } else if changes.upload.is_some() || !changes.collect.is_empty() {
+            (self.workdir, self.here) = (None, false);
+        }
+    }
+
+    /// Names the options, other than the command, with which an item would compute something else
+    /// than with `other`. An image or an upload is expected to change.
+    pub fn list_differences(&self, other: &Self) -> Vec<String> {
+        let flags = [
+            ("--shell", self.shell != other.shell),
+            ("--replace", self.replace != other.replace),
+            ("--keep-entrypoint", self.keep_entrypoint != other.keep_entrypoint),
+            ("--host", self.host != other.host),
+            ("--here", self.here != other.here),
+            ("--workdir", self.workdir != other.workdir),
+            ("--gang", self.gang != other.gang),
+            ("--mount", list_unshared(&self.mount, &other.mount).next().is_some()),
+            ("--collect", list_unshared(&self.collect, &other.collect).next().is_some()),
+        ];
+        let flags = flags.into_iter().filter(|(_, differs)| *differs).map(|(flag, _)| flag.into());
+        // The values may be secrets.
+        let variables = list_unshared(&self.execution.env, &other.execution.env);
+        let variables = variables.map(|(name, _)| format!("--env {name}"));
+        flags.chain(std::collections::BTreeSet::from_iter(variables)).collect()
+    }
+}
+
+fn list_unshared<'a, T: PartialEq>(left: &'a [T], right: &'a [T]) -> impl Iterator<Item = &'a T> {
+    left.iter().chain(right).filter(|each| left.contains(each) != right.contains(each))
+}

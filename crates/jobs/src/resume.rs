@@ -1,0 +1,200 @@
+//! `--resume`: makes a new command continue the sweep of its name and directory (ADR 0066).
+
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use kube::ResourceExt;
+use piecework_api::{
+    files::UPLOAD_ANNOTATION,
+    history::JobOutcome,
+    items::{COMPLETION_INDEX_VARIABLE, ItemIndexes, Parameters, Placeholder},
+};
+use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
+use piecework_explain::text::{format_list, neutralize};
+use piecework_snapshot::{Kind, Snapshot};
+
+use crate::{
+    access::{find_annotation, job_spec},
+    authorship::find_other_user,
+    build::{files::read_patterns, spec::CommandSpec},
+    content::open_retrying_store,
+    fields::{find_inputs, reads_stdin},
+    history::HistoryClient,
+    submit::request::SubmitRequest,
+    sweep::{ItemList, ItemSelection, Share, Sweep, SweepBase, is_here},
+};
+
+/// Narrows `job` to the items that have no result, and links it to its sweep if there is one.
+///
+/// Waits for a running execution. A detached request returns `None` instead if that has the same
+/// items.
+///
+/// # Errors
+///
+/// Fails if earlier results would not be those of this command, or if a request fails.
+pub async fn plan(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    job: &mut Job,
+    inputs: &[ConfigMap],
+) -> Result<Option<SweepBase>, Failure> {
+    let name = job.name_any();
+    if HistoryClient::discover(client).await?.is_none() {
+        return Err(refuse(&name, "this server keeps no history; use `piecework rerun --failed`"));
+    }
+    let mut items = ItemList::from_inputs(job, inputs);
+    let sweep = loop {
+        let Some(sweep) = find_sweep(client, request, job).await? else {
+            return Ok(Some(SweepBase { name, newest: None, shares: Vec::new() }));
+        };
+        if sweep.newest.outcome != JobOutcome::Active || !sweep.newest.exists {
+            break sweep;
+        } else if request.detach {
+            let running = sweep.read_list(&sweep.newest).await?;
+            if (&running.indexes, &running.lines) == (&items.indexes, &items.lines) {
+                return Ok(None);
+            }
+            break sweep;
+        }
+        client.warn_once(&format!("job/{name} is still running; waiting for it to finish"));
+        tokio::time::sleep(RECONNECT_DELAY).await;
+    };
+    sweep.ensure_finished()?;
+    let remainder = sweep.select(job, &mut items, &ItemSelection::WithoutResult).await?;
+    check_moved_items(job, &remainder.shares)?;
+    let (done, total) = (remainder.place.succeeded, items.indexes.len());
+    sweep.link(job, items.number, remainder.place).await?;
+    client.report(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
+    Ok(Some(SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares }))
+}
+
+/// Returns the sweep that `job` continues, after checking that it computes the same.
+async fn find_sweep(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    job: &Job,
+) -> Result<Option<Sweep>, Failure> {
+    let name = job.name_any();
+    let options = read_options(job, &name)?;
+    let mut sweep = match Sweep::find(&client.silence(), &request.namespace, &name).await {
+        Err(failure) if failure.is_not_found() => {
+            client.report(&format!("job/{name} has no earlier record, so all items run"));
+            return Ok(None);
+        }
+        sweep => sweep?.advance().await?,
+    };
+    sweep.reader.client = client.clone();
+    let earlier = &sweep.newest.job;
+    if let Some(directory) = sweep.newest.directory().filter(|path| !is_here(Some(path))) {
+        let directory = neutralize(directory);
+        client
+            .report(&format!("the last job/{name} belongs to {directory}, so all items run here"));
+        return Ok(None);
+    }
+    if let Some(caller) = &request.caller
+        && let Some(user) = find_other_user(client, earlier, caller).await?
+    {
+        return Err(refuse(&name, &format!("it belongs to {user}; choose another --name")));
+    }
+    let old = read_options(earlier, &name)?;
+    let mut lines = Vec::new();
+    if old.command != options.command {
+        lines.push(format!("before: {}", old.quote_command()));
+        lines.push(format!("now:    {}", options.quote_command()));
+    }
+    let [before, now] = [earlier, job].map(describe_parameters);
+    lines.extend((before != now).then(|| format!("items:  {now} instead of {before}")));
+    lines.extend(old.list_differences(&options).iter().map(|flag| format!("{flag} differs")));
+    if lines.is_empty() { Ok(Some(sweep)) } else { Err(describe_change(&name, &options, &lines)) }
+}
+
+fn read_options(job: &Job, name: &str) -> Result<CommandSpec, Failure> {
+    if reads_stdin(job) {
+        let problem = "it reads standard input, which the history does not keep; pass a file \
+                       instead, or start it again with </dev/null";
+        return Err(refuse(name, problem));
+    }
+    CommandSpec::from_job(job).map_err(|reason| {
+        refuse(name, &format!("{reason}; use `piecework rerun --failed`, or remove --resume"))
+    })
+}
+
+fn describe_parameters(job: &Job) -> String {
+    match (find_inputs(job), ItemIndexes::from_job(job)) {
+        (Some(_), _) => format!("{:?}", Parameters::from_job(job).names()),
+        (None, Some(_)) => "--array".into(),
+        (None, None) => "a single one".into(),
+    }
+}
+
+fn describe_change(name: &str, options: &CommandSpec, differences: &[String]) -> Failure {
+    let differences = Vec::from_iter(differences.iter().map(|line| neutralize(line))).join("\n  ");
+    let (shell, command) = (if options.shell { " --shell" } else { "" }, options.quote_command());
+    let problem = format!(
+        "its command has changed:\n  {differences}\n\
+         To run all items again, use another --name, or remove --resume once.\n\
+         To keep the finished items, run this with any changed options, and then resume:\n  \
+         piecework rerun {name} --failed{shell} -- {command}"
+    );
+    refuse(name, &problem)
+}
+
+fn refuse(name: &str, problem: &str) -> Failure {
+    Failure::usage(format!("cannot resume job/{name}: {problem}"))
+}
+
+/// Refuses a command that uses its index if items have moved: a new item could overwrite the files
+/// of a finished one.
+pub(crate) fn check_moved_items(job: &Job, shares: &[Share]) -> Result<(), Failure> {
+    let Ok(options) = CommandSpec::from_job(job) else { return Ok(()) };
+    let command = options.command.concat();
+    let spellings = ["{#}", COMPLETION_INDEX_VARIABLE, &Placeholder::Index.variable()];
+    let Some(spelling) = spellings.iter().find(|text| command.contains(**text)) else {
+        return Ok(());
+    };
+    if shares.iter().all(|share| share.indexes.iter().all(|i| share.find_own_index(i) == i)) {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "the command uses {spelling}, but finished items have moved in the list; keep their order \
+         and add new ones at the end, or run all items again"
+    )))
+}
+
+/// Says if the image or the stored upload of `job` differs from that of the earlier results.
+pub async fn report_changes(client: &ApiClient, base: &SweepBase, job: &Job) {
+    let Some(Share { execution, .. }) = base.shares.first() else { return };
+    let changed = list_changed_files(client, &execution.job, job).await;
+    let upload = match changed.as_deref() {
+        Some([]) => None,
+        Some(paths) => {
+            Some(format!("the upload has changed ({})", format_list(paths, paths.len() as u64)))
+        }
+        None => Some("the upload has changed".to_owned()),
+    };
+    let has_items = job_spec(job).completions != Some(0);
+    let image = crate::image::describe_change(&execution.job, job, has_items);
+    for change in image.into_iter().chain(upload) {
+        client.report(&neutralize(&format!("Note: {change}; finished items keep their results")));
+    }
+}
+
+/// Compares two uploads, apart from collected files. Returns `None` if one cannot be read.
+async fn list_changed_files(client: &ApiClient, earlier: &Job, job: &Job) -> Option<Vec<String>> {
+    let roots = [earlier, job].map(|job| find_annotation(job, UPLOAD_ANNOTATION));
+    if roots[0] == roots[1] {
+        return Some(Vec::new());
+    }
+    let store = open_retrying_store(client, &job.namespace()?).await.ok()?;
+    let mut versions = Vec::new();
+    for root in roots {
+        let snapshot = Snapshot::load(&*store, &root?.parse().ok()?).await.ok()?;
+        let files = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
+        let files = files.map(|entry| (entry.path.clone(), entry.size(), entry.mtime));
+        versions.push(BTreeSet::from_iter(files));
+    }
+    let patterns = read_patterns(job);
+    let paths = versions[0].symmetric_difference(&versions[1]).map(|(path, ..)| path);
+    let paths = paths.filter(|path| patterns.as_ref().is_none_or(|all| !all.matches(path)));
+    Some(BTreeSet::from_iter(paths).iter().map(|path| path.display().to_string()).collect())
+}

@@ -1,0 +1,54 @@
+//! Lets only one command at a time continue a sweep. Temporary servers cannot see each other's
+//! Jobs, and share only their data directory (ADR 0066).
+
+use std::{
+    fs::{File, TryLockError},
+    io,
+    path::Path,
+    time::Duration,
+};
+
+use piecework_manifests::{error::RunError, workload::Workload};
+use sha2::{Digest, Sha256};
+use tokio::time::{Instant, sleep};
+
+use crate::client::print_note;
+
+const DIRECTORY: &str = "sweeps";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long `submit` waits, which is enough for another submission.
+const DETACHED_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits for the lock of the sweep that `workload` continues, if any. Closing the file releases it.
+///
+/// # Errors
+///
+/// Fails if the file cannot be locked, or if a detached command would have to wait for a run.
+pub async fn acquire(
+    data_dir: &Path,
+    workload: &Workload,
+    is_detached: bool,
+) -> Result<Option<File>, RunError> {
+    let Some((name, directory)) = workload.find_continued_sweep() else { return Ok(None) };
+    let locks = data_dir.join(DIRECTORY);
+    let path = locks.join(hex::encode(Sha256::digest(format!("{name}/{directory}"))));
+    let describe = |error: io::Error| {
+        RunError::rejected(format!("cannot lock job/{name} in {}: {error}", locks.display()))
+    };
+    piecework_fs::private::make_directory(&locks).map_err(describe)?;
+    let file = File::create(path).map_err(describe)?;
+    let problem = format!("another command is running job/{name}");
+    let mut note = (!is_detached).then(|| format!("{problem}; waiting for it to finish"));
+    let start = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Ok(Some(file)),
+            Err(TryLockError::Error(error)) => return Err(describe(error)),
+            Err(TryLockError::WouldBlock) if is_detached && start.elapsed() > DETACHED_TIMEOUT => {
+                return Err(RunError::rejected(format!("{problem}; repeat this one afterwards")));
+            }
+            Err(TryLockError::WouldBlock) => note.take().iter().for_each(|note| print_note(note)),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
