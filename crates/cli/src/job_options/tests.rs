@@ -5,7 +5,6 @@ use clap::Parser;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_jobs::{
     access::{find_annotation, job_spec, main_container},
-    batch::decode,
     build::{
         command::build,
         preview::print_commands,
