@@ -14,9 +14,9 @@ use piecework_explain::text::{format_list, neutralize};
 use piecework_snapshot::{Kind, Snapshot};
 
 use crate::{
-    access::{find_annotation, job_spec},
+    access::{find_annotation, job_spec, main_container},
     authorship::find_other_user,
-    build::{files::read_patterns, spec::CommandSpec},
+    build::{describe_command, files::read_patterns, spec::CommandSpec},
     content::open_retrying_store,
     fields::{find_inputs, reads_stdin},
     history::HistoryClient,
@@ -105,6 +105,14 @@ async fn find_sweep(
     let [before, now] = [earlier, job].map(describe_parameters);
     lines.extend((before != now).then(|| format!("items:  {now} instead of {before}")));
     lines.extend(old.list_differences(&options).iter().map(|flag| format!("{flag} differs")));
+    // kubectl can create an edited copy that still has the options.
+    let [before, now] = [earlier, job].map(|job| describe_command(main_container(job)));
+    if lines.is_empty()
+        && before != now
+        && Parameters::from_job(earlier) == Parameters::from_job(job)
+    {
+        lines.extend([format!("before: {before}"), format!("now:    {now}")]);
+    }
     if lines.is_empty() { Ok(Some(sweep)) } else { Err(describe_change(&name, &options, &lines)) }
 }
 

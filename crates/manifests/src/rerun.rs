@@ -106,6 +106,8 @@ pub async fn prepare(
 fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'static str> {
     if request.is_ephemeral_server {
         Some("would run with your rights here; rerun it on its own server, or ask them to")
+    } else if spec.changes.name.is_some() {
+        Some("would become yours under another name; remove --name")
     } else if reads_stdin(job) {
         Some("would read your standard input; ask them to rerun it")
     } else if spec.changes.upload.is_some() {

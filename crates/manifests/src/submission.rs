@@ -15,7 +15,7 @@ use piecework_client::untyped::{
 use piecework_jobs::{
     authorship::find_other_user,
     batch::decode,
-    build::host,
+    build::{host, portability},
     caller::Caller,
     collect::collects_files,
     fields::{is_command_job, is_job, reads_stdin},
@@ -126,6 +126,9 @@ impl<'a> Submission<'a> {
             remove_resource_version(job);
             // The server explains what is wrong with a malformed one.
             if let Some(mut typed) = read_job(job) {
+                if is_manifest {
+                    portability::forget_options(&mut typed);
+                }
                 if request.detach && reads_stdin(&typed) {
                     return Err(RunError::rejected(
                         "this command reads standard input, so it must be followed; use `piecework \

@@ -10,7 +10,10 @@ use piecework_explain::text::{quote, shorten};
 use serde_json::{Map, Value};
 
 use super::spec::CommandSpec;
-use crate::access::{find_annotation, remove_annotations, set_annotation};
+use crate::{
+    access::{find_annotation, remove_annotations, set_annotation},
+    fields::{is_command_job, uses_host},
+};
 
 /// Longer options are not recorded, because all annotations share 256 KiB.
 const MAX_OPTIONS_BYTES: usize = 64 << 10;
@@ -26,7 +29,10 @@ impl CommandSpec {
         let text = find_annotation(job, OPTIONS_ANNOTATION).ok_or(
             "it comes from a manifest or an earlier version, or its command exceeds 64 KiB",
         )?;
-        serde_json::from_str(text).map_err(|_| "this version cannot read its options")
+        let options: Self =
+            serde_json::from_str(text).map_err(|_| "this version cannot read its options")?;
+        let is_true = is_command_job(job) && options.host == uses_host(job);
+        is_true.then_some(options).ok_or("its manifest has been edited")
     }
 
     pub(super) fn record(&self, job: &mut Job) {

@@ -86,8 +86,7 @@ pub fn translate(
 pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     // Users have other names on other servers.
     remove_annotations(job, &[SUBMITTER_ANNOTATION]);
-    // These would be wrong once the manifest is edited or moved.
-    remove_annotations(job, &[COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION]);
+    forget_options(job);
     // Only a submission can connect these to a bucket.
     let transfers = [(UPLOAD_ANNOTATION, "--upload"), (COLLECT_ANNOTATION, "--collect")]
         .into_iter()
@@ -99,6 +98,11 @@ pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
             "Warning: this Job needs piecework for {obstacles}, and fails on Kubernetes"
         ));
     }
+}
+
+/// Removes the record of how a command was typed, which an edit of its manifest makes wrong.
+pub fn forget_options(job: &mut Job) {
+    remove_annotations(job, &[COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION]);
 }
 
 /// Reverses [`translate`], and disconnects the Job from its bucket.
