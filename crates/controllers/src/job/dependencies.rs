@@ -10,6 +10,7 @@ use kube::{
     core::Request,
 };
 use piecework_api::{
+    attempts::is_command,
     history::{GROUP, JobRecord, Page, RESOURCE, VERSION},
     sweep::{Continuation, RERUN_OF_LABEL, find_original_uid},
 };
@@ -152,6 +153,8 @@ impl DependencyResolver {
             None => path::find(&jobs, name).await?.map(Arc::new),
             cached => cached,
         };
+        // A failing archive never stops manifests.
+        let needs_history = existing.as_ref().is_none_or(|job| is_command(&job.metadata));
         let named = if let Some(job) = existing {
             Execution::from_job(&job)
         } else {
@@ -182,7 +185,7 @@ impl DependencyResolver {
         let mut known: Vec<_> = reruns.iter().map(|job| Execution::from_job(job)).collect();
         match self.client.request::<Page<JobRecord>>(request).await {
             // Kubernetes has no history.
-            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => {
+            Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) || !needs_history => {
                 let all = ListParams::default().labels(&format!("{RERUN_OF_LABEL}={uid}"));
                 known.extend(jobs.list(&all).await?.items.iter().map(Execution::from_job));
             }
@@ -221,6 +224,7 @@ mod tests {
 
     fn build_job(number: u32, condition: &str) -> Value {
         let mut metadata = json!({"name": "a", "namespace": "n", "uid": "u"});
+        metadata["annotations"] = json!({"piecework.dev/command": "true"});
         if number > 0 {
             let name = format!("a-rerun-{number}");
             metadata = json!({"name": name, "uid": name, "annotations": {RERUN_OF_LABEL: "u"}});
@@ -236,6 +240,11 @@ mod tests {
             let rerun = build_job(1, "Complete");
             let (code, body) = match (request.uri().path().rsplit('/').next().unwrap(), &records) {
                 ("a", _) => (200, build_job(0, "Failed")),
+                ("manifest", _) => {
+                    let mut job = build_job(0, "Failed");
+                    job["metadata"]["annotations"] = json!({});
+                    (200, job)
+                }
                 ("a-rerun-1", _) => (200, rerun),
                 ("jobs", _) => {
                     let list = json!({
@@ -280,5 +289,6 @@ mod tests {
         assert_eq!(resolve("a", Err(404)).await, Some(Complete));
         assert_eq!(resolve("a", Err(403)).await, Some(Complete));
         assert_eq!(resolve("a", Err(500)).await, None);
+        assert_eq!(resolve("manifest", Err(500)).await, Some(Complete));
     }
 }
