@@ -244,7 +244,12 @@ pub(crate) fn list(
     ])?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     while let Some(row) = rows.next()? {
-        let Some(job) = db.skip_undecodable(row.get(0)?, JobRow::decode(row))? else { continue };
+        let job = match query.rerun_of {
+            // Without it, the results that it has superseded would pass for the newest.
+            Some(_) => Some(JobRow::decode(row)?),
+            None => db.skip_undecodable(row.get(0)?, JobRow::decode(row))?,
+        };
+        let Some(job) = job else { continue };
         let record = job.snapshot.record;
         if query.outcome.is_some_and(|outcome| outcome != record.outcome) || !filter(&record) {
             continue;

@@ -121,18 +121,21 @@ pub(super) fn plan(jobs: &mut [JobUsage], limits: &Retention, actual: Option<u64
 /// Expires the records of one sweep together, and links each to its predecessor.
 fn expire_sweep(mut jobs: Vec<&mut JobUsage>, limits: &Retention, now: Timestamp) {
     jobs.sort_by_key(|job| (job.number, job.id));
-    for job in jobs.iter_mut().rev().skip(1) {
-        if job.is_empty_rerun && job.is_due(job.ended_at, limits, now) {
+    // Nothing refers to an empty rerun that has a successor, so it is an ordinary record.
+    let newest = jobs.len() - 1;
+    for job in jobs.extract_if(..newest, |job| job.is_empty_rerun) {
+        if job.is_due(job.ended_at, limits, now) {
             job.evict(u64::MAX);
         }
     }
-    jobs.retain(|job| job.loss != Some(Loss::Record));
     let end = jobs.iter().try_fold(Timestamp::MIN, |end, job| Some(end.max(job.ended_at?)));
     let is_due = jobs.iter().all(|job| job.is_due(end, limits, now));
     let exists = jobs.iter().any(|job| job.exists);
     let mut predecessor = None;
     for job in jobs {
         job.predecessor = predecessor.replace(job.id);
+        // For the size limit too, results are as recent as their last use.
+        job.ended_at = end;
         if is_due && exists {
             job.drop_output(u64::MAX);
         } else if is_due {
