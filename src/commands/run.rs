@@ -318,7 +318,7 @@ async fn lock_sweep(
     let path = selection::find_data_dir(&request.server_flags);
     let Some(history) = path.as_deref().and_then(LocalHistory::open) else { return Ok(None) };
     unless_interrupted(
-        sweep_lock::acquire(&history.data_dir, workload, request.submit.detach),
+        sweep_lock::acquire(&history.data_dir, workload, &request.submit),
         interrupts,
     )
     .await
@@ -343,10 +343,7 @@ async fn preview_resume(
     let namespace = target.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
     let request = SubmitRequest { namespace, detach: true, ..request.submit.clone() };
     let client = ApiClient::new(client, Terminal::standard());
-    match workload.resume(&client, &request).await.map_err(RunError::from)? {
-        Some(name) => Err(RunError::rejected(format!("job/{name} is already running")).into()),
-        None => Ok(()),
-    }
+    Ok(workload.resume(&client, &request, |_| {}).await?)
 }
 
 /// Applies `--gpus` for the connected server, or else for the temporary one. A dry run that has
@@ -386,8 +383,11 @@ async fn run_on_temporary_server(
 ) -> anyhow::Result<u8> {
     let shared = data_dir::prepare(options.directory.clone())?;
     // Its holder may be killed, so this precedes the cleanup.
-    let _lock =
-        unless_interrupted(sweep_lock::acquire(&shared, &workload, false), &mut interrupts).await?;
+    let _lock = unless_interrupted(
+        sweep_lock::acquire(&shared, &workload, &request.submit),
+        &mut interrupts,
+    )
+    .await?;
     let base = prepare_data_dir(&options).await?;
     warn_about_empty_claims(&workload, &base);
     let ephemeral = EphemeralDir::new(&base)?;

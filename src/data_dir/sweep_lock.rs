@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use piecework_jobs::submit::request::SubmitRequest;
 use piecework_manifests::{error::RunError, workload::Workload};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
@@ -27,22 +28,23 @@ const DETACHED_TIMEOUT: Duration = Duration::from_secs(5);
 pub async fn acquire(
     data_dir: &Path,
     workload: &Workload,
-    is_detached: bool,
+    request: &SubmitRequest,
 ) -> Result<Option<File>, RunError> {
     let Some((name, directory)) = workload.find_continued_sweep() else { return Ok(None) };
+    let (namespace, is_detached) = (&request.namespace, request.detach);
     let locks = data_dir.join(DIRECTORY);
-    let path = locks.join(hex::encode(Sha256::digest(format!("{name}/{directory}"))));
+    let path = locks.join(hex::encode(Sha256::digest(format!("{namespace}/{name}/{directory}"))));
     let describe = |error: io::Error| {
         RunError::rejected(format!("cannot lock job/{name} in {}: {error}", locks.display()))
     };
     piecework_fs::private::make_directory(&locks).map_err(describe)?;
-    let file = File::create(path).map_err(describe)?;
+
     let problem = format!("another command is running job/{name}");
     let mut note = (!is_detached).then(|| format!("{problem}; waiting for it to finish"));
     let start = Instant::now();
     loop {
-        match file.try_lock() {
-            Ok(()) => return Ok(Some(file)),
+        match piecework_history::try_lock_file(&path) {
+            Ok(file) => return Ok(Some(file)),
             Err(TryLockError::Error(error)) => return Err(describe(error)),
             Err(TryLockError::WouldBlock) if is_detached && start.elapsed() > DETACHED_TIMEOUT => {
                 return Err(RunError::rejected(format!("{problem}; repeat this one afterwards")));

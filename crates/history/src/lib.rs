@@ -40,6 +40,7 @@ pub use backup::{
 };
 pub use changes::{ChangeBatch, Cursor, MissingOutput};
 pub use error::{Error, Result};
+pub use lock::try_lock_file;
 pub use outputs::{OutputReader, OutputWriter};
 pub use query::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, MAX_PAGE_ITEMS, Origin, PageRequest,

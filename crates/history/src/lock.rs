@@ -29,11 +29,23 @@ pub(crate) enum Mode {
 
 /// Opens or creates a file, and waits for its lock.
 pub(crate) fn open(path: &Path, mode: Mode) -> io::Result<File> {
-    let mut options = File::options();
-    options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let file = options.open(path)?;
+    let file = create(path)?;
     acquire(&file, mode)?;
     Ok(file)
+}
+
+/// Opens or creates a file, and locks it exclusively until it is closed.
+///
+/// # Errors
+///
+/// Fails if it is in use, or cannot be opened or locked.
+pub fn try_lock_file(path: &Path) -> Result<File, TryLockError> {
+    let file = create(path).map_err(TryLockError::Error)?;
+    try_acquire(&file, Mode::Exclusive).map(|()| file)
+}
+
+fn create(path: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
 }
 
 /// Locks an existing file, unless it is in use.

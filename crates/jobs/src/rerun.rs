@@ -66,7 +66,7 @@ pub async fn plan(
         items = ItemList::from_inputs(&job, &inputs);
     }
     let remainder = sweep.select(&mut job, &mut items, &spec.selection).await?;
-    crate::resume::check_moved_items(&job, &remainder.shares)?;
+
     if job_spec(&job).completions == Some(0) {
         let name = sweep.name();
         client.report(&format!("nothing to rerun: every item of job/{name} has succeeded"));

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
 use piecework_api::{
+    extensions::JobExtensions,
     files::UPLOAD_ANNOTATION,
     history::JobOutcome,
-    items::{COMPLETION_INDEX_VARIABLE, ItemIndexes, Parameters, Placeholder},
+    items::{ItemIndexes, Parameters},
 };
 use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{format_list, neutralize};
@@ -21,13 +22,21 @@ use crate::{
     fields::{find_inputs, reads_stdin},
     history::HistoryClient,
     submit::request::SubmitRequest,
-    sweep::{ItemList, ItemSelection, Share, Sweep, SweepBase, is_here},
+    sweep::{Execution, ItemList, ItemSelection, Share, Sweep, SweepBase, is_here},
 };
+
+/// What `--resume` has to do.
+pub enum ResumePlan {
+    Create(Box<SweepBase>),
+    /// Nothing, because this Job is running all items that have no success.
+    Running(Box<Job>),
+    /// Nothing, because there are no items and there were none before.
+    Empty,
+}
 
 /// Narrows `job` to the items that have no result, and links it to its sweep if there is one.
 ///
-/// Waits for a running execution. A detached request returns `None` instead if that has the same
-/// items.
+/// Waits for a running execution, unless the request is detached.
 ///
 /// # Errors
 ///
@@ -37,7 +46,7 @@ pub async fn plan(
     request: &SubmitRequest,
     job: &mut Job,
     inputs: &[ConfigMap],
-) -> Result<Option<SweepBase>, Failure> {
+) -> Result<ResumePlan, Failure> {
     let name = job.name_any();
     if HistoryClient::discover(client).await?.is_none() {
         return Err(refuse(&name, "this server keeps no history; use `piecework rerun --failed`"));
@@ -45,14 +54,18 @@ pub async fn plan(
     let mut items = ItemList::from_inputs(job, inputs);
     let sweep = loop {
         let Some(sweep) = find_sweep(client, request, job).await? else {
-            return Ok(Some(SweepBase { name, newest: None, shares: Vec::new() }));
+            let base = SweepBase { name, newest: None, shares: Vec::new() };
+            return Ok(if items.indexes.is_empty() {
+                ResumePlan::Empty
+            } else {
+                ResumePlan::Create(base.into())
+            });
         };
         if sweep.newest.outcome != JobOutcome::Active || !sweep.newest.exists {
             break sweep;
         } else if request.detach {
-            let running = sweep.read_list(&sweep.newest).await?;
-            if (&running.indexes, &running.lines) == (&items.indexes, &items.lines) {
-                return Ok(None);
+            if is_running(&sweep, &items).await? {
+                return Ok(ResumePlan::Running(sweep.newest.job.into()));
             }
             break sweep;
         }
@@ -61,11 +74,24 @@ pub async fn plan(
     };
     sweep.ensure_finished()?;
     let remainder = sweep.select(job, &mut items, &ItemSelection::WithoutResult).await?;
-    check_moved_items(job, &remainder.shares)?;
+
     let (done, total) = (remainder.place.succeeded, items.indexes.len());
     sweep.link(job, items.number, remainder.place).await?;
     client.report(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
-    Ok(Some(SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares }))
+    let base = SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares };
+    Ok(ResumePlan::Create(base.into()))
+}
+
+/// Returns whether the newest execution is on its way to complete `items`.
+async fn is_running(sweep: &Sweep, items: &ItemList) -> Result<bool, Failure> {
+    let Execution { job, place, .. } = &sweep.newest;
+    let is_stopping =
+        job.metadata.deletion_timestamp.is_some() || JobExtensions::from_job(job).cancel;
+    let running = sweep.read_list(&sweep.newest).await?;
+    Ok(!is_stopping
+        && sweep.status().failed == 0
+        && place.unfinished == 0
+        && (&running.indexes, &running.lines) == (&items.indexes, &items.lines))
 }
 
 /// Returns the sweep that `job` continues, after checking that it computes the same.
@@ -149,24 +175,6 @@ fn describe_change(name: &str, options: &CommandSpec, differences: &[String]) ->
 
 fn refuse(name: &str, problem: &str) -> Failure {
     Failure::usage(format!("cannot resume job/{name}: {problem}"))
-}
-
-/// Refuses a command that uses its index if items have moved: a new item could overwrite the files
-/// of a finished one.
-pub(crate) fn check_moved_items(job: &Job, shares: &[Share]) -> Result<(), Failure> {
-    let Ok(options) = CommandSpec::from_job(job) else { return Ok(()) };
-    let command = options.command.concat();
-    let spellings = ["{#}", COMPLETION_INDEX_VARIABLE, &Placeholder::Index.variable()];
-    let Some(spelling) = spellings.iter().find(|text| command.contains(**text)) else {
-        return Ok(());
-    };
-    if shares.iter().all(|share| share.indexes.iter().all(|i| share.find_own_index(i) == i)) {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "the command uses {spelling}, but finished items have moved in the list; keep their order \
-         and add new ones at the end, or run all items again"
-    )))
 }
 
 /// Says if the image or the stored upload of `job` differs from that of the earlier results.

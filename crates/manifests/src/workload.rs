@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{
     extensions::OOM_MEMORY_CAP_ANNOTATION,
-    items::RERUN_OF_ANNOTATION,
+    items::{ItemIndexes, RERUN_OF_ANNOTATION},
     kinds::explain_unsupported,
     sweep::{Continuation, DIRECTORY_ANNOTATION},
 };
@@ -23,13 +23,14 @@ use piecework_jobs::{
         gang,
         gpus::GpuRequest,
         host, portability, preview,
+        rerun::narrow,
         sources::{Grid, Source, read_file},
         spec::CommandSpec,
     },
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
-    resume,
+    resume::{self, ResumePlan},
     submit::{inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };
@@ -39,7 +40,7 @@ use crate::{
     adapt::{devices, versions::is_built_in},
     definitions::is_custom,
     document::Document,
-    error::RunError,
+    error::{COMPLETE, RunError},
     filter::ObjectFilter,
     finding::Report,
     foreign::may_be_work,
@@ -134,16 +135,22 @@ impl Workload {
     /// Fails if the input is unusable, the Job is invalid, or a named Job has no items.
     pub fn from_command(spec: &CommandSpec, caller: &Caller) -> Result<Option<Self>, Failure> {
         gang::check_options(spec)?;
-        let grid = Grid::load(&spec.sources, &read_file)?;
-        if grid.as_ref().is_some_and(|grid| grid.count_items() == 0) {
+        let mut grid = Grid::load(&spec.sources, &read_file)?;
+        let is_empty = grid.as_ref().is_some_and(|grid| grid.count_items() == 0);
+        if is_empty && spec.resume {
+            grid.iter_mut().for_each(Grid::fill_empty_sources);
+        } else if is_empty {
             // `results NAME` and `--after NAME` would take an earlier Job for this one.
-            let Some(name) = spec.name.as_ref().filter(|_| !spec.resume) else { return Ok(None) };
+            let Some(name) = &spec.name else { return Ok(None) };
             return Err(Failure::usage(format!(
                 "cannot create job/{name}, because the input has no items; check the input, or \
                  remove --name to allow an empty one"
             )));
         }
         let (chunks, mut job) = build(spec, grid.as_ref(), caller, draw_name_suffix())?;
+        if is_empty {
+            narrow(&mut job, &ItemIndexes::default())?;
+        }
         if let Some(directory) = spec.upload.as_ref().or(caller.directory.as_ref()) {
             mirror_output_directories(&mut job, directory);
         }
@@ -166,26 +173,35 @@ impl Workload {
         Some((Continuation::from_job(&job).name, directory.to_owned()))
     }
 
-    /// Applies `--resume`, if it is set. Returns the name of the sweep if that is already running
-    /// these items, so that nothing is to be submitted.
+    /// Applies `--resume`, if it is set. `on_running` gets a Job that is already doing the work.
     ///
     /// # Errors
     ///
-    /// See [`resume::plan`].
+    /// Fails like [`resume::plan`], or with the exit code [`COMPLETE`] if no Job is needed.
     pub async fn resume(
         &mut self,
         client: &ApiClient,
         request: &SubmitRequest,
-    ) -> Result<Option<String>, Failure> {
+        on_running: impl FnOnce(&Job),
+    ) -> Result<(), RunError> {
         if !self.resumes {
-            return Ok(None);
+            return Ok(());
         }
         let chunks = self.decode_chunks()?;
-        let Some(Document { object, .. }) = self.documents.last_mut() else { return Ok(None) };
+        let Some(Document { object, .. }) = self.documents.last_mut() else { return Ok(()) };
         let mut job = decode(object)?;
-        self.base = resume::plan(client, request, &mut job, &chunks).await?;
-        write_job(object, &job)?;
-        Ok(job.metadata.name.filter(|_| self.base.is_none()))
+        let message = match resume::plan(client, request, &mut job, &chunks).await? {
+            ResumePlan::Create(base) => {
+                self.base = Some(*base);
+                return Ok(write_job(object, &job)?);
+            }
+            ResumePlan::Running(running) => {
+                on_running(&running);
+                format!("job/{} is already running these items", Continuation::from_job(&job).name)
+            }
+            ResumePlan::Empty => "the input has no items, so there is nothing to run".to_owned(),
+        };
+        Err(RunError { message, exit_code: COMPLETE })
     }
 
     fn decode_chunks(&self) -> Result<Vec<ConfigMap>, Failure> {

@@ -24,6 +24,20 @@ fn a_changed_command_is_refused_until_a_rerun_adopts_it() {
         numbered a
         numbered a,b | xargs | equals '0a 1b'
         exits 2 numbered c,a,b
+        exits 2 numbered c,b
+
+        for count in 0 2 0 3; do
+            seq $count | piecework run --name c --resume -k --host --each-line - --shell -- \
+                'echo {} | tee -a ran' | cmp - <(seq $count)
+            [ ! -e ran ] || piecework results c | cmp - <(seq $count)
+        done
+        wc -l < ran | equals 3
+
+        piecework run --name d --host -- echo old
+        options=$(piecework history d --manifest | grep piecework.dev/options)
+        piecework run --name d --host --dry-run -- echo new | sed "/^  annotations:/a\\$options" > d.yaml
+        piecework run --allow-host-processes d.yaml | equals new
+        exits 2 piecework run --name d --resume --host -- echo old
     "#;
     Shell::new(Account::Root).check(script);
 }
@@ -80,6 +94,7 @@ fn a_full_rerun_supersedes_earlier_results() {
         exits 1 piecework wait a
         piecework rerun a --failed -- 'echo fixed {} | cat' | equals 'fixed 2'
         piecework results a | xargs | equals 'new 1 fixed 2 new 3'
+        piecework results a-rerun-0 | xargs | equals 'old 1 old 2 old 3'
         piecework wait a
     "#;
     Shell::new(Account::Root).check(script);

@@ -200,7 +200,11 @@ pub(crate) fn check_indexes(job: &Job, name: &str, items: &ItemIndexes) -> Resul
 }
 
 /// Makes `job` run only `items`.
-pub(crate) fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
+///
+/// # Errors
+///
+/// Fails if they do not fit into an annotation.
+pub fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
     if items.to_string().len() > MAX_INDEXES_BYTES {
         return Err(Failure::usage(format!(
             "the {} items to run are too scattered for one Job; keep the input in the same order, \

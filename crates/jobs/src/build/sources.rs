@@ -158,6 +158,13 @@ impl Grid {
         Ok(Some(grid))
     }
 
+    /// Gives each empty source a row, because a Job has parameters only if it has an input line.
+    pub fn fill_empty_sources(&mut self) {
+        for table in self.tables.iter_mut().filter(|table| table.count_rows() == 0) {
+            (0..table.columns.len()).for_each(|_| table.push(b"0"));
+        }
+    }
+
     /// Reverses [`Self::iter_lines`] and [`Self::list_names`].
     pub(super) fn from_lines(parameters: &Parameters, lines: &[String]) -> Self {
         let names =

@@ -4,7 +4,10 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::{
     history::JobOutcome,
-    items::{ItemIndexes, ItemRules, ItemSummary, RERUN_OF_ANNOTATION},
+    items::{
+        COMPLETION_INDEX_VARIABLE, ItemIndexes, ItemRules, ItemSummary, Placeholder,
+        RERUN_OF_ANNOTATION,
+    },
     sweep::{Continuation, RERUN_OF_LABEL, SWEEP_ANNOTATION, find_original_uid},
 };
 use piecework_client::untyped::{ApiClient, Failure};
@@ -15,7 +18,10 @@ use super::{Execution, ItemList, Share, Sweep};
 use crate::{
     access::{job_spec, job_spec_mut, job_status, set_annotation},
     batch::get_job,
-    build::rerun::{check_indexes, format_name, narrow, rename, runs_items_separately},
+    build::{
+        rerun::{check_indexes, format_name, narrow, rename, runs_items_separately},
+        spec::CommandSpec,
+    },
 };
 
 /// The items that a new execution runs.
@@ -105,6 +111,7 @@ impl Sweep {
         items: &mut ItemList,
         selection: &ItemSelection,
     ) -> Result<Remainder, Failure> {
+        self.check_positions(job, items).await?;
         let mut shares = self.divide(items).await?;
         let (mut succeeded, mut whole, mut failed) = (Vec::new(), Vec::new(), Vec::new());
         for share in shares.iter().filter(|share| !share.indexes.is_empty()) {
@@ -112,7 +119,9 @@ impl Sweep {
             let summary = self.summarize(&share.execution).await?;
             succeeded.extend(share.select(&summary.list_succeeded()).iter());
             succeeded.extend(share.select(&list_counted_successes(earlier)).iter());
-            whole.extend(share.select(&summary.list_whole()).iter());
+            if collects_all(earlier, job) {
+                whole.extend(share.select(&summary.list_whole()).iter());
+            }
             failed.extend(share.select(&ItemIndexes::failed(earlier)).iter());
         }
         let newest = &self.newest;
@@ -141,7 +150,7 @@ impl Sweep {
         let unsuccessful = others.difference(&succeeded);
         let unfinished = unsuccessful.difference(&failed).len();
         let place = Continuation {
-            indexes: Some(items.indexes.to_string()),
+            indexes: (!others.is_empty()).then(|| items.indexes.to_string()),
             succeeded: others.len() - unsuccessful.len(),
             failed: unsuccessful.len() - unfinished,
             unfinished,
@@ -150,6 +159,23 @@ impl Sweep {
         shares.iter_mut().for_each(|share| share.indexes = share.indexes.difference(&selected));
         shares.retain(|share| !share.indexes.is_empty());
         Ok(Remainder { place, shares })
+    }
+
+    /// Lets the list of a command that uses its index only grow at the end. Otherwise a new item
+    /// could overwrite the files of a finished one.
+    async fn check_positions(&self, job: &Job, items: &ItemList) -> Result<(), Failure> {
+        let command = CommandSpec::from_job(job).unwrap_or_default().command.concat();
+        let spellings = ["{#}", COMPLETION_INDEX_VARIABLE, &Placeholder::Index.variable()];
+        if let Some(spelling) = spellings.iter().find(|text| command.contains(**text))
+            && !items.lines.starts_with(&self.read_list(&self.newest).await?.lines)
+        {
+            return Err(Failure::usage(format!(
+                "the command of job/{} uses {spelling}, so its items must keep their places; add \
+                 new ones at the end, or run all items again",
+                self.name()
+            )));
+        }
+        Ok(())
     }
 
     /// Returns an empty summary unless records decide the items of `execution`.
@@ -167,7 +193,7 @@ impl Sweep {
     fn report_lost(&self, lost: &ItemIndexes) {
         if !lost.is_empty() {
             self.reader.client.report(&format!(
-                "Warning: running {} again, whose output the history no longer has",
+                "Warning: running {} again, because the history lacks output or files",
                 count(lost.len().into(), "successful item")
             ));
         }
@@ -199,6 +225,13 @@ impl Sweep {
         job.labels_mut().insert(RERUN_OF_LABEL.into(), original.into());
         rename(job, &name)
     }
+}
+
+/// Returns whether the items of `earlier` have stored all files that `job` asks for.
+fn collects_all(earlier: &Job, job: &Job) -> bool {
+    let [stored, wanted] =
+        [earlier, job].map(|job| CommandSpec::from_job(job).unwrap_or_default().collect);
+    wanted.iter().all(|pattern| stored.contains(pattern))
 }
 
 fn list_counted_successes(job: &Job) -> ItemIndexes {

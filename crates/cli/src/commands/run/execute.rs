@@ -3,6 +3,8 @@
 use std::pin::{Pin, pin};
 
 use futures::{Stream, StreamExt};
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use piecework_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
@@ -41,11 +43,8 @@ pub async fn submit_and_follow(
                 "--gang cannot be combined with --keep-order; use `piecework results` instead",
             ));
         }
-        if let Some(name) = workload.resume(&context.client, &request.submit).await? {
-            progress.write_output(format!("{name}\n").into_bytes());
-            let message = format!("job/{name} is already running these items");
-            return Err(RunError { message, exit_code: COMPLETE });
-        }
+        let print = |running: &Job| print_submitted(request, running, progress);
+        workload.resume(&context.client, &request.submit, print).await?;
         let stages = plan_stages(&workload.documents, &request.submit)?;
         let submission =
             Submission::prepare(&context.client, &request.submit, &mut workload, progress).await?;
@@ -148,11 +147,7 @@ async fn follow_jobs(
     let jobs = &submission.jobs;
     if request.submit.detach {
         for job in jobs {
-            let line = match request.prints_json {
-                true => json!(JobSummary::from_job(&job.job, JobOutcome::Active)).to_string(),
-                false => job.object.name.clone(),
-            };
-            progress.write_output(format!("{line}\n").into_bytes());
+            print_submitted(request, &job.job, progress);
             if collects_files(&job.job) {
                 let reader = request.suggest_results(&context.client, &job.object);
                 progress.print_note(&format!("to download its files later: {reader} --dir DIR"));
@@ -251,6 +246,14 @@ async fn follow_jobs(
             report_failure(progress, &failure)
         }
     })
+}
+
+fn print_submitted(request: &RunRequest, job: &Job, progress: &Progress) {
+    let line = match request.prints_json {
+        true => json!(JobSummary::from_job(job, JobOutcome::Active)).to_string(),
+        false => job.name_any(),
+    };
+    progress.write_output(format!("{line}\n").into_bytes());
 }
 
 fn report_failure(progress: &Progress, failure: &Failure) -> u8 {
