@@ -62,8 +62,9 @@ async fn check_dependency(
         sweep => sweep?,
     };
     // The Job controller knows no directories, and takes the last Job of the name.
-    let last = sweep.reader.get(name).await?;
-    if find_original_uid(&last.job) != find_original_uid(&sweep.newest.job) {
+    if let Ok(last) = sweep.reader.get(name).await
+        && find_original_uid(&last.job) != find_original_uid(&sweep.newest.job)
+    {
         return Err(Failure::usage(format!(
             "the dependency job/{name} would mean a later Job from another directory; use \
              `piecework wait {name}` instead, or submit that work under a name of its own"

@@ -13,7 +13,7 @@ use kube::ResourceExt;
 use piecework_api::{
     history::JobRecord,
     items::raw_bytes,
-    sweep::{Continuation, RERUN_OF_LABEL, SweepStatus, find_original_uid},
+    sweep::{Continuation, NAME_INFIX, RERUN_OF_LABEL, SweepStatus, find_original_uid},
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
 use piecework_explain::text::neutralize;
@@ -89,6 +89,9 @@ impl Sweep {
     }
 
     async fn read(reader: ExecutionReader, reference: &str) -> Result<Self, Failure> {
+        // The name of the original means the whole sweep, so it needs another one for itself.
+        let original = reference.strip_suffix(&format!("{NAME_INFIX}0"));
+        let reference = original.unwrap_or(reference);
         let mut named = match reader.get(reference).await {
             Err(failure) if failure.is_not_found() => find_by_reruns(&reader, reference)
                 .await?
@@ -100,7 +103,11 @@ impl Sweep {
         }
         let uids = list_executions(&reader, find_original_uid(&named.job)).await?;
         let sweep = Self { reader, newest: named, uids };
-        if sweep.newest.place.number == 0 { sweep.advance().await } else { Ok(sweep) }
+        if sweep.newest.place.number == 0 && original.is_none() {
+            sweep.advance().await
+        } else {
+            Ok(sweep)
+        }
     }
 
     /// Moves on to the last execution, even if an earlier rerun was named.
@@ -182,12 +189,19 @@ async fn prefer_current_directory(
     reader.get(&record.metadata.uid).await
 }
 
-/// Finds a sweep of the current directory whose original has been removed for lack of room.
+/// Finds a sweep of the current directory whose original is gone.
 async fn find_by_reruns(
     reader: &ExecutionReader,
     name: &str,
 ) -> Result<Option<Execution>, Failure> {
-    let Some(history) = &reader.history else { return Ok(None) };
+    let Some(history) = &reader.history else {
+        let path =
+            append_query(&jobs_path(&reader.namespace), &[("labelSelector", RERUN_OF_LABEL)]);
+        let (jobs, _) = list(&reader.client, &path).await.unwrap_or_default();
+        let reruns = jobs.into_iter().filter_map(|job| reader.add_existing(job).ok());
+        let reruns = reruns.filter(|rerun| rerun.place.name == name && is_here(rerun.directory()));
+        return Ok(reruns.max_by_key(|rerun| (rerun.job.creation_timestamp(), rerun.place.number)));
+    };
     let mut reruns = history.list(Some(&reader.namespace), RERUN_OF_LABEL, "");
     while let Ok(Some(record)) = reruns.try_next().await {
         if Continuation::from_record(&record).name == name && is_here(record.directory.as_deref()) {

@@ -107,7 +107,13 @@ impl Sweep {
     async fn complete_listing(&self, execution: &Execution) -> Result<Execution, Failure> {
         let is_partial = execution.place.number > 0
             && find_annotation(&execution.job, SWEEP_ANNOTATION).is_none();
-        if is_partial { self.reader.get(&self.uids[&0]).await } else { Ok(execution.clone()) }
+        if !is_partial {
+            return Ok(execution.clone());
+        }
+        match self.reader.get(&self.uids[&0]).await {
+            Err(failure) if failure.is_not_found() => Ok(execution.clone()),
+            original => original,
+        }
     }
 
     /// Returns the current items, and the share of each execution of [`Self::read_chain`].

@@ -116,6 +116,8 @@ async fn superseded_results_stay_hidden_when_a_job_is_deleted() {
     assert_eq!(server.list_shares().await, [vec![2, 3, 4, 5], vec![0, 1]]);
     server.jobs.lock().remove(1);
     assert_eq!(server.list_shares().await, [vec![2, 3, 4, 5]]);
+    server.jobs.lock().remove(0);
+    assert_eq!(server.find().await.status().items, Some(6));
 }
 
 #[tokio::test]

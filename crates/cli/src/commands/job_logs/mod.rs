@@ -81,7 +81,11 @@ impl SweepSources {
             };
             for share in shares {
                 let rest = unrecorded.difference(&share.indexes);
-                if rest.len() < unrecorded.len() {
+                let job = &share.execution.job;
+                if ItemIndexes::from_job(job).is_none() && !has_item_records(job) {
+                    // The completions of a manifest without indexes add up.
+                    executions.push((sweep.reader.locate_output(&share.execution).await?, None));
+                } else if rest.len() < unrecorded.len() {
                     executions
                         .push((sweep.reader.locate_output(&share.execution).await?, Some(share)));
                 }
