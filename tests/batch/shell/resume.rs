@@ -34,8 +34,8 @@ fn a_changed_command_is_refused_until_a_rerun_adopts_it() {
         wc -l < ran | equals 3
 
         piecework run --name d --host -- echo old
-        options=$(piecework history d --manifest | grep piecework.dev/options)
-        piecework run --name d --host --dry-run -- echo new | sed "/^  annotations:/a\\$options" > d.yaml
+        piecework history d --manifest | grep piecework.dev/options > options
+        piecework run --name d --host --dry-run -- echo new | sed '/^  annotations:/r options' > d.yaml
         piecework run --allow-host-processes d.yaml | equals new
         exits 2 piecework run --name d --resume --host -- echo old
     "#;
