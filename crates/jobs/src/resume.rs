@@ -113,8 +113,7 @@ async fn find_sweep(
     let earlier = &sweep.newest.job;
     if let Some(directory) = sweep.newest.directory().filter(|path| !is_here(Some(path))) {
         let directory = neutralize(directory);
-        client
-            .report(&format!("the last job/{name} belongs to {directory}, so all items run here"));
+        client.report(&format!("the last job/{name} belongs to {directory}, and is not continued"));
         return Ok(None);
     }
     if let Some(caller) = &request.caller
@@ -123,14 +122,27 @@ async fn find_sweep(
         return Err(refuse(&name, &format!("it belongs to {user}; choose another --name")));
     }
     let old = read_options(earlier, &name)?;
+    check_same_command(earlier, &old, job, &options)?;
+    Ok(Some(sweep))
+}
+
+fn check_same_command(
+    earlier: &Job,
+    old: &CommandSpec,
+    job: &Job,
+    options: &CommandSpec,
+) -> Result<(), Failure> {
     let mut lines = Vec::new();
     if old.command != options.command {
         lines.push(format!("before: {}", old.quote_command()));
         lines.push(format!("now:    {}", options.quote_command()));
     }
     let [before, now] = [earlier, job].map(describe_parameters);
+    // A rerun can neither match other parameters nor remove an option.
+    let can_adopt =
+        before == now && old.clone().merge(options)?.list_differences(options).is_empty();
     lines.extend((before != now).then(|| format!("items:  {now} instead of {before}")));
-    lines.extend(old.list_differences(&options).iter().map(|flag| format!("{flag} differs")));
+    lines.extend(old.list_differences(options).iter().map(|flag| format!("{flag} differs")));
     // kubectl can create an edited copy that still has the options.
     let [before, now] = [earlier, job].map(|job| describe_command(main_container(job)));
     if lines.is_empty()
@@ -139,7 +151,20 @@ async fn find_sweep(
     {
         lines.extend([format!("before: {before}"), format!("now:    {now}")]);
     }
-    if lines.is_empty() { Ok(Some(sweep)) } else { Err(describe_change(&name, &options, &lines)) }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let (name, lines) = (job.name_any(), Vec::from_iter(lines.iter().map(|line| neutralize(line))));
+    let (shell, command) = (if options.shell { " --shell" } else { "" }, options.quote_command());
+    let advice = match can_adopt {
+        true => format!(
+            "To keep the finished items, run this with any changed options, and then resume:\n  \
+             piecework rerun {name} --failed{shell} -- {command}\n\
+             To run all items again, leave out --failed, or use another --name."
+        ),
+        false => "Undo that change to continue, or use another --name to run all items.".into(),
+    };
+    Err(refuse(&name, &format!("its command has changed:\n  {}\n{advice}", lines.join("\n  "))))
 }
 
 fn read_options(job: &Job, name: &str) -> Result<CommandSpec, Failure> {
@@ -149,7 +174,7 @@ fn read_options(job: &Job, name: &str) -> Result<CommandSpec, Failure> {
         return Err(refuse(name, problem));
     }
     CommandSpec::from_job(job).map_err(|reason| {
-        refuse(name, &format!("{reason}; use `piecework rerun --failed`, or remove --resume"))
+        refuse(name, &format!("{reason}; use `piecework rerun --failed`, or another --name"))
     })
 }
 
@@ -159,18 +184,6 @@ fn describe_parameters(job: &Job) -> String {
         (None, Some(_)) => "--array".into(),
         (None, None) => "a single one".into(),
     }
-}
-
-fn describe_change(name: &str, options: &CommandSpec, differences: &[String]) -> Failure {
-    let differences = Vec::from_iter(differences.iter().map(|line| neutralize(line))).join("\n  ");
-    let (shell, command) = (if options.shell { " --shell" } else { "" }, options.quote_command());
-    let problem = format!(
-        "its command has changed:\n  {differences}\n\
-         To run all items again, use another --name, or remove --resume once.\n\
-         To keep the finished items, run this with any changed options, and then resume:\n  \
-         piecework rerun {name} --failed{shell} -- {command}"
-    );
-    refuse(name, &problem)
 }
 
 fn refuse(name: &str, problem: &str) -> Failure {

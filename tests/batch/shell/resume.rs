@@ -19,6 +19,10 @@ fn a_changed_command_is_refused_until_a_rerun_adopts_it() {
         resume 2 -- echo new {x} | equals 'old 2'
         piecework results a -o csv | grep 'echo old {x}'
         exits 2 resume 2 --no-history -- echo new {x}
+        exits 2 piecework rerun a --failed --each y=2 -- echo new {y}
+        piecework rerun a --failed -e TOKEN=secret
+        exits 2 resume 2 -- echo new {x}
+        grep '^Undo that change' err
 
         numbered() { piecework run --name b --resume -k --host --each x="$1" -- echo {#}{x}; }
         numbered a

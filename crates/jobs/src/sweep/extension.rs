@@ -5,7 +5,7 @@ use kube::ResourceExt;
 use piecework_api::{
     history::JobOutcome,
     items::{
-        COMPLETION_INDEX_VARIABLE, ItemIndexes, ItemRules, ItemSummary, Placeholder,
+        COMPLETION_INDEX_VARIABLE, ItemIndexes, ItemRules, ItemSummary, Parameters, Placeholder,
         RERUN_OF_ANNOTATION,
     },
     sweep::{Continuation, RERUN_OF_LABEL, SWEEP_ANNOTATION, find_original_uid},
@@ -111,6 +111,15 @@ impl Sweep {
         items: &mut ItemList,
         selection: &ItemSelection,
     ) -> Result<Remainder, Failure> {
+        let earlier = Parameters::from_job(&self.newest.job);
+        if earlier.names() != items.parameters.names() {
+            return Err(Failure::usage(format!(
+                "cannot match the new items with those of job/{}, whose parameters are {:?}; keep \
+                 their names and order, or remove --failed and --index",
+                self.name(),
+                earlier.names()
+            )));
+        }
         self.check_positions(job, items).await?;
         let mut shares = self.divide(items).await?;
         let (mut succeeded, mut whole, mut failed) = (Vec::new(), Vec::new(), Vec::new());
