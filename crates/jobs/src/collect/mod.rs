@@ -187,7 +187,7 @@ impl Downloader {
         let patterns = Patterns::new(&parse_patterns(patterns)?)?;
         let (store, snapshot) = self.load(root).await?;
         let root: Digest = root.parse()?;
-        let job_name = self.job.name_any().replace('/', "-");
+        let job_name = Continuation::from_job(&self.job).name.replace('/', "-");
         let name = format!("{job_name}-{index}-{}", &root.hex()[..8]);
         let (outputs, prefix) = (self.outputs.clone(), self.choose_prefix(index));
         let layout = ItemLayout { patterns, outputs, prefix, name, has_succeeded };

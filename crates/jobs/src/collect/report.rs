@@ -122,6 +122,10 @@ impl Report {
         if total > MAX_LISTED_FILE_PROBLEMS {
             message += &format!("\n  and {} more", total - MAX_LISTED_FILE_PROBLEMS);
         }
+        if !self.conflicts.is_empty() && !self.has_shared_paths() {
+            message +=
+                "\n  nothing was overwritten; to accept a new version, move it over the old one";
+        }
         Err(Failure::Incomplete(message))
     }
 }
