@@ -3,8 +3,13 @@
 
 use std::time::Duration;
 
-use piecework_api::custom;
-use piecework_client::untyped::{Failure, discovery::Resources, object::wait_for_deletion};
+use piecework_api::{custom, history::JobOutcome};
+use piecework_client::untyped::{
+    Failure,
+    discovery::Resources,
+    object::{SelectedObject, wait_for_deletion},
+};
+use piecework_jobs::sweep::Sweep;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
@@ -50,6 +55,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     }
     let mut failures = Vec::new();
     let mut pending = Vec::new();
+    let mut jobs = Vec::new();
     for object in selected {
         match context.client.delete(&object.path(), &body).await {
             Ok(response) => {
@@ -65,6 +71,9 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
                     .or(response["metadata"]["uid"].as_str())
                     .unwrap_or_default()
                     .to_string();
+                if object.resource.full_singular() == "job.batch" {
+                    jobs.push(object.clone());
+                }
                 pending.push((object, uid));
             }
             // A missing object is an error only if it was selected by name or manifest.
@@ -73,6 +82,9 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
                     && (options.ignore_not_found || options.all || options.selector.is_some()) => {}
             Err(failure) => failures.push(failure),
         }
+    }
+    if let [job] = &jobs[..] {
+        note_running_rerun(context, job).await;
     }
     if options.wait {
         let limit = if options.timeout.is_zero() { Duration::MAX } else { options.timeout };
@@ -92,6 +104,17 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
         }
     }
     Failure::combine(failures)
+}
+
+/// As in kubectl, only the named object is deleted.
+async fn note_running_rerun(context: &Context, job: &SelectedObject) {
+    let name = &job.name;
+    if let Ok(sweep) = Sweep::find_existing(&context.client.silence(), &job.namespace, name).await
+        && sweep.newest.outcome == JobOutcome::Active
+        && sweep.newest.job.metadata.name.as_ref() != Some(name)
+    {
+        context.terminal.write_stderr_line(&format!("Warning: a rerun of job/{name} is still running; stop it with `piecework cancel {name}`"));
+    }
 }
 
 /// Builds the `DeleteOptions` body (spec/api.md 4.5).

@@ -219,16 +219,16 @@ async fn show_job(
 ) -> Result<(), Failure> {
     let (terminal, newest) = (&context.terminal, &sweep.newest);
     let filter = AttemptFilter { failed: options.failed, ..AttemptFilter::default() };
-    let lists = runs.iter().map(|run| {
-        history.list_attempts(run, &filter).map_ok(move |entry| (&run.metadata.name, entry.attempt))
-    });
+    let lists = runs
+        .iter()
+        .map(|run| history.list_attempts(run, &filter).map_ok(move |entry| (run, entry.attempt)));
     let attempts = stream::iter(lists).flatten().take(options.max_rows());
     if options.has_format("json") {
         let mut fields = json!(JobSummary::from_job(&newest.job, newest.outcome));
         fields["runs"] = runs.iter().map(describe_run).collect();
         let attempts = attempts.map_ok(|(run, attempt)| {
             let mut attempt = json!(attempt);
-            attempt["run"] = json!(run);
+            attempt["run"] = json!(run.metadata.name);
             attempt
         });
         return print_json(terminal, &fields, "attempts", attempts).await;
@@ -240,7 +240,12 @@ async fn show_job(
     let parameters = Parameters::from_job(&newest.job);
     let rows = attempts.map_ok(|(run, attempt)| {
         let mut row = tables::format_attempt(&attempt, &newest.manifest, &parameters);
-        row.extend((runs.len() > 1).then(|| ("RUN", run.clone())));
+        row.extend(
+            (runs.len() > 1).then(|| ("RUN", Continuation::from_record(run).number.to_string())),
+        );
+        if run.command.is_some() && !options.has_format("wide") {
+            tables::narrow_attempt(&mut row);
+        }
         row
     });
     print_table(terminal, rows, true, "No matching attempts.").await
