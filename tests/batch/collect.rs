@@ -32,7 +32,7 @@ fn files_return_to_the_uploaded_directory_across_reruns() {
         }
         assert_eq!(read_all(&workspace, "sim/out/*"), "1\n2b\n3\n");
         assert!(workspace.expect(0, "results a").1.contains("--dir"));
-        assert!(workspace.expect(1, "wait a").1.contains("results a --data-dir ../data --dir"));
+        assert!(workspace.expect(0, "wait a").1.contains("results a --data-dir ../data --dir"));
         for _ in 0..2 {
             workspace.expect(0, "results a --dir saved");
             assert_eq!(read_all(&workspace, "saved/out/*"), "1\n2b\n3\n");

@@ -12,7 +12,7 @@ fn readers_take_each_item_from_the_last_run_that_included_it() {
         for name in a c; do echo $name > $name; done
         exits 1 sweep
         echo b > b
-        piecework rerun s --index 1 || [ $? = 1 ]
+        exits 1 piecework rerun s --index 1
         exits 1 piecework wait s
         grep 'job/s failed: 3 of 4 succeeded' out
         exits 0 piecework why s
