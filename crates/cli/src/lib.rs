@@ -94,7 +94,7 @@ pub(crate) async fn run_with_context(
     not_found_hint: Option<String>,
 ) -> u8 {
     let (error_code, reads_history) = (verb.error_code(), verb.works_offline());
-    match verb.execute(context).await {
+    match Box::pin(verb.execute(context)).await {
         Ok(code) => code,
         // Exit quietly on a broken pipe.
         Err(Failure::ClosedPipe) => 0,

@@ -190,7 +190,7 @@ impl Workload {
         let chunks = self.decode_chunks()?;
         let Some(Document { object, .. }) = self.documents.last_mut() else { return Ok(()) };
         let mut job = decode(object)?;
-        let message = match resume::plan(client, request, &mut job, &chunks).await? {
+        let message = match Box::pin(resume::plan(client, request, &mut job, &chunks)).await? {
             ResumePlan::Create(base) => {
                 self.base = Some(*base);
                 return Ok(write_job(object, &job)?);

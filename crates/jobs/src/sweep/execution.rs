@@ -111,7 +111,7 @@ impl ExecutionReader {
             match history.get(&self.namespace, reference).await {
                 Err(failure) if failure.code() == 403 => {}
                 Err(failure) if failure.is_not_found() => missing = failure,
-                record => return self.decode_record(history, record?).await,
+                record => return Box::pin(self.decode_record(history, record?)).await,
             }
         }
         if !reference.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {

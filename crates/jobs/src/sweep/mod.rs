@@ -50,7 +50,8 @@ impl Sweep {
         reference: &str,
     ) -> Result<Self, Failure> {
         let history = HistoryClient::discover(client).await?;
-        Self::read(ExecutionReader::new(client, namespace, history), reference).await
+        // It holds several Jobs, which would enlarge the future of every caller.
+        Box::pin(Self::read(ExecutionReader::new(client, namespace, history), reference)).await
     }
 
     /// Like [`Self::find`], but sees only the Jobs that exist, so it works with a failing archive.
@@ -63,7 +64,7 @@ impl Sweep {
         namespace: &str,
         reference: &str,
     ) -> Result<Self, Failure> {
-        Self::read(ExecutionReader::new(client, namespace, None), reference).await
+        Box::pin(Self::read(ExecutionReader::new(client, namespace, None), reference)).await
     }
 
     /// Like [`Self::find`], but falls back to [`Self::find_existing`]. It then also returns the

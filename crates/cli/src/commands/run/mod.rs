@@ -140,8 +140,9 @@ pub(crate) async fn run_with_context(
     else {
         return FAILED;
     };
-    let code =
-        submit_and_follow(context, workload, &request, interrupts.as_mut(), &mut progress).await;
+    let running =
+        submit_and_follow(context, workload, &request, interrupts.as_mut(), &mut progress);
+    let code = Box::pin(running).await;
     if let Some(note) = request.final_note.as_ref().filter(|_| matches!(code, COMPLETE | FAILED)) {
         progress.print_note(note);
     }
