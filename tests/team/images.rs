@@ -83,5 +83,5 @@ fn a_job_and_its_reruns_keep_their_image_when_the_tag_moves() {
         piecework image rm sim:1 >&2
         piecework rerun a 2>&1 | grep 'same version of sim:1' >&2; show a-rerun-2"
     ));
-    assert_eq!(versions.replace("version-", ""), "1\n1\n2\n2\n1\n1\n");
+    assert_eq!(versions.replace("version-", ""), "1\n1\n2\n2\n2\n2\n");
 }

@@ -80,7 +80,9 @@ fn lost_records_are_rebuilt_from_their_manifests() {
     copy_tree(&locate_sample(1), directory.path());
     let reopen = || Archive::open(directory.path(), Retention::default());
     let summarize = |archive: Archive| {
-        let JobRecord { metadata, outcome, totals, .. } = record(&archive, "sample");
+        let JobRecord { metadata, outcome, mut totals, .. } = record(&archive, "sample");
+        // The sample is older than this total.
+        totals.started_at = None;
         (archive.get_summary(&metadata.uid).unwrap().origin, metadata, outcome, totals)
     };
     let before = summarize(reopen());

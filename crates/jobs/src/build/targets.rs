@@ -35,6 +35,7 @@ const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
 /// Every option that describes a Job or its output, with its support on each [`Target`].
 pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--name", EVERYWHERE),
+    ("--resume", PIECEWORK_ONLY),
     ("--image", EVERYWHERE),
     ("--keep-entrypoint", differs("Not with options that need a command")),
     ("--host", [Full, LOCAL_NODE, Refused]),
