@@ -98,3 +98,9 @@ export function createZonedFormat(timeZone: string): Intl.DateTimeFormat {
     return new Intl.DateTimeFormat("en-US", { ...options, timeZone: "UTC" });
   }
 }
+
+/** Rounds a number that has more than six decimals to six digits. Other text stays as it is. */
+export function formatMetric(text: string): string {
+  const isLong = /^-?\d{1,6}\.\d{7,}(e[-+]?\d+)?$/.test(text);
+  return isLong ? String(Number(Number(text).toPrecision(6))) : text;
+}

@@ -5,7 +5,7 @@ import { jobPath } from "../../api/client";
 import { usePoll } from "../../api/poll";
 import type { ItemList, ItemRow, JobRow } from "../../api/types";
 import { Button, Card, SortHeader, StateBadge, Warnings } from "../../components";
-import { formatBytes, formatCount, formatDuration, pluralize } from "../../format";
+import { formatBytes, formatCount, formatDuration, formatMetric, pluralize } from "../../format";
 import { withQuery } from "../../router";
 import type { ChartSectionProps } from "./chart";
 import { itemUrl, logsUrl } from "./links";
@@ -124,7 +124,9 @@ function Row({ job, item, list }: { job: JobRow; item: ItemRow; list: ItemList }
         </td>
       ))}
       {list.fields.map(({ numeric }, position) => (
-        <td class={numeric ? "numeric" : undefined}>{item.fields[position]}</td>
+        <td class={numeric ? "numeric" : undefined} title={item.fields[position]}>
+          {formatMetric(item.fields[position] ?? "")}
+        </td>
       ))}
       <td>
         <StateBadge state={item.state} /> <span class="muted">{item.detail}</span>

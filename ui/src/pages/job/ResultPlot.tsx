@@ -3,7 +3,7 @@
 import { useMemo, useState } from "preact/hooks";
 import type { ItemList, JobRow, PlotPoint } from "../../api/types";
 import { Card } from "../../components";
-import { formatCount, pluralize } from "../../format";
+import { formatCount, formatMetric, pluralize } from "../../format";
 import { navigate } from "../../router";
 import { useSize } from "../../size";
 import { itemUrl } from "./links";
@@ -52,7 +52,7 @@ export function ResultPlot({ job, list, field, onFieldChange }: ResultPlotProps)
 
   function describe({ index, values, value }: PlotPoint) {
     const settings = parameters.map((name, position) => `${name}=${values[position]}`);
-    return `${value} (${settings.join(", ") || `item ${index}`})`;
+    return `${formatMetric(String(value))} (${settings.join(", ") || `item ${index}`})`;
   }
 
   function renderChart() {
