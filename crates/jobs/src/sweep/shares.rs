@@ -174,6 +174,8 @@ fn has_no_success(share: &Share) -> bool {
 /// Reads the rows of a command's share from its records, a page at a time.
 pub struct ShareRows {
     pub share: Share,
+    /// Decodes the inputs of its attempts.
+    pub parameters: Parameters,
     /// By the execution's index.
     page: BTreeMap<u32, ItemRow>,
     page_rows: usize,
@@ -182,7 +184,12 @@ pub struct ShareRows {
 impl ShareRows {
     /// Starts before the first row.
     pub fn new(share: Share) -> Self {
-        Self { share, page: BTreeMap::new(), page_rows: ITEM_PAGE_ROWS }
+        Self {
+            parameters: Parameters::from_job(&share.execution.job),
+            share,
+            page: BTreeMap::new(),
+            page_rows: ITEM_PAGE_ROWS,
+        }
     }
 
     /// Returns the row of one of the share's indexes. Ascending order needs the fewest requests.
