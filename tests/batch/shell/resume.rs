@@ -54,6 +54,9 @@ fn single_commands_and_arrays_resume_and_dropped_output_is_computed_again() {
         single | equals once
         equals once < ran
         echo data | exits 2 single
+        piecework rerun a --failed -e UNUSED=1
+        piecework results a | equals once
+        piecework logs a --all | equals once
 
         array() { piecework run --name b --resume -k --host "$@" --shell -- 'echo {} >> log; cat big'; }
         head -c 400000 /dev/urandom > big

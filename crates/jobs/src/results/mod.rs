@@ -162,6 +162,9 @@ impl<'a> ResultReader<'a> {
         if !is_indexed && reader.cursors.iter().any(|cursor| cursor.adapter.is_some()) {
             reader.indexes = reader.number_completions().await?;
         }
+        if reader.sweep.status().items > Some(reader.indexes.len().into()) {
+            reader.missing.notes.push("its last run lists fewer items than it counts".to_owned());
+        }
         Ok(reader)
     }
 

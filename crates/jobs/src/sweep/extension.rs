@@ -102,6 +102,8 @@ impl Sweep {
         };
         *completions = Some(completions.unwrap_or(0) - succeeded);
         remainder.place.succeeded = succeeded.unsigned_abs();
+        // Without completions, the Job would not show that the sweep has an item.
+        remainder.place.indexes = (!is_gang).then(|| ItemIndexes::from_count(1).to_string());
         remainder
     }
 
