@@ -199,7 +199,7 @@ impl Archive {
     /// Lists attempts by index, then by the time they started, or else newest first.
     pub fn list_attempts(&self, job_uid: &str, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
         let list = if query.newest_first { attempts::list_newest } else { attempts::list };
-        self.database.read(|db| list(db, records::load(db, job_uid)?.id, query))
+        self.database.read_durable(|db| list(db, records::load(db, job_uid)?.id, query))
     }
 
     /// Summarizes the attempts that agents have reported. Repeated calls read only new attempts.

@@ -115,10 +115,28 @@ impl Database {
 
     /// Makes the commits of all processes durable, including one in progress in this process.
     pub(crate) fn sync_wal(&self) -> Result<()> {
-        if let Some(wal) = self.with_writer(|db| Ok(db.generation.as_ref().map(Generation::wal)))? {
-            // Closing a file releases the process's POSIX locks, but SQLite holds none on the WAL.
-            directory::ignore_missing(File::open(wal).and_then(|file| file.sync_data()))?;
-        }
-        Ok(())
+        sync_file(self.with_writer(|db| Ok(locate_wal(db)))?)
     }
+
+    /// Like [`Self::read`], but returns only what a power failure cannot take back. Any process can
+    /// see a commit before its writer has synced it.
+    pub(crate) fn read_durable<T>(
+        &self,
+        operation: impl Fn(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        let (value, wal) = self.read(|db| Ok((operation(db)?, locate_wal(db))))?;
+        sync_file(wal).map(|()| value)
+    }
+}
+
+fn locate_wal(db: &Connection) -> Option<PathBuf> {
+    db.generation.as_ref().map(Generation::wal)
+}
+
+fn sync_file(wal: Option<PathBuf>) -> Result<()> {
+    if let Some(wal) = wal {
+        // Closing a file releases the process's POSIX locks, but SQLite holds none on the WAL.
+        directory::ignore_missing(File::open(wal).and_then(|file| file.sync_data()))?;
+    }
+    Ok(())
 }

@@ -48,7 +48,7 @@ impl Archive {
         rules: &ItemRules,
         indexes: &ItemIndexes,
     ) -> Result<Vec<ItemRow>> {
-        self.database.read(|db| {
+        self.database.read_durable(|db| {
             let job = records::load(db, job_uid)?.id;
             let mut page = RowPage::default();
             for index in indexes.iter() {
@@ -99,7 +99,7 @@ impl Archive {
 
     /// Returns the items that have a successful attempt of their main container.
     pub fn summarize_items(&self, job_uid: &str) -> Result<ItemSummary> {
-        self.database.read(|db| summarize(db, records::load(db, job_uid)?.id))
+        self.database.read_durable(|db| summarize(db, records::load(db, job_uid)?.id))
     }
 }
 
