@@ -65,7 +65,7 @@ pub async fn gather(
         JobSnapshot { job: newest.job, is_archived: !newest.exists, ..JobSnapshot::default() };
     let mut reader = SnapshotReader { client, namespace, snapshot };
     reader.snapshot.record = reader.note_failure("the history", record).flatten();
-    Ok(read_details(client, clock, history, reader.snapshot).await)
+    Ok(Box::pin(read_details(client, clock, history, reader.snapshot)).await)
 }
 
 /// Builds the snapshot of a CronJob.

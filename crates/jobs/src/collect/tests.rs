@@ -60,7 +60,7 @@ async fn only_different_content_is_a_conflict() {
     for (text, conflicts) in [("old", 0), ("old", 0), ("new", 2)] {
         let script = format!("mkdir out; echo {text} > out/a; ln -s {text} out/b");
         let problems = download(home.path(), &script).await;
-        assert_eq!(problems.lines().skip(1).count(), conflicts, "{problems}");
+        assert_eq!(problems.matches("differs from").count(), conflicts, "{problems}");
     }
     assert_eq!(run_script(home.path(), "cat out/a piecework-conflicts/*/out/a"), "old\nnew\n");
 }

@@ -563,7 +563,7 @@ impl JobFollower {
             return REJECTED;
         }
         for job in &self.jobs {
-            progress.print_note(self.summarize(context, job).await.trim_end());
+            progress.print_note(Box::pin(self.summarize(context, job)).await.trim_end());
             if let Some(warning) = job.images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }

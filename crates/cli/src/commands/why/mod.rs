@@ -136,6 +136,7 @@ async fn read_job(
     name: &str,
     arguments: &[String],
 ) -> Result<JobSnapshot, Failure> {
-    let snapshot = snapshot::gather(&context.client, &*context.clock, namespace, name).await?;
+    let snapshot =
+        Box::pin(snapshot::gather(&context.client, &*context.clock, namespace, name)).await?;
     Ok(JobSnapshot { command_arguments: arguments.to_vec(), ..snapshot })
 }
