@@ -142,7 +142,9 @@ impl TestNode {
         }
         assert_eq!(self.runtime.list().await.unwrap(), []);
         self.runtime.close_empty().await.unwrap();
-        let leftovers = list_leftovers(&self.root);
+        // A task of this executor may still have to release the last shim.
+        let root = self.root.clone();
+        let leftovers = tokio::task::spawn_blocking(move || list_leftovers(&root)).await.unwrap();
         fs::remove_dir_all(&self.root).unwrap();
         assert_eq!(leftovers, Vec::<String>::new());
     }
