@@ -10,7 +10,9 @@ use std::{
 };
 
 use libtest_mimic::Trial;
-use piecework_fixture::{Kubectl, Server, binary_path, objects::get_object, suite, text};
+use piecework_fixture::{
+    Kubectl, Server, binary_path, eventually, objects::get_object, suite, text,
+};
 use serde_json::Value;
 
 type Check = fn(&Kubectl);
@@ -57,9 +59,12 @@ pub fn list_trials() -> Vec<Trial> {
     suite::build_trials("pods", start, CHECKS.iter().chain(compat::CHECKS).copied())
 }
 
-/// Returns the first Pod of a Job.
+/// Returns the first Pod of a Job, once the controller has created it.
 fn get_job_pod(k: &Kubectl, job: &str) -> Value {
-    get_object(k, &["pods", "-l", &format!("job-name={job}")])["items"][0].clone()
+    eventually(|| {
+        let pods = get_object(k, &["pods", "-l", &format!("job-name={job}")]);
+        pods["items"].get(0).cloned().ok_or(format!("job/{job} has no Pod"))
+    })
 }
 
 /// A container that runs a script with sh; `extra` is indented as fields of a container.
