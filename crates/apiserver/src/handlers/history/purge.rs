@@ -1,4 +1,8 @@
 //! Erases records.
+//!
+//! A rerun never goes before the records that it supersedes, whose results would count again.
+
+use std::collections::BTreeSet;
 
 use axum::body::Body;
 use http::{Response, StatusCode};
@@ -7,7 +11,7 @@ use piecework_api::{
     kinds::JOB_RECORD,
     status::Status,
 };
-use piecework_history::{Archive, PageRequest};
+use piecework_history::{Archive, PageRequest, RecordQuery, Scope};
 use piecework_json::json;
 
 use super::{
@@ -22,6 +26,8 @@ use crate::{
 const DAMAGED_COPY: &str = "older records may remain in history/damaged in the data directory; \
     delete it, or purge all records of all namespaces as an administrator";
 const STILL_ACTIVE: &str = "the Job is still active; cancel or delete it first";
+const SUPERSEDES: &str = "it supersedes the results of an earlier run; purge that first, or all \
+    runs with `piecework history JOB --purge`";
 
 pub(super) async fn delete(
     request: &HistoryRequest<'_>,
@@ -29,9 +35,13 @@ pub(super) async fn delete(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let options = read_options(request, body).await?;
-    let record = request.get_record(&request.resolve_scope().await?, reference).await?;
+    let scope = request.resolve_scope().await?;
+    let record = request.get_record(&scope, reference).await?;
     if record.outcome == JobOutcome::Active {
         return Err(Status::conflict(&JOB_RECORD, reference, STILL_ACTIVE).into());
+    }
+    if !list_earlier_runs(request, &scope, &record).await?.is_empty() {
+        return Err(Status::conflict(&JOB_RECORD, reference, SUPERSEDES).into());
     }
     purge(request, std::slice::from_ref(&record), &options).await?;
     let status = Status::success(&JOB_RECORD, &record.metadata.name, &record.metadata.uid);
@@ -50,6 +60,7 @@ pub(super) async fn delete_collection(
     let (selector, scope) = (RecordSelector::parse(request)?, request.resolve_scope().await?);
     let (mut purged, mut warnings) = (Page::<JobRecord>::default(), Vec::new());
     let mut page = request.parse_page()?;
+    let mut reruns = Vec::new();
     loop {
         let Page { metadata, items } = selector.list(request, &scope, page.clone()).await?;
         let (active, ended): (Vec<_>, Vec<_>) =
@@ -57,14 +68,29 @@ pub(super) async fn delete_collection(
         for record in active {
             warnings.push(format!("{} was not purged: {STILL_ACTIVE}", record.metadata.name));
         }
-        purge(request, &ended, &options).await?;
-        purged.items.extend(ended);
+        let (originals, later): (Vec<_>, Vec<_>) =
+            ended.into_iter().partition(|record| record.rerun_of.is_none());
+        purge(request, &originals, &options).await?;
+        purged.items.extend(originals);
+        reruns.extend(later);
         if page.limit > 0 || metadata.continue_token.is_none() {
             purged.metadata = metadata;
             break;
         }
         page = PageRequest { limit: 0, continue_token: metadata.continue_token };
     }
+    let selected = purged.items.iter().chain(&reruns).map(|record| record.metadata.uid.clone());
+    let selected: BTreeSet<_> = selected.collect();
+    let mut free = Vec::new();
+    for record in reruns {
+        if list_earlier_runs(request, &scope, &record).await?.is_subset(&selected) {
+            free.push(record);
+        } else {
+            warnings.push(format!("{} was not purged: {SUPERSEDES}", record.metadata.name));
+        }
+    }
+    purge(request, &free, &options).await?;
+    purged.items.extend(free);
     if selector.selects_by_name_only() && !options.dry_run {
         // The damaged copy can hold any record, so only a purge of all of them erases it.
         let is_everything = scope.namespace.is_none()
@@ -84,6 +110,25 @@ pub(super) async fn delete_collection(
     }
     warnings.extend(describe_damaged_copy(request).await?);
     records::render_list(request, &purged, warnings)
+}
+
+/// Returns the UIDs of the records that precede `record` in its sweep.
+async fn list_earlier_runs(
+    request: &HistoryRequest<'_>,
+    scope: &Scope,
+    record: &JobRecord,
+) -> ApiResult<BTreeSet<String>> {
+    let Some(original) = record.rerun_of.clone() else { return Ok(BTreeSet::new()) };
+    let read_number = |record: &JobRecord| record.sweep.as_ref().map_or(0, |place| place.number);
+    let number = read_number(record);
+    let scope = Scope { namespace: Some(record.metadata.namespace.clone()), ..scope.clone() };
+    let list = move |archive: &Archive| {
+        let first = archive.find_record(&scope, &original)?;
+        let query = RecordQuery { rerun_of: Some(original), ..RecordQuery::default() };
+        let reruns = archive.list_records(&scope, &query, |other| read_number(other) < number)?;
+        Ok(first.into_iter().chain(reruns.items).map(|other| other.metadata.uid).collect())
+    };
+    request.history.executor.run(Pool::Read, list).await
 }
 
 async fn describe_damaged_copy(request: &HistoryRequest<'_>) -> ApiResult<Option<String>> {
