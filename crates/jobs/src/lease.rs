@@ -49,7 +49,7 @@ impl ReaderLease {
     /// used.
     pub async fn acquire(client: &ApiClient, record: &JobRecord) -> Self {
         let holder = Arc::new(Holder {
-            client: client.silence(),
+            client: client.clone(),
             path: build_record_path(&record.metadata.namespace, &record.metadata.uid) + "/lease",
             reader: BASE64_STANDARD.encode(draw_name_suffix()),
             delivered: Mutex::default(),
@@ -92,7 +92,10 @@ impl Holder {
 
     async fn send(&self, seconds: u64, delivered: &str, limit: Duration) -> Reply {
         let body = json!({"reader": self.reader, "seconds": seconds, "delivered": delivered});
-        match timeout(limit, self.client.put(&self.path, &body)).await {
+        // Only a reader that let output go needs the warning that it is gone.
+        let has_released = seconds == 0 && !self.delivered.lock().is_empty();
+        let client = if has_released { self.client.clone() } else { self.client.silence() };
+        match timeout(limit, client.put(&self.path, &body)).await {
             Ok(Ok(_)) => Reply::Granted,
             Ok(Err(failure)) if !failure.is_retryable() => Reply::Refused,
             _ => Reply::Failed,

@@ -33,8 +33,9 @@ fn run_pipes_more_than_the_disk_or_the_history_holds() {
         timeout 120 piecework run --name one --host -- sh all | cmp - <(sh all)
         exits 1 piecework results one
         for options in '' '--history-max-size 3Mi'; do
-            timeout 120 piecework run $options --host --array 1-50 -j2 -- sh -c 'cat part' |
-                cmp - <(sh all)
+            timeout 120 piecework run $options --host --array 1-50 -j2 -- sh -c 'cat part' \
+                2> notes | cmp - <(sh all)
+            grep 'no room to keep all of this output' notes
         done
     "#;
     run_with_small_disk(Account::Root, "../data", 80, |shell| shell.check(script));
