@@ -11,6 +11,7 @@ use crate::{
     build::{
         command::draw_name_suffix,
         gang::uses_gang,
+        notice,
         rerun::{Template, needs_rebuild, rename},
         sources::Grid,
         spec::CommandSpec,
@@ -53,6 +54,7 @@ pub async fn plan(
     caller: Option<&Caller>,
 ) -> Result<Option<Rerun>, Failure> {
     check(sweep, spec)?;
+    sweep.ensure_finished().await?;
     let (client, changes, newest) = (&sweep.reader.client, &spec.changes, &sweep.newest);
     let mut items = sweep.read_list(newest).await?;
     let first = sweep.read_chain().await?.pop().unwrap_or_else(|| newest.clone());
@@ -62,6 +64,13 @@ pub async fn plan(
         true => template.rebuild(changes, grid, caller, draw_name_suffix())?,
         false => template.copy(changes, draw_name_suffix())?,
     };
+    if let Some(command) = &changes.policies.on_failure {
+        let caller = caller.ok_or_else(|| {
+            let name = sweep.name();
+            Failure::usage(format!("job/{name} is another user's; remove --on-failure"))
+        })?;
+        notice::apply(&mut job, command, caller)?;
+    }
     if !changes.sources.is_empty() {
         items = ItemList::from_inputs(&job, &inputs);
     }
@@ -69,7 +78,7 @@ pub async fn plan(
 
     if job_spec(&job).completions == Some(0) {
         let name = sweep.name();
-        client.report(&format!("nothing to rerun: every item of job/{name} has succeeded"));
+        client.inform(&format!("nothing to rerun: every item of job/{name} has succeeded"));
         if !is_worth_recording(sweep, &job, changes) {
             return Ok(None);
         }
@@ -101,7 +110,7 @@ fn check(sweep: &Sweep, spec: &RerunSpec) -> Result<(), Failure> {
              history; run all of them, or keep the earlier items"
         )));
     }
-    sweep.ensure_finished()
+    Ok(())
 }
 
 /// Returns whether an execution without items changes the sweep's outcome or later resumes.

@@ -61,10 +61,11 @@ pub async fn plan(
                 ResumePlan::Create(base.into())
             });
         };
-        if sweep.newest.outcome != JobOutcome::Active || !sweep.newest.exists {
+        let is_active = sweep.newest.outcome == JobOutcome::Active && sweep.newest.exists;
+        if !is_active && !sweep.is_stopping().await? {
             break sweep;
         } else if request.detach {
-            if is_running(&sweep, &items).await? {
+            if is_active && is_running(&sweep, &items).await? {
                 return Ok(ResumePlan::Running(sweep.newest.job.into()));
             }
             break sweep;
@@ -72,12 +73,12 @@ pub async fn plan(
         client.warn_once(&format!("job/{name} is still running; waiting for it to finish"));
         tokio::time::sleep(RECONNECT_DELAY).await;
     };
-    sweep.ensure_finished()?;
+    sweep.ensure_finished().await?;
     let remainder = sweep.select(job, &mut items, &ItemSelection::WithoutResult).await?;
 
     let (done, total) = (remainder.place.succeeded, items.indexes.len());
     sweep.link(job, items.number, remainder.place).await?;
-    client.report(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
+    client.inform(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
     let base = SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares };
     Ok(ResumePlan::Create(base.into()))
 }
@@ -104,7 +105,7 @@ async fn find_sweep(
     let options = read_options(job, &name)?;
     let mut sweep = match Sweep::find(&client.silence(), &request.namespace, &name).await {
         Err(failure) if failure.is_not_found() => {
-            client.report(&format!("job/{name} has no earlier record, so all items run"));
+            client.inform(&format!("job/{name} has no earlier record, so all items run"));
             return Ok(None);
         }
         sweep => sweep?.advance().await?,
@@ -138,9 +139,10 @@ fn check_same_command(
         lines.push(format!("now:    {}", options.quote_command()));
     }
     let [before, now] = [earlier, job].map(describe_parameters);
-    // A rerun can neither match other parameters nor remove an option.
-    let can_adopt =
-        before == now && old.clone().merge(options)?.list_differences(options).is_empty();
+    // A rerun cannot match other parameters, remove an option, or collect from finished items.
+    let can_adopt = before == now
+        && old.clone().merge(options)?.list_differences(options).is_empty()
+        && options.collect.iter().all(|pattern| old.collect.contains(pattern));
     lines.extend((before != now).then(|| format!("items:  {now} instead of {before}")));
     lines.extend(old.list_differences(options).iter().map(|flag| format!("{flag} differs")));
     // kubectl can create an edited copy that still has the options.

@@ -10,7 +10,10 @@ use piecework_api::{
     },
     sweep::{Continuation, RERUN_OF_LABEL, SWEEP_ANNOTATION, find_original_uid},
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, watcher::list},
+};
 use piecework_explain::text::count;
 use serde_json::json;
 
@@ -48,16 +51,33 @@ impl Sweep {
     ///
     /// # Errors
     ///
-    /// Fails if the newest one has not finished.
-    pub fn ensure_finished(&self) -> Result<(), Failure> {
-        if self.newest.outcome != JobOutcome::Active {
-            return Ok(());
-        }
+    /// Fails if the newest one has not finished, or if a request fails.
+    pub async fn ensure_finished(&self) -> Result<(), Failure> {
         let name = self.name();
-        Err(Failure::usage(format!(
-            "job/{name} has not finished; wait with `piecework wait job/{name}`, or stop it with \
-             `piecework cancel {name}`"
-        )))
+        if self.newest.outcome == JobOutcome::Active {
+            return Err(Failure::usage(format!(
+                "job/{name} has not finished; wait with `piecework wait job/{name}`, or stop it \
+                 with `piecework cancel {name}`"
+            )));
+        }
+        if self.is_stopping().await? {
+            return Err(Failure::usage(format!(
+                "job/{name} was deleted, but some items still run; try again when they have stopped"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the newest execution was deleted, and its processes may still write files.
+    pub(crate) async fn is_stopping(&self) -> Result<bool, Failure> {
+        if self.newest.outcome != JobOutcome::Interrupted {
+            return Ok(false);
+        }
+        let path = format!("/api/v1/namespaces/{}/pods", escape(&self.reader.namespace));
+        let selector = format!("batch.kubernetes.io/controller-uid={}", self.newest.uid());
+        let phases = "status.phase!=Succeeded,status.phase!=Failed";
+        let path = append_query(&path, &[("labelSelector", &selector), ("fieldSelector", phases)]);
+        Ok(!list(&self.reader.client, &path).await?.0.is_empty())
     }
 
     /// Narrows `job`, which runs all of `items`, to `selection`. That can leave no completions.
