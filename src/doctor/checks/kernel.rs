@@ -22,7 +22,10 @@ pub(super) fn check_version(facts: &HostFacts) -> Finding {
 pub(super) fn check_cgroups(facts: &HostFacts) -> Finding {
     let is_rootless = facts.uid != 0 || facts.in_user_namespace;
     let report_unusable = |cause: &str, fix: Vec<String>| match is_rootless {
-        true => Finding::warning(format!("{cause}, so limits are not enforced"), fix),
+        true => Finding::warning(
+            format!("{cause}, so limits are sampled (memory) or not enforced"),
+            fix,
+        ),
         false if facts.in_container => Finding::failure(cause, [PRIVILEGED_CONTAINER.into()]),
         false => Finding::failure(cause, fix),
     };
@@ -64,7 +67,10 @@ pub(super) fn check_cgroups(facts: &HostFacts) -> Finding {
         write_file(facts, &file, &["[Service]", "Delegate=cpu memory pids"]),
         run_as_root(facts, "systemctl daemon-reload  # then log in again"),
     ];
-    Finding::warning(format!("{names} not delegated, so such limits are not enforced"), fix)
+    Finding::warning(
+        format!("{names} not delegated, so such limits are sampled (memory) or not enforced"),
+        fix,
+    )
 }
 
 fn add_boot_parameters(facts: &HostFacts, parameters: &str) -> Vec<String> {

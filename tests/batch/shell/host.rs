@@ -154,7 +154,28 @@ fn limits_are_enforced_or_named_once() {
         r#"
         exits 0 piecework run --host --array 1-3 --cpus 1 --memory 100Mi -- true
         [ $(grep -c 'not enforced' err) = 1 ]
-        grep -e '--cpus, --memory' err
+        grep -e '--memory is checked by sampling' err
+        "#,
+    );
+}
+
+#[host_test(Root, Program("perl"))]
+fn memory_is_sampled_without_a_cgroup() {
+    Shell::new(Account::Rootless).check(
+        r#"
+        hold='vec($x, ($ARGV[0] << 20), 8) = 1; sleep 60 if $ARGV[0] > 1'
+        for batch in '' '--batch 3'; do
+            exits 1 piecework run --name a --host --each size=0,200,1 -j1 --memory 100Mi $batch \
+                -- perl -e "$hold"
+            grep 'OOMKilled.*sampled' err
+            piecework history a > attempts
+            grep '^0 .*Completed' attempts; grep '^1 .*OOMKilled' attempts
+            grep '^2 .*Completed' attempts
+        done
+        # Forked workers share their pages, so the raised limit is enough. They pause for samples.
+        exits 0 piecework run --name b --host --memory 100Mi --max-memory 200Mi -- perl -e '
+            vec($x, 130 << 20, 8) = 1; fork; fork; sleep 3; 1 while wait > 0'
+        piecework history b | grep -c OOMKilled | equals 1
         "#,
     );
 }

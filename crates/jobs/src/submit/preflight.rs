@@ -12,11 +12,13 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, watcher::list};
 
-use super::{host_nodes, namespace_policy::NamespacePolicy, shell_probe};
+use super::{
+    default_batches::has_default_limit, host_nodes, namespace_policy::NamespacePolicy, shell_probe,
+};
 use crate::{
     access::{main_container, pod_spec},
     batch::decode,
-    build::{command, portability, sources::Source},
+    build::{command, default_cpu, portability, sources::Source, spec::CommandSpec},
     caller::{Caller, UnixUser},
     fields,
     history::HistoryClient,
@@ -50,13 +52,13 @@ pub async fn check(
         }
         portability::translate(job, sources, client.reporter())?;
         if fields::is_command_job(job) {
-            client.report(portability::MERGED_STREAMS_NOTE);
+            client.inform(portability::MERGED_STREAMS_NOTE);
         }
     }
     if is_piecework {
         crate::image::pin_import(client, job).await?;
-    } else if let Some(note) = crate::image::pin_registry_tag(job).await {
-        client.report(&note);
+    } else {
+        crate::image::pin_registry_tag(client, job).await;
     }
     let policy = if fields::is_command_job(job) && !is_ephemeral_server {
         NamespacePolicy::fetch(client, job, is_piecework).await?
@@ -64,6 +66,12 @@ pub async fn check(
         NamespacePolicy::UNRESTRICTED
     };
     policy.apply(job, client.reporter())?;
+    // Pods whose request is above the namespace's default limit would be refused.
+    if CommandSpec::from_job(job).is_ok_and(|options| options.takes_default_cpu())
+        && has_default_limit(client, job, "cpu").await
+    {
+        default_cpu::remove(job);
+    }
     if let Some(plain) = portability::build_without_shell(job)
         && shell_probe::lacks_shell(client, job).await
     {
@@ -217,18 +225,20 @@ fn describe_unenforced_limits(job: &Job, node: &Node) -> Option<String> {
     let limits = main_container(job).resources.as_ref()?.limits.as_ref()?;
     // A container sees only its own devices even without a cgroup.
     let has_devices = fields::uses_host(job) && limits.keys().any(|name| name.contains('/'));
-    let flags =
+    let effects =
         read_label(node, UNENFORCED_LIMITS_LABEL).split('.').filter_map(|name| match name {
-            "cpu" if limits.contains_key(name) => Some("--cpus"),
-            "memory" if limits.contains_key(name) => Some("--memory"),
-            "devices" if has_devices => Some("--gpus"),
+            "cpu" if limits.contains_key(name) => Some("--cpus is not enforced"),
+            "memory" if limits.contains_key(name) => {
+                Some("--memory is checked by sampling, which can miss a short peak")
+            }
+            "devices" if has_devices => Some("--gpus is not enforced"),
             _ => None,
         });
-    let flags = Vec::from_iter(flags).join(", ");
-    (!flags.is_empty()).then(|| {
+    let effects = Vec::from_iter(effects).join("; ");
+    (!effects.is_empty()).then(|| {
         format!(
-            "Warning: these limits are not enforced, because the node may not use cgroups for \
-             them: {flags}; they still decide how many items run at once"
+            "Warning: the node may not use cgroups, so {effects}; requests still decide how many \
+             items run at once"
         )
     })
 }

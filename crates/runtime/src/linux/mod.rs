@@ -172,7 +172,7 @@ impl LinuxRuntime {
         Ok(Arc::new(LinuxRuntime { shared: Arc::new(shared) }))
     }
 
-    /// Returns which of `cpu`, `memory` and `devices` cannot be limited for lack of privileges.
+    /// Returns which of `cpu`, `memory` and `devices` no cgroup can limit, for lack of privileges.
     pub fn list_unenforced_limits(&self) -> Vec<&'static str> {
         let mut limits = cgroup::hierarchy::list_missing_controllers(&self.shared.layout);
         limits.extend(privileges::is_restricted().then_some("devices"));
@@ -250,7 +250,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 #[async_trait::async_trait]
 impl Runtime for LinuxRuntime {
     fn has_log_readers(&self) -> bool {
-        !self.shared.is_host_only
+        !self.shared.is_host_only || self.shared.owner.is_none()
     }
 
     fn version(&self) -> String {

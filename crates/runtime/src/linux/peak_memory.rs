@@ -1,7 +1,8 @@
 //! Estimates the most memory that a container or an item needed at one time.
 //!
 //! The kernel keeps two peaks, and neither is that number: a cgroup's includes the page cache, and
-//! that of wait4(2) covers a single process. Periodic samples correct both.
+//! that of wait4(2) covers a single process. Periodic samples correct both. Without a memory cgroup,
+//! the samples also decide whether a container exceeds its limit.
 
 use std::time::{Duration, Instant};
 
@@ -15,6 +16,12 @@ use crate::clock;
 /// The time between samples is a quarter of the run time, within these bounds.
 const MIN_PERIOD: Duration = Duration::from_millis(200);
 const MAX_PERIOD: Duration = Duration::from_secs(5);
+/// The longest period if only the samples enforce a limit.
+const MAX_ENFORCING_PERIOD: Duration = Duration::from_secs(1);
+/// How many samples in a row must exceed the limit. Processes are read one after another, so a
+/// single sample can count a shared page too often if some exit meanwhile.
+const CONFIRMATIONS: u32 = 3;
+const CONFIRMATION_PERIOD: Duration = Duration::from_millis(50);
 
 /// Samples a cgroup or, by default, the descendants of this process. Sizes are in bytes.
 pub struct MemorySampler {
@@ -23,34 +30,70 @@ pub struct MemorySampler {
     due_at: Instant,
     max_needed: Option<u64>,
     max_cache: u64,
+    limit: Option<u64>,
+    /// How many samples in a row have exceeded `limit`.
+    excesses: u32,
 }
 
 impl Default for MemorySampler {
     fn default() -> Self {
         let started_at = clock::instant();
         let due_at = started_at + MIN_PERIOD;
-        Self { cgroup: None, started_at, due_at, max_needed: None, max_cache: 0 }
+        Self {
+            cgroup: None,
+            started_at,
+            due_at,
+            max_needed: None,
+            max_cache: 0,
+            limit: None,
+            excesses: 0,
+        }
     }
 }
 
 impl MemorySampler {
-    /// Samples the cgroup at `path` if it has memory accounting.
-    pub(crate) fn for_cgroup(layout: &'static CgroupLayout, path: &str) -> Self {
-        Self { cgroup: Some((layout, path.to_owned())), ..Self::default() }
+    /// Samples the cgroup at `path` if it has memory accounting. Otherwise checks `limit`.
+    pub(crate) fn for_cgroup(
+        layout: &'static CgroupLayout,
+        path: &str,
+        limit: Option<u64>,
+    ) -> Self {
+        Self { cgroup: Some((layout, path.to_owned())), limit, ..Self::default() }
+    }
+
+    /// Returns whether the processes have exceeded a limit that no cgroup enforces.
+    pub(crate) fn has_exceeded_limit(&self) -> bool {
+        self.excesses >= CONFIRMATIONS
     }
 
     /// Takes a sample if one is due, and returns the time until the next.
     pub fn sample_if_due(&mut self) -> Duration {
         let now = clock::instant();
         if now >= self.due_at {
-            if self.sample_cgroup().is_none() {
-                let total: u64 = list_own_descendants().iter().map(measure_process).sum();
-                self.max_needed = self.max_needed.max((total > 0).then_some(total));
-            }
-            let period = ((now - self.started_at) / 4).clamp(MIN_PERIOD, MAX_PERIOD);
+            let max_period = match self.sample_cgroup() {
+                Some(()) => MAX_PERIOD,
+                None => self.record(measure_processes(&list_own_descendants())),
+            };
+            let period = ((now - self.started_at) / 4).max(MIN_PERIOD).min(max_period);
             self.due_at = clock::instant() + period;
         }
         self.due_at - now
+    }
+
+    /// Adds a sample of the processes, and returns the longest time until the next.
+    fn record(&mut self, total: u64) -> Duration {
+        self.max_needed = self.max_needed.max((total > 0).then_some(total));
+        match self.limit {
+            None => MAX_PERIOD,
+            Some(limit) if total > limit || self.has_exceeded_limit() => {
+                self.excesses += 1;
+                CONFIRMATION_PERIOD
+            }
+            Some(_) => {
+                self.excesses = 0;
+                MAX_ENFORCING_PERIOD
+            }
+        }
     }
 
     /// Returns the estimate after the exit, given the peaks that the kernel has recorded.
@@ -71,21 +114,55 @@ impl MemorySampler {
     }
 }
 
-/// Returns a process's share of anonymous and shared memory, so that forked workers are not counted
-/// twice. Falls back on its resident set.
-fn measure_process(process: &ProcessStat) -> u64 {
-    let rollup = read_proc_file(process.pid, "smaps_rollup").unwrap_or_default();
+/// Returns the anonymous and shared memory of `processes`, counting each page at most once.
+fn measure_processes(processes: &[ProcessStat]) -> u64 {
+    let (mut shares, mut largest_hidden) = (0, 0);
+    for process in processes {
+        // Between vfork(2) and exec, a child reports the memory of its parent.
+        let is_alias = |parent: &ProcessStat| {
+            parent.pid == process.parent && parent.resident_bytes == process.resident_bytes
+        };
+        if processes.iter().any(is_alias) {
+            continue;
+        }
+        match sum_fields(process.pid, "smaps_rollup", ["Pss_Anon:", "Pss_Shmem:"]) {
+            Some(share) => shares += share,
+            // The kernel hides which pages it shares, as for a set-user-ID program.
+            None => {
+                let resident = sum_fields(process.pid, "status", ["RssAnon:", "RssShmem:"]);
+                largest_hidden = largest_hidden.max(resident.unwrap_or(0));
+            }
+        }
+    }
+    shares + largest_hidden
+}
+
+/// Adds up two sizes in a file of `/proc/PID`, in bytes.
+fn sum_fields(pid: i32, file: &str, fields: [&str; 2]) -> Option<u64> {
+    let text = read_proc_file(pid, file).ok()?;
     let read = |field: &str| {
-        let value = rollup.lines().find_map(|line| line.strip_prefix(field))?;
+        let value = text.lines().find_map(|line| line.strip_prefix(field))?;
         value.split_whitespace().next()?.parse::<u64>().ok()
     };
-    let shares = read("Pss_Anon:").zip(read("Pss_Shmem:"));
-    shares.map_or(process.resident_bytes, |(anonymous, shared)| (anonymous + shared) << 10)
+    Some((read(fields[0])? + read(fields[1])?) << 10)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_consecutive_samples_exceed_the_limit() {
+        let mut sampler = MemorySampler { limit: Some(100), ..Default::default() };
+        for total in [101, 101, 100, 101, 101] {
+            sampler.record(total);
+            assert!(!sampler.has_exceeded_limit());
+        }
+        for total in [101, 0] {
+            sampler.record(total);
+            assert!(sampler.has_exceeded_limit());
+        }
+    }
 
     #[test]
     fn omits_the_cache_but_not_peaks_between_samples() {

@@ -61,6 +61,9 @@ const LOG: &str = "shim.log";
 const MAX_CONTAINERS_PER_SHIM: usize = 100;
 /// The delay before a start is reported. If the container exits sooner, only its exit is reported.
 const START_REPORT_DELAY: SignedDuration = SignedDuration::from_millis(3);
+/// The termination message of a container that the shim has killed for its use of memory.
+const SAMPLED_OOM_MESSAGE: &str =
+    "its sampled memory use exceeded the limit (the node has no memory cgroup)";
 
 /// Runs the container at `directory`, then any that the agent sends on `report` (see
 /// `linux::shims::pool`). `stdin` is for the first one. Returns the shim's exit code.
@@ -181,7 +184,9 @@ fn claim_and_run(
             } else {
                 START_REPORT_DELAY
             };
-            let mut memory = MemorySampler::for_cgroup(layout, &intent.cgroup);
+            let limit = intent.spec.resources.memory_limit_bytes;
+            let limit = limit.filter(|bytes| *bytes > 0).map(i64::unsigned_abs);
+            let mut memory = MemorySampler::for_cgroup(layout, &intent.cgroup, limit);
             let (status, server) = supervise::run_until_exit(
                 started.container,
                 &mut memory,
@@ -199,6 +204,11 @@ fn claim_and_run(
                 Some(peak) if oom_killed => Some(peak),
                 peak => memory.finish(status.usage.peak_memory_bytes, peak),
             };
+            let message = started.message.as_ref().map(scratch::read_termination_message);
+            let termination_message = match message.unwrap_or_default() {
+                own if own.is_empty() && memory.has_exceeded_limit() => SAMPLED_OOM_MESSAGE.into(),
+                own => own,
+            };
             Exit {
                 exit_code: status.exit_code,
                 signal: status.signal,
@@ -208,11 +218,7 @@ fn claim_and_run(
                 fault: None,
                 started_at: Some(started.started_at),
                 finished_at: status.finished_at,
-                termination_message: started
-                    .message
-                    .as_ref()
-                    .map(scratch::read_termination_message)
-                    .unwrap_or_default(),
+                termination_message,
                 usage: ExitUsage { cpu_microseconds, peak_memory_bytes },
             }
         }

@@ -69,7 +69,7 @@ struct OutputStream {
 pub struct ExitStatus {
     pub exit_code: i32,
     pub signal: Option<i32>,
-    /// The container ran out of memory on cgroup v1, and counts as killed.
+    /// The container ran out of memory on cgroup v1 or without a cgroup, and counts as killed.
     pub oom_killed: bool,
     pub finished_at: Timestamp,
     /// As reported by wait4(2).
@@ -177,6 +177,7 @@ pub fn run_until_exit(
         let ready =
             wait(&container, remaining.map(SignedDuration::unsigned_abs), memory.sample_if_due())?;
         if container.oom.as_mut().is_some_and(|oom| oom.should_kill(ready.oom, ready.timed_out))
+            || memory.has_exceeded_limit()
             || container.owner.take_if(|_| ready.owner_exited).is_some()
         {
             // The other processes die with init.
@@ -212,7 +213,8 @@ pub fn run_until_exit(
     let (exit_code, signal, usage) =
         reap(container.child.pid).context(|| "reap the container".into())?;
     // Init may have exited by itself before the shim could kill it.
-    let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory);
+    let oom_killed = container.oom.as_ref().is_some_and(OomGroup::is_out_of_memory)
+        || memory.has_exceeded_limit();
     let (exit_code, signal) =
         if oom_killed { (128 + libc::SIGKILL, Some(libc::SIGKILL)) } else { (exit_code, signal) };
     let finished_at = clock::now();

@@ -267,14 +267,14 @@ impl RuntimeState {
     /// For a command, the client warns instead, once for all items.
     fn warn_about_unenforced_limits(&self, spec: &ContainerSpec) {
         for controller in hierarchy::list_missing_controllers(&self.layout) {
-            let limit = match controller {
-                "cpu" => spec.resources.cpu_quota_micros,
-                _ => spec.resources.memory_limit_bytes,
+            let (limit, effect) = match controller {
+                "cpu" => (spec.resources.cpu_quota_micros, "is not enforced"),
+                _ => (spec.resources.memory_limit_bytes, "is enforced only by sampling"),
             };
             if limit > Some(0) && !spec.is_command {
                 tracing::warn!(
                     container = spec.id,
-                    "the {controller} limit is not enforced: run as root, or as a user service \
+                    "the {controller} limit {effect}: run as root, or as a user service \
                      with the controller listed in Delegate= of user@.service"
                 );
             }
