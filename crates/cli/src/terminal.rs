@@ -22,6 +22,8 @@ pub struct Terminal {
     pub interactive: bool,
     /// Set if stdout was a terminal at startup. This cannot be detected after a hangup.
     pub stdout_is_terminal: bool,
+    /// Set if routine messages and progress are dropped.
+    pub is_quiet: bool,
 }
 
 impl Terminal {
@@ -32,6 +34,7 @@ impl Terminal {
             err: Arc::new(Mutex::new(io::stderr())),
             interactive: io::stderr().is_terminal(),
             stdout_is_terminal: io::stdout().is_terminal(),
+            is_quiet: false,
         }
     }
 
@@ -42,6 +45,7 @@ impl Terminal {
             err: Arc::new(Mutex::new(err)),
             interactive: false,
             stdout_is_terminal: false,
+            is_quiet: false,
         }
     }
 
@@ -103,5 +107,11 @@ impl Terminal {
 impl Reporter for Terminal {
     fn report(&self, message: &str) {
         self.write_stderr_line(message);
+    }
+
+    fn inform(&self, message: &str) {
+        if !self.is_quiet {
+            self.report(message);
+        }
     }
 }

@@ -69,26 +69,26 @@ fn find_unpinned_tag(job: &Job) -> Option<&str> {
     find_reference(job).filter(|reference| !reference.contains('@') && find_pin(job).is_none())
 }
 
-/// Appends the registry's digest to the image of a Job for Kubernetes, and returns a note.
-pub(crate) async fn pin_registry_tag(job: &mut Job) -> Option<String> {
-    let tag = find_unpinned_tag(job)?.to_owned();
-    let reference = Reference::parse(&tag).ok()?;
+/// Appends the registry's digest to the image of a Job for Kubernetes, and reports the result.
+pub(crate) async fn pin_registry_tag(client: &ApiClient, job: &mut Job) {
+    let Some(tag) = find_unpinned_tag(job).map(str::to_owned) else { return };
+    let Ok(reference) = Reference::parse(&tag) else { return };
     let cause =
         match tokio::time::timeout(RESOLVE_TIMEOUT, resolve_digest(&reference).boxed()).await {
             Ok(Ok(digest)) => {
                 main_container_mut(job).image = Some(format!("{tag}@{digest}"));
-                return Some(format!("Using the registry's version of {tag} ({digest})"));
+                return client.inform(&format!("Using the registry's version of {tag} ({digest})"));
             }
             Ok(Err(Error::Denied { .. })) => "denied you access",
             Ok(Err(_)) => "cannot be reached from here or does not have it",
             Err(_) => "did not respond",
         };
-    (!is_single_command(job)).then(|| {
-        format!(
+    if !is_single_command(job) {
+        client.report(&format!(
             "Warning: each node chooses its own version of {tag}, because its registry {cause}; \
              to fix one, use --image {tag}@DIGEST"
-        )
-    })
+        ));
+    }
 }
 
 /// The image with which each item of an unpinned Job succeeded.
@@ -178,6 +178,7 @@ pub(crate) fn choose_for_rerun(
 
 #[cfg(test)]
 mod tests {
+    use piecework_client::untyped::Silent;
     use tokio::net::TcpListener;
 
     use super::*;
@@ -199,9 +200,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let name = format!("{}/sim", listener.local_addr().unwrap());
         tokio::spawn(async move { axum::serve(listener, registry).await });
+        let client = ApiClient::new(kube::Client::new(axum::Router::new(), "default"), Silent);
         for (tag, expected) in [(1, format!("{name}:1@{digest}")), (2, format!("{name}:2"))] {
             let mut job = build_job(&format!("{name}:{tag}"));
-            pin_registry_tag(&mut job).await;
+            pin_registry_tag(&client, &mut job).await;
             assert_eq!(main_container(&job).image, Some(expected));
         }
     }

@@ -34,7 +34,7 @@ pub async fn wait(
     let (started, mut failures) = (Instant::now(), Vec::new());
     for pod in pods {
         let (name, seconds) = (pod.qualified_name(), BARE_POD_TIMEOUT.as_secs());
-        reporter.report(&format!("waiting up to {seconds} seconds for {name} to end"));
+        reporter.inform(&format!("waiting up to {seconds} seconds for {name} to end"));
         let problem = loop {
             let live = match client.get(&pod.path()).await {
                 // It may have been preempted.

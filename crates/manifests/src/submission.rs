@@ -7,7 +7,8 @@ use std::{
     pin::{Pin, pin},
 };
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use kube::ResourceExt;
 use piecework_api::sweep::find_original_uid;
 use piecework_client::untyped::{
     ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
@@ -15,7 +16,7 @@ use piecework_client::untyped::{
 use piecework_jobs::{
     authorship::find_other_user,
     batch::decode,
-    build::{host, portability},
+    build::{host, notice::find_own, portability, schedule::Schedule},
     caller::Caller,
     collect::collects_files,
     fields::{is_command_job, is_job, reads_stdin},
@@ -23,11 +24,12 @@ use piecework_jobs::{
     manifest::{read_job, write_job},
     resume,
     submit::{
-        created::{CreatedJob, delete},
+        created::{self, CreatedJob, delete},
         default_batches, dependencies, gang,
         inputs::{self, CreatedInput},
-        preflight,
+        notice, preflight,
         request::SubmitRequest,
+        schedule,
         transfer::TransferSettings,
         ttl,
         upload::check_stored,
@@ -74,6 +76,10 @@ pub struct Submission<'a> {
     has_upload: bool,
     /// Set if the only Job continues a sweep.
     base: Option<SweepBase>,
+    /// Set if the only Job becomes the template of a CronJob.
+    schedule: Option<Schedule>,
+    /// That CronJob, once it is stored.
+    pub cron_job: Option<CronJob>,
 }
 
 impl Drop for Submission<'_> {
@@ -97,7 +103,7 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
-        let Workload { documents, is_generated, sources, upload, base, .. } = workload;
+        let Workload { documents, is_generated, sources, upload, base, schedule, .. } = workload;
         let mut submission = Self {
             client,
             request,
@@ -106,6 +112,8 @@ impl<'a> Submission<'a> {
             transfer: None,
             has_upload: upload.is_some(),
             base: base.take(),
+            schedule: schedule.take(),
+            cron_job: None,
             all_jobs: Vec::new(),
             jobs: Vec::new(),
             services: Services::default(),
@@ -148,8 +156,9 @@ impl<'a> Submission<'a> {
                 )
                 .await?
                 {
-                    reporter.report(&warning);
+                    reporter.inform(&warning);
                 }
+                notice::check(client, &mut typed, request).await?;
                 preflight::check_history(client, &typed, request).await?;
                 dependencies::remove_expired(client, &mut typed).await;
                 default_batches::apply(client, &mut typed, request).await;
@@ -263,7 +272,7 @@ impl<'a> Submission<'a> {
         let name = stored["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         let applied = SelectedObject { resource, namespace: namespace.to_owned(), name };
         let verb = format!("{outcome:?}").to_lowercase();
-        reporter.report(&format!("{} {verb}{remark}", applied.qualified_name()));
+        reporter.inform(&format!("{} {verb}{remark}", applied.qualified_name()));
         definitions::register(client, &mut self.resources, &stored).await?;
         if webhooks::is_configuration(&stored) && outcome == ApplyOutcome::Created {
             self.services.add_webhook_configuration(applied, &stored);
@@ -284,11 +293,28 @@ impl<'a> Submission<'a> {
     ) -> Result<(), RunError> {
         let client = self.client;
         if let Some(mut typed) = read_job(&job) {
+            if self.schedule.is_some() {
+                // A Job of the schedule's own name must not fail the dry run.
+                job["metadata"]["name"] = format!("{}-run-0", typed.name_any()).into();
+            }
             let caller = self.check_caller(&job, &typed, reporter).await?;
             gang::assign_port(client, &mut typed).await?;
+            // A scheduled run joins the queue when it is due.
+            if is_command_job(&typed)
+                && !self.request.is_ephemeral_server
+                && self.schedule.is_none()
+            {
+                created::record_submission_time(&mut typed);
+            }
             inputs::create_environment(client, &mut typed, caller, &mut self.inputs).await?;
             if let Some(transfer) = &self.transfer {
                 transfer.apply(client, &mut typed, &mut self.inputs, reporter).await?;
+            }
+            if let Some(times) = &self.schedule {
+                let (cron_job, inputs) = (times.wrap(&typed)?, &mut self.inputs);
+                let storing = schedule::store(client, self.request, cron_job, inputs, reporter);
+                self.cron_job = Some(Box::pin(storing).await?);
+                return Ok(());
             }
             write_job(&mut job, &typed)?;
         }
@@ -305,7 +331,7 @@ impl<'a> Submission<'a> {
             true => format!("job/{}", created.object.name),
             false => created.object.qualified_name(),
         };
-        reporter.report(&format!("{name} created{}", server.unwrap_or_default()));
+        reporter.inform(&format!("{name} created{}", server.unwrap_or_default()));
         self.all_jobs.push(created.clone());
         self.jobs.push(created.clone());
         Ok(gang::create_service(client, &created).await?)
@@ -321,7 +347,8 @@ impl<'a> Submission<'a> {
     ) -> Result<Option<&'a Caller>, RunError> {
         let Some(caller) = &self.request.caller else { return Ok(None) };
         let writes_here = collects_files(job) && !self.request.detach && !self.has_upload;
-        if self.request.is_ephemeral_server || !(writes_here || host::runs_as(job, caller)) {
+        let gets_variables = host::runs_as(job, caller) || find_own(job, caller).is_some();
+        if self.request.is_ephemeral_server || !(writes_here || gets_variables) {
             return Ok(Some(caller));
         }
         // Unlike reading the Namespace, this needs no further permission.

@@ -57,6 +57,11 @@ impl ApiClient {
         self.reporter.report(message);
     }
 
+    /// Passes a routine message to this client's reporter.
+    pub fn inform(&self, message: &str) {
+        self.reporter.inform(message);
+    }
+
     /// Returns the namespace of the kubeconfig context.
     pub fn default_namespace(&self) -> &str {
         self.client.default_namespace()

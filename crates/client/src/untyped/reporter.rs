@@ -7,6 +7,11 @@ pub trait Reporter {
     /// Passes on one message, which has no trailing newline.
     fn report(&self, message: &str);
 
+    /// Passes on a message about the normal course of a command, which `--quiet` drops.
+    fn inform(&self, message: &str) {
+        self.report(message);
+    }
+
     /// Passes on a message that the next one makes obsolete, and that may be dropped.
     fn report_progress(&self, _message: &str) {}
 }
@@ -21,6 +26,10 @@ impl Reporter for Silent {
 impl<R: Reporter + ?Sized> Reporter for Arc<R> {
     fn report(&self, message: &str) {
         (**self).report(message);
+    }
+
+    fn inform(&self, message: &str) {
+        (**self).inform(message);
     }
 
     fn report_progress(&self, message: &str) {

@@ -36,6 +36,7 @@ const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
 pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--name", EVERYWHERE),
     ("--resume", PIECEWORK_ONLY),
+    ("--schedule", [Refused, Full, Limited("A clock change can skip or repeat a run")]),
     ("--image", EVERYWHERE),
     ("--keep-entrypoint", differs("Not with options that need a command")),
     ("--host", [Full, LOCAL_NODE, Refused]),
@@ -72,11 +73,13 @@ pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--run-deadline", PIECEWORK_ONLY),
     ("--ttl-after-success", SERVER_ONLY),
     ("--ttl-after-failure", SERVER_ONLY),
+    ("--on-failure", [Full, Limited("Needs what `--host` needs"), Refused]),
     ("--webhook", PIECEWORK_ONLY),
     ("--webhook-secret", SERVER_ONLY),
     ("--keep-order", EVERYWHERE),
     ("--line-buffer", EVERYWHERE),
     ("--prefix", EVERYWHERE),
+    ("--quiet", EVERYWHERE),
 ];
 
 impl Target {

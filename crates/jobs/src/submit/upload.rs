@@ -100,7 +100,7 @@ impl Upload {
         let Scan { selection, ignored, forced } = &self.scan;
         let files = count(self.iter_files().count() as u64, "file");
         let (size, directory) = (format_bytes(selection.size()), show(&self.directory));
-        reporter.report(&format!("{verb} {files} ({size}) from {directory}"));
+        reporter.inform(&format!("{verb} {files} ({size}) from {directory}"));
         let broken = self.iter_files().filter(|entry| {
             matches!(entry.kind, Kind::Link(_))
                 && resolve(&self.directory, &entry.path)
@@ -109,6 +109,12 @@ impl Upload {
         for (label, list) in [
             ("  ignored", join(ignored.iter().map(|path| show(path)))),
             ("  included because the command names it", join(forced.iter().map(|path| show(path)))),
+        ] {
+            if let Some(list) = list {
+                reporter.inform(&format!("{label}: {list}"));
+            }
+        }
+        for (label, list) in [
             ("Warning: left out", join(selection.skipped.iter().map(ToString::to_string))),
             ("Warning: links whose target is not uploaded", join(broken.map(|e| show(&e.path)))),
         ] {
@@ -152,7 +158,7 @@ impl Upload {
             let _ = upload_cache::prune(path);
         }
         let (root, sent) = (stored.root.to_string(), format_bytes(stored.sent_bytes));
-        reporter.report(&format!("snapshot {} stored, {sent} sent", abbreviate(&root)));
+        reporter.inform(&format!("snapshot {} stored, {sent} sent", abbreviate(&root)));
         set_annotation(job, UPLOAD_ANNOTATION, root);
         Ok(())
     }

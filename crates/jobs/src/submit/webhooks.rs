@@ -1,20 +1,20 @@
-//! Waits for the webhooks of finished Jobs, which a temporary server cannot send after it stops.
+//! Waits for the webhooks and notices of finished Jobs, before a temporary server stops.
 
 use kube::ResourceExt;
 use piecework_api::extensions::{
-    WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
+    ON_FAILURE_ANNOTATION, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
 };
 use piecework_client::untyped::{ApiClient, Reporter};
 use tokio::time::{Instant, sleep};
 
-use super::created::CreatedJob;
+use super::{created::CreatedJob, notice};
 use crate::{
     access::{find_annotation, job_status},
     batch::get_job,
     limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
 };
 
-/// Waits until all deliveries have ended or the timeout expires, and reports the unsuccessful ones.
+/// Waits until all deliveries have ended, and reports the unsuccessful ones. Only webhooks time out.
 pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter: &dyn Reporter) {
     let deadline = Instant::now() + WEBHOOK_WAIT_TIMEOUT;
     for job in jobs {
@@ -23,6 +23,11 @@ pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter
         {
             let name = job.format_title();
             reporter.report(&format!("the webhook of {name} was not delivered: {cause}"));
+        }
+        if find_annotation(&job.job, ON_FAILURE_ANNOTATION).is_some()
+            && let Err(failure) = notice::wait(client, job, reporter).await
+        {
+            reporter.report(&format!("cannot follow the --on-failure command: {failure}"));
         }
     }
 }
@@ -50,7 +55,7 @@ async fn wait_for_job(
         if let Some(message) = message.filter(|_| !is_announced) {
             is_announced = true;
             let name = job.format_title();
-            reporter.report(&format!("waiting for the webhook of {name}: {message}"));
+            reporter.inform(&format!("waiting for the webhook of {name}: {message}"));
         }
         sleep(WEBHOOK_POLL_INTERVAL).await;
     }

@@ -152,7 +152,7 @@ impl ServiceWorkload {
         reporter: &dyn Reporter,
     ) -> Result<(), Failure> {
         let name = self.object.qualified_name();
-        reporter.report(&format!("waiting for {name} to be ready"));
+        reporter.inform(&format!("waiting for {name} to be ready"));
         let timeout = SERVICE_READY_TIMEOUT + sum_probe_delays(&self.applied);
         let started = Instant::now();
         let (mut advanced, mut most_steps, mut was_ready) = (started, 0, false);
@@ -161,7 +161,7 @@ impl ServiceWorkload {
             let restarts = self.count_new_restarts(&state);
             let is_ready = state.is_ready() && state.is_routable(client).await;
             if is_ready && was_ready {
-                reporter.report(&format!("{name} is ready"));
+                reporter.inform(&format!("{name} is ready"));
                 self.readiness = Readiness::Ready;
                 return Ok(());
             }

@@ -15,18 +15,22 @@ impl Services {
     /// Deletes the created webhook configurations and services, waits for their Pods to end, and
     /// reports the results.
     pub async fn remove(&self, client: &ApiClient, reporter: &dyn Reporter) {
+        let report = |removal: Result<String, String>| match removal {
+            Ok(note) => reporter.inform(&note),
+            Err(problem) => reporter.report(&problem),
+        };
         for (object, uid) in &self.webhook_configurations {
             let (path, options) = (object.path(), json!({"preconditions": {"uid": uid}}));
-            reporter.report(&describe_removal(object, client.delete(&path, &options)).await);
+            report(describe_removal(object, client.delete(&path, &options)).await);
         }
         let removals = self.workloads.iter().map(async |workload| {
             let name = workload.object.qualified_name();
             if !workload.is_created {
-                return format!("{name} existed before this run and keeps running");
+                return Ok(format!("{name} existed before this run and keeps running"));
             }
             describe_removal(&workload.object, workload.remove(client)).await
         });
-        join_all(removals).await.iter().for_each(|note| reporter.report(note));
+        join_all(removals).await.into_iter().for_each(report);
         if !self.definitions.is_empty() && self.workloads.iter().any(|each| each.is_created) {
             reporter.report(&format!(
                 "Warning: these definitions and their objects remain: {}; if they need a deleted \
@@ -40,15 +44,15 @@ impl Services {
 async fn describe_removal<T>(
     object: &SelectedObject,
     removal: impl Future<Output = Result<T, Failure>>,
-) -> String {
+) -> Result<String, String> {
     let name = object.qualified_name();
     match timeout(SERVICE_REMOVAL_TIMEOUT, removal).await {
         // A conflict means that another object has taken the name.
         Ok(Err(failure)) if !matches!(failure.code(), 404 | 409) => {
-            format!("failed to delete {name}: {failure}")
+            Err(format!("failed to delete {name}: {failure}"))
         }
-        Ok(_) => format!("{name} deleted"),
-        Err(_) => format!("timed out waiting for {name} to be deleted"),
+        Ok(_) => Ok(format!("{name} deleted")),
+        Err(_) => Err(format!("timed out waiting for {name} to be deleted")),
     }
 }
 

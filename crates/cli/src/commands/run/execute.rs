@@ -7,7 +7,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
 use piecework_api::history::JobOutcome;
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
     collect::collects_files,
     submit::{ttl, webhooks},
@@ -21,7 +21,7 @@ use piecework_manifests::{
 };
 use serde_json::json;
 
-use super::{RunRequest, follow, interrupt, progress::Progress, stdin::StdinForwarder};
+use super::{RunRequest, follow, interrupt, progress::Progress, schedule, stdin::StdinForwarder};
 use crate::{Context, limits::BLOCKER_DRAIN_TIMEOUT, output::job_summary::JobSummary};
 
 /// Runs or submits the workload and returns the exit code. A failed stage stops the later ones.
@@ -68,7 +68,7 @@ pub async fn submit_and_follow(
             continue;
         }
         if stages.len() > 1 {
-            progress.print_note(&format!("{title}: {}", describe(documents, stage)));
+            progress.inform(&format!("{title}: {}", describe(documents, stage)));
         }
         let mut signal = None;
         let interrupt = async { signal = interrupts.next().await };
@@ -146,6 +146,9 @@ async fn follow_jobs(
 ) -> Result<u8, String> {
     let jobs = &submission.jobs;
     if request.submit.detach {
+        if let Some(cron_job) = &submission.cron_job {
+            schedule::print(cron_job, context.clock.now(), request, progress);
+        }
         for job in jobs {
             print_submitted(request, &job.job, progress);
             if collects_files(&job.job) {

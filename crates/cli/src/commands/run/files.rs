@@ -51,7 +51,7 @@ impl RunFiles {
         progress: &Progress,
     ) -> bool {
         let downloader = &self.follower.downloader;
-        progress.print_note(&downloader.summarize());
+        progress.inform(&downloader.summarize());
         let whole = downloader.ensure_whole().map_err(|failure| failure.to_string());
         let problems = Vec::from_iter(whole.err().into_iter().chain(self.checked.clone().err()));
         problems.iter().for_each(|problem| progress.print_note(problem));

@@ -12,13 +12,13 @@ use k8s_openapi::api::{
 use piecework_api::{
     attempts::derive_attempts,
     duration::format_human,
-    extensions::DEPENDENCIES_MET_CONDITION,
+    extensions::{DEPENDENCIES_MET_CONDITION, Notice},
     history::{FAILED_TRANSFER_REASON, JobOutcome, WAITING_TO_STORE_REASON},
     items::ItemIndexes,
     launcher,
     sweep::{Continuation, SweepStatus},
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{
     describe_operator_hold,
     text::{neutralize, quote},
@@ -231,7 +231,7 @@ impl JobFollower {
                 self.is_output_incomplete = true;
                 progress.print_note(&message);
             }
-            LogItem::Notice(message) => progress.print_note(&message),
+            LogItem::Notice(message) => progress.inform(&message),
             LogItem::Stopped(item) => self.stopped_items.push(neutralize(&item)),
             LogItem::Missing(job, items) => {
                 self.is_output_incomplete |= !items.is_empty();
@@ -350,7 +350,7 @@ impl JobFollower {
             self.reported.clear();
         }
         if self.reported.insert((index, key)) {
-            progress.print_note(note);
+            progress.inform(note);
         }
     }
 
@@ -438,6 +438,8 @@ impl JobFollower {
             && exit.reason.as_deref() == Some(PROGRAM_NOT_FOUND_REASON)
             && job_status(job).succeeded.is_none()
             && !uses_host(job)
+            // Giving up would delete the Job before it fails.
+            && Notice::from_job(job).is_none()
             && find_program(job).is_some_and(|name| is_single_command(job) || !name.contains('/'))
         {
             self.missing_program = exit.message.as_deref().map(neutralize);
@@ -563,7 +565,11 @@ impl JobFollower {
             return REJECTED;
         }
         for job in &self.jobs {
-            progress.print_note(Box::pin(self.summarize(context, job)).await.trim_end());
+            let summary = Box::pin(self.summarize(context, job)).await;
+            match job.is_complete() {
+                true => progress.inform(summary.trim_end()),
+                false => progress.print_note(summary.trim_end()),
+            }
             if let Some(warning) = job.images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }

@@ -11,6 +11,7 @@ mod interrupt;
 mod printer;
 mod progress;
 mod rerun;
+mod schedule;
 mod stdin;
 mod workload;
 
@@ -23,7 +24,7 @@ use std::{
 use execute::submit_and_follow;
 use futures::{Stream, StreamExt, stream};
 use nix::sys::signal::Signal;
-use piecework_client::untyped::{ApiClient, object::SelectedObject};
+use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
 use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
     error::{COMPLETE, FAILED, INTERRUPTED},
@@ -31,7 +32,7 @@ use piecework_manifests::{
 };
 use progress::Progress;
 
-use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT};
+use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT, terminal::Terminal};
 
 pub use rerun::{RerunSelection, prepare_rerun};
 pub use workload::{AdaptOptions, ManifestFormat, ManifestSources, load_workload, print_workload};
@@ -48,6 +49,9 @@ pub struct OutputOptions {
     /// Start each line of output with its item's input or index.
     #[arg(long, alias = "tag")]
     pub prefix: bool,
+    /// Print only the items' output, warnings and the explanation of a failure.
+    #[arg(short, long)]
+    pub quiet: bool,
 }
 
 impl OutputOptions {
@@ -57,8 +61,15 @@ impl OutputOptions {
             (self.keep_order, "--keep-order"),
             (self.line_buffer, "--line-buffer"),
             (self.prefix, "--prefix"),
+            (self.quiet, "--quiet"),
         ];
         flags.into_iter().find_map(|(is_set, flag)| is_set.then_some(flag))
+    }
+
+    fn open_terminal(self) -> Terminal {
+        let mut terminal = Terminal::standard();
+        terminal.is_quiet = self.quiet;
+        terminal
     }
 
     fn to_order(self) -> OutputOrder {
@@ -121,9 +132,10 @@ pub fn run(
     interrupts: stream::LocalBoxStream<'_, Signal>,
 ) -> futures::future::LocalBoxFuture<'_, u8> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
-    Box::pin(
-        async move { run_with_context(&Context::new(client), workload, request, interrupts).await },
-    )
+    Box::pin(async move {
+        let context = Context::new(client, request.output.open_terminal());
+        run_with_context(&context, workload, request, interrupts).await
+    })
 }
 
 /// Like [`run`], with an explicit context.
@@ -144,7 +156,7 @@ pub(crate) async fn run_with_context(
         submit_and_follow(context, workload, &request, interrupts.as_mut(), &mut progress);
     let code = Box::pin(running).await;
     if let Some(note) = request.final_note.as_ref().filter(|_| matches!(code, COMPLETE | FAILED)) {
-        progress.print_note(note);
+        progress.inform(note);
     }
     progress.finish();
     tokio::select! {

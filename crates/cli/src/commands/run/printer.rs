@@ -71,7 +71,7 @@ impl Printer {
     pub fn start(terminal: Terminal) -> io::Result<Self> {
         let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
         let writer = PrinterThread {
-            bar: terminal.interactive.then(bar::create),
+            bar: (terminal.interactive && !terminal.is_quiet).then(bar::create),
             terminal,
             backlog: backlog.clone(),
             has_failed: false,
@@ -157,6 +157,9 @@ impl PrinterThread {
     fn write(&mut self, message: PrinterMessage) {
         let shares_screen = self.terminal.stdout_is_terminal && self.terminal.interactive;
         match &message {
+            PrinterMessage::Status(_) | PrinterMessage::Activity(_) if self.terminal.is_quiet => {
+                return;
+            }
             PrinterMessage::Output(_) if !shares_screen => {}
             PrinterMessage::Output(bytes) | PrinterMessage::ErrorOutput(bytes) => {
                 self.is_mid_line = !bytes.ends_with(b"\n")

@@ -19,6 +19,7 @@ pub struct Progress {
     printer: Printer,
     last_status: String,
     is_interactive: bool,
+    is_quiet: bool,
     last_report: Mutex<Instant>,
     warnings: Mutex<WarningFilter>,
 }
@@ -37,6 +38,7 @@ impl Progress {
             printer,
             last_status: String::new(),
             is_interactive: terminal.interactive,
+            is_quiet: terminal.is_quiet,
             last_report: Mutex::new(Instant::now()),
             warnings: Mutex::default(),
         })
@@ -107,6 +109,12 @@ impl Progress {
 impl Reporter for Progress {
     fn report(&self, message: &str) {
         self.print_note(message);
+    }
+
+    fn inform(&self, message: &str) {
+        if !self.is_quiet {
+            self.print_note(message);
+        }
     }
 
     fn report_progress(&self, message: &str) {

@@ -71,7 +71,7 @@ pub fn prepare_rerun<'a>(
             None => ItemSelection::All,
         };
         let spec = RerunSpec { job, selection, changes: changes.into() };
-        let client = Context::new(client).client;
+        let client = Context::new(client, request.output.open_terminal()).client;
         let workload =
             prepare(&client, &spec, filename, &mut request.submit).await.map_err(|failure| {
                 let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());
@@ -92,7 +92,7 @@ pub fn prepare_rerun<'a>(
             };
             match workload {
                 Some(_) => request.final_note = Some(note),
-                None => client.report(&note),
+                None => client.inform(&note),
             }
         }
         Ok(workload)

@@ -1,0 +1,45 @@
+//! What `submit --schedule` prints.
+
+use jiff::{Timestamp, Zoned};
+use k8s_openapi::api::batch::v1::CronJob;
+use kube::ResourceExt;
+use piecework_jobs::{
+    build::schedule::{list_next_runs, read_template},
+    fields::{find_inputs, uses_upload},
+};
+use serde_json::json;
+
+use super::{RunRequest, progress::Progress};
+
+/// How many of the next runs are shown.
+const SHOWN_RUNS: usize = 3;
+
+/// Prints the name of a stored schedule, and its next times as notes.
+pub fn print(cron_job: &CronJob, now: Timestamp, request: &RunRequest, progress: &Progress) {
+    let (name, template) = (cron_job.name_any(), read_template(cron_job));
+    let zone = cron_job.spec.time_zone.as_deref().unwrap_or_default();
+    let next_runs = list_next_runs(cron_job, now, SHOWN_RUNS);
+    let times = Vec::from_iter(next_runs.iter().map(|run| run.strftime("%a %F %R").to_string()));
+    progress.print_note(&format!("next runs ({zone}): {}", times.join(", ")));
+    if cron_job.spec.suspend == Some(true) {
+        progress.print_note(&format!("it stays paused until `piecework resume cronjob/{name}`"));
+    }
+    if find_inputs(&template).is_some() || uses_upload(&template) {
+        progress.print_note(
+            "every run gets the items and uploads as they are now; submit it again to update them",
+        );
+    }
+    let line = match request.prints_json {
+        true => json!({
+            "name": name,
+            "namespace": cron_job.namespace(),
+            "uid": cron_job.uid(),
+            "schedule": cron_job.spec.schedule,
+            "timeZone": zone,
+            "nextRuns": Vec::from_iter(next_runs.iter().map(Zoned::timestamp)),
+        })
+        .to_string(),
+        false => name,
+    };
+    progress.write_output(format!("{line}\n").into_bytes());
+}
