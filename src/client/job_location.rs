@@ -12,15 +12,18 @@ use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::{ApiClient, Silent},
 };
-use piecework_jobs::{batch, history::HistoryClient};
+use piecework_jobs::{batch, build::schedule::find_command_line, history::HistoryClient};
 use piecework_manifests::error::RunError;
 
 use super::{
     local_jobs::{LocalHistory, LocalJob},
-    print_note,
+    personal_server, print_note,
     selection::{self, Connection, Selection, Source},
 };
-use crate::data_dir::ephemeral::find_enclosing_server;
+use crate::{
+    data_dir::ephemeral::find_enclosing_server,
+    personal::record::{ServerState, read_state},
+};
 
 /// A server that does not answer a lookup within this time counts as unreachable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,12 +39,16 @@ const SECOND: SignedDuration = SignedDuration::from_secs(1);
 pub async fn locate(flags: &ServerFlags, query: &JobQuery) -> anyhow::Result<Selection> {
     let selected = selection::select(flags).await;
     let source = Source::detect(flags);
-    // `piecework with` promises an empty server.
-    let is_isolated = source == Source::KubeconfigFlag
-        || (source == Source::Variable && find_enclosing_server().is_some());
     let history = selection::find_data_dir(flags).and_then(|path| LocalHistory::open(&path));
-    let Some(history) = history.filter(|_| !is_isolated) else { return selected };
+    let Some(history) = history.filter(|_| !is_isolated(flags)) else { return selected };
     let locator = Locator { history, selected, source, access: query.access };
+    if locator.are_on_idle_server(query).await {
+        print_note(&format!(
+            "Using the personal server of {}.",
+            locator.history.data_dir.display()
+        ));
+        return selection::select_directory(locator.history.data_dir).await;
+    }
     let is_local = match &query.jobs[..] {
         [] => locator.lists_local_history().await,
         jobs => locator.are_local(jobs).await,
@@ -56,6 +63,14 @@ pub async fn locate(flags: &ServerFlags, query: &JobQuery) -> anyhow::Result<Sel
     locator.selected
 }
 
+/// Returns whether a command sees only the chosen server, and no local runs.
+pub(super) fn is_isolated(flags: &ServerFlags) -> bool {
+    let source = Source::detect(flags);
+    // `piecework with` promises an empty server.
+    source == Source::KubeconfigFlag
+        || (source == Source::Variable && find_enclosing_server().is_some())
+}
+
 struct Locator {
     history: LocalHistory,
     selected: anyhow::Result<Selection>,
@@ -64,10 +79,10 @@ struct Locator {
 }
 
 /// The Job that a name means on the chosen server.
-struct ServerJob {
-    uid: String,
+pub(super) struct ServerJob {
+    pub uid: String,
     /// The earliest and latest possible start, by this host's clock.
-    start: RangeInclusive<Timestamp>,
+    pub start: RangeInclusive<Timestamp>,
 }
 
 impl Locator {
@@ -95,6 +110,27 @@ impl Locator {
         Ok(!is_reachable)
     }
 
+    /// Returns whether another server was chosen only because that of the named Jobs has exited.
+    async fn are_on_idle_server(&self, query: &JobQuery) -> bool {
+        let is_replaced = matches!(self.selected, Ok(Selection::Server(_)))
+            && self.source == Source::Default
+            && self.has_idle_server();
+        if !is_replaced || !personal_server::has_job(&self.history.data_dir, query) {
+            return false;
+        }
+        for reference in &query.jobs {
+            let last = self.find_last_if_local(reference).await;
+            if !matches!(last, Ok(Some(LocalJob { run_id: None, .. }))) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn has_idle_server(&self) -> bool {
+        read_state(&self.history.data_dir) == Some(ServerState::Idle)
+    }
+
     async fn are_local(&self, jobs: &[JobReference]) -> anyhow::Result<bool> {
         let (there, here) = (self.describe_server(), self.describe_history());
         let (mut local_name, mut server_name) = (None, None);
@@ -112,8 +148,8 @@ impl Locator {
                 Err(error) => bail!("cannot tell which job/{name} is meant: {error:#}; {choice}"),
                 Ok(Some(job)) if self.access == JobAccess::Control => {
                     let state = match job.outcome {
-                        JobOutcome::Active if job.is_run => {
-                            "to stop it, interrupt that run with Ctrl-C or SIGINT"
+                        JobOutcome::Active if job.run_id.is_some() => {
+                            "its `piecework run` can be controlled only by naming it alone"
                         }
                         _ => "it is not running",
                     };
@@ -175,6 +211,8 @@ impl Locator {
                 *job.start.end() < local.started_at,
                 "the local one and the one {there} were started at about the same time"
             ),
+            // While a personal server runs, no other one is even asked.
+            Err(_) if local.run_id.is_none() && self.has_idle_server() => {}
             // Nothing was submitted from here, but another client may have used the name.
             Err(error) if self.access == JobAccess::Read => print_note(&format!(
                 "Warning: there may be a later job/{} {there}: {error:#}",
@@ -193,7 +231,7 @@ impl Locator {
             None
         });
         // The Jobs of the directory's server compete only if the user did not choose a server.
-        job.filter(|job| job.is_run || self.source == Source::Default)
+        job.filter(|job| job.run_id.is_some() || self.source == Source::Default)
     }
 
     async fn find_server_job(&self, reference: &JobReference) -> anyhow::Result<Option<ServerJob>> {
@@ -243,11 +281,13 @@ impl Locator {
     }
 }
 
-async fn limit_lookup<T>(lookup: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+pub(super) async fn limit_lookup<T>(
+    lookup: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<T> {
     tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await.context("the server did not answer")?
 }
 
-async fn request_job(
+pub(super) async fn request_job(
     connection: &Connection,
     JobReference { namespace, name }: &JobReference,
 ) -> anyhow::Result<Option<ServerJob>> {
@@ -265,10 +305,20 @@ async fn request_job(
         Err(_) if job.is_some() || HistoryClient::discover(&client).await?.is_none() => None,
         Err(failure) => return Err(failure.into()),
     };
-    let precise = record.as_ref().and_then(JobRecord::find_precise_start);
+    let mut precise = record.as_ref().and_then(JobRecord::find_precise_start);
     let job = job.and_then(|job| Some((job.uid?, job.creation_timestamp?.0)));
     let recorded = record.map(|record| (record.metadata.uid, record.metadata.creation_timestamp));
-    let Some((uid, created)) = job.or(recorded) else { return Ok(None) };
+    let mut last = job.or(recorded);
+    // A schedule takes over the name of an earlier Job.
+    if let Ok(schedule) = batch::get_cron_job(&client, namespace, name).await
+        && find_command_line(&schedule).is_some()
+        && let Some((uid, created)) =
+            schedule.metadata.uid.zip(schedule.metadata.creation_timestamp)
+        && last.as_ref().is_none_or(|(_, job_created)| *job_created < created.0)
+    {
+        (last, precise) = (Some((uid, created.0)), None);
+    }
+    let Some((uid, created)) = last else { return Ok(None) };
     let offset = measure_clock_offset(&connection.client).await?;
     let earliest = precise.unwrap_or(created).checked_add(*offset.start())?;
     let latest = precise.unwrap_or(created.checked_add(SECOND)?).checked_add(*offset.end())?;

@@ -38,8 +38,10 @@ pub struct LocalJob {
     pub metadata: RecordMetadata,
     pub started_at: Timestamp,
     pub outcome: JobOutcome,
-    /// Whether `piecework run` started it, as opposed to the directory's server.
-    pub is_run: bool,
+    /// The ID of the `piecework run` that started it, or `None` for the directory's server.
+    pub run_id: Option<String>,
+    /// Whether it was started in the current directory, or is a manifest.
+    pub is_here: bool,
     /// Whether it was made with `--host`.
     pub uses_host: bool,
 }
@@ -83,7 +85,11 @@ impl LocalHistory {
         let rerun = find_newest(RecordQuery { rerun_of, ..RecordQuery::default() }, |_| true)?;
         let newest = rerun.as_ref().unwrap_or(&record);
         Ok(Some(LocalJob {
-            is_run: matches!(archive.get_summary(&newest.metadata.uid)?.origin, Origin::Local(_)),
+            run_id: match archive.get_summary(&newest.metadata.uid)?.origin {
+                Origin::Local(id) => Some(id),
+                Origin::Namespace(_) => None,
+            },
+            is_here: is_here(record.directory.as_deref()),
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
             uses_host: newest
                 .job
@@ -104,7 +110,9 @@ impl LocalHistory {
         let describe = || format!("cannot read {}", path.display());
         let Some(text) = private::read(&path).with_context(describe)? else { return Ok(None) };
         let submission: Submission = serde_json::from_str(&text).with_context(describe)?;
-        Ok((submission.time > job.started_at).then_some(submission))
+        // A run with --no-history notes its own Job.
+        let is_later = submission.time > job.started_at && submission.uid != job.metadata.uid;
+        Ok(is_later.then_some(submission))
     }
 
     /// Wraps `client` to note the Jobs that it creates, so that no command can forget to.

@@ -5,8 +5,10 @@ pub(crate) mod job_location;
 pub mod kubeconfig;
 pub(crate) mod local_jobs;
 pub(crate) mod offline;
+pub(crate) mod personal_server;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
+pub(crate) mod run_location;
 pub(crate) mod selection;
 mod transport;
 

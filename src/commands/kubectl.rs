@@ -2,11 +2,10 @@
 
 use std::{path::Path, process::ExitCode};
 
-use anyhow::Context;
 use piecework_cli::{
-    Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
+    Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
-use piecework_manifests::error::RunError;
+use piecework_manifests::error::{REJECTED, RunError};
 use piecework_telemetry::format_error_chain;
 
 use crate::{
@@ -14,34 +13,123 @@ use crate::{
         job_location::locate,
         local_jobs::LocalHistory,
         print_note,
-        selection::{Connection, find_data_dir, reject_override},
+        run_location::{self, find_run, list_runs},
+        selection::{Connection, Selection, reject_override},
     },
-    data_dir::ephemeral,
+    data_dir::live_run::LiveRun,
 };
 
 /// Runs a client subcommand and returns its exit code.
-pub async fn execute(mut verb: Verb) -> ExitCode {
-    ExitCode::from(match connect(&verb).await {
-        Ok(Connection { client, not_found_hint, url, data_dir, .. }) => {
-            if let (None, Some(directory)) = (url, data_dir) {
-                mark_stranded_jobs(&mut verb, &directory);
-            }
-            run_verb(client, verb, not_found_hint).await
-        }
-        Err(error) => {
-            let (message, code) = match error.downcast::<RunError>() {
-                Ok(error) => (error.message, error.exit_code),
-                Err(error) => {
-                    (format!("piecework: {}", format_error_chain(&*error)), verb.error_code())
-                }
+pub async fn execute(verb: Verb) -> ExitCode {
+    let mut code = 0;
+    for verb in split_among_runs(verb) {
+        code = code.max(dispatch(&verb).await.unwrap_or_else(|error| report(&verb, error)));
+    }
+    code.into()
+}
+
+/// Makes one `cancel` for each Job if they may belong to different runs.
+fn split_among_runs(verb: Verb) -> Vec<Verb> {
+    match &verb {
+        Verb::Cancel(cancel) if !cancel.options.all && !list_runs(&cancel.server).is_empty() => {
+            let select = |job: &String| {
+                let mut cancel = cancel.clone();
+                cancel.options.jobs = vec![job.clone()];
+                Verb::Cancel(cancel)
             };
-            if let Verb::Wait(wait) = &verb {
-                report_unreachable(&Terminal::standard(), &wait.options, &message);
-            }
-            print_note(&message);
-            code
+            cancel.options.jobs.iter().map(select).collect()
         }
-    })
+        _ => vec![verb],
+    }
+}
+
+async fn dispatch(verb: &Verb) -> anyhow::Result<u8> {
+    if let Some(run) = find_run(verb.server(), &verb.build_job_query()).await?
+        && let Some(code) = execute_on_run(verb, &run).await?
+    {
+        return Ok(code);
+    }
+    let selection = select(verb).await?;
+    if verb.covers_all_runs() {
+        return execute_everywhere(verb, selection).await;
+    }
+    let Connection { client, not_found_hint, url, data_dir, .. } = match verb.works_offline() {
+        true => selection.connect_to_history().await?,
+        false => selection.connect_to_server()?,
+    };
+    let mut verb = verb.clone();
+    if let (None, Some(directory)) = (url, data_dir) {
+        mark_stranded_jobs(&mut verb, &directory);
+    }
+    Ok(run_verb(Context::new(client, Terminal::standard()), verb, not_found_hint).await)
+}
+
+/// Returns `None` if the run ends first, and the history can finish the command.
+async fn execute_on_run(verb: &Verb, run: &LiveRun) -> anyhow::Result<Option<u8>> {
+    if matches!(verb, Verb::Suspend(_)) && run.info.shares_stdin {
+        let message = format!(
+            "cannot suspend {}: its command has the run's standard input, so it could not start \
+             again; press Ctrl-Z in its terminal instead",
+            run.describe()
+        );
+        return Err(RunError::rejected(message).into());
+    }
+    tokio::select! {
+        biased;
+        code = run_verb(open_run(run).await?, verb.clone(), None) => Ok(Some(code)),
+        () = run.wait_for_end() => {
+            anyhow::ensure!(
+                matches!(verb, Verb::Wait(_)),
+                "{} ended before this command did; repeat it to read the history",
+                run.describe()
+            );
+            Ok(None)
+        }
+    }
+}
+
+/// Runs the command on the server, if there is one, and on every run.
+async fn execute_everywhere(verb: &Verb, selection: Selection) -> anyhow::Result<u8> {
+    let (stopped, runs): (Vec<_>, Vec<_>) =
+        list_runs(verb.server()).into_iter().partition(LiveRun::is_stopped);
+    stopped.iter().for_each(|run| print_note(&format!("Warning: {}", run.describe_stop())));
+    let mut others = Vec::new();
+    for run in &runs {
+        others.push(open_run(run).await?);
+    }
+    let had_server =
+        !matches!(selection, Selection::Directory { stopped_url: None, team_error: None, .. });
+    let mut context = match selection.connect_to_server() {
+        Ok(server) => Context::new(server.client, Terminal::standard()),
+        Err(error) if others.is_empty() => return Err(error),
+        Err(_) => {
+            if had_server {
+                print_note("No server is running, so this covers only `piecework run`.");
+            }
+            others.remove(0)
+        }
+    };
+    context.runs = others;
+    let code = run_verb(context, verb.clone(), None).await;
+    Ok(if verb.is_destructive() && !stopped.is_empty() { REJECTED } else { code })
+}
+
+async fn open_run(run: &LiveRun) -> anyhow::Result<Context> {
+    let context = Context::new(run_location::connect(run).await?, Terminal::standard());
+    Ok(Context { is_run: true, ..context })
+}
+
+/// Prints an error that has kept the command from its server, and returns the exit code.
+fn report(verb: &Verb, error: anyhow::Error) -> u8 {
+    let (message, code) = match error.downcast::<RunError>() {
+        Ok(error) => (error.message, error.exit_code),
+        Err(error) => (format!("piecework: {}", format_error_chain(&*error)), verb.error_code()),
+    };
+    if let Verb::Wait(wait) = verb {
+        report_unreachable(&Terminal::standard(), &wait.options, &message);
+    }
+    print_note(&message);
+    code
 }
 
 /// Tells `wait` which Jobs belong to the stopped server of `directory`. Their records look like
@@ -52,33 +140,20 @@ fn mark_stranded_jobs(verb: &mut Verb, directory: &Path) {
     let Some(history) = LocalHistory::open(directory) else { return };
     for job in jobs {
         let found = history.find_job(job.namespace.as_deref().unwrap_or("default"), &job.name);
-        if matches!(found, Ok(Some(local)) if !local.is_run) {
+        if matches!(found, Ok(Some(local)) if local.run_id.is_none()) {
             wait.options.stranded.push(job.name);
         }
     }
 }
 
-async fn connect(verb: &Verb) -> anyhow::Result<Connection> {
-    let flags = verb.server();
-    let selection = locate(flags, &verb.build_job_query()).await?;
+async fn select(verb: &Verb) -> anyhow::Result<Selection> {
+    let (flags, query) = (verb.server(), verb.build_job_query());
+    let selection = locate(flags, &query).await?;
     // `locate` has checked that the Jobs to cancel are not those of a stopped server.
-    let is_located = matches!(verb, Verb::Cancel(_)) && flags.kubeconfig.is_none();
+    let is_located =
+        matches!(verb, Verb::Cancel(_)) && !query.jobs.is_empty() && flags.kubeconfig.is_none();
     if verb.is_destructive() && !is_located {
         reject_override(flags, &selection)?;
     }
-    if verb.works_offline() {
-        return selection.connect_to_history().await;
-    }
-    let connection = selection.connect_to_server();
-    if connection.is_err()
-        && matches!(verb, Verb::Cancel(_) | Verb::Delete(_) | Verb::Suspend(_))
-        && let Some(directory) = find_data_dir(flags)
-        && ephemeral::has_live_run(&directory)
-    {
-        return connection.context(
-            "a `piecework run` is in progress; to stop its Job, interrupt that run with Ctrl-C or \
-             SIGINT\nFor other Jobs",
-        );
-    }
-    connection
+    if verb.works_offline() { Ok(selection) } else { selection.wake().await }
 }

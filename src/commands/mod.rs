@@ -9,6 +9,7 @@ mod generate;
 mod image;
 mod kubeconfig;
 mod kubectl;
+mod personal;
 mod run;
 mod server;
 mod store;
@@ -27,16 +28,21 @@ use crate::{
     cli::{
         Arguments, Command, JobOptions, config::LogFormat, node::RuntimeChoice, run::RerunOptions,
     },
-    client::{job_location::locate, local_jobs::LocalHistory},
+    client::{job_location::locate, local_jobs::LocalHistory, personal_server},
     data_dir::{self, ephemeral::find_enclosing_data_dir},
+    personal::launch,
     process::{self, Process, browser::BrowserLauncher},
 };
+
+const QUIET_LOG_FILTER: &str = "piecework=warn,piecework_controllers::worker=error";
 
 /// Runs the selected subcommand and returns its exit code. Errors are printed to stderr.
 ///
 /// Call it once, after [`process::bootstrap`] and before starting any thread.
 pub fn execute(mut arguments: Arguments) -> ExitCode {
-    let log_filter = match arguments.command {
+    let log_filter = match &arguments.command {
+        Command::Run(options) if options.printing.quiet => QUIET_LOG_FILTER,
+        Command::Rerun(options) if options.printing.quiet => QUIET_LOG_FILTER,
         // These report rejected Pods themselves.
         Command::Run(_) | Command::Rerun(_) => "piecework_controllers::worker=error",
         Command::With(_) => "piecework=warn",
@@ -74,6 +80,12 @@ fn opens_browser(command: &Command) -> bool {
 fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Result<()> {
     if matches!(command, Command::Run(_) | Command::Rerun(_) | Command::Verb(_)) {
         process::closed_stdout::reject_writes()?;
+    }
+    match command {
+        Command::Server(options) if options.personal.is_control() => return Ok(()),
+        // This leaves the terminal. Under systemd it fails, because there is none to leave.
+        Command::Server(options) if options.personal.is_server => _ = nix::unistd::setsid(),
+        _ => {}
     }
     let uses_cni = match command {
         Command::Server(options) => options.node.cni_conf_dir.is_some(),
@@ -124,7 +136,13 @@ fn find_rerun_directory(options: &RerunOptions) -> anyhow::Result<Option<PathBuf
     let query = options.target.build_job_query(JobAccess::Read, [&options.selection.job]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     match runtime.block_on(locate(&options.server, &query)) {
-        Ok(selection) => Ok(selection.find_offline_directory()),
+        Ok(selection) => match selection.find_offline_directory() {
+            // The Job returns to the queue that it came from.
+            Some(path) if !options.target.dry_run && personal_server::has_job(&path, &query) => {
+                runtime.block_on(launch::start(&path)).map(|_| None)
+            }
+            path => Ok(path),
+        },
         Err(error) if error.is::<RunError>() => Err(error),
         // The command reports that it cannot connect.
         Err(_) => Ok(None),
@@ -186,6 +204,9 @@ async fn dispatch(
     browser: Option<BrowserLauncher>,
 ) -> anyhow::Result<ExitCode> {
     match command {
+        Command::Server(options) if options.personal.is_control() => {
+            personal::execute(*options).await?;
+        }
         Command::Server(options) => server::execute(*options).await?,
         Command::Agent(options) => agent::execute(*options).await?,
         Command::Token(options) => token::execute(options).await?,

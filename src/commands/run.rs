@@ -41,7 +41,7 @@ use crate::{
         job_location::locate,
         kubeconfig::load_config,
         local_jobs::LocalHistory,
-        offline, print_note,
+        offline, personal_server, print_note,
         selection::{self, Connection, Selection},
     },
     control_plane::{
@@ -55,8 +55,10 @@ use crate::{
         self,
         claims::{self, ClaimOwners},
         ephemeral::{self, EphemeralDir},
+        live_run::{self, RunInfo},
         reserve, sweep_lock,
     },
+    personal::survival,
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
@@ -111,7 +113,7 @@ pub async fn run(
     if job.resume && temporary.history.no_history {
         return Err(RunError::rejected("--resume needs the history; remove --no-history").into());
     }
-    temporary.allow_host_processes |= job.host;
+    temporary.allow_host_processes |= job.host || job.policies.on_failure.is_some();
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
@@ -206,16 +208,32 @@ async fn follow(
 ///
 /// Fails if the input is invalid or there is no server.
 pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Result<u8> {
-    let SubmitOptions { files, target, job, server } = options;
+    let SubmitOptions { files, schedule, target, job, server } = options;
     if !target.dry_run && !matches!(target.output, None | Some(run::ManifestFormat::Json)) {
         return Err(RunError::rejected("this format needs --dry-run; use -o json").into());
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
+    let needs_this_host = (job.host && job.upload.is_none()) || job.policies.on_failure.is_some();
+    let job = CommandOptions { is_queued: job != CommandOptions::default(), ..job };
     let loading = load(files, job, &mut caller, &target, false);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
-    let connection = if target.dry_run { None } else { Some(connect_for(&server, &after).await?) };
+    if let Some(times) = &schedule {
+        workload.set_schedule(times)?;
+    }
+    let connecting = async {
+        if target.dry_run {
+            return Ok(None);
+        }
+        let starting = personal_server::start_for_submission(&server, needs_this_host, &after);
+        let is_started = starting.await.map_err(reject)?;
+        let connection = connect_for(&server, &after).await?;
+        let directory = connection.data_dir.as_deref().filter(|_| is_started || schedule.is_some());
+        directory.and_then(survival::describe).iter().for_each(|note| print_note(note));
+        Ok(Some(connection))
+    };
+    let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
     let Some(connection) = connection else {
@@ -287,6 +305,8 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         return Ok(COMPLETE);
     };
     if !target.dry_run && request.submit.caller.is_some() {
+        // A list of items may have come from it.
+        let caller = Caller { stdin: inspect_stdin(), ..caller };
         workload.connect_caller(&caller, true, &Terminal::standard())?;
     }
     request.submit.detach &= !workload.reads_stdin();
@@ -303,7 +323,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         None => {
             LocalHost::new(&temporary).check_devices(&workload)?;
             temporary.allow_host_image |= workload.uses_host_image();
-            temporary.allow_host_processes |= workload.uses_host();
+            temporary.allow_host_processes |= workload.uses_host() || workload.has_notice();
             run_on_temporary_server(workload, request, temporary, None, interrupts).await
         }
     }
@@ -432,6 +452,8 @@ async fn run_on_temporary_server(
         config.housekeeping.eviction.thresholds.ignore_disks();
     }
     let mut control_plane = ControlPlane::start(config).await?;
+    let id = control_plane.read_id().await?;
+    RunInfo { pid: std::process::id(), id, shares_stdin }.publish(ephemeral.path());
     let mut client = control_plane.admin_client();
     if let Some(history) = LocalHistory::open(&base).filter(|_| options.history.no_history) {
         // The name must stop meaning an earlier Job.
@@ -452,6 +474,7 @@ async fn run_on_temporary_server(
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(error),
     };
+    let _closed = live_run::wait_for_readers(ephemeral.path()).await;
     let owners = ClaimOwners::read(client, jobs.get().cloned().unwrap_or_default()).await;
     let cleanup = async {
         control_plane.stop(true).await?;
@@ -515,7 +538,7 @@ fn build_request(
 }
 
 async fn connect(server: &ServerFlags) -> Result<Connection, RunError> {
-    require_server(selection::select(server).await)
+    require_server(selection::select(server).await).await
 }
 
 /// Like [`connect`], but also checks that the names of `dependencies` mean Jobs on that server.
@@ -523,17 +546,19 @@ async fn connect_for(
     server: &ServerFlags,
     dependencies: &JobQuery,
 ) -> Result<Connection, RunError> {
-    require_server(locate(server, dependencies).await)
+    require_server(locate(server, dependencies).await).await
 }
 
-fn require_server(selection: anyhow::Result<Selection>) -> Result<Connection, RunError> {
-    let connection = selection.and_then(Selection::connect_to_server);
+async fn require_server(selection: anyhow::Result<Selection>) -> Result<Connection, RunError> {
+    let connection = selection.map_err(reject)?.wake().await.and_then(Selection::connect_to_server);
     if let Ok(Connection { submit_warning: Some(warning), .. }) = &connection {
         print_note(&format!("Warning: {warning}"));
     }
-    connection.map_err(|error| {
-        error.downcast().unwrap_or_else(|error| RunError::rejected(format_error_chain(&*error)))
-    })
+    connection.map_err(reject)
+}
+
+fn reject(error: anyhow::Error) -> RunError {
+    error.downcast().unwrap_or_else(|error| RunError::rejected(format_error_chain(&*error)))
 }
 
 fn reject_temporary_server_flags() -> Result<(), RunError> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::Context;
-use futures::{StreamExt, stream::LocalBoxStream};
+use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::{SigSet, Signal};
 use piecework_cli::{
     JobAccess, JobQuery,
@@ -23,11 +23,17 @@ use piecework_telemetry::format_error_chain;
 
 use crate::{
     cli::ui::UiOptions,
-    client::{job_location::locate, print_note, selection::Connection},
+    client::{
+        job_location::locate,
+        print_note,
+        run_location::{self, find_run, list_runs},
+        selection::{Connection, Selection},
+    },
+    data_dir::live_run::LiveRun,
     process::{browser::BrowserLauncher, signals},
 };
 
-/// Serves the dashboard until the process is interrupted.
+/// Serves the dashboard until the process is interrupted, or the run that it shows has ended.
 ///
 /// # Errors
 ///
@@ -35,22 +41,13 @@ use crate::{
 /// is taken.
 pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> anyhow::Result<()> {
     let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
-    let Connection { client, url, data_dir, .. } =
-        locate(&options.server, &query).await?.connect_to_history().await?;
+    let Source { client, mode, server, run } = Source::choose(&options, &query).await?;
     let namespace = options.scope.namespace.as_deref();
     let default_namespace = namespace.unwrap_or(client.default_namespace()).to_owned();
     let page = match (&options.job, namespace) {
         (Some(job), _) => format_job_page(&default_namespace, job),
         (None, Some(namespace)) => format!("/?namespace={}", escape(namespace)),
         (None, None) => "/".to_owned(),
-    };
-    let (mode, server) = match (url, data_dir) {
-        (Some(url), _) => (Mode::Server, url),
-        (None, path) => {
-            let path = path.unwrap_or_default().display().to_string();
-            print_note(&format!("This shows the Job history in {path}, without a server."));
-            (Mode::History, path)
-        }
     };
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let gateway =
@@ -61,8 +58,59 @@ pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> an
     let links = LinkPrinter { dashboard, page, print };
     links.open_or_print(browser);
     links.print_on_enter();
-    interrupts.next().await;
+    tokio::select! {
+        biased;
+        _ = interrupts.next() => {}
+        Some(()) = OptionFuture::from(run.as_ref().map(LiveRun::wait_for_end)) => {
+            print_note("The run has ended. Start `piecework ui` again to see the history.");
+        }
+    }
     Ok(())
+}
+
+/// What a dashboard shows.
+struct Source {
+    client: kube::Client,
+    mode: Mode,
+    server: String,
+    run: Option<LiveRun>,
+}
+
+impl Source {
+    /// Chooses the place of the named Job. Without one: a server, the newest run, or the history.
+    async fn choose(options: &UiOptions, query: &JobQuery) -> anyhow::Result<Self> {
+        if let Some(run) = find_run(&options.server, query).await? {
+            return Self::from_run(run).await;
+        }
+        let selection = locate(&options.server, query).await?;
+        let mut runs = list_runs(&options.server);
+        runs.retain(|run| query.jobs.is_empty() && !run.is_stopped());
+        let has_server = matches!(selection, Selection::Server(_));
+        if runs.len() > usize::from(!has_server) {
+            print_note("To watch the Job of a particular `piecework run`, use `piecework ui JOB`.");
+        }
+        if let Some(run) = runs.into_iter().next().filter(|_| !has_server) {
+            print_note(&format!("This shows {}, and the Job history.", run.describe()));
+            return Self::from_run(run).await;
+        }
+        let Connection { client, url, data_dir, .. } =
+            selection.wake().await?.connect_to_history().await?;
+        let (mode, server) = match (url, data_dir) {
+            (Some(url), _) => (Mode::Server, url),
+            (None, path) => {
+                let path = path.unwrap_or_default().display().to_string();
+                print_note(&format!("This shows the Job history in {path}, without a server."));
+                (Mode::History, path)
+            }
+        };
+        Ok(Self { client, mode, server, run: None })
+    }
+
+    async fn from_run(run: LiveRun) -> anyhow::Result<Self> {
+        run.release();
+        let client = run_location::connect(&run).await?;
+        Ok(Self { client, mode: Mode::Run, server: "piecework run".into(), run: Some(run) })
+    }
 }
 
 /// The dashboard of `run --ui`.

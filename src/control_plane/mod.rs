@@ -312,6 +312,15 @@ impl ControlPlane {
         Ok(())
     }
 
+    /// Returns the ID of the store, which is also the origin of a temporary server's records.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store cannot be read.
+    pub async fn read_id(&self) -> anyhow::Result<String> {
+        read_cluster_uid(&self.apiserver).await
+    }
+
     /// Returns the local agent's runtime, if there is one.
     pub fn runtime(&self) -> Option<Arc<dyn Runtime>> {
         Some(self.node_runtime.as_ref()?.runtime.clone())

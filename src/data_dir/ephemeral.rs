@@ -154,14 +154,19 @@ fn find_abandoned(base: &Path) -> Vec<(PathBuf, File)> {
         .collect()
 }
 
-/// Returns whether a `piecework run` is in progress in `base`.
-pub fn has_live_run(base: &Path) -> bool {
-    open_locks(base).any(|(path, lock)| !is_disposable(&path) && lock.try_lock_shared().is_err())
+/// Returns the working directories that are in use.
+pub(super) fn list_locked(base: &Path) -> impl Iterator<Item = PathBuf> {
+    open_locks(base).filter(|(_, lock)| lock.try_lock_shared().is_err()).map(|(path, _)| path)
 }
 
-/// Like [`has_live_run`], but also counts `piecework with`.
+/// Returns whether a working directory is in use.
+pub(super) fn is_locked(directory: &Path) -> bool {
+    File::open(directory.join(LOCK_FILE)).is_ok_and(|lock| lock.try_lock_shared().is_err())
+}
+
+/// Returns whether a `piecework run` or `piecework with` is in progress in `base`.
 pub fn has_live_server(base: &Path) -> bool {
-    open_locks(base).any(|(_, lock)| lock.try_lock_shared().is_err())
+    list_locked(base).next().is_some()
 }
 
 /// Returns the working directory of the `piecework with` server that `$KUBECONFIG` selects.

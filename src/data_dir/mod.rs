@@ -4,6 +4,7 @@
 
 pub mod claims;
 pub mod ephemeral;
+pub mod live_run;
 pub mod local;
 mod recovery;
 pub mod reserve;

@@ -238,15 +238,13 @@ fn a_missed_start_and_its_dependents_are_explained() {
 }
 
 #[host_test(Root)]
-fn cancel_says_to_interrupt_a_temporary_run() {
+fn cancel_reaches_a_temporary_run() {
     let mut w = Workspace::start(&["--no-agent"]);
     let mut command = w.command("run --name live --here --image busybox -- sh -c");
-    let script = "echo up; while [ -e data ] && [ ! -e stop ]; do sleep 0.1; done";
+    let script = "echo up; while [ -e data ]; do sleep 0.1; done";
     let mut run = command.arg(script).spawn().unwrap();
     BufReader::new(run.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-    w.expect("cancel live", 2, &["interrupt that run"]);
     w.server.stop();
-    w.expect("cancel live", 2, &["interrupt that run"]);
-    fs::write(w.home.path().join("stop"), "").unwrap();
-    assert!(run.wait().unwrap().success());
+    w.expect("cancel live", 0, &["job/live cancelled"]);
+    assert_eq!(run.wait().unwrap().code(), Some(1));
 }

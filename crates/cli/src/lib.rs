@@ -15,6 +15,7 @@
 //!
 //! ```no_run
 //! use clap::Parser;
+//! use piecework_cli::{Context, terminal::Terminal};
 //!
 //! #[derive(Parser)]
 //! struct Args {
@@ -24,7 +25,8 @@
 //!
 //! # async fn example(client: kube::Client) {
 //! let args = Args::parse_from(["piecework", "get", "jobs", "-o", "wide"]);
-//! let exit_code = piecework_cli::run_verb(client, args.command, None).await;
+//! let context = Context::new(client, Terminal::standard());
+//! let exit_code = piecework_cli::run_verb(context, args.command, None).await;
 //! assert_eq!(exit_code, 0);
 //! # }
 //! ```
@@ -62,29 +64,39 @@ pub struct Context {
     pub client: ApiClient,
     pub terminal: Terminal,
     pub clock: Arc<dyn Clock>,
+    /// Whether `client` reaches the temporary server of another process's `piecework run`.
+    pub is_run: bool,
+    /// The further runs that a command covers if it names no Job.
+    pub runs: Vec<Context>,
 }
 
 impl Context {
-    /// Creates a context with the standard streams and the system clock.
-    pub fn new(client: kube::Client) -> Self {
-        let terminal = Terminal::standard();
+    /// Creates a context with the system clock.
+    pub fn new(client: kube::Client, terminal: Terminal) -> Self {
         Self {
             client: ApiClient::new(client, terminal.clone()),
             terminal,
             clock: Arc::new(SystemClock),
+            is_run: false,
+            runs: Vec::new(),
         }
+    }
+
+    /// Returns the contexts of the further runs, and then this one.
+    fn iter_all(&self) -> impl Iterator<Item = &Self> {
+        self.runs.iter().chain([self])
     }
 }
 
 /// Runs a command and returns its exit code. Errors are printed to stderr, followed by
 /// `not_found_hint` if a command that reads the history does not find its object.
 pub fn run_verb(
-    client: kube::Client,
+    context: Context,
     verb: Verb,
     not_found_hint: Option<String>,
 ) -> futures::future::LocalBoxFuture<'static, u8> {
     // Boxed so that the future is compiled in this crate instead of in each caller.
-    Box::pin(async move { run_with_context(&Context::new(client), verb, not_found_hint).await })
+    Box::pin(async move { run_with_context(&context, verb, not_found_hint).await })
 }
 
 /// Like [`run_verb`], with an explicit context.

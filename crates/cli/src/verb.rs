@@ -16,6 +16,7 @@ use crate::{
         suspend::{self, SuspendOptions},
         top::{self, TopOptions},
         trigger::{self, TriggerOptions},
+        update::{self, UpdateOptions},
         usage::{self, UsageOptions},
         wait, wait_outcome,
         why::{self, WhyOptions},
@@ -51,11 +52,13 @@ pub enum Verb {
     Top(WithServer<TopOptions>),
     /// Show CPU, memory and GPU hours by user and namespace.
     Usage(WithServer<UsageOptions>),
+    /// Change the parallelism or timeout of a Job while it runs.
+    Update(WithServer<UpdateOptions>),
     /// Stop a Job's Pods or a CronJob's schedule until it is resumed.
     Suspend(WithServer<SuspendOptions>),
     /// Continue a suspended Job or CronJob.
     Resume(WithServer<SuspendOptions>),
-    /// Stop a Job permanently, keeping its results.
+    /// Stop a Job or some of its items permanently, keeping the results.
     Cancel(WithServer<CancelOptions>),
     /// Run a CronJob now.
     Trigger(WithServer<TriggerOptions>),
@@ -78,6 +81,7 @@ impl Verb {
             Self::Top(verb) => &verb.server,
             Self::Usage(verb) => &verb.server,
             Self::Suspend(verb) | Self::Resume(verb) => &verb.server,
+            Self::Update(verb) => &verb.server,
             Self::Cancel(verb) => &verb.server,
             Self::Trigger(verb) => &verb.server,
         }
@@ -116,11 +120,21 @@ impl Verb {
             Self::Why(verb) => verb.options.build_job_query(),
             Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
             Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),
+            Self::Update(verb) => JobQuery::new(Control, &verb.options.scope, [&verb.options.job]),
             Self::Top(verb) => verb.options.build_job_query(),
             Self::Usage(_) => JobQuery { access: Read, jobs: Vec::new() },
             Self::Apply(_) | Self::Queue(_) | Self::Trigger(_) => {
                 JobQuery { access: Object, jobs: Vec::new() }
             }
+        }
+    }
+
+    /// Returns whether the command applies to the server and to every `piecework run` in progress.
+    pub fn covers_all_runs(&self) -> bool {
+        match self {
+            Self::Cancel(verb) => verb.options.all,
+            Self::Top(verb) => verb.options.build_job_query().jobs.is_empty(),
+            _ => matches!(self, Self::Queue(_)),
         }
     }
 
@@ -176,6 +190,7 @@ impl Verb {
             Self::Usage(verb) => usage::usage(context, verb.options).await?,
             Self::Suspend(verb) => suspend::set_suspended(context, verb.options, true).await?,
             Self::Resume(verb) => suspend::set_suspended(context, verb.options, false).await?,
+            Self::Update(verb) => update::update(context, verb.options).await?,
             Self::Cancel(verb) => cancel::cancel(context, verb.options).await?,
             Self::Trigger(verb) => trigger::trigger(context, verb.options).await?,
         }

@@ -2,10 +2,12 @@
 
 use piecework_api::{
     custom_owner::CustomOwner,
-    extensions::{DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions},
+    extensions::{
+        DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions, reason::CANCELLED,
+    },
     gang,
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
-    items::{ItemIndexes, Parameters},
+    items::{ItemIndexes, Parameters, steering},
     sweep::{Continuation, SweepStatus},
 };
 
@@ -33,6 +35,13 @@ const MEBIBYTE: u64 = 1 << 20;
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     explanation.failures = snapshot.failures.iter().map(|g| summarize(snapshot, g)).collect();
+    let cancelled = list_cancelled(snapshot);
+    if !cancelled.is_empty() {
+        let items = count(cancelled.len().into(), "item");
+        let verb = if cancelled.len() == 1 { "was" } else { "were" };
+        let list = shorten(&cancelled.to_string(), MAX_LINE_BYTES);
+        explanation.add_cause(CANCELLED, format!("{items} {verb} cancelled: {list}"));
+    }
     if let Some(cause) = gang::find_last_stop(&snapshot.job).and_then(|stop| stop.message.as_ref())
     {
         explanation.notes.push(format!("The whole gang was stopped because {cause}."));
@@ -72,6 +81,12 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         }
         _ => {}
     }
+}
+
+/// Returns the failed items of the Job that were cancelled separately.
+pub fn list_cancelled(snapshot: &JobSnapshot) -> ItemIndexes {
+    let cancelled = steering::list_cancelled(&snapshot.job.metadata);
+    ItemIndexes::failed(&snapshot.job).iter().filter(|index| cancelled.contains(*index)).collect()
 }
 
 /// Names a parameter value that separates the failed items from the successful ones.
@@ -198,7 +213,7 @@ fn summarize(snapshot: &JobSnapshot, group: &FailureGroup) -> FailureSummary {
     }
 }
 
-fn format_item(item: &FailedItem) -> String {
+pub fn format_item(item: &FailedItem) -> String {
     match &item.input {
         Some(input) => format!("{} ({})", item.index, shorten(input, MAX_INPUT_BYTES)),
         None => item.index.to_string(),
@@ -222,7 +237,7 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
         }
         // An earlier execution may have had another limit.
         "DeadlineExceeded" if !is_from_earlier_execution(snapshot, attempt) => {
-            let limit = pod.and_then(|pod| pod.active_deadline_seconds);
+            let limit = steering::find_timeout(&snapshot.job).map(|limit| limit.as_secs());
             let name = if snapshot.is_from_options() { "--timeout" } else { "timeout" };
             details.extend(limit.map(|seconds| format!("{name} {seconds}s")));
         }
@@ -256,7 +271,7 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         mebibytes => format!("{mebibytes}Mi"),
     });
     let timeout = examples("DeadlineExceeded").next().and_then(|_| {
-        let seconds = snapshot.job.spec.as_ref()?.template.spec.as_ref()?.active_deadline_seconds?;
+        let seconds = steering::find_timeout(&snapshot.job)?.as_secs();
         Some(format!("{}s", seconds.saturating_mul(2)))
     });
     let memory = scheduling::suggest_request(snapshot, "memory").or(memory);

@@ -3,7 +3,9 @@
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     admission::quota::QuotaError,
+    attempts::{PodItems, identify_pod},
     extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
+    items::Parameters,
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
     status::Status,
@@ -13,7 +15,12 @@ use piecework_reconcile::job::{
     conditions::is_finished, dependencies::find_unmet_dependencies, pods,
 };
 
-use crate::{Explanation, JobSnapshot, JobState, retry, scheduling, sharing, startup, suspension};
+use crate::{
+    Explanation, FailedItem, JobSnapshot, JobState,
+    failures::format_item,
+    retry, scheduling, sharing, startup, suspension,
+    text::{format_list, neutralize},
+};
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if snapshot.is_archived {
@@ -51,7 +58,32 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if explanation.causes.is_empty() && explanation.state == JobState::Waiting {
         explain_idle(snapshot, explanation);
     }
+    note_running_items(snapshot, explanation);
     note_deadlines(snapshot, explanation);
+}
+
+fn note_running_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
+    let parameters = Parameters::from_job(&snapshot.job);
+    let running = snapshot.pods.iter().filter(|pod| phase(pod) == "Running");
+    let mut items = Vec::from_iter(running.filter_map(|pod| match PodItems::from_pod(pod) {
+        Some(PodItems { assignment, progress, .. }) => {
+            let index = progress.find_interrupted(&assignment.indexes)?;
+            let item = assignment.items().find(|item| item.index == index)?;
+            Some((index, item.input.map(str::to_owned)))
+        }
+        None => {
+            let attempt = identify_pod(pod);
+            Some((attempt.index?, attempt.input))
+        }
+    }));
+    items.sort();
+    let labels = Vec::from_iter(items.into_iter().map(|(index, input)| {
+        format_item(&FailedItem { index, input: input.map(|line| parameters.describe(&line)) })
+    }));
+    if snapshot.is_from_options() && !labels.is_empty() {
+        let list = format_list(&labels, labels.len() as u64);
+        explanation.notes.push(neutralize(&format!("Running items: {list}.")));
+    }
 }
 
 fn explain_dependencies(snapshot: &JobSnapshot, explanation: &mut Explanation) {

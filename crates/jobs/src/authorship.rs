@@ -1,5 +1,7 @@
 //! Tells the caller's own Jobs from those that another user controls (spec/team.md).
 
+use std::{cmp::Reverse, sync::Arc};
+
 use k8s_openapi::api::{
     authentication::v1::{SelfSubjectReview, UserInfo},
     batch::v1::Job,
@@ -11,8 +13,14 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::neutralize;
+use piecework_reconcile::job::conditions::is_finished;
 
-use crate::{access::find_annotation, batch::decode, caller::Caller, fields::encode};
+use crate::{
+    access::find_annotation,
+    batch::{decode, jobs_path, list_typed},
+    caller::Caller,
+    fields::encode,
+};
 
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 
@@ -30,9 +38,38 @@ pub async fn find_other_user(
     if find_annotation(job, SUBMITTER_ANNOTATION).is_none() {
         return Ok(None);
     }
+    Ok(compare_user(job, read_user(client).await?, caller.user.uid).as_deref().map(neutralize))
+}
+
+/// Returns the unfinished Jobs that the user of this process submitted, newest first.
+///
+/// # Errors
+///
+/// Fails if the server does not record who submitted a Job, or if a request fails.
+pub async fn list_own_unfinished_jobs(
+    client: &ApiClient,
+    namespace: &str,
+) -> Result<Vec<Arc<Job>>, Failure> {
+    let mut jobs = list_typed::<Job>(client, &jobs_path(namespace)).await?;
+    jobs.retain(|job| !is_finished(job));
+    if let Some(job) = jobs.iter().find(|job| find_annotation(job, SUBMITTER_ANNOTATION).is_none())
+    {
+        return Err(Failure::usage(format!(
+            "cannot tell which Jobs are yours: the server has not recorded who submitted job/{}; \
+             name the Jobs instead",
+            job.name_any()
+        )));
+    }
+    let (user, uid) = (read_user(client).await?, rustix::process::geteuid().as_raw());
+    jobs.retain(|job| compare_user(job, user.clone(), uid).is_none());
+    jobs.sort_by_key(|job| Reverse(job.creation_timestamp()));
+    Ok(jobs)
+}
+
+async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {
     let review = client.post(REVIEW_PATH, &encode(&SelfSubjectReview::default())?).await?;
-    let user = decode::<SelfSubjectReview>(&review)?.status.and_then(|status| status.user_info);
-    Ok(compare_user(job, user.unwrap_or_default(), caller.user.uid).as_deref().map(neutralize))
+    let status = decode::<SelfSubjectReview>(&review)?.status;
+    Ok(status.and_then(|status| status.user_info).unwrap_or_default())
 }
 
 fn compare_user(job: &Job, user: UserInfo, uid: u32) -> Option<String> {

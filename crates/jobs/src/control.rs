@@ -29,7 +29,7 @@ pub async fn find_job(client: &ApiClient, namespace: &str, name: &str) -> Result
     let problem = match newest.outcome {
         _ if newest.exists => return Ok(newest.job),
         JobOutcome::Active => {
-            "belongs to a `piecework run`; interrupt that run with Ctrl-C or SIGINT"
+            "belongs to a `piecework run`; name it alone, on its host and without --kubeconfig"
         }
         _ => "is not running; `piecework rerun` runs it again",
     };
@@ -78,7 +78,7 @@ pub fn can_cancel(job: &Job) -> bool {
     manager.starts_with(PREFIX) || manager == BUILTIN_MANAGER
 }
 
-fn find_manager(job: &Job) -> &str {
+pub(crate) fn find_manager(job: &Job) -> &str {
     job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).unwrap_or(BUILTIN_MANAGER)
 }
 

@@ -6,7 +6,7 @@
 use piecework_api::{
     admission::{network_policy, quota},
     backoff_curve, cron, driver_volume, extensions, files,
-    items::{self, PathPart, Placeholder, batch},
+    items::{self, PathPart, Placeholder, batch, steering},
     node_labels, share_weight, sweep, team, volume_binding,
 };
 
@@ -163,12 +163,26 @@ const JOB: Section = Section {
             "If `\"true\"`, terminate the Pods and fail the Job. Set by `piecework cancel`.",
         ),
         (
+            steering::CANCELLED_ITEMS_ANNOTATION,
+            "The items of a command to stop or leave out. Set by `piecework cancel --index`.",
+        ),
+        (
+            batch::ITEM_TIMEOUT_ANNOTATION,
+            "How long each item of a command or batch may run, instead of the Pod's \
+             `activeDeadlineSeconds`. Set by `piecework update --timeout`.",
+        ),
+        (
             extensions::TTL_AFTER_SUCCESS_ANNOTATION,
             "Delete the Job this long after it completes. Flag: `--ttl-after-success`.",
         ),
         (
             extensions::TTL_AFTER_FAILURE_ANNOTATION,
             "Delete the Job this long after it fails. Flag: `--ttl-after-failure`.",
+        ),
+        (
+            extensions::ON_FAILURE_ANNOTATION,
+            "The host command to run if the Job fails, with its directory, node and user, as JSON. \
+             Flag: `--on-failure`.",
         ),
         (
             extensions::WEBHOOK_URL_ANNOTATION,
@@ -252,7 +266,7 @@ const LABELS: Section = Section {
         (node_labels::HOST_PROCESSES_LABEL, "Node: whether Pods may run host processes."),
         (
             node_labels::UNENFORCED_LIMITS_LABEL,
-            "Node: which of `cpu`, `memory` and `devices` it cannot limit, separated by dots.",
+            "Node: which of `cpu`, `memory` and `devices` it has no cgroup for, separated by dots.",
         ),
         (
             node_labels::ROOT_UID_LABEL,
@@ -308,6 +322,14 @@ const OTHER_NAMES: Section = Section {
             extensions::WEBHOOK_FINALIZER,
             "The finalizer that keeps a Job until its webhook is delivered or abandoned.",
         ),
+        (
+            extensions::NOTICE_DELIVERED_CONDITION,
+            "The condition of a failed Job with the state of its `--on-failure` command.",
+        ),
+        (
+            extensions::NOTICE_FINALIZER,
+            "The finalizer that keeps a Job until its `--on-failure` command has ended.",
+        ),
     ],
 };
 
@@ -316,6 +338,7 @@ const INTERNAL: Section = Section {
     introduction: "piecework keeps its own state in these. Do not edit them.",
     rows: &[
         (extensions::SUBMITTER_ANNOTATION, "Workload or Pod: the user to whom it is charged."),
+        (extensions::SUBMITTED_AT_ANNOTATION, "Pod: when its command was submitted, precisely."),
         (extensions::ORIGINAL_TTL_ANNOTATION, "Job: the TTLs that `piecework run` has extended."),
         (extensions::ORIGINAL_DEADLINE_ANNOTATION, "Job: its deadline before `cancel`."),
         (cron::annotations::SCHEDULE_CHANGED_AT, "CronJob: when the schedule was last edited."),
@@ -337,7 +360,7 @@ const INTERNAL: Section = Section {
         (batch::BATCH_INPUTS_ANNOTATION, "Pod: the input lines of its batch."),
         (batch::BATCH_MAX_FAILS_ANNOTATION, "Pod: how many failed items end its batch."),
         (batch::BATCH_SLICE_ANNOTATION, "Pod: for how long its batch starts items."),
-        (batch::ITEM_TIMEOUT_ANNOTATION, "Pod: how long each item of its batch may run."),
+        (steering::BATCH_DRAIN_ANNOTATION, "Pod: its batch ends after the current item."),
         ("piecework.dev/agent", "Node: the agent that owns it."),
         (network_policy::UNSUPPORTED_ANNOTATION, "Node: why it cannot enforce NetworkPolicies."),
         (quota::RELEASED_PODS_ANNOTATION, "ResourceQuota: existing Pods that no longer count."),

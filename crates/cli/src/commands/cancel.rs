@@ -1,10 +1,13 @@
 //! The `cancel` command: fails a Job without deleting it.
 
 use clap::Args;
+use piecework_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
+    authorship::list_own_unfinished_jobs,
     control::{find_job, request_cancellation},
     history::{HistoryClient, parse_job},
+    steering::cancel_items,
 };
 
 use super::select::resolve_namespace;
@@ -16,11 +19,20 @@ use crate::{Context, options::Scope};
 
 Examples:
   piecework cancel sweep
-  piecework cancel job/sweep job/report")]
+  piecework cancel job/sweep job/report
+  piecework cancel sweep --index 3,7-9
+  piecework cancel --all")]
 pub struct CancelOptions {
     /// The Jobs, as `NAME` or `job/NAME`.
-    #[arg(required = true, value_name = "JOB", value_parser = parse_job)]
+    #[arg(required_unless_present = "all", value_name = "JOB", value_parser = parse_job)]
     pub jobs: Vec<String>,
+    /// Cancel all your unfinished Jobs in the namespace, including those of `piecework run`.
+    /// Schedules continue.
+    #[arg(long, conflicts_with = "jobs")]
+    pub all: bool,
+    /// Cancel only these items, such as 3,7-9. The others go on, and the Job fails in the end.
+    #[arg(long, value_name = "INDEXES", conflicts_with = "all")]
+    pub index: Option<ItemIndexes>,
     #[command(flatten)]
     pub scope: Scope,
 }
@@ -31,13 +43,51 @@ pub struct CancelOptions {
 ///
 /// Fails if a Job's controller would ignore the annotation, or if a request fails.
 pub async fn cancel(context: &Context, options: CancelOptions) -> Result<(), Failure> {
+    if options.all {
+        return cancel_all(context, &options.scope).await;
+    }
     let namespace = resolve_namespace(context, &options.scope);
     let history = HistoryClient::discover(&context.client).await?;
+    if let Some(items) = &options.index {
+        let [name] = &options.jobs[..] else {
+            return Err(Failure::usage("--index selects the items of one Job; name only that Job"));
+        };
+        let job = find_job(&context.client, namespace, name).await?;
+        let result = cancel_items(&context.client, job, history.as_ref(), items).await?;
+        return context.terminal.write_result(&format!("{result}\n"));
+    }
     let mut failures = Vec::new();
     for name in &options.jobs {
         failures.extend(cancel_job(context, namespace, name, history.as_ref()).await.err());
     }
     Failure::combine(failures)
+}
+
+/// A server that fails does not keep the Jobs of the others running.
+async fn cancel_all(context: &Context, scope: &Scope) -> Result<(), Failure> {
+    let mut results = Vec::new();
+    for source in context.iter_all() {
+        let cancelled = cancel_own_jobs(source, resolve_namespace(source, scope)).await;
+        results.extend(cancelled.unwrap_or_else(|failure| vec![Err(failure)]));
+    }
+    if results.is_empty() {
+        context.terminal.write_stderr_line("You have no unfinished Jobs.");
+    }
+    let print = |line: String| context.terminal.write_result(&format!("{line}\n"));
+    Failure::combine(results.into_iter().filter_map(|line| line.and_then(print).err()).collect())
+}
+
+async fn cancel_own_jobs(
+    context: &Context,
+    namespace: &str,
+) -> Result<Vec<Result<String, Failure>>, Failure> {
+    let history = HistoryClient::discover(&context.client).await?;
+    let mut results = Vec::new();
+    // Newest first, so that a waiting Job does not start in the place of a cancelled one.
+    for job in list_own_unfinished_jobs(&context.client, namespace).await? {
+        results.push(request_cancellation(&context.client, &job, history.as_ref()).await);
+    }
+    Ok(results)
 }
 
 async fn cancel_job(

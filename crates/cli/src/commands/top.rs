@@ -120,13 +120,57 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
         (Some(_), Some(_)) => return Err(Failure::usage("give either TYPE/NAME or TYPE NAME")),
         (first, second) => first.as_ref().or(second.as_ref()),
     };
-    let namespace = resolve_namespace(context, &options.scope);
-    let (resource, place) = match subject {
-        Subject::Nodes => ("nodes".to_owned(), String::new()),
-        _ if options.all_namespaces => ("pods".to_owned(), String::new()),
-        _ => {
-            (format!("namespaces/{}/pods", escape(namespace)), format!(" in namespace {namespace}"))
+    let (mut rows, mut failures) = (Vec::new(), Vec::new());
+    // Every run has this host as its node.
+    for source in context.runs.iter().filter(|_| subject != Subject::Nodes).chain([context]) {
+        match read_rows(source, &options, name).await {
+            Ok(found) => rows.extend(found),
+            Err(failure) => failures.push(failure),
         }
+    }
+    if rows.is_empty() && !failures.is_empty() {
+        return Failure::combine(failures);
+    }
+    let place = match subject == Subject::Nodes || options.all_namespaces {
+        true => String::new(),
+        false => format!(" in namespace {}", resolve_namespace(context, &options.scope)),
+    };
+    let noun = match subject {
+        Subject::Jobs => "running Job",
+        Subject::Pods => "running Pod",
+        Subject::Nodes => "reachable node",
+    };
+    if let Some(name) = name {
+        rows.retain(|row| row.name == *name);
+        if rows.is_empty() {
+            return Err(Failure::usage(format!("no {noun} named {name:?}{place}")));
+        }
+    }
+    match options.sort_by {
+        SortKey::Cpu => rows.sort_by_key(|row| Reverse(row.usage.cpu_nanocores)),
+        SortKey::Memory => rows.sort_by_key(|row| Reverse(row.usage.memory_bytes)),
+        SortKey::Name => rows.sort_by_key(|row| (row.namespace.clone(), row.name.clone())),
+    }
+    if options.output.is_some() {
+        terminal.write_result(&format_pretty(&json!({"items": rows})))?;
+    } else if rows.is_empty() {
+        terminal.write_stderr_line(&format!("No {noun}s{place}."));
+    } else {
+        terminal.write_result(&format_table(&rows, &options))?;
+    }
+    Failure::combine(failures)
+}
+
+async fn read_rows(
+    context: &Context,
+    options: &TopOptions,
+    name: Option<&String>,
+) -> Result<Vec<UsageRow>, Failure> {
+    let subject = options.target.0;
+    let resource = match subject {
+        Subject::Nodes => "nodes".to_owned(),
+        _ if options.all_namespaces => "pods".to_owned(),
+        _ => format!("namespaces/{}/pods", escape(resolve_namespace(context, &options.scope))),
     };
     let query = [("labelSelector", options.selector.as_deref().unwrap_or_default())];
     let path = append_query(&format!("{METRICS_API}/{resource}"), &query);
@@ -148,17 +192,6 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
             row.sweep = Some(sweep);
         }
     }
-    let noun = match subject {
-        Subject::Jobs => "running Job",
-        Subject::Pods => "running Pod",
-        Subject::Nodes => "reachable node",
-    };
-    if let Some(name) = name {
-        rows.retain(|row| row.name == *name);
-        if rows.is_empty() {
-            return Err(Failure::usage(format!("no {noun} named {name:?}{place}")));
-        }
-    }
     if subject == Subject::Nodes {
         match context.client.get(&append_query("/api/v1/nodes", &query)).await {
             // The `view` role can read the metrics of Nodes, but not the Nodes.
@@ -166,19 +199,7 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
             nodes => add_percentages(&mut rows, &nodes?),
         }
     }
-    match options.sort_by {
-        SortKey::Cpu => rows.sort_by_key(|row| Reverse(row.usage.cpu_nanocores)),
-        SortKey::Memory => rows.sort_by_key(|row| Reverse(row.usage.memory_bytes)),
-        SortKey::Name => {}
-    }
-    if options.output.is_some() {
-        return terminal.write_result(&format_pretty(&json!({"items": rows})));
-    }
-    if rows.is_empty() {
-        terminal.write_stderr_line(&format!("No {noun}s{place}."));
-        return Ok(());
-    }
-    terminal.write_result(&format_table(&rows, &options))
+    Ok(rows)
 }
 
 /// Returns one row for each object, ordered by name. A Job is the sum of its Pods and theirs.

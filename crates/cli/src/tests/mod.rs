@@ -156,7 +156,13 @@ impl TestServer {
         let terminal = Terminal::new(out.clone(), err.clone());
         let kube_client = kube::Client::new(router, "default");
         let client = ApiClient::new(kube_client, terminal.clone());
-        let context = Context { client: client.clone(), terminal, clock: Arc::new(SystemClock) };
+        let context = Context {
+            client: client.clone(),
+            terminal,
+            clock: Arc::new(SystemClock),
+            is_run: false,
+            runs: Vec::new(),
+        };
         Self { context, out, err, client, directory, watches }
     }
 

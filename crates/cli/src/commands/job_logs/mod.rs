@@ -124,13 +124,22 @@ impl SweepSources {
             lease.release().await;
         }
         readers.iter().for_each(JobLogReader::compare_with_status);
+        JobLogReader::finish(&readers, &self.unrecorded)?;
+        self.check_reachable(context, options)
+    }
+
+    /// Reports a Job whose running attempts cannot be read. That fails `--follow`.
+    fn check_reachable(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
+        let (newest, name) = (&self.sweep.newest, self.sweep.name());
         if newest.outcome == JobOutcome::Active && !newest.exists {
-            context.terminal.write_stderr_line(&format!(
-                "Warning: job/{} is still running elsewhere; only finished attempts are shown",
-                self.sweep.name()
-            ));
+            let problem =
+                format!("job/{name} is still running elsewhere; only finished attempts are shown");
+            if options.follow {
+                return Err(Failure::Incomplete(problem));
+            }
+            context.terminal.write_stderr_line(&format!("Warning: {problem}"));
         }
-        JobLogReader::finish(&readers, &self.unrecorded)
+        Ok(())
     }
 }
 
@@ -203,6 +212,12 @@ pub async fn print_if_archived(
         return found.print(context, options).await.map(|()| true);
     }
     let Some((history, record)) = &sources.archive else { return Ok(false) };
+    // A run keeps the output of commands only in their journals, not in the logs of Pods.
+    let follows_items = options.follow && found.sweep.status().items > Some(1);
+    let is_live = context.is_run || (follows_items && record.outcome == JobOutcome::Active);
+    if is_live && sources.has_records() && !options.previous {
+        return found.print(context, options).await.map(|()| true);
+    }
     let awaits_pod =
         record.outcome == JobOutcome::Active && (options.follow || record.totals.attempts == 0);
     if sources.is_named_job && (awaits_pod || sources.has_pods(&context.client).await?) {
@@ -252,7 +267,8 @@ pub async fn print_if_archived(
     for entry in selected {
         reader.print_archived(entry).await?;
     }
-    JobLogReader::finish(&[reader], &ItemIndexes::default()).map(|()| true)
+    JobLogReader::finish(&[reader], &ItemIndexes::default())?;
+    found.check_reachable(context, options).map(|()| true)
 }
 
 /// Returns the attempts of one Pod: the latest of the first item, or of the first failed item if

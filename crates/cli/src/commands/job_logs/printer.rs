@@ -51,7 +51,7 @@ impl<'a> Printer<'a> {
             Style::Json
         } else if options.prefix || options.all_pods {
             Style::Prefixes
-        } else if terminal.stdout_is_terminal && options.job.is_set() {
+        } else if terminal.stdout_is_terminal && (options.job.is_set() || options.follow) {
             Style::Headers
         } else {
             Style::Plain

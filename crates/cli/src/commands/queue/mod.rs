@@ -38,13 +38,26 @@ pub struct QueueOptions {
 /// Fails if no Jobs or Pods can be listed.
 pub async fn queue(context: &Context, options: QueueOptions) -> Result<(), Failure> {
     let limit = if options.limit == 0 { usize::MAX } else { options.limit };
-    let view = read_queue(&context.client, options.namespace.as_deref(), limit).await?;
-    if options.output.is_some() {
-        return context.terminal.write_result(&format_pretty(&json!(view)));
+    let read = |client| read_queue(client, options.namespace.as_deref(), limit);
+    let mut views = vec![read(&context.client).await?];
+    for run in &context.runs {
+        views.push(read(&run.client).await?);
     }
-    let jobs = view.waiting.iter().map(|job| (&*job.namespace, &*job.name)).collect();
-    let sweeps = SweepCells::read_all(&context.client, jobs).await;
-    context.terminal.write_result(&tables::format_queue(&view, &sweeps, context.clock.now()))?;
-    view.notes.iter().for_each(|note| context.terminal.write_stderr_line(note));
+    if options.output.is_some() {
+        let mut object = json!(views[0]);
+        if views.len() > 1 {
+            object["runs"] = json!(views[1..]);
+        }
+        return context.terminal.write_result(&format_pretty(&object));
+    }
+    for (source, view) in [context].into_iter().chain(&context.runs).zip(&views) {
+        let jobs = view.waiting.iter().map(|job| (&*job.namespace, &*job.name)).collect();
+        let sweeps = SweepCells::read_all(&source.client, jobs).await;
+        if source.is_run {
+            context.terminal.write_result("\nThe queue of a `piecework run`:\n")?;
+        }
+        context.terminal.write_result(&tables::format_queue(view, &sweeps, context.clock.now()))?;
+        view.notes.iter().for_each(|note| context.terminal.write_stderr_line(note));
+    }
     Ok(())
 }
