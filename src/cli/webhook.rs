@@ -1,7 +1,16 @@
-//! The flags that configure Job webhooks.
+//! The flags that configure Job webhooks, and the source of what those and notices report.
 
 use clap::Args;
-use piecework_controllers::webhook::{InvalidKey, SigningKey, UrlPrefix, WebhookOptions};
+use k8s_openapi::api::batch::v1::Job;
+use piecework_cli::commands::why::render_job;
+use piecework_client::{
+    clock::SystemClock,
+    untyped::{ApiClient, Silent},
+};
+use piecework_controllers::webhook::{
+    FailureReport, InvalidKey, SigningKey, UrlPrefix, WebhookOptions,
+};
+use piecework_jobs::snapshot::gather_for_owner;
 
 #[derive(Debug, Clone, Args)]
 pub struct WebhookFlags {
@@ -20,9 +29,18 @@ impl WebhookFlags {
         WebhookOptions {
             allowed: self.webhook_allow.clone(),
             default_key: self.webhook_secret_file.clone(),
+            read_failure: |client, job| Box::pin(read_failure(client, job)),
             ..WebhookOptions::default()
         }
     }
+}
+
+async fn read_failure(client: kube::Client, job: Job) -> FailureReport {
+    let mut snapshot = gather_for_owner(&ApiClient::new(client, Silent), &SystemClock, job).await;
+    if let Some(name) = snapshot.job.metadata.namespace.clone().filter(|name| name != "default") {
+        snapshot.command_arguments = vec!["-n".into(), name];
+    }
+    FailureReport { text: render_job(&snapshot).0, groups: snapshot.failures }
 }
 
 fn read_key(path: &str) -> Result<SigningKey, String> {

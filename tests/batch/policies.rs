@@ -215,7 +215,7 @@ fn run_waits_for_its_webhook() {
     let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
     import_busybox(directory.path());
     let annotations = [("webhook-url", receiver.origin.as_str()), ("ttl-after-failure", "0s")];
-    let job = build_job("report", &annotations, "false");
+    let job = build_job("report", &annotations, "exit 7");
     fs::write(directory.path().join("job.json"), job.to_string()).unwrap();
     fs::write(directory.path().join("key"), KEY).unwrap();
     receiver.respond(503);
@@ -230,7 +230,9 @@ fn run_waits_for_its_webhook() {
     assert_eq!(output.status.code(), Some(1), "{}", text(&output));
     receiver.process.kill().unwrap();
     for _ in 0..2 {
-        assert_eq!(receiver.receive()["type"], "job.failed");
+        let payload = receiver.receive();
+        assert_eq!(payload["type"], "job.failed");
+        assert_eq!(payload["data"]["failures"][0]["exitCode"], 7, "{payload}");
     }
 }
 

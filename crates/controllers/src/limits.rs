@@ -42,7 +42,7 @@ pub const ORPHAN_WORKERS: usize = 16;
 pub const CRON_JOB_WORKERS: usize = 5;
 /// Concurrent TTL checks of finished Jobs.
 pub const TTL_WORKERS: usize = 16;
-/// Concurrent webhook requests per allowed URL prefix, and concurrent webhook finalizer updates.
+/// Concurrent webhook requests per allowed URL prefix, finalizer updates, and notice syncs.
 pub const WEBHOOK_WORKERS: usize = 8;
 /// How long a webhook destination may take to respond, including the connection setup.
 pub const WEBHOOK_TIMEOUT: Duration = Duration::from_secs(15);

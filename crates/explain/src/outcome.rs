@@ -11,14 +11,19 @@ use piecework_api::{
     sweep::{Continuation, SweepStatus},
     validation::MANY_COMPLETIONS_LIMIT,
 };
-use piecework_reconcile::job::{
-    conditions::{COMPLETE, FAILED, is_finished},
-    dependencies::parse_blamed,
+use piecework_reconcile::{
+    job::{
+        conditions::{COMPLETE, FAILED, is_finished},
+        dependencies::parse_blamed,
+    },
+    notice,
 };
 use piecework_scheduler::diagnosis::Diagnosis;
 
 use crate::{
-    Explanation, JobSnapshot, JobState, scheduling,
+    Explanation, JobSnapshot, JobState,
+    failures::list_cancelled,
+    scheduling,
     text::{count, format_interval},
     waiting,
 };
@@ -65,7 +70,8 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
         // The status also counts Pods that were only stopped, for example by a cancellation.
         failed_pods = failed_pods.min(record.totals.failed_attempts);
     }
-    match (failed, failed_pods) {
+    let cancelled = u64::from(list_cancelled(snapshot).len());
+    match (failed.saturating_sub(cancelled), failed_pods) {
         (0, 0) => {}
         (0, attempts)
             if snapshot.is_from_options() || BatchSize::from_job(&snapshot.job).is_some() =>
@@ -74,6 +80,9 @@ pub fn summarize(snapshot: &JobSnapshot) -> String {
         }
         (0, pods) => parts.push(count(pods, "failed Pod")),
         (items, _) => parts.push(format!("{items} failed")),
+    }
+    if cancelled > 0 {
+        parts.push(format!("{cancelled} cancelled"));
     }
     if let Some(active @ 1..) = status.active.filter(|_| !snapshot.is_archived) {
         parts.push(format!("{active} active"));
@@ -107,6 +116,13 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         explanation.add_cause(CANCELLED, "the Job was cancelled");
         return;
     }
+    let cancelled = list_cancelled(snapshot);
+    if reason == "FailedIndexes"
+        && !cancelled.is_empty()
+        && cancelled == ItemIndexes::failed(&snapshot.job)
+    {
+        return;
+    }
     let missed_start = scheduling::find_missed_start(snapshot)
         .map(|message| Diagnosis::parse(message).summarize());
     let limit = describe_limit(snapshot, reason);
@@ -130,6 +146,13 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         let blamed = parse_blamed(failure.message.as_deref().unwrap_or_default());
         let mut names = snapshot.dependencies.iter().map(|job| Continuation::from_job(job).name);
         if let Some(name) = names.find(|name| blamed.contains(&name.as_str())) {
+            explanation.suggest(snapshot.format_command(&["why", &name]));
+        }
+    }
+    if let Some(condition) = notice::find_condition(&snapshot.job) {
+        explanation.notes.extend(condition.message.iter().map(|message| format!("{message}.")));
+        if condition.reason.as_deref() == Some(notice::FAILED_REASON) {
+            let name = notice::format_name(&snapshot.job);
             explanation.suggest(snapshot.format_command(&["why", &name]));
         }
     }

@@ -68,6 +68,20 @@ pub async fn gather(
     Ok(Box::pin(read_details(client, clock, history, reader.snapshot)).await)
 }
 
+/// Builds the snapshot of one execution for a report to its owner. `client` may see more than they
+/// can, so what is outside the Job's namespace is left out.
+pub async fn gather_for_owner(client: &ApiClient, clock: &dyn Clock, job: Job) -> JobSnapshot {
+    let namespace = job.metadata.namespace.clone().unwrap_or_default();
+    let history = HistoryClient::new(client);
+    let record = history.find(&namespace, ownership::uid(&job.metadata)).await;
+    let snapshot = JobSnapshot { job, ..JobSnapshot::default() };
+    let mut reader = SnapshotReader { client, namespace: &namespace, snapshot };
+    reader.snapshot.record = reader.note_failure("the history", record).flatten();
+    let snapshot = Box::pin(read_details(client, clock, Some(history), reader.snapshot)).await;
+    let (namespaces, webhooks) = (Vec::new(), Vec::new());
+    JobSnapshot { nodes: None, holdings: None, namespaces, webhooks, ..snapshot }
+}
+
 /// Builds the snapshot of a CronJob.
 ///
 /// # Errors
@@ -93,6 +107,7 @@ pub async fn gather_cron_job(
     Ok(CronJobSnapshot {
         cron_job,
         jobs,
+        last_run: None,
         events,
         webhooks,
         unreadable,

@@ -49,6 +49,7 @@ pub mod gc;
 pub mod job;
 pub mod namespace;
 pub mod node;
+pub mod notice;
 pub mod ownership;
 pub mod podgc;
 pub mod replica_set;

@@ -3,9 +3,12 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::extensions::JobExtensions;
+use piecework_api::extensions::{JobExtensions, NOTICE_FINALIZER};
 
-use crate::job::conditions::{self, COMPLETE, FAILED};
+use crate::{
+    job::conditions::{self, COMPLETE, FAILED},
+    ownership,
+};
 
 /// No TTL deletes a Job sooner after its `creationTimestamp`, so that `kubectl wait` can find it.
 /// This guarantees two seconds, because the timestamp is rounded down to a whole second.
@@ -14,7 +17,7 @@ pub const MINIMUM_JOB_AGE: SignedDuration = SignedDuration::from_secs(3);
 /// The result of checking a Job's TTL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TtlDecision {
-    /// No TTL, not finished, or being deleted already.
+    /// No TTL, not finished, waiting for its notice, or being deleted already.
     Keep,
     /// The TTL expires at this time. A finish time in the future (clock skew) only delays it.
     RequeueAt(Timestamp),
@@ -41,6 +44,10 @@ pub fn decide(job: &Job, now: Timestamp) -> TtlDecision {
     let Some(terminal) = terminal.filter(|_| job.metadata.deletion_timestamp.is_none()) else {
         return TtlDecision::Keep;
     };
+    // The deletion would take the notice and its Secret first.
+    if ownership::has_finalizer(&job.metadata, NOTICE_FINALIZER) {
+        return TtlDecision::Keep;
+    }
     let Some(ttl) = select_ttl(job, terminal.type_ == COMPLETE) else { return TtlDecision::Keep };
     let Some(finished) = &terminal.last_transition_time else {
         return TtlDecision::MissingFinishTime;

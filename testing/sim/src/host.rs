@@ -37,6 +37,9 @@ pub struct ContainerScript {
 /// Containers with this name prefix fail only by running out of memory.
 pub const MEMORY_HUNGRY_PREFIX: &str = "memory-hungry-";
 
+/// The container of an `--on-failure` command, whose Job no workload plans.
+const NOTICE_CONTAINER: &str = "main";
+
 /// Containers with this name run until they are stopped.
 pub const SERVICE_CONTAINER: &str = "service";
 /// How long such a container takes to exit after SIGTERM.
@@ -73,13 +76,18 @@ impl SimulatedHost {
     /// Creates a host whose rates of slow and failed starts are drawn from `seed`.
     pub fn new(seed: u64, node: &'static str, ledger: &Ledger) -> Self {
         let mut random = Random::new(seed, node, 0);
+        let notice = ContainerScript {
+            failures_per_thousand: 300,
+            run_times_ms: vec![0, 5000],
+            ignores_sigterm: false,
+        };
         SimulatedHost {
             scripted: ScriptedRuntime::new(SimulatedClock::epoch()),
             seed,
             node,
             slow_start_rate: random.pick(&[0, 100, 500]),
             failed_start_rate: random.pick(&[0, 0, 50, 200]),
-            scripts: Mutex::default(),
+            scripts: Mutex::new([(NOTICE_CONTAINER.to_owned(), (notice, 0))].into()),
             service_starts: AtomicU64::new(0),
             starts: Mutex::default(),
             device_conflict: OnceLock::new(),

@@ -21,6 +21,7 @@ impl WebhookReceiver {
             allowed: ALLOWED_PREFIX.parse().into_iter().collect(),
             default_key: KEY.parse().ok(),
             sender: self.clone(),
+            ..WebhookOptions::default()
         }
     }
 

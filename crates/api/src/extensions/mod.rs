@@ -3,6 +3,7 @@
 //! [`JobExtensions`] is their typed form. The API server and the CLI reject mistakes with
 //! [`validate_job`] and [`validate_cron_job`].
 
+mod notice;
 mod original_ttl;
 mod parse;
 #[cfg(test)]
@@ -10,6 +11,7 @@ mod tests;
 mod validation;
 
 use k8s_openapi::api::batch::v1::Job;
+pub use notice::Notice;
 pub use original_ttl::restore_original_ttls;
 pub use parse::{
     AnnotationError, Dependency, DependencyKind, JobExtensions, OomRetry, Webhook, parse_umask,
@@ -47,6 +49,10 @@ pub const OOM_MEMORY_FACTOR_ANNOTATION: &str = "piecework.dev/oom-memory-factor"
 pub const WEBHOOK_URL_ANNOTATION: &str = "piecework.dev/webhook-url";
 /// The name of the Secret that holds the webhook's signing key.
 pub const WEBHOOK_SECRET_ANNOTATION: &str = "piecework.dev/webhook-secret";
+/// The host command to run if the Job fails, as a [`Notice`].
+pub const ON_FAILURE_ANNOTATION: &str = "piecework.dev/on-failure";
+/// On a command's Pods: the time of its submission, which orders Pods of the same second.
+pub const SUBMITTED_AT_ANNOTATION: &str = "piecework.dev/submitted-at";
 /// If `true`, the Job's Pods are terminated and it fails.
 pub const CANCEL_ANNOTATION: &str = "piecework.dev/cancel";
 /// If `true`, the CronJob that controls the Job counts it as active although it was not scheduled.
@@ -74,7 +80,8 @@ pub const GUARD_PROGRAM: &str = "/this-job-needs-a-piecework-server";
 pub const DISABLED_DEVICES_ANNOTATION: &str = "piecework.dev/disabled-devices";
 
 /// The annotations that agents implement. The Job controller copies them to new Pods.
-pub const AGENT_ANNOTATIONS: [&str; 7] = [
+pub const AGENT_ANNOTATIONS: [&str; 8] = [
+    items::batch::ITEM_TIMEOUT_ANNOTATION,
     IMAGE_ANNOTATION,
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     FAIL_STOPPED_PODS_ANNOTATION,
@@ -91,6 +98,8 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     items::PARAMETERS_ANNOTATION,
     items::batch::BATCH_ANNOTATION,
     items::batch::MAY_BATCH_ANNOTATION,
+    items::batch::ITEM_TIMEOUT_ANNOTATION,
+    items::steering::CANCELLED_ITEMS_ANNOTATION,
     items::RERUN_OF_ANNOTATION,
     sweep::SWEEP_ANNOTATION,
     sweep::DIRECTORY_ANNOTATION,
@@ -109,6 +118,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     OOM_MEMORY_FACTOR_ANNOTATION,
     WEBHOOK_URL_ANNOTATION,
     WEBHOOK_SECRET_ANNOTATION,
+    ON_FAILURE_ANNOTATION,
     CANCEL_ANNOTATION,
     TRIGGERED_ANNOTATION,
     SUBMITTER_ANNOTATION,
@@ -132,6 +142,10 @@ pub const DEPENDENCIES_MET_CONDITION: &str = "piecework.dev/DependenciesMet";
 pub const WEBHOOK_DELIVERED_CONDITION: &str = "piecework.dev/WebhookDelivered";
 /// The finalizer that keeps a Job until its webhook is delivered or abandoned.
 pub const WEBHOOK_FINALIZER: &str = "piecework.dev/webhook";
+/// The condition that shows the state of a failed Job's [`Notice`]. It is `Unknown` while that runs.
+pub const NOTICE_DELIVERED_CONDITION: &str = "piecework.dev/NoticeDelivered";
+/// The finalizer that keeps a Job, and so the Secret of its [`Notice`], until that has ended.
+pub const NOTICE_FINALIZER: &str = "piecework.dev/notice";
 /// The maximum number of Jobs in one dependency annotation.
 pub const MAX_DEPENDENCIES: usize = 256;
 /// The default of [`OOM_MEMORY_FACTOR_ANNOTATION`].

@@ -7,17 +7,18 @@ use url::Url;
 use super::{
     AFTER_ANY_ANNOTATION, AFTER_FAILURE_ANNOTATION, AFTER_SUCCESS_ANNOTATION, CANCEL_ANNOTATION,
     COMMAND_ANNOTATION, DEFAULT_OOM_MEMORY_FACTOR, FAIL_STOPPED_PODS_ANNOTATION, MAX_DEPENDENCIES,
-    OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION, RUN_DEADLINE_ANNOTATION,
-    START_DEADLINE_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, TRIGGERED_ANNOTATION,
-    TTL_AFTER_FAILURE_ANNOTATION, TTL_AFTER_SUCCESS_ANNOTATION, UMASK_ANNOTATION,
-    WEBHOOK_SECRET_ANNOTATION, WEBHOOK_URL_ANNOTATION,
+    Notice, ON_FAILURE_ANNOTATION, OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
+    RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+    TRIGGERED_ANNOTATION, TTL_AFTER_FAILURE_ANNOTATION, TTL_AFTER_SUCCESS_ANNOTATION,
+    UMASK_ANNOTATION, WEBHOOK_SECRET_ANNOTATION, WEBHOOK_URL_ANNOTATION,
 };
 use crate::{
     backoff_curve, duration, files,
     items::{
         INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
         Parameters, Position, RERUN_OF_ANNOTATION,
-        batch::{BATCH_ANNOTATION, BatchSize},
+        batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
+        steering::{self, CANCELLED_ITEMS_ANNOTATION},
     },
     names,
     quantity::Quantity,
@@ -39,6 +40,7 @@ pub struct JobExtensions {
     pub oom_retry: Option<OomRetry>,
     pub webhook: Option<Webhook>,
     pub cancel: bool,
+    pub cancelled_items: Option<ItemIndexes>,
     pub triggered: bool,
     pub errors: Vec<AnnotationError>,
 }
@@ -124,9 +126,13 @@ impl JobExtensions {
         }
         reader.read(files::UPLOAD_ANNOTATION, files::check_digest);
         reader.read(files::COLLECT_ANNOTATION, files::parse_patterns);
+        reader.read(ON_FAILURE_ANNOTATION, Notice::parse);
         reader.read(PARAMETERS_ANNOTATION, Parameters::parse);
         reader.require(SWEEP_ANNOTATION, RERUN_OF_ANNOTATION);
         reader.read(SWEEP_ANNOTATION, Continuation::parse);
+        reader.require(ITEM_TIMEOUT_ANNOTATION, COMMAND_ANNOTATION);
+        reader.read(ITEM_TIMEOUT_ANNOTATION, steering::parse_timeout);
+        reader.require(CANCELLED_ITEMS_ANNOTATION, COMMAND_ANNOTATION);
         let mut dependencies = Vec::new();
         for kind in DependencyKind::ALL {
             reader.read(kind.annotation(), |text| add_dependencies(&mut dependencies, kind, text));
@@ -149,6 +155,7 @@ impl JobExtensions {
                 .map(|url| Webhook { url, secret }),
             triggered: reader.read(TRIGGERED_ANNOTATION, parse_flag).unwrap_or(false),
             cancel: reader.read(CANCEL_ANNOTATION, parse_flag).unwrap_or(false),
+            cancelled_items: reader.read(CANCELLED_ITEMS_ANNOTATION, steering::parse_cancelled),
             errors: reader.errors,
         }
     }

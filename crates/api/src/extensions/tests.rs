@@ -48,6 +48,7 @@ fn rejects_mistakes_with_the_fix() {
         ("ttl-after-failure=-1s", "duration"),
         ("oom-memory-factor=3", "requires piecework.dev/oom-memory-cap"),
         ("webhook-url=ftp://a webhook-secret=s", "HTTPS URL"),
+        ("on-failure=mail", "as --on-failure writes it"),
         ("batch=0", "\"auto\" or a number"),
         ("cancel=yes", "\"true\""),
         ("after-sucess=a", "did you mean piecework.dev/after-success?"),
@@ -77,5 +78,36 @@ fn updates_are_rejected_only_for_new_errors() {
         assert_error(validate(kind, &job("zzz=1 cancle=true"), &job("zzz=1")), "cancel?");
         assert_error(validate(kind, &job("indexes=1,3"), &job("indexes=1,2")), "immutable");
         assert_error(validate(kind, &job(""), &job("after-any=a")), "immutable");
+        let (command, directory) = ("mail".into(), "/".into());
+        let notice = super::Notice { command, directory, ..Default::default() }.encode();
+        assert_error(validate(kind, &job(&format!("on-failure={notice}")), &job("")), "immutable");
+    }
+}
+
+#[test]
+fn a_running_command_can_only_be_steered_in_the_supported_ways() {
+    let build = |name: &str, value: &str| {
+        let mut job = piecework_json::json!({
+            "metadata": {"annotations": {
+                "piecework.dev/command": "true",
+                "piecework.dev/options": r#"{"command":["a"]}"#,
+                "piecework.dev/cancelled-items": "3",
+            }},
+            "spec": {"completionMode": "Indexed", "completions": 9, "backoffLimitPerIndex": 0},
+        });
+        job["metadata"]["annotations"][format!("piecework.dev/{name}").as_str()] = value.into();
+        job
+    };
+    for (name, value, is_valid) in [
+        ("options", r#"{"command":["a"],"parallelism":2}"#, true),
+        ("options", r#"{"command":["b"]}"#, false),
+        ("cancelled-items", "1-4", true),
+        ("cancelled-items", "4", false),
+        ("cancelled-items", "0-100000", false),
+        ("item-timeout-seconds", "60", true),
+        ("item-timeout-seconds", "0", false),
+    ] {
+        let errors = super::validate_job(&build(name, value), Some(&build("command", "true")));
+        assert_eq!(errors.is_empty(), is_valid, "{name}={value}: {errors:?}");
     }
 }

@@ -7,13 +7,15 @@ use piecework_json::Value;
 
 use super::{
     AFTER_ANY_ANNOTATION, AFTER_FAILURE_ANNOTATION, AFTER_SUCCESS_ANNOTATION, CANCEL_ANNOTATION,
-    JOB_ANNOTATIONS, JobExtensions, OOM_MEMORY_CAP_ANNOTATION, PREFIX, SUBMITTER_ANNOTATION,
+    JOB_ANNOTATIONS, JobExtensions, ON_FAILURE_ANNOTATION, OOM_MEMORY_CAP_ANNOTATION, PREFIX,
+    SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION,
 };
 use crate::{
     cron::annotations::{DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
     items::{
         INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, PARAMETERS_ANNOTATION,
         RERUN_OF_ANNOTATION, batch,
+        steering::{CANCELLED_ITEMS_ANNOTATION, parse_cancelled},
     },
     meta, names,
     quantity::Quantity,
@@ -33,11 +35,15 @@ const IMMUTABLE_ANNOTATIONS: &[&str] = &[
     RERUN_OF_ANNOTATION,
     sweep::SWEEP_ANNOTATION,
     sweep::DIRECTORY_ANNOTATION,
-    sweep::OPTIONS_ANNOTATION,
     AFTER_SUCCESS_ANNOTATION,
     AFTER_FAILURE_ANNOTATION,
     AFTER_ANY_ANNOTATION,
+    // Permission to change a Job must not be enough to create one.
+    ON_FAILURE_ANNOTATION,
 ];
+
+/// The recorded options that `piecework update` changes. The others decide what a rerun executes.
+const MUTABLE_OPTIONS: [&str; 2] = ["parallelism", "timeout"];
 
 /// The Jaro-Winkler similarity above which a known annotation is suggested.
 const MIN_SIMILARITY: f64 = 0.7;
@@ -52,7 +58,26 @@ pub fn validate_job(job: &Value, old: Option<&Value>) -> Vec<FieldError> {
             errors.push(build_error(job, "", name, "field is immutable"));
         }
     }
+    let Some(old) = old else { return errors };
+    if read_immutable_options(job) != read_immutable_options(old) {
+        errors.push(build_error(job, "", sweep::OPTIONS_ANNOTATION, "field is immutable"));
+    }
+    let [before, after] = [old, job].map(|job| {
+        let text = get_annotation(job, CANCELLED_ITEMS_ANNOTATION);
+        text.and_then(|text| parse_cancelled(text).ok()).unwrap_or_default()
+    });
+    if !before.difference(&after).is_empty() {
+        let detail = "a cancellation is final: only add items";
+        errors.push(build_error(job, "", CANCELLED_ITEMS_ANNOTATION, detail));
+    }
     errors
+}
+
+fn read_immutable_options(job: &Value) -> Option<serde_json::Map<String, serde_json::Value>> {
+    let text = get_annotation(job, sweep::OPTIONS_ANNOTATION)?;
+    let mut options: serde_json::Map<_, _> = serde_json::from_str(text).ok()?;
+    options.retain(|name, _| !MUTABLE_OPTIONS.contains(&name.as_str()));
+    Some(options)
 }
 
 /// Validates the extensions of a CronJob and its Job template. `old` is set on update.
@@ -87,7 +112,8 @@ fn find_new_errors(
 fn check_job(job: &Value, root: &str, name: &str) -> Vec<FieldError> {
     let spec = &job["spec"];
     let mut errors = check_names(job, root, JOB_ANNOTATIONS, root);
-    errors.extend(check_names(&spec["template"], &format!("{root}spec.template."), &[], root));
+    let template_root = format!("{root}spec.template.");
+    errors.extend(check_names(&spec["template"], &template_root, &[SUBMITTED_AT_ANNOTATION], root));
     let mut report = |name: &str, detail: &str| errors.push(build_error(job, root, name, detail));
 
     let extensions = JobExtensions::parse(&|name| get_annotation(job, name));
@@ -110,6 +136,10 @@ fn check_job(job: &Value, root: &str, name: &str) -> Vec<FieldError> {
         && let Some(detail) = check_oom_retry(&spec["template"]["spec"], retry.cap)
     {
         report(OOM_MEMORY_CAP_ANNOTATION, detail);
+    }
+    let is_gang = spec["scheduling"]["schedulingPolicy"]["gang"].is_object();
+    if extensions.cancelled_items.is_some() && (is_gang || spec["backoffLimitPerIndex"].is_null()) {
+        report(CANCELLED_ITEMS_ANNOTATION, "requires backoffLimitPerIndex, and no gang");
     }
     if extensions.batch.is_some() {
         let conflicts = batch::find_conflicts(spec).into_iter().take(MAX_REPORTED_ERRORS);

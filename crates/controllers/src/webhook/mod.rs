@@ -1,16 +1,21 @@
-//! The webhook controller, which reports finished Jobs (spec/extensions.md).
+//! The webhook controller, which reports finished Jobs to a URL or a command (spec/extensions.md).
 //!
 //! Each allowed prefix has its own queue and workers, so a slow destination delays neither other
 //! destinations nor the finalizers that new Jobs wait for.
 
+mod notice;
 mod sender;
 mod signing;
 
 use std::sync::Arc;
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Secret};
+use futures::future::BoxFuture;
+use k8s_openapi::api::{
+    batch::v1::{Job, JobCondition},
+    core::v1::Secret,
+};
 use kube::Client;
-use piecework_api::extensions::WEBHOOK_FINALIZER;
+use piecework_api::{extensions::WEBHOOK_FINALIZER, history::FailureGroup};
 use piecework_client::{
     Api,
     clock::Clock,
@@ -25,7 +30,11 @@ use piecework_client::{
 use piecework_fairness::flow_id;
 pub use piecework_reconcile::webhook::{UrlPrefix, WebhookPolicy};
 use piecework_reconcile::{
-    job::{Settings, is_managed},
+    job::{
+        Settings,
+        conditions::{self, FAILED},
+        is_managed,
+    },
     ownership::{self, ObjectRef},
     webhook::{self, AttemptResult, Destination, WebhookAction},
 };
@@ -34,10 +43,10 @@ use serde_json::json;
 pub use signing::{InvalidKey, SigningKey};
 
 use crate::{
-    Options, Tasks,
+    Options, Scope, Tasks,
     informers::Informers,
     limits::{WEBHOOK_TIMEOUT, WEBHOOK_WORKERS},
-    worker::{CONFLICT_RETRY, RETRY, Requeue, run_worker},
+    worker::{CONFLICT_RETRY, RETRY, Requeue, run_worker, run_workers},
     writes::{self, FIELD_MANAGER, format_error_message},
 };
 
@@ -53,12 +62,28 @@ pub struct WebhookOptions {
     /// The key for Jobs that name no Secret.
     pub default_key: Option<SigningKey>,
     pub sender: Arc<dyn WebhookSender>,
+    /// Explains a failed Job. The binary supplies this, because the logic belongs to the clients.
+    pub read_failure: fn(Client, Job) -> BoxFuture<'static, FailureReport>,
+}
+
+/// Why a Job has failed, as far as that can be read.
+#[derive(Debug, Clone, Default)]
+pub struct FailureReport {
+    /// What `piecework why` prints.
+    pub text: String,
+    /// Largest first.
+    pub groups: Vec<FailureGroup>,
 }
 
 impl Default for WebhookOptions {
     fn default() -> Self {
         let sender = Arc::new(HttpSender::default());
-        WebhookOptions { allowed: Vec::new(), default_key: None, sender }
+        WebhookOptions {
+            allowed: Vec::new(),
+            default_key: None,
+            sender,
+            read_failure: |_, _| Box::pin(async { FailureReport::default() }),
+        }
     }
 }
 
@@ -82,6 +107,8 @@ pub(crate) fn start(
     tasks.requeue_on_clock_jump(&queue);
     watch(informers, &queue);
     let by_namespace = |key: &String| [flow_id(key.split('/').next()), 0];
+    let notices = Workqueue::fair(CONFLICT_RETRY, by_namespace);
+    notice::watch(informers, &notices);
     let allowed = options.webhooks.allowed.iter();
     let controller = Arc::new(WebhookController {
         client: client.clone(),
@@ -91,6 +118,7 @@ pub(crate) fn start(
         options: options.webhooks.clone(),
         policy: options.webhooks.to_policy(),
         settings: settings.clone(),
+        creates_notices: options.scope == Scope::Everything,
         deliveries: allowed.map(|_| Workqueue::fair(RETRY, by_namespace)).collect(),
     });
     for _ in 0..WEBHOOK_WORKERS {
@@ -103,6 +131,10 @@ pub(crate) fn start(
         let (controller, queue) = (controller.clone(), queue.clone());
         tasks.spawn(async move { run_worker(queue, "webhook", |key| controller.sync(key)).await });
     }
+    tasks.spawn(run_workers(notices, "notice", WEBHOOK_WORKERS, move |key| {
+        let controller = controller.clone();
+        async move { controller.sync_notice(key).await }
+    }));
 }
 
 fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
@@ -125,6 +157,8 @@ struct WebhookController {
     options: WebhookOptions,
     policy: WebhookPolicy,
     settings: Settings,
+    /// Unset against other API servers, which let anyone who can change a Job add a notice to it.
+    creates_notices: bool,
     /// The Jobs whose next attempt is due, by allowed prefix.
     deliveries: Vec<Workqueue<String>>,
 }
@@ -142,19 +176,12 @@ impl WebhookController {
         let object = ObjectRef::from_meta(&job.metadata);
         let api: Api<Job> = Api::namespaced(self.client.clone(), &object.namespace);
         match action {
-            WebhookAction::AddFinalizer => {
-                let patch = Patch::Strategic(json!({"metadata": {
-                    "uid": object.uid,
-                    "resourceVersion": object.resource_version,
-                    "finalizers": [WEBHOOK_FINALIZER],
-                }}));
-                metadata_only::patch(&api, &object.name, FIELD_MANAGER, &patch).await?;
-            }
+            WebhookAction::AddFinalizer => add_finalizer(&api, &object, WEBHOOK_FINALIZER).await?,
             WebhookAction::RemoveFinalizer => {
                 writes::remove_finalizer(&api, &object, WEBHOOK_FINALIZER, true).await?;
             }
             WebhookAction::Refuse(cause) => {
-                self.record(&api, &job, AttemptResult::Refused(cause)).await?;
+                self.record_attempt(&api, &job, AttemptResult::Refused(cause)).await?;
             }
             WebhookAction::RequeueAt(at) => {
                 return Ok(Requeue::deadline(Some(at), self.clock.now()));
@@ -180,7 +207,7 @@ impl WebhookController {
                     }
                     Err(cause) => AttemptResult::Error(cause),
                 };
-                self.record(&api, &job, result).await?;
+                self.record_attempt(&api, &job, result).await?;
                 Ok(Requeue::No)
             }
             Some(WebhookAction::RequeueAt(at)) => Ok(Requeue::deadline(Some(at), self.clock.now())),
@@ -212,8 +239,12 @@ impl WebhookController {
     }
 
     async fn send(&self, job: &Job, destination: Destination, key: &SigningKey) -> AttemptResult {
+        let report = match job.status.as_ref().and_then(|all| conditions::find_true(all, FAILED)) {
+            Some(_) => (self.options.read_failure)(self.client.clone(), job.clone()).await,
+            None => FailureReport::default(),
+        };
         let (id, timestamp) = (webhook::format_id(job), self.clock.now().as_second());
-        let body = webhook::format_payload(job).unwrap_or_default();
+        let body = webhook::format_payload(job, &report.groups).unwrap_or_default();
         let signature = key.sign(&id, timestamp, &body);
         let request = WebhookRequest { url: destination.url, id, timestamp, signature, body };
         match tokio::time::timeout(WEBHOOK_TIMEOUT, self.options.sender.send(request)).await {
@@ -222,8 +253,16 @@ impl WebhookController {
         }
     }
 
-    async fn record(&self, api: &Api<Job>, job: &Job, result: AttemptResult) -> kube::Result<()> {
-        let condition = webhook::build_condition(job, &result, self.clock.now());
+    async fn record_attempt(
+        &self,
+        api: &Api<Job>,
+        job: &Job,
+        result: AttemptResult,
+    ) -> kube::Result<()> {
+        self.record(api, job, webhook::build_condition(job, &result, self.clock.now())).await
+    }
+
+    async fn record(&self, api: &Api<Job>, job: &Job, condition: JobCondition) -> kube::Result<()> {
         // No resourceVersion, because a conflict with a deletion would repeat the delivery.
         let patch = Patch::Strategic(json!({
             "metadata": {"uid": job.metadata.uid},
@@ -231,15 +270,24 @@ impl WebhookController {
         }));
         let name = job.metadata.name.as_deref().unwrap_or_default();
         metadata_only::patch_status(api, name, FIELD_MANAGER, &patch).await?;
-        let is_delivered = condition.status == "True";
+        let has_failed = condition.status == "False";
         self.recorder.publish(EventNote {
             object: object_reference(job),
-            event_type: if is_delivered { EventType::Normal } else { EventType::Warning },
+            event_type: if has_failed { EventType::Warning } else { EventType::Normal },
             reason: condition.reason.unwrap_or_default(),
             message: condition.message.unwrap_or_default(),
         });
         Ok(())
     }
+}
+
+async fn add_finalizer(api: &Api<Job>, job: &ObjectRef, finalizer: &str) -> kube::Result<()> {
+    let patch = Patch::Strategic(json!({"metadata": {
+        "uid": job.uid,
+        "resourceVersion": job.resource_version,
+        "finalizers": [finalizer],
+    }}));
+    metadata_only::patch(api, &job.name, FIELD_MANAGER, &patch).await.map(drop)
 }
 
 /// Parses the Secret's only entry, or else the one named [`SECRET_KEY`].

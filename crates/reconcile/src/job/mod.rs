@@ -39,6 +39,7 @@ pub mod scaling;
 mod snapshot;
 pub mod state;
 pub mod status;
+mod steering;
 pub mod success_policy;
 pub mod supported;
 pub mod suspend;
@@ -67,6 +68,8 @@ mod pod_termination_tests;
 mod policy_tests;
 #[cfg(test)]
 mod scenario_tests;
+#[cfg(test)]
+mod steering_tests;
 #[cfg(test)]
 mod test_cluster;
 
@@ -114,8 +117,8 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
     if !plan.problems.is_empty() {
         return plan;
     }
-    // Otherwise the Job could finish and be removed before its webhook is sent.
-    if crate::webhook::needs_finalizer(job) {
+    // Otherwise the Job could finish and be removed before its webhook or notice is sent.
+    if crate::webhook::needs_finalizer(job) || crate::notice::needs_finalizer(job) {
         return plan;
     }
     if let Some(until) = state.postponed_until(job, now) {

@@ -18,6 +18,7 @@ use piecework_api::{
         JobExtensions, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
         Webhook,
     },
+    history::FailureGroup,
     time::truncate_to_seconds,
 };
 use serde_json::json;
@@ -33,6 +34,8 @@ pub const MAX_ATTEMPTS: u32 = 10;
 pub const RETRY_BASE: SignedDuration = SignedDuration::from_secs(2);
 /// The length in characters to which the Job's message is cut in the payload.
 pub const MAX_MESSAGE_CHARS: usize = 1024;
+/// The number of failure groups in the payload.
+pub const MAX_FAILURES: usize = 10;
 
 /// The only reason of the delivery condition that is not final.
 const RETRYING: &str = "WebhookRetrying";
@@ -152,13 +155,14 @@ pub fn format_id(job: &Job) -> String {
     format!("msg_{}", ownership::uid(&job.metadata))
 }
 
-/// Returns the JSON body for a finished Job.
-pub fn format_payload(job: &Job) -> Option<String> {
+/// Returns the JSON body for a finished Job. It leaves the host, so it has nothing that an attempt
+/// has read or written.
+pub fn format_payload(job: &Job, failures: &[FailureGroup]) -> Option<String> {
     let status = job.status.as_ref()?;
     let terminal = conditions::find_true(status, COMPLETE)
         .or_else(|| conditions::find_true(status, FAILED))?;
     let message = terminal.message.as_deref().unwrap_or_default();
-    let payload = json!({
+    let mut payload = json!({
         "type": if terminal.type_ == COMPLETE { "job.completed" } else { "job.failed" },
         "timestamp": terminal.last_transition_time,
         "data": {
@@ -172,6 +176,18 @@ pub fn format_payload(job: &Job) -> Option<String> {
             "failed": status.failed.unwrap_or(0),
         },
     });
+    if terminal.type_ == FAILED {
+        let groups = failures.iter().take(MAX_FAILURES).map(|group| {
+            json!({
+                "reason": group.example.reason.chars().take(MAX_MESSAGE_CHARS).collect::<String>(),
+                "exitCode": group.example.exit_code,
+                "attempts": group.attempts,
+                "items": group.items,
+                "indexes": group.indexes,
+            })
+        });
+        payload["data"]["failures"] = groups.collect();
+    }
     Some(payload.to_string())
 }
 

@@ -62,3 +62,20 @@ fn refuses_disallowed_and_unsigned_webhooks() {
         assert!(matches!(action, Some(WebhookAction::Refuse(_))), "{action:?}");
     }
 }
+
+#[test]
+fn payload_of_a_failure_has_its_causes_but_no_output() {
+    let mut group = FailureGroup { attempts: 2, items: 1, indexes: vec![3], ..Default::default() };
+    (group.example.reason, group.example.exit_code) = ("Error".into(), Some(7));
+    (group.example.message, group.example.input) = ("private".into(), Some("private".into()));
+    group.last_lines = vec!["private".into()];
+    let (mut job, groups) = (build_finished_job(), vec![group; MAX_FAILURES + 1]);
+    assert!(!format_payload(&job, &groups).unwrap().contains("failures"));
+    job.status.as_mut().unwrap().conditions.as_mut().unwrap()[0].type_ = FAILED.into();
+    let text = format_payload(&job, &groups).unwrap();
+    let payload: serde_json::Value = serde_json::from_str(&text).unwrap();
+    let cause =
+        json!({"reason": "Error", "exitCode": 7, "attempts": 2, "items": 1, "indexes": [3]});
+    assert_eq!(payload["data"]["failures"], json!(vec![cause; MAX_FAILURES]));
+    assert!(!text.contains("private"), "{text}");
+}

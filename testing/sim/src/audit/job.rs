@@ -109,14 +109,14 @@ impl Audit {
         check_conditions(before, after)
     }
 
-    /// Checks that a Job is deleted only by a user or by its TTL. Jobs owned by a CronJob are
-    /// exempt.
+    /// Checks that a Job is deleted only by a user or by its TTL. Jobs owned by a CronJob or
+    /// a Job are exempt.
     fn check_deletion(&self, before: &Value, after: &Value) -> Result<(), Violation> {
         let name = as_str(&after["metadata"]["name"]);
         if !is_deleting(after)
             || is_deleting(before)
             || self.is_deletion_expected(name)
-            || controller_uid(after, "CronJob").is_some()
+            || controller_uid(after, "CronJob").or(controller_uid(after, "Job")).is_some()
         {
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! Invariants of deadlines, TTLs by outcome, OOM retries and webhooks (spec/extensions.md).
+//! Invariants of deadlines, TTLs by outcome, OOM retries, webhooks and notices (spec/extensions.md).
 //!
 //! The workload gives durations in seconds and memory in mebibytes, and keeps the default factor.
 
@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::{
     Audit, Violation, fail_invariant,
     object::{
-        as_str, completion_index, find_true_condition, is_deleting, is_finished, owner_job_uid,
-        phase, to_string_set,
+        as_str, completion_index, controller_uid, find_true_condition, is_deleting, is_finished,
+        owner_job_uid, phase, to_string_set,
     },
 };
 use crate::webhooks::ALLOWED_PREFIX;
@@ -29,6 +29,12 @@ pub struct PolicyRecord {
     has_started: bool,
     /// Whether the Job finished, before any deletion, with an allowed webhook.
     owes_webhook: bool,
+    /// Whether the Job has failed with a notice, and was not cancelled.
+    may_have_notice: bool,
+    /// Whether it was ever deleted in the foreground, which abandons its notice.
+    lost_dependents: bool,
+    /// The number of Jobs that were created for its notice.
+    notices: u32,
 }
 
 fn annotation<'a>(job: &'a Value, name: &str) -> &'a Value {
@@ -54,9 +60,10 @@ pub fn select_ttl(job: &Value) -> Option<i64> {
     parse_amount(annotation(job, name), "s").or(job["spec"]["ttlSecondsAfterFinished"].as_i64())
 }
 
-/// Returns whether the Job still has its webhook finalizer.
+/// Returns whether the Job still has the finalizer of its webhook or notice.
 pub fn awaits_webhook(job: &Value) -> bool {
-    to_string_set(&job["metadata"]["finalizers"]).contains("piecework.dev/webhook")
+    let finalizers = to_string_set(&job["metadata"]["finalizers"]);
+    finalizers.contains("piecework.dev/webhook") || finalizers.contains("piecework.dev/notice")
 }
 
 /// Returns whether the Pod was OOM-killed below its Job's cap.
@@ -105,6 +112,7 @@ impl Audit {
         job: &Value,
     ) -> Result<(), Violation> {
         let (name, uid) = (as_str(&job["metadata"]["name"]), as_str(&job["metadata"]["uid"]));
+        self.check_notice(before, job)?;
         let record = &mut self.jobs.entry(uid.to_owned()).or_default().policies;
         record.owes_webhook |= is_finished(job)
             && !is_deleting(job)
@@ -139,6 +147,33 @@ impl Audit {
             return fail_invariant("deadlines do not expire early", format!("{name}: {failure}"));
         }
         Ok(())
+    }
+
+    fn check_notice(&mut self, before: &Value, job: &Value) -> Result<(), Violation> {
+        let (name, uid) = (as_str(&job["metadata"]["name"]), as_str(&job["metadata"]["uid"]));
+        let record = &mut self.jobs.entry(uid.to_owned()).or_default().policies;
+        record.may_have_notice |= annotation(job, "on-failure").is_string()
+            && find_true_condition(job, "Failed").is_some_and(|end| end["reason"] != "Cancelled");
+        record.lost_dependents |= self.requested_deletions.contains(name)
+            && to_string_set(&job["metadata"]["finalizers"]).contains("foregroundDeletion");
+        let Some(owner) = controller_uid(job, "Job").filter(|_| before.is_null()) else {
+            return Ok(());
+        };
+        let record = &mut self.jobs.entry(owner.to_owned()).or_default().policies;
+        record.notices += 1;
+        if !record.may_have_notice || record.notices > 1 {
+            return fail_invariant("only a failed Job gets a notice, and only one", name);
+        }
+        Ok(())
+    }
+
+    /// Checks, at quiescence, that no failure has gone without its notice.
+    pub(crate) fn check_missing_notices(&self) -> Result<(), Violation> {
+        let missing = self.jobs.values().find(|job| {
+            let PolicyRecord { may_have_notice, lost_dependents, notices, .. } = job.policies;
+            may_have_notice && !lost_dependents && notices == 0
+        });
+        missing.map_or(Ok(()), |job| fail_invariant("a failed Job gets its notice", &job.name))
     }
 
     /// Checks, at quiescence, the requests that the webhook receiver saw.

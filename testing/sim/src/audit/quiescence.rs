@@ -33,7 +33,7 @@ impl Audit {
                 continue;
             }
             if is_finished(job) && awaits_webhook(job) {
-                return Some(format!("Job {name} is waiting for its webhook"));
+                return Some(format!("Job {name} is waiting for its webhook or notice"));
             }
             if is_finished(job) && select_ttl(job).is_some() {
                 return Some(format!("Job {name} is waiting for its TTL to expire"));

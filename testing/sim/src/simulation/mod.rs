@@ -464,6 +464,7 @@ impl Simulation {
         };
         self.audit.check_item_exits()?;
         self.audit.check_webhooks(&self.cluster.webhooks.requests())?;
+        self.audit.check_missing_notices()?;
         self.audit.check_final_state(
             &collect_from_hosts(ScriptedRuntime::starts),
             &collect_from_hosts(ScriptedRuntime::running),

@@ -1,4 +1,4 @@
-//! Generates Jobs with deadlines, TTLs by outcome, OOM retries and webhooks.
+//! Generates Jobs with deadlines, TTLs by outcome, OOM retries, webhooks and notices.
 
 use serde_json::json;
 
@@ -59,6 +59,12 @@ fn generate_job(seed: u64, random: &mut Random) -> PlannedJob {
         let prefix = if random.chance(850) { ALLOWED_PREFIX } else { "https://other.example/" };
         let failures = random.between(0, 3);
         annotations["piecework.dev/webhook-url"] = json!(format!("{prefix}{failures}"));
+    }
+    if Random::new(seed, "notice", 0).chance(800) {
+        let notice = json!({
+            "command": "mail", "directory": "/", "node": "node-1", "uid": 0, "gid": 0, "umask": 0,
+        });
+        annotations["piecework.dev/on-failure"] = json!(notice.to_string());
     }
     job.manifest["metadata"]["annotations"] = annotations;
     job

@@ -5,14 +5,16 @@ use jiff::tz::TimeZone;
 use piecework_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
 use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
-use piecework_jobs::{snapshot, status::determine_outcome};
+use piecework_jobs::{
+    history::parse_job,
+    scheduled_runs::{self, Named, check_argument},
+    snapshot,
+    status::determine_outcome,
+};
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
 
-use super::{
-    select::resolve_namespace,
-    suspend::{Workload, parse_workload},
-};
+use super::select::resolve_namespace;
 use crate::{
     Context, JobAccess, JobQuery, ServerFlags, options::Scope, output::job_summary::JobSummary,
 };
@@ -25,9 +27,10 @@ use crate::{
   piecework why job/sweep -o json
   piecework why cronjob/nightly")]
 pub struct WhyOptions {
-    /// The Job, as `NAME` or `job/NAME`, which may have been deleted, or `cronjob/NAME`.
-    #[arg(value_name = "JOB", value_parser = parse_workload)]
-    workload: Workload,
+    /// The Job, as `NAME` or `job/NAME`, which may have been deleted, or a schedule, as `NAME` or
+    /// `cronjob/NAME`.
+    #[arg(value_name = "JOB", value_parser = check_argument)]
+    workload: String,
     #[command(flatten)]
     pub scope: Scope,
     /// The output format.
@@ -37,14 +40,12 @@ pub struct WhyOptions {
 
 impl WhyOptions {
     pub(crate) fn names_job(&self) -> bool {
-        matches!(self.workload, Workload::Job(_))
+        parse_job(&self.workload).is_ok()
     }
 
     pub(crate) fn build_job_query(&self) -> JobQuery {
-        match &self.workload {
-            Workload::Job(name) => JobQuery::new(JobAccess::Read, &self.scope, [name]),
-            Workload::CronJob(_) => JobQuery { access: JobAccess::Object, jobs: Vec::new() },
-        }
+        let access = if self.names_job() { JobAccess::Read } else { JobAccess::Object };
+        JobQuery::new(access, &self.scope, [&self.workload])
     }
 }
 
@@ -60,15 +61,16 @@ pub async fn why(
 ) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
     let arguments = server.to_arguments(options.scope.namespace.as_deref());
-    let (text, object) = match &options.workload {
-        Workload::Job(name) => render_job(&read_job(context, namespace, name, &arguments).await?),
-        Workload::CronJob(name) => render_cron_job(context, namespace, name, &arguments).await?,
+    let named = scheduled_runs::resolve(&context.client, namespace, &options.workload).await?;
+    let (text, object) = match &named {
+        Named::Job(name) => render_job(&read_job(context, namespace, name, &arguments).await?),
+        Named::Schedule(name) => render_cron_job(context, namespace, name, &arguments).await?,
     };
     context.terminal.write_result(&options.output.as_ref().map_or(text, |_| format_pretty(&object)))
 }
 
 /// Returns the explanation as text and as JSON.
-fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
+pub fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
     let explanation = explain(snapshot);
     let outcome = match (determine_outcome(&snapshot.job), &snapshot.record) {
         (Some((outcome, _)), _) => outcome,
@@ -96,8 +98,19 @@ async fn render_cron_job(
     name: &str,
     arguments: &[String],
 ) -> Result<(String, Value), Failure> {
-    let mut snapshot =
-        snapshot::gather_cron_job(&context.client, &*context.clock, namespace, name).await?;
+    let gathered =
+        snapshot::gather_cron_job(&context.client, &*context.clock, namespace, name).await;
+    let last_run = scheduled_runs::find_last_run(&context.client, namespace, name).await;
+    let mut snapshot = match (gathered, &last_run) {
+        (Err(failure), Ok(Some(run))) if failure.is_not_found() => {
+            context.client.report(&format!(
+                "cronjob/{name} is deleted or its server is stopped. This was its last run:"
+            ));
+            return Ok(render_job(&read_job(context, namespace, run, arguments).await?));
+        }
+        (gathered, _) => gathered?,
+    };
+    snapshot.last_run = last_run.unwrap_or_default();
     snapshot.command_arguments = arguments.to_vec();
     let job = match snapshot.select_job() {
         Some(job) => match read_job(context, namespace, job, arguments).await {
