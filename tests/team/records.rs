@@ -150,3 +150,50 @@ fn root_runs_nothing_from_a_users_own_data_directory() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn a_members_schedule_runs_as_the_member_and_only_they_replace_it() {
+    let team = Team::start(&[]);
+    let schedule = "piecework submit --name b --schedule '7 3 29 2 *'";
+    for word in ["old", "new"] {
+        team.bob
+            .ok(&format!("WORD={word} {schedule} --host -- sh -c 'echo $WORD `id -un` > made'"));
+    }
+    check_as_root(
+        &team,
+        &format!(
+            "exits 2 {schedule} -n bob --image busybox -- true
+            grep 'cannot replace cronjob/b: it belongs to bob' err"
+        ),
+    );
+    let script = "piecework trigger b; piecework wait b; piecework history b; cat made";
+    assert!(team.bob.ok(script).ends_with("\nnew bob\n"));
+}
+
+#[host_test(Root)]
+fn a_notice_has_only_the_rights_of_the_member() {
+    let team = Team::start(&[]);
+    let member = r#"
+        WORD=bobs exits 1 piecework run --attach --name a --host \
+            --on-failure 'echo "$(id -un) $WORD" >> mail' -- false
+        eventually 'piecework why a | grep "notice.*succeeded"'
+        piecework get jobs -o json | grep '"piecework.dev/submitter"' | sort -u | wc -l | equals 1
+
+        piecework submit --dry-run -o json --name forged --host --on-failure 'touch forged' -- false |
+            sed 's/uid\\":42002/uid\\":0/' | piecework apply -f -
+        eventually 'piecework why forged | grep "could not be created.*runAsUser must be 42002"'
+        [ ! -e forged ]
+    "#;
+    team.bob.ok(&[PRELUDE, member].concat());
+    check_as_root(
+        &team,
+        r#"
+        exits 2 piecework rerun a -n bob --on-failure true
+        exits 2 piecework submit -n bob --image busybox --on-failure true -- false
+        grep -e --on-failure err
+        WORD=roots piecework rerun a -n bob
+        eventually '[ $(wc -l < home/bob/mail) = 2 ]'
+        uniq home/bob/mail | equals 'bob bobs'
+        "#,
+    );
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{
-    extensions::OOM_MEMORY_CAP_ANNOTATION,
+    extensions::{Notice, OOM_MEMORY_CAP_ANNOTATION},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
     kinds::explain_unsupported,
     sweep::{Continuation, DIRECTORY_ANNOTATION},
@@ -22,8 +22,9 @@ use piecework_jobs::{
         files::mirror_output_directories,
         gang,
         gpus::GpuRequest,
-        host, portability, preview,
+        host, notice, portability, preview,
         rerun::narrow,
+        schedule::Schedule,
         sources::{Grid, Source, read_file},
         spec::CommandSpec,
     },
@@ -101,6 +102,8 @@ pub struct Workload {
     pub(crate) base: Option<SweepBase>,
     /// The `--gpus` that a rerun has yet to request.
     pub gpus: Option<GpuRequest>,
+    /// Set if the only Job becomes the template of a CronJob.
+    pub(crate) schedule: Option<Schedule>,
 }
 
 impl Workload {
@@ -164,6 +167,18 @@ impl Workload {
             upload,
             ..Self::from_objects(objects.collect::<Result<_, _>>()?, true)
         }))
+    }
+
+    /// Applies `--schedule`, whose value is `times`, to a command.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the times are invalid, or if the command cannot be scheduled.
+    pub fn set_schedule(&mut self, times: &str) -> Result<(), RunError> {
+        let schedule = Schedule::parse(times)?;
+        self.jobs().try_for_each(|job| schedule.wrap(&job).map(drop))?;
+        self.schedule = Some(schedule);
+        Ok(())
     }
 
     /// Returns the name and directory of the sweep that a rerun or a resume continues.
@@ -306,6 +321,11 @@ impl Workload {
         self.jobs().any(|job| fields::uses_host(&job))
     }
 
+    /// Returns whether a Job was built with `--on-failure`.
+    pub fn has_notice(&self) -> bool {
+        self.jobs().any(|job| Notice::from_job(&job).is_some())
+    }
+
     /// Returns whether a Job was built with `--gang`.
     pub fn uses_gang(&self) -> bool {
         self.jobs().any(|job| gang::uses_gang(&job))
@@ -355,6 +375,9 @@ impl Workload {
             if !self.is_generated && host::runs_as(job, caller) {
                 warn("this Job runs on the host as you, with the variables of this shell");
             }
+            if let Some(notice) = notice::find_own(job, caller).filter(|_| !self.is_generated) {
+                warn(&format!("if this Job fails, this runs as you: {}", notice.command));
+            }
             let is_new = self.is_generated && self.base.is_none() && fields::is_command_job(job);
             match (caller.stdin, fields::reads_stdin(job)) {
                 (StdinKind::Null, true) if !is_new => {
@@ -371,7 +394,7 @@ impl Workload {
                 {
                     fields::open_stdin(job, false)
                 }
-                (StdinKind::Data, false) if is_new => warn(
+                (StdinKind::Data, false) if is_new || self.base.is_some() => warn(
                     "Warning: standard input is not passed on, because only a single item of \
                      `piecework run` can read it; use --each-line - or a file",
                 ),
@@ -401,7 +424,10 @@ impl Workload {
                     || find_annotation(job, RERUN_OF_ANNOTATION).is_some())
             {
                 prepare_export(job, &self.sources, reporter);
-                write_job(object, job)?;
+                match &self.schedule {
+                    Some(schedule) => *object = fields::encode(&schedule.wrap(job)?)?,
+                    None => write_job(object, job)?,
+                }
             }
             if let Some(namespace) = namespace
                 && object["metadata"]["namespace"].is_null()
@@ -416,6 +442,7 @@ impl Workload {
 /// Makes a generated Job safe to use elsewhere, and reports what it depends on.
 fn prepare_export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     portability::export(job, sources, reporter);
+    notice::set_secret(job, None);
     if fields::uses_host(job) {
         host::set_secret(job, None);
         reporter.report(

@@ -83,6 +83,9 @@ pub struct CommandOptions {
     pub execution: ExecutionOptions,
     #[command(flatten)]
     pub policies: PolicyOptions,
+    /// Whether the command is `piecework submit`.
+    #[arg(skip)]
+    pub is_queued: bool,
 }
 
 /// How items run.
@@ -97,7 +100,7 @@ pub struct ExecutionOptions {
     /// from their durations [default: usually auto with --host, otherwise off].
     #[arg(long, value_name = "N|auto|off")]
     pub batch: Option<Batching>,
-    /// CPUs for each item, such as 2 or 0.5.
+    /// CPUs for each item, such as 2 or 0.5 [default: `submit` counts 1, but sets no limit].
     #[arg(long, value_name = "N", value_parser = parse_cpus)]
     pub cpus: Option<String>,
     /// GPUs for each item, such as 1 or amd.com/gpu=2 [default kind: the one that the nodes have].
@@ -152,6 +155,10 @@ pub struct PolicyOptions {
     /// Delete the Job this long after it fails; its history stays.
     #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     pub ttl_after_failure: Option<String>,
+    /// If the Job fails, run this shell command as with --host, with the text of `piecework why` as
+    /// its input, such as 'mail -s backup root'.
+    #[arg(long, value_name = "COMMAND")]
+    pub on_failure: Option<String>,
     /// Send a POST request to this URL when the Job finishes; the server must allow it.
     #[arg(long, value_name = "URL")]
     pub webhook: Option<String>,
@@ -256,6 +263,7 @@ impl From<CommandOptions> for CommandSpec {
             workdir: options.workdir,
             interactive: options.interactive,
             tty: options.tty,
+            is_queued: options.is_queued,
             execution: options.execution.into(),
             policies: options.policies.into(),
         }
@@ -290,6 +298,7 @@ impl From<PolicyOptions> for PolicySpec {
             run_deadline: options.run_deadline,
             ttl_after_success: options.ttl_after_success,
             ttl_after_failure: options.ttl_after_failure,
+            on_failure: options.on_failure,
             webhook: options.webhook,
             webhook_secret: options.webhook_secret,
         }

@@ -4,7 +4,7 @@ use futures::{StreamExt, TryStreamExt};
 use piecework_client::{path::escape, untyped::ApiClient};
 use piecework_explain::{JobSnapshot, JobState, text::quote};
 use piecework_jobs::{
-    build::host,
+    build::{host, notice},
     fields::{reads_stdin, uses_host, uses_work_directory},
     history::HistoryClient,
 };
@@ -18,9 +18,10 @@ pub async fn needs_terminal(client: &ApiClient, snapshot: &JobSnapshot) -> bool 
     if reads_stdin(job) || (uses_work_directory(job) && snapshot.record.is_none()) {
         return true;
     }
-    let Some(secret) = host::find_secret(job).filter(|_| uses_host(job)) else { return false };
+    let own = host::find_secret(job).filter(|_| uses_host(job)).map(str::to_owned);
+    let Some(secret) = own.or_else(|| notice::find_secret(job)) else { return false };
     let secrets = build_path("/api/v1", job.metadata.namespace.as_deref(), "secrets");
-    let path = format!("{secrets}/{}", escape(secret));
+    let path = format!("{secrets}/{}", escape(&secret));
     snapshot.is_archived || client.get(&path).await.is_err()
 }
 

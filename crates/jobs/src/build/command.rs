@@ -24,7 +24,7 @@ use piecework_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    arguments, execution, files, gang,
+    arguments, default_cpu, execution, files, gang, notice,
     sources::{Grid, Source, format_flags},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
@@ -116,6 +116,7 @@ pub fn build(
         ..options.execution.clone()
     };
     execution::apply(&mut job, &execution)?;
+    default_cpu::apply(&mut job, options);
     if options.interactive || options.tty {
         if !is_single_command(&job) || options.sources.iter().any(Source::reads_stdin) {
             return Err(Failure::usage(format!(
@@ -126,6 +127,9 @@ pub fn build(
         open_stdin(&mut job, options.tty);
     }
     apply_policies(&mut job, &options.policies);
+    if let Some(command) = &options.policies.on_failure {
+        notice::apply(&mut job, command, caller)?;
+    }
     options.record(&mut job);
     if let Some(directory) = &caller.directory {
         set_annotation(
@@ -138,7 +142,7 @@ pub fn build(
     Ok((objects, job))
 }
 
-/// Writes the policies that are set.
+/// Writes the policies that are set, except `--on-failure`, which depends on the caller.
 pub(super) fn apply_policies(job: &mut Job, policies: &PolicySpec) {
     for (_, annotation, value) in list_policies(policies) {
         if let Some(value) = value {
@@ -172,6 +176,7 @@ pub fn find_flag(annotation: &str) -> Option<&'static str> {
     match annotation {
         BATCH_ANNOTATION => Some("--batch"),
         extensions::OOM_MEMORY_CAP_ANNOTATION => Some("--max-memory"),
+        extensions::ON_FAILURE_ANNOTATION => Some("--on-failure"),
         _ => list_policies(&PolicySpec::default())
             .into_iter()
             .find_map(|(flag, key, _)| (key == annotation).then_some(flag)),

@@ -3,6 +3,7 @@
 //! The environment travels in a Secret, which history does not record and `--dry-run` omits.
 
 use std::{
+    collections::BTreeMap,
     ffi::{OsStr, OsString},
     fs::File,
     io::{BufRead, BufReader, Read},
@@ -119,6 +120,14 @@ pub fn inherit_environment(job: &mut Job, caller: &Caller) -> Value {
     threads::update_defaults(main_container_mut(job), |name| {
         variables.contains_key(OsStr::new(name))
     });
+    encode_environment(&variables, caller)
+}
+
+/// Returns the `data` of a Secret with `variables` and the resource limits of `caller`.
+pub(crate) fn encode_environment(
+    variables: &BTreeMap<OsString, OsString>,
+    caller: &Caller,
+) -> Value {
     let entries =
         variables.iter().flat_map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes(), b"\0"]);
     let limits = caller.limits.iter().map(|(name, limit)| format!("{name}={limit}\n"));

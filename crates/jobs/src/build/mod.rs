@@ -2,17 +2,20 @@
 
 mod arguments;
 pub mod command;
+pub(crate) mod default_cpu;
 mod execution;
 pub mod files;
 pub mod gang;
 pub mod gpus;
 pub mod host;
 mod interpreters;
+pub mod notice;
 mod options;
 pub mod portability;
 pub mod preview;
 pub mod references;
 pub mod rerun;
+pub mod schedule;
 mod script;
 pub mod sources;
 pub mod spec;

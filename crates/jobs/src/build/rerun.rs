@@ -10,7 +10,7 @@ use piecework_api::{
     files::UPLOAD_ANNOTATION,
     gang::min_count,
     image_pin::IMAGE_ANNOTATION,
-    items::{ItemIndexes, RERUN_OF_ANNOTATION},
+    items::{ItemIndexes, RERUN_OF_ANNOTATION, batch::ITEM_TIMEOUT_ANNOTATION, steering},
     names::MAX_LABEL_BYTES,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
@@ -18,7 +18,7 @@ use piecework_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    command, execution, files, gang, portability,
+    command, default_cpu, execution, files, gang, portability,
     sources::{Grid, Source},
     spec::CommandSpec,
     validate::validate,
@@ -40,7 +40,9 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 7] = [
+const STALE_ANNOTATIONS: [&str; 9] = [
+    ITEM_TIMEOUT_ANNOTATION,
+    steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,
     SWEEP_ANNOTATION,
     "kubectl.kubernetes.io/last-applied-configuration",
@@ -89,6 +91,9 @@ impl Template<'_> {
     ) -> Result<(Vec<ConfigMap>, Job), Failure> {
         let mut job = copy_definition(self.newest);
         portability::restore(&mut job);
+        if let Some(timeout) = steering::find_annotated_timeout(&self.newest.metadata) {
+            execution::set_timeout(&mut job, timeout)?;
+        }
         let inputs = match &self.items.lines[..] {
             [] => Vec::new(),
             lines => command::store_lines(&mut job, lines, random)?,
@@ -109,7 +114,9 @@ impl Template<'_> {
         execution::apply(&mut job, &changes.execution)?;
         command::apply_policies(&mut job, &changes.policies);
         if let Ok(options) = CommandSpec::from_job(self.newest) {
-            options.merge(changes)?.record(&mut job);
+            let options = options.merge(changes)?;
+            default_cpu::apply(&mut job, &options);
+            options.record(&mut job);
         }
         Ok((inputs, job))
     }
@@ -158,15 +165,18 @@ impl Template<'_> {
         Ok((inputs, job))
     }
 
-    /// Keeps what the submission has added to the options: versions of files, and standard input.
+    /// Keeps what the submission has added to the options: versions of files, standard input, and
+    /// the directory of its notice.
     fn keep_submitted(&self, job: &mut Job, options: &CommandSpec) {
         let keeps_image = !options.host && !uses_host(self.newest);
         if keeps_image {
             main_container_mut(job).image.clone_from(&main_container(self.newest).image);
         }
-        for (key, is_kept) in
-            [(IMAGE_ANNOTATION, keeps_image), (UPLOAD_ANNOTATION, options.upload.is_some())]
-        {
+        for (key, is_kept) in [
+            (IMAGE_ANNOTATION, keeps_image),
+            (UPLOAD_ANNOTATION, options.upload.is_some()),
+            (extensions::ON_FAILURE_ANNOTATION, true),
+        ] {
             if let Some(value) = find_annotation(self.newest, key).filter(|_| is_kept) {
                 set_annotation(job, key, value);
             }

@@ -35,6 +35,8 @@ pub struct CommandSpec {
     pub workdir: Option<String>,
     pub interactive: bool,
     pub tty: bool,
+    /// Set by `piecework submit`, whose items share the server with other Jobs.
+    pub is_queued: bool,
     #[serde(flatten)]
     pub execution: ExecutionSpec,
     #[serde(flatten)]
@@ -101,6 +103,7 @@ pub struct PolicySpec {
     pub run_deadline: Option<String>,
     pub ttl_after_success: Option<String>,
     pub ttl_after_failure: Option<String>,
+    pub on_failure: Option<String>,
     pub webhook: Option<String>,
     pub webhook_secret: Option<String>,
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::created::CreatedJob;
 use crate::{
-    build::{command::draw_name_suffix, host, transfer},
+    build::{command::draw_name_suffix, host, notice, transfer},
     caller::Caller,
     fields::{find_inputs, uses_host},
 };
@@ -60,8 +60,8 @@ pub async fn create(
     result
 }
 
-/// Creates the Secret with the environment of a `--host` Job, and adds it to `created`. A rerun for
-/// another user, or from the dashboard, gets a copy of the earlier Job's.
+/// Creates the Secrets with the environments of a `--host` Job and of a notice, and adds them to
+/// `created`. A rerun for another user, or from the dashboard, gets copies of the earlier Job's.
 ///
 /// # Errors
 ///
@@ -72,26 +72,36 @@ pub async fn create_environment(
     caller: Option<&Caller>,
     created: &mut Vec<CreatedInput>,
 ) -> Result<(), Failure> {
-    let namespace = job.metadata.namespace.clone().unwrap_or_default();
-    let collection = format!("/api/v1/namespaces/{}/secrets", escape(&namespace));
+    let data = match (caller, notice::find_secret(job)) {
+        (Some(caller), _) if notice::find_own(job, caller).is_some() => {
+            Some(host::encode_environment(&caller.variables, caller))
+        }
+        (_, Some(earlier)) => Some(read_environment(client, job, &earlier).await?),
+        _ => None,
+    };
+    if let Some(data) = data {
+        let name = create_secret(client, job, data, created).await?;
+        notice::set_secret(job, Some(name));
+    }
     let data = match (caller, host::find_secret(job)) {
         (Some(caller), _) if host::runs_as(job, caller) => host::inherit_environment(job, caller),
-        (_, Some(earlier)) if uses_host(job) => {
-            match client.get(&format!("{collection}/{}", escape(earlier))).await {
-                Err(failure) if failure.is_not_found() => {
-                    return Err(Failure::usage(
-                        "the variables of this --host Job were deleted with it; its user can \
-                         repeat it with `piecework rerun`",
-                    ));
-                }
-                secret => secret?["data"].take(),
-            }
-        }
+        (_, Some(earlier)) if uses_host(job) => read_environment(client, job, earlier).await?,
         _ => return Ok(()),
     };
     let name = create_secret(client, job, data, created).await?;
     host::set_secret(job, Some(&name));
     Ok(())
+}
+
+async fn read_environment(client: &ApiClient, job: &Job, name: &str) -> Result<Value, Failure> {
+    let namespace = escape(job.metadata.namespace.as_deref().unwrap_or_default());
+    match client.get(&format!("/api/v1/namespaces/{namespace}/secrets/{}", escape(name))).await {
+        Err(failure) if failure.is_not_found() => Err(Failure::usage(
+            "the variables of this Job were deleted with it; its user can repeat it with \
+             `piecework rerun`",
+        )),
+        secret => Ok(secret?["data"].take()),
+    }
 }
 
 /// Creates a Secret for `job`, adds it to `created` and returns its name.
@@ -114,6 +124,14 @@ pub(super) async fn create_secret(
     result
 }
 
+/// Returns whether `job` needs the Secret or the list of inputs with this name.
+pub(super) fn refers_to(job: &Job, name: &str) -> bool {
+    find_inputs(job).is_some_and(|lines| lines.name() == name)
+        || host::find_secret(job) == Some(name)
+        || notice::find_secret(job).as_deref() == Some(name)
+        || transfer::find_secret(job) == Some(name)
+}
+
 /// Makes each input a dependent of the Jobs that read it.
 ///
 /// # Errors
@@ -125,14 +143,9 @@ pub async fn set_owners(
     jobs: &[CreatedJob],
 ) -> Result<(), Failure> {
     for input in inputs {
-        let refers_to_it = |job: &Job| {
-            find_inputs(job).is_some_and(|lines| lines.name() == input.name)
-                || host::find_secret(job) == Some(&input.name)
-                || transfer::find_secret(job) == Some(&input.name)
-        };
         let owners: Vec<Value> = jobs
             .iter()
-            .filter(|job| job.object.namespace == input.namespace && refers_to_it(&job.job))
+            .filter(|job| job.object.namespace == input.namespace && refers_to(&job.job, &input.name))
             .map(|CreatedJob { object, uid, .. }| {
                 json!({"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid})
             })

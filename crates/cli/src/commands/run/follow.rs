@@ -87,13 +87,13 @@ impl FollowedJob {
         derive_attempts(pod).iter().for_each(|found| self.images.add(&self.job, &found.attempt));
     }
 
-    fn ensure_whole(&self) -> Result<(), Failure> {
+    fn ensure_whole(&self, client: &ApiClient) -> Result<(), Failure> {
         let is_indexed = ItemIndexes::from_job(&self.job).is_some();
         let mut missing = MissingOutput::default();
         for &index in &self.missing {
             missing.add_lost(is_indexed.then_some(index), "is missing or partial");
         }
-        missing.ensure_empty(&self.job)
+        missing.ensure_empty(client, &self.job)
     }
 }
 
@@ -573,7 +573,7 @@ impl JobFollower {
             if let Some(warning) = job.images.describe_mixture(&job.job) {
                 progress.print_note(&warning);
             }
-            if let Err(failure) = job.ensure_whole() {
+            if let Err(failure) = job.ensure_whole(&self.client) {
                 progress.print_note(&failure.to_string());
             }
         }

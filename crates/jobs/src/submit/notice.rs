@@ -1,0 +1,88 @@
+//! Checks the `--on-failure` command of a new Job, and waits for that of a failed one.
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_api::extensions::NOTICE_FINALIZER;
+use piecework_client::{
+    clock::SystemClock,
+    untyped::{ApiClient, Failure, Reporter},
+};
+use piecework_explain::{explain, text::neutralize};
+use piecework_reconcile::notice::{FAILED_REASON, build_job, find_condition, format_name};
+use tokio::time::sleep;
+
+use super::{created::CreatedJob, preflight, request::SubmitRequest};
+use crate::{
+    access::pod_spec,
+    batch::{decode, get_job, jobs_path},
+    build::notice,
+    fields::{HOSTNAME_LABEL, encode},
+    limits::WEBHOOK_POLL_INTERVAL,
+    snapshot,
+};
+
+/// Checks the caller's notice as if it were submitted with `--host`, and chooses its node.
+///
+/// # Errors
+///
+/// Fails if the server would not run it, or if a request fails.
+pub async fn check(
+    client: &ApiClient,
+    job: &mut Job,
+    request: &SubmitRequest,
+) -> Result<(), Failure> {
+    let Some(caller) = &request.caller else { return Ok(()) };
+    let Some(mut own) = notice::find_own(job, caller) else { return Ok(()) };
+    let mut command: Job = decode(&build_job(job, &own, ""))?;
+    command.metadata.owner_references = None;
+    let checking = async {
+        let is_ephemeral = request.is_ephemeral_server;
+        preflight::check(client, &mut command, Some(caller), is_ephemeral, true, &[]).await?;
+        let path = format!("{}?dryRun=All", jobs_path(&job.namespace().unwrap_or_default()));
+        client.post(&path, &encode(&command)?).await
+    };
+    let refuse = |reason: String| {
+        Failure::usage(format!("--on-failure runs its command as a --host Job: {reason}"))
+    };
+    checking.await.map_err(|failure| match failure {
+        Failure::Usage(reason) => refuse(reason),
+        Failure::Status(_) => refuse(failure.to_string()),
+        other => other,
+    })?;
+    let node = pod_spec(&command).node_selector.as_ref().and_then(|all| all.get(HOSTNAME_LABEL));
+    own.node = node.cloned().unwrap_or_default();
+    notice::write(job, &own);
+    Ok(())
+}
+
+/// Waits until the notice of a finished Job has ended, and reports it unless it has succeeded.
+///
+/// # Errors
+///
+/// Fails if a request fails.
+pub(super) async fn wait(
+    client: &ApiClient,
+    job: &CreatedJob,
+    reporter: &dyn Reporter,
+) -> Result<(), Failure> {
+    let (namespace, mut reported) = (&job.object.namespace, None);
+    loop {
+        let stored = get_job(client, namespace, &job.object.name).await?;
+        let condition = find_condition(&stored).filter(|condition| condition.status != "True");
+        if let Some(condition) = condition.filter(|condition| condition.reason != reported) {
+            reported.clone_from(&condition.reason);
+            reporter.report(&neutralize(condition.message.as_deref().unwrap_or_default()));
+            if reported.as_deref() == Some(FAILED_REASON) {
+                let name = format_name(&stored);
+                let failed = Box::pin(snapshot::gather(client, &SystemClock, namespace, &name));
+                let mut explanation = explain(&failed.await?);
+                explanation.commands.clear();
+                reporter.report(explanation.to_string().trim_end());
+            }
+        }
+        if !stored.finalizers().iter().any(|name| name == NOTICE_FINALIZER) {
+            return Ok(());
+        }
+        sleep(WEBHOOK_POLL_INTERVAL).await;
+    }
+}
