@@ -14,7 +14,7 @@ use crate::{
     limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
 };
 
-/// Waits until all deliveries have ended, and reports the unsuccessful ones. Only webhooks time out.
+/// Waits until all deliveries have ended, and reports those that failed. Only webhooks time out.
 pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter: &dyn Reporter) {
     let deadline = Instant::now() + WEBHOOK_WAIT_TIMEOUT;
     for job in jobs {
