@@ -11,6 +11,7 @@ mod parameters;
 mod placeholder;
 pub mod raw_bytes;
 mod rows;
+pub mod steering;
 #[cfg(test)]
 mod tests;
 

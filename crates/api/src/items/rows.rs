@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::Job;
 use serde::{Deserialize, Serialize};
 
-use super::ItemIndexes;
+use super::{ItemIndexes, steering};
 use crate::{
     attempts::is_command,
     gang::disrupts_all,
@@ -23,6 +23,8 @@ pub enum ItemOutcome {
     Stopped,
     /// The Job ended before the item started.
     NotStarted,
+    /// The item alone was cancelled.
+    Cancelled,
 }
 
 /// One item of one Job. A Job that is not Indexed has only the item 0.
@@ -115,6 +117,7 @@ pub struct ItemRules {
     job: Job,
     completed: ItemIndexes,
     failed: ItemIndexes,
+    cancelled: ItemIndexes,
 }
 
 impl ItemRules {
@@ -127,7 +130,8 @@ impl ItemRules {
             None => ItemIndexes::from_count((succeeded > Some(0)).into()),
         };
         let indexes = indexes.unwrap_or_else(|| ItemIndexes::from_count(1));
-        Self { indexes, completed, failed: ItemIndexes::failed(&job), job, is_active }
+        let cancelled = steering::list_cancelled(&job.metadata);
+        Self { indexes, completed, failed: ItemIndexes::failed(&job), cancelled, job, is_active }
     }
 
     /// Returns whether the first recorded success of each item of `job` is final.
@@ -155,6 +159,7 @@ impl ItemRules {
             return ItemRow { index, outcome: ItemOutcome::Succeeded, attempts, chosen: success };
         }
         let outcome = match self.failed.contains(index) {
+            true if self.cancelled.contains(index) => ItemOutcome::Cancelled,
             true => ItemOutcome::Failed,
             false => self.classify_unfinished(attempts.last().map(|entry| &entry.attempt)),
         };
