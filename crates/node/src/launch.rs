@@ -16,6 +16,7 @@ use piecework_api::{
 };
 use piecework_runner::{
     COMMAND, DIRECTORY,
+    control::CONTROL_FILE,
     handover::{self, OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE},
     install::{PROGRAM_DIRECTORY, install},
     journal::{FIRST_FRAME, JOURNAL_FILE},
@@ -27,7 +28,7 @@ use piecework_runner::{
 use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 
 use crate::{
-    batch,
+    batch::{self, control},
     context::Context,
     files::upload,
     history::job_pod::find_command_container,
@@ -86,6 +87,10 @@ pub async fn prepare(
         let timeout = find_runner_timeout(inputs.pod).map(i64::unsigned_abs);
         plan.timeout = plan.timeout.or(timeout.map(Duration::from_secs));
     }
+    plan.has_control = control::find_container(inputs.pod) == Some(&spec.name);
+    if plan.has_control {
+        add_control(context, inputs.pod, spec).await?;
+    }
     spec.env = withhold_loader_variables(std::mem::take(&mut spec.env));
     spec.env.retain(|(name, _)| name != PLAN_VARIABLE);
     if spec.host.is_some() {
@@ -104,6 +109,16 @@ pub async fn prepare(
         add_journal(context, plan, spec).await?;
     }
     Ok(())
+}
+
+async fn add_control(context: &Context, pod: &Pod, spec: &mut ContainerSpec) -> Result<(), String> {
+    let (directory, initial) = (context.paths.batch(&spec.sandbox), control::read(pod));
+    pass_file(spec, directory.join(CONTROL_FILE), CONTROL_FILE, true);
+    let create = move || {
+        control::create(&directory, &initial)
+            .map_err(|error| format!("failed to create {}: {error}", directory.display()))
+    };
+    disk::run_blocking(create).await.flatten()
 }
 
 async fn add_journal(

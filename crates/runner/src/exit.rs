@@ -66,6 +66,10 @@ pub enum ExitCause {
     #[default]
     Exited,
     TimedOut,
+    /// It was cancelled while it ran.
+    Cancelled,
+    /// It was cancelled before it started.
+    Skipped,
     StartError,
     /// Like `StartError`, for a command whose program is missing or not executable.
     ProgramNotFound,
@@ -98,12 +102,18 @@ impl ExitCause {
         )
     }
 
+    /// Returns whether the item was cancelled, which is not a failure of its own.
+    pub fn is_cancellation(self) -> bool {
+        matches!(self, Self::Cancelled | Self::Skipped)
+    }
+
     /// Returns the reason for a container's status or an attempt.
     pub fn to_reason(self, exit_code: i32) -> &'static str {
         match self {
             Self::Exited if exit_code == 0 => "Completed",
             Self::Exited => "Error",
             Self::TimedOut => "DeadlineExceeded",
+            Self::Cancelled | Self::Skipped => "Cancelled",
             Self::StartError => "StartError",
             Self::ProgramNotFound => "ProgramNotFound",
             Self::ChildrenKilled => "ChildrenKilled",

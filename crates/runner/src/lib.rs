@@ -14,6 +14,7 @@
 
 mod command;
 mod container_files;
+pub mod control;
 pub mod exit;
 pub mod handover;
 pub mod install;

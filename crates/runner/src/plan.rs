@@ -50,6 +50,8 @@ pub struct Plan {
     pub is_command: bool,
     /// Without a [journal](crate::journal), the only item inherits stdout and stderr.
     pub has_journal: bool,
+    /// Whether there is a [control file](crate::control).
+    pub has_control: bool,
     /// Whether items are held back while the history has not acknowledged earlier ones.
     pub awaits_records: bool,
     /// Whether the output in the journal is also written to the container's log.

@@ -18,6 +18,7 @@ use piecework_snapshot::relocation;
 
 use crate::{
     container_files::{OomCounter, PassedFiles, TerminationMessage},
+    control::{CONTROL_FILE, ControlReader},
     exit::{ExitCause, ItemExit, TIMEOUT_MESSAGE},
     journal::{Frame, JOURNAL_FILE, JournalWriter},
     output::ItemPipes,
@@ -75,7 +76,9 @@ fn run_plan(
 ) -> io::Result<u8> {
     let directory =
         plan.files.as_ref().map(|planned| WorkDirectory::open(planned, &plan.relocation, files));
-    let mut supervisor = Supervisor::new(plan, command, directory.transpose()?)?;
+    let control = plan.has_control.then(|| ControlReader::open(&files.locate(CONTROL_FILE)));
+    let control = control.transpose()?.unwrap_or_default();
+    let mut supervisor = Supervisor::new(plan, command, directory.transpose()?, control)?;
     let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(JOURNAL_FILE)));
     let mut journal = journal.transpose()?;
     let exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;
@@ -125,6 +128,10 @@ fn run_items(
         if is_batch && !supervisor.can_continue()? {
             return Ok(ItemExit { code: 1, ..summary });
         }
+        // A batch without any result would count as one that cannot start.
+        if supervisor.read_control()?.is_draining && position > 0 {
+            break;
+        }
         let item = plan.items.get(position);
         let mut exit = match journal {
             Some(journal) => capture_item(supervisor, plan, item, journal, &logs)?,
@@ -150,7 +157,7 @@ fn run_items(
         if !is_batch {
             return Ok(ItemExit { code, ..exit });
         }
-        failures += u32::from(!exit.has_succeeded());
+        failures += u32::from(!exit.has_succeeded() && !exit.cause.is_cancellation());
         // Clients see this in the Pod's status, and need not wait for every batch to fail.
         summary = if exit.cause == ExitCause::ProgramNotFound { exit } else { ItemExit::default() };
         if plan.max_fails == Some(failures) || supervisor.is_slice_over() {

@@ -31,6 +31,7 @@ use rustix::{
 
 use crate::{
     command::{CommandTemplate, StartError},
+    control::{self, Control, ControlReader},
     exit::{ExitCause, Incident, ItemExit},
     journal::{Frame, MAX_OUTPUT_BYTES},
     leftovers,
@@ -55,6 +56,7 @@ const RESCUE_TIME: Duration = Duration::from_millis(500);
 pub struct Supervisor<'a> {
     plan: &'a Plan,
     command: CommandTemplate,
+    control: ControlReader,
     caller_files: Option<CallerFiles<'a>>,
     work_directory: Option<WorkDirectory<'a>>,
     /// Whether an item has run since the working directory was reset.
@@ -78,7 +80,10 @@ struct ProcessTree {
     /// Set once the leader has exited.
     exit_code: Option<u8>,
     cause: ExitCause,
-    timeout_at: Option<Duration>,
+    /// Set for an item of a batch.
+    index: Option<u32>,
+    /// When the timeout started to count. `None` once the runner has begun to stop the item.
+    timed_since: Option<Duration>,
     /// When the processes that outlive the leader are stopped.
     stop_leftovers_at: Option<Duration>,
     kill_at: Option<Duration>,
@@ -98,6 +103,7 @@ impl<'a> Supervisor<'a> {
         plan: &'a Plan,
         command: &[OsString],
         mut work_directory: Option<WorkDirectory<'a>>,
+        control: ControlReader,
     ) -> io::Result<Self> {
         // The first copy of an upload is a cost of the Pod. As part of an item's duration, it would
         // make batches smaller.
@@ -108,6 +114,7 @@ impl<'a> Supervisor<'a> {
         Ok(Self {
             plan,
             command,
+            control,
             caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
             work_directory,
             is_directory_used: false,
@@ -140,6 +147,16 @@ impl<'a> Supervisor<'a> {
         Ok(!self.is_stopping() && !self.has_leftovers)
     }
 
+    /// Returns the agent's current instructions.
+    ///
+    /// # Errors
+    ///
+    /// Fails if they cannot be read.
+    pub fn read_control(&mut self) -> io::Result<&Control> {
+        self.control.refresh()?;
+        Ok(&self.control.current)
+    }
+
     /// Runs an item to its end. Only a batch has an `item`.
     ///
     /// # Errors
@@ -150,6 +167,10 @@ impl<'a> Supervisor<'a> {
         item: Option<&PlannedItem>,
         mut pipes: Option<ItemPipes<'_>>,
     ) -> io::Result<ItemExit> {
+        let index = item.map(|item| item.index);
+        if self.is_cancelled(index) {
+            return Ok(ItemExit { cause: ExitCause::Skipped, ..ItemExit::default() });
+        }
         if std::mem::replace(&mut self.is_directory_used, true) {
             self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         }
@@ -167,8 +188,8 @@ impl<'a> Supervisor<'a> {
                     return Ok(ItemExit { cause, code, message, ..ItemExit::default() });
                 }
             };
-        let timeout_at = self.plan.timeout.and_then(compute_deadline);
-        let mut tree = ProcessTree { leader, timeout_at, ..ProcessTree::default() };
+        let timed_since = Some(read_monotonic_clock());
+        let mut tree = ProcessTree { leader, index, timed_since, ..ProcessTree::default() };
         if self.is_paused {
             self.send_signal(&tree, SIGSTOP);
         }
@@ -179,7 +200,7 @@ impl<'a> Supervisor<'a> {
                 pipes.journal.append(&Frame::Release)?;
             }
             let waited = pipes.journal.take_waiting_time();
-            for deadline in [&mut tree.timeout_at, &mut tree.stop_leftovers_at] {
+            for deadline in [&mut tree.timed_since, &mut tree.stop_leftovers_at] {
                 *deadline = deadline.and_then(|time| time.checked_add(waited));
             }
             // A wait for room fails only at a stop signal, after which the grace period applies.
@@ -262,8 +283,10 @@ impl<'a> Supervisor<'a> {
                 sys::send_signal(process.pid, SIGTERM);
             }
         }
-        if take_if_due(&mut tree.timeout_at) {
-            (tree.cause, tree.kill_at) = (ExitCause::TimedOut, compute_deadline(grace_period));
+        self.control.refresh()?;
+        if let Some(cause) = self.find_stop_cause(tree) {
+            tree.timed_since = None;
+            (tree.cause, tree.kill_at) = (cause, compute_deadline(grace_period));
             self.send_signal(tree, self.plan.stop_signal);
         }
         if take_if_due(&mut tree.stop_leftovers_at) {
@@ -286,6 +309,24 @@ impl<'a> Supervisor<'a> {
         Ok(true)
     }
 
+    fn is_cancelled(&self, index: Option<u32>) -> bool {
+        index.is_some_and(|index| self.control.current.cancelled.contains(&index))
+    }
+
+    fn compute_timeout(&self, tree: &ProcessTree) -> Option<Duration> {
+        tree.timed_since?.checked_add(self.control.current.timeout.or(self.plan.timeout)?)
+    }
+
+    /// Returns why the item must be stopped now, unless that has begun.
+    fn find_stop_cause(&self, tree: &ProcessTree) -> Option<ExitCause> {
+        if self.compute_timeout(tree).is_some_and(|time| time <= read_monotonic_clock()) {
+            return Some(ExitCause::TimedOut);
+        }
+        // The item has already had the container's stop signal, if there was one.
+        let is_undisturbed = tree.timed_since.is_some() && !self.is_stopping();
+        (is_undisturbed && self.is_cancelled(tree.index)).then_some(ExitCause::Cancelled)
+    }
+
     fn wait_for_event(
         &self,
         tree: &mut ProcessTree,
@@ -294,7 +335,9 @@ impl<'a> Supervisor<'a> {
         // Outside a batch, the shim measures the item.
         let sample_at =
             self.plan.items.first().and_then(|_| compute_deadline(tree.memory.sample_if_due()));
-        let deadline = [tree.timeout_at, tree.stop_leftovers_at, tree.kill_at, sample_at]
+        let timeout_at = self.compute_timeout(tree);
+        let poll_at = compute_deadline(control::POLL_PERIOD).filter(|_| self.control.is_open());
+        let deadline = [timeout_at, poll_at, tree.stop_leftovers_at, tree.kill_at, sample_at]
             .into_iter()
             .flatten()
             .chain(self.release_at)

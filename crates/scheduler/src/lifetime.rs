@@ -3,9 +3,15 @@
 use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    attempts::is_command,
     files::{COLLECT_ANNOTATION, TRANSFER_ALLOWANCE_SECONDS, UPLOAD_ANNOTATION},
     index_set::CompletionIndexes,
-    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    items::{
+        batch::{
+            BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION, is_batch,
+        },
+        steering::find_annotated_timeout,
+    },
 };
 
 /// The API's default for `terminationGracePeriodSeconds`.
@@ -24,7 +30,11 @@ pub(crate) fn is_service(pod: &Pod) -> bool {
 pub fn time_limit(pod: &Pod) -> Option<SignedDuration> {
     let spec = pod.spec.as_ref()?;
     let grace = spec.termination_grace_period_seconds.unwrap_or(DEFAULT_GRACE_SECONDS);
-    let of_pod = spec.active_deadline_seconds.map(|timeout| timeout.saturating_add(grace));
+    let updated = find_annotated_timeout(&pod.metadata)
+        .filter(|_| is_command(&pod.metadata) && !is_batch(pod))
+        .map(|timeout| timeout.as_secs().cast_signed());
+    let of_pod =
+        updated.or(spec.active_deadline_seconds).map(|timeout| timeout.saturating_add(grace));
     let seconds = of_pod.or_else(|| {
         let annotations = pod.metadata.annotations.as_ref()?;
         let timeout: u32 = annotations.get(ITEM_TIMEOUT_ANNOTATION)?.parse().ok()?;

@@ -3,7 +3,9 @@
 //!
 //! `reader` turns the journal into attempts, whose output `output` compresses. `tracker` reports
 //! them to the history and returns the progress for the Pod's status. `live` streams an item.
+//! `control` goes the other way, and passes changes on to the runner.
 
+pub mod control;
 pub mod live;
 pub mod output;
 pub mod reader;

@@ -100,6 +100,12 @@ impl JournalReader {
             if matches!(exit.cause, ExitCause::StartError | ExitCause::ProgramNotFound) {
                 attempt.started_at = None;
             }
+            if exit.cause == ExitCause::Skipped {
+                (attempt.started_at, attempt.exit_code) = (None, None);
+            }
+            if exit.cause.is_cancellation() {
+                attempt.mark_interrupted();
+            }
             // The last item can have live readers and a release, and is about to be removed.
             let bytes = exit.checksum.count_bytes();
             if bytes >= MIN_FREED_BYTES && self.results.len() < self.plan.items.len() {

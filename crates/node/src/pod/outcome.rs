@@ -4,8 +4,10 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_api::{
+    attempts::is_command,
     extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
     files::TRANSFER_ALLOWANCE_SECONDS,
+    items::steering::find_annotated_timeout,
     messages::kubelet::POD_REJECTED,
 };
 use piecework_runtime::Exit;
@@ -72,6 +74,10 @@ pub enum NextState {
 
 /// Returns when `activeDeadlineSeconds` expires, if its timer is running (spec/jobs.md 9.5).
 pub fn compute_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
+    if is_command(&pod.metadata) && find_annotated_timeout(&pod.metadata).is_some() {
+        // The runner applies this one instead.
+        return None;
+    }
     let seconds = match spec::find_runner_timeout(pod) {
         Some(_) if spec::is_timed_by_runner(pod) => return None,
         Some(timeout) => timeout

@@ -12,6 +12,7 @@ use piecework_client::{
     backoff::{Backoff, RetryLimits},
     recorder::WAIT_EVENT_INTERVAL,
 };
+use piecework_runner::control::Control;
 use piecework_runtime::NodeFault;
 use tokio::{
     sync::watch,
@@ -20,7 +21,7 @@ use tokio::{
 
 use super::Worker;
 use crate::{
-    batch::tracker::BatchTracker,
+    batch::{control, tracker::BatchTracker},
     context::{Context, events},
     history::{RequestError, job_pod::JobPod},
     host::paths::build_log_path,
@@ -139,6 +140,20 @@ impl BatchRead {
 }
 
 impl Worker {
+    /// Starts to pass the Pod's instructions on to its runner, once there are both.
+    pub(super) fn steer_runner(&mut self, pod: Option<&Pod>) {
+        if self.steering.is_empty()
+            && let Some(pod) = pod
+            && let Some(name) = control::find_container(pod)
+            && let Some(container) = self.observed.containers.get(name)
+            && container.newest_attempt().is_some_and(|(_, run)| run.running_since().is_some())
+            && control::read(pod) != Control::default()
+        {
+            let updates = self.subscribe();
+            self.steering.spawn(control::forward(self.context.paths.batch(&self.uid), updates));
+        }
+    }
+
     /// Returns the read that is due, if any. The runner's exit is moved there from `attempts`.
     pub(super) fn take_batch_read(
         &mut self,

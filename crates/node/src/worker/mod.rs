@@ -100,6 +100,8 @@ pub struct Worker {
     signal_gate: WriteGate,
     /// The volume refresh task, present while a container is running.
     refreshing: JoinSet<Completion>,
+    /// The task that updates the runner, present once the Pod has instructions for it.
+    steering: JoinSet<()>,
     /// The record that was last written to disk.
     saved: PodRecord,
     save_gate: WriteGate,
@@ -200,6 +202,7 @@ impl Worker {
             delete_gate: WriteGate::new(),
             signal_gate: WriteGate::new(),
             refreshing: JoinSet::new(),
+            steering: JoinSet::new(),
             saved: leftovers.record,
             save_gate: WriteGate::new(),
             reports,
@@ -418,6 +421,7 @@ impl Worker {
         }
         self.watch_exits(pod.as_ref());
         self.refresh_volumes(pod.as_ref());
+        self.steer_runner(pod.as_deref());
         self.save_record(instant);
         let gates = [&self.status_gate, &self.delete_gate, &self.signal_gate, &self.save_gate]
             .map(WriteGate::opens_at);

@@ -335,6 +335,19 @@ fn batch_is_backfilled_if_all_its_items_or_its_slice_are_short() {
 }
 
 #[test]
+fn backfill_goes_by_the_updated_timeout_of_a_command() {
+    for (original, updated, expected) in [(600, "90000", 0), (90_000, "600", 1)] {
+        let mut cluster = build_reserved_node();
+        let annotations =
+            json!({"piecework.dev/command": "true", ITEM_TIMEOUT_ANNOTATION: updated});
+        let metadata = json!({"namespace": "a", "annotations": annotations});
+        let changes = json!({"metadata": metadata, "spec": {"activeDeadlineSeconds": original}});
+        cluster.queue.insert(&pod("command", "1", "0", changes));
+        assert_eq!(cluster.settle().len(), expected, "{updated}");
+    }
+}
+
+#[test]
 fn backfill_allows_for_file_transfers() {
     for (annotation, expected) in [("other", 1), (COLLECT_ANNOTATION, 0)] {
         let mut cluster = build_reserved_node();

@@ -1,0 +1,97 @@
+//! The instructions that the agent can change while a command runs.
+//!
+//! The agent appends each version to a file as a line of JSON, so a partial write is never applied.
+
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, BufRead, BufReader},
+    path::Path,
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+/// The name of the file.
+pub const CONTROL_FILE: &str = "control";
+/// How often the runner looks for a new version while an item runs.
+pub(crate) const POLL_PERIOD: Duration = Duration::from_millis(500);
+
+/// The changes to a [`Plan`](crate::plan::Plan).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Control {
+    /// Replaces the plan's timeout, also for the running item.
+    pub timeout: Option<Duration>,
+    /// The indexes of the batch's items that must stop or never start.
+    pub cancelled: BTreeSet<u32>,
+    /// Whether the batch ends after its current item.
+    pub is_draining: bool,
+}
+
+impl Control {
+    /// Returns the bytes to append. They start a new line, because the last write may have failed.
+    pub fn encode(&self) -> Vec<u8> {
+        [b"\n", &serde_json::to_vec(self).unwrap_or_default()[..], b"\n"].concat()
+    }
+}
+
+/// Follows the file.
+#[derive(Default)]
+pub(crate) struct ControlReader {
+    pub current: Control,
+    file: Option<BufReader<File>>,
+    partial_line: Vec<u8>,
+}
+
+impl ControlReader {
+    pub fn open(path: &Path) -> io::Result<Self> {
+        let file = File::open(path).map_err(crate::add_path(path))?;
+        Ok(Self { file: Some(BufReader::new(file)), ..Self::default() })
+    }
+
+    /// Returns whether there is a file to follow.
+    pub fn is_open(&self) -> bool {
+        self.file.is_some()
+    }
+
+    /// Updates [`Self::current`] with the newest complete version.
+    pub fn refresh(&mut self) -> io::Result<()> {
+        let Some(file) = &mut self.file else { return Ok(()) };
+        while file.read_until(b'\n', &mut self.partial_line)? > 0
+            && self.partial_line.ends_with(b"\n")
+        {
+            if let Ok(control) = serde_json::from_slice(&self.partial_line) {
+                self.current = control;
+            }
+            self.partial_line.clear();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn only_complete_versions_are_applied() {
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        let mut reader = ControlReader::open(file.path()).unwrap();
+        let [first, second] =
+            [1, 2].map(|index| Control { cancelled: [index].into(), ..Control::default() });
+        for (bytes, expected) in [
+            (&first.encode()[..9], &Control::default()),
+            (&first.encode()[9..], &first),
+            (&second.encode()[..9], &first),
+            (&second.encode()[..], &second),
+        ] {
+            file.write_all(bytes).unwrap();
+            reader.refresh().unwrap();
+            assert_eq!(&reader.current, expected);
+        }
+    }
+}
