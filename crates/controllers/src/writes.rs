@@ -3,7 +3,7 @@
 //! Every write has a UID precondition. Deletions and metadata removals succeed if the object is
 //! already gone.
 
-use std::fmt::Debug;
+use std::{collections::BTreeMap, fmt::Debug};
 
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
@@ -72,6 +72,30 @@ where
     {
         Ok(stored) => Ok(Some(stored)),
         Err(error) => resolve_error(api, object, error, if_unchanged).await.map(|_| None),
+    }
+}
+
+/// Sets annotations of an object, unless it is gone or was recreated.
+///
+/// # Errors
+///
+/// Fails if the request fails for another reason.
+pub async fn annotate<K>(
+    api: &Api<K>,
+    object: &ObjectRef,
+    annotations: &BTreeMap<&'static str, String>,
+) -> Result<(), Error>
+where
+    K: Resource + Codec + Clone + Debug,
+{
+    let mut metadata = piecework_json::json!({"uid": object.uid, "annotations": {}});
+    for (name, value) in annotations {
+        metadata["annotations"][*name] = value.clone().into();
+    }
+    let patch = Patch::Merge(piecework_json::json!({"metadata": metadata}));
+    match metadata_only::patch(api, &object.name, FIELD_MANAGER, &patch).await {
+        Ok(_) => Ok(()),
+        Err(error) => resolve_error(api, object, error, false).await.map(drop),
     }
 }
 

@@ -200,6 +200,7 @@ fn stage_name(stage: &Stage) -> &'static str {
     match stage {
         Stage::ReleasePods(_) => "ReleasePods",
         Stage::AdoptPods(_) => "AdoptPods",
+        Stage::AnnotatePods(_) => "AnnotatePods",
         Stage::DeletePods { .. } => "DeletePods",
         Stage::WriteStatus(_) => "WriteStatus",
         Stage::RemoveFinalizers(_) => "RemoveFinalizers",
@@ -258,6 +259,11 @@ impl PlanRun<'_> {
                 run_all(requests.collect()).await.map_err(request_error("release a Pod"))
             }
             Stage::AdoptPods(pods) => self.adopt(&pods).await,
+            Stage::AnnotatePods(changes) => {
+                let requests =
+                    changes.iter().map(|(pod, changes)| writes::annotate(&self.pods, pod, changes));
+                run_all(requests.collect()).await.map_err(request_error("annotate a Pod"))
+            }
             Stage::DeletePods { pods, uncounted } => {
                 run_all(pods.iter().map(|pod| self.delete_pod(pod, uncounted)).collect()).await
             }

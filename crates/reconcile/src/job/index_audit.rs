@@ -10,9 +10,9 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobStatus},
     core::v1::Pod,
 };
-use piecework_api::items::COMPLETION_INDEX_ANNOTATION;
+use piecework_api::{extensions::JobExtensions, items::COMPLETION_INDEX_ANNOTATION};
 
-use super::{count, pods};
+use super::{count, pods, steering};
 
 /// Naively expands an index list.
 pub fn parse_indexes(text: Option<&str>) -> BTreeSet<i32> {
@@ -70,7 +70,8 @@ pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStat
             "completed index {index} has no succeeded Pod"
         );
     }
-    for index in failed.difference(&failed_before) {
+    let cancelled = steering::find_cancelled(&JobExtensions::from_job(job));
+    for index in failed.difference(&failed_before).filter(|index| !cancelled.contains(**index)) {
         let is_failed = |pod: &Pod| pods::phase(pod) == "Failed" || pods::is_deleting(pod);
         assert!(
             pods.values().any(|pod| is_failed(pod) && parse_pod_index(pod) == Some(*index)),

@@ -27,6 +27,8 @@ pub struct IndexProgress {
     pub completed: CompletionIndexes,
     /// Permanently failed indexes. Empty without `backoffLimitPerIndex`.
     pub failed: CompletionIndexes,
+    /// Indexes that get no further Pod. They fail once they have none, unless they have completed.
+    pub cancelled: CompletionIndexes,
     per_index: bool,
 }
 
@@ -43,6 +45,7 @@ impl IndexProgress {
             limit,
             completed,
             failed: read(&status.failed_indexes),
+            cancelled: CompletionIndexes::default(),
             per_index: spec.backoff_limit_per_index.is_some(),
         })
     }
@@ -81,6 +84,21 @@ impl IndexProgress {
         IndexProgress { completed, failed, ..self.clone() }
     }
 
+    /// Fails the cancelled indexes, apart from the `busy` ones, whose Pods can still succeed.
+    pub fn fail_cancelled(&mut self, busy: impl IntoIterator<Item = i32>) {
+        if !self.per_index || self.count_unfinished(&self.cancelled) == 0 {
+            return;
+        }
+        let kept = self.completed.union(busy);
+        let idle = self.cancelled.iter().filter(|index| !kept.contains(*index));
+        self.failed = self.failed.union(idle.take_while(|index| *index < self.limit));
+    }
+
+    /// Counts the failed indexes that were not cancelled.
+    pub fn count_own_failures(&self) -> i64 {
+        self.failed.len() - self.failed.intersection(&self.cancelled).len()
+    }
+
     /// Returns whether the index is neither completed nor failed.
     pub fn is_unfinished(&self, index: i32) -> bool {
         !self.completed.contains(index) && !self.failed.contains(index)
@@ -99,7 +117,7 @@ impl IndexProgress {
         let mut index = 0;
         while index < self.limit && pending.len() < count {
             // Skip whole ranges, so the cost depends on the number of ranges rather than indexes.
-            match [&self.completed, &self.failed, busy]
+            match [&self.completed, &self.failed, &self.cancelled, busy]
                 .into_iter()
                 .find_map(|taken| taken.find_range_end(index))
             {
@@ -224,6 +242,7 @@ mod tests {
     fn progress(limit: i32, completed: &str, failed: &str) -> IndexProgress {
         IndexProgress {
             limit,
+            cancelled: CompletionIndexes::default(),
             completed: CompletionIndexes::parse(completed, limit),
             failed: CompletionIndexes::parse(failed, limit),
             per_index: true,

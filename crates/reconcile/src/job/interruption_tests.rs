@@ -7,7 +7,7 @@ use piecework_api::attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION};
 use super::{extension_tests::annotate, test_cluster::TestCluster};
 
 /// Creates a Job without retries, which is Indexed if it has `items`.
-fn create_job(items: Option<i32>) -> TestCluster {
+pub(super) fn create_job(items: Option<i32>) -> TestCluster {
     let mut cluster = TestCluster::with_job(|spec| {
         spec.pod_replacement_policy = Some("Failed".into());
         spec.backoff_limit = Some(0);
@@ -29,7 +29,7 @@ fn create_one_item_jobs() -> [TestCluster; 3] {
     [create_job(None), create_job(Some(1)), batched]
 }
 
-fn fail_pod(cluster: &mut TestCluster, uid: &str, interrupted: &str) {
+pub(super) fn fail_pod(cluster: &mut TestCluster, uid: &str, interrupted: &str) {
     let mut pod = cluster.pods[uid].clone();
     pod.status.as_mut().unwrap().conditions.get_or_insert_default().push(PodCondition {
         type_: INTERRUPTED_CONDITION.into(),
@@ -42,10 +42,9 @@ fn fail_pod(cluster: &mut TestCluster, uid: &str, interrupted: &str) {
 
 #[test]
 fn exits_that_race_with_a_deletion_are_counted() {
-    let stops: [fn(&mut TestCluster); 3] = [
+    let stops: [fn(&mut TestCluster); 2] = [
         |cluster| annotate(cluster, "cancel", "true"),
         |cluster| cluster.change_spec(|spec| spec.suspend = Some(true)),
-        |cluster| cluster.change_spec(|spec| spec.parallelism = Some(0)),
     ];
     for stop in stops {
         let mut cluster = create_job(Some(4));

@@ -4,6 +4,8 @@
 //! resumes from there. `CreatePods` must not depend on `RemoveFinalizers` or a status write that
 //! follows it, because it still runs if that is permanently rejected.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobStatus, core::v1::Pod};
 
@@ -35,6 +37,8 @@ pub enum Stage {
     /// resourceVersion. The applier first fetches the Job and stops if it was recreated or is being
     /// deleted.
     AdoptPods(Vec<ObjectRef>),
+    /// Sets annotations of each Pod with a UID precondition, ignoring missing Pods.
+    AnnotatePods(Vec<(ObjectRef, BTreeMap<&'static str, String>)>),
     /// Deletes Pods with a UID precondition, ignoring missing ones. Emits `SuccessfulDelete` or
     /// `FailedDelete` for each.
     ///

@@ -65,6 +65,8 @@ pub struct IndexState<'a> {
 /// The inputs to a scaling decision.
 pub struct ScalingInput<'a> {
     pub spec: &'a JobSpec,
+    /// Whether Pods with a node may finish although they exceed the parallelism.
+    pub spares_bound_pods: bool,
     pub active: &'a [PodSummary<'a>],
     pub terminating: &'a [PodSummary<'a>],
     pub succeeded: i64,
@@ -88,6 +90,13 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
         released.retain(|summary| hold.includes_bound || node(summary.pod).is_none());
         return select_deletions(&released, None, released.len());
     }
+    if let Some(IndexState { progress, active, .. }) = input.indexes
+        && !active.intersection(&progress.cancelled).is_empty()
+    {
+        let mut cancelled = input.active.to_vec();
+        cancelled.retain(|pod| pod.index.is_some_and(|index| progress.cancelled.contains(index)));
+        return select_deletions(&cancelled, None, cancelled.len());
+    }
     let desired = count_desired_pods(input.spec, active, input.succeeded);
     // With fewer unfinished indexes than Pods, some Pod has an invalid, duplicate or finished index
     // and wastes a slot.
@@ -96,10 +105,12 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
         .as_ref()
         .filter(|indexes| indexes.progress.count_unfinished(indexes.active) < active as i64);
     if active > desired || surplus.is_some() {
+        let is_spared = |pod: &&PodSummary<'_>| input.spares_bound_pods && node(pod.pod).is_some();
+        let kept = desired.max(input.active.iter().filter(is_spared).count());
         return select_deletions(
             input.active,
             surplus.map(|indexes| indexes.progress),
-            active.saturating_sub(desired),
+            active.saturating_sub(kept),
         );
     }
     // With the `Failed` replacement policy, terminating Pods still occupy a slot.

@@ -50,10 +50,12 @@ impl<'a> JobSnapshot<'a> {
             sync.owned.iter().copied().filter(PodSummary::is_uncounted),
         );
         let ending = outcome::from_conditions(&sync.status).is_some();
-        let progress = tally
-            .progress
-            .as_ref()
-            .map(|stored| stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending));
+        let progress = tally.progress.as_ref().map(|stored| {
+            let mut progress =
+                stored.with_pods(sync.spec, &uncounted, &tally.uncounted_failed, ending);
+            progress.fail_cancelled(active.iter().chain(&terminating).filter_map(|pod| pod.index));
+            progress
+        });
         let fresh = uncounted.iter().filter(|summary| {
             !recorded_uids.contains(summary.uid) && (progress.is_none() || summary.index.is_some())
         });

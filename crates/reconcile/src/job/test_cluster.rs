@@ -248,6 +248,15 @@ impl TestCluster {
                     self.put(&reference.uid, pod);
                 }
             }
+            Stage::AnnotatePods(list) => {
+                for (reference, changes) in list {
+                    let Some(mut pod) = self.pods.get(&reference.uid).cloned() else { continue };
+                    let changes =
+                        changes.iter().map(|(name, value)| ((*name).into(), value.clone()));
+                    pod.metadata.annotations.get_or_insert_default().extend(changes);
+                    self.put(&reference.uid, pod);
+                }
+            }
             Stage::DeletePods { pods, uncounted } => {
                 assert!(pods.len() <= scaling::MAX_PODS_PER_SYNC || !uncounted);
                 for pod in pods {

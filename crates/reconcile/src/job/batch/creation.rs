@@ -12,6 +12,7 @@ use piecework_api::{
     items::{
         COMPLETION_INDEX_VARIABLE,
         batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
+        steering,
     },
 };
 
@@ -75,7 +76,8 @@ impl BatchBuilder<'_> {
     /// `maxFailedIndexes`, or `None` if they would be retried.
     fn count_fatal_failures(&self, ledger: &ItemLedger, failures: i32) -> Option<NonZeroU32> {
         self.spec.backoff_limit_per_index.filter(|limit| failures >= *limit)?;
-        let left = i64::from(self.spec.max_failed_indexes?) + 1 - ledger.progress.failed.len();
+        let left =
+            i64::from(self.spec.max_failed_indexes?) + 1 - ledger.progress.count_own_failures();
         NonZeroU32::new(u32::try_from(left).ok()?)
     }
 
@@ -127,11 +129,10 @@ impl BatchBuilder<'_> {
             items.push(item);
             text.extend(line.into_iter().flat_map(|line| [line, "\n"]));
         }
-        let timeout = self.spec.template.spec.as_ref()?.active_deadline_seconds;
         (!items.is_empty()).then(|| Assignment {
             indexes: items.into_iter().collect(),
             inputs: self.extensions.inputs.is_some().then_some(text),
-            timeout: timeout.map(|seconds| Duration::from_secs(seconds.unsigned_abs())),
+            timeout: steering::find_timeout(self.job),
             max_fails,
             time_slice,
         })

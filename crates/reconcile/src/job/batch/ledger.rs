@@ -66,7 +66,8 @@ impl ItemLedger {
             let failures = IndexFailures::from_pod(batch.summary.pod).counted.saturating_add(1);
             for &index in &batch.failed {
                 let counted = self.retries.get(&index).map_or(0, |retry| retry.failures);
-                if !self.is_open(index) || counted >= failures {
+                let is_cancelled = self.progress.cancelled.contains(index);
+                if !self.is_open(index) || is_cancelled || counted >= failures {
                     continue;
                 }
                 new_failures += 1;
@@ -78,6 +79,8 @@ impl ItemLedger {
             }
         }
         self.progress.failed = self.progress.failed.union(exhausted);
+        let live = batches.iter().filter(|batch| !batch.has_ended);
+        self.progress.fail_cancelled(live.flat_map(|batch| batch.remaining.iter().copied()));
         self.retries.retain(|index, _| self.progress.is_unfinished(*index));
         for retry in self.retries.values_mut() {
             // A clock that moves backwards must not extend the delay.

@@ -109,9 +109,9 @@ fn compute_abandon_time(spec: &JobSpec, pod: &Pod) -> Option<Timestamp> {
     at.filter(|_| !replacement::requires_terminal_phase(spec))
 }
 
-/// Returns the active Pods to delete: those that would repeat an item or whose results could be
-/// missed, and then others until at most `limit` have work left. With `keep_finishing`, Pods
-/// whose items all have results are left to end by themselves.
+/// Returns the active Pods to delete: those that would repeat an item, have only cancelled ones
+/// left or whose results could be missed, and then others until at most `limit` have work left.
+/// With `keep_finishing`, Pods whose items all have results are left to end by themselves.
 pub fn select_surplus<'a>(
     batches: &[BatchPod<'a>],
     progress: &IndexProgress,
@@ -125,7 +125,7 @@ pub fn select_surplus<'a>(
         .filter(|batch| !(keep_finishing && batch.is_finishing()))
         .partition(|batch| {
             batch.summary.is_tracked()
-                && !batch.remaining.is_empty()
+                && batch.remaining.iter().any(|index| !progress.cancelled.contains(*index))
                 && batch.remaining.iter().all(is_needed)
         });
     valid.sort_by_cached_key(|batch| scaling::rank_for_removal(&batch.summary));

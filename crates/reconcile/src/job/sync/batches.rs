@@ -4,6 +4,7 @@
 //! that the controller deletes keeps its finalizer too, since it can still finish items.
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_api::pod::node;
 
 use super::{JobSync, SyncDecision};
 use crate::job::{
@@ -18,7 +19,7 @@ use crate::job::{
     pod_summary::{self, PodState},
     pods, replacement, scaling,
     snapshot::JobSnapshot,
-    suspend,
+    steering, suspend,
 };
 
 /// Limits the memory that the assignments in one plan use.
@@ -108,7 +109,13 @@ impl<'a> JobSync<'a> {
             true => 0,
             false => usize::try_from(self.spec.parallelism.unwrap_or(1)).unwrap_or(0),
         };
-        let has_surplus = self.delete_surplus_batches(ledger, batches, desired);
+        let spares_bound =
+            steering::spares_bound_pods(self.job) && !suspend::is_suspended(self.spec);
+        let spared = batches.iter().filter(|batch| {
+            let is_working = batch.summary.state == PodState::Active && !batch.is_finishing();
+            spares_bound && is_working && node(batch.summary.pod).is_some()
+        });
+        let has_surplus = self.delete_surplus_batches(ledger, batches, desired.max(spared.count()));
         let waits_for_terminating = replacement::requires_terminal_phase(self.spec);
         let occupied = batches.iter().filter(|batch| {
             batch.summary.state == PodState::Active || (waits_for_terminating && !batch.has_ended)

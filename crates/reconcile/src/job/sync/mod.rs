@@ -35,7 +35,7 @@ use super::{
     scaling,
     snapshot::JobSnapshot,
     status::{self, PlannedStatus},
-    suspend,
+    steering, suspend,
 };
 
 /// The working state of one sync, which accumulates a [`Plan`].
@@ -104,6 +104,11 @@ impl<'a> JobSync<'a> {
                 state.status_deferred_since.map_or(now, |since| since.min(now)),
             )));
         }
+        let extensions = JobExtensions::from_job(job);
+        let mut tally = PodTally::from_status(spec, &status);
+        if let Some(progress) = &mut tally.progress {
+            progress.cancelled = steering::find_cancelled(&extensions);
+        }
         let count = |pod_state| owned.iter().filter(|summary| summary.state == pod_state).count();
         JobSync {
             job,
@@ -111,7 +116,7 @@ impl<'a> JobSync<'a> {
             state,
             now,
             owned,
-            extensions: JobExtensions::from_job(job),
+            extensions,
             readiness,
             deleting: job.metadata.deletion_timestamp.is_some(),
             node_faults: NodeFaults::collect(owned),
@@ -120,7 +125,7 @@ impl<'a> JobSync<'a> {
                 ready: owned.iter().filter(|summary| summary.ready).count(),
                 terminating: count(PodState::Terminating),
             },
-            tally: PodTally::from_status(spec, &status),
+            tally,
             status,
             planned_status: PlannedStatus(stored),
             recorded: false,
@@ -130,6 +135,7 @@ impl<'a> JobSync<'a> {
 
     /// Completes and returns the plan.
     pub fn run(mut self) -> Plan {
+        self.plan.stages.extend(steering::plan_annotations(self.job, &self));
         if self.extensions.batch.is_some()
             && let Some(stored) = self.tally.progress.take()
         {
@@ -254,6 +260,7 @@ impl<'a> JobSync<'a> {
         let settings = backoff::resolve_settings(self.job, &self.state.settings);
         let changes = scaling::plan_changes(&scaling::ScalingInput {
             spec: self.spec,
+            spares_bound_pods: steering::spares_bound_pods(self.job),
             active: &snapshot.active,
             terminating: &snapshot.terminating,
             succeeded: snapshot.succeeded,

@@ -1,0 +1,74 @@
+//! Applies changes to a running command without disturbing its other items (spec/extensions.md).
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{
+    attempts::is_command,
+    extensions::JobExtensions,
+    gang,
+    index_set::CompletionIndexes,
+    items::{
+        ItemIndexes,
+        batch::{Assignment, ITEM_TIMEOUT_ANNOTATION},
+        steering::{BATCH_DRAIN_ANNOTATION, CANCELLED_ITEMS_ANNOTATION, find_annotated_timeout},
+    },
+    pod::node,
+};
+
+use super::{
+    Stage,
+    pod_summary::{self, PodState, PodSummary},
+    scaling::MAX_PODS_PER_SYNC,
+    sync::JobSync,
+};
+use crate::ownership::ObjectRef;
+
+/// Returns whether a lower parallelism spares the Pods that have a node. Their status cannot tell
+/// whether they have started, because it lags behind.
+pub(super) fn spares_bound_pods(job: &Job) -> bool {
+    is_command(&job.metadata) && job.spec.as_ref().and_then(gang::min_count).is_none()
+}
+
+/// Returns the completion indexes of the cancelled items.
+pub(super) fn find_cancelled(extensions: &JobExtensions) -> CompletionIndexes {
+    let items = extensions.cancelled_items.iter().flat_map(ItemIndexes::iter);
+    let positions = items.filter_map(|item| extensions.find_position(item));
+    CompletionIndexes::default().union(positions.map(|position| position.0))
+}
+
+/// Returns the stage that brings the annotations of the active Pods up to date, if any are not.
+pub(super) fn plan_annotations(job: &Job, sync: &JobSync<'_>) -> Option<Stage> {
+    let active = || sync.owned.iter().copied().filter(|summary| summary.state == PodState::Active);
+    let timeout = find_annotated_timeout(&job.metadata);
+    let has_batches = sync.extensions.batch.is_some();
+    if !is_command(&job.metadata) || (timeout.is_none() && !has_batches) {
+        return None;
+    }
+    // All batches drain, since any that went on would start items while too many are running.
+    let bound = active().filter(|summary| node(summary.pod).is_some()).count();
+    let should_drain = has_batches && bound as i64 > i64::from(sync.spec.parallelism.unwrap_or(1));
+    let list_changes = |summary: PodSummary<'_>| {
+        let cancelled = sync.extensions.cancelled_items.as_ref().and_then(|cancelled| {
+            let assigned = Assignment::read_indexes(summary.pod)?;
+            let own: ItemIndexes = assigned.iter().filter(|i| cancelled.contains(*i)).collect();
+            (!own.is_empty()).then(|| own.to_string())
+        });
+        let wanted = [
+            (ITEM_TIMEOUT_ANNOTATION, timeout.map(|timeout| timeout.as_secs().to_string())),
+            (CANCELLED_ITEMS_ANNOTATION, cancelled),
+            (BATCH_DRAIN_ANNOTATION, should_drain.then(|| "true".to_owned())),
+        ];
+        let current = summary.pod.metadata.annotations.as_ref();
+        let changes: BTreeMap<_, _> = wanted
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .filter(|(name, value)| current.and_then(|all| all.get(*name)) != Some(value))
+            .collect();
+        (!changes.is_empty()).then(|| (ObjectRef::from_meta(&summary.pod.metadata), changes))
+    };
+    // If more are left, the changed Pods trigger the next sync.
+    let changes = pod_summary::collect_sorted(active()).into_iter().filter_map(list_changes);
+    let changes = Vec::from_iter(changes.take(MAX_PODS_PER_SYNC));
+    (!changes.is_empty()).then_some(Stage::AnnotatePods(changes))
+}
