@@ -4,8 +4,8 @@
 //! [`Reporter`](piecework_client::untyped::Reporter).
 //!
 //! - Creating: [`build`], [`submit`], [`rerun`], [`resume`], [`trigger`].
-//! - Finding: [`sweep`].
-//! - Changing: [`control`], [`batch`].
+//! - Finding: [`sweep`], [`scheduled_runs`].
+//! - Changing: [`control`], [`steering`], [`batch`].
 //! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`snapshot`].
 
 pub mod access;
@@ -28,8 +28,10 @@ pub mod queue;
 pub mod rerun;
 pub mod results;
 pub mod resume;
+pub mod scheduled_runs;
 pub mod snapshot;
 pub mod status;
+pub mod steering;
 pub mod submit;
 pub mod sweep;
 pub mod trigger;

@@ -21,7 +21,7 @@ pub const EXAMPLES_HEADING: &str = "Examples:\n";
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Run Jobs", &["run", "submit", "rerun", "trigger", "with"]),
     ("Inspect Jobs", &["ui", "wait", "why", "results", "logs", "history", "queue", "top", "usage"]),
-    ("Control Jobs", &["suspend", "resume", "cancel"]),
+    ("Control Jobs", &["update", "suspend", "resume", "cancel"]),
     ("Manage objects and images", &["get", "describe", "apply", "delete", "image"]),
     ("Operate a server", &["server", "agent", "controllers", "token", "kubeconfig", "store"]),
     ("Set up this host", &["doctor", "completion"]),

@@ -16,6 +16,7 @@ pub mod select;
 pub mod suspend;
 pub mod top;
 pub mod trigger;
+pub mod update;
 pub mod usage;
 pub mod wait;
 pub mod wait_outcome;

@@ -1,5 +1,7 @@
 //! Writes a Job's items and [`ExecutionSpec`] into its manifest.
 
+use std::time::Duration;
+
 use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
     core::v1::{Container, EnvVar},
@@ -85,8 +87,7 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
         set_max_fails(spec, count)?;
     }
     if let Some(timeout) = options.timeout {
-        pod_spec_mut(job).active_deadline_seconds = Some(narrow("--timeout", timeout.as_secs())?);
-        set_annotation(job, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, "true");
+        set_timeout(job, timeout)?;
     }
     let pod = pod_spec_mut(job);
     if let Some(period) = options.grace_period {
@@ -105,6 +106,13 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     }
     script::check_variables(main_container(job)).map_err(Failure::usage)?;
     apply_memory_cap(job, options)
+}
+
+/// Limits how long each item of a new Job may run.
+pub fn set_timeout(job: &mut Job, timeout: Duration) -> Result<(), Failure> {
+    pod_spec_mut(job).active_deadline_seconds = Some(narrow("--timeout", timeout.as_secs())?);
+    set_annotation(job, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, "true");
+    Ok(())
 }
 
 fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {

@@ -6,10 +6,10 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::{
     history::Attempt,
-    items::{ItemIndexes, explains_success},
+    items::{ItemIndexes, explains_success, steering::list_cancelled},
     sweep::Continuation,
 };
-use piecework_client::untyped::Failure;
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{count, shorten};
 use piecework_reconcile::job::conditions::is_finished;
 
@@ -43,6 +43,19 @@ pub fn describe_gap(gap: Gap) -> &'static str {
         Gap::Dropped => "was dropped by history retention (see --history-max-size) or to make room",
         Gap::Lost => "was lost to a full disk or a damaged file",
     }
+}
+
+/// Returns the command that computes exactly these items of the Job's sweep again.
+pub fn suggest_rerun(client: &ApiClient, job: &Job, items: &ItemIndexes) -> String {
+    let selection = runs_items_separately(job).then(|| format!(" --index {items}"));
+    let namespace = job.namespace().filter(|name| name != client.default_namespace());
+    format!(
+        "piecework rerun {}{}{}{}",
+        Continuation::from_job(job).name,
+        selection.unwrap_or_default(),
+        namespace.map(|name| format!(" -n {name}")).unwrap_or_default(),
+        client.server_options(),
+    )
 }
 
 /// What a reader could not deliver.
@@ -84,17 +97,12 @@ impl MissingOutput {
     /// # Errors
     ///
     /// Returns [`Failure::Incomplete`], which has a line for each problem.
-    pub fn ensure_empty(mut self, job: &Job) -> Result<(), Failure> {
+    pub fn ensure_empty(mut self, client: &ApiClient, job: &Job) -> Result<(), Failure> {
         let job_name = Continuation::from_job(job).name;
         let lost = ItemIndexes::from_iter(self.lost);
         if !lost.is_empty() {
-            let selection = runs_items_separately(job).then(|| format!(" --index {lost}"));
-            let namespace = job.namespace().filter(|name| name != "default");
-            self.notes.push(format!(
-                "to compute what is gone again: piecework rerun {job_name}{}{}",
-                selection.unwrap_or_default(),
-                namespace.map(|name| format!(" -n {name}")).unwrap_or_default(),
-            ));
+            let command = suggest_rerun(client, job, &lost);
+            self.notes.push(format!("to compute what is gone again: {command}"));
         }
         let lines = self.items.into_iter().map(|(problem, items)| {
             let indexes: ItemIndexes = items.iter().flatten().copied().collect();
@@ -152,7 +160,8 @@ impl SeenAttempts {
         }
         // The status does not say which container failed.
         if filter.container.is_none() {
-            let failed = ItemIndexes::failed(job);
+            // A cancelled item need not have an attempt.
+            let failed = ItemIndexes::failed(job).difference(&list_cancelled(&job.metadata));
             missing.extend(failed.iter().map(Some).filter(|i| !self.items.contains_key(i)));
             if missing.is_empty() && self.items.is_empty() && is_finished(job) {
                 missing.resize(usize::try_from(status.failed.unwrap_or(0)).unwrap_or(0), None);

@@ -190,6 +190,7 @@ impl<'a> ResultReader<'a> {
             ItemOutcome::Failed => "is missing: failed",
             ItemOutcome::Pending => "is missing: not finished yet",
             ItemOutcome::Stopped => "is missing: stopped",
+            ItemOutcome::Cancelled => "is missing: cancelled",
             ItemOutcome::NotStarted => "is missing: never started",
         };
         match item.outcome {
@@ -353,6 +354,6 @@ impl<'a> ResultReader<'a> {
                 "try `piecework why {name}`, then `piecework rerun {name} --failed`"
             ));
         }
-        self.missing.ensure_empty(&self.job)
+        self.missing.ensure_empty(&self.client, &self.job)
     }
 }

@@ -2,7 +2,10 @@
 
 use console::{Alignment, measure_text_width, pad_str};
 use kube::ResourceExt;
-use piecework_api::items::{Parameters, raw_bytes};
+use piecework_api::{
+    extensions::reason::CANCELLED,
+    items::{Parameters, raw_bytes},
+};
 use piecework_explain::text::{neutralize, shorten};
 use piecework_jobs::results::{
     ItemOutcome, ItemResult, ResultReader,
@@ -38,7 +41,11 @@ pub(super) async fn describe_item(reader: &mut ResultReader<'_>, item: &ItemResu
     let values = input.map(|input| parameters.decode(&input)).unwrap_or_default();
     let values = Vec::from_iter(values.iter().map(|value| raw_bytes::escape(value)));
     let (execution, is_running) = (reader.find_execution(item), reader.is_running(item));
-    let attempt = item.attempt().cloned().unwrap_or_default();
+    let mut attempt = item.attempt().cloned().unwrap_or_default();
+    if item.outcome == ItemOutcome::Cancelled {
+        // It may have no attempt, or an earlier one that failed.
+        (attempt.reason, attempt.message) = (CANCELLED.to_owned(), String::new());
+    }
     let duration = attempt.started_at.map(|start| attempt.finished_at.duration_since(start));
     let explains = |text: &String| item.outcome != ItemOutcome::Succeeded && !text.is_empty();
     let mut cells = vec![json!(item.index)];

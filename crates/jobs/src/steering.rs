@@ -1,0 +1,235 @@
+//! Changes the limits of a running command, and cancels some of its items. Each change returns a
+//! line that describes its result.
+
+use std::time::Duration;
+
+use k8s_openapi::api::batch::v1::Job;
+use kube::ResourceExt;
+use piecework_api::{
+    extensions::PREFIX,
+    gang::min_count,
+    history::JobOutcome,
+    items::{
+        ItemIndexes,
+        batch::ITEM_TIMEOUT_ANNOTATION,
+        has_item_records,
+        steering::{CANCELLED_ITEMS_ANNOTATION, list_cancelled, parse_cancelled, parse_timeout},
+    },
+    sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
+};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_explain::text::format_title;
+use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
+use serde_json::{Value, json};
+
+use crate::{
+    access::{find_annotation, job_spec, job_status, main_container},
+    batch,
+    build::{gang::uses_gang, rerun::check_indexes, spec::CommandSpec},
+    control::find_manager,
+    history::HistoryClient,
+};
+
+/// The options of a running Job that can change. `None` leaves one as it is.
+#[derive(Debug, Clone, Copy)]
+pub struct JobUpdate {
+    pub parallelism: Option<u32>,
+    /// In whole seconds, counted from the start of each item.
+    pub timeout: Option<Duration>,
+}
+
+/// Changes the limits of `job`, and its recorded options.
+///
+/// # Errors
+///
+/// Fails without a change if the Job has finished, if it would have to stop running items or would
+/// ignore an option, or if the request fails.
+pub async fn update_job(
+    client: &ApiClient,
+    job: &Job,
+    history: Option<&HistoryClient>,
+    update: JobUpdate,
+) -> Result<String, Failure> {
+    let name = Continuation::from_job(job).name;
+    let patch = check_controller(job, history)
+        .and_then(|()| build_patch(job, update))
+        .map_err(|reason| Failure::usage(format!("cannot update job/{name}: {reason}")))?;
+    send_patch(client, job, patch).await?;
+    if update.parallelism >= Some(job_spec(job).parallelism.unwrap_or(1).unsigned_abs())
+        && let Some(limit) = describe_cpu_limit(job)
+    {
+        client.report(&format!(
+            "{limit}, so free CPUs also limit how many run at once; see `piecework why {name}`"
+        ));
+    }
+    Ok(format!("{} updated", format_title(job)))
+}
+
+/// Names the items that request CPUs even after `-j` has replaced the default of `submit`.
+fn describe_cpu_limit(job: &Job) -> Option<String> {
+    let resources = main_container(job).resources.as_ref()?;
+    let amounts = [&resources.requests, &resources.limits];
+    let cpus = &amounts.into_iter().find_map(|amounts| amounts.as_ref()?.get("cpu"))?.0;
+    if !CommandSpec::from_job(job).is_ok_and(|given| given.execution.cpus.is_none()) {
+        return Some(format!("each item reserves {cpus} CPU"));
+    }
+    let status = job_status(job);
+    (status.active.unwrap_or(0) > status.ready.unwrap_or(0))
+        .then(|| "the items that are already waiting for a CPU go on waiting".to_owned())
+}
+
+/// Returns the reason why nothing would act on a change.
+fn check_controller(job: &Job, history: Option<&HistoryClient>) -> Result<(), String> {
+    let manager = find_manager(job);
+    if is_finished(job) {
+        Err("it has already finished; `piecework rerun` runs it again".into())
+    } else if history.is_none() {
+        Err("this is not a piecework server; cancel the Job and use `piecework rerun`".into())
+    } else if manager != BUILTIN_MANAGER && !manager.starts_with(PREFIX) {
+        Err(format!("it is managed by {manager}"))
+    } else {
+        Ok(())
+    }
+}
+
+fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, String> {
+    let mut patch = json!({"metadata": {"annotations": {}}});
+    let mut changes = Vec::new();
+    if let Some(count) = update.parallelism {
+        if min_count(job_spec(job)).is_some() || uses_gang(job) {
+            return Err("the members of a gang only run together; remove -j".into());
+        }
+        let active = job_status(job).active.unwrap_or(0).unsigned_abs();
+        if !has_item_records(job) && count < active {
+            return Err(format!(
+                "it comes from a manifest, so -j {count} would stop some of its {active} Pods; to \
+                 do that, change spec.parallelism with kubectl"
+            ));
+        }
+        let items = SweepStatus::from_job(job, JobOutcome::Active).items.unwrap_or(u64::MAX);
+        patch["spec"] = json!({"parallelism": items.min(count.into())});
+        changes.push(("parallelism", json!(count)));
+    }
+    if let Some(timeout) = update.timeout {
+        if !has_item_records(job) {
+            return Err("the time limit of a manifest's Pods is fixed; remove --timeout".into());
+        }
+        let seconds = timeout.as_secs().to_string();
+        parse_timeout(&seconds).map_err(|_| "--timeout is too large")?;
+        patch["metadata"]["annotations"][ITEM_TIMEOUT_ANNOTATION] = seconds.into();
+        changes.push(("timeout", json!(timeout)));
+    }
+    // Options that only another version knows must stay as they are.
+    let options = find_annotation(job, OPTIONS_ANNOTATION).map(serde_json::from_str);
+    if let Some(Ok(Value::Object(mut options))) = options {
+        options.extend(changes.into_iter().map(|(name, value)| (name.to_owned(), value)));
+        patch["metadata"]["annotations"][OPTIONS_ANNOTATION] =
+            Value::Object(options).to_string().into();
+    }
+    Ok(patch)
+}
+
+/// Asks the Job controller to cancel those of `items` that have not finished.
+///
+/// # Errors
+///
+/// Fails unless `job` is a command with these items on a piecework server, or if a request fails.
+pub async fn cancel_items(
+    client: &ApiClient,
+    mut job: Job,
+    history: Option<&HistoryClient>,
+    items: &ItemIndexes,
+) -> Result<String, Failure> {
+    let (name, title) = (Continuation::from_job(&job).name, format_title(&job));
+    let refuse =
+        |reason: String| Failure::usage(format!("cannot cancel items of job/{name}: {reason}"));
+    check_indexes(&job, &name, items)?;
+    if is_finished(&job) {
+        return Ok(format!("{title} has already finished"));
+    }
+    check_controller(&job, history).map_err(refuse)?;
+    if !has_item_records(&job) {
+        return Err(refuse("it comes from a manifest; remove --index to cancel all of it".into()));
+    }
+    let open =
+        items.difference(&ItemIndexes::completed(&job)).difference(&ItemIndexes::failed(&job));
+    if open.is_empty() {
+        return Ok(format!("{title} has already finished these items"));
+    }
+    parse_cancelled(&open.to_string()).map_err(refuse)?;
+    loop {
+        let before = list_cancelled(&job.metadata);
+        let all: ItemIndexes = before.iter().chain(open.iter()).collect();
+        let annotations = json!({CANCELLED_ITEMS_ANNOTATION: all.to_string()});
+        match send_patch(client, &job, json!({"metadata": {"annotations": annotations}})).await {
+            // The server rejects a list that lacks what another client has added meanwhile.
+            Err(failure) if failure.code() == 422 => {
+                let namespace = job.namespace().unwrap_or_default();
+                let current = batch::get_job(client, &namespace, &job.name_any()).await?;
+                if current.uid() != job.uid() || list_cancelled(&current.metadata) == before {
+                    return Err(failure);
+                }
+                job = current;
+            }
+            result => break result?,
+        }
+    }
+    let noun = if open.len() == 1 { "item" } else { "items" };
+    Ok(format!("{title} {noun} {open} cancelled"))
+}
+
+async fn send_patch(client: &ApiClient, job: &Job, mut patch: Value) -> Result<(), Failure> {
+    patch["metadata"]["uid"] = json!(job.metadata.uid);
+    let path = batch::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    client.merge_patch(&path, &patch).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build_job(is_command: bool, scheduling: &Value) -> Job {
+        let options = r#"{"command":["a"]}"#;
+        let annotations =
+            json!({"piecework.dev/command": is_command.to_string(), OPTIONS_ANNOTATION: options});
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main"}]});
+        let spec = json!({
+            "completionMode": "Indexed",
+            "completions": 4,
+            "scheduling": scheduling,
+            "template": {"spec": pod},
+        });
+        let job = json!({"metadata": {"annotations": annotations}, "spec": spec, "status": {"active": 2}});
+        batch::decode(&job).unwrap()
+    }
+
+    #[test]
+    fn updates_are_recorded_as_options() {
+        let update = JobUpdate { parallelism: Some(9), timeout: Some(Duration::from_secs(5)) };
+        let patch = build_patch(&build_job(true, &Value::Null), update).unwrap();
+        assert_eq!(patch["spec"]["parallelism"], 4);
+        let text = patch["metadata"]["annotations"][OPTIONS_ANNOTATION].as_str().unwrap();
+        let options = serde_json::from_str::<CommandSpec>(text).unwrap().execution;
+        assert_eq!((options.parallelism, options.timeout), (update.parallelism, update.timeout));
+    }
+
+    #[test]
+    fn updates_that_would_stop_items_or_be_ignored_are_refused() {
+        let gang = json!({"schedulingPolicy": {"gang": {"minCount": 4}}});
+        for (is_command, scheduling, parallelism, seconds, is_accepted) in [
+            (true, &Value::Null, Some(1), Some(5), true),
+            (true, &Value::Null, None, Some(1 << 31), false),
+            (true, &gang, Some(4), None, false),
+            (true, &gang, None, Some(5), true),
+            (false, &Value::Null, Some(3), None, true),
+            (false, &Value::Null, Some(1), None, false),
+            (false, &Value::Null, None, Some(5), false),
+        ] {
+            let update = JobUpdate { parallelism, timeout: seconds.map(Duration::from_secs) };
+            let patch = build_patch(&build_job(is_command, scheduling), update);
+            assert_eq!(patch.is_ok(), is_accepted, "{is_command} {scheduling} {update:?}");
+        }
+        let job = build_job(true, &Value::Null);
+        assert!(check_controller(&job, None).unwrap_err().contains("not a piecework server"));
+    }
+}
