@@ -90,7 +90,10 @@ function ScaleDialog({ job, onClose }: ActionDialogProps) {
           onInput={(event) => setValue(event.currentTarget.value)}
         />
       </label>
-      <p class="muted">The number of items that run at once. Lowering it stops the excess ones.</p>
+      <p class="muted">
+        The number of items that run at once. If you lower it, a command's running items finish, and
+        a manifest's excess Pods are stopped.
+      </p>
     </ConfirmDialog>
   );
 }
