@@ -22,6 +22,9 @@ pub(super) const MONTHS: Field = Field {
 pub(super) const DAYS_OF_WEEK: Field =
     Field { low: 0, high: 6, names: &["sun", "mon", "tue", "wed", "thu", "fri", "sat"] };
 
+/// In a crontab, 7 is Sunday too.
+pub(super) const CRONTAB_DAYS_OF_WEEK: Field = Field { high: 7, ..DAYS_OF_WEEK };
+
 /// The values that a field matches.
 #[derive(Debug, Default)]
 pub(super) struct FieldMatches {

@@ -4,6 +4,7 @@
 //! `piecework-reconcile`.
 
 pub mod annotations;
+pub mod crontab;
 mod field;
 mod zone;
 

@@ -17,6 +17,7 @@ pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
 
+pub use batch::cron_job::MAX_NAME_BYTES as MAX_CRON_JOB_NAME_BYTES;
 pub use batch::job::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT};
 use cluster::certificate_signing_request;
 use meta::metadata;

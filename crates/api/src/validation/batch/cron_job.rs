@@ -94,7 +94,9 @@ fn validate_schedule(spec: &Value, old_spec: Option<&Value>, errors: &mut Vec<Fi
     let mut report_invalid =
         |message: &str| errors.push(FieldError::invalid("spec.schedule", schedule, message));
     if let Err(error) = cron::parse(schedule) {
-        report_invalid(&error.to_string());
+        let hint =
+            cron::crontab::translate(schedule).map(|(valid, _)| format!("; write {valid:?}"));
+        report_invalid(&format!("{error}{}", hint.unwrap_or_default()));
     }
     if cron::mentions_zone(schedule) {
         if !old_spec.is_some_and(|old_spec| cron::mentions_zone(text(old_spec, "schedule"))) {

@@ -50,7 +50,8 @@ fn reports_one_error_per_invalid_field() {
         (
             "/spec/schedule".into(),
             json!("0 0 * * 7"),
-            "spec.schedule: Invalid value: \"0 0 * * 7\": end of range (7) above maximum (6): 7",
+            "spec.schedule: Invalid value: \"0 0 * * 7\": end of range (7) above maximum (6): 7; \
+             write \"0 0 * * 0\"",
         ),
         (
             "/spec/schedule".into(),

@@ -1,7 +1,7 @@
 //! Validates Jobs and CronJobs.
 
 mod backoff_curve;
-mod cron_job;
+pub(super) mod cron_job;
 pub(super) mod job;
 mod job_policies;
 mod job_scheduling;
