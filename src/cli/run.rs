@@ -39,6 +39,7 @@ const SUBMIT_EXAMPLES: &str = "\
 Examples:
   piecework submit --name sweep --image sim:1 --array 0-999 -- sim --seed {}
   piecework submit --name report --after sweep --image sim:1 -- summarize
+  piecework submit --name backup --schedule '0 3 * * *' --host -- ./backup
   piecework submit --dry-run -o yaml --image busybox -- echo hello > job.yaml
   piecework wait job/$(piecework submit job.yaml)";
 
@@ -98,6 +99,12 @@ pub struct RunOptions {
 pub struct SubmitOptions {
     #[command(flatten)]
     pub files: ManifestSources,
+    /// Run the command at these times, written as in a crontab, such as '0 3 * * *' or @daily.
+    /// Replaces an earlier schedule of the same --name.
+    #[arg(long, value_name = "TIMES", requires = "name")]
+    #[arg(conflicts_with_all = ["files", "resume", "after", "after_failure", "after_any"])]
+    #[arg(conflicts_with_all = ["interactive", "tty", "gang"])]
+    pub schedule: Option<String>,
     #[command(flatten)]
     pub target: TargetOptions,
     #[command(flatten)]

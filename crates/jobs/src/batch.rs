@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
 use piecework_api::sweep::Continuation;
 use piecework_client::{
@@ -23,9 +23,14 @@ pub fn job_path(namespace: &str, name: &str) -> String {
     format!("{}/{}", jobs_path(namespace), escape(name))
 }
 
+/// Returns the path of a namespace's CronJobs.
+pub fn cron_jobs_path(namespace: &str) -> String {
+    format!("/apis/batch/v1/namespaces/{}/cronjobs", escape(namespace))
+}
+
 /// Returns the path of a CronJob.
 pub fn cron_job_path(namespace: &str, name: &str) -> String {
-    format!("/apis/batch/v1/namespaces/{}/cronjobs/{}", escape(namespace), escape(name))
+    format!("{}/{}", cron_jobs_path(namespace), escape(name))
 }
 
 /// Returns the name in a `CRONJOB` argument: `NAME` or `cronjob/NAME`.
@@ -50,6 +55,19 @@ pub fn parse_cron_job(argument: &str) -> Result<String, String> {
 /// Fails if the request fails.
 pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
     decode(&client.get(&job_path(namespace, name)).await?)
+}
+
+/// Fetches a CronJob.
+///
+/// # Errors
+///
+/// Fails if the request fails.
+pub async fn get_cron_job(
+    client: &ApiClient,
+    namespace: &str,
+    name: &str,
+) -> Result<CronJob, Failure> {
+    decode(&client.get(&cron_job_path(namespace, name)).await?)
 }
 
 /// Merges `spec` into the spec of an unfinished Job.

@@ -17,8 +17,7 @@ use crate::{batch, history::HistoryClient, limits::TRIGGER_ATTEMPTS};
 ///
 /// Fails if the concurrency policy forbids it, or if a request fails.
 pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Value, Failure> {
-    let path = batch::cron_job_path(namespace, name);
-    let cron_job = batch::decode(&client.get(&path).await?)?;
+    let cron_job = batch::get_cron_job(client, namespace, name).await?;
     let run = ManualRun { client, namespace, cron_job };
     if run.policy() != "Allow" && HistoryClient::discover(client).await?.is_none() {
         client.report(

@@ -26,7 +26,7 @@ const RUN: &str = "\
   ls *.csv | piecework run --host --each-line - -j 8 -- gzip -k {}";
 
 const SUBMIT: &str = "\
---after JOB         Start after this Job has succeeded
+--after JOB, --schedule '0 3 * * *'   Start after a Job; repeat as cron does
 
   piecework submit --name sweep --image sim:1 --array 0-999 -- sim --seed {}";
 

@@ -28,7 +28,7 @@ fn every_option_has_a_row_in_the_table_of_targets() {
     let command = OutputOptions::augment_args(command);
     let shown = command.get_arguments().filter(|argument| !argument.is_hide_set());
     assert_eq!(
-        BTreeSet::from_iter(shown.filter_map(|argument| argument.get_long())),
+        BTreeSet::from_iter(shown.filter_map(|argument| argument.get_long()).chain(["schedule"])),
         BTreeSet::from_iter(OPTIONS.iter().map(|(flag, _)| flag.trim_start_matches('-')))
     );
 }

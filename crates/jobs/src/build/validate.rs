@@ -7,6 +7,7 @@ use piecework_api::{
     defaults, kinds, strategy, validation,
 };
 use piecework_client::untyped::Failure;
+use piecework_codec::Codec;
 
 use crate::fields::encode;
 
@@ -16,7 +17,12 @@ use crate::fields::encode;
 ///
 /// Returns one failure for each invalid field.
 pub fn validate(job: &Job) -> Result<(), Failure> {
-    let Some(kind) = kinds::by_kind("batch/v1", "Job") else { return Ok(()) };
+    validate_as("Job", job)
+}
+
+/// Like [`validate`], for a Job or CronJob.
+pub(super) fn validate_as(kind: &str, job: &impl Codec) -> Result<(), Failure> {
+    let Some(kind) = kinds::by_kind("batch/v1", kind) else { return Ok(()) };
     let mut job = encode(job)?;
     // The server would assign these.
     job["metadata"]["namespace"] = "default".into();

@@ -1,0 +1,138 @@
+//! Creates or replaces the CronJob of `--schedule`.
+//!
+//! The CronJob owns the inputs of its runs, so they are deleted with it at the latest.
+
+use k8s_openapi::api::batch::v1::{CronJob, Job};
+use kube::ResourceExt;
+use piecework_api::{cron::annotations::DAYLIGHT_SAVING, items::INPUTS_LABEL};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, Reporter, append_query, watcher::list},
+};
+use piecework_explain::text::neutralize;
+use serde_json::json;
+
+use super::{
+    inputs::{CreatedInput, refers_to},
+    preflight::is_piecework,
+    request::SubmitRequest,
+};
+use crate::{
+    authorship::find_other_user,
+    batch::{cron_job_path, cron_jobs_path, decode, get_cron_job, jobs_path, list_typed},
+    build::schedule::{find_command_line, read_template},
+    fields::{MANAGED_BY_LABEL, MANAGER, encode},
+};
+
+/// Stores `cron_job`, and returns the server's version. Leaves `inputs` in place only if no CronJob
+/// can refer to them, so that the caller can then delete them.
+///
+/// # Errors
+///
+/// Fails if the name belongs to a manifest or another user, or if a request fails.
+pub async fn store(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    mut cron_job: CronJob,
+    inputs: &mut Vec<CreatedInput>,
+    reporter: &dyn Reporter,
+) -> Result<CronJob, Failure> {
+    let (namespace, name) = (cron_job.namespace().unwrap_or_default(), cron_job.name_any());
+    if !is_piecework(client).await? {
+        cron_job.annotations_mut().remove(DAYLIGHT_SAVING);
+    }
+    let earlier = match get_cron_job(client, &namespace, &name).await {
+        Err(failure) if failure.is_not_found() => None,
+        found => Some(found?),
+    };
+    let mut outcome = String::from("created");
+    if let Some(earlier) = &earlier {
+        let command = check_replaceable(client, request, earlier).await?;
+        outcome =
+            neutralize(&format!("replaced (it ran `{command}` at {})", earlier.spec.schedule));
+        if let Err(failure) = delete_unused_inputs(client, &namespace, &name).await {
+            reporter.report(&format!("Warning: failed to delete unused inputs: {failure}"));
+        }
+        cron_job.metadata = earlier.metadata.clone();
+        // The UID guards the update. The version changes with each run.
+        cron_job.metadata.resource_version = None;
+        cron_job.spec.suspend = earlier.spec.suspend;
+    }
+
+    let (object, used) = (encode(&cron_job)?, std::mem::take(inputs));
+    let result = match earlier {
+        Some(_) => client.put(&cron_job_path(&namespace, &name), &object).await,
+        None => client.post(&cron_jobs_path(&namespace), &object).await,
+    };
+    let stored: CronJob = match result {
+        Err(failure) if (400..500).contains(&failure.code()) => {
+            *inputs = used;
+            return Err(failure);
+        }
+        result => decode(&result?)?,
+    };
+    let server = request.server_url.as_ref().map(|url| format!(" on {url}")).unwrap_or_default();
+    reporter.report(&format!("cronjob/{name} {outcome}{server}"));
+    let owner =
+        json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": name, "uid": stored.uid()});
+    let metadata = json!({"labels": {MANAGED_BY_LABEL: MANAGER}, "ownerReferences": [owner]});
+    for input in used {
+        client.merge_patch(&input.path, &json!({"metadata": metadata})).await?;
+    }
+    Ok(stored)
+}
+
+/// Returns the command of `earlier`, if the caller has scheduled it.
+async fn check_replaceable(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    earlier: &CronJob,
+) -> Result<String, Failure> {
+    let name = earlier.name_any();
+    let refuse = |reason: &str| {
+        Failure::usage(format!("cannot replace cronjob/{name}: {reason}, or choose another --name"))
+    };
+    if earlier.metadata.deletion_timestamp.is_some() {
+        return Err(refuse("it is being deleted; wait for that"));
+    }
+    let run = Job { metadata: earlier.metadata.clone(), ..Job::default() };
+    if let Some(caller) = &request.caller
+        && let Some(user) = find_other_user(client, &run, caller).await?
+    {
+        return Err(refuse(&format!("it belongs to {user}; ask them to delete it")));
+    }
+    find_command_line(earlier).ok_or_else(|| refuse("it comes from a manifest; delete it first"))
+}
+
+/// Deletes the inputs of a CronJob that neither its template nor a Job uses.
+///
+/// This precedes a replacement, which thus keeps the inputs of the version that it replaces: the
+/// controller may still start a run from that.
+async fn delete_unused_inputs(
+    client: &ApiClient,
+    namespace: &str,
+    name: &str,
+) -> Result<(), Failure> {
+    // Inputs are listed first, so that none belongs to a newer version of the CronJob.
+    let mut inputs = Vec::new();
+    for resource in ["secrets", "configmaps"] {
+        let path = format!("/api/v1/namespaces/{}/{resource}", escape(namespace));
+        let selector = format!("{MANAGED_BY_LABEL}={MANAGER}");
+        let (found, _) =
+            list(client, &append_query(&path, &[("labelSelector", &selector)])).await?;
+        inputs.extend(found.into_iter().map(|input| (path.clone(), input["metadata"].clone())));
+    }
+    let cron_job = get_cron_job(client, namespace, name).await?;
+    let mut users = list_typed::<Job>(client, &jobs_path(namespace)).await?;
+    users.push(read_template(&cron_job).into());
+    for (path, metadata) in inputs {
+        let object_name = metadata["name"].as_str().unwrap_or_default();
+        let reference = metadata["labels"][INPUTS_LABEL].as_str().unwrap_or(object_name);
+        if metadata["ownerReferences"][0]["uid"] == json!(cron_job.uid())
+            && !users.iter().any(|job| refers_to(job, reference))
+        {
+            client.delete(&format!("{path}/{}", escape(object_name)), &json!({})).await?;
+        }
+    }
+    Ok(())
+}
