@@ -32,6 +32,17 @@ const EXPORTS_THE_SAME_ITEMS: &str = r#"
     kubectl logs -l job-name=export | sort -n | equals $'7\n10'
 "#;
 
+const REPLACES_AND_RUNS_A_SCHEDULE: &str = r#"
+    for word in old new; do
+        exits 0 piecework submit --name leap --schedule '7 3 29 2 *' --image busybox \
+            --each word=$word -- echo {}
+    done
+    exits 0 piecework trigger leap
+    exits 0 piecework wait leap
+    piecework results leap | equals new
+    piecework why leap | grep 'The next run is due'
+"#;
+
 const CANCELS_A_JOB_THAT_CAN_RUN_AGAIN: &str = r#"
     exits 0 piecework submit --name long --image busybox --array 5 --shell -- 'sleep ${T:-999}; echo {}'
     exits 0 piecework cancel long
@@ -130,6 +141,7 @@ const CANCELS_A_SUSPENDED_JOB: &str = r#"
 /// Runs each case in the cluster.
 pub fn check(cluster: &Cluster) {
     for script in [
+        REPLACES_AND_RUNS_A_SCHEDULE,
         RERUNS_FAILED_ITEMS,
         EXPORTS_THE_SAME_ITEMS,
         CANCELS_A_JOB_THAT_CAN_RUN_AGAIN,

@@ -78,7 +78,8 @@ pub struct DescribeOptions {
   piecework logs job/sweep --failed
   piecework logs pod/web -c proxy --tail 20")]
 pub struct LogsOptions {
-    /// The Pod or Job to read logs from, as `NAME`, `pod/NAME` or `job/NAME`.
+    /// The Pod or Job to read logs from, as `NAME`, `pod/NAME` or `job/NAME`. A schedule, as `NAME`
+    /// or `cronjob/NAME`, means its last run.
     #[arg(value_name = "NAME | TYPE/NAME", required_unless_present = "selector")]
     pub target: Option<String>,
     /// The container to read logs from. Equivalent to `--container`.

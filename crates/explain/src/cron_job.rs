@@ -32,6 +32,8 @@ pub struct CronJobSnapshot {
     pub cron_job: CronJob,
     /// At least the Jobs that it controls.
     pub jobs: Vec<Arc<Job>>,
+    /// The name of its last Job, which may have been deleted, if that is known.
+    pub last_run: Option<String>,
     /// Its Events.
     pub events: Vec<Event>,
     /// The admission webhooks, if an Event names one.
@@ -68,7 +70,8 @@ impl CronJobSnapshot {
     pub fn select_job(&self) -> Option<&str> {
         let children = self.jobs.iter().filter(|job| is_controlled(&self.cron_job, job));
         let newest = children.max_by_key(|job| job.metadata.creation_timestamp.clone());
-        self.list_active().next().or_else(|| newest?.metadata.name.as_deref())
+        let known = self.list_active().next().or(self.last_run.as_deref());
+        known.or_else(|| newest?.metadata.name.as_deref())
     }
 
     /// Explains the CronJob, supposing that its controller's time zone is `local_zone`.

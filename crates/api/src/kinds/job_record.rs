@@ -27,7 +27,7 @@ pub static JOB_RECORD: Kind = Kind {
         Subresource { name: "log", verbs: &["get", "update"], response_kind: None },
         Subresource { name: "statistics", verbs: &["get"], response_kind: None },
     ],
-    field_labels: &[("outcome", "/outcome"), ("rerunOf", "/rerunOf")],
+    field_labels: &[("cronJob", "/cronJob"), ("outcome", "/outcome"), ("rerunOf", "/rerunOf")],
     ..DEFAULT_KIND
 };
 

@@ -14,6 +14,7 @@ use piecework_client::{
 };
 use piecework_jobs::{
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
+    scheduled_runs::{check_argument, resolve_to_job},
     sweep::Sweep,
 };
 use serde_json::Value;
@@ -35,14 +36,20 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
     }
+    let namespace = resolve_namespace(context, &options.scope).to_string();
+    if let Some(target) = &mut options.target
+        && check_argument(target).is_ok()
+        && (options.job.is_set() || !is_pod(context, &namespace, target).await)
+    {
+        let job = resolve_to_job(&context.client, &namespace, target).await?;
+        if job != *target
+            || Sweep::find_available(&context.client.silence(), &namespace, &job).await.is_ok()
+        {
+            *target = format!("job/{job}");
+        }
+    }
     if options.job.is_set() {
         return job_logs::print_selected(context, &options).await;
-    }
-    let namespace = resolve_namespace(context, &options.scope).to_string();
-    if let Some(name) = options.target.as_mut().filter(|target| !target.contains('/'))
-        && is_only_a_job(context, &namespace, name).await
-    {
-        name.insert_str(0, "job/");
     }
     if job_logs::print_if_archived(context, &mut options).await? {
         return Ok(());
@@ -95,11 +102,11 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
         .await
 }
 
-/// Returns whether a Job has this name and no Pod does. As in kubectl, a Pod comes first.
-async fn is_only_a_job(context: &Context, namespace: &str, name: &str) -> bool {
+/// Returns whether a Pod may have this name. As in kubectl, it comes before a Job.
+async fn is_pod(context: &Context, namespace: &str, name: &str) -> bool {
     let pod = format!("/api/v1/namespaces/{}/pods/{}", escape(namespace), escape(name));
-    context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
-        && Sweep::find_available(&context.client.silence(), namespace, name).await.is_ok()
+    !name.contains('/')
+        && !context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
 }
 
 /// Copies a log to stdout byte for byte.

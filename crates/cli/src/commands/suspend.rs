@@ -2,7 +2,10 @@
 
 use clap::Args;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{batch, control, history::parse_job};
+use piecework_jobs::{
+    control,
+    scheduled_runs::{Named, check_argument, resolve},
+};
 
 use super::select::resolve_namespace;
 use crate::{Context, JobAccess, JobQuery, options::Scope};
@@ -19,34 +22,16 @@ Examples:
 )]
 pub struct SuspendOptions {
     /// The Jobs or CronJobs, as `NAME`, `job/NAME` or `cronjob/NAME`.
-    #[arg(required = true, value_name = "JOB", value_parser = parse_workload)]
-    workloads: Vec<Workload>,
+    #[arg(required = true, value_name = "JOB", value_parser = check_argument)]
+    workloads: Vec<String>,
     #[command(flatten)]
     scope: Scope,
 }
 
 impl SuspendOptions {
     pub(crate) fn build_job_query(&self) -> JobQuery {
-        let names = self.workloads.iter().filter_map(|workload| match workload {
-            Workload::Job(name) => Some(name),
-            Workload::CronJob(_) => None,
-        });
-        JobQuery::new(JobAccess::Control, &self.scope, names)
+        JobQuery::new(JobAccess::Control, &self.scope, &self.workloads)
     }
-}
-
-/// A Job or CronJob on a command line.
-#[derive(Debug, Clone)]
-pub(super) enum Workload {
-    Job(String),
-    CronJob(String),
-}
-
-pub(super) fn parse_workload(argument: &str) -> Result<Workload, &'static str> {
-    parse_job(argument)
-        .map(Workload::Job)
-        .or_else(|_| batch::parse_cron_job(argument).map(Workload::CronJob))
-        .map_err(|_| "expected NAME, job/NAME or cronjob/NAME; `piecework history` lists Jobs and their owners")
 }
 
 /// Suspends or resumes each workload.
@@ -70,15 +55,15 @@ pub async fn set_suspended(
 async fn update(
     context: &Context,
     namespace: &str,
-    workload: &Workload,
+    workload: &str,
     suspend: bool,
 ) -> Result<(), Failure> {
-    let result = match workload {
-        Workload::Job(name) => {
+    let result = match &resolve(&context.client, namespace, workload).await? {
+        Named::Job(name) => {
             let job = control::find_job(&context.client, namespace, name).await?;
             control::set_job_suspended(&context.client, &job, suspend).await?
         }
-        Workload::CronJob(name) => {
+        Named::Schedule(name) => {
             control::set_cron_job_suspended(&context.client, namespace, name, suspend).await?
         }
     };

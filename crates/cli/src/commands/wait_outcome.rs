@@ -19,7 +19,8 @@ use piecework_explain::text::format_title;
 use piecework_jobs::{
     batch,
     collect::collects_files,
-    history::{HistoryClient, parse_job},
+    history::HistoryClient,
+    scheduled_runs::{check_argument, resolve_to_job},
     status::determine_outcome,
     sweep::{Sweep, is_here},
 };
@@ -215,9 +216,11 @@ async fn find_jobs(
 ) -> Result<Vec<(SelectedObject, Result<AwaitedJob, Failure>)>, Failure> {
     let not_a_job =
         |name: &str| Failure::usage(format!("{name:?} is not a Job; add --for CONDITION"));
+    let namespace = super::select::resolve_namespace(context, &options.scope);
     let mut targets = vec!["jobs.batch".to_owned()];
     for name in list_names(options) {
-        targets.push(parse_job(name).map_err(|_| not_a_job(name))?);
+        check_argument(name).map_err(|_| not_a_job(name))?;
+        targets.push(resolve_to_job(&context.client, namespace, name).await?);
     }
     let selection = Selection {
         targets: &targets,

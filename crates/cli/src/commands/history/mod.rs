@@ -15,7 +15,9 @@ use piecework_api::{
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    history::{AttemptFilter, HistoryClient, identify_record, parse_job},
+    batch::get_cron_job,
+    history::{AttemptFilter, HistoryClient, identify_record},
+    scheduled_runs::{self, Named, check_argument},
     sweep::Sweep,
 };
 use piecework_manifests::{json, yaml};
@@ -46,8 +48,9 @@ const ROWS_PER_BLOCK: usize = 10_000;
   piecework history sweep --failed
   piecework history --limit 10 -o json")]
 pub struct HistoryOptions {
-    /// Show the runs and attempts of this Job: NAME, job/NAME or a UID.
-    #[arg(value_name = "JOB", value_parser = parse_job)]
+    /// Show the runs and attempts of this Job: NAME, job/NAME or a UID. For a schedule, NAME or
+    /// cronjob/NAME, list its runs.
+    #[arg(value_name = "JOB", value_parser = check_argument)]
     pub job: Option<String>,
     #[command(flatten)]
     pub scope: Scope,
@@ -103,11 +106,26 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
     let Some(job) = &options.job else {
         let namespace = (!options.all_namespaces).then_some(namespace);
         if !options.purge {
-            return list_jobs(context, &history, namespace, &options).await;
+            return list_jobs(context, &history, namespace, None, &options).await;
         }
         history.purge_all(namespace).await?;
         let scope = describe_scope(namespace);
         return terminal.write_line(&format!("history of finished Jobs in {scope} purged"));
+    };
+    let job = &match scheduled_runs::resolve(&context.client, namespace, job).await? {
+        Named::Job(job) => job,
+        Named::Schedule(name) if options.purge || options.manifest => {
+            return Err(Failure::usage(format!(
+                "--purge and --manifest need a Job, but {name} is a schedule; name one of its runs"
+            )));
+        }
+        Named::Schedule(name) => {
+            // A misspelled name is an error, not an empty list.
+            if scheduled_runs::find_last_run(&context.client, namespace, &name).await?.is_none() {
+                get_cron_job(&context.client, namespace, &name).await?;
+            }
+            return list_jobs(context, &history, Some(namespace), Some(&name), &options).await;
+        }
     };
     let sweep = Sweep::find(&context.client, namespace, job).await?;
     let original = identify_record(namespace, find_original_uid(&sweep.newest.job));
@@ -140,16 +158,18 @@ async fn list_jobs(
     context: &Context,
     history: &HistoryClient,
     namespace: Option<&str>,
+    schedule: Option<&str>,
     options: &HistoryOptions,
 ) -> Result<(), Failure> {
     let labels = options.selector.as_deref().unwrap_or_default();
     let now = context.clock.now();
     let since = options.since.map(|since| since.resolve(now).as_second());
     // A list that the server has filtered could lack the newest run of a sweep.
-    let mut labelled = BTreeSet::<String>::new();
-    if !labels.is_empty() {
-        let matches = history.list(namespace, labels, "");
-        labelled = matches.map_ok(|run| find_sweep_uid(&run).to_owned()).try_collect().await?;
+    let mut selected = None::<BTreeSet<String>>;
+    if !labels.is_empty() || schedule.is_some() {
+        let fields = schedule.map(scheduled_runs::format_record_selector).unwrap_or_default();
+        let matches = history.list(namespace, labels, &fields);
+        selected = Some(matches.map_ok(|run| find_sweep_uid(&run).to_owned()).try_collect().await?);
     }
     let mut seen = BTreeSet::new();
     let is_listed = |record: &JobRecord| {
@@ -157,7 +177,7 @@ async fn list_jobs(
         let is_newest = seen.insert((record.metadata.namespace.clone(), uid.to_owned()));
         let end = record.finished_at.or(record.deleted_at);
         let is_selected = end.is_none_or(|end| Some(end.as_second()) >= since)
-            && (labels.is_empty() || labelled.contains(uid))
+            && selected.as_ref().is_none_or(|selected| selected.contains(uid))
             && (!options.failed || SweepStatus::from_record(record).outcome == JobOutcome::Failed);
         ready(is_newest && is_selected)
     };
@@ -173,7 +193,8 @@ async fn list_jobs(
     let listed: Vec<_> = records.by_ref().take(shown).try_collect().await?;
     let is_wide = options.has_format("wide");
     let rows = stream::iter(tables::format_jobs(&listed, namespace.is_none(), is_wide, now));
-    let if_empty = format!("No Jobs found in the history of {}.", describe_scope(namespace));
+    let scope = schedule.map_or(describe_scope(namespace), |name| format!("cronjob/{name}"));
+    let if_empty = format!("No Jobs found in the history of {scope}.");
     print_table(&context.terminal, rows.map(Ok), is_wide, &if_empty).await?;
     if records.try_next().await?.is_some() {
         let note = format!("Only the newest {shown} Jobs are shown; list all with --limit 0.");

@@ -11,8 +11,8 @@ use piecework_api::items::Parameters;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     collect::{Downloader, collects_files},
-    history::parse_job,
     results::ResultReader,
+    scheduled_runs::{check_argument, resolve_to_job},
 };
 use piecework_logs::Stream;
 
@@ -32,8 +32,8 @@ use crate::{Context, options::Scope};
   piecework results sweep -o table --sort=-accuracy
   piecework results sweep -o csv > sweep.csv")]
 pub struct ResultsOptions {
-    /// The Job: NAME, job/NAME or a UID. Its reruns are included.
-    #[arg(value_name = "JOB", value_parser = parse_job)]
+    /// The Job: NAME, job/NAME or a UID. Its reruns are included. A schedule means its last run.
+    #[arg(value_name = "JOB", value_parser = check_argument)]
     pub job: String,
     #[command(flatten)]
     pub scope: Scope,
@@ -60,7 +60,8 @@ pub struct ResultsOptions {
 /// result. Also fails if the Job does not exist, or if a request or a write fails.
 pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
     let (terminal, namespace) = (&context.terminal, resolve_namespace(context, &options.scope));
-    let mut reader = ResultReader::open(&context.client, namespace, &options.job).await?;
+    let job = resolve_to_job(&context.client, namespace, &options.job).await?;
+    let mut reader = ResultReader::open(&context.client, namespace, &job).await?;
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
     let partial = partial.transpose()?;
     let has_files = collects_files(&reader.job);
