@@ -186,9 +186,14 @@ fn files_guide_works_rootless() {
     check_rootless("docs/how-to/files.md");
 }
 
+#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+fn queue_guide_works_rootless() {
+    check_rootless("docs/how-to/queue.md");
+}
+
 #[host_test(Root)]
 fn cron_guide_works() {
-    check_as_root("docs/how-to/cron.md", SHELL_WITH_SERVER);
+    check_as_root("docs/how-to/cron.md", "piecework with --allow-host-processes -- bash");
 }
 
 #[host_test(Root)]
