@@ -12,6 +12,7 @@ use piecework_api::{
 use crate::{
     Archive, Cursor, MAX_PAGE_ITEMS, PageRequest, Result, attempts, changes,
     connection::{Connection, Json, compress},
+    outputs,
     records::{self, JobRow},
 };
 
@@ -105,14 +106,17 @@ impl Archive {
 
 pub(crate) fn summarize(db: &Connection, job: i64) -> Result<ItemSummary> {
     let (mut succeeded, mut whole) = (Vec::new(), Vec::new());
-    db.query_all("SELECT attempt FROM attempts WHERE job = ? AND NOT failed", [job], |row| {
+    let damaged = outputs::list_damaged(db, job)?;
+    db.query_all("SELECT attempt, seq FROM attempts WHERE job = ? AND NOT failed", [job], |row| {
         if let Ok(Json::<Attempt>(attempt)) = row.get(0)
             && attempt.container_role == ContainerRole::Main
             && attempt.has_succeeded()
         {
             let index = attempt.index.unwrap_or(0);
             succeeded.push(index);
-            whole.extend((attempt.output == OutputState::Complete).then_some(index));
+            if attempt.output == OutputState::Complete && !damaged.contains(&row.get(1)?) {
+                whole.push(index);
+            }
         }
         Ok(())
     })?;

@@ -4,6 +4,7 @@
 //! without a row is therefore an orphan.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, ErrorKind, Read, Write},
     path::{Path, PathBuf},
@@ -219,6 +220,23 @@ pub(crate) fn open(db: &Connection, job_uid: &str, id: &str) -> Result<(Attempt,
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
         _ => Ok((Attempt { output: OutputState::Lost, ..attempt }, Box::new(io::empty()))),
     }
+}
+
+/// Returns the attempts of a Job whose output file is missing or has another size.
+pub(crate) fn list_damaged(db: &Connection, job: i64) -> Result<BTreeSet<i64>> {
+    let sql = "SELECT attempt, size, file FROM outputs WHERE job = ? AND file IS NOT NULL";
+    let rows: Vec<(i64, i64, Option<String>)> = db.query_all(sql, [job], |row| row.try_into())?;
+    let mut damaged = BTreeSet::new();
+    for (attempt, size, file) in rows {
+        match resolve_file(db, file).map(fs::metadata) {
+            Some(Ok(found)) if found.len() == size.unsigned_abs() => {}
+            Some(Err(error)) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
+            _ => {
+                damaged.insert(attempt);
+            }
+        }
+    }
+    Ok(damaged)
 }
 
 /// Returns the names of the files that a database refers to.
