@@ -82,6 +82,11 @@ impl Context {
         }
     }
 
+    /// Makes suggested commands repeat `flags`.
+    fn for_server(self, flags: &ServerFlags) -> Self {
+        Self { client: self.client.with_server_options(&flags.format(None)), ..self }
+    }
+
     /// Returns the contexts of the further runs, and then this one.
     fn iter_all(&self) -> impl Iterator<Item = &Self> {
         self.runs.iter().chain([self])
@@ -95,6 +100,7 @@ pub fn run_verb(
     verb: Verb,
     not_found_hint: Option<String>,
 ) -> futures::future::LocalBoxFuture<'static, u8> {
+    let context = context.for_server(verb.server());
     // Boxed so that the future is compiled in this crate instead of in each caller.
     Box::pin(async move { run_with_context(&context, verb, not_found_hint).await })
 }

@@ -35,10 +35,13 @@ impl ServerFlags {
 
     /// Returns the `results` command for a Job on this server.
     pub(crate) fn suggest_results(&self, client: &ApiClient, namespace: &str, job: &str) -> String {
-        let flags =
-            self.to_arguments((namespace != client.default_namespace()).then_some(namespace));
-        let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));
+        let flags = self.format((namespace != client.default_namespace()).then_some(namespace));
         format!("piecework results {job}{flags}")
+    }
+
+    /// Formats [`Self::to_arguments`] for the end of a command line.
+    pub(crate) fn format(&self, namespace: Option<&str>) -> String {
+        self.to_arguments(namespace).iter().map(|word| format!(" {}", quote(word))).collect()
     }
 }
 

@@ -17,10 +17,17 @@ fn a_damaged_output_fails_every_reader_and_can_be_computed_alone() {
                 exits 1 piecework $reader
                 grep 'piecework rerun a --index 2$' err
             done
+            exits 1 piecework results a --data-dir ../data
+            grep 'piecework rerun a --index 2 --data-dir ../data$' err
             piecework rerun a --index 2 > /dev/null
             piecework results a | cmp - expected
             sort ran | xargs | equals '1 2 2 3'
         done
+
+        rm ran ../data/history/1/outputs/*
+        piecework run --name a --resume --host --array 1-3 -k --shell -- \
+            'echo {} >> ran; echo {}; [ {} != 2 ] || cat random' | cmp - expected
+        equals 2 < ran
     "#;
     Shell::new(Account::Root).check(script);
 }

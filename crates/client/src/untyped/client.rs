@@ -29,12 +29,29 @@ pub struct ApiClient {
     client: kube::Client,
     reporter: Arc<dyn Reporter + Send + Sync>,
     reported_warnings: Arc<Mutex<BTreeSet<String>>>,
+    server_options: Arc<str>,
 }
 
 impl ApiClient {
     /// Wraps `client`. Server warnings are passed to `reporter`.
     pub fn new(client: kube::Client, reporter: impl Reporter + Send + Sync + 'static) -> Self {
-        Self { client, reporter: Arc::new(reporter), reported_warnings: Arc::default() }
+        Self {
+            client,
+            reporter: Arc::new(reporter),
+            reported_warnings: Arc::default(),
+            server_options: Arc::default(),
+        }
+    }
+
+    /// Sets the options that chose the server, quoted for a shell and each preceded by a space.
+    #[must_use]
+    pub fn with_server_options(self, options: &str) -> Self {
+        Self { server_options: options.into(), ..self }
+    }
+
+    /// Returns what a suggested command must end with to reach the same server.
+    pub fn server_options(&self) -> &str {
+        &self.server_options
     }
 
     /// Returns the wrapped client.
@@ -44,7 +61,7 @@ impl ApiClient {
 
     /// Returns a client that collects its own [`Self::warnings`] and reports nothing.
     pub fn silence(&self) -> Self {
-        Self::new(self.client.clone(), super::Silent)
+        Self::new(self.client.clone(), super::Silent).with_server_options(&self.server_options)
     }
 
     /// Returns the destination of notes and warnings.

@@ -277,7 +277,7 @@ impl Downloader {
     ///
     /// Returns [`Failure::Incomplete`] if a file is missing or not in its place.
     pub fn ensure_whole(&self) -> Result<(), Failure> {
-        self.report.lock().ensure_whole(&Continuation::from_job(&self.job).name, &self.directory)
+        self.report.lock().ensure_whole(&self.client, &self.job, &self.directory)
     }
 }
 

@@ -6,12 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use piecework_api::items::ItemIndexes;
-use piecework_client::untyped::Failure;
+use k8s_openapi::api::batch::v1::Job;
+use piecework_api::{items::ItemIndexes, sweep::Continuation};
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{count, format_bytes, neutralize, shorten};
 
 use super::FAILED_DIRECTORY;
-use crate::limits::MAX_LISTED_FILE_PROBLEMS;
+use crate::{limits::MAX_LISTED_FILE_PROBLEMS, output::missing::suggest_rerun};
 
 /// A longer list of indexes is cut.
 const MAX_LIST_BYTES: usize = 1000;
@@ -93,7 +94,12 @@ impl Report {
         neutralize(&summary)
     }
 
-    pub fn ensure_whole(&self, job_name: &str, directory: &Path) -> Result<(), Failure> {
+    pub fn ensure_whole(
+        &self,
+        client: &ApiClient,
+        job: &Job,
+        directory: &Path,
+    ) -> Result<(), Failure> {
         let total = self.missing.len() + self.unwritten.len() + self.conflicts.len();
         if total == 0 {
             return Ok(());
@@ -115,12 +121,18 @@ impl Report {
             format!("{} of item {index} {problem}; see {kept}", path.display())
         });
         let lines = missing.chain(self.unwritten.iter().cloned()).chain(conflicts);
+        let job_name = Continuation::from_job(job).name;
         let mut message = format!("not all files of job/{job_name} are in place:");
         for line in lines.take(MAX_LISTED_FILE_PROBLEMS) {
             message += &format!("\n  {}", neutralize(&line));
         }
         if total > MAX_LISTED_FILE_PROBLEMS {
             message += &format!("\n  and {} more", total - MAX_LISTED_FILE_PROBLEMS);
+        }
+        if !self.missing.is_empty() {
+            let items: ItemIndexes = self.missing.values().flatten().copied().collect();
+            let command = suggest_rerun(client, job, &items);
+            message += &format!("\n  if they are gone, compute them again: {command}");
         }
         if !self.conflicts.is_empty() && !self.has_shared_paths() {
             message +=

@@ -516,7 +516,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         let mut missing = MissingOutput::default();
         readers.iter().for_each(|reader| missing.merge(reader.missing.take()));
         unrecorded.iter().for_each(|index| missing.add_lost(Some(index), NOT_RECORDED));
-        missing.ensure_empty(&first.sources.job)?;
+        missing.ensure_empty(first.client, &first.sources.job)?;
         if readers.iter().all(|reader| reader.printed.borrow().is_empty()) {
             let name = Continuation::from_job(&first.sources.job).name;
             first.client.report(&format!("No matching attempts of job/{name}."));

@@ -15,7 +15,9 @@ use piecework_jobs::{
     fields::{encode, uses_batches},
     history::{AttemptFilter, HistoryClient, parse_job},
     lease::ReaderLease,
-    output::{job_reader::JobLogReader, sources::JobSources, stream::ReadOptions},
+    output::{
+        job_reader::JobLogReader, missing::suggest_rerun, sources::JobSources, stream::ReadOptions,
+    },
     sweep::{Share, Sweep},
 };
 
@@ -94,8 +96,8 @@ impl SweepSources {
         }
         if executions.is_empty() && !unrecorded.is_empty() {
             return Err(Failure::Incomplete(format!(
-                "the selected output of job/{name} is no longer stored; to compute it again: \
-                 piecework rerun {name} --index {unrecorded}"
+                "the selected output of job/{name} is no longer stored; to compute it again: {}",
+                suggest_rerun(&sweep.reader.client, &sweep.newest.job, &unrecorded)
             )));
         } else if executions.is_empty() {
             executions.push((sweep.reader.locate_output(&sweep.newest).await?, None));

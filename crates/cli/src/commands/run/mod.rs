@@ -134,6 +134,7 @@ pub fn run(
     // Boxed so that the future is compiled in this crate instead of in each caller.
     Box::pin(async move {
         let context = Context::new(client, request.output.open_terminal());
+        let context = context.for_server(&request.server_flags);
         run_with_context(&context, workload, request, interrupts).await
     })
 }
