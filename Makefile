@@ -116,7 +116,7 @@ test-sweeps: ## Check the results of sweeps under faults (ROUNDS=300, SEED)
 	$(CARGO) xtask sweeps $(ROUNDS:%=--rounds %) $(SEED:%=--seed %)
 
 .PHONY: test-engines
-test-engines: ## Run six workflow engines, Dask, PyTorch, MPI and Spark (or ENGINES="luigi mpi")
+test-engines: ## Run the engines and libraries in examples/engines (or ENGINES="luigi hydra")
 	@scripts/setup build run engines
 	$(BUILD_DEBUG)
 	scripts/test-engines target/debug/piecework $(ENGINES)
