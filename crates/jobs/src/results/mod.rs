@@ -354,6 +354,6 @@ impl<'a> ResultReader<'a> {
                 "try `piecework why {name}`, then `piecework rerun {name} --failed`"
             ));
         }
-        self.missing.ensure_empty(&self.client, &self.job)
+        self.missing.ensure_empty(self.client, &self.job)
     }
 }
