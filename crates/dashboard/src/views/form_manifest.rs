@@ -80,8 +80,10 @@ fn build_manifest(form: &QuickJob, devices: Option<(String, u16)>) -> Result<Str
         name: Some(form.name.trim().to_owned()).filter(|name| !name.is_empty()),
         image: Some(form.image.trim().to_owned()),
         sources: vec![source],
+        is_queued: devices.is_none(),
         execution: ExecutionSpec {
-            parallelism: Some(parse_number("parallelism", &form.parallelism)?),
+            // One is also the default, with which the items queue.
+            parallelism: Some(parse_number("parallelism", &form.parallelism)?).filter(|n| *n != 1),
             ..parse_limits(&form.cpus, &form.memory, &form.timeout)?
         },
         ..CommandSpec::default()

@@ -4,11 +4,13 @@ use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
+    extensions::SUBMITTED_AT_ANNOTATION,
     history::{GROUP, RESOURCE},
     items::has_item_records,
     sweep::Continuation,
 };
 use piecework_client::{
+    clock::{Clock, SystemClock},
     path::escape,
     untyped::{
         ApiClient, Failure, append_query, discovery::Resources, object::SelectedObject,
@@ -18,6 +20,7 @@ use piecework_client::{
 use serde_json::{Value, json};
 
 use crate::{
+    access::job_spec_mut,
     batch::decode,
     fields::{format_selector, is_command_job, owns},
     sweep::Share,
@@ -106,6 +109,13 @@ impl CreatedJob {
         let pods = list(client, &path).await?.0.into_iter().map(|pod| decode(&pod));
         pods.filter(|pod| pod.as_ref().map_or(true, |pod| owns(&self.job, pod))).collect()
     }
+}
+
+/// Gives the Pods of a Job that is about to be created their place in the scheduler's queue.
+pub fn record_submission_time(job: &mut Job) {
+    let metadata = job_spec_mut(job).template.metadata.get_or_insert_default();
+    let annotations = metadata.annotations.get_or_insert_default();
+    annotations.insert(SUBMITTED_AT_ANNOTATION.into(), SystemClock.now().to_string());
 }
 
 /// Deletes the Job with foreground propagation and a UID precondition.

@@ -45,17 +45,17 @@ pub async fn apply(client: &ApiClient, job: &mut Job, request: &SubmitRequest) {
     if !uses_batches(job)
         && is_eligible(job)
         && !request.has_live_output
-        && !has_default_memory_limit(client, job).await
+        && !has_default_limit(client, job, "memory").await
     {
         set_annotation(job, BATCH_ANNOTATION, BatchSize::Auto.to_string());
     }
 }
 
-/// Returns whether a LimitRange has the effect of `--memory` on the Job's Pods.
-async fn has_default_memory_limit(client: &ApiClient, job: &Job) -> bool {
+/// Returns whether a LimitRange has the effect of `--cpus` or `--memory` on the Job's Pods.
+pub(super) async fn has_default_limit(client: &ApiClient, job: &Job, resource: &str) -> bool {
     let namespace = job.namespace().unwrap_or_default();
     let path = format!("/api/v1/namespaces/{}/limitranges", escape(&namespace));
     let ranges = list_typed::<LimitRange>(client, &path).await.unwrap_or_default();
     let limits = ranges.iter().flat_map(|range| &range.spec).flat_map(|spec| &spec.limits);
-    limits.flat_map(|limit| &limit.default).any(|default| default.contains_key("memory"))
+    limits.flat_map(|limit| &limit.default).any(|default| default.contains_key(resource))
 }

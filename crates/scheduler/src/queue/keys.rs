@@ -8,7 +8,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::gang;
+use piecework_api::{extensions::SUBMITTED_AT_ANNOTATION, gang};
 use piecework_codec::Codec;
 
 use crate::{claims, filter, lifetime, preemption, requests::Demand, unit::priority};
@@ -18,6 +18,8 @@ use crate::{claims, filter, lifetime, preemption, requests::Demand, unit::priori
 pub(crate) struct QueuePosition {
     priority: Reverse<i32>,
     pub(super) created: Option<Timestamp>,
+    /// Keeps commands that were submitted within one second in order.
+    submitted: Option<Timestamp>,
     pub(super) namespace: Arc<str>,
     /// Length and name. Timestamps have one-second resolution, and sorting by length keeps an
     /// Indexed Job's Pods in index order.
@@ -28,9 +30,11 @@ pub(crate) struct QueuePosition {
 impl QueuePosition {
     pub(crate) fn from_pod(pod: &Pod) -> Self {
         let meta = &pod.metadata;
+        let submitted = meta.annotations.as_ref().and_then(|all| all.get(SUBMITTED_AT_ANNOTATION));
         QueuePosition {
             priority: Reverse(priority(pod)),
             created: meta.creation_timestamp.as_ref().map(|time| time.0),
+            submitted: submitted.and_then(|time| time.parse().ok()),
             namespace: meta.namespace.as_deref().unwrap_or_default().into(),
             name: meta.name.as_deref().map(|name| (name.len(), name.into())).unwrap_or_default(),
             uid: meta.uid.as_deref().unwrap_or_default().into(),
