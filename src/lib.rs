@@ -10,6 +10,7 @@
 //! - [`client`] connects to an API server in another process.
 //! - [`data_dir`] creates data directories, and [`host`] finds the host's name and address.
 //! - `doctor` checks whether the host can run containers.
+//! - `personal` starts and stops the server of a user who has none.
 //! - `transfer` moves an item's files in a Pod on Kubernetes.
 //! - [`process`] sets up logging, signals, rootless mode and the async runtime.
 //!
@@ -35,6 +36,7 @@ pub mod data_dir;
 mod doctor;
 pub mod host;
 mod node;
+mod personal;
 pub mod process;
 mod team;
 mod transfer;

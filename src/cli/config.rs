@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args, ValueEnum};
 
-use crate::config::to_variable_name;
+use crate::config::{find_key, to_variable_name};
 
 #[derive(Debug, Clone, Args)]
 pub struct ConfigFlags {
@@ -27,7 +27,7 @@ pub enum LogFormat {
 
 /// Names the flag's variable in its help. [`Arg::env`] would also make clap read the variable.
 pub(super) fn add_variable_to_help(mut flag: Arg) -> Arg {
-    let Some(variable) = flag.get_long().map(to_variable_name) else { return flag };
+    let Some(variable) = find_key(&flag).map(to_variable_name) else { return flag };
     if let Some(help) = flag.get_long_help().cloned() {
         flag = flag.long_help(format!("{help} [env: {variable}]"));
     }

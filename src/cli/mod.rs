@@ -12,6 +12,7 @@ pub mod generate;
 pub mod help;
 pub mod history;
 pub mod node;
+pub mod personal;
 pub mod registry;
 pub mod run;
 pub mod scheduling;
@@ -182,6 +183,8 @@ pub struct ServerOptions {
     pub token_auth_file: Option<PathBuf>,
     #[command(flatten)]
     pub history: history::HistoryFlags,
+    #[command(flatten)]
+    pub personal: personal::PersonalFlags,
 }
 
 /// Returns a warning for each flag that configures a disabled component.

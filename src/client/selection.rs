@@ -16,16 +16,22 @@ use super::{
     interactive::connect,
     kubeconfig::{infer_config, load_config},
     local_jobs::LocalHistory,
-    offline, print_note,
+    offline, personal_server, print_note,
     reconnect::LocalServer,
 };
 use crate::{
     data_dir,
+    personal::{
+        self, launch,
+        record::{ServerRecord, ServerState, read_state},
+    },
     team::{Login, client::sign_in},
 };
 
 /// A local server that neither answers nor refuses within this time is assumed to be busy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// For this long after a personal server's exit, its user may think that it still runs.
+const RECENT_EXIT: Duration = Duration::from_secs(3600);
 
 /// A client and what it is connected to.
 pub struct Connection {
@@ -74,6 +80,23 @@ impl Selection {
         }
     }
 
+    /// Starts the directory's personal server if it has only exited for lack of work.
+    ///
+    /// # Errors
+    ///
+    /// Fails if it cannot start.
+    pub async fn wake(self) -> anyhow::Result<Self> {
+        match self {
+            Self::Directory { path, stopped_url: Some(_), team_error: None }
+                if read_state(&path) == Some(ServerState::Idle) =>
+            {
+                launch::start(&path).await?;
+                probe_directory(path).await
+            }
+            other => Ok(other),
+        }
+    }
+
     /// Connects to the running server.
     ///
     /// # Errors
@@ -88,6 +111,11 @@ impl Selection {
                 Ok(connection)
             }
             Self::Directory { stopped_url: None, team_error: Some(error), .. } => Err(error.into()),
+            Self::Directory { path, team_error: Some(error), .. }
+                if read_state(&path) == Some(ServerState::Idle) =>
+            {
+                Err(error.into())
+            }
             Self::Directory { path, stopped_url, .. } => Err(build_start_error(&path, stopped_url)),
         }
     }
@@ -104,6 +132,9 @@ impl Selection {
         if let Self::Directory { team_error: Some(error @ SignInError::Unavailable(_)), .. } = &self
         {
             print_note(&format!("Warning: {error}, so only the local history is used"));
+        }
+        if let Some(reason) = personal_server::describe_stop(&path) {
+            print_note(&format!("Warning: {reason}"));
         }
         Ok(Connection {
             client: offline::serve_history(&path).await?,
@@ -187,7 +218,7 @@ async fn select_file(file: &Path, flags: &ServerFlags) -> anyhow::Result<Selecti
     Ok(selection)
 }
 
-async fn select_directory(path: PathBuf) -> anyhow::Result<Selection> {
+pub(super) async fn select_directory(path: PathBuf) -> anyhow::Result<Selection> {
     data_dir::check_owner(&path)?;
     if path.join("kubeconfig").exists() {
         return probe_directory(path).await;
@@ -206,7 +237,7 @@ async fn select_default() -> anyhow::Result<Selection> {
     // A broken configuration file must not redirect the command to another cluster.
     let configured = data_dir::find_configured_path()?;
     let standard = || data_dir::standard_path().ok().filter(|path| path.exists());
-    let path = configured.or_else(standard);
+    let path = configured.or_else(standard).map(personal::locate);
     path.as_deref().map(data_dir::check_owner).transpose()?;
     let stopped_url = match &path {
         Some(path) if path.join("kubeconfig").exists() => {
@@ -221,11 +252,15 @@ async fn select_default() -> anyhow::Result<Selection> {
         Ok(Some(login)) => (Ok(select_team(login).await?), None),
         result => (select_inferred().await, result.err()),
     };
+    let is_idle = path.as_deref().and_then(read_state) == Some(ServerState::Idle);
+    // Whoever has a personal server already knows that the team's is not theirs.
+    let team_error =
+        team_error.filter(|error| !is_idle || matches!(error, SignInError::Unavailable(_)));
     match (other, path) {
         // ~/.kube/config may be a copy of the stopped server's file.
         (Ok(Selection::Server(other)), path) if other.url != stopped_url => {
             let skipped = match (path, stopped_url, team_error) {
-                (Some(path), Some(_), _) => {
+                (Some(path), Some(_), _) if !is_idle => {
                     Some(format!("the server of {} is stopped", path.display()))
                 }
                 (.., Some(error @ SignInError::Unavailable(_))) => Some(error.to_string()),
@@ -280,7 +315,9 @@ fn belongs_to(kubeconfig: &Path, directory: &Path) -> bool {
 /// Fails if `--kubeconfig` overrides `--data-dir`, or if a stopped local server was passed over.
 pub fn reject_override(flags: &ServerFlags, selection: &Selection) -> anyhow::Result<()> {
     let caveat = match selection {
-        Selection::Server(connection) => connection.caveat.clone(),
+        Selection::Server(connection) => {
+            connection.caveat.clone().or_else(|| describe_recent_exit(flags, connection))
+        }
         Selection::Directory { .. } => describe_override(flags),
     };
     caveat.map_or(Ok(()), |caveat| {
@@ -291,6 +328,15 @@ pub fn reject_override(flags: &ServerFlags, selection: &Selection) -> anyhow::Re
     })
 }
 
+fn describe_recent_exit(flags: &ServerFlags, connection: &Connection) -> Option<String> {
+    let is_fallback = Source::detect(flags) == Source::Default && connection.data_dir.is_none();
+    let directory = personal::locate(find_data_dir(flags).filter(|_| is_fallback)?);
+    let record = ServerRecord::read(&directory)?;
+    let (directory, url) = (directory.display(), connection.url.as_deref()?);
+    (record.state == ServerState::Idle && record.measure_age() < RECENT_EXIT)
+        .then(|| format!("the personal server of {directory} has just exited, so {url} is used"))
+}
+
 fn describe_override(flags: &ServerFlags) -> Option<String> {
     let directory = flags.data_dir.as_ref()?;
     let file = flags.kubeconfig.as_ref().filter(|file| !belongs_to(file, directory))?;
@@ -298,9 +344,19 @@ fn describe_override(flags: &ServerFlags) -> Option<String> {
     Some(format!("--data-dir {directory} is not used, because --kubeconfig {file} overrides it"))
 }
 
-/// Checks whether a directory's server is running. An open port is not enough, because the server
-/// of another directory may have taken it.
+/// Selects a directory's server if it is running, or is a personal one that should be.
 async fn probe_directory(path: PathBuf) -> anyhow::Result<Selection> {
+    personal::hold(&path).await?;
+    match probe_server(path).await? {
+        Selection::Directory { path, .. } if personal_server::recover(&path).await => {
+            probe_server(path).await
+        }
+        selection => Ok(selection),
+    }
+}
+
+/// An open port is not enough, because the server of another directory may have taken it.
+async fn probe_server(path: PathBuf) -> anyhow::Result<Selection> {
     let connection = open(load_config(&path.join("kubeconfig")).await?)?;
     let request = http::Request::get("/livez").body(kube::client::Body::empty())?;
     Ok(match tokio::time::timeout(PROBE_TIMEOUT, connection.client.send(request)).await {
@@ -340,6 +396,9 @@ fn open(config: kube::Config) -> anyhow::Result<Connection> {
 }
 
 fn build_start_error(directory: &Path, stopped_url: Option<String>) -> anyhow::Error {
+    if let Some(reason) = personal_server::describe_stop(directory) {
+        return anyhow!(reason);
+    }
     let address = stopped_url.map(|url| format!(" at {url}")).unwrap_or_default();
     let directory = directory.display();
     anyhow!(

@@ -17,10 +17,15 @@ use crate::{
     data_dir,
     host::default_node_name,
     node::{ownership, runtime::is_host_shutting_down},
+    personal::{
+        idle,
+        record::{ServerRecord, ServerState},
+        unit,
+    },
     process::signals,
 };
 
-/// Runs the server until a shutdown signal arrives.
+/// Runs the server until a shutdown signal arrives, or until a personal server is idle.
 ///
 /// # Errors
 ///
@@ -32,7 +37,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let store = options.store.to_config("")?;
     let saved_name = ownership::saved_node_name(&state_dir)?.filter(|_| !options.no_agent);
     let name = options.node_name.or(saved_name).unwrap_or_else(default_node_name);
-    let config = ControlPlaneConfig {
+    let mut config = ControlPlaneConfig {
         image_dir: state_dir.join("images"),
         devices: options.node.devices.to_config(&state_dir, options.team.is_some()),
         history: Some(options.history.to_config(&state_dir, HistoryMode::Server)),
@@ -81,9 +86,22 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
             unreachable: options.default_unreachable_toleration_seconds.into(),
         }),
     };
-    let image_dir = config.image_dir.clone();
+    let is_personal = options.personal.is_server;
+    if is_personal {
+        // As in a shell, commands can use whatever space is left.
+        config.housekeeping.eviction.thresholds.ignore_disks();
+    }
+    let (image_dir, directory) = (config.image_dir.clone(), config.state_dir.clone());
     let mut control_plane = ControlPlane::start(config).await?;
-    super::image::publish_imports(control_plane.admin_client(), image_dir).await;
+    let client = control_plane.admin_client();
+    super::image::publish_imports(client.clone(), image_dir).await;
+    if is_personal {
+        ServerRecord::write(&directory, ServerState::Active)?;
+        unit::notify_ready();
+    } else if let Err(error) = ServerRecord::write(&directory, ServerState::Manual) {
+        // Freeing space on a full disk needs a running server.
+        tracing::warn!("{error:#}");
+    }
     {
         let mut stdout = std::io::stdout().lock();
         // Keep serving even if stdout is closed.
@@ -99,11 +117,16 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {}
         error = control_plane.wait_for_failure() => return Err(error),
+        () = idle::wait(&client, &directory), if is_personal => {}
     }
     if !options.no_agent && is_host_shutting_down().await {
         control_plane.begin_host_shutdown(options.node.shutdown_grace_period);
     }
     let running = control_plane.stop(false).await?;
+    // Only now can no client add work.
+    if is_personal && idle::is_idle(&client).await {
+        ServerRecord::write(&directory, ServerState::Idle)?;
+    }
     if running > 0 {
         tracing::warn!(
             "{running} containers are still running and will be adopted at the next start; \

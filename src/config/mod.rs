@@ -87,9 +87,19 @@ pub fn find_data_dir(
     settings.iter().find(|setting| setting.key == KEY).map(setting::Setting::to_path).transpose()
 }
 
+/// Returns whether `subcommand` has a file with settings, or one that is broken.
+pub fn has_file(subcommand: &str, environment: &Environment) -> bool {
+    !file::load(None, subcommand, environment).is_ok_and(|settings| settings.is_empty())
+}
+
+/// Returns the key of a flag, unless only the command line can set it.
+pub fn find_key(flag: &clap::Arg) -> Option<&str> {
+    flag.get_long().filter(|_| flag.get_help_heading() != Some(crate::cli::personal::HEADING))
+}
+
 /// Returns the keys that `subcommand` accepts, which are none unless it has `--config`.
 fn list_keys(subcommand: &Command) -> Vec<&str> {
-    let keys: Vec<_> = subcommand.get_arguments().filter_map(clap::Arg::get_long).collect();
+    let keys: Vec<_> = subcommand.get_arguments().filter_map(find_key).collect();
     if keys.contains(&"config") { keys } else { Vec::new() }
 }
 

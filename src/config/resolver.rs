@@ -11,7 +11,7 @@ use clap::{
 };
 
 use super::{
-    Environment, file, list_keys,
+    Environment, file, find_key, list_keys,
     setting::{Setting, Source},
     suggest, urls,
 };
@@ -193,7 +193,7 @@ fn find_flag<'a>(
     setting: &Setting,
 ) -> anyhow::Result<&'a Arg> {
     let key = setting.key.as_str();
-    subcommand.get_arguments().find(|flag| flag.get_long() == Some(key)).ok_or_else(|| {
+    subcommand.get_arguments().find(|flag| find_key(flag) == Some(key)).ok_or_else(|| {
         let is_table = matches!(&setting.source, Source::File { value, .. } if value.is_table());
         let owner = root.get_subcommands().find(|other| list_keys(other).contains(&key));
         let hint = match (owner, suggest(key, &list_keys(subcommand))) {

@@ -108,7 +108,7 @@ fn bad_input_exits_2_and_starts_no_server() {
         ("run --image busybox echo hello", "put -- before"),
         ("run --image busybox --after other -- true", "piecework submit"),
         ("run --attach --no-history job.yaml", "piecework server"),
-        ("submit --image busybox -- true", "piecework server"),
+        ("run --attach --image busybox -- true", "piecework server"),
     ] {
         let (_, err) = workspace.expect(2, line);
         assert!(err.contains(fix), "{line}: {err}");
@@ -246,7 +246,8 @@ fn submit_and_rerun_use_the_local_server() {
     assert_eq!(workspace.expect(0, "rerun -n batch cat --failed").0, "cat-rerun-1\n");
     workspace.expect(1, "wait -n batch job/cat-rerun-1");
     let owners = kubectl.jsonpath(&["cm"], "{.items[*].metadata.ownerReferences[*].name}");
-    assert_eq!(owners, "cat cat-rerun-1");
+    // The names of inputs are random.
+    assert_eq!(sort_lines(&owners.replace(' ', "\n")), ["cat", "cat-rerun-1"]);
     kubectl.ok(&["delete", "jobs", "--all", "--cascade=foreground"]);
     wait_for_record(&kubectl, "cat", "Failed");
     wait_for_record(&kubectl, "cat-rerun-1", "Failed");
