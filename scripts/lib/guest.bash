@@ -100,5 +100,6 @@ show_state() {
 }
 
 source scripts/lib/guest-nfs.bash
+source scripts/lib/guest-personal.bash
 source scripts/lib/guest-volumes.bash
 "$@"
