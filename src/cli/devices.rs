@@ -26,12 +26,10 @@ impl DeviceOptions {
         let directories = self.cdi_spec_dir.iter().map(PathBuf::as_path).chain([data_dir]);
         let scopes = directories.map(|path| path.canonicalize().unwrap_or_else(|_| path.into()));
         let read_variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into());
-        let has_only_amd_driver =
-            Path::new("/dev/kfd").exists() && !Path::new("/dev/nvidiactl").exists();
         let local = local::prepare(data_dir).unwrap_or_else(|_| data_dir.into());
         DeviceConfig {
             spec_dirs: self.cdi_spec_dir.clone(),
-            visible: VisibleGpus::new(read_variable, has_only_amd_driver),
+            visible: read_visible_gpus(read_variable),
             lock_dir: Some(local.join("device-locks")),
             scopes: scopes.chain(is_team.then(team::find_socket_path)).collect(),
             is_temporary: false,
@@ -42,4 +40,11 @@ impl DeviceOptions {
     pub fn to_temporary_config(&self, data_dir: &Path) -> DeviceConfig {
         DeviceConfig { is_temporary: true, ..self.to_config(data_dir, true) }
     }
+}
+
+/// Returns the GPUs of this host that variables such as `CUDA_VISIBLE_DEVICES` select.
+pub fn read_visible_gpus(read_variable: impl Fn(&str) -> Option<String>) -> VisibleGpus {
+    let has_only_amd_driver =
+        Path::new("/dev/kfd").exists() && !Path::new("/dev/nvidiactl").exists();
+    VisibleGpus::new(read_variable, has_only_amd_driver)
 }

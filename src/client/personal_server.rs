@@ -33,11 +33,15 @@ use crate::{
 pub async fn start_for_submission(
     flags: &ServerFlags,
     needs_this_host: bool,
+    needs_gpus: bool,
     dependencies: &JobQuery,
 ) -> anyhow::Result<bool> {
     let Some(directory) = choose_directory(flags, needs_this_host, dependencies).await? else {
         return Ok(false);
     };
+    if needs_gpus {
+        launch::select_gpus(&directory).await?;
+    }
     let is_started = launch::start(&directory).await?;
     if is_started {
         print_note(&format!(

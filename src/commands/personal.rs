@@ -50,6 +50,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     } else if is_default {
         directory = launch::prepare_default_directory()?;
     }
+    launch::select_gpus(&directory).await?;
     launch::start(&directory).await?;
     print_note(&format!("The personal server of {} is running.", directory.display()));
     survival::describe(&directory).iter().for_each(|note| print_note(note));

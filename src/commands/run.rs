@@ -215,6 +215,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
+    let needs_gpus = gpus.as_ref().is_some_and(|gpus| gpus.count > 0);
     let needs_this_host = (job.host && job.upload.is_none()) || job.policies.on_failure.is_some();
     let job = CommandOptions { is_queued: job != CommandOptions::default(), ..job };
     let loading = load(files, job, &mut caller, &target, false);
@@ -226,7 +227,8 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         if target.dry_run {
             return Ok(None);
         }
-        let starting = personal_server::start_for_submission(&server, needs_this_host, &after);
+        let starting =
+            personal_server::start_for_submission(&server, needs_this_host, needs_gpus, &after);
         let is_started = starting.await.map_err(reject)?;
         let connection = connect_for(&server, &after).await?;
         let directory = connection.data_dir.as_deref().filter(|_| is_started || schedule.is_some());

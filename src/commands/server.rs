@@ -9,6 +9,7 @@ use piecework_apiserver::{HistoryMode, NodeLossTolerations};
 use super::build_controller_options;
 use crate::{
     cli::ServerOptions,
+    cli::devices::read_visible_gpus,
     control_plane::{
         ControlPlane,
         config::ControlPlaneConfig,
@@ -18,7 +19,7 @@ use crate::{
     host::default_node_name,
     node::{ownership, runtime::is_host_shutting_down},
     personal::{
-        idle,
+        gpus, idle,
         record::{ServerRecord, ServerState},
         unit,
     },
@@ -90,6 +91,9 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     if is_personal {
         // As in a shell, commands can use whatever space is left.
         config.housekeeping.eviction.thresholds.ignore_disks();
+        if let Some(variables) = gpus::read(&config.state_dir)? {
+            config.devices.visible = read_visible_gpus(|name| variables.get(name).cloned());
+        }
     }
     let (image_dir, directory) = (config.image_dir.clone(), config.state_dir.clone());
     let mut control_plane = ControlPlane::start(config).await?;

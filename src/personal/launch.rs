@@ -18,7 +18,7 @@ use piecework_fs::is_network_directory;
 use piecework_runtime::linux::process::wait_exit;
 
 use super::{
-    LOG_FILE, POLL_INTERVAL, USE_LOCK, hold, idle, open_for_append,
+    LOG_FILE, POLL_INTERVAL, USE_LOCK, format_command, gpus, hold, idle, open_for_append,
     record::{ServerRecord, ServerState, read_state},
     unit, wait_for_lock,
 };
@@ -64,6 +64,38 @@ pub fn prepare_default_directory() -> anyhow::Result<PathBuf> {
         let _ = std::os::unix::fs::symlink(shared.join("images"), local.join("images"));
     }
     Ok(local)
+}
+
+/// Makes the next [`start`] offer the GPUs that this process's variables list, if they list any.
+///
+/// # Errors
+///
+/// Fails if the server is working with another list, whose Jobs must not get these GPUs.
+pub async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
+    let wanted = gpus::read_environment();
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let data_dir = &data_dir::prepare(Some(data_dir.into()))?;
+    let _lock = lock_control(data_dir).await?;
+    match gpus::read(data_dir)? {
+        Some(stored) if stored == wanted => return Ok(()),
+        Some(stored) if read_state(data_dir) == Some(ServerState::Active) => bail!(
+            "your personal server offers the GPUs in {}, but this command has {}; use the same \
+             list, or first run {} to change it for all Jobs",
+            gpus::format(&stored),
+            gpus::format(&wanted),
+            format_command("--stop", data_dir)
+        ),
+        _ => {}
+    }
+    if let Some(record) = ServerRecord::read(data_dir).filter(ServerRecord::is_running) {
+        reject_manual(&record, data_dir)?;
+        terminate(&record).await?;
+    }
+    gpus::write(data_dir, &wanted)?;
+    print_note(&format!("Your personal server now offers the GPUs in {}.", gpus::format(&wanted)));
+    Ok(())
 }
 
 /// Makes sure that the server runs, in this version or a later one, and keeps it from exiting

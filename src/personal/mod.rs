@@ -3,6 +3,7 @@
 //! It never exits for lack of work while a command holds [`USE_LOCK`], so a command that has found
 //! it running can rely on it.
 
+pub mod gpus;
 pub mod idle;
 pub mod launch;
 pub mod record;
