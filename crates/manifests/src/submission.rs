@@ -158,6 +158,9 @@ impl<'a> Submission<'a> {
                 {
                     reporter.inform(&warning);
                 }
+                if request.detach {
+                    preflight::warn_about_capacity(client, &typed).await;
+                }
                 notice::check(client, &mut typed, request).await?;
                 preflight::check_history(client, &typed, request).await?;
                 dependencies::remove_expired(client, &mut typed).await;

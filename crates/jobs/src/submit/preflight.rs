@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     access::{main_container, pod_spec},
-    batch::decode,
+    batch::{decode, list_typed},
     build::{command, default_cpu, portability, sources::Source, spec::CommandSpec},
     caller::{Caller, UnixUser},
     fields,
@@ -102,7 +102,11 @@ pub async fn check(
         None => nodes.pop().unwrap_or_default(),
     };
     if is_ephemeral_server {
-        check_capacity(job, &node)?;
+        if let Some((option, available)) = find_shortage(job, &node) {
+            return Err(Failure::usage(format!(
+                "{option} is more than this machine has; use at most {available}"
+            )));
+        }
         check_mounts(job)?;
     }
     if let Some(caller) = caller.filter(|_| policy.has_account && fields::uses_here(job)) {
@@ -114,6 +118,25 @@ pub async fn check(
         return Err(Failure::usage(HOST_REFUSED));
     }
     Ok(describe_unenforced_limits(job, &node))
+}
+
+/// Warns if a command's `--cpus` or `--memory` fits none of the nodes that it can use. Nothing is
+/// known about nodes that the user may not list, or that a Kubernetes cluster could add.
+pub async fn warn_about_capacity(client: &ApiClient, job: &Job) {
+    let has_limits = main_container(job).resources.as_ref().is_some_and(|all| all.limits.is_some());
+    if !has_limits || !fields::is_command_job(job) || !is_piecework(client).await.unwrap_or(false) {
+        return;
+    }
+    let mut nodes = list_typed::<Node>(client, "/api/v1/nodes").await.unwrap_or_default();
+    let selector = pod_spec(job).node_selector.iter().flatten();
+    nodes.retain(|node| selector.clone().all(|(key, value)| read_label(node, key) == value));
+    let shortages: Option<Vec<_>> = nodes.iter().map(|node| find_shortage(job, node)).collect();
+    if let Some((option, _)) = shortages.and_then(|mut all| all.pop()) {
+        client.report(&format!(
+            "Warning: no node that the Job can use is large enough for {option}, so it waits until \
+             one joins; cancel it and request less"
+        ));
+    }
 }
 
 /// Checks that a command's results can be read, before it runs in vain.
@@ -157,7 +180,8 @@ pub(super) fn find_boot_id(node: &Node) -> Option<&str> {
     Some(&node.status.as_ref()?.node_info.as_ref()?.boot_id)
 }
 
-fn check_capacity(job: &Job, node: &Node) -> Result<(), Failure> {
+/// Returns an option that asks for more than the node has, such as `--cpus 64`, and what it has.
+fn find_shortage(job: &Job, node: &Node) -> Option<(String, String)> {
     let requests = main_container(job).resources.as_ref().and_then(|all| all.requests.as_ref());
     let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
     for (resource, flag) in [("cpu", "--cpus"), ("memory", "--memory")] {
@@ -167,12 +191,10 @@ fn check_capacity(job: &Job, node: &Node) -> Result<(), Failure> {
         if let (Ok(left), Ok(right)) = (Quantity::parse(wanted), Quantity::parse(available))
             && left.nano > right.nano
         {
-            return Err(Failure::usage(format!(
-                "{flag} {wanted} is more than this machine has; use at most {available}"
-            )));
+            return Some((format!("{flag} {wanted}"), available.to_owned()));
         }
     }
-    Ok(())
+    None
 }
 
 /// Pins the Job to the node on the caller's machine, and returns that node.
