@@ -2,6 +2,7 @@
 
 use std::{path::Path, process::ExitCode};
 
+use piecework_apiserver::SignInError;
 use piecework_cli::{
     Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
@@ -97,21 +98,26 @@ async fn execute_everywhere(verb: &Verb, selection: Selection) -> anyhow::Result
     for run in &runs {
         others.push(open_run(run).await?);
     }
-    let had_server =
-        !matches!(selection, Selection::Directory { stopped_url: None, team_error: None, .. });
+    let had_server = matches!(
+        selection,
+        Selection::Directory { stopped_url: Some(_), .. }
+            | Selection::Directory { team_error: Some(SignInError::Unavailable(_)), .. }
+    );
+    let mut is_complete = stopped.is_empty();
     let mut context = match selection.connect_to_server() {
         Ok(server) => Context::new(server.client, Terminal::standard()),
         Err(error) if others.is_empty() => return Err(error),
-        Err(_) => {
+        Err(error) => {
             if had_server {
-                print_note("No server is running, so this covers only `piecework run`.");
+                print_note(&format!("Warning: this covers only `piecework run`: {error:#}"));
+                is_complete = false;
             }
             others.remove(0)
         }
     };
     context.runs = others;
     let code = run_verb(context, verb.clone(), None).await;
-    Ok(if verb.is_destructive() && !stopped.is_empty() { REJECTED } else { code })
+    Ok(if verb.is_destructive() && !is_complete { REJECTED } else { code })
 }
 
 async fn open_run(run: &LiveRun) -> anyhow::Result<Context> {
