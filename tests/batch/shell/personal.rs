@@ -157,6 +157,56 @@ fn work_survives_a_stop_a_crash_and_an_upgrade() {
 }
 
 #[host_test(Root)]
+fn only_the_listed_gpus_are_used() {
+    let script = r#"
+        show='echo $CUDA_VISIBLE_DEVICES'
+        CUDA_VISIBLE_DEVICES=7 piecework submit --name busy --host -j1 -- sh -c "$show; $gate"
+        eventually '[ -e started ]'
+        CUDA_VISIBLE_DEVICES=2,3 piecework submit --name a --host --gpus 2 -- sh -c "$show"
+        piecework wait a --timeout 60s
+        piecework logs a | equals 2,3
+        exits 2 env CUDA_VISIBLE_DEVICES=0 piecework submit --host --gpus 1 -- true
+        grep 'CUDA_VISIBLE_DEVICES=2,3.*server --stop' err
+        touch go
+        piecework wait busy
+        piecework logs busy | equals 7
+
+        piecework server --stop
+        piecework rerun a
+        piecework wait a --timeout 60s
+        piecework server --stop
+        CUDA_VISIBLE_DEVICES=5 piecework submit --name b --host --gpus 1 -- sh -c "$show"
+        piecework wait b --timeout 60s
+        piecework logs b | equals 5"#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[host_test(Root)]
+fn a_job_that_fits_no_node_gets_a_warning() {
+    let script = r#"
+        exits 0 piecework submit --host --cpus 9999 -- true
+        grep 'Warning: no node.*--cpus 9999' err
+        exits 0 piecework submit --image busybox --memory 900Ti -- true
+        grep 'Warning: no node.*--memory 900Ti' err
+        exits 0 piecework submit --host --cpus 1 -- true
+        exits 1 grep 'no node' <<< "$(cat err)""#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[host_test(Root)]
+fn cancelling_everything_fails_if_the_server_is_stopped() {
+    let script = r#"
+        piecework submit --name waiting --host --cpus 9999 -- true
+        piecework server --stop
+        piecework run --name live --host -- sh -c "$gate" &
+        eventually '[ -e started ]'
+        exits 2 piecework cancel --all
+        grep 'covers only.*server --start' err
+        exits 1 wait $!"#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[host_test(Root)]
 fn a_configured_server_is_never_replaced() {
     let shell = Shell::new(Account::Rootless);
     let mut server = shell.start_server(Account::Rootless, &[]);
