@@ -88,7 +88,7 @@ pub(super) struct ServerJob {
 impl Locator {
     /// Returns whether a command that names no Job falls back to the local history.
     async fn lists_local_history(&self) -> anyhow::Result<bool> {
-        let Ok(Selection::Server(server)) = &self.selected else { return Ok(false) };
+        let Ok(selected) = &self.selected else { return Ok(false) };
         if self.is_only_place() || self.source != Source::Default {
             return Ok(false);
         }
@@ -101,7 +101,13 @@ impl Locator {
         if self.access != JobAccess::Read {
             return Ok(false);
         }
-        let is_reachable = limit_lookup(measure_clock_offset(&server.client)).await.is_ok();
+        let is_reachable = match selected {
+            Selection::Server(server) => {
+                limit_lookup(measure_clock_offset(&server.client)).await.is_ok()
+            }
+            // This is the personal server's, beside a data directory on a network filesystem.
+            Selection::Directory { .. } => true,
+        };
         print_note(&if is_reachable {
             format!("Showing the Jobs {there}. For local runs, add {}.", self.format_flag())
         } else {

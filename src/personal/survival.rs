@@ -3,6 +3,7 @@
 use std::{path::Path, process::Command};
 
 use nix::sys::signal::Signal;
+use piecework_fs::is_network_directory;
 use piecework_runtime::linux::{process::read_proc_file, process_tree::ProcessStat};
 use procfs::{FromRead, process::Stat};
 
@@ -11,6 +12,7 @@ use super::{
     record::{ServerRecord, ServerState},
     unit::{build_systemctl, has_systemd, is_lingering, run},
 };
+use crate::data_dir;
 
 /// Says what the directory's server survives, and how to improve that. Returns `None` unless it is
 /// a running process of this user.
@@ -35,6 +37,14 @@ pub fn describe(data_dir: &Path) -> Option<String> {
         (true, false) => "will survive a logout, but not a reboot",
         (false, _) => "will survive neither a logout nor a reboot",
     };
+    let shared = data_dir::default_path().ok().filter(|path| is_network_directory(path));
+    if let Some(shared) = shared.filter(|path| super::locate(path.clone()) == data_dir) {
+        return Some(format!(
+            "The server {verdict}. As {} is on a network filesystem, its Jobs and results are in a \
+             temporary directory; to keep them, set PIECEWORK_DATA_DIR to a local one.",
+            shared.display()
+        ));
+    }
     let first = if record.state == ServerState::Manual { "stop it and " } else { "" };
     let install = format_command("--install", data_dir);
     Some(if has_systemd() {
