@@ -8,8 +8,7 @@ use piecework_apiserver::{HistoryMode, NodeLossTolerations};
 
 use super::build_controller_options;
 use crate::{
-    cli::ServerOptions,
-    cli::devices::read_visible_gpus,
+    cli::{ServerOptions, devices::read_visible_gpus},
     control_plane::{
         ControlPlane,
         config::ControlPlaneConfig,
