@@ -71,6 +71,7 @@ pub struct PageRequest {
 pub struct RecordQuery {
     pub name: Option<String>,
     pub rerun_of: Option<String>,
+    pub cron_job: Option<String>,
     pub outcome: Option<JobOutcome>,
     pub page: PageRequest,
 }

@@ -16,6 +16,8 @@ use crate::{
 
 const SELECT: &str = "SELECT id, attempt_bytes, snapshot, created, recorded FROM jobs";
 const NEWEST_FIRST: &str = "created DESC, recorded DESC, id DESC";
+/// The expression of the index `scheduled_runs`.
+const CRON_JOB: &str = "iif(json_valid(snapshot), snapshot ->> '$.record.cronJob', NULL)";
 
 /// A record without its manifest.
 pub(crate) struct JobRow {
@@ -210,6 +212,26 @@ pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Op
     Ok(Some(record))
 }
 
+pub(crate) fn format_list_sql(scope: &Scope, query: &RecordQuery) -> String {
+    let by_name = if query.name.is_some() { "name = ?4" } else { "?4 IS NULL" };
+    let by_original = if query.rerun_of.is_some() { "rerun_of = ?5" } else { "?5 IS NULL" };
+    let by_cron_job = if query.cron_job.is_some() { CRON_JOB } else { "NULL" };
+    let by_outcome = match query.outcome {
+        Some(JobOutcome::Active) => "ended IS NULL",
+        Some(_) => "ended IS NOT NULL",
+        None => "1",
+    };
+    // Repeats the scope in a form that can use an index, unless a narrower index applies.
+    let is_narrow = query.name.is_some() || query.rerun_of.is_some() || query.cron_job.is_some();
+    let by_namespace = if scope.namespace.is_some() && !is_narrow { "namespace = ?1" } else { "1" };
+    format!(
+        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND {by_original} AND {by_namespace}
+         AND {by_cron_job} IS ?9 AND NOT removed AND (created, recorded, id) <= (?6, ?7, ?8)
+         ORDER BY {NEWEST_FIRST}",
+        Scope::SQL
+    )
+}
+
 pub(crate) fn list(
     db: &Connection,
     scope: &Scope,
@@ -217,21 +239,7 @@ pub(crate) fn list(
     filter: &dyn Fn(&JobRecord) -> bool,
 ) -> Result<Page<JobRecord>> {
     let [created, recorded, id] = query.page.parse_position()?.unwrap_or([i64::MAX; 3]);
-    let by_name = if query.name.is_some() { "name = ?4" } else { "?4 IS NULL" };
-    let by_original = if query.rerun_of.is_some() { "rerun_of = ?5" } else { "?5 IS NULL" };
-    let by_outcome = match query.outcome {
-        Some(JobOutcome::Active) => "ended IS NULL",
-        Some(_) => "ended IS NOT NULL",
-        None => "1",
-    };
-    // Repeats the scope in a form that can use an index, unless a narrower index applies.
-    let is_narrow = query.name.is_some() || query.rerun_of.is_some();
-    let by_namespace = if scope.namespace.is_some() && !is_narrow { "namespace = ?1" } else { "1" };
-    let mut statement = db.sqlite.prepare_cached(&format!(
-        "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND {by_original} AND {by_namespace}
-         AND NOT removed AND (created, recorded, id) <= (?6, ?7, ?8) ORDER BY {NEWEST_FIRST}",
-        Scope::SQL
-    ))?;
+    let mut statement = db.sqlite.prepare_cached(&format_list_sql(scope, query))?;
     let mut rows = statement.query(params![
         scope.namespace,
         scope.encode_uids(),
@@ -240,7 +248,8 @@ pub(crate) fn list(
         query.rerun_of,
         created,
         recorded,
-        id
+        id,
+        query.cron_job
     ])?;
     let (mut items, mut bytes) = (Vec::new(), 0);
     while let Some(row) = rows.next()? {

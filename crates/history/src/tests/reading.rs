@@ -60,6 +60,24 @@ fn adds_missing_indexes_to_an_existing_archive() {
 }
 
 #[test]
+fn runs_of_a_schedule_are_found_without_a_scan() {
+    let archive = Archive::in_memory();
+    for (uid, cron_job) in [("a", Some("backup")), ("b", None), ("c", Some("report"))] {
+        let mut snapshot = job(uid, JobOutcome::Complete);
+        snapshot.record.cron_job = cron_job.map(String::from);
+        archive.database.write(|db| crate::records::upsert(db, &snapshot, NOW)).unwrap();
+    }
+    let query = RecordQuery { cron_job: Some("backup".into()), ..RecordQuery::default() };
+    let runs = archive.list_records(&Scope::ALL, &query, |_| true).unwrap().items;
+    assert_eq!(Vec::from_iter(runs.iter().map(|run| &run.metadata.uid)), ["a"]);
+    let sql =
+        format!("EXPLAIN QUERY PLAN {}", crate::records::format_list_sql(&Scope::ALL, &query));
+    let plan = archive.database.read(|db| db.query_all(&sql, [0; 9], |row| row.get(3)));
+    let plan: Vec<String> = plan.unwrap();
+    assert!(plan[0].starts_with("SEARCH jobs USING INDEX scheduled_runs"), "{plan:?}");
+}
+
+#[test]
 fn statistics_read_and_count_each_attempt_once() {
     let archive = Archive::in_memory();
     let summarize = || {

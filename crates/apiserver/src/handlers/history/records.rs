@@ -86,6 +86,7 @@ impl RecordSelector {
         let query = RecordQuery {
             name: self.find_required("metadata.name"),
             rerun_of: self.find_required("rerunOf").filter(|uid| !uid.is_empty()),
+            cron_job: self.find_required("cronJob").filter(|name| !name.is_empty()),
             outcome: outcome
                 .transpose()
                 .map_err(|error| Status::bad_request(format!("invalid outcome: {error}")))?,

@@ -181,8 +181,9 @@ async fn list_jobs(
             && (!options.failed || SweepStatus::from_record(record).outcome == JobOutcome::Failed);
         ready(is_newest && is_selected)
     };
-    let mut records =
-        history.list(namespace, "", "").try_filter(is_listed).take(options.max_rows()).fuse();
+    // Reading stops at the oldest selected sweep.
+    let rows = options.max_rows().min(selected.as_ref().map_or(usize::MAX, BTreeSet::len));
+    let mut records = history.list(namespace, "", "").try_filter(is_listed).take(rows).fuse();
     if options.has_format("json") {
         let jobs = records.map_ok(|record| describe_job(&record));
         return print_json(&context.terminal, &json!({}), "items", jobs).await;
