@@ -3,13 +3,16 @@
 //! Triggered Jobs are numbered. Simultaneous triggers choose the same name, so only one creation
 //! succeeds, and the others apply the policy again.
 
+use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
 use piecework_client::untyped::{ApiClient, Failure, watcher};
-use piecework_reconcile::cron::trigger::{build_job, find_active_jobs};
+use piecework_reconcile::cron::trigger::{build_job, find_active_jobs, parse_number};
 use serde_json::{Value, json};
 
-use crate::{batch, history::HistoryClient, limits::TRIGGER_ATTEMPTS};
+use crate::{
+    batch, history::HistoryClient, limits::TRIGGER_ATTEMPTS, scheduled_runs::format_record_selector,
+};
 
 /// Creates a Job from the CronJob `name` and returns it.
 ///
@@ -18,8 +21,14 @@ use crate::{batch, history::HistoryClient, limits::TRIGGER_ATTEMPTS};
 /// Fails if the concurrency policy forbids it, or if a request fails.
 pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Value, Failure> {
     let cron_job = batch::get_cron_job(client, namespace, name).await?;
-    let run = ManualRun { client, namespace, cron_job };
-    if run.policy() != "Allow" && HistoryClient::discover(client).await?.is_none() {
+    let history = HistoryClient::discover(&client.silence()).await?;
+    // This precedes the list of Jobs, so that simultaneous triggers still choose the same name.
+    let last_number = match &history {
+        Some(history) => find_last_number(history, namespace, name).await,
+        None => None,
+    };
+    let run = ManualRun { client, namespace, cron_job, last_number: last_number.unwrap_or(0) };
+    if run.policy() != "Allow" && history.is_none() {
         client.report(
             "Warning: this server may start a scheduled run while the triggered Job is active",
         );
@@ -33,10 +42,22 @@ pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Resul
     }
 }
 
+/// Returns the number of the last triggered run on record. An unreadable history prevents no run.
+async fn find_last_number(history: &HistoryClient, namespace: &str, name: &str) -> Option<u32> {
+    let mut runs = history.list(Some(namespace), "", &format_record_selector(name));
+    loop {
+        if let Some(number) = parse_number(name, &runs.try_next().await.ok()??.metadata.name) {
+            return Some(number);
+        }
+    }
+}
+
 struct ManualRun<'a> {
     client: &'a ApiClient,
     namespace: &'a str,
     cron_job: CronJob,
+    /// A deleted run keeps its number, because its name still selects its record.
+    last_number: u32,
 }
 
 impl ManualRun<'_> {
@@ -48,7 +69,7 @@ impl ManualRun<'_> {
         let (client, path) = (self.client, batch::jobs_path(self.namespace));
         let jobs = self.list_jobs().await?;
         self.check_forbidden(&jobs)?;
-        let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs))
+        let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs, self.last_number))
             .map_err(|error| Failure::usage(format!("failed to encode the Job: {error}")))?;
         let stored = client.post(&path, &json!(job)).await?;
         match self.policy() {

@@ -91,6 +91,8 @@ fn replacing_a_schedule_keeps_the_inputs_of_an_active_run() {
         exits 2 schedule --host -- true
         grep 'comes from a manifest' err
         count secrets | equals 0
+        # The names of the deleted runs still select their records.
+        piecework trigger backup | equals backup-run-3
     "#;
     let shell = Shell::new(Account::Root);
     let _server = shell.start_server(Account::Root, &["--allow-host-processes"]);
