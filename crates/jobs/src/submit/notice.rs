@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::extensions::NOTICE_FINALIZER;
+use piecework_api::extensions::{NOTICE_FINALIZER, Notice, ON_FAILURE_ANNOTATION};
 use piecework_client::{
     clock::SystemClock,
     untyped::{ApiClient, Failure, Reporter},
@@ -31,8 +31,18 @@ pub async fn check(
     job: &mut Job,
     request: &SubmitRequest,
 ) -> Result<(), Failure> {
-    let Some(caller) = &request.caller else { return Ok(()) };
-    let Some(mut own) = notice::find_own(job, caller) else { return Ok(()) };
+    let own = request.caller.as_ref().and_then(|caller| notice::find_own(job, caller));
+    let (Some(caller), Some(mut own)) = (&request.caller, own) else {
+        // It could wait forever, or run on the host without the caller having asked for that.
+        if request.is_ephemeral_server && Notice::from_job(job).is_some() {
+            return Err(Failure::usage(format!(
+                "the --on-failure command of job/{} is another user's; remove the annotation \
+                 {ON_FAILURE_ANNOTATION}",
+                job.name_any()
+            )));
+        }
+        return Ok(());
+    };
     let mut command: Job = decode(&build_job(job, &own, ""))?;
     command.metadata.owner_references = None;
     let checking = async {
