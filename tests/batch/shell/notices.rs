@@ -32,6 +32,12 @@ fn run_waits_for_the_notice_and_keeps_its_exit_code() {
         exits 1 piecework rerun b --on-failure 'touch replaced'
         [ -e replaced ]
         exits 2 piecework run --host --on-failure ' ' -- false
+
+        mkdir gone
+        notice='touch relative || cat > "$TOP/orphaned"'
+        TOP=$PWD exits 1 env -C gone piecework run --host --on-failure "$notice" -- \
+            sh -c 'rmdir "$PWD"; exit 4'
+        grep 'exit code 4' orphaned
     "#;
     Shell::with_busybox(Account::Rootless).check(script);
 }
@@ -87,6 +93,11 @@ fn notice_is_refused_without_host_processes() {
         piecework get jobs,secrets -o name | equals ''
         exits 0 piecework submit --dry-run --image busybox --on-failure true -- false
         grep -e '--on-failure, and fails on Kubernetes' err
+
+        piecework submit --dry-run -o json --image busybox --on-failure true -- false |
+            sed 's/uid\\":0/uid\\":1/' > foreign.json
+        exits 2 timeout 60 piecework run foreign.json
+        grep "is another user's" err
         "#,
     );
 }

@@ -38,8 +38,11 @@ pub const FAILED_REASON: &str = "NoticeFailed";
 /// The part of the failed Job's name that leaves room for the suffix.
 const MAX_BASE_BYTES: usize = 50;
 /// The shell never parses the value of a variable, so the input stays data.
-const SCRIPT: &str =
-    r#"printf %s "$PIECEWORK_WHY" | { unset PIECEWORK_WHY; exec /bin/sh -c "$1"; }"#;
+///
+/// A missing directory may be the very failure to report. A deleted one then stands in for it,
+/// because in any other, relative paths would mean the wrong files.
+const SCRIPT: &str = r#"cd "$2" || { cd "$(mktemp -d)" && rmdir "$PWD"; } || exit
+printf %s "$PIECEWORK_WHY" | { unset PIECEWORK_WHY; exec /bin/sh -c "$1"; }"#;
 
 /// The next step for a Job that has a notice.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,6 +168,7 @@ pub fn build_job(failed: &Job, notice: &Notice, input: &str) -> Value {
         let source = json!({"secretKeyRef": {"name": secret, "key": VARIABLES_KEY}});
         variables.push(json!({"name": CALLER_VARIABLE, "valueFrom": source}));
     }
+    let command = ["/bin/sh", "-c", SCRIPT, "sh", &notice.command, &notice.directory];
     let pod = json!({
         "restartPolicy": "Never",
         "automountServiceAccountToken": false,
@@ -184,8 +188,8 @@ pub fn build_job(failed: &Job, notice: &Notice, input: &str) -> Value {
             "name": "main",
             "image": host_process::IMAGE,
             "imagePullPolicy": "IfNotPresent",
-            "command": ["/bin/sh", "-c", escape(SCRIPT), "sh", escape(&notice.command)],
-            "workingDir": notice.directory,
+            "command": command.map(escape),
+            "workingDir": "/",
             "env": variables,
         }],
     });
