@@ -20,7 +20,7 @@ Placeholders in COMMAND, for the value data/a.csv:
   {}   data/a.csv    {/}   a.csv    {//}  data
   {.}  data/a        {/.}  a        {#}   the item's index, from 0
 {NAME} or {1} is one of several values, also as {NAME.} or {1/}. {{}} is a literal {}.
-Without a placeholder, the values are appended. Preview with --dry-run -o commands.";
+Without a placeholder, values are appended, except for --array alone. Try --dry-run -o commands.";
 
 const RUN_EXAMPLES: &str = "\
 Examples:
