@@ -112,9 +112,8 @@ fn an_idle_server_exits_and_its_jobs_stay_usable() {
         piecework wait b
         idle
         exits 2 piecework submit --name b --host -- true
-        grep 'delete it first' err
         idle
-        piecework delete job b
+        $(grep -o 'piecework delete job/b[^`]*' err || echo false)
         piecework submit --name b --host -- true
         piecework wait b
         idle
@@ -157,6 +156,26 @@ fn work_survives_a_stop_a_crash_and_an_upgrade() {
 }
 
 #[host_test(Root)]
+fn items_run_once_if_the_namespace_holder_dies_with_the_server() {
+    let script = r#"
+        piecework submit --name host --host -j1 -- sh -c "echo host >> runs; $gate; echo one"
+        piecework submit --name image --image busybox --here -j1 -- \
+            sh -c "echo image >> runs; $gate; echo two"
+        eventually '[ $(cat runs | wc -l) = 2 ]'
+        holder=$(grep -o '"pid":[0-9]*' ../data/namespaces.json | cut -d: -f2)
+        kill -KILL $(server_pid) $holder
+        eventually "has_ended $(server_pid) && has_ended $holder"
+        piecework wait $(piecework submit --host -j1 -- true)
+
+        touch go
+        piecework wait host image --timeout 60s
+        sort runs | xargs | equals 'host image'
+        piecework results host | equals one
+        piecework results image | equals two"#;
+    check(&Shell::with_busybox(Account::Rootless), script);
+}
+
+#[host_test(Root)]
 fn only_the_listed_gpus_are_used() {
     let script = r#"
         show='echo $CUDA_VISIBLE_DEVICES'
@@ -184,12 +203,34 @@ fn only_the_listed_gpus_are_used() {
 #[host_test(Root)]
 fn a_job_that_fits_no_node_gets_a_warning() {
     let script = r#"
+        exits 2 piecework queue
+        grep '`piecework submit` starts one' err
         exits 0 piecework submit --host --cpus 9999 -- true
         grep 'Warning: no node.*--cpus 9999' err
         exits 0 piecework submit --image busybox --memory 900Ti -- true
         grep 'Warning: no node.*--memory 900Ti' err
         exits 0 piecework submit --host --cpus 1 -- true
         exits 1 grep 'no node' <<< "$(cat err)""#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[host_test(Root)]
+fn a_queue_of_commands_is_explained_in_their_terms() {
+    let script = r#"
+        cpu=$(grep Cpus_allowed_list /proc/self/status | grep -o '[0-9]*$')
+        taskset -c $cpu piecework submit --name d --host --cpus 1 -- sh -c "$gate" 2> notes
+        for name in z y x w; do
+            piecework submit --name $name --host --cpus 1 -- true 2>> notes
+        done
+        grep -c 'cpus is not enforced' notes | equals 1
+        eventually 'piecework why z | grep "waits for 1 cpu to become free"'
+        piecework why z | grep -x 'Try: piecework queue'
+        piecework queue | awk '$2 ~ /^[w-z]$/ {print $2}' | xargs | equals 'z y x w'
+
+        piecework run --name d --host -- true
+        exits 2 piecework cancel d
+        piecework cancel d $(grep -o -e '--kubeconfig .*' err) | equals 'job/d cancelled'
+        piecework wait w"#;
     check(&Shell::new(Account::Rootless), script);
 }
 

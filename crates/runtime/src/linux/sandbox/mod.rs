@@ -135,7 +135,7 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
     }
     let containers = host.directories.containers(&spec.id)?;
     let is_retry = directory.exists();
-    tmpfs::create_sandbox_directory(host.directories, &containers)?;
+    tmpfs::create_sandbox_directory(host.directories, host.intents, &containers)?;
     // Clean up after any earlier partial attempt.
     cni::delete(host.directories, &spec.id, &pins.network_path())?;
     if is_retry {

@@ -20,7 +20,7 @@ use crate::{
     error::Context as _,
     linux::{
         containers::{list_names, overlay},
-        privileges,
+        privileges, rootless,
     },
 };
 
@@ -45,7 +45,7 @@ pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Erro
         records::sync_directory(directory).context(|| format!("sync {}", directory.display()))?;
     }
     for intent in intents.adopt()? {
-        ensure_mounted(directories)?;
+        ensure_mounted(directories, intents)?;
         restore(directories, &intent)?;
     }
     Ok(())
@@ -56,9 +56,13 @@ pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Erro
 /// # Errors
 ///
 /// Fails if mounting or creating fails.
-pub fn create_sandbox_directory(directories: &Directories, containers: &Path) -> Result<(), Error> {
+pub fn create_sandbox_directory(
+    directories: &Directories,
+    intents: &IntentFiles,
+    containers: &Path,
+) -> Result<(), Error> {
     let _guard = MOUNT_LOCK.lock();
-    ensure_mounted(directories)?;
+    ensure_mounted(directories, intents)?;
     fs::create_dir_all(containers).context(|| format!("create {}", containers.display()))
 }
 
@@ -86,12 +90,16 @@ pub fn close_empty(directories: &Directories, intents: &IntentFiles) -> Result<(
     unmount(&live, UnmountFlags::DETACH).context(step)
 }
 
-fn ensure_mounted(directories: &Directories) -> Result<(), Error> {
+fn ensure_mounted(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
     let live = directories.live();
     let step = || format!("prepare {}", live.display());
+    // A rootless mount ends with the namespace holder, which containers can outlive. The next
+    // server would not find them, and start them again.
+    let may_vanish = rootless::is_active() && intents.durability == Durability::Synced;
     // An unprivileged runtime keeps its records on disk, and a later one must not hide them.
     if !is_mounted(&live).context(step)?
         && privileges::can_mount()
+        && !may_vanish
         && list_names(&directories.sandboxes())?.is_empty()
     {
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
@@ -203,7 +211,8 @@ mod tests {
         let directories = Directories::new(fs::canonicalize(root.path()).unwrap());
         let intents = IntentFiles::new(directories.intents(), Durability::Synced);
         open(&directories, &intents).unwrap();
-        create_sandbox_directory(&directories, &directories.containers("p").unwrap()).unwrap();
+        create_sandbox_directory(&directories, &intents, &directories.containers("p").unwrap())
+            .unwrap();
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         fs::remove_dir_all(directories.sandbox("p").unwrap()).unwrap();
         close_empty(&directories, &intents).unwrap();
