@@ -106,6 +106,32 @@ pub async fn resolve_to_job(
     Ok(run)
 }
 
+/// Like [`resolve`], for a command that changes a Job. With a schedule, it is unclear whether the
+/// user means one run or all.
+///
+/// # Errors
+///
+/// Also fails if the argument means a schedule, and says what to do instead.
+pub async fn require_job(
+    client: &ApiClient,
+    namespace: &str,
+    argument: &str,
+) -> Result<String, Failure> {
+    let name = match resolve(client, namespace, argument).await? {
+        Named::Job(name) => return Ok(name),
+        Named::Schedule(name) => name,
+    };
+    get_cron_job(client, namespace, &name).await?;
+    let run = match find_last_run(client, namespace, &name).await? {
+        Some(run) => format!("; to act on its last run, write job/{run}"),
+        None => " that has no run yet".into(),
+    };
+    Err(Failure::usage(format!(
+        "{name} is a schedule{run}. Submit it again to change it, or remove it with `piecework \
+         delete cronjob/{name}`"
+    )))
+}
+
 /// Returns the name of the last Job that a CronJob has started, even if either is deleted.
 ///
 /// # Errors

@@ -68,6 +68,10 @@ fn replacing_a_schedule_keeps_the_inputs_of_an_active_run() {
         grep 'as they are now' err
         piecework trigger backup
         exits 2 piecework trigger backup
+        for command in cancel 'update --timeout 1h'; do
+            exits 2 piecework $command backup
+            grep 'write job/backup-run-1.*delete cronjob/backup' err
+        done
         piecework suspend backup
         for version in 2 3 4; do replace $version; done
         grep 'cronjob/backup replaced' err

@@ -6,7 +6,8 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     authorship::list_own_unfinished_jobs,
     control::{find_job, request_cancellation},
-    history::{HistoryClient, parse_job},
+    history::HistoryClient,
+    scheduled_runs::{check_argument, require_job},
     steering::cancel_items,
 };
 
@@ -24,7 +25,7 @@ Examples:
   piecework cancel --all")]
 pub struct CancelOptions {
     /// The Jobs, as `NAME` or `job/NAME`.
-    #[arg(required_unless_present = "all", value_name = "JOB", value_parser = parse_job)]
+    #[arg(required_unless_present = "all", value_name = "JOB", value_parser = check_argument)]
     pub jobs: Vec<String>,
     /// Cancel all your unfinished Jobs in the namespace, including those of `piecework run`.
     /// Schedules continue.
@@ -52,7 +53,8 @@ pub async fn cancel(context: &Context, options: CancelOptions) -> Result<(), Fai
         let [name] = &options.jobs[..] else {
             return Err(Failure::usage("--index selects the items of one Job; name only that Job"));
         };
-        let job = find_job(&context.client, namespace, name).await?;
+        let name = require_job(&context.client, namespace, name).await?;
+        let job = find_job(&context.client, namespace, &name).await?;
         let result = cancel_items(&context.client, job, history.as_ref(), items).await?;
         return context.terminal.write_result(&format!("{result}\n"));
     }
@@ -96,7 +98,8 @@ async fn cancel_job(
     name: &str,
     history: Option<&HistoryClient>,
 ) -> Result<(), Failure> {
-    let job = find_job(&context.client, namespace, name).await?;
+    let name = require_job(&context.client, namespace, name).await?;
+    let job = find_job(&context.client, namespace, &name).await?;
     let result = request_cancellation(&context.client, &job, history).await?;
     context.terminal.write_result(&format!("{result}\n"))
 }

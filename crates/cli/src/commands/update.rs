@@ -7,7 +7,8 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     build::spec::parse_timeout,
     control::find_job,
-    history::{HistoryClient, parse_job},
+    history::HistoryClient,
+    scheduled_runs::{check_argument, require_job},
     steering::{JobUpdate, update_job},
 };
 
@@ -24,7 +25,7 @@ Examples:
   piecework update sweep --timeout 12h")]
 pub struct UpdateOptions {
     /// The Job, as `NAME` or `job/NAME`.
-    #[arg(value_name = "JOB", value_parser = parse_job)]
+    #[arg(value_name = "JOB", value_parser = check_argument)]
     pub job: String,
     /// Items to run at once. If more are running, they finish first.
     #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
@@ -45,7 +46,8 @@ pub struct UpdateOptions {
 pub async fn update(context: &Context, options: UpdateOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
     let history = HistoryClient::discover(&context.client).await?;
-    let job = find_job(&context.client, namespace, &options.job).await?;
+    let name = require_job(&context.client, namespace, &options.job).await?;
+    let job = find_job(&context.client, namespace, &name).await?;
     let changes = JobUpdate { parallelism: options.parallelism, timeout: options.timeout };
     let result = update_job(&context.client, &job, history.as_ref(), changes).await?;
     context.terminal.write_result(&format!("{result}\n"))
