@@ -15,6 +15,7 @@ use piecework_scheduler::{
 
 use crate::{
     Explanation, JobSnapshot,
+    queue::{WaitReason, reason::Wait},
     text::{format_bytes, format_list},
 };
 
@@ -40,6 +41,11 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         explanation.add_cause("Gang", wait.to_string());
     }
     let Some(error) = diagnosis.fit_error else { return };
+    let wait = Wait::from_pod(pod);
+    if snapshot.is_from_options() && wait.reason == WaitReason::Resource && can_fit(snapshot, pod) {
+        let message = format!("the next item waits for {} to become free", wait.message);
+        return explanation.add_cause("Queued", message);
+    }
     let claims = if error.concerns_volumes() { &claims } else { "" };
     explanation.add_cause("Unschedulable", format!("pod/{name}: {error}{claims}"));
 
@@ -49,6 +55,15 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         return explanation.add_cause("NoNodes", message);
     }
     compare_with_nodes(snapshot, pod, explanation);
+}
+
+/// Returns whether a node is known to have room for the Pod once other Pods have ended.
+fn can_fit(snapshot: &JobSnapshot, pod: &Pod) -> bool {
+    let requests = Demand::from_pod(pod).requests;
+    snapshot.nodes.iter().flatten().cloned().map(NodeInfo::new).any(|info| {
+        filter::check_node_constraints(pod, &info).is_none()
+            && requests.iter().all(|(name, amount)| info.allocatable.get(name) >= Some(amount))
+    })
 }
 
 /// Returns the scheduler's reason for not placing the Pod.

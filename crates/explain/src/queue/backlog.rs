@@ -14,7 +14,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_api::{
-    extensions::SUBMITTER_ANNOTATION,
+    extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION},
     pod::{has_terminated, node},
 };
 use piecework_reconcile::{job::conditions, ownership};
@@ -59,6 +59,8 @@ pub(super) struct JobSummary {
     pub name: Box<str>,
     pub submitter: Option<Box<str>>,
     pub created: Option<Timestamp>,
+    /// Orders the commands of one second, as in the scheduler.
+    pub submitted: Option<Timestamp>,
     /// What keeps the Job from having any Pods.
     pub hold: Option<Arc<Wait>>,
     /// Set if the Job needs more Pods. It applies if nothing else explains that.
@@ -116,6 +118,9 @@ impl Backlog {
                 .and_then(|all| all.get(SUBMITTER_ANNOTATION))
                 .map(|name| name.as_str().into()),
             created: job.metadata.creation_timestamp.as_ref().map(|time| time.0),
+            submitted: (job.spec.as_ref())
+                .and_then(|spec| spec.template.metadata.as_ref()?.annotations.as_ref())
+                .and_then(|all| all.get(SUBMITTED_AT_ANNOTATION)?.parse().ok()),
             hold: Wait::from_hold(job).map(|wait| self.share(wait)),
             idle: needs_pods(job).then(|| self.share(Wait::from_idle_job(job))),
             is_ending: is_ending(job),

@@ -192,7 +192,7 @@ fn sum_by_node(pods: &[Pod]) -> BTreeMap<String, BTreeMap<String, i64>> {
 
 /// Takes the oldest Jobs of each namespace and reason in turn, so that a backlog hides no others.
 fn select_jobs<'a>(groups: Vec<Vec<Candidate<'a>>>, limit: usize) -> Vec<Candidate<'a>> {
-    let age = |&Candidate { job, .. }: &Candidate<'a>| (job.created, &*job.name);
+    let age = |&Candidate { job, .. }: &Candidate<'a>| (job.created, job.submitted, &*job.name);
     let mut ranked = Vec::new();
     for mut group in groups {
         if group.len() > limit {
