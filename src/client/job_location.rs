@@ -12,6 +12,7 @@ use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::{ApiClient, Silent},
 };
+use piecework_explain::text::quote;
 use piecework_jobs::{batch, build::schedule::find_command_line, history::HistoryClient};
 use piecework_manifests::error::RunError;
 
@@ -161,7 +162,8 @@ impl Locator {
                     };
                     bail!(
                         "the last job/{name} is {here}, not on a server; {state}. For a Job \
-                         {there}, add --kubeconfig FILE"
+                         {there}, add {}",
+                        self.format_kubeconfig_flag()
                     );
                 }
                 Ok(Some(_)) => local_name = Some(name),
@@ -277,9 +279,18 @@ impl Locator {
 
     fn describe_choice(&self) -> String {
         format!(
-            "add {} for the local history, or --kubeconfig FILE for a server",
-            self.format_flag()
+            "add {} for the local history, or {} for a server",
+            self.format_flag(),
+            self.format_kubeconfig_flag()
         )
+    }
+
+    /// The user of a personal server has never seen its file, so this names it.
+    fn format_kubeconfig_flag(&self) -> String {
+        let directory = self.selected.as_ref().ok().and_then(Selection::data_dir);
+        let file = directory.map(|path| path.join("kubeconfig")).filter(|file| file.exists());
+        let file = file.map_or("FILE".into(), |file| quote(&file.to_string_lossy()).to_string());
+        format!("--kubeconfig {file}")
     }
 
     fn format_flag(&self) -> String {

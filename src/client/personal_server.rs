@@ -44,6 +44,7 @@ pub async fn start_for_submission(
     }
     let is_started = launch::start(&directory).await?;
     if is_started {
+        let _ = personal::locate_warning_file(&directory).map(std::fs::remove_file);
         print_note(&format!(
             "Started a personal server in {}. It exits when it has no work, or with {}.",
             directory.display(),
@@ -77,13 +78,13 @@ async fn choose_directory(
 }
 
 /// Settings without a personal server mean that the user runs a server in another way.
-fn is_eligible(directory: &Path) -> bool {
+pub(super) fn is_eligible(directory: &Path) -> bool {
     personal::is_allowed(directory)
         && (read_state(directory).is_some() || !config::has_file("server", &Environment::capture()))
 }
 
 /// A broken file counts too, so that it does not redirect a submission.
-async fn has_user_kubeconfig() -> bool {
+pub(super) async fn has_user_kubeconfig() -> bool {
     match Kubeconfig::read() {
         Ok(file) if file.current_context.as_deref().is_some_and(|name| !name.is_empty()) => true,
         Err(KubeconfigError::ReadConfig(error, _)) if error.kind() != ErrorKind::NotFound => true,

@@ -32,6 +32,8 @@ use crate::{
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// For this long after a personal server's exit, its user may think that it still runs.
 const RECENT_EXIT: Duration = Duration::from_secs(3600);
+const SUBMIT_ADVICE: &str = "`piecework submit` starts one when it is needed. You can also run \
+    `piecework server`, or choose a server with --kubeconfig or --data-dir";
 
 /// A client and what it is connected to.
 pub struct Connection {
@@ -274,8 +276,17 @@ async fn select_default() -> anyhow::Result<Selection> {
             check_readable(&path)?;
             Ok(Selection::Directory { path, stopped_url, team_error })
         }
+        (Err(_), None) if team_error.is_none() && is_unconfigured().await => Err(anyhow!(
+            "no server is running yet; {SUBMIT_ADVICE} (use sudo for a server that root started)"
+        )),
         (other, None) => team_error.map_or(other, |error| Err(error.into())),
     }
+}
+
+/// Returns whether the user has set up no server, so that `submit` would start a personal one.
+async fn is_unconfigured() -> bool {
+    data_dir::default_path().is_ok_and(|path| personal_server::is_eligible(&path))
+        && !personal_server::has_user_kubeconfig().await
 }
 
 async fn select_team(login: Login) -> anyhow::Result<Selection> {
@@ -398,6 +409,9 @@ fn open(config: kube::Config) -> anyhow::Result<Connection> {
 fn build_start_error(directory: &Path, stopped_url: Option<String>) -> anyhow::Error {
     if let Some(reason) = personal_server::describe_stop(directory) {
         return anyhow!(reason);
+    }
+    if stopped_url.is_none() && personal_server::is_eligible(directory) {
+        return anyhow!("no server is running for {}; {SUBMIT_ADVICE}", directory.display());
     }
     let address = stopped_url.map(|url| format!(" at {url}")).unwrap_or_default();
     let directory = directory.display();

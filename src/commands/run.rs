@@ -58,7 +58,7 @@ use crate::{
         live_run::{self, RunInfo},
         reserve, sweep_lock,
     },
-    personal::survival,
+    personal::{locate_warning_file, survival},
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
@@ -246,6 +246,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let mut request =
         build_request(&target, &server, &caller, Some(&connection), OutputOptions::default());
     request.submit.detach = true;
+    request.submit.warning_file = connection.data_dir.as_deref().and_then(locate_warning_file);
     let options = &Adaptations::default();
     let check = Check {
         options,
@@ -522,6 +523,8 @@ fn build_request(
             namespace: target.namespace.clone().unwrap_or_else(|| default.to_owned()),
             is_ephemeral_server: connection.is_none(),
             server_url: connection.and_then(|connection| connection.url.clone()),
+            server_arguments: server.to_arguments(None),
+            warning_file: None,
             detach: false,
             has_live_output: output.line_buffer,
             original_uids: Default::default(),

@@ -24,6 +24,8 @@ use crate::data_dir;
 const USE_LOCK: &str = "personal-use.lock";
 /// The server's standard error.
 const LOG_FILE: &str = "server.log";
+/// The last warning about unenforced limits that `submit` has printed since the server started.
+const WARNING_FILE: &str = "limits-warning";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the directory of the server that belongs to the default data directory. It is another
@@ -41,6 +43,11 @@ pub fn is_allowed(data_dir: &Path) -> bool {
     // The record is created before these files, so it is read after them.
     let is_used = ["agent.lock", "kubeconfig", "store"].iter().any(|f| data_dir.join(f).exists());
     ServerRecord::read(data_dir).map_or(!is_used, |record| record.state != ServerState::Manual)
+}
+
+/// Returns the file that keeps `submit` from repeating a warning, for a personal server.
+pub fn locate_warning_file(data_dir: &Path) -> Option<PathBuf> {
+    is_allowed(data_dir).then(|| data_dir.join(WARNING_FILE))
 }
 
 /// Keeps the directory's personal server, if it has one, from exiting before this process does.

@@ -54,7 +54,7 @@ pub fn quote(word: &str) -> String {
 }
 
 /// Formats a `piecework` command line for a shell.
-pub(crate) fn format_command(arguments: &[&str], common: &[String]) -> String {
+pub fn format_command(arguments: &[&str], common: &[String]) -> String {
     let words = arguments.iter().copied().chain(common.iter().map(String::as_str));
     format!("piecework {}", Vec::from_iter(words.map(quote)).join(" "))
 }

@@ -13,6 +13,7 @@ use piecework_api::sweep::find_original_uid;
 use piecework_client::untyped::{
     ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
 };
+use piecework_explain::text::format_command;
 use piecework_jobs::{
     authorship::find_other_user,
     batch::decode,
@@ -155,6 +156,7 @@ impl<'a> Submission<'a> {
                     sources,
                 )
                 .await?
+                    && preflight::record_warning(request, &warning)
                 {
                     reporter.inform(&warning);
                 }
@@ -181,7 +183,7 @@ impl<'a> Submission<'a> {
                 && let Err(failure) = submission.post(job, "All").await
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))
             {
-                return Err(submission.describe_rejection(failure));
+                return Err(submission.describe_rejection(job, failure));
             }
             jobs.push(job.clone());
         }
@@ -326,7 +328,7 @@ impl<'a> Submission<'a> {
             base.ensure_current(client, &self.request.namespace).await?;
         }
         let stored =
-            self.post(&job, "").await.map_err(|failure| self.describe_rejection(failure))?;
+            self.post(&job, "").await.map_err(|failure| self.describe_rejection(&job, failure))?;
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
         created.earlier = self.base.take().map(|base| base.shares.into()).unwrap_or_default();
         let server = self.request.server_url.as_ref().map(|url| format!(" on {url}"));
@@ -355,8 +357,10 @@ impl<'a> Submission<'a> {
             return Ok(Some(caller));
         }
         // Unlike reading the Namespace, this needs no further permission.
-        let admitted =
-            self.post(manifest, "All").await.map_err(|failure| self.describe_rejection(failure))?;
+        let admitted = self
+            .post(manifest, "All")
+            .await
+            .map_err(|failure| self.describe_rejection(manifest, failure))?;
         match find_other_user(self.client, &decode(&admitted)?, caller).await? {
             None => Ok(Some(caller)),
             Some(user) if writes_here => Err(RunError::rejected(format!(
@@ -373,14 +377,22 @@ impl<'a> Submission<'a> {
         }
     }
 
-    fn describe_rejection(&self, failure: Failure) -> RunError {
+    fn describe_rejection(&self, job: &Value, failure: Failure) -> RunError {
         let exists = failure.code() == 409;
         if let Some(base) = self.base.as_ref().filter(|base| exists && base.newest.is_some()) {
             return base.describe_conflict().into();
         }
         let mut error = RunError::from(failure);
         if exists {
-            error.message.push_str("; delete it first, or use a different name");
+            let target = format!("job/{}", job["metadata"]["name"].as_str().unwrap_or("NAME"));
+            let namespace = get_namespace(job, &self.request.namespace);
+            let mut arguments = vec!["delete", &target];
+            if namespace != self.client.default_namespace() {
+                arguments.extend(["-n", namespace]);
+            }
+            let command = format_command(&arguments, &self.request.server_arguments);
+            error.message =
+                format!("{}; delete it first with `{command}`, or use another name", error.message);
         }
         error
     }

@@ -203,7 +203,7 @@ fn only_the_listed_gpus_are_used() {
 #[host_test(Root)]
 fn a_job_that_fits_no_node_gets_a_warning() {
     let script = r#"
-        exits 2 piecework queue
+        exits 2 env -u PIECEWORK_DATA_DIR piecework queue
         grep '`piecework submit` starts one' err
         exits 0 piecework submit --host --cpus 9999 -- true
         grep 'Warning: no node.*--cpus 9999' err

@@ -1,7 +1,7 @@
 //! Rejects Jobs that the chosen server would run incorrectly or never, and adapts commands to its
 //! nodes and their namespace.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::ResourceExt;
@@ -118,6 +118,17 @@ pub async fn check(
         return Err(Failure::usage(HOST_REFUSED));
     }
     Ok(describe_unenforced_limits(job, &node))
+}
+
+/// Returns whether the user has yet to see a warning of [`check`], and notes that they now have.
+pub fn record_warning(request: &SubmitRequest, warning: &str) -> bool {
+    let Some(file) = &request.warning_file else { return true };
+    let is_new = !fs::read_to_string(file).is_ok_and(|last| last == warning);
+    if is_new {
+        // If this fails, the warning is only repeated.
+        let _ = fs::write(file, warning);
+    }
+    is_new
 }
 
 /// Warns if a command's `--cpus` or `--memory` fits none of the nodes that it can use. Nothing is

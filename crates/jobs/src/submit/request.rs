@@ -1,6 +1,9 @@
 //! Where and for whom Jobs are created.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
 use crate::caller::Caller;
 
@@ -14,6 +17,10 @@ pub struct SubmitRequest {
     pub is_ephemeral_server: bool,
     /// The address of a running server, for messages.
     pub server_url: Option<String>,
+    /// The arguments that make a suggested command use the same server.
+    pub server_arguments: Vec<String>,
+    /// A file that holds the last warning about unenforced limits, which is then not repeated.
+    pub warning_file: Option<PathBuf>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
     /// Set if lines are printed as they are written, as with `--line-buffer`.
