@@ -68,10 +68,11 @@ fn timeouts_change_for_running_items_later_items_and_reruns() {
 #[host_test(Root)]
 fn a_running_item_outlives_its_original_timeout() {
     let script = r#"
-        start $JOB --array 0 --timeout 4s
+        start $JOB --array 0 --timeout 15s
         started 0
+        sleep 16 & original=$!
         piecework update $JOB --timeout 1h
-        sleep 5
+        wait $original
         touch go.0
         piecework wait $JOB
         started 0
