@@ -49,7 +49,7 @@ pub struct OutputOptions {
     /// Start each line of output with its item's input or index.
     #[arg(long, alias = "tag")]
     pub prefix: bool,
-    /// Print only the items' output, warnings and the explanation of a failure.
+    /// Print only the items' output, unexpected problems and the explanation of a failure.
     #[arg(short, long)]
     pub quiet: bool,
 }
