@@ -10,7 +10,7 @@ use kube::{ResourceExt, api::ListParams};
 use piecework_client::Api;
 use piecework_jobs::status::determine_outcome;
 
-use super::{LOG_FILE, USE_LOCK, open_for_append};
+use super::{LOG_FILE, USE_LOCK, open_for_append, record};
 
 /// The server exits when two checks in a row find no work and no command.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -23,6 +23,10 @@ pub async fn wait(client: &kube::Client, data_dir: &Path) {
     loop {
         let _ = rotate_log(data_dir);
         tokio::time::sleep(CHECK_INTERVAL).await;
+        // No command could reach or stop a server whose directory has been deleted or moved.
+        if matches!(data_dir.join(record::FILE).try_exists(), Ok(false)) {
+            return;
+        }
         // The lock comes first, or a command could submit between the check and the exit.
         let lock = open_for_append(&data_dir.join(USE_LOCK)).ok();
         let is_unused = lock.as_ref().is_none_or(|lock| lock.try_lock().is_ok());

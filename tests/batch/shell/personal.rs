@@ -78,7 +78,11 @@ fn simultaneous_submissions_share_one_detached_server() {
         piecework wait wide --timeout 60s
         piecework submit --name widened --host --array 1-$items -- sh -c "$meet" widened {}
         piecework update widened -j $items
-        piecework wait widened --timeout 60s"#;
+        piecework wait widened --timeout 60s
+
+        piecework submit --name daily --schedule @daily --host -- true
+        mv ../data ../moved
+        eventually "has_ended $pid""#;
     check(&Shell::new(Account::WithoutUserNamespaces), script);
 }
 
