@@ -32,7 +32,11 @@ pub async fn execute(verb: Verb) -> ExitCode {
 /// Makes one `cancel` for each Job if they may belong to different runs.
 fn split_among_runs(verb: Verb) -> Vec<Verb> {
     match &verb {
-        Verb::Cancel(cancel) if !cancel.options.all && !list_runs(&cancel.server).is_empty() => {
+        Verb::Cancel(cancel)
+            if !cancel.options.all
+                && cancel.options.index.is_none()
+                && !list_runs(&cancel.server).is_empty() =>
+        {
             let select = |job: &String| {
                 let mut cancel = cancel.clone();
                 cancel.options.jobs = vec![job.clone()];
