@@ -7,6 +7,7 @@ use super::{Account, Shell};
 #[host_test(Root, Program("newuidmap"))]
 fn run_waits_for_the_notice_and_keeps_its_exit_code() {
     let script = r#"
+        # The pause shows that `run` waits for the notice.
         notice='sleep 0.3; { echo "$(id -u) $(umask) $PWD $WORD $PIECEWORK_FAILED_JOB {}"; cat; } >> mail'
         failing=(sh -c 'echo "\$(touch injected) \$\$ \$(HOME) %s"; exit 7')
         (umask 027; WORD=kept exits 1 piecework run --name a --image busybox --on-failure "$notice" \

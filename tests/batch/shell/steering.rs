@@ -34,7 +34,8 @@ fn lower_parallelism_lets_running_items_finish() {
         set -- $(sort -n started)
         piecework update $JOB -j 1
         if [[ $MODE = *batch* ]]; then
-            eventually "[ \$(piecework get pods -l job-name=$JOB -o json | grep -c '\"piecework.dev/batch-drain') = 3 ]"
+            eventually "piecework get pods -l job-name=$JOB -o json |
+                grep -c '\"piecework.dev/batch-drain' | grep -x 3"
         fi
         touch go.$1 go.$2
         eventually "piecework why $JOB | grep '2 of 6 succeeded, 1 active'"
