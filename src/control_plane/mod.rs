@@ -513,7 +513,7 @@ async fn start_apiserver(
         apiserver.set_audit_log(AuditLog::open(path)?);
     }
     if let Some(group) = &config.team {
-        apiserver.accept_team(group.clone());
+        apiserver.accept_team(group.clone()).await?;
     }
     if let Some(path) = &config.token_file {
         apiserver.accept_tokens(StaticTokens::read(path)?);

@@ -1,13 +1,18 @@
 //! Tests of `server --team`, with real Unix accounts.
 
+mod administration;
 mod admission;
 mod confinement;
+mod directory;
+mod exhaustion;
 mod gangs;
 mod guide;
 mod identity;
 mod images;
+mod policy;
 mod queue;
 mod records;
+mod runaway;
 
 use std::{
     fs,
@@ -48,7 +53,11 @@ struct Team {
 impl Team {
     /// Creates the accounts, and starts the server with additional `arguments`.
     fn start(arguments: &[&str]) -> Self {
-        let directory = HostDirectory::create();
+        Self::start_in(HostDirectory::create(), arguments)
+    }
+
+    /// Like [`Team::start`], in a directory that the test has prepared.
+    fn start_in(directory: HostDirectory, arguments: &[&str]) -> Self {
         let path = directory.0.path();
         let alice = Login::create(path, "alice", 42_001, "lab");
         let bob = Login::create(path, "bob", 42_002, "lab");
@@ -93,8 +102,9 @@ impl HostDirectory {
 
 impl Drop for HostDirectory {
     fn drop(&mut self) {
-        let kubectl = self.0.path().join("bin/kubectl");
-        let _ = Command::new("umount").args(["--lazy", "/etc"]).arg(kubectl).status();
+        let mut unmount = Command::new("umount");
+        unmount.args(["--lazy", "--quiet", "/etc", "bin/kubectl", "data"]);
+        let _ = unmount.current_dir(&self.0).status();
     }
 }
 

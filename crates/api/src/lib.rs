@@ -96,7 +96,7 @@ pub mod workload;
 pub use cluster::{bootstrap_token, node_labels, node_lease, rbac, version};
 pub use primitives::{duration, names, quantity, text, time};
 pub use scheduling::{
-    affinity, gang, host_port, huge_pages, quality_of_service, share_weight, toleration,
-    volume_binding,
+    affinity, gang, host_port, huge_pages, quality_of_service, share_weight, time_limit,
+    toleration, volume_binding,
 };
 pub use service::{cluster_ip, node_port};

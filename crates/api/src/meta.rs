@@ -5,6 +5,19 @@ use std::collections::BTreeSet;
 
 use piecework_json::{Map, Value};
 
+/// Sets or removes an annotation. An object that needs no change is not copied.
+pub fn set_annotation(object: &mut Value, key: &str, value: Option<&str>) {
+    if object["metadata"]["annotations"][key].as_str() == value {
+        return;
+    }
+    let annotations = &mut object["metadata"]["annotations"];
+    if let Some(value) = value {
+        annotations[key] = Value::from(value.to_owned());
+    } else if let Some(annotations) = annotations.as_object_mut() {
+        annotations.remove(key);
+    }
+}
+
 /// Returns `metadata.name`, or `""` if absent.
 pub fn name(object: &Value) -> &str {
     string_field(object, "name")

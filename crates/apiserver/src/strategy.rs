@@ -106,7 +106,15 @@ const EVENT: KindStrategy = KindStrategy {
 
 /// Rows of API group, kind and strategy.
 static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
-    ("", "ConfigMap", KindStrategy { history: Some(HistoryRole::Input), ..DEFAULT }),
+    (
+        "",
+        "ConfigMap",
+        KindStrategy {
+            admission: &[Plugin::InputStorage],
+            history: Some(HistoryRole::Input),
+            ..DEFAULT
+        },
+    ),
     ("", "Endpoints", KindStrategy { deprecation_warning: Some(ENDPOINTS_WARNING), ..DEFAULT }),
     ("", "Event", EVENT),
     (
@@ -156,6 +164,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
                 Plugin::ParentJob,
                 Plugin::BarePodUpload,
                 Plugin::Membership,
+                Plugin::PodStorage,
                 Plugin::LimitRanger,
                 Plugin::MountableSecrets,
             ],
@@ -193,7 +202,9 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "CronJob",
         KindStrategy {
             admission: &[
+                Plugin::Intervention,
                 Plugin::JobWebhook("/spec/jobTemplate"),
+                Plugin::RunTime("/spec/jobTemplate"),
                 Plugin::Upload("/spec/jobTemplate"),
             ],
             pod_security: Some(PodSecurity::Template("/spec/jobTemplate/spec/template")),
@@ -205,7 +216,15 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
         "batch",
         "Job",
         KindStrategy {
-            admission: &[Plugin::AccountJob, Plugin::JobWebhook(""), Plugin::Upload("")],
+            admission: &[
+                Plugin::AccountJob,
+                Plugin::Intervention,
+                Plugin::JobWebhook(""),
+                Plugin::RunTimeDefaults,
+                Plugin::RunTime(""),
+                Plugin::JobStorage,
+                Plugin::Upload(""),
+            ],
             default_orphan_warning: Some(JOB_ORPHAN_WARNING),
             history: Some(HistoryRole::Job),
             ..WORKLOAD
@@ -236,6 +255,7 @@ static STRATEGIES: &[(&str, &str, KindStrategy)] = &[
     ("piecework.dev", "Blob", KindStrategy { is_content: true, ..DEFAULT }),
     ("piecework.dev", "Tag", KindStrategy { is_content: true, ..DEFAULT }),
     ("piecework.dev", "JobRecord", KindStrategy { served_from_archive: true, ..DEFAULT }),
+    ("piecework.dev", "Storage", KindStrategy { served_from_archive: true, ..DEFAULT }),
     ("piecework.dev", "Usage", KindStrategy { served_from_archive: true, ..DEFAULT }),
     ("piecework.dev", "Queue", KindStrategy { is_queue: true, ..DEFAULT }),
     (
@@ -313,8 +333,11 @@ const JOB_ORPHAN_WARNING: &str = "child pods are preserved by default when jobs 
 
 /// Protects the namespaces listed in spec/api.md 10.
 fn protect_system_namespaces(name: &str) -> Option<&'static str> {
-    matches!(name, "default" | "kube-system" | "kube-public")
-        .then_some("this namespace may not be deleted")
+    matches!(
+        name,
+        "default" | "kube-system" | "kube-public" | piecework_api::team::policy::NAMESPACE
+    )
+    .then_some("this namespace may not be deleted")
 }
 
 fn protect_system_priority_classes(name: &str) -> Option<&'static str> {
@@ -353,6 +376,8 @@ pub(crate) enum Plugin {
     DefaultTolerations,
     /// Limits the rate of Normal Events from nodes.
     EventRateLimit,
+    /// Records who holds or cancels a Job or CronJob, and enforces holds.
+    Intervention,
     /// Rejects a NetworkPolicy that a node cannot enforce.
     NetworkPolicy,
     /// Applies default container requests and limits.
@@ -367,6 +392,10 @@ pub(crate) enum Plugin {
     PodCidr,
     /// Resolves `priorityClassName`.
     Priority,
+    /// Checks the time limit of the Job at this JSON pointer against the maximum run time.
+    RunTime(&'static str),
+    /// Gives a Job the default run time.
+    RunTimeDefaults,
     /// Resolves `runtimeClassName`.
     RuntimeClass,
     /// Adds the token volume and image pull secrets.
@@ -379,6 +408,12 @@ pub(crate) enum Plugin {
     ParentJob,
     /// Rejects the new Pods of an account that has left the team.
     Membership,
+    /// Rejects the new Pods of a member who is over their storage budget.
+    PodStorage,
+    /// Rejects the new Jobs of a member whose results exceed their storage budget.
+    JobStorage,
+    /// The same for the ConfigMaps that hold a Job's inputs.
+    InputStorage,
     /// Copies the zone and region labels of the node.
     TopologyLabels,
     /// Sets the default StorageClass and the protection finalizer, and checks expansion.
@@ -470,6 +505,7 @@ mod tests {
                 .chain([
                     &kinds::JOB_RECORD,
                     &kinds::QUEUE,
+                    &kinds::STORAGE,
                     &kinds::USAGE,
                     &kinds::BLOB,
                     &kinds::TAG,

@@ -1,9 +1,12 @@
 //! Summarizes failed attempts and suggests how to run them again.
 
 use piecework_api::{
+    admission::run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
     custom_owner::CustomOwner,
     extensions::{
-        DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions, reason::CANCELLED,
+        DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions,
+        intervention::{ITEMS_CANCELLED_BY_ANNOTATION, format_by},
+        reason::CANCELLED,
     },
     gang,
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
@@ -25,6 +28,8 @@ const MAX_INPUT_BYTES: usize = 80;
 /// A longer list of items gets a line for each, so that a terminal does not break their inputs.
 const MAX_INLINE_BYTES: usize = 60;
 const OOM_KILLED: &str = "OOMKilled";
+const NO_SPARE_MEMORY_NOTE: &str =
+    "The node had no more memory to spare. Reserve what an item needs with --memory.";
 /// How a shell reports a program that SIGPIPE has ended.
 const SIGPIPE_EXIT_CODE: i32 = 128 + 13;
 const SIGPIPE_NOTE: &str = "Exit code 141 is SIGPIPE: a program wrote to a pipe whose reader, such \
@@ -40,7 +45,8 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         let items = count(cancelled.len().into(), "item");
         let verb = if cancelled.len() == 1 { "was" } else { "were" };
         let list = shorten(&cancelled.to_string(), MAX_LINE_BYTES);
-        explanation.add_cause(CANCELLED, format!("{items} {verb} cancelled: {list}"));
+        let by = format_by(&snapshot.job.metadata, ITEMS_CANCELLED_BY_ANNOTATION);
+        explanation.add_cause(CANCELLED, format!("{items} {verb} cancelled{by}: {list}"));
     }
     if let Some(cause) = gang::find_last_stop(&snapshot.job).and_then(|stop| stop.message.as_ref())
     {
@@ -62,6 +68,12 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let is_sigpipe = |group: &FailureGroup| group.example.exit_code == Some(SIGPIPE_EXIT_CODE);
     if snapshot.is_from_options() && snapshot.failures.iter().any(is_sigpipe) {
         explanation.notes.push(SIGPIPE_NOTE.into());
+    }
+    let has_exhausted_node = |group: &FailureGroup| {
+        group.example.reason == OOM_KILLED && group.example.memory_limit_bytes.is_none()
+    };
+    if snapshot.is_from_options() && snapshot.failures.iter().any(has_exhausted_node) {
+        explanation.notes.push(NO_SPARE_MEMORY_NOTE.into());
     }
     let describe_denial = |group| seccomp::describe_denial(&snapshot.job, group);
     explanation.notes.extend(snapshot.failures.iter().find_map(describe_denial));
@@ -238,7 +250,13 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
         // An earlier execution may have had another limit.
         "DeadlineExceeded" if !is_from_earlier_execution(snapshot, attempt) => {
             let limit = steering::find_timeout(&snapshot.job).map(|limit| limit.as_secs());
-            let name = if snapshot.is_from_options() { "--timeout" } else { "timeout" };
+            let is_default = find_run_time(snapshot, DEFAULT_RUN_TIME_ANNOTATION).is_some()
+                && steering::find_annotated_timeout(&snapshot.job.metadata).is_none();
+            let name = match (is_default, snapshot.is_from_options()) {
+                (true, _) => "the policy's default run time of",
+                (false, true) => "--timeout",
+                (false, false) => "timeout",
+            };
             details.extend(limit.map(|seconds| format!("{name} {seconds}s")));
         }
         _ => {}
@@ -247,6 +265,12 @@ fn describe_cause(snapshot: &JobSnapshot, attempt: &Attempt) -> String {
         return attempt.reason.clone();
     }
     format!("{} ({})", attempt.reason, details.join(", "))
+}
+
+/// Returns the seconds in one of the Job's run time annotations.
+fn find_run_time(snapshot: &JobSnapshot, annotation: &str) -> Option<u64> {
+    let text = snapshot.job.metadata.annotations.as_ref()?.get(annotation)?;
+    run_time::parse(text).map(i64::unsigned_abs)
 }
 
 fn is_from_earlier_execution(snapshot: &JobSnapshot, attempt: &Attempt) -> bool {
@@ -272,7 +296,13 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     });
     let timeout = examples("DeadlineExceeded").next().and_then(|_| {
         let seconds = steering::find_timeout(&snapshot.job)?.as_secs();
-        Some(format!("{}s", seconds.saturating_mul(2)))
+        let max = find_run_time(snapshot, MAX_RUN_TIME_ANNOTATION).unwrap_or(u64::MAX);
+        if seconds >= max {
+            let note =
+                format!("Only an administrator can allow more than {max}s in this namespace.");
+            explanation.notes.push(note);
+        }
+        Some(format!("{}s", seconds.saturating_mul(2).min(max)))
     });
     let memory = scheduling::suggest_request(snapshot, "memory").or(memory);
     let cpus = scheduling::suggest_request(snapshot, "cpu");

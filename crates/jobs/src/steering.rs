@@ -27,6 +27,7 @@ use crate::{
     batch,
     build::{gang::uses_gang, rerun::check_indexes, spec::CommandSpec},
     control::find_manager,
+    fields::{is_command_job, uses_batches, uses_work_directory},
     history::HistoryClient,
 };
 
@@ -111,8 +112,8 @@ fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, String> {
         changes.push(("parallelism", json!(count)));
     }
     if let Some(timeout) = update.timeout {
-        if !has_item_records(job) {
-            return Err("the time limit of a manifest's Pods is fixed; remove --timeout".into());
+        if !is_command_job(job) && (uses_batches(job) || uses_work_directory(job)) {
+            return Err("a manifest with batches or files has a fixed time limit".into());
         }
         let seconds = timeout.as_secs().to_string();
         parse_timeout(&seconds).map_err(|_| "--timeout is too large")?;
@@ -223,7 +224,7 @@ mod tests {
             (true, &gang, None, Some(5), true),
             (false, &Value::Null, Some(3), None, true),
             (false, &Value::Null, Some(1), None, false),
-            (false, &Value::Null, None, Some(5), false),
+            (false, &Value::Null, None, Some(5), true),
         ] {
             let update = JobUpdate { parallelism, timeout: seconds.map(Duration::from_secs) };
             let patch = build_patch(&build_job(is_command, scheduling), update);

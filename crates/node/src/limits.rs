@@ -20,6 +20,9 @@ pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_secs(60);
 /// How long a failed pull shows `ErrImagePull` before `ImagePullBackOff`, in seconds (upstream:
 /// until the next Pod sync).
 pub const PULL_ERROR_SECONDS: i64 = 2;
+/// How long after a namespace's maximum run time the agent stops a Pod, in seconds. It lets the
+/// runner apply a timeout first.
+pub const RUN_TIME_MARGIN_SECONDS: i64 = 10;
 /// Initial backoff after volume setup fails, in seconds (upstream: 0.5).
 pub const MOUNT_BACKOFF_BASE_SECONDS: i64 = 1;
 /// Maximum volume setup backoff, in seconds (as upstream).
@@ -163,9 +166,22 @@ pub const USAGE_READ_INTERVAL: Duration = Duration::from_millis(50);
 pub const DISK_USAGE_PERIOD: Duration = Duration::from_secs(10);
 /// Minimum pause after a disk usage scan, as a multiple of its duration.
 pub const DISK_USAGE_PAUSE_FACTOR: u32 = 4;
+/// Minimum interval between periodic disk usage scans on a node with team members.
+pub const MEMBER_USAGE_PERIOD: Duration = Duration::from_secs(1);
+/// Replaces [`DISK_USAGE_PAUSE_FACTOR`] for pauses below [`DISK_USAGE_PERIOD`].
+pub const MEMBER_USAGE_PAUSE_FACTOR: u32 = 50;
+/// Poll interval for free disk space while team members' Pods run.
+pub const FREE_SPACE_PERIOD: Duration = Duration::from_millis(50);
+/// How long a scan or download waits for the members' budgets.
+pub const STORAGE_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Poll interval for free disk space, inodes and PIDs (the kubelet's housekeeping interval). Memory
 /// stalls trigger a check immediately.
 pub const PRESSURE_PERIOD: Duration = Duration::from_secs(10);
+/// Interval between a new Pod's account lookups while the name service is unavailable.
+pub const ACCOUNT_RETRY_PERIOD: Duration = Duration::from_secs(3);
+/// How long a retry waits for a device on which its item has not failed. A finished Pod releases
+/// its devices only after the scheduler has counted them as free.
+pub const DEVICE_PREFERENCE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between runtime readiness checks.
 pub const RUNTIME_CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout for a runtime readiness check or image listing, so that Lease renewal is not blocked.
@@ -199,6 +215,12 @@ pub const MAX_EXPANDED_BYTES: usize = 2 << 20;
 pub const MAX_ARGUMENTS_BYTES: usize = 8 << 20;
 /// Maximum processes and threads per Pod (cgroup `pids.max`).
 pub const POD_PIDS_LIMIT: i64 = 16_384;
+/// All Pods of a team member can have the host's PIDs divided by this.
+pub const MEMBER_PID_DIVISOR: i64 = 4;
+/// How often the memory and PIDs of team members are measured, and their limits adjusted.
+pub const MEMBER_CHECK_PERIOD: Duration = Duration::from_millis(500);
+/// How long a member's Pod waits for evicted Pods to release the memory that it requests.
+pub const MEMBER_START_WAIT: Duration = Duration::from_secs(5);
 /// How long a start waits for the filesystem of a `hostPath` or claim before reporting
 /// `FailedMount` and retrying.
 pub const HOST_PATH_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,8 +4,10 @@
 //! the page with the sources in both directions.
 
 use piecework_api::{
-    admission::{network_policy, quota},
-    backoff_curve, cron, driver_volume, extensions, files,
+    admission::{network_policy, quota, run_time},
+    backoff_curve, cron, driver_volume,
+    extensions::{self, intervention},
+    files,
     items::{self, PathPart, Placeholder, batch, steering},
     node_labels, share_weight, sweep, team, volume_binding,
 };
@@ -26,7 +28,7 @@ pub fn render() -> String {
          piecework extends ordinary objects with annotations, which Kubernetes ignores.\n\
          [Job extensions](../spec/extensions.md) specifies their behaviour in full.\n"
     );
-    page.extend([JOB, CRON_JOB, NAMESPACE, NODE].map(render_section));
+    page.extend([JOB, CRON_JOB, NAMESPACE, POLICY, NODE].map(render_section));
     page += &render_pod_annotations();
     page.extend([LABELS, CONDITIONS, OTHER_NAMES, INTERNAL, CRI].map(render_section));
     page
@@ -168,7 +170,7 @@ const JOB: Section = Section {
         ),
         (
             batch::ITEM_TIMEOUT_ANNOTATION,
-            "How long each item of a command or batch may run, instead of the Pod's \
+            "How long each item may run, instead of the Pod's \
              `activeDeadlineSeconds`. Set by `piecework update --timeout`.",
         ),
         (
@@ -243,6 +245,27 @@ const NAMESPACE: Section = Section {
     ],
 };
 
+const POLICY: Section = Section {
+    title: "LimitRange and ResourceQuota annotations",
+    introduction: "See [Policy](../spec/team.md#policy).",
+    rows: &[
+        (
+            team::policy::MEMBERS_ANNOTATION,
+            "In the namespace `piecework-policy`: the comma-separated accounts for which the \
+             object is an exception.",
+        ),
+        (
+            run_time::DEFAULT_RUN_TIME_ANNOTATION,
+            "LimitRange: the time limit of Pods that have none, such as `4h`. The server also sets \
+             it on the Jobs that get it.",
+        ),
+        (
+            run_time::MAX_RUN_TIME_ANNOTATION,
+            "LimitRange: the longest time limit. The server also sets it on Jobs and Pods.",
+        ),
+    ],
+};
+
 const NODE: Section = Section {
     title: "Node annotations",
     introduction: "See [Use GPUs and other devices](../how-to/gpus.md).",
@@ -254,6 +277,10 @@ const NODE: Section = Section {
         (
             driver_volume::DRIVERS_ANNOTATION,
             "Comma-separated names given to `--volume-driver`. Set by the agent.",
+        ),
+        (
+            piecework_api::usage::storage::NODE_ANNOTATION,
+            "The bytes that the node holds for each team member, as JSON. Set by the agent.",
         ),
     ],
 };
@@ -338,6 +365,9 @@ const INTERNAL: Section = Section {
     introduction: "piecework keeps its own state in these. Do not edit them.",
     rows: &[
         (extensions::SUBMITTER_ANNOTATION, "Workload or Pod: the user to whom it is charged."),
+        (intervention::HELD_BY_ANNOTATION, "Job or CronJob: the administrator who holds it."),
+        (intervention::CANCELLED_BY_ANNOTATION, "Job: the user who cancelled it."),
+        (intervention::ITEMS_CANCELLED_BY_ANNOTATION, "Job: the users who cancelled its items."),
         (extensions::SUBMITTED_AT_ANNOTATION, "Pod: when its command was submitted, precisely."),
         (extensions::ORIGINAL_TTL_ANNOTATION, "Job: the TTLs that `piecework run` has extended."),
         (extensions::ORIGINAL_DEADLINE_ANNOTATION, "Job: its deadline before `cancel`."),
@@ -351,6 +381,10 @@ const INTERNAL: Section = Section {
             "Pod: how many ignored failures of its index were disruptions.",
         ),
         (piecework_api::attempts::FAIL_ON_FAULT_ANNOTATION, "Pod: a node fault fails its item."),
+        (
+            piecework_api::attempts::FAILED_PLACEMENTS_ANNOTATION,
+            "Pod: the nodes and devices on which its items have failed.",
+        ),
         ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),
         (
             piecework_api::gang::MIN_COUNT_ANNOTATION,

@@ -3,6 +3,7 @@
 //! [`JobExtensions`] is their typed form. The API server and the CLI reject mistakes with
 //! [`validate_job`] and [`validate_cron_job`].
 
+pub mod intervention;
 mod notice;
 mod original_ttl;
 mod parse;
@@ -18,7 +19,7 @@ pub use parse::{
 };
 pub use validation::{validate_cron_job, validate_job};
 
-use crate::{backoff_curve, files, image_pin::IMAGE_ANNOTATION, items, sweep};
+use crate::{admission::run_time, backoff_curve, files, image_pin::IMAGE_ANNOTATION, items, sweep};
 
 /// The prefix of every extension.
 pub const PREFIX: &str = "piecework.dev/";
@@ -120,9 +121,14 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     WEBHOOK_SECRET_ANNOTATION,
     ON_FAILURE_ANNOTATION,
     CANCEL_ANNOTATION,
+    intervention::HELD_BY_ANNOTATION,
+    intervention::CANCELLED_BY_ANNOTATION,
+    intervention::ITEMS_CANCELLED_BY_ANNOTATION,
     TRIGGERED_ANNOTATION,
     SUBMITTER_ANNOTATION,
     crate::team::ACCOUNT_ANNOTATION,
+    run_time::DEFAULT_RUN_TIME_ANNOTATION,
+    run_time::MAX_RUN_TIME_ANNOTATION,
     IMAGE_ANNOTATION,
     TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     FAIL_STOPPED_PODS_ANNOTATION,

@@ -130,7 +130,12 @@ impl JobExtensions {
         reader.read(PARAMETERS_ANNOTATION, Parameters::parse);
         reader.require(SWEEP_ANNOTATION, RERUN_OF_ANNOTATION);
         reader.read(SWEEP_ANNOTATION, Continuation::parse);
-        reader.require(ITEM_TIMEOUT_ANNOTATION, COMMAND_ANNOTATION);
+        // With these a runner applies the timeout, and only a command's runner accepts changes.
+        let timed_by_runner =
+            [BATCH_ANNOTATION, files::UPLOAD_ANNOTATION, files::COLLECT_ANNOTATION];
+        if timed_by_runner.iter().any(|name| (reader.get)(name).is_some()) {
+            reader.require(ITEM_TIMEOUT_ANNOTATION, COMMAND_ANNOTATION);
+        }
         reader.read(ITEM_TIMEOUT_ANNOTATION, steering::parse_timeout);
         reader.require(CANCELLED_ITEMS_ANNOTATION, COMMAND_ANNOTATION);
         let mut dependencies = Vec::new();

@@ -1,6 +1,7 @@
 //! The accounts of a team server, and the rules for their Pods (spec/team.md).
 
 mod confinement;
+pub mod policy;
 mod queue;
 mod requests;
 #[cfg(test)]
@@ -15,6 +16,8 @@ pub use requests::{default_requests, raise_requests};
 
 /// The [`AccountId`] that owns a Namespace. Admission copies it to its Jobs, Pods and claims.
 pub const ACCOUNT_ANNOTATION: &str = "piecework.dev/account";
+/// The reason of a Pod's Event while its node cannot look the account up.
+pub const WAITING_FOR_ACCOUNT_REASON: &str = "WaitingForAccount";
 /// The API group of every authenticated member.
 pub const MEMBERS_GROUP: &str = "piecework:members";
 

@@ -79,3 +79,24 @@ fn missing_and_tiny_requests_are_raised() {
         assert_eq!(*requests, json!({"cpu": cpu, "memory": "256Mi"}));
     }
 }
+
+#[test]
+fn exceptions_replace_only_the_entries_that_they_set() {
+    let quota = |name: &str, members: Option<&str>, spec: Value| {
+        let mut quota = json!({"kind": "ResourceQuota", "metadata": {"name": name}, "spec": spec});
+        crate::meta::set_annotation(&mut quota, policy::MEMBERS_ANNOTATION, members);
+        quota
+    };
+    let sources = [
+        quota("all", None, json!({"hard": {"requests.cpu": "2", "pods": "9"}})),
+        quota("more", Some("alice, bob"), json!({"hard": {"cpu": "8"}})),
+        quota("short", Some("bob"), json!({"hard": {"pods": "1"}, "scopes": ["Terminating"]})),
+    ];
+    let list_limits = |account: &str| {
+        let copies = policy::build_copies(&sources.each_ref(), account);
+        Value::from(copies.iter().map(|copy| copy["spec"]["hard"].clone()).collect::<Vec<_>>())
+    };
+    assert_eq!(list_limits("ali"), json!([{"requests.cpu": "2", "pods": "9"}]));
+    assert_eq!(list_limits("alice"), json!([{"cpu": "8"}, {"pods": "9"}]));
+    assert_eq!(list_limits("bob"), json!([{"cpu": "8"}, {"pods": "1"}, {"pods": "9"}]));
+}

@@ -14,7 +14,7 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, priorities};
+use super::{AdmissionReview, limit_ranges, priorities};
 use crate::{
     authn::team::build_identity,
     error::ApiResult,
@@ -76,6 +76,9 @@ pub(super) async fn check_namespace(
     namespace: &Value,
 ) -> ApiResult<()> {
     let account = team::read_annotation(namespace);
+    if account.is_some() && meta::name(namespace) == team::policy::NAMESPACE {
+        return Err(review.forbid("it holds the team's policy, and cannot belong to an account"));
+    }
     if account != review.old.and_then(team::read_annotation)
         && parse_account(review, account)?.is_some()
         && review.old.is_some()
@@ -147,6 +150,8 @@ pub(super) async fn check_template(review: &AdmissionReview<'_>, object: &Value)
         let mut violations = check_fields(review, &pod, &account);
         violations.extend(find_controller_fields(&pod, None));
         violations.extend(find_missing_grants(review, &pod, &account).await?);
+        meta::set_annotation(&mut pod, ACCOUNT_ANNOTATION, Some(&account.to_string()));
+        violations.extend(limit_ranges::find_template_violations(review, pod).await?);
         return reject_any(review, &account, &violations);
     }
     Ok(())

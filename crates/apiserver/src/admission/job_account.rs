@@ -4,12 +4,13 @@
 
 use piecework_api::{
     items::RERUN_OF_ANNOTATION,
+    meta::set_annotation,
     team::{ACCOUNT_ANNOTATION, AccountId, read_annotation},
     usage::find_submitter,
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, accounts::find_account, submitter::set_annotation};
+use super::{AdmissionReview, accounts::find_account};
 use crate::error::ApiResult;
 
 /// Gives a new Job the account of its namespace, or else that of the server.

@@ -11,6 +11,8 @@ pub(crate) mod certificates;
 mod cluster_ips;
 pub(crate) mod definition_names;
 mod event_rate;
+pub(crate) mod finalizers;
+pub(crate) mod interventions;
 mod job_account;
 mod job_webhooks;
 mod limit_ranges;
@@ -27,6 +29,7 @@ mod priorities;
 pub(crate) mod quota;
 mod runtime_classes;
 pub(crate) mod service_account;
+mod storage_budget;
 pub(crate) mod submitter;
 pub(crate) mod token_secret;
 pub(crate) mod token_volume;
@@ -42,6 +45,7 @@ use piecework_api::{
     defaults, kinds::Kind, node_port, status::Status, strategy::apply_pod_admission_defaults,
     team::AccountId,
 };
+use piecework_content::Repository;
 use piecework_json::Value;
 use piecework_store::{Expect, Op};
 use tokio::sync::MutexGuard;
@@ -111,6 +115,15 @@ impl Admission {
             allocation_lock: tokio::sync::Mutex::default(),
         }
     }
+
+    /// Called after an object was removed. Frees the content of a Namespace.
+    pub(crate) async fn observe_removal(&self, kind: &Kind, object: &Value) {
+        if let Some(content) = self.content.get()
+            && KindStrategy::for_kind(kind).is_namespace
+        {
+            Box::pin(content.request_collection(Some(piecework_api::meta::name(object)))).await;
+        }
+    }
 }
 
 /// The context of a write under admission.
@@ -127,6 +140,8 @@ pub(crate) struct AdmissionReview<'a> {
     pub(crate) dry_run: bool,
     /// Starts empty. Lets the plugins share one read of the Namespace.
     pub(crate) namespace_cache: OnceLock<Option<Value>>,
+    /// Starts empty. Protects the object's upload until the write has ended.
+    pub(crate) upload: OnceLock<Repository>,
 }
 
 impl AdmissionReview<'_> {
@@ -298,6 +313,7 @@ pub(crate) async fn mutate_early(
             Plugin::AccountPod => accounts::confine_pod(review, object).await?,
             Plugin::AccountRequests => accounts::default_requests(object),
             Plugin::CertificateRequest => certificates::record_requester(review, object),
+            Plugin::RunTimeDefaults => limit_ranges::apply_run_times(review, object).await?,
             Plugin::EventRateLimit => {
                 review.admission.event_rate.admit(review.requester, object)?
             }
@@ -348,6 +364,7 @@ pub(crate) async fn mutate(
                 namespace_defaults = service_account::mutate(review, object).await?
             }
             Plugin::AccountJob => job_account::mutate(review, object).await?,
+            Plugin::Intervention => interventions::clear(object),
             Plugin::ParentJob => parent_job::mutate(review, object).await,
             Plugin::TokenSecret => token_secret::mutate(review, object).await?,
             Plugin::TopologyLabels => {
@@ -382,12 +399,20 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
             Plugin::LimitRanger if review.old.is_none() => {
                 limit_ranges::check(review, object).await?
             }
+            Plugin::RunTime(path) => limit_ranges::check_run_time(review, object, path).await?,
             Plugin::JobWebhook(path) => job_webhooks::check(review, object, path)?,
             Plugin::BarePodUpload if piecework_api::meta::controller(object).is_none() => {
                 Box::pin(uploads::check(review, object, "")).await?
             }
             Plugin::Upload(path) => Box::pin(uploads::check(review, object, path)).await?,
             Plugin::Membership if review.old.is_none() => membership::check(review).await?,
+            Plugin::PodStorage if review.old.is_none() => storage_budget::check_pod(review).await?,
+            Plugin::JobStorage if review.old.is_none() => {
+                storage_budget::check_record(review).await?
+            }
+            Plugin::InputStorage if storage_budget::is_new_input(review, object) => {
+                storage_budget::check_record(review).await?
+            }
             Plugin::MountableSecrets => mountable_secrets::check(review, object).await?,
             Plugin::VolumeClaim => persistent_volumes::check(review, object).await?,
             Plugin::SingleDefaultPriority => {

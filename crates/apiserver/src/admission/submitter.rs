@@ -3,10 +3,12 @@
 //! A value that the client sends is replaced, not rejected, so exported manifests can be applied.
 
 use piecework_api::{
+    admission::run_time::MAX_RUN_TIME_ANNOTATION,
     extensions::SUBMITTER_ANNOTATION,
     items::RERUN_OF_ANNOTATION,
     kinds::{self, Kind},
-    meta, team,
+    meta::{self, set_annotation},
+    team,
     usage::find_submitter,
 };
 use piecework_json::Value;
@@ -32,27 +34,16 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> 
     Ok(())
 }
 
-/// Undoes any change of the submitter, or of a Job's account, in an update.
+/// Undoes any change of the submitter, the maximum run time or a Job's account in an update.
 pub(crate) fn preserve(kind: &Kind, new: &mut Value, old: &Value) {
     let strategy = KindStrategy::for_kind(kind);
     if strategy.has_submitter {
         set_annotation(new, SUBMITTER_ANNOTATION, find_submitter(old));
+        let max_run_time = old["metadata"]["annotations"][MAX_RUN_TIME_ANNOTATION].as_str();
+        set_annotation(new, MAX_RUN_TIME_ANNOTATION, max_run_time);
     }
     if strategy.admission.contains(&Plugin::AccountJob) {
         set_annotation(new, team::ACCOUNT_ANNOTATION, team::read_annotation(old));
-    }
-}
-
-/// Sets or removes an annotation. An object that needs no change is not copied.
-pub(super) fn set_annotation(object: &mut Value, key: &str, value: Option<&str>) {
-    if object["metadata"]["annotations"][key].as_str() == value {
-        return;
-    }
-    let annotations = &mut object["metadata"]["annotations"];
-    if let Some(value) = value {
-        annotations[key] = Value::from(value.to_owned());
-    } else if let Some(annotations) = annotations.as_object_mut() {
-        annotations.remove(key);
     }
 }
 

@@ -90,7 +90,7 @@ mod tests {
     #[tokio::test]
     async fn rejects_expired_tokens_and_use_as_a_service_account() {
         let server = crate::tests::server().await;
-        server.api.accept_team("lab".into());
+        server.api.accept_team("lab".into()).await.unwrap();
         let authenticator = &server.api.pipeline.authenticator;
         let claims = MemberClaims {
             iss: ISSUER.into(),

@@ -22,4 +22,6 @@ pub(crate) struct Registry {
     pub(crate) history: OnceLock<Arc<History>>,
     pub(crate) identifiers: Arc<Identifiers>,
     pub(crate) cluster: Arc<ClusterInfo>,
+    /// Keeps an earlier version of the team's policy from overwriting a later one.
+    pub(crate) policy_lock: tokio::sync::Mutex<()>,
 }

@@ -31,7 +31,7 @@ use crate::{
     random::Identifiers,
     registry::{
         Registry,
-        bootstrap::{self, restore, roles},
+        bootstrap::{self, policy, restore, roles},
     },
     storage::{Storage, cache, capacity::MemoryLimit, event_expiry, queue_index, served_kinds},
     transport::{audit::AuditLog, in_process::InProcess, listener, pipeline::Pipeline},
@@ -106,6 +106,7 @@ impl ApiServer {
             history: OnceLock::new(),
             identifiers: identifiers.clone(),
             cluster: cluster.clone(),
+            policy_lock: tokio::sync::Mutex::default(),
         });
         let handlers = HandlerState {
             storage: storage.clone(),
@@ -208,10 +209,16 @@ impl ApiServer {
 
     /// Lets the accounts of a Unix group [sign in](ApiServer::sign_in), and ends the access of
     /// those that leave it. Only the first call has an effect.
-    pub fn accept_team(&self, group: String) {
+    ///
+    /// # Errors
+    ///
+    /// Returns [`StartError::DefaultObjects`] if the policy namespace cannot be stored.
+    pub async fn accept_team(&self, group: String) -> Result<(), StartError> {
         let team = Arc::new(Team::new(group));
         let _ = self.pipeline.authorizer.team.set(team.clone());
         let _ = self.pipeline.authenticator.team.set(team);
+        let to_error = StartError::create_failed("the policy namespace");
+        policy::ensure_namespace(&self.registry).await.map_err(to_error)
     }
 
     /// Names the unprivileged account that runs this server, which its Jobs record. Only the first

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use piecework_api::{
     kinds, meta, names,
     status::Status,
-    team::{ACCOUNT_ANNOTATION, AccountId},
+    team::{ACCOUNT_ANNOTATION, AccountId, policy},
 };
 use piecework_json::{Value, json};
 use serde::{Deserialize, Serialize};
@@ -45,7 +45,7 @@ pub enum SignInError {
     /// The caller is not a member.
     #[error(
         "this host's team server accepts only the Unix group {group}, and your account is not in \
-         it; ask an administrator to add you"
+         it or has expired; ask an administrator"
     )]
     Outsider { group: String },
     /// The caller may be a member.
@@ -139,6 +139,7 @@ fn list_namespace_names(AccountId { name, uid }: &AccountId) -> Vec<String> {
     [name.clone(), format!("{}{suffix}", stem.trim_matches('-')), format!("member{suffix}")]
         .into_iter()
         .filter(|name| names::validate_dns_label(name).is_empty() && !name.starts_with("kube-"))
+        .filter(|name| name != policy::NAMESPACE)
         .collect()
 }
 
@@ -195,6 +196,7 @@ mod tests {
             ("default", 1004, "default-1004"),
             ("kube-system", 1005, "member-1005"),
             ("_", 1006, "member-1006"),
+            ("piecework-policy", 1007, "piecework-policy-1007"),
         ] {
             let account = AccountId { name: name.into(), uid };
             assert_eq!(ensure_namespace(&server.api.registry, &account).await.unwrap(), expected);

@@ -6,6 +6,7 @@ use k8s_openapi::api::{
 };
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
+    admission::run_time::DEFAULT_RUN_TIME_ANNOTATION,
     extensions,
     files::UPLOAD_ANNOTATION,
     gang::min_count,
@@ -40,7 +41,7 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 9] = [
+const STALE_ANNOTATIONS: [&str; 12] = [
     ITEM_TIMEOUT_ANNOTATION,
     steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,
@@ -49,6 +50,9 @@ const STALE_ANNOTATIONS: [&str; 9] = [
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
     extensions::CANCEL_ANNOTATION,
+    extensions::intervention::HELD_BY_ANNOTATION,
+    extensions::intervention::CANCELLED_BY_ANNOTATION,
+    extensions::intervention::ITEMS_CANCELLED_BY_ANNOTATION,
     extensions::ORIGINAL_DEADLINE_ANNOTATION,
 ];
 /// Labels and annotations that tie a Job or its Pods to one admission by Kueue.
@@ -263,6 +267,12 @@ fn copy_definition(earlier: &Job) -> Job {
     if extensions::is_cancelled_by_deadline(earlier) {
         let original = find_annotation(earlier, extensions::ORIGINAL_DEADLINE_ANNOTATION);
         spec.active_deadline_seconds = original.and_then(|seconds| seconds.parse().ok());
+    }
+    // The server applies its current default.
+    if find_annotation(earlier, DEFAULT_RUN_TIME_ANNOTATION).is_some()
+        && let Some(pod) = &mut spec.template.spec
+    {
+        pod.active_deadline_seconds = None;
     }
     for metadata in spec.template.metadata.iter_mut().chain([&mut metadata]) {
         remove_keys(&mut metadata.labels, &[JOB_NAME_LABELS, CONTROLLER_UID_LABELS].concat());

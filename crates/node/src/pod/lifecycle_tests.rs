@@ -229,6 +229,34 @@ fn later_stop_request_can_only_shorten_grace() {
 }
 
 #[test]
+fn maximum_run_time_holds_without_the_runner() {
+    let annotations = |timeout: &str| {
+        json!({
+            "piecework.dev/command": "true",
+            "piecework.dev/item-timeout-seconds": timeout,
+            "piecework.dev/max-run-time": "100s",
+        })
+    };
+    // An administrator has granted the longer timeout.
+    for (timeout, end) in [("5", 110), ("200", 240)] {
+        let mut command = pod("Never", &["a"], json!({"terminationGracePeriodSeconds": 30}));
+        command.metadata.annotations = serde_json::from_value(annotations(timeout)).unwrap();
+        let mut state = with_images(&["a"], vec![running("a", 0, 0)]);
+        assert_eq!(advance(Some(&command), &mut state, end - 1), [format!("wake {end}")]);
+        assert_eq!(advance(Some(&command), &mut state, end), ["term a"]);
+    }
+}
+
+#[test]
+fn updated_timeout_replaces_the_deadline_of_a_manifest() {
+    let mut extended = pod("Never", &["a"], json!({"activeDeadlineSeconds": 10}));
+    let annotation = ("piecework.dev/item-timeout-seconds".to_owned(), "50".to_owned());
+    extended.metadata.annotations = Some([annotation].into());
+    let state = with_images(&["a"], vec![running("a", 0, 0)]);
+    assert_eq!(plan(&extended, &state, 20), ["wake 50"]);
+}
+
+#[test]
 fn hung_start_does_not_block_stopping_other_containers() {
     let starting = Observation::Starting { container: "b".into(), attempt: 0, id: "b".into() };
     let mut state = with_images(&["a", "b"], vec![running("a", 0, 0), starting]);

@@ -4,11 +4,13 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_api::{
+    admission::run_time::{self, MAX_RUN_TIME_ANNOTATION},
     attempts::is_command,
     extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
     files::TRANSFER_ALLOWANCE_SECONDS,
-    items::steering::find_annotated_timeout,
+    items::{batch::is_batch, steering::find_annotated_timeout},
     messages::kubelet::POD_REJECTED,
+    time_limit::time_limit,
 };
 use piecework_runtime::Exit;
 
@@ -24,7 +26,7 @@ use super::{
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS,
     MISSING_RETRY_SECONDS, MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS,
-    PULL_ERROR_SECONDS,
+    PULL_ERROR_SECONDS, RUN_TIME_MARGIN_SECONDS,
 };
 
 /// Upstream's message, which clients match on.
@@ -72,9 +74,27 @@ pub enum NextState {
     Start { attempt: u32, not_before: Option<Timestamp>, delay_seconds: i64 },
 }
 
-/// Returns when `activeDeadlineSeconds` expires, if its timer is running (spec/jobs.md 9.5).
+/// Returns when the agent stops the Pod for running too long, if a timer is running.
 pub fn compute_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
-    if is_command(&pod.metadata) && find_annotated_timeout(&pod.metadata).is_some() {
+    let own = compute_own_deadline(pod, observed);
+    own.into_iter().chain(compute_policy_deadline(pod, observed)).min()
+}
+
+/// Returns when the maximum run time of the Pod's namespace ends, or a longer limit that it was
+/// granted. A program can stop its runner, so the runner's timer is not enough.
+fn compute_policy_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
+    let max = run_time::parse(spec::find_annotation(pod, MAX_RUN_TIME_ANNOTATION)?)?;
+    let seconds = time_limit(pod).map_or(max, |limit| limit.as_secs().max(max));
+    let start = observed.first_started_at.unwrap_or_else(|| {
+        add_seconds(spec::start_time(pod, observed.accepted_at), TRANSFER_ALLOWANCE_SECONDS)
+    });
+    Some(add_seconds(start, seconds.saturating_add(RUN_TIME_MARGIN_SECONDS)))
+}
+
+/// Returns when `activeDeadlineSeconds` or its replacement expires (spec/jobs.md 9.5).
+fn compute_own_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> {
+    let updated = find_annotated_timeout(&pod.metadata);
+    if is_command(&pod.metadata) && updated.is_some() {
         // The runner applies this one instead.
         return None;
     }
@@ -83,7 +103,10 @@ pub fn compute_deadline(pod: &Pod, observed: &ObservedPod) -> Option<Timestamp> 
         Some(timeout) => timeout
             .saturating_add(spec::termination_grace_seconds(pod))
             .saturating_add(TRANSFER_ALLOWANCE_SECONDS),
-        None => pod.spec.as_ref()?.active_deadline_seconds?,
+        None => match updated.filter(|_| !is_batch(pod)) {
+            Some(timeout) => timeout.as_secs().cast_signed(),
+            None => pod.spec.as_ref()?.active_deadline_seconds?,
+        },
     };
     let start = if spec::has_flag(pod, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION) {
         observed.first_started_at?

@@ -41,8 +41,8 @@ pub(super) fn find_cancelled(extensions: &JobExtensions) -> CompletionIndexes {
 pub(super) fn plan_annotations(job: &Job, sync: &JobSync<'_>) -> Option<Stage> {
     let active = || sync.owned.iter().copied().filter(|summary| summary.state == PodState::Active);
     let timeout = find_annotated_timeout(&job.metadata);
-    let has_batches = sync.extensions.batch.is_some();
-    if !is_command(&job.metadata) || (timeout.is_none() && !has_batches) {
+    let has_batches = is_command(&job.metadata) && sync.extensions.batch.is_some();
+    if timeout.is_none() && !has_batches {
         return None;
     }
     // All batches drain, since any that went on would start items while too many are running.

@@ -8,7 +8,7 @@ use super::{
     pod_resources::{Amounts, compute_effective, parse_amounts},
     quota::format_amount,
 };
-use crate::{kind::Kind, quantity::Quantity};
+use crate::{kind::Kind, quantity::Quantity, team};
 
 /// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -117,15 +117,24 @@ pub(crate) fn check_pod(item: &Value, object: &Value, violations: &mut Vec<Strin
                 violations,
             );
         }
+        // A debug container has no limits of its own, and can use all of the Pod's.
+        if team::read_annotation(object).is_some() {
+            for name in parse_amounts(&object["spec"]["resources"]["limits"]).keys() {
+                let mut bounds = json!({});
+                for field in ["max", "maxLimitRequestRatio"] {
+                    bounds[field][name.as_str()] = item[field][name.as_str()].clone();
+                }
+                check_totals(&bounds, &object["spec"], violations);
+            }
+        }
     } else if item["type"] == "Pod" {
-        check_constraints(
-            item,
-            "Pod",
-            &compute_effective(&object["spec"], "requests"),
-            &compute_effective(&object["spec"], "limits"),
-            violations,
-        );
+        check_totals(item, &object["spec"], violations);
     }
+}
+
+fn check_totals(item: &Value, spec: &Value, violations: &mut Vec<String>) {
+    let [requests, limits] = ["requests", "limits"].map(|list| compute_effective(spec, list));
+    check_constraints(item, "Pod", &requests, &limits, violations);
 }
 
 /// Checks a PersistentVolumeClaim against one entry of a LimitRange.

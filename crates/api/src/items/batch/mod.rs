@@ -25,7 +25,7 @@ pub const MAY_BATCH_ANNOTATION: &str = "piecework.dev/may-batch";
 pub const BATCH_INDEXES_ANNOTATION: &str = "piecework.dev/batch-indexes";
 /// On a Pod: the input lines of its items, each followed by a newline.
 pub const BATCH_INPUTS_ANNOTATION: &str = "piecework.dev/batch-inputs";
-/// On a batch, a command or its Pod: the seconds that each item may run. It replaces the Pod's
+/// On a Job or its Pod: the seconds that each item may run. It replaces the Pod's
 /// `activeDeadlineSeconds`, which cannot grow.
 pub const ITEM_TIMEOUT_ANNOTATION: &str = "piecework.dev/item-timeout-seconds";
 /// On a Pod: the number of failed items after which its batch ends.

@@ -6,6 +6,7 @@
 //! not fail startup and is retried later.
 
 pub(crate) mod endpoints;
+pub(crate) mod policy;
 pub(crate) mod restore;
 pub(crate) mod roles;
 
@@ -130,6 +131,8 @@ pub(crate) async fn add_default_objects_everywhere(registry: &Registry) -> ApiRe
 
 /// Creates the standard objects of one namespace.
 pub(crate) async fn add_default_objects(registry: &Registry, namespace: &str) -> ApiResult<()> {
+    // Boxed because the future is large.
+    Box::pin(policy::update_copies(registry, namespace)).await?;
     if let Some(kind) = kinds::by_kind("v1", "ServiceAccount") {
         let object = json!({
             "apiVersion": "v1",

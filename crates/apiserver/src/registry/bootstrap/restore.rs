@@ -2,15 +2,19 @@
 //! controllers.
 //!
 //! This covers each namespace's `default` ServiceAccount and `kube-root-ca.crt` ConfigMap, the
-//! `default/kubernetes` Service and the node Lease namespace. Watches trigger the restore, and a
-//! timer retries rejected writes. Terminating namespaces are skipped.
+//! copies of a team's policy, the `default/kubernetes` Service and the node Lease namespace.
+//! Watches trigger the restore, and a timer retries rejected writes. Terminating namespaces are
+//! skipped.
 
 use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use piecework_api::kinds::{self, Kind};
+use piecework_api::{
+    kinds::{self, Kind},
+    team::policy,
+};
 use piecework_store::{Change, Error as StoreError, Watch};
 
 use crate::{
@@ -33,6 +37,7 @@ enum DefaultObject {
     ServiceAccount,
     ApiService,
     NodeLeaseNamespace,
+    Policy,
 }
 
 /// Starts tasks that run until the server is dropped. They observe every deletion after this
@@ -43,6 +48,8 @@ pub(crate) async fn start(registry: &Arc<Registry>) {
         (DefaultObject::ServiceAccount, "ServiceAccount", service_account::DEFAULT_ACCOUNT),
         (DefaultObject::ApiService, "Service", bootstrap::API_SERVER),
         (DefaultObject::NodeLeaseNamespace, "Namespace", bootstrap::NODE_LEASE_NAMESPACE),
+        (DefaultObject::Policy, "LimitRange", policy::NAMESPACE),
+        (DefaultObject::Policy, "ResourceQuota", policy::NAMESPACE),
     ] {
         if let Some(kind) = kinds::by_kind("v1", kind) {
             let watch = start_watch(registry, kind).await;
@@ -113,10 +120,29 @@ async fn restore(
     let prefix = keys::build_prefix(kind, None);
     let relative_key = change.key.strip_prefix(prefix.as_str());
     if target == DefaultObject::NodeLeaseNamespace {
-        let is_deleted = change.entry.is_none() && relative_key == Some(name);
-        return if is_deleted { bootstrap::restore_defaults(registry).await } else { Ok(()) };
+        return match (relative_key, &change.entry) {
+            (Some(namespace), None) if namespace == name => {
+                bootstrap::restore_defaults(registry).await
+            }
+            // It may have been given to an account.
+            (Some(namespace), Some(_)) => {
+                bootstrap::policy::update_copies(registry, namespace).await
+            }
+            _ => Ok(()),
+        };
     }
     let relative_key = relative_key.and_then(|relative_key| relative_key.split_once('/'));
+    if target == DefaultObject::Policy {
+        return match relative_key {
+            Some((policy::NAMESPACE, _)) => {
+                bootstrap::add_default_objects_everywhere(registry).await
+            }
+            Some((namespace, copy)) if change.entry.is_none() && policy::is_copy(copy) => {
+                bootstrap::policy::update_copies(registry, namespace).await
+            }
+            _ => Ok(()),
+        };
+    }
     let Some((namespace, _)) = relative_key.filter(|(_, object_name)| *object_name == name) else {
         return Ok(());
     };
