@@ -20,11 +20,14 @@ use piecework_client::{
     Api,
     clock::Clock,
     informer::{Cache, Delta},
+    metadata_only,
     patch::{Patch, is_conflict, is_not_found, patch_status},
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    namespace::{RemainingObjects, blocks_content_deletion, compute_conditions},
+    namespace::{
+        RemainingObjects, blocks_content_deletion, compute_conditions, has_overdue_finalizers,
+    },
     ownership::ObjectRef,
 };
 use serde_json::json;
@@ -240,7 +243,15 @@ impl NamespaceController {
         kind: &ServedKind,
     ) -> Result<Vec<Vec<String>>, kube::Error> {
         let name = namespace.metadata.name.as_deref().unwrap_or_default();
+        let api = kind.api(&self.client, Some(name));
         let mut objects = kind.list(&self.client, Some(name)).await?.0;
+        for object in &objects {
+            if has_overdue_finalizers(&namespace.metadata, object, self.clock.now()) {
+                let ObjectRef { name, uid, .. } = ObjectRef::from_meta(object);
+                let patch = Patch::Merge(json!({"metadata": {"uid": uid, "finalizers": null}}));
+                metadata_only::patch(&api, &name, FIELD_MANAGER, &patch).await?;
+            }
+        }
         let to_delete: Vec<ObjectRef> = objects
             .iter()
             .filter(|meta| meta.deletion_timestamp.is_none())
@@ -254,7 +265,6 @@ impl NamespaceController {
                 .await?
                 .is_some_and(|current| current.metadata.uid == namespace.metadata.uid)
         {
-            let api = kind.api(&self.client, Some(name));
             for batch in to_delete.chunks(limits::REQUESTS_PER_STAGE) {
                 let requests: Vec<_> = batch
                     .iter()

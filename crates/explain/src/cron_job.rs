@@ -7,7 +7,10 @@ use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
     core::v1::Event,
 };
-use piecework_api::cron::{Pattern, mentions_zone};
+use piecework_api::{
+    cron::{Pattern, mentions_zone},
+    extensions::intervention::find_holder,
+};
 use piecework_reconcile::cron::{
     self, Settings, Stage, child::is_controlled, daylight_saving, history::has_succeeded,
     schedule::SEARCH_YEARS,
@@ -119,7 +122,11 @@ impl CronJobSnapshot {
         if metadata.deletion_timestamp.is_some() {
             explanation.add_cause("Terminating", "the CronJob is being deleted");
         }
-        if spec.suspend == Some(true) {
+        if let Some(holder) = find_holder(metadata) {
+            let message =
+                format!("held by {holder}; no run starts until an administrator resumes it");
+            explanation.add_cause("Held", message);
+        } else if spec.suspend == Some(true) {
             explanation.add_cause("Suspended", "no run starts until the CronJob is resumed");
             let target = format!("cronjob/{}", explanation.name);
             explanation.commands.push(command(&["resume", &target]));

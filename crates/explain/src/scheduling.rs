@@ -1,6 +1,6 @@
 //! Explains why a Pod has no node, adding names and numbers to the scheduler's message.
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use piecework_api::{
     affinity, extensions::reason::START_DEADLINE_EXCEEDED, pod::condition, quantity::Quantity,
 };
@@ -14,7 +14,7 @@ use piecework_scheduler::{
 };
 
 use crate::{
-    Explanation, JobSnapshot,
+    Explanation, JobSnapshot, describe_unready_nodes,
     queue::{WaitReason, reason::Wait},
     text::{format_bytes, format_list},
 };
@@ -37,14 +37,28 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         let message = format!("pod/{name} waits for {scheduler} to choose a node{claims}");
         return explanation.add_cause("NotScheduled", message);
     };
+    let wait = Wait::from_pod(pod);
+    if wait.reason == WaitReason::Maintenance {
+        let cordon = match &snapshot.nodes {
+            Some(nodes) => {
+                describe_cordon(nodes.iter().filter(|node| affinity::matches(spec, node)))
+            }
+            None => Some("a node is closed for maintenance".to_owned()),
+        };
+        if let Some(cordon) = cordon {
+            return explanation.add_cause("Maintenance", cordon);
+        }
+    }
     if let Some(wait) = diagnosis.gang {
         explanation.add_cause("Gang", wait.to_string());
     }
     let Some(error) = diagnosis.fit_error else { return };
-    let wait = Wait::from_pod(pod);
     if snapshot.is_from_options() && wait.reason == WaitReason::Resource && can_fit(snapshot, pod) {
         let message = format!("the next item waits for {} to become free", wait.message);
         return explanation.add_cause("Queued", message);
+    }
+    if snapshot.is_from_options() && wait.reason == WaitReason::Reservation {
+        return explanation.add_cause("Queued", "the next item waits for reserved room");
     }
     let claims = if error.concerns_volumes() { &claims } else { "" };
     explanation.add_cause("Unschedulable", format!("pod/{name}: {error}{claims}"));
@@ -55,6 +69,19 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         return explanation.add_cause("NoNodes", message);
     }
     compare_with_nodes(snapshot, pod, explanation);
+}
+
+/// Says which of the nodes are cordoned, if any.
+pub fn describe_cordon<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
+    let closed =
+        nodes.filter(|node| node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true));
+    let names = Vec::from_iter(closed.map(|node| filter::name(node).to_owned()));
+    let list = format_list(&names, names.len() as u64);
+    match names.len() {
+        0 => None,
+        1 => Some(format!("node {list} is closed for maintenance")),
+        _ => Some(format!("nodes {list} are closed for maintenance")),
+    }
 }
 
 /// Returns whether a node is known to have room for the Pod once other Pods have ended.
@@ -137,6 +164,7 @@ fn compare_with_nodes(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Expla
         .cloned()
         .map(NodeInfo::new)
         .partition(|info| filter::check_node_constraints(pod, info).is_none());
+    explanation.notes.extend(describe_unready_nodes(nodes));
     if eligible.is_empty() {
         explain_constraints(spec, &excluded, explanation);
     }

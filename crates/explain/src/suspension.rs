@@ -1,16 +1,19 @@
-//! Explains who resumes a suspended Job: its user, Kueue or the operator that created it.
+//! Explains who resumes a suspended Job: its user, an administrator, Kueue or its operator.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::custom_owner::CustomOwner;
+use piecework_api::{custom_owner::CustomOwner, extensions::intervention::find_holder};
 
 use crate::{
     Explanation, JobSnapshot,
     kueue::{self, QUEUE_LABEL, WorkloadLookup},
 };
 
-/// Completes "waits for" if the Job is suspended and shows that an operator is to resume it.
+/// Completes "waits for" if the Job is suspended until an operator or administrator resumes it.
 pub fn describe_operator_hold(job: &Job) -> Option<String> {
     job.spec.as_ref().filter(|spec| spec.suspend == Some(true))?;
+    if let Some(holder) = find_holder(&job.metadata) {
+        return Some(format!("{holder} to resume it (held)"));
+    }
     match job.metadata.labels.as_ref().and_then(|labels| labels.get(QUEUE_LABEL)) {
         Some(queue) => Some(kueue::describe_queue(queue)),
         None => Some(format!("{} to resume it", CustomOwner::from_metadata(&job.metadata)?)),
@@ -20,6 +23,10 @@ pub fn describe_operator_hold(job: &Job) -> Option<String> {
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let owner = CustomOwner::from_metadata(&snapshot.job.metadata);
     let units = snapshot.name_units();
+    if let Some(holder) = find_holder(&snapshot.job.metadata) {
+        let message = format!("held by {holder}; no {units} run until an administrator resumes it");
+        return explanation.add_cause("Held", message);
+    }
     let (reason, message) = match (&snapshot.kueue, &owner) {
         (Some(entry), _) => ("Kueue", format!("the Job waits for {}", entry.describe())),
         (None, Some(owner)) => ("Suspended", format!("no Pods run until {owner} resumes the Job")),

@@ -11,7 +11,10 @@ use piecework_api::{
     extensions::SUBMITTER_ANNOTATION,
     team::{ACCOUNT_ANNOTATION, AccountId},
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure},
+};
 use piecework_explain::text::neutralize;
 use piecework_reconcile::job::conditions::is_finished;
 
@@ -41,7 +44,8 @@ pub async fn find_other_user(
     Ok(compare_user(job, read_user(client).await?, caller.user.uid).as_deref().map(neutralize))
 }
 
-/// Returns the unfinished Jobs that the user of this process submitted, newest first.
+/// Returns the unfinished Jobs that the user of this process submitted, newest first. If the user
+/// has named the namespace and it is a member's, returns that member's Jobs.
 ///
 /// # Errors
 ///
@@ -49,6 +53,7 @@ pub async fn find_other_user(
 pub async fn list_own_unfinished_jobs(
     client: &ApiClient,
     namespace: &str,
+    is_named: bool,
 ) -> Result<Vec<Arc<Job>>, Failure> {
     let mut jobs = list_typed::<Job>(client, &jobs_path(namespace)).await?;
     jobs.retain(|job| !is_finished(job));
@@ -60,10 +65,20 @@ pub async fn list_own_unfinished_jobs(
             job.name_any()
         )));
     }
-    let (user, uid) = (read_user(client).await?, rustix::process::geteuid().as_raw());
-    jobs.retain(|job| compare_user(job, user.clone(), uid).is_none());
+    if !(is_named && belongs_to_member(client, namespace).await?) {
+        let user = read_user(client).await?;
+        let uid = rustix::process::geteuid().as_raw();
+        jobs.retain(|job| compare_user(job, user.clone(), uid).is_none());
+    }
     jobs.sort_by_key(|job| Reverse(job.creation_timestamp()));
     Ok(jobs)
+}
+
+async fn belongs_to_member(client: &ApiClient, namespace: &str) -> Result<bool, Failure> {
+    match client.get(&format!("/api/v1/namespaces/{}", escape(namespace))).await {
+        Err(failure) if matches!(failure.code(), 403 | 404) => Ok(false),
+        found => Ok(found?["metadata"]["annotations"][ACCOUNT_ANNOTATION].is_string()),
+    }
 }
 
 async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {

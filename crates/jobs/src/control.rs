@@ -1,10 +1,12 @@
 //! Cancels, suspends and resumes. Each change returns a line that describes its result.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt;
 use piecework_api::{
     custom_owner::CustomOwner,
-    extensions::{CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX},
+    extensions::{
+        CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX, intervention::find_holder,
+    },
     history::JobOutcome,
     sweep::Continuation,
 };
@@ -80,6 +82,12 @@ pub fn can_cancel(job: &Job) -> bool {
 
 pub(crate) fn find_manager(job: &Job) -> &str {
     job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref()).unwrap_or(BUILTIN_MANAGER)
+}
+
+/// Fails if an administrator holds the Job or CronJob that `title` names.
+pub(crate) fn ensure_not_held(title: &str, metadata: &ObjectMeta) -> Result<(), Failure> {
+    let Some(holder) = find_holder(metadata) else { return Ok(()) };
+    Err(Failure::usage(neutralize(&format!("{title} is held by {holder}; ask them to resume it"))))
 }
 
 /// Suspends or resumes a Job.

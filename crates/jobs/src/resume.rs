@@ -19,6 +19,7 @@ use crate::{
     authorship::find_other_user,
     build::{describe_command, files::read_patterns, spec::CommandSpec},
     content::open_retrying_store,
+    control::ensure_not_held,
     fields::{find_inputs, reads_stdin},
     history::HistoryClient,
     submit::request::SubmitRequest,
@@ -62,6 +63,9 @@ pub async fn plan(
             });
         };
         let is_active = sweep.newest.outcome == JobOutcome::Active && sweep.newest.exists;
+        if is_active {
+            ensure_not_held(&format!("job/{name}"), &sweep.newest.job.metadata)?;
+        }
         if !is_active && !sweep.is_stopping().await? {
             break sweep;
         } else if request.detach {

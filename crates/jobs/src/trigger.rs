@@ -11,16 +11,18 @@ use piecework_reconcile::cron::trigger::{build_job, find_active_jobs, parse_numb
 use serde_json::{Value, json};
 
 use crate::{
-    batch, history::HistoryClient, limits::TRIGGER_ATTEMPTS, scheduled_runs::format_record_selector,
+    batch, control::ensure_not_held, history::HistoryClient, limits::TRIGGER_ATTEMPTS,
+    scheduled_runs::format_record_selector,
 };
 
 /// Creates a Job from the CronJob `name` and returns it.
 ///
 /// # Errors
 ///
-/// Fails if the concurrency policy forbids it, or if a request fails.
+/// Fails if a hold or the concurrency policy forbids it, or if a request fails.
 pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Value, Failure> {
     let cron_job = batch::get_cron_job(client, namespace, name).await?;
+    ensure_not_held(&format!("cronjob/{name}"), &cron_job.metadata)?;
     let history = HistoryClient::discover(&client.silence()).await?;
     // This precedes the list of Jobs, so that simultaneous triggers still choose the same name.
     let last_number = match &history {

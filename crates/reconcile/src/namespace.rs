@@ -4,14 +4,17 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::core::v1::NamespaceCondition,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use piecework_api::time::truncate_to_seconds;
+use piecework_api::{team::ACCOUNT_ANNOTATION, time::truncate_to_seconds};
 
 use crate::ownership::TRACKING_FINALIZER;
+
+/// How long finalizers can keep a deleted object in the namespace of a member who is being removed.
+pub const FINALIZER_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);
 
 /// The objects of one resource that remain in the namespace.
 #[derive(Debug, Clone)]
@@ -33,6 +36,16 @@ pub fn blocks_content_deletion(pod: &ObjectMeta, phase: &str) -> bool {
     let terminated = piecework_api::pod::is_terminal_phase(phase)
         || pod.deletion_grace_period_seconds == Some(0);
     !terminated || pod.finalizers.iter().flatten().any(|finalizer| finalizer != TRACKING_FINALIZER)
+}
+
+/// Returns whether to remove all finalizers of an object in a terminating namespace.
+///
+/// Members cannot add finalizers, but can keep those of controllers and operators waiting.
+pub fn has_overdue_finalizers(namespace: &ObjectMeta, object: &ObjectMeta, now: Timestamp) -> bool {
+    let deleted_at = object.deletion_timestamp.as_ref();
+    namespace.annotations.as_ref().is_some_and(|all| all.contains_key(ACCOUNT_ANNOTATION))
+        && object.finalizers.as_ref().is_some_and(|all| !all.is_empty())
+        && deleted_at.is_some_and(|time| now.duration_since(time.0) >= FINALIZER_TIMEOUT)
 }
 
 /// The type, reason and message of each condition while it is `False`.

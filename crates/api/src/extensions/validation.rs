@@ -8,7 +8,7 @@ use piecework_json::Value;
 use super::{
     AFTER_ANY_ANNOTATION, AFTER_FAILURE_ANNOTATION, AFTER_SUCCESS_ANNOTATION, CANCEL_ANNOTATION,
     JOB_ANNOTATIONS, JobExtensions, ON_FAILURE_ANNOTATION, OOM_MEMORY_CAP_ANNOTATION, PREFIX,
-    SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION,
+    SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION, intervention::HELD_BY_ANNOTATION,
 };
 use crate::{
     cron::annotations::{DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
@@ -23,8 +23,13 @@ use crate::{
     sweep,
 };
 
-const CRON_JOB_ANNOTATIONS: &[&str] =
-    &[DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT, SUBMITTER_ANNOTATION];
+const CRON_JOB_ANNOTATIONS: &[&str] = &[
+    DAYLIGHT_SAVING,
+    HELD_BY_ANNOTATION,
+    OBSERVED_SCHEDULE,
+    SCHEDULE_CHANGED_AT,
+    SUBMITTER_ANNOTATION,
+];
 
 /// Changing these would change the meaning of the Job's status or history.
 const IMMUTABLE_ANNOTATIONS: &[&str] = &[
@@ -61,6 +66,10 @@ pub fn validate_job(job: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(old) = old else { return errors };
     if read_immutable_options(job) != read_immutable_options(old) {
         errors.push(build_error(job, "", sweep::OPTIONS_ANNOTATION, "field is immutable"));
+    }
+    let is_cancelled = |job| get_annotation(job, CANCEL_ANNOTATION) == Some("true");
+    if is_cancelled(old) && !is_cancelled(job) {
+        errors.push(build_error(job, "", CANCEL_ANNOTATION, "a cancellation is final"));
     }
     let [before, after] = [old, job].map(|job| {
         let text = get_annotation(job, CANCELLED_ITEMS_ANNOTATION);

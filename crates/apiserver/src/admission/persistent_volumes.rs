@@ -14,7 +14,7 @@ use super::AdmissionReview;
 use crate::{error::ApiResult, storage::lookup};
 
 /// Upstream's finalizer that protects a claim while it is in use.
-const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
+pub(super) const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
 
 pub(super) async fn mutate_claim(

@@ -100,7 +100,12 @@ pub(crate) async fn patch(
             field_warnings.clone_from(&decoded.warnings);
             join(&view, &mut decoded.object, rest);
             let object = object_view::to_object(&write, old, decoded.object)?;
-            Ok(DesiredState { object, warnings: decoded.warnings, applied: None })
+            Ok(DesiredState {
+                object,
+                patch: value.clone(),
+                warnings: decoded.warnings,
+                applied: None,
+            })
         },
     )
     .await
@@ -172,6 +177,7 @@ async fn apply(
             // The name, UID and resource version are checked as for any other update.
             Ok(DesiredState {
                 object: applied.object.clone(),
+                patch: config.clone(),
                 warnings: Vec::new(),
                 applied: Some(applied),
             })

@@ -43,7 +43,7 @@ pub(crate) async fn put(
     let manager = options.resolve_manager(&exchange.request.headers);
     let result = update::write(&exchange.state.registry, &write, Some(&manager), |old| {
         let object = object_view::to_object(&write, old, desired.clone())?;
-        Ok(DesiredState { object, warnings: Vec::new(), applied: None })
+        Ok(DesiredState { object, ..Default::default() })
     })
     .await;
     let can_create =

@@ -123,20 +123,22 @@ pub(crate) async fn insert_as(
         dry_run,
     };
     let chain = webhooks::select(&registry.admission, origin, request).await?;
+    let prefix =
+        object["metadata"]["generateName"].as_str().filter(|_| meta::name(&object).is_empty());
+    let display_name = prefix.unwrap_or(meta::name(&object)).to_owned();
+    let review = AdmissionReview {
+        admission: &registry.admission,
+        requester: caller,
+        kind,
+        namespace,
+        display_name: &display_name,
+        old: None,
+        dry_run,
+        namespace_cache: Default::default(),
+        upload: Default::default(),
+    };
+    Box::pin(admission::finalizers::check(&review, &object)).await?;
     if let Some(chain) = chain.as_ref().filter(|chain| chain.mutates()) {
-        let prefix =
-            object["metadata"]["generateName"].as_str().filter(|_| meta::name(&object).is_empty());
-        let display_name = prefix.unwrap_or(meta::name(&object)).to_owned();
-        let review = AdmissionReview {
-            admission: &registry.admission,
-            requester: caller,
-            kind,
-            namespace,
-            display_name: &display_name,
-            old: None,
-            dry_run,
-            namespace_cache: Default::default(),
-        };
         Box::pin(run_mutating_webhooks(registry, chain, &review, &mut object, &options)).await?;
         // It has been recorded.
         owner = FieldOwner::Unmanaged;
@@ -174,6 +176,7 @@ pub(crate) async fn insert_as(
             old: None,
             dry_run,
             namespace_cache: Default::default(),
+            upload: Default::default(),
         };
         defaults::apply(kind, &mut candidate);
         // Record ownership before admission, so that fields added by admission have no owner and

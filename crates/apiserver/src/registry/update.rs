@@ -20,7 +20,7 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 use super::{Registry, create};
 use crate::{
     admission::{
-        self, AdmissionReview, definition_names, quota,
+        self, AdmissionReview, definition_names, finalizers, interventions, quota,
         webhooks::{self, MAX_REVIEWED_RETRIES, WebhookChain},
     },
     authz::nodes,
@@ -82,8 +82,11 @@ impl WriteRequest<'_> {
 }
 
 /// The desired state of an object.
+#[derive(Default)]
 pub(crate) struct DesiredState {
     pub(crate) object: Value,
+    /// The body of a PATCH, which also shows the fields that it sets to their current values.
+    pub(crate) patch: Value,
     pub(crate) warnings: Vec<String>,
     /// The field ownership that results from a server-side apply.
     pub(crate) applied: Option<ApplyResult>,
@@ -96,7 +99,11 @@ pub(crate) async fn apply(
     mut mutate: impl FnMut(&Value) -> ApiResult<(Value, Vec<String>)>,
 ) -> ApiResult<(Arc<DecodedObject>, Vec<String>)> {
     self::write(registry, write, None, |old| {
-        mutate(old).map(|(object, warnings)| DesiredState { object, warnings, applied: None })
+        mutate(old).map(|(object, warnings)| DesiredState {
+            object,
+            warnings,
+            ..Default::default()
+        })
     })
     .await
 }
@@ -151,6 +158,19 @@ pub(crate) async fn write(
         warnings.extend(warnings::format_duplicate_owners(&duplicate_owners));
         let (mut new, update_warnings) = admit(registry, write, old, desired.object)?;
         warnings.extend(update_warnings);
+        let review = AdmissionReview {
+            admission: &registry.admission,
+            requester: write.caller,
+            kind: write.kind,
+            namespace: write.namespace,
+            display_name: write.name,
+            old: Some(old),
+            dry_run: write.dry_run,
+            namespace_cache: Default::default(),
+            upload: Default::default(),
+        };
+        Box::pin(finalizers::check(&review, unmutated.as_ref().unwrap_or(&new))).await?;
+        Box::pin(interventions::record(&review, &mut new, &desired.patch)).await?;
         let time = registry.storage.format_now();
         let force = desired.applied.as_ref().is_none_or(|applied| applied.force);
         match (desired.applied, manager) {
@@ -188,16 +208,6 @@ pub(crate) async fn write(
             }
             return Ok((decoded, warnings));
         }
-        let review = AdmissionReview {
-            admission: &registry.admission,
-            requester: write.caller,
-            kind: write.kind,
-            namespace: write.namespace,
-            display_name: write.name,
-            old: Some(old),
-            dry_run: write.dry_run,
-            namespace_cache: Default::default(),
-        };
         let unreviewed = (chain.is_some() && reviewed.as_ref() != Some(&new)).then(|| new.clone());
         let mut allocation =
             admission::lock_allocations(&registry.admission, write.kind, &new, Some(old)).await?;
@@ -293,6 +303,9 @@ pub(crate) async fn write(
         {
             Ok(committed) => {
                 let stored = pending.finish(&key, committed.revision);
+                if is_removed {
+                    registry.admission.observe_removal(write.kind, old).await;
+                }
                 match history {
                     Some(history) if is_removed => {
                         history.observe_removal(write.kind, &current, committed.revision).await

@@ -28,7 +28,7 @@ pub struct CancelOptions {
     #[arg(required_unless_present = "all", value_name = "JOB", value_parser = check_argument)]
     pub jobs: Vec<String>,
     /// Cancel all your unfinished Jobs in the namespace, including those of `piecework run`.
-    /// Schedules continue.
+    /// With `-n MEMBER`, cancel those of a team's member. Schedules continue.
     #[arg(long, conflicts_with = "jobs")]
     pub all: bool,
     /// Cancel only these items, such as 3,7-9. The others go on, and the Job fails in the end.
@@ -69,7 +69,7 @@ pub async fn cancel(context: &Context, options: CancelOptions) -> Result<(), Fai
 async fn cancel_all(context: &Context, scope: &Scope) -> Result<(), Failure> {
     let mut results = Vec::new();
     for source in context.iter_all() {
-        let cancelled = cancel_own_jobs(source, resolve_namespace(source, scope)).await;
+        let cancelled = cancel_own_jobs(source, scope).await;
         results.extend(cancelled.unwrap_or_else(|failure| vec![Err(failure)]));
     }
     if results.is_empty() {
@@ -81,12 +81,15 @@ async fn cancel_all(context: &Context, scope: &Scope) -> Result<(), Failure> {
 
 async fn cancel_own_jobs(
     context: &Context,
-    namespace: &str,
+    scope: &Scope,
 ) -> Result<Vec<Result<String, Failure>>, Failure> {
+    let namespace = resolve_namespace(context, scope);
     let history = HistoryClient::discover(&context.client).await?;
     let mut results = Vec::new();
     // Newest first, so that a waiting Job does not start in the place of a cancelled one.
-    for job in list_own_unfinished_jobs(&context.client, namespace).await? {
+    for job in
+        list_own_unfinished_jobs(&context.client, namespace, scope.namespace.is_some()).await?
+    {
         results.push(request_cancellation(&context.client, &job, history.as_ref()).await);
     }
     Ok(results)

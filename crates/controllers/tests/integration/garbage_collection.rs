@@ -1,14 +1,23 @@
 //! Tests for cascading deletion and namespace cleanup.
 
+use std::sync::Arc;
+
 use futures::TryStreamExt;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Pod};
 use kube::{
     api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams},
     core::{ApiResource, DynamicObject},
 };
-use piecework_api::kinds;
-use piecework_client::Api;
-use piecework_reconcile::ownership::{TRACKING_FINALIZER, controller, has_finalizer};
+use piecework_api::{kinds, team::ACCOUNT_ANNOTATION};
+use piecework_client::{
+    Api,
+    clock::{Clock, SystemClock},
+};
+use piecework_reconcile::{
+    namespace::FINALIZER_TIMEOUT,
+    ownership::{TRACKING_FINALIZER, controller, has_finalizer},
+};
 use serde_json::{Value, json};
 
 use crate::{
@@ -134,6 +143,41 @@ async fn deleting_namespace_deletes_its_contents() {
     wait_for_list(&namespaces, |objects| !objects.contains_key("work")).await;
     assert!(pods.list(&Default::default()).await.unwrap().items.is_empty());
     assert!(jobs.list(&Default::default()).await.unwrap().items.is_empty());
+}
+
+#[tokio::test]
+async fn finalizers_delay_the_removal_of_a_member_only_for_a_time() {
+    struct LateClock;
+    impl Clock for LateClock {
+        fn now(&self) -> Timestamp {
+            SystemClock.now() + FINALIZER_TIMEOUT
+        }
+    }
+
+    let mut cluster = TestCluster::start().await;
+    let namespaces: Api<Namespace> = Api::all(cluster.client.clone());
+    for (name, annotations) in
+        [("other", json!({})), ("member", json!({ACCOUNT_ANNOTATION: "alice:1001"}))]
+    {
+        let namespace = json!({"metadata": {"name": name, "annotations": annotations}});
+        let namespace = piecework_codec::from_value(namespace).unwrap();
+        namespaces.create(&PostParams::default(), &namespace).await.unwrap();
+        let maps: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), name);
+        let map = json!({"metadata": {"name": "kept", "finalizers": ["a.example/b"]}});
+        let map = piecework_codec::from_value(map).unwrap();
+        maps.create(&PostParams::default(), &map).await.unwrap();
+        namespaces.delete(name, &DeleteParams::default()).await.unwrap();
+        wait_for_object(&maps, "kept", |map| map.metadata.deletion_timestamp.is_some()).await;
+    }
+
+    cluster.stop_controllers();
+    let controllers =
+        piecework_controllers::run(cluster.client.clone(), Arc::new(LateClock), Default::default());
+    let controllers = tokio::spawn(controllers);
+    wait_for_list(&namespaces, |objects| !objects.contains_key("member")).await;
+    controllers.abort();
+    let maps: Api<ConfigMap> = Api::namespaced(cluster.client.clone(), "other");
+    maps.get("kept").await.unwrap();
 }
 
 /// An object of every kind, with a name only if the kind prescribes one.

@@ -1,7 +1,10 @@
 //! Classifies what a Job or Pod waits for.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{admission::quota::QuotaError, messages::WebhookRejection, status::Status};
+use piecework_api::{
+    admission::quota::QuotaError, extensions::intervention::find_holder,
+    messages::WebhookRejection, status::Status,
+};
 use piecework_reconcile::job::{
     BUILTIN_MANAGER,
     dependencies::{find_unmet_dependencies, parse_waiting},
@@ -28,6 +31,8 @@ pub enum WaitReason {
     Reservation,
     /// Free CPU, memory, devices or Pod slots.
     Resource,
+    /// A node that is cordoned.
+    Maintenance,
     /// A suitable node, a volume, a scheduling gate or another scheduler.
     Placement,
     /// The scheduler or the Job controller has not reached it.
@@ -69,12 +74,6 @@ impl Wait {
         let Some(diagnosis) = find_diagnosis(pod) else {
             return Self::new(WaitReason::Turn, "its turn");
         };
-        if let Some(wait) = diagnosis.gang {
-            return Self::new(WaitReason::Gang, format!("its gang: {}", wait.summarize()));
-        }
-        if diagnosis.is_behind_reservation() {
-            return Self::new(WaitReason::Reservation, "room that is reserved for another Pod");
-        }
         let mut shortages = Demand::from_pod(pod).requests;
         shortages.retain(|resource, _| diagnosis.lacks(resource));
         let mut needs: Vec<String> = (shortages.iter())
@@ -83,13 +82,23 @@ impl Wait {
         needs.extend(
             diagnosis.has_rejection(&Rejection::TooManyPods).then(|| "a Pod slot".to_owned()),
         );
+        let is_short_of_room = !needs.is_empty() || diagnosis.is_behind_reservation();
+        if diagnosis.has_rejection(&Rejection::Cordoned) && !is_short_of_room {
+            return Self::new(WaitReason::Maintenance, "a node that is closed for maintenance");
+        }
+        if let Some(wait) = diagnosis.gang {
+            return Self::new(WaitReason::Gang, format!("its gang: {}", wait.summarize()));
+        }
+        if diagnosis.is_behind_reservation() {
+            return Self::new(WaitReason::Reservation, "reserved room");
+        }
         if needs.is_empty() {
             let detail =
                 diagnosis.fit_error.map(|error| error.describe_cause()).unwrap_or_default();
             return Self::new(WaitReason::Placement, format!("a node: {detail}"));
         }
         let mut needs = needs.join(", ");
-        needs.extend(diagnosis.reserved_node.map(|on| format!(" (reserved on {on})")));
+        needs.extend(diagnosis.reserved_node.map(|_| " (reserved)"));
         Self { reason: WaitReason::Resource, message: needs, shortages }
     }
 
@@ -104,7 +113,9 @@ impl Wait {
     pub fn from_hold(job: &Job) -> Option<Self> {
         let spec = job.spec.as_ref()?;
         if let Some(message) = describe_operator_hold(job) {
-            return Some(Self::new(WaitReason::Operator, message));
+            let is_held = find_holder(&job.metadata).is_some();
+            let reason = if is_held { WaitReason::Suspension } else { WaitReason::Operator };
+            return Some(Self::new(reason, message));
         }
         if spec.suspend == Some(true) {
             return Some(Self::new(WaitReason::Suspension, "resume (suspended)"));
@@ -120,6 +131,9 @@ impl Wait {
     pub fn from_rejection(message: &str) -> Self {
         if let Some(rejection) = WebhookRejection::parse(message) {
             return Self::new(WaitReason::Other, format!("admission: {rejection}"));
+        }
+        if let Some(excess) = QuotaError::parse_over_budget(message) {
+            return Self::new(WaitReason::Quota, format!("storage: {excess}"));
         }
         match QuotaError::parse_exceeded_quota(message) {
             Some(name) => Self::new(WaitReason::Quota, format!("room in quota {name}")),

@@ -25,6 +25,7 @@ use crate::{
         rerun::{check_indexes, format_name, narrow, rename, runs_items_separately},
         spec::CommandSpec,
     },
+    control::ensure_not_held,
 };
 
 /// The items that a new execution runs.
@@ -55,6 +56,7 @@ impl Sweep {
     pub async fn ensure_finished(&self) -> Result<(), Failure> {
         let name = self.name();
         if self.newest.outcome == JobOutcome::Active {
+            ensure_not_held(&format!("job/{name}"), &self.newest.job.metadata)?;
             return Err(Failure::usage(format!(
                 "job/{name} has not finished; wait with `piecework wait job/{name}`, or stop it \
                  with `piecework cancel {name}`"

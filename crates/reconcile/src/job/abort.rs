@@ -3,7 +3,11 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
-    extensions::{JobExtensions, reason},
+    extensions::{
+        JobExtensions,
+        intervention::{CANCELLED_BY_ANNOTATION, format_by},
+        reason,
+    },
     items::{
         INDEXES_ANNOTATION, INPUTS_ANNOTATION,
         batch::{self, BATCH_ANNOTATION, Conflict},
@@ -19,7 +23,8 @@ pub(super) fn decide(
     inputs: &LoadedInputs,
 ) -> Option<JobOutcome> {
     if extensions.cancel {
-        return Some(JobOutcome::failure(reason::CANCELLED, "Job was cancelled"));
+        let by = format_by(&job.metadata, CANCELLED_BY_ANNOTATION);
+        return Some(JobOutcome::failure(reason::CANCELLED, &format!("Job was cancelled{by}")));
     }
     if let Some(error) = &inputs.error {
         return Some(JobOutcome::failure(reason::INPUTS_UNAVAILABLE, error));

@@ -2,7 +2,7 @@
 //! (spec/jobs.md 4.12).
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::owner::GroupKind;
+use piecework_api::{owner::GroupKind, team::ACCOUNT_ANNOTATION};
 
 use super::{conditions, is_managed, state::Settings};
 use crate::{
@@ -24,7 +24,12 @@ pub fn should_remove_finalizer<'a>(
         return false;
     }
     match ownership::controller(&pod.metadata) {
-        Some(owner) if !GroupKind::JOB.matches(owner) => false,
+        // A member could otherwise block a drain by giving a Job's Pod to another owner.
+        Some(owner) if !GroupKind::JOB.matches(owner) => pod
+            .metadata
+            .annotations
+            .as_ref()
+            .is_some_and(|all| all.contains_key(ACCOUNT_ANNOTATION)),
         Some(owner) => match job.filter(|job| ownership::uid(&job.metadata) == owner.uid) {
             Some(job) => is_managed(job, settings) && conditions::is_finished(job),
             None => true,
@@ -82,6 +87,9 @@ mod tests {
         );
         pod.metadata.owner_references.as_mut().unwrap()[0].kind = "ReplicaSet".into();
         assert!(!should_remove_finalizer(&pod, None, [], &settings), "another kind of controller");
+        let account = (ACCOUNT_ANNOTATION.into(), "alice:1001".into());
+        pod.metadata.annotations.get_or_insert_default().extend([account]);
+        assert!(should_remove_finalizer(&pod, None, [], &settings), "a member's Pod");
         pod.metadata.owner_references = None;
         assert!(!should_remove_finalizer(&pod, None, [job], &settings), "about to be adopted");
         assert!(should_remove_finalizer(&pod, None, [&finished], &settings), "an orphan");

@@ -193,6 +193,8 @@ fn set_policy_finalizer(kind: &Kind, object: &mut Value, options: &DeleteOptions
     };
     let required = match policy {
         Propagation::Orphan => Some(ORPHAN),
+        // A dependent that stays would let a member block a drain.
+        Propagation::Foreground if kind.graceful && team::read_annotation(object).is_some() => None,
         Propagation::Foreground => Some(FOREGROUND),
         Propagation::Background => None,
     };

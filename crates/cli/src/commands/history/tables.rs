@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use piecework_api::{
     duration::format_human,
+    extensions::intervention::{CANCELLED_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION},
     history::{Attempt, JobOutcome, JobRecord, OutputState},
     items::Parameters,
     sweep::{SweepStatus, find_original_uid},
 };
 use piecework_explain::text::{count, format_bytes, format_interval, neutralize, shorten};
-use piecework_jobs::sweep::Sweep;
+use piecework_jobs::{access::find_annotation, sweep::Sweep};
 use serde_json::Value;
 
 use super::find_sweep_uid;
@@ -141,6 +142,7 @@ pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
     let memory = runs.iter().map(|run| run.totals.peak_memory_bytes).max();
     let output = format_bytes(sum(|run| run.totals.output_bytes));
     let status = sweep.status();
+    let read = |key| find_annotation(&sweep.newest.job, key).map(str::to_owned);
     let fields = [
         ("Name", Some(status.name.clone())),
         ("Namespace", Some(sweep.reader.namespace.clone())),
@@ -150,6 +152,8 @@ pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
         ("Owner", runs.first().and_then(format_owner)),
         ("Submitter", runs.first().and_then(|run| run.submitter.clone())),
         ("Status", Some(format_state(status.outcome))),
+        ("Cancelled by", read(CANCELLED_BY_ANNOTATION)),
+        ("Items cancelled by", read(ITEMS_CANCELLED_BY_ANNOTATION)),
         ("Created", runs.first().map(|run| format_time(run.metadata.creation_timestamp))),
         ("Finished", runs.last().and_then(|run| run.finished_at).map(format_time)),
         ("Deleted", runs.last().and_then(|run| run.deleted_at).map(format_time)),
