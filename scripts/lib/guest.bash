@@ -101,5 +101,6 @@ show_state() {
 
 source scripts/lib/guest-nfs.bash
 source scripts/lib/guest-personal.bash
+source scripts/lib/guest-team.bash
 source scripts/lib/guest-volumes.bash
 "$@"

@@ -481,7 +481,7 @@ mod tests {
         assert_eq!(server.node_monitor_grace_period, controllers.node_monitor_grace_period);
         assert_eq!(server.node_monitor_period, controllers.node_monitor_period);
         let housekeeping = piecework_node::Housekeeping::default();
-        assert_eq!(server.node.to_housekeeping().unwrap(), housekeeping);
+        assert_eq!(server.node.to_housekeeping(false).unwrap(), housekeeping);
         let agent = Arguments::parse_from(["piecework", "agent", "--server", "https://a"]).command;
         let Command::Agent(agent) = agent else { unreachable!() };
         assert_eq!(

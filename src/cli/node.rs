@@ -5,7 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::bail;
 use clap::Args;
 use piecework_cli::options::parse_duration;
-use piecework_node::{EvictionOptions, Housekeeping, pressure::threshold};
+use piecework_node::{EvictionOptions, Housekeeping, ReservedMemory, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use super::{
@@ -83,6 +83,10 @@ pub struct NodeOptions {
     pub volume_driver: Vec<(String, String)>,
     #[command(flatten)]
     pub devices: DeviceOptions,
+    /// Memory to keep for the host, which Pods cannot request [default: none, or with --team 5% and
+    /// at least 512Mi].
+    #[arg(long, value_name = "SIZE", value_parser = parse_limit)]
+    pub system_reserved_memory: Option<usize>,
     /// Evict Pods when available memory, disk, inodes or PIDs fall below these thresholds. Takes a
     /// comma-separated list of SIGNAL<QUANTITY or SIGNAL<PERCENT%; an empty list disables eviction.
     /// Signals: memory.available, nodefs.available, nodefs.inodesFree, imagefs.available,
@@ -110,7 +114,7 @@ impl NodeOptions {
     /// # Errors
     ///
     /// Fails if the low image GC threshold is above the high one, or volume drivers conflict.
-    pub fn to_housekeeping(&self) -> anyhow::Result<Housekeeping> {
+    pub fn to_housekeeping(&self, has_team: bool) -> anyhow::Result<Housekeeping> {
         let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
         if low > high {
             bail!(
@@ -126,6 +130,11 @@ impl NodeOptions {
             eviction: EvictionOptions {
                 thresholds: self.eviction_hard.clone(),
                 transition: self.eviction_pressure_transition_period,
+            },
+            reserved_memory: match self.system_reserved_memory {
+                Some(bytes) => ReservedMemory::Bytes(bytes),
+                None if has_team => ReservedMemory::TeamDefault,
+                None => ReservedMemory::None,
             },
             ..Housekeeping::default()
         })

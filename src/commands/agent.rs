@@ -211,7 +211,7 @@ fn build_node_options(
         registered: Some(registered),
         max_pods: DEFAULT_MAX_PODS,
         devices: options.node.devices.to_config(state_dir, false),
-        housekeeping: Some(options.node.to_housekeeping()?),
+        housekeeping: Some(options.node.to_housekeeping(false)?),
         host_shutdown,
     })
 }

@@ -68,10 +68,10 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         }),
         node_name: name,
         audit_log: options.audit_log,
+        housekeeping: options.node.to_housekeeping(options.team.is_some())?,
         team: options.team,
         token_file: options.token_auth_file,
         registries: options.node.registries.to_config(),
-        housekeeping: options.node.to_housekeeping()?,
         runtime: options.node.runtime.clone(),
         host_image: options.node.allow_host_image,
         host_processes: options.node.allow_host_processes,
@@ -94,6 +94,8 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
             config.devices.visible = read_visible_gpus(|name| variables.get(name).cloned());
         }
     }
+    let thresholds = &config.housekeeping.eviction.thresholds;
+    config.content.thresholds = config.run_agent.then(|| thresholds.clone());
     let (image_dir, directory) = (config.image_dir.clone(), config.state_dir.clone());
     let mut control_plane = ControlPlane::start(config).await?;
     let client = control_plane.admin_client();

@@ -14,7 +14,7 @@
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
 //! | `launch`, `batch` | Starting the runner; reading a batch's journal |
-//! | `files` | Fetching uploads; storing collected files |
+//! | `files`, `charges` | Fetching uploads; storing collected files; what members are charged for |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
 //! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
@@ -51,6 +51,7 @@
 mod accept;
 mod agent;
 mod batch;
+mod charges;
 mod context;
 mod devices;
 mod error;
@@ -101,7 +102,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
 use network::{prerequisites::Prerequisites, state::Network};
 use node_status::{heartbeat::Heartbeat, node::NodeInfo};
-pub use options::{EvictionOptions, Housekeeping, Options};
+pub use options::{EvictionOptions, Housekeeping, Options, ReservedMemory};
 pub use piecework_cdi::VisibleGpus;
 use piecework_client::{Api, clock::Clock, informer::Informer};
 use piecework_runtime::Runtime;
@@ -163,7 +164,9 @@ async fn run_agent(
     let listen_address = SocketAddr::new(address, options.registration.port);
     let (listener, bound) =
         server::bind(listen_address).map_err(|source| Error::Listen { listen_address, source })?;
-    let host_info = HostInfo::read(&options.data_dir);
+    let mut host_info = HostInfo::read(&options.data_dir);
+    let reserved = options.housekeeping.as_ref().map(|settings| settings.reserved_memory);
+    host_info.reserved_memory_bytes = reserved.unwrap_or_default().bytes(host_info.memory_bytes);
 
     let pod_selector =
         ListParams::default().fields(&format!("spec.nodeName={}", options.node_name));
@@ -205,11 +208,13 @@ async fn run_agent(
     let (housekeeping_enabled, housekeeping) =
         (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
     let image_collector = eviction::image_gc::ImageGc::default();
+    let disk_scanner = eviction::usage::DiskScanner::new(Arc::clone(&context), cache.clone());
     let mut eviction_monitor = eviction::monitor::EvictionMonitor::new(
         Arc::clone(&context),
         cache.clone(),
         housekeeping.eviction.clone(),
         &image_collector,
+        &disk_scanner,
     );
     let not_ready_reason = watch::Sender::new(None);
     let heartbeat = build_heartbeat(
@@ -251,11 +256,15 @@ async fn run_agent(
         let check = || async {
             context.runtime.not_ready_reason().await.or_else(|| context.network.check_synced())
         };
+        // A temporary server has no other node, and its user would wait instead of getting an error.
+        let is_permanent = !context.devices.config.is_temporary;
+        let find_fault = || node_status::self_check::find_fault(&context).filter(|_| is_permanent);
         tokio::select! {
             biased;
             never = sync_network => never,
             never = node_status::readiness::watch(
                 check,
+                find_fault,
                 not_ready_reason
             ), if housekeeping_enabled => never,
         }
@@ -266,7 +275,6 @@ async fn run_agent(
         context.client.clone(),
         &heartbeat.node_info.policy_unsupported,
     );
-    let storage_limits = eviction::usage::enforce_limits(Arc::clone(&context), cache.clone());
     let image_gc = image_collector.run(Arc::clone(&context), cache.clone(), housekeeping);
     let agent = agent::run(Arc::clone(&context), informer, cache, shutdown);
     let result = tokio::select! {
@@ -276,7 +284,8 @@ async fn run_agent(
         never = networking => match never {},
         never = policies => match never {},
         never = device_monitor.run(&context) => match never {},
-        never = storage_limits, if housekeeping_enabled => match never {},
+        never = disk_scanner.run(), if housekeeping_enabled => match never {},
+        never = eviction::runaways::run(&context) => match never {},
         never = image_gc, if housekeeping_enabled => match never {},
         never = eviction_monitor.run(), if housekeeping_enabled => match never {},
         // Skip the final status update: the Node belongs to the other agent now.

@@ -43,6 +43,27 @@ pub struct Housekeeping {
     /// be `{namespace}`, or the name of a volume's attribute in braces.
     pub volume_drivers: BTreeMap<String, String>,
     pub eviction: EvictionOptions,
+    pub reserved_memory: ReservedMemory,
+}
+
+/// The memory that is kept for the host, and that Pods cannot request.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum ReservedMemory {
+    #[default]
+    None,
+    /// A twentieth of the host's memory, and at least 512 MiB.
+    TeamDefault,
+    Bytes(usize),
+}
+
+impl ReservedMemory {
+    pub(crate) fn bytes(self, capacity: i64) -> i64 {
+        match self {
+            Self::None => 0,
+            Self::TeamDefault => (capacity / 20).max(512 << 20),
+            Self::Bytes(bytes) => i64::try_from(bytes).unwrap_or(capacity),
+        }
+    }
 }
 
 /// Node-pressure eviction settings.
@@ -73,6 +94,7 @@ impl Default for Housekeeping {
             max_log_bytes: None,
             volume_drivers: BTreeMap::new(),
             eviction: EvictionOptions::default(),
+            reserved_memory: ReservedMemory::None,
         }
     }
 }

@@ -63,7 +63,10 @@ mod spec;
 mod status;
 mod sys;
 
-use std::{collections::BTreeSet, net::Ipv4Addr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
 
 pub use devices::{DeviceKind, DeviceMount, DeviceNode, Devices, Hook, HookStage};
 pub use error::Error;
@@ -98,6 +101,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns why containers cannot be started right now, or `None` if the runtime is ready.
     async fn not_ready_reason(&self) -> Option<String> {
         None
+    }
+    /// Returns the directories to which this process must write in order to start a container.
+    fn list_directories(&self) -> Vec<std::path::PathBuf> {
+        Vec::new()
     }
     /// Returns why containers cannot be given [`Devices`], or `None` if they can.
     async fn cdi_unsupported_reason(&self) -> Option<String> {
@@ -194,6 +201,23 @@ pub trait Runtime: Send + Sync + 'static {
     /// Fails if the cgroup statistics cannot be read.
     async fn usage(&self, _sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         Ok(None)
+    }
+    /// Returns the total usage of sandboxes by the UID of their [`SandboxSpec::account`].
+    ///
+    /// # Errors
+    ///
+    /// Fails if the cgroup statistics cannot be read.
+    async fn usage_by_member(&self) -> Result<BTreeMap<Option<u32>, SandboxUsage>, Error> {
+        Ok(BTreeMap::new())
+    }
+    /// Limits the total of the present and future sandboxes of the account with the UID `member`,
+    /// or of all sandboxes if it is `None`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a controller is missing. May fail if more memory is in use than the new limit.
+    async fn limit_total(&self, _member: Option<u32>, _limits: Resources) -> Result<(), Error> {
+        Ok(())
     }
     /// Returns the CPU and memory counters of all running containers, if the runtime tracks them.
     ///

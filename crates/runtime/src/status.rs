@@ -1,6 +1,6 @@
 //! Sandbox and container statuses reported to the node agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -42,8 +42,12 @@ pub struct SandboxUsage {
     /// The Pod's working set in bytes: all charged memory, including tmpfs, minus inactive file
     /// pages.
     pub memory_bytes: i64,
+    /// Bytes of anonymous and shared memory, including tmpfs.
+    pub unreclaimable_bytes: i64,
     /// The working set of each running container, by name.
     pub containers: BTreeMap<String, i64>,
+    /// The IDs of its processes, if the runtime knows them.
+    pub pids: BTreeSet<i32>,
 }
 
 /// The resource counters of a running container.

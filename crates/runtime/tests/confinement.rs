@@ -474,7 +474,7 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
     node.runtime.start_container(&spec).await.unwrap();
     let directories =
         piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
-    let container_cgroup = directories.cgroup_container("p", &spec.id);
+    let container_cgroup = format!("{}/{}", directories.cgroup_sandbox("p"), spec.id);
     let directory = directories.container("p", &spec.id).unwrap();
     let read_pid = |name: &str| {
         let record: serde_json::Value =
@@ -501,7 +501,7 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
             .as_i64()
             .unwrap(),
     );
-    let admin_cgroup = directories.cgroup_container("p", &admin.id);
+    let admin_cgroup = format!("{}/{}", directories.cgroup_sandbox("p"), admin.id);
     // No container may be in a root cgroup, because mounting that hierarchy would expose all of it.
     assert!(
         inside.lines().chain(admin_cgroups.lines()).all(|line| !line.ends_with(":/")),

@@ -65,7 +65,7 @@ async fn sandbox_options() {
     // later.
     let directories =
         piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
-    let cgroup = directories.cgroup_container("host", "host-c-0");
+    let cgroup = format!("{}/host-c-0", directories.cgroup_sandbox("host"));
     node.runtime.remove_sandbox("host").await.unwrap();
     let processes =
         Path::new("/sys/fs/cgroup/pids").join(cgroup.trim_start_matches('/')).join("cgroup.procs");

@@ -88,7 +88,7 @@ pub async fn run(
     let facts = &context.facts;
     let capacity = Requests {
         cpu_millis: facts.cpu_millis,
-        memory_bytes: facts.memory_bytes,
+        memory_bytes: context.allocatable_memory_bytes,
         storage_bytes: facts.ephemeral_storage_bytes,
     };
     let admission = Admission::new(capacity, context.max_pods)
@@ -256,12 +256,17 @@ impl Agent {
             Leftovers { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
         let worker =
             Worker::new(Arc::clone(&self.context), uid.clone(), updates, leftovers, rejection);
-        let shutdown = self.shutdown.clone();
+        let mut shutdown = self.shutdown.clone();
+        let gone = WorkerExit::Gone { uid: uid.clone() };
         self.workers.spawn(async move {
             let worker = if started {
                 worker.restore_log_messages().await.restore_job().await
             } else {
-                worker.check_placement().await
+                tokio::select! {
+                    biased;
+                    worker = worker.check_placement() => worker,
+                    Ok(_) = shutdown.wait_for(|stop| *stop) => return gone,
+                }
             };
             worker.run(shutdown).await
         });

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use permits::Permits;
 use piecework_client::{clock::Clock, recorder::Recorder};
 use piecework_images::server::ServerImage;
-use piecework_runtime::Runtime;
+use piecework_runtime::{Runtime, account::PodAccount};
 use root_ca::RootCaCache;
 use server_latency::ServerLatency;
 use shared_reads::SharedReads;
@@ -23,7 +23,9 @@ use tokio::sync::{OnceCell, watch};
 use super::images::Images;
 use crate::{
     Options,
+    charges::Charges,
     devices::manager::DeviceManager,
+    eviction::runaways::RunawayChecks,
     files::upload_cache::UploadCache,
     history::reporter::Reporter,
     host::{info::HostInfo, paths::Paths},
@@ -43,6 +45,7 @@ pub struct Context {
     pub runtime: Arc<dyn Runtime>,
     pub images: Images,
     pub uploads: UploadCache,
+    pub charges: Charges,
     pub devices: DeviceManager,
     pub clock: Arc<dyn Clock>,
     pub recorder: Recorder,
@@ -59,6 +62,8 @@ pub struct Context {
     pub image_tags: SharedReads<Option<ServerImage>>,
     pub root_ca: RootCaCache,
     pub host_paths: HostPathChecker,
+    /// The name service's last answers, by `NAME:UID`.
+    pub accounts: parking_lot::Mutex<BTreeMap<String, PodAccount>>,
     pub permits: Permits,
     /// Pending evictions by Pod UID, watched by the workers.
     pub evictions: watch::Sender<BTreeMap<String, PodEviction>>,
@@ -69,6 +74,9 @@ pub struct Context {
     pub pressures: watch::Sender<Pressures>,
     /// Maximum number of Pods on the node.
     pub max_pods: u32,
+    /// See [`HostInfo::allocatable_memory_bytes`].
+    pub allocatable_memory_bytes: i64,
+    pub runaway_checks: RunawayChecks,
     /// See [`HostInfo::huge_pages`].
     pub huge_pages: BTreeMap<u64, u64>,
     /// See [`crate::Housekeeping::max_log_bytes`].
@@ -110,6 +118,7 @@ impl Context {
         Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
             uploads: UploadCache::open(paths.uploads()),
+            charges: Charges::default(),
             runner_command: OnceCell::new(),
             devices: DeviceManager::new(paths.clone(), options.devices.clone()),
             client,
@@ -125,12 +134,15 @@ impl Context {
             image_tags: SharedReads::default(),
             root_ca: RootCaCache::default(),
             host_paths: HostPathChecker::default(),
+            accounts: parking_lot::Mutex::default(),
             permits: Permits::default(),
             evictions: watch::Sender::default(),
             new_pods: NewPods::default(),
             server_latency: ServerLatency::default(),
             pressures: watch::Sender::default(),
             max_pods: options.max_pods,
+            allocatable_memory_bytes: host_info.allocatable_memory_bytes(),
+            runaway_checks: RunawayChecks::default(),
             huge_pages: host_info.huge_pages.clone(),
             max_log_bytes: options.housekeeping.as_ref().and_then(|limits| limits.max_log_bytes),
             host_shutdown: options.host_shutdown.clone(),

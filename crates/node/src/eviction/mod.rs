@@ -4,5 +4,7 @@
 
 pub mod image_gc;
 mod long_logs;
+mod members;
 pub mod monitor;
+pub mod runaways;
 pub mod usage;

@@ -11,6 +11,8 @@ pub struct HostInfo {
     pub hostname: String,
     pub cpus: i64,
     pub memory_bytes: i64,
+    /// The part of `memory_bytes` that is kept for the host.
+    pub reserved_memory_bytes: i64,
     pub storage_bytes: i64,
     /// Bytes of preallocated huge pages, by page size in bytes. They are part of `memory_bytes`.
     pub huge_pages: BTreeMap<u64, u64>,
@@ -42,6 +44,7 @@ impl HostInfo {
             cpus: std::thread::available_parallelism()
                 .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
             memory_bytes: read_total_memory().cast_signed(),
+            reserved_memory_bytes: 0,
             storage_bytes: rustix::fs::statvfs(data).map_or(0, |stat| {
                 i64::try_from(stat.f_blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX)
             }),
@@ -56,6 +59,12 @@ impl HostInfo {
             boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
             architecture: piecework_images::architecture(),
         }
+    }
+
+    /// Returns the bytes of ordinary memory that Pods can request.
+    pub fn allocatable_memory_bytes(&self) -> i64 {
+        let huge_pages = self.huge_pages.values().sum::<u64>().cast_signed();
+        (self.memory_bytes - huge_pages - self.reserved_memory_bytes).max(0)
     }
 }
 

@@ -6,7 +6,54 @@ use piecework_api::metrics::NodeCounters;
 use piecework_runtime::pids;
 use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo};
 
+use super::disk_usage::TreeSize;
 use crate::pressure::signal::{Measurement, Observations, Signal};
+
+/// The space of a filesystem, for which inodes count as bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct DiskSpace {
+    /// In bytes.
+    pub capacity: u64,
+    pub free_bytes: u64,
+    pub free_inodes: u64,
+    /// An inode's share of the capacity, or 0 if inodes cannot run out.
+    pub inode_bytes: u64,
+}
+
+impl DiskSpace {
+    /// Reads the filesystem of `path`. Blocks briefly.
+    pub fn read(path: &Path) -> Option<Self> {
+        let stat = rustix::fs::statvfs(path).ok()?;
+        let capacity = stat.f_blocks.saturating_mul(stat.f_frsize);
+        Some(Self {
+            capacity,
+            free_bytes: stat.f_bavail.saturating_mul(stat.f_frsize),
+            free_inodes: stat.f_favail,
+            inode_bytes: capacity.checked_div(stat.f_files).unwrap_or(0),
+        })
+    }
+
+    /// Returns the bytes that are free in blocks and in inodes.
+    pub fn available(&self) -> u64 {
+        match self.inode_bytes {
+            0 => self.free_bytes,
+            share => self.free_bytes.min(self.free_inodes.saturating_mul(share)),
+        }
+    }
+
+    /// Returns the larger of a tree's bytes and its inodes' share.
+    pub fn to_bytes(self, size: TreeSize) -> u64 {
+        size.bytes.max(size.inodes.saturating_mul(self.inode_bytes))
+    }
+
+    /// Returns the bytes that were taken since `earlier`.
+    pub fn count_taken(&self, earlier: &Self) -> u64 {
+        self.to_bytes(TreeSize {
+            bytes: earlier.free_bytes.saturating_sub(self.free_bytes),
+            inodes: earlier.free_inodes.saturating_sub(self.free_inodes),
+        })
+    }
+}
 
 /// Reads all eviction signals, omitting unreadable ones. Blocks briefly.
 ///
@@ -58,7 +105,7 @@ pub fn share_filesystem(left: &Path, right: &Path) -> bool {
 }
 
 /// Reads the memory in bytes. Reclaimable caches count as available.
-fn read_memory() -> Option<Measurement> {
+pub fn read_memory() -> Option<Measurement> {
     let memory = Meminfo::current().ok()?;
     Some(Measurement {
         available: memory.mem_available?.cast_signed(),

@@ -56,7 +56,7 @@ pub struct Network {
     pub cluster: Option<ClusterNetwork>,
     pub policies: Arc<PolicyEnforcer>,
     pub(crate) backlog: Arc<ServiceBacklog>,
-    pub(super) pods: Cache<Pod>,
+    pub(crate) pods: Cache<Pod>,
     /// The latest Services from the API.
     pub(super) services: watch::Sender<Arc<Services>>,
     /// Routes to Pods on other nodes. `None` until they are known, or if the node has no peers.

@@ -175,14 +175,12 @@ impl NodeInfo {
             "pods": self.max_pods.to_string(),
             "ephemeral-storage": format!("{}Ki", self.host.storage_bytes / 1024),
         });
-        let mut ordinary_memory = self.host.memory_bytes.unsigned_abs();
         for (page_bytes, bytes) in &self.host.huge_pages {
             resources[huge_pages::format_resource_name(*page_bytes)] =
                 json!(piecework_api::quantity::format_bytes(*bytes));
-            ordinary_memory = ordinary_memory.saturating_sub(*bytes);
         }
         let mut allocatable = resources.clone();
-        allocatable["memory"] = json!(format!("{}Ki", ordinary_memory / 1024));
+        allocatable["memory"] = json!(format!("{}Ki", self.host.allocatable_memory_bytes() / 1024));
         for (name, amount) in diff_extended_resources(current) {
             allocatable[name] = amount;
         }

@@ -244,7 +244,8 @@ fn sum_container_requests(spec: &PodSpec) -> Requests {
     spec.containers.iter().fold(sidecars, |sum, container| sum.plus(value_of(container))).max(peak)
 }
 
-fn to_cpu_shares(milli: i64) -> u64 {
+/// Converts millicores to cgroup v1 shares.
+pub fn to_cpu_shares(milli: i64) -> u64 {
     u64::try_from((milli.saturating_mul(SHARES_PER_CPU) / 1000).max(MIN_SHARES)).unwrap_or(2)
 }
 

@@ -10,6 +10,7 @@ use piecework_api::{
     extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     host_process::is_host_process,
+    team::{ACCOUNT_ANNOTATION, AccountId},
 };
 use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
 
@@ -266,6 +267,11 @@ pub fn has_flag(pod: &Pod, annotation: &str) -> bool {
     find_annotation(pod, annotation) == Some("true")
 }
 
+/// Returns whether the Pod belongs to a team member. The agent's cache drops this for finished Pods.
+pub fn belongs_to_member(pod: &Pod) -> bool {
+    find_annotation(pod, ACCOUNT_ANNOTATION).is_some()
+}
+
 /// Returns the value of one of the Pod's annotations.
 pub fn find_annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
     Some(pod.metadata.annotations.as_ref()?.get(name)?)
@@ -277,6 +283,11 @@ pub fn is_command(pod: &Pod, container: &Container) -> bool {
     is_host_process(container)
         || (has_flag(pod, COMMAND_ANNOTATION)
             && first.is_some_and(|first| first.name == container.name))
+}
+
+/// Returns the UID of the team member to whom the Pod belongs.
+pub fn find_member(pod: &Pod) -> Option<u32> {
+    Some(find_annotation(pod, ACCOUNT_ANNOTATION)?.parse::<AccountId>().ok()?.uid)
 }
 
 /// Returns whether the items of the container `name` have working directories of their own.

@@ -10,8 +10,10 @@ use piecework_runtime::{Error, SandboxStatus, resolver};
 use super::{account, cancellation::Cancellation};
 use crate::{
     context::{Context, events, permits::StartKind},
+    eviction::runaways,
     host::{disk, paths::parse_log_directory_uid},
     host_limitations::check_user_namespace_conflicts,
+    node_status::self_check,
     pod::observed::{Observation, VolumeState},
     records,
     resolve::{dns, sandbox::build_sandbox_spec},
@@ -20,6 +22,7 @@ use crate::{
 
 /// Creates the Pod's namespaces, network and cgroup.
 pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -> Observation {
+    cancellation.run_unless_cancelled(runaways::make_room(context, pod)).await;
     let creation = cancellation.run_unless_cancelled(try_create(context, pod));
     let result = match context.permits.run_start(pod, StartKind::Sandbox, creation).await {
         // The permit is released first, so that many Pods can share one rule update.
@@ -36,6 +39,7 @@ pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -
             Observation::SandboxReady { ip, created_at }
         }
         Some(Err(message)) => {
+            self_check::interrupt_if_faulty(context, pod);
             events::publish_warning(
                 context,
                 pod,

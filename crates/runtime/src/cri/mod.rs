@@ -311,6 +311,7 @@ impl CriRuntime {
             self.directories.cgroup_sandbox(&spec.id),
             spec.resources.clone(),
         );
+        let top = self.directories.cgroup_root();
         let (cgroup_path, PodFiles(directory)) = (cgroup.clone(), self.files(&spec.id)?);
         run_blocking(move || {
             // Create the directory first: after a crash, it is how the agent finds the other
@@ -318,7 +319,7 @@ impl CriRuntime {
             std::fs::create_dir_all(&directory)
                 .context(|| format!("create {}", directory.display()))?;
             hierarchy::create_for(&layout, &cgroup_path, |_| true)?;
-            hierarchy::apply_sandbox_limits(&layout, &cgroup_path, &resources)
+            hierarchy::apply_sandbox_limits(&layout, &top, &cgroup_path, &resources)
         })
         .await?;
         let mut config = config::build_sandbox_config(&self.root, spec, &cgroup)?;

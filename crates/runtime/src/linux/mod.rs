@@ -38,7 +38,7 @@ use piecework_fs::Durability;
 pub use privileges::check_privileges;
 
 use self::{
-    cgroup::{CgroupLayout, shared::SharedCgroup},
+    cgroup::{CgroupLayout, members, shared::SharedCgroup},
     network::Network,
     sandbox::{HostContext, trash::Trash},
     shims::spawner::Spawner,
@@ -47,8 +47,8 @@ use self::{
     },
 };
 use crate::{
-    ContainerSpec, ContainerStats, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process, Rlimit,
-    Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
+    ContainerSpec, ContainerStats, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
+    Resources, Rlimit, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
     packet_filter::{self, PacketFilter},
@@ -257,6 +257,11 @@ impl Runtime for LinuxRuntime {
         concat!("piecework://", env!("CARGO_PKG_VERSION")).to_owned()
     }
 
+    fn list_directories(&self) -> Vec<PathBuf> {
+        let directories = &self.shared.directories;
+        vec![directories.intents(), directories.roots(), directories.sandboxes()]
+    }
+
     fn account_unsupported_reason(&self, host_processes: bool) -> Option<String> {
         let result = features::require_root("confinement to an account")
             .and_then(|()| if host_processes { Ok(()) } else { features::check_user_namespaces() });
@@ -304,6 +309,17 @@ impl Runtime for LinuxRuntime {
             Err(error) => Err(error),
         })
         .await
+    }
+
+    async fn usage_by_member(&self) -> Result<BTreeMap<Option<u32>, SandboxUsage>, Error> {
+        let shared = self.shared.clone();
+        run_blocking(move || members::read_usage(&shared.layout, &shared.directories)).await
+    }
+
+    async fn limit_total(&self, member: Option<u32>, limits: Resources) -> Result<(), Error> {
+        let shared = self.shared.clone();
+        let path = members::build_path(&shared.directories, member);
+        run_blocking(move || members::set_limits(&shared.layout, &path, &limits)).await
     }
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {

@@ -27,7 +27,7 @@ pub struct OomGroup {
     layout: &'static CgroupLayout,
     cgroup: String,
     directory: PathBuf,
-    /// Notifications for the container, its Pod and the parent of all Pods. `None` if the kernel
+    /// Notifications for the container, its Pod and the Pod's parent. `None` if the kernel
     /// has none (`PREEMPT_RT`); a kill is then noticed when the container exits.
     events: Option<[OwnedFd; 3]>,
     /// Notifications read so far from each of `events`.

@@ -381,26 +381,22 @@ pub fn apply_limits(
     Ok(())
 }
 
-/// Applies a sandbox's limits, and the PID limit of the parent cgroup, which may also be new.
+/// Applies a sandbox's limits, and the PID limit of `top`, the cgroup of all Pods, which may also
+/// be new.
 ///
 /// # Errors
 ///
 /// See [`apply_limits`].
 pub fn apply_sandbox_limits(
     layout: &CgroupLayout,
+    top: &str,
     path: &str,
     resources: &Resources,
 ) -> Result<(), Error> {
     static POD_PIDS_LIMIT: LazyLock<Option<i64>> = LazyLock::new(pids::compute_pod_limit);
-    if let Some((top, _)) = path.rsplit_once('/') {
-        // Best effort, since the Pod did not request this limit.
-        let _ = apply_limits(
-            layout,
-            top,
-            &Resources { pids_limit: *POD_PIDS_LIMIT, ..Resources::default() },
-            false,
-        );
-    }
+    let all_pods = Resources { pids_limit: *POD_PIDS_LIMIT, ..Resources::default() };
+    // Best effort, since the Pod did not request this limit.
+    let _ = apply_limits(layout, top, &all_pods, false);
     huge_pages::deny_unrequested(layout, path, &resources.huge_page_limits)?;
     apply_limits(layout, path, resources, false)
 }
@@ -468,7 +464,7 @@ pub fn send_sigkill(layout: &CgroupLayout, path: &str) -> Result<Option<VecDeque
     Ok(Some(pidfds))
 }
 
-fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
+pub(super) fn collect_processes(directory: &Path, pids: &mut BTreeSet<i32>) {
     if let Ok(content) = fs::read_to_string(directory.join(CGROUP_PROCS)) {
         // PID 0 denotes a process outside our PID namespace.
         pids.extend(

@@ -5,6 +5,7 @@
 pub(crate) mod device_filter;
 pub mod hierarchy;
 pub mod huge_pages;
+pub(crate) mod members;
 pub(super) mod shared;
 pub(crate) mod usage;
 mod v2;

@@ -2,9 +2,13 @@
 //!
 //! A cgroup that disappears during a read yields `None` rather than an error.
 
-use std::{collections::BTreeMap, fs, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::Path,
+};
 
-use super::CgroupLayout;
+use super::{CgroupLayout, members};
 use crate::{
     Error, ExitUsage, SandboxUsage,
     error::Context as _,
@@ -17,13 +21,11 @@ pub(in crate::linux) fn read_sandbox(
     sandbox: &str,
 ) -> Result<Option<SandboxUsage>, Error> {
     let directories = &shared.directories;
-    let Some(total) = read_cgroup(&shared.layout, &directories.cgroup_sandbox(sandbox))? else {
-        return Ok(None);
-    };
+    let path = members::find_sandbox(&shared.layout, directories, sandbox);
+    let Some(total) = read_cgroup(&shared.layout, &path)? else { return Ok(None) };
     let mut per_container = BTreeMap::new();
     for id in containers::list_names(&directories.containers(sandbox)?)? {
-        if let Some(bytes) =
-            read_working_set(&shared.layout, &directories.cgroup_container(sandbox, &id))?
+        if let Some(bytes) = read_working_set(&shared.layout, &format!("{path}/{id}"))?
             && let Ok(container) = shared.find_container(&id)
         {
             // At most one attempt of a container is running.
@@ -46,7 +48,19 @@ pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUs
         Some(directory) => read_number(&directory.join("pids.current"))?.unwrap_or(0),
         None => 0,
     };
-    Ok(Some(SandboxUsage { processes, memory_bytes, containers: BTreeMap::new() }))
+    let mut pids = BTreeSet::new();
+    if let Some(directory) = layout.directory("memory", path) {
+        super::hierarchy::collect_processes(&directory, &mut pids);
+    }
+    let unreclaimable_bytes =
+        read_needed_and_cache(layout, path).map_or(0, |(needed, _)| needed.cast_signed());
+    Ok(Some(SandboxUsage {
+        processes,
+        memory_bytes,
+        unreclaimable_bytes,
+        containers: BTreeMap::new(),
+        pids,
+    }))
 }
 
 /// Returns the lifetime usage of a container's cgroup. The peak includes the page cache, and is

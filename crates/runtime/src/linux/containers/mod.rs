@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use self::handle::ContainerHandle;
 use super::{
     RuntimeState,
-    cgroup::{CgroupLayout, hierarchy},
+    cgroup::{CgroupLayout, hierarchy, members},
     cni, process,
     sandbox::{self, HostContext, namespaces::PinnedNamespaces, shared_etc, shared_memory},
     state::{
@@ -238,6 +238,7 @@ impl RuntimeState {
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
         // Do this last, because any later failure must discard the rootfs.
         let root = overlay::create(&self.directories, &sandbox.spec, spec)?;
+        let pod_cgroup = members::find_sandbox(&self.layout, &self.directories, &spec.sandbox);
         let intent = StartIntent {
             spec: ContainerSpec {
                 rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
@@ -246,7 +247,7 @@ impl RuntimeState {
             namespaces: PinnedNamespaces::from_spec(&sandbox_directory, &sandbox.spec).paths(),
             shared_memory: shared_memory::mount_point(&sandbox_directory, &sandbox.spec),
             shared_etc: shared_etc::find_directory(&sandbox_directory),
-            cgroup: self.directories.cgroup_container(&spec.sandbox, &spec.id),
+            cgroup: format!("{pod_cgroup}/{}", spec.id),
             shared_cgroup,
             processes,
             sandbox,

@@ -23,7 +23,7 @@ use piecework_fs::remove_tree;
 
 use self::namespaces::PinnedNamespaces;
 use super::{
-    cgroup::{CgroupLayout, hierarchy},
+    cgroup::{CgroupLayout, hierarchy, members},
     cni, features,
     network::{HostNetlink, LinkRole, Network},
     privileges,
@@ -147,9 +147,11 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
         shared_memory::release(&directory)?;
         shared_etc::release(&directory)?;
     }
-    let cgroup = host.directories.cgroup_sandbox(&spec.id);
+    let member = spec.account.as_ref().map(|account| account.uid);
+    let cgroup = format!("{}/{}", members::build_path(host.directories, member), spec.id);
+    let top = host.directories.cgroup_root();
     hierarchy::create_parent(host.layout, &cgroup)?;
-    hierarchy::apply_sandbox_limits(host.layout, &cgroup, &spec.resources)?;
+    hierarchy::apply_sandbox_limits(host.layout, &top, &cgroup, &spec.resources)?;
     let recorded = existing.and_then(|record| record.bridge_address());
     let address = if spec.own_network { Some(host.network.reserve(recorded)?) } else { None };
     let result = match spec.host_processes {
@@ -295,7 +297,9 @@ pub(crate) fn build_etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> 
 
 /// Starts the pause process and waits until it is recorded.
 fn start_pause(host: HostContext<'_>, id: &str, directory: &Path) -> Result<(), Error> {
-    let report = host.spawner.start_pause(directory, &host.directories.cgroup_pause(id))?;
+    // Container IDs are longer, so they cannot collide with this name.
+    let cgroup = format!("{}/pause", members::find_sandbox(host.layout, host.directories, id));
+    let report = host.spawner.start_pause(directory, &cgroup)?;
     let mut byte = [0];
     match File::from(report).read(&mut byte) {
         Ok(1) => Ok(()),
@@ -314,7 +318,7 @@ pub fn tear_down(
     directory: &Path,
     address: Option<Ipv4Addr>,
 ) -> Result<(), Error> {
-    hierarchy::discard(host.layout, &host.directories.cgroup_sandbox(id))?;
+    hierarchy::discard(host.layout, &members::find_sandbox(host.layout, host.directories, id))?;
     // Continue if this fails: the CNI record outlives the sandbox, so it is retried later.
     let network = PinnedNamespaces::all(directory).network_path();
     let cni_result = cni::delete(host.directories, id, &network);

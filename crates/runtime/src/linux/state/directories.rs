@@ -127,20 +127,10 @@ impl Directories {
         format!("{}.shared", self.cgroup_root())
     }
 
-    /// Returns a sandbox's cgroup.
+    /// Returns the cgroup of a sandbox without an account. Its containers' cgroups are children
+    /// named after their IDs.
     pub fn cgroup_sandbox(&self, sandbox: &str) -> String {
         format!("{}/{sandbox}", self.cgroup_root())
-    }
-
-    /// Returns the pause process's cgroup. Container IDs are longer, so they cannot collide with
-    /// it.
-    pub fn cgroup_pause(&self, sandbox: &str) -> String {
-        format!("{}/pause", self.cgroup_sandbox(sandbox))
-    }
-
-    /// Returns a container's cgroup.
-    pub fn cgroup_container(&self, sandbox: &str, id: &str) -> String {
-        format!("{}/{id}", self.cgroup_sandbox(sandbox))
     }
 
     /// Returns the bridge's name, within the 15-character limit for interfaces.

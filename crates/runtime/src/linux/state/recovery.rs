@@ -13,7 +13,7 @@ use super::{
 use crate::{
     Error,
     linux::{
-        cgroup::{CgroupLayout, hierarchy},
+        cgroup::{CgroupLayout, hierarchy, members},
         cni,
         containers::{self, list_names},
         network::Network,
@@ -53,28 +53,7 @@ pub fn recover(
             }
         }
     }
-    for directory in layout.directories(&directories.cgroup_root()) {
-        for child in hierarchy::list_children(&directory) {
-            let name = child
-                .file_name()
-                .map(|name| name.to_string_lossy().into_owned())
-                .unwrap_or_default();
-            // Processes in the shared cgroup are also in their sandbox's.
-            if !live.contains(&name) && name != LEGACY_SHARED_CGROUP {
-                let path = directories.cgroup_sandbox(&name);
-                tracing::info!(cgroup = path, "removing a cgroup leaked by an earlier crash");
-                if let Err(error) =
-                    hierarchy::kill(layout, &path).and_then(|()| hierarchy::remove(layout, &path))
-                {
-                    tracing::warn!(
-                        cgroup = path,
-                        %error,
-                        "failed to remove a cgroup; will retry at the next start"
-                    );
-                }
-            }
-        }
-    }
+    remove_leaked_cgroups(layout, &directories.cgroup_root(), &live);
     let network = Network::new(directories.clone(), addresses)?;
     let host = HostContext { directories, intents, layout, network: &network, spawner, cni: None };
     for id in unfinished {
@@ -98,6 +77,31 @@ pub fn recover(
         PinnedNamespaces::all(&directories.sandboxes().join(id)).network_inode()
     }))?;
     Ok(network)
+}
+
+/// Removes the sandbox cgroups below `parent` that are not `live`.
+fn remove_leaked_cgroups(layout: &CgroupLayout, parent: &str, live: &BTreeSet<String>) {
+    for name in members::list_child_names(layout, parent) {
+        let path = format!("{parent}/{name}");
+        if members::parse_name(&name).is_some() {
+            remove_leaked_cgroups(layout, &path, live);
+            continue;
+        }
+        // Processes in the shared cgroup are also in their sandbox's.
+        if live.contains(&name) || name == LEGACY_SHARED_CGROUP {
+            continue;
+        }
+        tracing::info!(cgroup = path, "removing a cgroup leaked by an earlier crash");
+        if let Err(error) =
+            hierarchy::kill(layout, &path).and_then(|()| hierarchy::remove(layout, &path))
+        {
+            tracing::warn!(
+                cgroup = path,
+                %error,
+                "failed to remove a cgroup; will retry at the next start"
+            );
+        }
+    }
 }
 
 /// Removes the root's network and parent cgroups if no sandboxes remain.
