@@ -97,6 +97,47 @@ fn leaving_the_group_ends_access() {
 }
 
 #[host_test(Root)]
+fn an_expired_account_is_no_member() {
+    let team = Team::start(&["--no-agent"]);
+    let Team { alice, bob, .. } = &team;
+    alice.ok("piecework kubeconfig");
+    let script = "usermod --expiredate 1 alice
+        usermod --expiredate 2999-01-01 --lock --shell /usr/sbin/nologin bob
+        usermod --groups lab eve
+        sed -i /^eve:/d /etc/shadow";
+    run_checked(Command::new("sh").args(["-ec", script]));
+    alice.ok("while kubectl get jobs; do sleep 0.1; done");
+    assert_refused(alice, "piecework get jobs", "expired");
+    let error = team.admin().fails(&["run", "late", "--image", "busybox", "-n", "alice"]);
+    assert!(error.contains("expired"), "{error}");
+    bob.ok("piecework get jobs");
+    team.eve.ok("piecework get jobs");
+}
+
+#[host_test(Root)]
+fn commands_know_their_account_and_search_only_their_namespace() {
+    let team = Team::start(&[]);
+    let alice = &team.alice;
+    let variables = alice.ok(r#"piecework kubeconfig >&2
+        piecework submit --name bare --host --dry-run -- printenv HOME USER LOGNAME |
+          kubectl create -f - >&2
+        piecework wait bare >&2
+        piecework logs job/bare"#);
+    assert_eq!(variables, format!("{}\nalice\nalice\n", alice.home.display()));
+
+    let create = "kubectl create service clusterip data --tcp 80";
+    team.bob.ok(&format!("piecework kubeconfig; {create}"));
+    let found = alice.ok(&format!(
+        r#"{create} >&2
+        piecework run --attach --image busybox -- sh -c '
+          resolves() {{ ! nc -w 1 $1 1 2>&1 </dev/null | grep -q "bad address"; }}
+          until resolves data && resolves data.bob.svc; do sleep 0.1; done
+          grep ^search /etc/resolv.conf'"#
+    ));
+    assert!(found.starts_with("search alice.svc.cluster.local cluster.local"), "{found}");
+}
+
+#[host_test(Root)]
 fn a_run_follows_the_server_to_another_port() {
     let mut team = Team::start(&[]);
     let script = "piecework run --attach --host -- \

@@ -1,10 +1,17 @@
 //! Looks up Unix accounts and groups in the host's name service (NSS).
 //!
-//! Every lookup blocks, for as long as a directory server takes to answer.
+//! Every lookup blocks, for as long as a directory server takes to answer. `None` is a definite
+//! answer; a result that an outage could explain is an error.
+
+mod expiry;
+mod outage;
 
 use std::{ffi::CString, io, path::PathBuf};
 
+pub use expiry::has_expired;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+pub use outage::check_group_sources;
+use outage::confirm;
 
 /// A Unix account, as it would be after a new login.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,7 +32,7 @@ impl Account {
     ///
     /// Fails if the name service does.
     pub fn find_by_name(name: &str) -> io::Result<Option<Self>> {
-        User::from_name(name)?.map(Self::load_groups).transpose()
+        confirm("passwd", User::from_name(name))?.map(Self::load_groups).transpose()
     }
 
     /// Returns the first account with this UID, if there is one.
@@ -34,11 +41,13 @@ impl Account {
     ///
     /// Fails if the name service does.
     pub fn find_by_uid(uid: u32) -> io::Result<Option<Self>> {
-        User::from_uid(Uid::from_raw(uid))?.map(Self::load_groups).transpose()
+        confirm("passwd", User::from_uid(Uid::from_raw(uid)))?.map(Self::load_groups).transpose()
     }
 
     fn load_groups(user: User) -> io::Result<Self> {
         let groups = getgrouplist(&CString::new(user.name.as_str())?, user.gid)?;
+        // The list is incomplete if the account's directory has failed meanwhile.
+        confirm("passwd", User::from_uid(user.uid))?;
         Ok(Self {
             name: user.name,
             uid: user.uid.as_raw(),
@@ -55,7 +64,7 @@ impl Account {
 ///
 /// Fails if the name service does.
 pub fn find_group_id(name: &str) -> io::Result<Option<u32>> {
-    Ok(Group::from_name(name)?.map(|group| group.gid.as_raw()))
+    Ok(confirm("group", Group::from_name(name))?.map(|group| group.gid.as_raw()))
 }
 
 #[cfg(test)]
@@ -67,6 +76,6 @@ mod tests {
         let root = Account::find_by_uid(0).unwrap().unwrap();
         assert!(root.groups.contains(&root.gid));
         assert_eq!(Account::find_by_name(&root.name).unwrap(), Some(root));
-        assert_eq!(Account::find_by_name("no such account").unwrap(), None);
+        assert!(!matches!(Account::find_by_name("no such account"), Ok(Some(_))));
     }
 }

@@ -15,13 +15,15 @@ use serde::{Deserialize, Serialize};
 use crate::shim::rootfs::safe_path;
 
 /// An unprivileged account of the host. The methods block, and need root.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PodAccount {
     pub name: String,
     pub uid: u32,
     pub gid: u32,
     /// The supplementary GIDs.
     pub groups: Vec<u32>,
+    #[serde(default)]
+    pub home: String,
 }
 
 impl PodAccount {

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, io, sync::Arc, thread, time::Duration};
 
 use parking_lot::Mutex;
-use piecework_accounts::{Account, find_group_id};
+use piecework_accounts::{Account, find_group_id, has_expired};
 use piecework_api::{
     kinds,
     status::Status,
@@ -19,6 +19,7 @@ use tokio::{
 
 use super::tokens;
 use crate::{
+    clock,
     error::ApiResult,
     identity::Identity,
     storage::{Storage, lookup},
@@ -74,7 +75,9 @@ impl Team {
             return Ok(Ok(()));
         }
         let (AccountId { name, uid }, group) = (account, &self.group);
-        Ok(Err(format!("the account {name} (UID {uid}) is not in the group {group}")))
+        Ok(Err(format!(
+            "the account {name} (UID {uid}) is not in the group {group}, or has expired"
+        )))
     }
 
     async fn look_up(&self, uid: u32) -> Result<Option<String>, String> {
@@ -118,7 +121,10 @@ fn find_member_name(group: &str, uid: u32) -> io::Result<Option<String>> {
     let gid = find_group_id(group)?.ok_or_else(|| io::Error::other("the group was not found"))?;
     // Root cannot be confined, and a colon could spell a built-in user such as `system:node:a`.
     let is_member = |account: &Account| {
-        uid != 0 && !account.name.contains(':') && account.groups.contains(&gid)
+        uid != 0
+            && !account.name.contains(':')
+            && account.groups.contains(&gid)
+            && !has_expired(&account.name, clock::now().into())
     };
     Ok(Account::find_by_uid(uid)?.filter(is_member).map(|account| account.name))
 }

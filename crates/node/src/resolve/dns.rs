@@ -2,8 +2,9 @@
 //! and `hostAliases`.
 
 use k8s_openapi::api::core::v1::{Pod, PodDNSConfig, PodSpec};
+use piecework_api::attempts::is_command;
 
-use crate::network::ClusterDns;
+use crate::{network::ClusterDns, pod::spec::find_member};
 
 /// Resolver limits from resolv.conf(5) and upstream. Excess entries are dropped from the end.
 const MAX_NAMESERVERS: usize = 3;
@@ -52,8 +53,12 @@ pub fn build_resolv_conf(pod: &Pod, cluster: Option<&ClusterDns>, host: &str) ->
         ("ClusterFirst", Some(cluster)) => {
             let domain = &cluster.domain;
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-            let mut searches =
-                vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
+            let mut searches = vec![format!("{namespace}.svc.{domain}")];
+            // This entry would make the name of every member a top-level domain.
+            if find_member(pod).is_none() || !is_command(&pod.metadata) {
+                searches.push(format!("svc.{domain}"));
+            }
+            searches.push(domain.clone());
             searches.extend(ResolvConf::parse(host).searches);
             ResolvConf {
                 servers: vec![cluster.server.to_string()],

@@ -5,20 +5,29 @@ use std::ffi::CString;
 use k8s_openapi::api::core::v1::Container;
 use piecework_api::host_process::{CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY, is_host_process};
 use piecework_images::ImageConfig;
-use piecework_runtime::HostProcess;
+use piecework_runtime::{HostProcess, account::PodAccount};
 
 use super::sources::Sources;
 
 /// Returns the settings of a host process, or `None` for a container.
 ///
 /// The caller's variables replace those of `image`, so the container's own override them. If their
-/// Secret is missing, the reference stays in `container` and fails like any other.
+/// Secret is missing, the reference stays in `container` and fails like any other. Without them,
+/// a member gets the variables that name their `account`.
 pub fn inherit_environment(
     container: &mut Container,
     image: &mut ImageConfig,
     sources: &Sources,
+    account: Option<&PodAccount>,
 ) -> Option<HostProcess> {
     let mut host = is_host_process(container).then(HostProcess::default)?;
+    if let Some(PodAccount { name, home, .. }) = account {
+        image.env.extend([
+            format!("HOME={home}"),
+            format!("USER={name}"),
+            format!("LOGNAME={name}"),
+        ]);
+    }
     let own = container.env.get_or_insert_default();
     let reference = own.iter().find(|variable| variable.name == CALLER_VARIABLE);
     let secret = reference.and_then(|variable| {

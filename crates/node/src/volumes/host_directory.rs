@@ -44,12 +44,7 @@ pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBu
 /// Returns the owner of a file, unless that is the agent's user.
 pub fn find_owner(file: &fs::Metadata) -> Option<PodAccount> {
     let (uid, gid) = (file.uid(), file.gid());
-    (uid != geteuid().as_raw()).then(|| PodAccount {
-        name: String::new(),
-        uid,
-        gid,
-        groups: Vec::new(),
-    })
+    (uid != geteuid().as_raw()).then(|| PodAccount { uid, gid, ..PodAccount::default() })
 }
 
 /// Removes the directory, if there is one, with no more than its user's permissions. A failure is
@@ -64,8 +59,8 @@ pub fn remove(volumes: &Path) {
     }
 }
 
-/// Prefers `/var/tmp` to `/tmp`, which is often in memory.
-fn find_parent() -> PathBuf {
+/// Returns where the directories are created. Prefers `/var/tmp` to `/tmp`, which is often in memory.
+pub fn find_parent() -> PathBuf {
     let is_usable = |path: &PathBuf| {
         // Root starts processes for all users, and may have a private `TMPDIR`.
         path.metadata().is_ok_and(|found| !geteuid().is_root() || found.mode() & 0o1003 == 0o1003)

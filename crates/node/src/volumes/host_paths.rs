@@ -145,8 +145,7 @@ mod tests {
     #[tokio::test]
     async fn hung_account_has_bounded_threads_and_blocks_no_other() {
         static SERVER: RwLock<()> = RwLock::const_new(());
-        let [alice, bob] =
-            [1, 2].map(|uid| PodAccount { name: String::new(), uid, gid: uid, groups: Vec::new() });
+        let [alice, bob] = [1, 2].map(|uid| PodAccount { uid, gid: uid, ..PodAccount::default() });
         let (outage, threads) = (SERVER.write().await, Arc::new(()));
         for _ in 0..2 * MAX_THREADS_PER_ACCOUNT {
             let held = Arc::clone(&threads);

@@ -3,17 +3,20 @@
 use std::{io, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use piecework_api::attempts::FailedPlacement;
 use piecework_client::error_log::format_api_error;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus, account::PodAccount};
 
 use super::{account, cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
 use crate::{
+    charges,
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
     images::{access, selection::PodImages, volumes::add_layers},
     launch,
     limits::MAX_PREVIOUS_LOGS,
+    node_status::self_check,
     pod::{
         attempt::AttemptState,
         observed::{CANCELLED, FAILED_MOUNT, Observation, PodEviction, SANDBOX_CHANGED},
@@ -120,6 +123,7 @@ pub async fn start(
             }
         }
         Err((reason, message)) => {
+            self_check::interrupt_if_faulty(context, pod);
             if reason == FAILED_MOUNT || reason == WAITING_FOR_DEVICES {
                 events::publish_warning(context, pod, None, reason, message.clone());
             } else if reason != CANCELLED {
@@ -246,7 +250,7 @@ async fn try_start(
     let host_network = pod_spec.host_network == Some(true);
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let container = &mut container.clone();
-    let host = inherit_environment(container, &mut image.config, &sources);
+    let host = inherit_environment(container, &mut image.config, &sources, account.as_ref());
     let wants_links = pod_spec.enable_service_links != Some(false);
     let links = match host {
         // Kubernetes clients would take the variables to mean that they run in a cluster.
@@ -312,6 +316,7 @@ async fn try_start(
         let score = &mut runtime_spec.resources.oom_score_adj;
         *score = (*score).max(Some(0));
     }
+    volumes.charge_files(pod, &plan.preparations).map_err(to_start_failure)?;
     let mut mounts = std::mem::take(&mut runtime_spec.mounts);
     let owner = account.clone();
     let prepare = move |volumes: &PodVolumes| {
@@ -336,8 +341,14 @@ async fn try_start(
         .map_err(create_error)?;
     if account.is_some() {
         confinement::forbid_chown(&mut runtime_spec);
+        let claims = confinement::list_writable_claims(&runtime_spec.mounts);
+        charges::record_start(context, pod, &claims)
+            .map_err(|error| create_error(format!("failed to record the Pod's claims: {error}")))?;
     }
-    let acquired = context.devices.acquire(uid, pod_spec, &container.name).await;
+    let mut failures = FailedPlacement::read_all(pod);
+    failures.retain(|failed| failed.node == context.facts.node_name);
+    let failed = Vec::from_iter(failures.into_iter().flat_map(|failed| failed.devices));
+    let acquired = context.devices.acquire(uid, pod_spec, &container.name, &failed).await;
     let mut devices = acquired.map_err(|error| match error {
         DeviceError::Unavailable { .. }
         | DeviceError::HeldByOtherAgent(_)
