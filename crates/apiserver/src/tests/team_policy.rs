@@ -7,6 +7,7 @@ use piecework_api::{
 };
 
 use super::*;
+use crate::registry::bootstrap::policy::ensure_namespace;
 
 const POLICY: &str = "/api/v1/namespaces/piecework-policy";
 const NAMESPACE: &str = "/api/v1/namespaces/default";
@@ -71,7 +72,7 @@ async fn wait_for_defaults(server: &TestServer, namespace: &str, expected: Value
 #[tokio::test]
 async fn members_follow_the_policy_and_their_exceptions() {
     let server = server().await;
-    server.api.accept_team("lab".into()).await.unwrap();
+    ensure_namespace(&server.api.registry).await.unwrap();
     let ranges = format!("{POLICY}/limitranges");
     let limits = json!([{"type": "Container", "max": {"memory": "4Gi"}}]);
     let general = build_range("all", json!({MAX_RUN_TIME_ANNOTATION: "1m"}), limits);
