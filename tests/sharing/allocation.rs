@@ -216,3 +216,21 @@ fn missing_and_disabled_devices_are_not_offered() {
     create_pod(&k, "avoids-disabled", json!({NVIDIA: 1}), "true", json!({}));
     assert_eq!(wait_for_end(&k, "avoids-disabled"), "Succeeded nvidia.com/gpu=1");
 }
+
+#[host_test(Root)]
+fn retries_avoid_the_device_on_which_their_item_failed() {
+    let directory = tempfile::tempdir().unwrap();
+    let (data, specs) = (directory.path().join("data"), directory.path());
+    import_busybox(&data);
+    fs::copy(vendor_specs().join("nvidia.yaml"), specs.join("nvidia.yaml")).unwrap();
+    let (_server, k) = start_server(&data, specs);
+    wait_for_allocatable(&k, NVIDIA, "2");
+    for batch in ["", "--batch 2"] {
+        let options = format!("--image busybox --array 1-2 -j1 --gpus 1 --retries 1 {batch}");
+        let mut run = Command::new(binary_path());
+        run.args(["run", "--attach", "--data-dir"]).arg(&data).args(options.split_whitespace());
+        run.args(["--", "test", "-c", "/dev/nvidia1"]).env_remove("KUBECONFIG");
+        let output = run.stdin(Stdio::null()).output().unwrap();
+        assert!(output.status.success(), "{batch}: {}", text(&output));
+    }
+}

@@ -4,6 +4,7 @@
 use std::{cell::LazyCell, cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::attempts::FailedPlacement;
 
 use crate::{
     NodeView, SchedulingDecision, Snapshot, blockers,
@@ -167,13 +168,14 @@ impl<'a> Placer<'a> {
         let mut best: Option<(score::Score, Reverse<&str>)> = None;
         let is_exhaustive =
             score::has_preferences(pod) || preemption::nominated_node(pod).is_some();
+        let failures = FailedPlacement::read_all(pod);
         let mut examined = 0;
         let nodes = node_infos.iter_emptiest_first();
         for (name, node_info) in
             nodes.filter(|(name, _)| only_node.is_none_or(|only| only == *name))
         {
-            let has_untainted_node = matches!(best, Some(((Reverse(0), ..), _)));
-            if examined >= SCORED_NODES && has_untainted_node && !is_exhaustive {
+            let has_good_node = matches!(best, Some(((Reverse(0), Reverse(0), ..), _)));
+            if examined >= SCORED_NODES && has_good_node && !is_exhaustive {
                 break;
             }
             // A node that this round has filled may no longer be among the emptiest.
@@ -190,7 +192,8 @@ impl<'a> Placer<'a> {
                     rejections.add(Rejection::Reserved);
                     continue;
                 }
-                let score = score::score_node(pod, &demand, node_info, &affinity, &spread);
+                let score =
+                    score::score_node(pod, &demand, node_info, &affinity, &spread, &failures);
                 best = best.max(Some((score, Reverse(name))));
                 continue;
             };

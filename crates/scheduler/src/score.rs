@@ -3,19 +3,19 @@
 use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::affinity;
+use piecework_api::{affinity, attempts::FailedPlacement};
 
 use crate::{
-    filter::NodeInfo,
+    filter::{self, NodeInfo},
     pod_affinity::{self, AffinityState},
     requests::Demand,
     spread::SpreadState,
     taint,
 };
 
-/// A node's score; higher is better. In order: fewer untolerated `PreferNoSchedule` taints, more
-/// preferred affinity weight, a more even spread, more vacancy.
-pub type Score = (Reverse<usize>, i64, i64, Vacancy);
+/// A node's score; higher is better. In order: fewer untolerated `PreferNoSchedule` taints, fewer
+/// failures of the Pod's items, more preferred affinity weight, a more even spread, more vacancy.
+pub type Score = (Reverse<usize>, Reverse<usize>, i64, i64, Vacancy);
 
 /// How empty a node is: more free CPU and memory (in thousandths), then fewer Pods.
 pub type Vacancy = (i128, Reverse<i64>);
@@ -27,6 +27,7 @@ pub fn score_node(
     node_info: &NodeInfo,
     affinity_state: &AffinityState<'_>,
     spread: &SpreadState<'_>,
+    failures: &[FailedPlacement],
 ) -> Score {
     let spec = pod.spec.as_ref();
     let soft_taints = node_info
@@ -37,9 +38,11 @@ pub fn score_node(
                 && !spec.is_some_and(|spec| taint::is_tolerated(taint, spec))
         })
         .count();
+    let name = filter::name(&node_info.node);
     let preference = spec.map_or(0, |spec| affinity::score_preferred_terms(spec, &node_info.node));
     (
         Reverse(soft_taints),
+        Reverse(failures.iter().filter(|failed| failed.node == name).count()),
         preference.saturating_add(affinity_state.score_node(node_info)),
         spread.score_node(node_info),
         measure_vacancy(demand, node_info),

@@ -56,6 +56,12 @@ pub(crate) fn placed(existing: &[Arc<Pod>]) -> Vec<Arc<PlacedPod>> {
     existing.iter().filter_map(PlacedPod::from_pod).map(Arc::new).collect()
 }
 
+/// Places a Pod, which its node starts at once.
+pub(crate) fn start(pod: &Pod, node: String, now: jiff::Timestamp) -> Arc<PlacedPod> {
+    let status = piecework_codec::from_value(json!({"startTime": now.to_string()})).unwrap();
+    Arc::new(PlacedPod::new(node, Arc::new(Pod { status: Some(status), ..pod.clone() })))
+}
+
 /// Runs a scheduler's first round.
 pub(crate) fn schedule_with(
     nodes: &[Arc<Node>],
@@ -111,6 +117,23 @@ pub(crate) fn describe(decisions: &[SchedulingDecision]) -> Vec<String> {
             }
         })
         .collect()
+}
+
+#[test]
+fn a_retry_prefers_the_node_with_the_fewest_failures() {
+    let nodes = [node("a", "8", "8Gi", 9, Value::Null), node("b", "2", "2Gi", 9, Value::Null)];
+    for (failed, cpu, expected) in [
+        (&[][..], "1", "p on a"),
+        (&["a"], "1", "p on b"),
+        (&["a", "b", "a"], "1", "p on b"),
+        (&["a"], "4", "p on a"),
+    ] {
+        let failed = Value::from_iter(failed.iter().map(|on| json!({"node": on, "devices": []})));
+        let key = piecework_api::attempts::FAILED_PLACEMENTS_ANNOTATION;
+        let patch = json!({"metadata": {"annotations": {key: failed.to_string()}}});
+        let decisions = schedule(&nodes, &[], &[pod("p", cpu, "1Mi", patch)], &no_namespaces());
+        assert_eq!(describe(&decisions), [expected], "{failed}");
+    }
 }
 
 #[test]

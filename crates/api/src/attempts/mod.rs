@@ -1,8 +1,10 @@
 //! Derives attempts from a Pod's status.
 
+mod failed_placement;
 mod interruption;
 mod pod_items;
 
+pub use failed_placement::{FAILED_PLACEMENTS_ANNOTATION, FailedPlacement};
 pub use interruption::{
     FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, is_command, is_interrupted, needs_record,
 };

@@ -43,11 +43,13 @@ pub struct Allocator {
 }
 
 impl Allocator {
-    /// Allocates all of the requested devices or none. Idempotent.
+    /// Allocates all of the requested devices or none, preferring those that are least often in
+    /// `failed`. Idempotent.
     pub fn allocate(
         &mut self,
         uid: &str,
         requests: &DeviceCounts,
+        failed: &[String],
     ) -> Result<Allocation, DeviceError> {
         if let Some(allocation) = self.allocations.get(uid)
             && requests.keys().all(|resource| allocation.contains_key(resource))
@@ -65,12 +67,26 @@ impl Allocator {
                 (Some(guard), locks.list_foreign().map_err(|error| describe(locks, &error))?)
             }
         };
-        let allocation = self.choose(uid, requests, &foreign)?;
+        let allocation = self.choose(uid, requests, &foreign, failed)?;
         if let Some(locks) = &mut self.locks {
             locks.hold(uid, &allocation).map_err(|error| describe(locks, &error))?;
         }
         self.allocations.insert(uid.to_owned(), allocation.clone());
         Ok(allocation)
+    }
+
+    /// Returns whether the Pod would get a `failed` device only because others are in use.
+    pub fn lacks_alternatives(
+        &self,
+        uid: &str,
+        requests: &DeviceCounts,
+        failed: &[String],
+    ) -> bool {
+        let is_good = |device: &&Device| device.is_offered && !failed.contains(&device.id.name);
+        requests.iter().any(|(resource, &requested)| {
+            let total = self.inventory.devices(resource).iter().filter(is_good).count();
+            self.list_available(uid, resource).filter(is_good).count() < requested.min(total)
+        })
     }
 
     /// Takes over an allocation of the previous agent process. Blocks while another agent
@@ -97,6 +113,7 @@ impl Allocator {
         uid: &str,
         requests: &DeviceCounts,
         foreign: &[DeviceId],
+        failed: &[String],
     ) -> Result<Allocation, DeviceError> {
         let mut allocation = self.allocations.get(uid).cloned().unwrap_or_default();
         for (resource, &requested) in requests {
@@ -117,6 +134,7 @@ impl Allocator {
             if chosen.len() < requested {
                 return Err(DeviceError::HeldByOtherAgent(resource.clone()));
             }
+            chosen.sort_by_key(|id| failed.iter().filter(|name| **name == id.name).count());
             chosen.truncate(requested);
             allocation.insert(resource.clone(), chosen);
         }

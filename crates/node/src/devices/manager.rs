@@ -15,7 +15,7 @@ use piecework_runtime::{Devices, HostProcess};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 pub use super::allocator::DeviceError;
@@ -23,7 +23,7 @@ use super::{allocator::Allocator, config::DeviceConfig, edits, locks::DeviceLock
 use crate::{
     Error,
     host::{disk, paths::Paths},
-    limits::{DEVICE_LOCK_POLL_PERIOD, DEVICE_RELEASE_TIMEOUT},
+    limits::{DEVICE_LOCK_POLL_PERIOD, DEVICE_PREFERENCE_TIMEOUT, DEVICE_RELEASE_TIMEOUT},
     pod::devices::{Allocation, DeviceCounts, compute_requests, select_for_container},
     records,
 };
@@ -118,6 +118,7 @@ impl DeviceManager {
     }
 
     /// Ensures that the Pod's devices are durably allocated, and returns those of `container`.
+    /// `failed` names the devices on which its items have failed, once for each failure.
     ///
     /// # Errors
     ///
@@ -128,6 +129,7 @@ impl DeviceManager {
         uid: &str,
         spec: &PodSpec,
         container: &str,
+        failed: &[String],
     ) -> Result<Devices, DeviceError> {
         let mut requests = compute_requests(spec);
         requests.retain(|resource, _| self.manages(resource));
@@ -135,7 +137,11 @@ impl DeviceManager {
             return Ok(Devices::default());
         }
         self.config.check_usable(&self.allocator.lock().inventory, &requests, is_host_pod(spec))?;
-        let allocation = self.allocate(uid, &requests).await?;
+        if !failed.is_empty() {
+            let alternatives = self.wait_for_alternatives(uid, &requests, failed);
+            let _ = timeout(DEVICE_PREFERENCE_TIMEOUT, alternatives).await;
+        }
+        let allocation = self.allocate(uid, &requests, failed).await?;
         // Each container writes it, because the write for another may be pending or have failed.
         let path = self.paths.device_allocation(uid);
         write_record(path, &allocation).await.map_err(DeviceError::Record)?;
@@ -166,15 +172,24 @@ impl DeviceManager {
         }
     }
 
+    async fn wait_for_alternatives(&self, uid: &str, requests: &DeviceCounts, failed: &[String]) {
+        let mut freed = self.freed.notified();
+        while self.allocator.lock().lacks_alternatives(uid, requests, failed) {
+            freed.await;
+            freed = self.freed.notified();
+        }
+    }
+
     async fn allocate(
         &self,
         uid: &str,
         requests: &DeviceCounts,
+        failed: &[String],
     ) -> Result<Allocation, DeviceError> {
         let deadline = Instant::now() + DEVICE_RELEASE_TIMEOUT;
         loop {
             let freed = self.freed.notified();
-            let result = self.allocator.lock().allocate(uid, requests);
+            let result = self.allocator.lock().allocate(uid, requests, failed);
             let retry_at = match result {
                 Ok(_) => return result,
                 // Other processes do not notify this one.

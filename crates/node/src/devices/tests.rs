@@ -40,11 +40,41 @@ async fn install(manager: &DeviceManager, directory: &Path, devices: &[(&str, &s
 
 /// Returns the nodes of a container that requests `count` devices.
 async fn acquire(manager: &DeviceManager, uid: &str, count: &str) -> Result<String, DeviceError> {
+    acquire_after(manager, uid, count, &[]).await
+}
+
+/// Like [`acquire`], for an item that has failed on the devices with these numbers.
+async fn acquire_after(
+    manager: &DeviceManager,
+    uid: &str,
+    count: &str,
+    failed: &[u32],
+) -> Result<String, DeviceError> {
+    let failed = Vec::from_iter(failed.iter().map(|number| format!("{GPU}={number}")));
     let limits = json!({GPU: count, "example.com/manual": "1"});
     let spec = json!({"containers": [{"name": "main", "resources": {"limits": limits}}]});
-    let devices = manager.acquire(uid, &piecework_codec::from_value(spec).unwrap(), "main").await?;
+    let spec = piecework_codec::from_value(spec).unwrap();
+    let devices = manager.acquire(uid, &spec, "main", &failed).await?;
     assert!(devices.nodes.iter().all(|node| node.minor == Some(0)));
     Ok(devices.nodes.into_iter().map(|node| node.path).collect())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_prefers_the_devices_with_the_fewest_failures() {
+    let directory = tempfile::tempdir().unwrap();
+    let manager = open(directory.path()).await;
+    install(&manager, directory.path(), &[("0", "/a"), ("1", "/b")]).await;
+    for (failed, expected) in [(&[0][..], "/b"), (&[1], "/a"), (&[0, 1, 0], "/b")] {
+        let retry = acquire_after(&manager, "retry", "1", failed);
+        assert_eq!(retry.now_or_never().unwrap().unwrap(), expected);
+        manager.release("retry");
+    }
+
+    assert_eq!(acquire(&manager, "finished", "1").await.unwrap(), "/a");
+    let release = async { manager.release("finished") };
+    let (retry, ()) = tokio::join!(acquire_after(&manager, "retry", "1", &[1]), release);
+    assert_eq!(retry.unwrap(), "/a");
+    assert_eq!(acquire_after(&manager, "no choice", "1", &[1]).await.unwrap(), "/b");
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::PodCondition;
-use piecework_api::attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION};
+use piecework_api::attempts::{FAIL_ON_FAULT_ANNOTATION, FailedPlacement, INTERRUPTED_CONDITION};
 
 use super::{extension_tests::annotate, test_cluster::TestCluster};
 
@@ -75,6 +75,23 @@ fn preemption_uses_neither_retries_nor_time() {
             fail_pod(&mut cluster, &uid, "True");
             cluster.settle();
             assert_eq!(cluster.counts(), (0, 0, 1, 0));
+        }
+    }
+}
+
+#[test]
+fn replacements_know_the_nodes_of_faults_but_not_of_deletions() {
+    for mut cluster in create_one_item_jobs() {
+        for (faults, is_deleted) in [(0, false), (1, true), (1, false), (2, false)] {
+            cluster.settle();
+            let uid = cluster.active().remove(0);
+            assert_eq!(FailedPlacement::read_all(&cluster.pods[&uid]).len(), faults);
+            cluster.start(&uid);
+            if is_deleted {
+                cluster.delete(&uid);
+            }
+            fail_pod(&mut cluster, &uid, "True");
+            cluster.advance(30);
         }
     }
 }

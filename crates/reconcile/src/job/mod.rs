@@ -35,6 +35,7 @@ pub mod pod_summary;
 pub mod pods;
 pub mod records;
 pub mod replacement;
+mod retry_placement;
 pub mod scaling;
 mod snapshot;
 pub mod state;

@@ -17,7 +17,7 @@ use crate::job::{
     indexed::IndexProgress,
     outcome::{self, JobOutcome},
     pod_summary::{self, PodState},
-    pods, replacement, scaling,
+    pods, replacement, retry_placement, scaling,
     snapshot::JobSnapshot,
     steering, suspend,
 };
@@ -137,6 +137,7 @@ impl<'a> JobSync<'a> {
         let count = scaling::compute_batch_size(self.spec, missing.min(MAX_BATCHES_PER_SYNC));
         decision.creations = builder.build_pods(count, ledger, batches);
         self.node_faults.mark_last_attempts(self.spec, &mut decision.creations);
+        retry_placement::annotate(self.job, self.owned, &mut decision.creations);
         decision
     }
 

@@ -32,7 +32,7 @@ use super::{
     oom,
     outcome::{self, JobOutcome},
     pod_summary::{self, PodState, PodSummary},
-    scaling,
+    retry_placement, scaling,
     snapshot::JobSnapshot,
     status::{self, PlannedStatus},
     steering, suspend,
@@ -240,6 +240,7 @@ impl<'a> JobSync<'a> {
             items::assign(self.job, &self.extensions, &self.state.inputs, &mut decision.creations);
         oom::resize_pods(self, &mut decision.creations);
         self.node_faults.mark_last_attempts(self.spec, &mut decision.creations);
+        retry_placement::annotate(self.job, self.owned, &mut decision.creations);
         // A work queue that is paused or still has Pods to create is not done; creations are empty
         // after a success.
         if self.is_done(snapshot) && decision.creations.is_empty() {
