@@ -134,6 +134,33 @@ fn evicts_pod_that_fills_the_disk() {
     server.stop();
 }
 
+/// The first command is evicted, and the second runs out of space before the node notices.
+#[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
+fn command_that_fills_the_disk_fails_once() {
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let disk = SmallDisk::ext4(directory.path().join("data"), "200M");
+    import_busybox(&disk.0);
+    for (name, thresholds, script) in [
+        (
+            "evicted",
+            "nodefs.available<30%",
+            "dd if=/dev/zero of=/big bs=1M count=110; sleep 100000",
+        ),
+        ("refused", "", "cat /dev/zero > /big"),
+    ] {
+        let mut server = Server::start_in(&disk.0, &[&format!("--eviction-hard={thresholds}")]);
+        let k = Kubectl::new(&newest_kubectl(), &server, name);
+        let mut submit = Command::new(binary_path());
+        submit.env("KUBECONFIG", server.kubeconfig());
+        submit.args(["submit", "-n", name, "--name", name, "--image", "busybox", "--"]);
+        assert!(submit.args(["sh", "-c", script]).output().unwrap().status.success());
+        k.wait("condition=failed", &format!("job/{name}"));
+        let pods = get_object(&k, &["pods"]);
+        assert_eq!(pods["items"].as_array().unwrap().len(), 1, "{pods:#}");
+        server.stop();
+    }
+}
+
 /// Logs of finished Pods are deleted to free space, and the running Pod is not evicted.
 #[host_test(Root)]
 fn reclaims_logs_before_evicting() {
@@ -451,4 +478,39 @@ fn coexists_with_host_resolver_and_routes() {
             .stdout
             .is_empty()
     );
+}
+
+#[host_test(Root)]
+fn a_node_with_a_read_only_disk_takes_no_pods_until_it_works_again() {
+    let directory = tempfile::tempdir().unwrap();
+    let data = directory.path().join("data");
+    import_busybox(&data);
+    fs::create_dir_all(data.join("node")).unwrap();
+    let disk = SmallDisk::new(data.join("node/volumes"), "size=16m");
+    let mut server = Server::start_in(&data, &[]);
+    let k = Kubectl::new(&newest_kubectl(), &server, "default");
+    let piecework = |line: &str| {
+        let mut command = Command::new(binary_path());
+        command.args(line.split(' ')).env("KUBECONFIG", server.kubeconfig());
+        command.stdin(std::process::Stdio::null());
+        command
+    };
+    rustix::mount::mount_remount(&disk.0, MountFlags::RDONLY, "").unwrap();
+    let log = directory.path().join("run.log");
+    let mut run = piecework("run --attach --name once --image busybox -- true");
+    let mut run = run.stderr(fs::File::create(&log).unwrap()).spawn().unwrap();
+
+    let reason = "volumes: Read-only file system";
+    let is_explained = |text: &str| text.contains("takes no Pods") && text.contains(reason);
+    piecework_fixture::usage::poll_output(&mut piecework("why once"), is_explained);
+    assert!(is_explained(&piecework_fixture::text(&piecework("queue").output().unwrap())));
+    assert!(k.ok(&["describe", "nodes"]).contains(reason));
+    piecework_fixture::eventually(|| {
+        let printed = fs::read_to_string(&log).unwrap();
+        if is_explained(&printed) { Ok(()) } else { Err(printed) }
+    });
+
+    rustix::mount::mount_remount(&disk.0, MountFlags::empty(), "").unwrap();
+    assert!(run.wait().unwrap().success(), "{}", fs::read_to_string(&log).unwrap());
+    server.stop();
 }

@@ -46,6 +46,7 @@ mod suspension;
 #[cfg(test)]
 mod tests;
 pub mod text;
+mod unready_nodes;
 mod waiting;
 mod webhook;
 
@@ -62,6 +63,7 @@ pub use snapshot::JobSnapshot;
 pub use storage::predict_bindings;
 pub use storing::STORING_REASONS;
 pub use suspension::describe_operator_hold;
+pub use unready_nodes::describe_unready_nodes;
 pub use webhook::WebhookSource;
 
 /// Explains the state of a Job.

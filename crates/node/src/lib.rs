@@ -256,7 +256,7 @@ async fn run_agent(
         let check = || async {
             context.runtime.not_ready_reason().await.or_else(|| context.network.check_synced())
         };
-        // A temporary server has no other node, and its user would wait instead of getting an error.
+        // A temporary server has no other node, so its user would wait and get no error.
         let is_permanent = !context.devices.config.is_temporary;
         let find_fault = || node_status::self_check::find_fault(&context).filter(|_| is_permanent);
         tokio::select! {

@@ -5,3 +5,4 @@ mod lease;
 pub mod name_claim;
 pub mod node;
 pub mod readiness;
+pub mod self_check;

@@ -1,6 +1,6 @@
-//! Monitors the container runtime's readiness.
+//! Monitors the readiness of the container runtime and the machine.
 //!
-//! Only failures that last `RUNTIME_DOWN_AFTER` make the node NotReady, so that a runtime restart
+//! Only runtime failures that last `RUNTIME_DOWN_AFTER` make the node NotReady, so that a restart
 //! does not cause evictions.
 
 use std::convert::Infallible;
@@ -13,9 +13,10 @@ use tokio::{
 use crate::limits::{RUNTIME_CHECK_PERIOD, RUNTIME_DOWN_AFTER, RUNTIME_RESPONSE_TIMEOUT};
 
 /// Polls `check`, which returns the reason that Pods cannot run, and publishes persistent failures
-/// to `not_ready`.
+/// to `not_ready`. A result of `find_fault` is published at once.
 pub async fn watch<F: Future<Output = Option<String>>>(
     check: impl Fn() -> F,
+    find_fault: impl Fn() -> Option<String>,
     not_ready: watch::Sender<Option<String>>,
 ) -> Infallible {
     let mut failing_since: Option<Instant> = None;
@@ -26,7 +27,8 @@ pub async fn watch<F: Future<Output = Option<String>>>(
             .unwrap_or_else(|_| Some("the container runtime is not responding".into()));
         failing_since = failure.as_ref().map(|_| failing_since.unwrap_or_else(Instant::now));
         let persistent = failure
-            .filter(|_| failing_since.is_some_and(|since| since.elapsed() >= RUNTIME_DOWN_AFTER));
+            .filter(|_| failing_since.is_some_and(|since| since.elapsed() >= RUNTIME_DOWN_AFTER))
+            .or_else(&find_fault);
         if let (None, Some(reason)) = (not_ready.send_replace(persistent.clone()), persistent) {
             tracing::warn!("this node is not ready: {reason}");
         }
@@ -60,7 +62,7 @@ mod tests {
         tokio::select! {
             biased;
             () = checks => {},
-            never = watch(check, not_ready) => match never {}
+            never = watch(check, || None, not_ready) => match never {}
         }
     }
 }

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::{
     batch::v1::Job,
-    core::v1::{Event, Pod},
+    core::v1::{Event, Node, Pod},
 };
 use piecework_api::{
     attempts::derive_attempts,
@@ -17,15 +17,18 @@ use piecework_api::{
     items::ItemIndexes,
     launcher,
     sweep::{Continuation, SweepStatus},
+    team::WAITING_FOR_ACCOUNT_REASON,
 };
 use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{
-    describe_operator_hold,
+    Cause, describe_operator_hold, describe_unready_nodes,
+    startup::find_pod_blocker,
     text::{neutralize, quote},
 };
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
+    batch::list_typed,
     build::gang::explain_unplaced_member,
     fields::{
         find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin, uses_host,
@@ -112,6 +115,8 @@ pub struct JobFollower {
     missing_program: Option<String>,
     /// The notices that were already printed, as pairs of Job position and deduplication key.
     reported: BTreeSet<(usize, ProblemKey)>,
+    /// A taint has begun to block a Pod, and the nodes may say why.
+    should_report_nodes: bool,
     started: tokio::time::Instant,
 }
 
@@ -145,6 +150,7 @@ impl JobFollower {
             stopped_items: Vec::new(),
             missing_program: None,
             reported: BTreeSet::new(),
+            should_report_nodes: false,
             started: tokio::time::Instant::now(),
             client: context.client.clone(),
         }
@@ -162,6 +168,12 @@ impl JobFollower {
         }
         while !self.has_finished() && (self.missing_program.is_none() || self.logs.is_live()) {
             progress.wait_for_capacity().await?;
+            if self.should_report_nodes {
+                let nodes = list_typed::<Node>(&self.client, "/api/v1/nodes").await;
+                let notes = describe_unready_nodes(nodes.iter().flatten().map(|node| &**node));
+                notes.iter().for_each(|note| progress.inform(note));
+                self.should_report_nodes = false;
+            }
             // Keep a noisy container from starving status updates.
             let has_capacity = self.logs.has_capacity();
             let changes_due = has_capacity && chunks >= LOG_BATCH_CHUNKS;
@@ -377,7 +389,9 @@ impl JobFollower {
             .map(|text| text.as_deref().unwrap_or_default());
         let state = match reason {
             "FailedMount" | "FailedCreatePodSandBox" => "cannot start yet",
-            FAILED_TRANSFER_REASON | WAITING_TO_STORE_REASON => "is waiting",
+            FAILED_TRANSFER_REASON | WAITING_TO_STORE_REASON | WAITING_FOR_ACCOUNT_REASON => {
+                "is waiting"
+            }
             _ => return,
         };
         if let Some(index) = self.logs.find_job(uid) {
@@ -458,6 +472,9 @@ impl JobFollower {
             {
                 continue;
             }
+            self.should_report_nodes |= !self.reported.contains(&(index, key.clone()))
+                && find_pod_blocker(pod)
+                    .is_some_and(|found| found.cause == Cause::Unschedulable { has_taint: true });
             self.report_once(index, key, &message, progress);
             if is_image && !self.request.submit.is_ephemeral_server {
                 self.report_once(index, ProblemKey::Other(IMAGE_HINT.into()), IMAGE_HINT, progress);
