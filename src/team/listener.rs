@@ -41,11 +41,13 @@ impl TeamListener {
     ///
     /// Fails if the group does not exist, or if the socket is in use or cannot be created.
     pub async fn bind(group: &str) -> anyhow::Result<Self> {
-        piecework_accounts::find_group_id(group)
-            .with_context(|| format!("--team: cannot look up the Unix group {group}"))?
-            .with_context(|| {
-                format!("--team: there is no Unix group {group}; create it with `groupadd {group}`")
-            })?;
+        match piecework_accounts::find_group_id(group) {
+            Ok(gid) => ensure!(
+                gid.is_some(),
+                "--team: there is no Unix group {group}; create it with `groupadd {group}`"
+            ),
+            Err(error) => tracing::warn!("--team: members wait for the group {group}: {error}"),
+        }
         let path = find_socket_path();
         let listener = replace_socket(&path).await;
         listener.map(Self).with_context(|| format!("--team: cannot listen on {}", path.display()))

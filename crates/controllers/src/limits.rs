@@ -94,6 +94,8 @@ pub const RETRY_BASE: Duration = Duration::from_secs(1);
 pub const RETRY_CAP: Duration = Duration::from_secs(60);
 /// How often the Event for a pending claim is repeated.
 pub const CLAIM_EVENT_PERIOD: Duration = Duration::from_secs(600);
+/// Maximum delay before a Job's sync is retried after a 503.
+pub const UNAVAILABLE_RETRY: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed CronJob history cleanup.
 pub const CRON_HISTORY_RETRY: Duration = Duration::from_secs(10);
 /// Failed history deletions after which a CronJob sync moves on, so that undeletable Jobs do not
@@ -108,6 +110,8 @@ pub const NODE_MONITOR_PERIOD: Duration = Duration::from_secs(5);
 /// How often unschedulable Pods are retried, and their Events repeated, if nothing changes
 /// (spec/jobs.md 11).
 pub const UNSCHEDULABLE_RETRY: Duration = Duration::from_secs(300);
+/// How often Pods are retried while a reservation is charged for keeping them waiting.
+pub const RESERVATION_RETRY: Duration = Duration::from_secs(10);
 /// How long a starting scheduler waits for past usage.
 pub const USAGE_LOAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Repeated `FailedScheduling` Events per round, matching the Event burst size. The rest follow in

@@ -59,6 +59,12 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
+    /// Returns whether the server cannot decide for now, as while its name service is down.
+    pub fn is_unavailable(&self) -> bool {
+        let ApplyError::Request { source, .. } = self else { return false };
+        matches!(&**source, kube::Error::Api(status) if status.code == 503)
+    }
+
     /// Returns the server's error if a retry would be rejected too.
     fn rejection(&self) -> Option<&kube::Error> {
         let ApplyError::Request { source, .. } = self else { return None };

@@ -253,6 +253,9 @@ impl JobController {
             // retry.
             (Err(ApplyError::QuotaExceeded { .. }), _) => Ok(Requeue::After(Duration::ZERO)),
             (Err(error), requeue) => {
+                if error.is_unavailable() {
+                    self.queue.add_after(key.clone(), crate::limits::UNAVAILABLE_RETRY);
+                }
                 // The retry backoff may be longer than the time to the Job's deadline.
                 if let Requeue::After(delay) = requeue
                     && !delay.is_zero()

@@ -210,13 +210,22 @@ impl Worker {
         }
     }
 
-    /// Checks the account, node selector and affinity of a Pod that is new to this node.
+    /// Checks the account, node selector and affinity of a Pod that is new to this node. Its
+    /// `activeDeadlineSeconds` counts from the end of this.
     pub async fn check_placement(mut self) -> Self {
         if let (None, Some(pod)) = (&self.observed.rejection, self.desired.newest()) {
-            self.observed.rejection = match account::check(&self.context, &pod).await {
+            let mut updates = self.updates.clone();
+            let is_wanted = |pod: &Pod| !spec::is_deleted(pod) && !spec::has_terminated(pod);
+            let rejection = tokio::select! {
+                biased;
+                rejection = account::check(&self.context, &pod) => rejection,
+                Ok(_) = updates.wait_for(|pod| !pod.as_deref().is_some_and(is_wanted)) => None,
+            };
+            self.observed.rejection = match rejection {
                 None => placement::check(&self.context, &pod).await,
                 rejection => rejection,
             };
+            self.observed.accepted_at = self.context.clock.now();
         }
         self
     }
