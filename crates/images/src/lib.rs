@@ -46,6 +46,7 @@ mod tests;
 
 pub use error::Error;
 pub use image::{Image, ImageConfig};
+pub use limits::Meter;
 pub use oci::{document::architecture, empty_image::write_empty_layout, reference};
 pub use problem::ImageProblem;
 pub use store::{

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::Error;
+
 /// Bytes of an image manifest, an index or an `index.json`; the distribution specification asks
 /// registries to accept 4 MiB.
 pub const MAX_MANIFEST_BYTES: u64 = 4 << 20;
@@ -70,6 +72,16 @@ impl Default for UnpackLimits {
     fn default() -> Self {
         Self { bytes: 32 << 30, entries: 2_000_000 }
     }
+}
+
+/// A limit on what pulls store, across all their blobs and layers.
+pub trait Meter: std::fmt::Debug + Send + Sync {
+    /// Accounts for content before it is written.
+    ///
+    /// # Errors
+    ///
+    /// An error ends the pull.
+    fn charge(&self, bytes: u64, files: u64) -> Result<(), Error>;
 }
 
 /// Verified images cached in memory. The cache is cleared when full.

@@ -32,7 +32,7 @@ use super::{
 };
 use crate::{
     Error,
-    limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, UnpackLimits},
+    limits::{COPY_BUFFER_BYTES, MAX_XATTR_BYTES, Meter, UnpackLimits},
 };
 
 /// Marks a name of a lower layer as deleted (image layer specification, "Whiteouts").
@@ -61,12 +61,13 @@ pub struct UnpackSummary {
     pub depends_on_lower: bool,
 }
 
-struct Unpacker {
+struct Unpacker<'a> {
     root: ConfinedDir,
     lower: LowerLayers,
     depends_on_lower: bool,
     unpack_mode: UnpackMode,
     limits: UnpackLimits,
+    meter: Option<&'a dyn Meter>,
     /// Running totals, checked against `limits`.
     entries: u64,
     bytes: u64,
@@ -86,13 +87,14 @@ struct Unpacker {
 /// # Errors
 ///
 /// Returns [`Error::Invalid`] if the archive is corrupt, unsafe or exceeds `limits`, and
-/// [`Error::Io`] if writing fails.
+/// [`Error::Io`] if writing fails. Passes on the errors of `meter`.
 pub fn unpack(
     source: impl Read,
     target: &Path,
     unpack_mode: UnpackMode,
     lower: &[PathBuf],
     limits: UnpackLimits,
+    meter: Option<&dyn Meter>,
 ) -> Result<UnpackSummary, Error> {
     let mut unpacker = Unpacker {
         root: ConfinedDir::open(target)?,
@@ -100,6 +102,7 @@ pub fn unpack(
         depends_on_lower: false,
         unpack_mode,
         limits,
+        meter,
         entries: 0,
         bytes: 0,
         is_root: rustix::process::geteuid().is_root(),
@@ -145,7 +148,7 @@ pub fn to_archive_error(source: io::Error) -> Error {
     Error::Invalid(format!("the archive is corrupt: {source}"))
 }
 
-impl Unpacker {
+impl Unpacker<'_> {
     fn count_entries(&mut self, count: u64) -> Result<(), Error> {
         self.entries += count;
         if self.entries > self.limits.entries {
@@ -154,7 +157,7 @@ impl Unpacker {
                 self.limits.entries
             )));
         }
-        Ok(())
+        self.meter.map_or(Ok(()), |meter| meter.charge(0, count))
     }
 
     /// Charges bytes to the limit before writing. Holes count, since a tiny archive can encode any
@@ -167,7 +170,7 @@ impl Unpacker {
                 self.limits.bytes
             )));
         }
-        Ok(())
+        self.meter.map_or(Ok(()), |meter| meter.charge(count, 0))
     }
 
     fn unpack_entry<R: Read>(&mut self, entry: &mut tar::Entry<'_, R>) -> Result<(), Error> {

@@ -70,7 +70,7 @@ impl<'a, R: Read + Send> ArchiveReader<'a, R> {
     pub fn extract(mut self, target: &Path, limits: UnpackLimits) -> Result<(), Error> {
         let name = self.name;
         let tar = decompress(&mut self).map_err(|e| Error::io(format!("read {name}"), e))?;
-        let result = unpack(tar, target, UnpackMode::Plain, &[], limits);
+        let result = unpack(tar, target, UnpackMode::Plain, &[], limits, None);
         result.map(drop).map_err(|error| match error {
             Error::Invalid(message) if self.is_exhausted => Error::Invalid(format!(
                 "{name} is truncated or not a tar archive; check the command that wrote it \

@@ -12,6 +12,7 @@ use std::{
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use serde::{Deserialize, Serialize};
@@ -23,7 +24,7 @@ use crate::{
         compression::decompress,
         unpack::{UnpackMode, unpack},
     },
-    limits::{self, UnpackLimits},
+    limits::{self, Meter, UnpackLimits},
     oci::{
         digest,
         document::{Configuration, Manifest, ManifestOrIndex, parse_configuration, parse_document},
@@ -89,6 +90,7 @@ pub struct IndexStamp {
 pub struct ContentStore {
     root: PathBuf,
     limits: UnpackLimits,
+    pub meter: Option<Arc<dyn Meter>>,
 }
 
 /// An exclusive lock that prevents adding content.
@@ -180,7 +182,7 @@ impl ContentStore {
     /// Fails if its directories or lock file cannot be created or read.
     pub fn open(root: &Path, limits: UnpackLimits) -> Result<Self, Error> {
         Self::create_directories(root)?;
-        let content = Self { root: root.to_path_buf(), limits };
+        let content = Self { root: root.to_path_buf(), limits, meter: None };
         // Clean up after killed processes, unless another process is adding content.
         let lock = content.open_lock_file("content.lock")?;
         if lock.0.try_lock().is_ok() {
@@ -516,7 +518,9 @@ impl ContentStore {
             File::open(&path).map_err(|e| Error::io(format!("open {}", path.display()), e))?;
         let decompressed =
             decompress(blob).map_err(|e| Error::io(format!("read {}", path.display()), e))?;
-        let unpacked = unpack(decompressed, &fs_directory, UnpackMode::Layer, lower, self.limits)?;
+        let meter = self.meter.as_deref();
+        let unpacked =
+            unpack(decompressed, &fs_directory, UnpackMode::Layer, lower, self.limits, meter)?;
         if unpacked.digest != diff_id {
             // A torn blob must not be found again by the next attempt.
             let _ = fs::remove_file(&path);

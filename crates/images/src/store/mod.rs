@@ -117,6 +117,12 @@ impl ImageStore {
         Self { registries: Arc::new(registries), ..self }
     }
 
+    /// Charges `meter` for the blobs that pulls download and the files that they unpack.
+    pub fn with_meter(mut self, meter: Arc<dyn limits::Meter>) -> Self {
+        self.content.meter = Some(meter);
+        self
+    }
+
     /// Enables the host root filesystem image.
     pub fn with_host(self, host: HostImage) -> Self {
         Self { host: Some(Arc::new(host)), ..self }

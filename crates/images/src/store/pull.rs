@@ -117,6 +117,7 @@ async fn copy_blob(
     if content.has_blob(digest, blob.size)? {
         return Ok(());
     }
+    content.meter.as_ref().map_or(Ok(()), |meter| meter.charge(blob.size, 1))?;
     let to_write_error = |error: std::io::Error| Error::io("write a blob", error);
     let file = content.create_temporary_file()?;
     let clone = tokio::fs::File::from_std(file.as_file().try_clone().map_err(to_write_error)?);
@@ -378,6 +379,7 @@ impl ImagePuller<'_> {
                 descriptor.digest, descriptor.size
             )));
         }
+        content.meter.as_ref().map_or(Ok(()), |meter| meter.charge(descriptor.size, 1))?;
         if let Some(bytes) = descriptor.decode_data() {
             return content
                 .add_blob(&mut bytes.as_slice(), Some((&descriptor.digest, descriptor.size)))

@@ -51,6 +51,33 @@ async fn only_missing_blobs_are_sent() {
     assert!(image.layers[0].join("base").exists() && image.layers[1].join("top").exists());
 }
 
+#[derive(Debug)]
+struct FileLimit(AtomicU64);
+
+impl crate::Meter for FileLimit {
+    fn charge(&self, _bytes: u64, files: u64) -> Result<(), Error> {
+        let left = self.0.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(files));
+        left.map(drop).map_err(|_| Error::Invalid("too many files".into()))
+    }
+}
+
+#[tokio::test]
+async fn a_meter_limits_blobs_and_layers_together() {
+    let bucket = Bucket::in_memory();
+    let layers = [layer(&[file("base", "1")]), layer(&[file("top", "2")])];
+    let (root, _) = send(&bucket, &layers).await;
+    // The configuration, two archives and two files.
+    for (limit, expected) in [(5, None), (4, Some("too many files")), (2, Some("too many files"))] {
+        let directory = tempfile::tempdir().unwrap();
+        let store = ImageStore::open(directory.path()).unwrap();
+        let store = store.with_meter(Arc::new(FileLimit(limit.into())));
+        let error = pull(&store, &bucket, root).await.err().map(|error| error.to_string());
+        assert_eq!(error.as_deref(), expected);
+        let unpacked = std::fs::read_dir(directory.path().join("layers")).unwrap().count();
+        assert_eq!(unpacked, if expected.is_none() { 2 } else { 0 });
+    }
+}
+
 #[tokio::test]
 async fn digests_do_not_give_access_to_a_cached_layer() {
     let (owner, other) = (Bucket::in_memory(), Bucket::in_memory());

@@ -23,8 +23,14 @@ fn unpack_to_temp(
     // Nest the layer root two levels deep so that an escape is observable.
     let outer = tempfile::tempdir().unwrap();
     std::fs::create_dir_all(outer.path().join("a/fs")).unwrap();
-    let result =
-        unpack(&layer(entries)[..], &outer.path().join("a/fs"), UnpackMode::Layer, &[], limits);
+    let result = unpack(
+        &layer(entries)[..],
+        &outer.path().join("a/fs"),
+        UnpackMode::Layer,
+        &[],
+        limits,
+        None,
+    );
     (outer, result)
 }
 
@@ -248,7 +254,7 @@ fn implicit_directories_inherit_attributes() {
     ]);
     let target = tempfile::tempdir().unwrap();
     let unpacked =
-        unpack(&upper[..], target.path(), UnpackMode::Layer, &lower, UnpackLimits::default())
+        unpack(&upper[..], target.path(), UnpackMode::Layer, &lower, UnpackLimits::default(), None)
             .unwrap();
     assert!(unpacked.depends_on_lower);
     for (path, mode, uid) in [
@@ -317,7 +323,7 @@ fn holes_are_preserved_and_count_towards_limit() {
     for pax in [true, false] {
         let target = tempfile::tempdir().unwrap();
         let archive = sparse_archive(pax, "1");
-        unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
+        unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
             .unwrap();
         let path = target.path().join("d/f");
         let mut expected = vec![0; 3 << 20];
@@ -327,7 +333,7 @@ fn holes_are_preserved_and_count_towards_limit() {
         assert_eq!(std::fs::read_dir(target.path().join("d")).unwrap().count(), 1, "pax: {pax}");
         let target = tempfile::tempdir().unwrap();
         let limits = UnpackLimits { bytes: 1 << 20, entries: 10 };
-        let error = unpack(&archive[..], target.path(), UnpackMode::Layer, &[], limits)
+        let error = unpack(&archive[..], target.path(), UnpackMode::Layer, &[], limits, None)
             .unwrap_err()
             .to_string();
         assert!(error.contains("more than 1048576 bytes"), "pax: {pax}: {error}");
@@ -339,6 +345,7 @@ fn holes_are_preserved_and_count_towards_limit() {
         UnpackMode::Layer,
         &[],
         UnpackLimits::default(),
+        None,
     )
     .unwrap_err()
     .to_string();
@@ -353,7 +360,7 @@ fn a_final_link_is_replaced_and_not_written_through() {
     let root = outer.path().join("fs");
     std::fs::create_dir(&root).unwrap();
     let bytes = layer(&[symlink("l", victim.to_str().unwrap()), file("l", "evil")]);
-    unpack(&bytes[..], &root, UnpackMode::Layer, &[], UnpackLimits::default()).unwrap();
+    unpack(&bytes[..], &root, UnpackMode::Layer, &[], UnpackLimits::default(), None).unwrap();
     assert_eq!(std::fs::read_to_string(&victim).unwrap(), "untouched");
     assert_eq!(std::fs::read_to_string(root.join("l")).unwrap(), "evil");
 }
@@ -366,8 +373,9 @@ fn damaged_archives_are_an_error() {
         ("no tar", &b"this is not a tar archive, but it is long enough".repeat(40)[..]),
     ] {
         let target = tempfile::tempdir().unwrap();
-        let error = unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
-            .unwrap_err();
+        let error =
+            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
+                .unwrap_err();
         assert!(matches!(error, Error::Invalid(_)), "{name}: {error}");
     }
 }
@@ -381,9 +389,10 @@ fn header_limit_applies_to_names_but_not_content() {
     header.set_cksum();
     let target = tempfile::tempdir().unwrap();
     let archive = header.as_bytes().chain(std::io::repeat(b'a'));
-    let error = unpack(archive, target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
-        .unwrap_err()
-        .to_string();
+    let error =
+        unpack(archive, target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
+            .unwrap_err()
+            .to_string();
     assert!(error.contains("bytes of names and attributes"), "{error}");
     // A whiteout's unread content must not count as header bytes.
     let large = "x".repeat(crate::limits::MAX_ENTRY_HEADER_BYTES as usize + 1);
@@ -400,7 +409,8 @@ fn accepts_archives_that_go_accepts() {
     let unpack_and_read = |bytes: &[u8]| {
         let target = tempfile::tempdir().unwrap();
         let result =
-            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default()).ok()?;
+            unpack(bytes, target.path(), UnpackMode::Layer, &[], UnpackLimits::default(), None)
+                .ok()?;
         assert_eq!(result.digest, digest(bytes));
         std::fs::read_to_string(target.path().join("a/b")).ok()
     };
@@ -485,9 +495,16 @@ fn pax_archives_of_gnu_tar_keep_holes_acls_and_newlines() {
             .stdout;
         let target = tempfile::tempdir().unwrap();
         assert_eq!(
-            unpack(&archive[..], target.path(), UnpackMode::Layer, &[], UnpackLimits::default())
-                .unwrap()
-                .digest,
+            unpack(
+                &archive[..],
+                target.path(),
+                UnpackMode::Layer,
+                &[],
+                UnpackLimits::default(),
+                None
+            )
+            .unwrap()
+            .digest,
             digest(&archive)
         );
         let path = target.path().join(&name);
