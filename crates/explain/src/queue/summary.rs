@@ -1,7 +1,8 @@
 //! Combines a [`Backlog`] with the Pods on nodes into a [`QueueView`].
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use piecework_api::{
     pod::{is_ready, node},
@@ -9,18 +10,19 @@ use piecework_api::{
 };
 use piecework_reconcile::ownership;
 use piecework_scheduler::{
-    filter::NodeInfo,
+    filter::{self, NodeInfo},
     requests::{Amounts, Demand},
     shares,
+    taint::DISK_PRESSURE,
 };
 
 use super::{
-    Backlog, NamespaceUsage, QueueView, WaitReason, WaitingJob,
+    Backlog, NamespaceUsage, QueueView, Reservation, RunningJob, WaitReason, WaitingJob,
     backlog::{JobEntry, JobSummary},
     devices,
     reason::Wait,
 };
-use crate::startup::has_running_container;
+use crate::{scheduling::describe_cordon, startup::has_running_container};
 
 /// What a view needs besides the backlog.
 pub struct ClusterObjects<'a> {
@@ -39,6 +41,8 @@ struct PlacedPods {
     starting: usize,
     /// Why one of them is not running.
     startup: Option<Wait>,
+    /// The latest deadline of those that are running. `Timestamp::MAX` stands for none.
+    deadline: Timestamp,
 }
 
 /// A waiting Job. Only those that are listed are copied.
@@ -53,7 +57,18 @@ struct Candidate<'a> {
 type Usages<'a> = BTreeMap<&'a str, NamespaceUsage>;
 
 impl Backlog {
-    /// Returns the view of one namespace or of all, which lists at most `max_jobs` waiting Jobs.
+    /// Returns a view without Jobs, at a cost that does not depend on their number.
+    pub fn summarize_holdings(
+        &self,
+        cluster: &ClusterObjects<'_>,
+        namespace: Option<&str>,
+    ) -> QueueView {
+        let reservations = self.describe_reservations(cluster);
+        QueueView { reservations, ..Backlog::default().summarize(cluster, namespace, 0) }
+    }
+
+    /// Returns the view of one namespace or of all. It lists at most `max_jobs` waiting Jobs, and as
+    /// many running ones.
     pub fn summarize(
         &self,
         cluster: &ClusterObjects<'_>,
@@ -61,7 +76,8 @@ impl Backlog {
         max_jobs: usize,
     ) -> QueueView {
         let is_selected = |name: &str| namespace.is_none_or(|selected| selected == name);
-        let (mut usages, by_job) = count_placed(cluster.placed);
+        let (mut usages, by_job) = count_placed(cluster.placed, self);
+        let mut running = Vec::new();
         let (no_pods, mut groups) = (PlacedPods::default(), Vec::new());
         for (namespace, part) in self.namespaces.iter().filter(|(name, _)| is_selected(name)) {
             if part.unplaced_pods == 0 && part.entries.values().all(|entry| entry.job.is_none()) {
@@ -73,7 +89,15 @@ impl Backlog {
             for (uid, entry) in &part.entries {
                 let Some(job) = &entry.job else { continue };
                 let placed = by_job.get(&(namespace.as_str(), &**uid)).unwrap_or(&no_pods);
-                usage.running_jobs += usize::from(placed.running > 0);
+                if placed.running > 0 {
+                    usage.running_jobs += 1;
+                    running.push(RunningJob {
+                        namespace: namespace.clone(),
+                        name: job.name.to_string(),
+                        running_pods: placed.running,
+                        deadline: Some(placed.deadline).filter(|time| *time != Timestamp::MAX),
+                    });
+                }
                 if let Some(wait) = find_wait(job, entry, placed) {
                     let candidate = Candidate { namespace, job, entry, placed, wait };
                     by_reason.entry(wait.reason).or_default().push(candidate);
@@ -85,27 +109,47 @@ impl Backlog {
             groups.extend(by_reason.into_values());
         }
         usages.retain(|name, _| is_selected(name));
-        let sizes = Vec::from_iter(
-            cluster.nodes.iter().map(|node| NodeInfo::new(node.clone()).allocatable),
-        );
+        let nodes = Vec::from_iter(cluster.nodes.iter().map(|node| NodeInfo::new(node.clone())));
+        let order = |job: &RunningJob| Reverse(job.deadline.unwrap_or(Timestamp::MAX));
+        running.sort_by_cached_key(|job| (order(job), job.namespace.clone(), job.name.clone()));
+        let omitted_running_jobs = running.len().saturating_sub(max_jobs);
+        running.truncate(max_jobs);
+        let reservations = self.describe_reservations(cluster);
+        let describe = |job: &Candidate<'_>| job.describe(&nodes, &reservations);
         QueueView {
             namespaces: add_shares(usages, cluster),
             omitted_jobs: groups.iter().map(Vec::len).sum::<usize>().saturating_sub(max_jobs),
-            waiting: select_jobs(groups, max_jobs).iter().map(|job| job.describe(&sizes)).collect(),
+            waiting: select_jobs(groups, max_jobs).iter().map(describe).collect(),
+            running,
+            omitted_running_jobs,
+            reservations,
             devices: devices::summarize(cluster.nodes.iter().map(|node| &**node), cluster.placed),
             allocated_milli: sum_by_node(cluster.placed),
-            notes: Vec::new(),
+            notes: crate::describe_unready_nodes(cluster.nodes.iter().map(|node| &**node)),
         }
     }
 }
 
 impl Candidate<'_> {
-    /// `sizes` are the allocatable resources of the nodes.
-    fn describe(&self, sizes: &[Amounts]) -> WaitingJob {
+    fn describe(&self, nodes: &[NodeInfo], reservations: &[Reservation]) -> WaitingJob {
         let Wait { reason, mut message, shortages } = self.wait.clone();
+        if reason == WaitReason::Maintenance
+            && let Some(cordon) = describe_cordon(nodes.iter().map(|info| &*info.node))
+        {
+            message = format!("a node: {cordon}");
+        }
+        if let (WaitReason::Reservation, [only]) = (reason, reservations) {
+            message = format!("room reserved for {}", only.holder);
+        }
         let fits = |size: &Amounts| shortages.iter().all(|(name, n)| size.get(name) >= Some(n));
-        if !sizes.is_empty() && !sizes.iter().any(fits) {
+        if !nodes.is_empty() && !nodes.iter().any(|node| fits(&node.allocatable)) {
             message += " (more than any node has)";
+        }
+        let is_low = |node: &NodeInfo| node.taints.iter().any(|taint| taint.key == DISK_PRESSURE);
+        if reason == WaitReason::Placement
+            && let Some(node) = nodes.iter().find(|node| is_low(node))
+        {
+            message += &format!(" (disk pressure on {})", filter::name(&node.node));
         }
         let unplaced: usize = self.entry.waits.iter().map(|(_, pods)| pods).sum();
         WaitingJob {
@@ -122,7 +166,10 @@ impl Candidate<'_> {
 }
 
 /// Counts Pods by namespace, and by the namespace and UID of their Job.
-fn count_placed(pods: &[Pod]) -> (Usages<'_>, BTreeMap<(&str, &str), PlacedPods>) {
+fn count_placed<'a>(
+    pods: &'a [Pod],
+    backlog: &Backlog,
+) -> (Usages<'a>, BTreeMap<(&'a str, &'a str), PlacedPods>) {
     let (mut usages, mut by_job) = (Usages::new(), BTreeMap::<_, PlacedPods>::new());
     for pod in pods {
         let is_stopping = pod.metadata.deletion_timestamp.is_some();
@@ -135,6 +182,8 @@ fn count_placed(pods: &[Pod]) -> (Usages<'_>, BTreeMap<(&str, &str), PlacedPods>
         let placed = by_job.entry((namespace, owner.uid.as_str())).or_default();
         if is_running {
             placed.running += 1;
+            placed.deadline =
+                placed.deadline.max(backlog.find_deadline(pod).unwrap_or(Timestamp::MAX));
         } else {
             placed.starting += 1;
             placed.startup.get_or_insert_with(|| Wait::from_starting_pod(pod));
