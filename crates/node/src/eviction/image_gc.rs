@@ -145,15 +145,19 @@ async fn find_candidates(
     pods: &Cache<Pod>,
     history: &mut ImageHistory,
 ) -> Result<Vec<String>, String> {
-    // Containers on other hosts may be using any of them.
-    if context.images.root().is_some_and(piecework_fs::is_network_directory) {
+    if is_shared(context) {
         return Ok(Vec::new());
     }
     let images = context.images.list().await.map_err(|error| error.to_string())?;
-    let used = list_images_in_use(context, pods).await?;
+    let used = list_image_users(context, &pods.list()).await?.into_keys().collect();
     let now = context.clock.now();
     history.update(&images, &used, now);
     Ok(history.select_candidates(&images, &used, now))
+}
+
+/// Returns whether containers on other hosts may be using any of the images.
+pub(super) fn is_shared(context: &Context) -> bool {
+    context.images.root().is_some_and(piecework_fs::is_network_directory)
 }
 
 /// Removes unreferenced content left by moved tags and failed pulls.
@@ -165,7 +169,7 @@ async fn remove_garbage(context: &Context) {
 
 /// Removes an image. Returns `false` if a pull in progress blocks all removals. Other failures are
 /// only logged.
-async fn remove_image(context: &Context, id: &str) -> bool {
+pub(super) async fn remove_image(context: &Context, id: &str) -> bool {
     match context.images.remove(id).await {
         Ok(false) => return false,
         Ok(true) => tracing::info!(id, "removed unused image to free disk space"),
@@ -174,45 +178,43 @@ async fn remove_image(context: &Context, id: &str) -> bool {
     true
 }
 
-/// Returns the IDs of images used by local containers or unfinished Pods.
-async fn list_images_in_use(
+/// The UIDs of the Pods that use an image, by its ID.
+pub(super) type ImageUsers = BTreeMap<String, BTreeSet<String>>;
+
+/// Returns the images used by local containers or unfinished Pods.
+pub(super) async fn list_image_users(
     context: &Context,
-    pods: &Cache<Pod>,
-) -> Result<BTreeSet<String>, String> {
-    let (mut used, mut names) = (BTreeSet::new(), BTreeSet::new());
+    pods: &[Arc<Pod>],
+) -> Result<ImageUsers, String> {
+    let (mut by_id, mut by_name) = (ImageUsers::new(), ImageUsers::new());
     for sandbox in context.runtime.list().await.map_err(|error| error.to_string())? {
-        let images = sandbox.containers.into_values().map(|container| container.image_id);
-        let (digests, ids): (Vec<String>, Vec<String>) =
-            images.partition(|image| image.contains('@'));
-        used.extend(ids);
-        names.extend(digests);
-    }
-    for pod in pods.list() {
-        if let Some(pod_spec) = pod.spec.as_ref().filter(|_| !spec::has_terminated(&pod)) {
-            let pin = spec::find_annotation(&pod, IMAGE_ANNOTATION);
-            names
-                .extend(pin.and_then(|pin| pin.split_once('=')).map(|(_, exact)| exact.to_owned()));
-            let volumes = pod_spec.volumes.iter().flatten();
-            names.extend(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()));
-            names.extend(
-                spec::all_containers(pod_spec).filter_map(|container| container.image.clone()),
-            );
-            names.extend(
-                pod_spec
-                    .ephemeral_containers
-                    .iter()
-                    .flatten()
-                    .filter_map(|container| container.image.clone()),
-            );
+        for image in sandbox.containers.into_values().map(|container| container.image_id) {
+            let users = if image.contains('@') { &mut by_name } else { &mut by_id };
+            users.entry(image).or_default().insert(sandbox.id.clone());
         }
     }
-    for name in names {
+    for pod in pods {
+        let Some(pod_spec) = pod.spec.as_ref().filter(|_| !spec::has_terminated(pod)) else {
+            continue;
+        };
+        let pin = spec::find_annotation(pod, IMAGE_ANNOTATION).and_then(|pin| pin.split_once('='));
+        let volumes = pod_spec.volumes.iter().flatten();
+        let ephemeral = pod_spec.ephemeral_containers.iter().flatten();
+        let names = (pin.map(|(_, exact)| exact.to_owned()).into_iter())
+            .chain(volumes.filter_map(|volume| volume.image.as_ref()?.reference.clone()))
+            .chain(spec::all_containers(pod_spec).filter_map(|container| container.image.clone()))
+            .chain(ephemeral.filter_map(|container| container.image.clone()));
+        for name in names {
+            by_name.entry(name).or_default().extend(pod.metadata.uid.clone());
+        }
+    }
+    for (name, uids) in by_name {
         // Ignore missing images and invalid references.
         if let Ok(Some(image)) = context.images.get(&name).await {
-            used.insert(image.id);
+            by_id.entry(image.id).or_default().extend(uids);
         }
     }
-    Ok(used)
+    Ok(by_id)
 }
 
 async fn read_disk_usage_percent(context: &Context) -> Result<u64, String> {

@@ -11,13 +11,14 @@ use std::{convert::Infallible, path::PathBuf, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::attempts::is_command;
 use piecework_client::{informer::Cache, recorder::EventType};
 use piecework_runtime::SandboxUsage;
 
 use super::{
     image_gc::ImageGc,
     long_logs,
-    usage::{self, PodDiskUsage},
+    usage::{self, DiskScanner, PodDiskUsage},
 };
 use crate::{
     EvictionOptions,
@@ -52,6 +53,7 @@ pub struct EvictionMonitor<'a> {
     pods: Cache<Pod>,
     eviction: EvictionOptions,
     images: &'a ImageGc,
+    scanner: &'a DiskScanner,
     state: PressureTracker,
     /// UID of the Pod whose cleanup is awaited, and when the wait began.
     terminating: Option<(String, Timestamp)>,
@@ -67,12 +69,14 @@ impl<'a> EvictionMonitor<'a> {
         pods: Cache<Pod>,
         eviction: EvictionOptions,
         images: &'a ImageGc,
+        scanner: &'a DiskScanner,
     ) -> Self {
         EvictionMonitor {
             context,
             pods,
             eviction,
             images,
+            scanner,
             state: PressureTracker::default(),
             terminating: None,
             has_waited: false,
@@ -105,9 +109,15 @@ impl<'a> EvictionMonitor<'a> {
     }
 
     async fn check(&mut self) {
-        let Some(shortage) = self.update_conditions().await.shortage else {
-            return self.has_waited = false;
-        };
+        let mut shortage = self.update_conditions().await.shortage;
+        if shortage.as_ref().is_some_and(|shortage| shortage.signal.is_disk())
+            && self.scanner.excess_share().is_some()
+        {
+            // A member may have taken the space since the last scan.
+            self.scanner.scan().await;
+            shortage = self.update_conditions().await.shortage;
+        }
+        let Some(shortage) = shortage else { return self.has_waited = false };
         tracing::warn!(
             signal = shortage.signal.name(),
             available = shortage.observed.available,
@@ -144,6 +154,7 @@ impl<'a> EvictionMonitor<'a> {
         let evaluation = self.state.evaluate(
             &self.eviction.thresholds,
             &observations,
+            self.scanner.excess_share().unwrap_or(0.0),
             transition,
             self.context.clock.now(),
         );
@@ -207,7 +218,7 @@ impl<'a> EvictionMonitor<'a> {
             return Some(shortage);
         }
         let uploads = self.context.uploads.clone();
-        let _ = disk::run_blocking(move || uploads.trim(0)).await;
+        let _ = disk::run_blocking(move || uploads.trim(0, None)).await;
         self.update_conditions().await.shortage
     }
 
@@ -309,7 +320,9 @@ impl<'a> EvictionMonitor<'a> {
             shortage,
             &pod_usage.split_by_container(shortage.signal),
         );
-        self.context.evict(&uid, PodEviction { message, by_pressure: true });
+        // A repetition would fill the disk again. A manifest has its own failure policy.
+        let is_at_fault = is_command(&pod_usage.pod.metadata) && candidates[0].has_caused(shortage);
+        self.context.evict(&uid, PodEviction { message, by_pressure: !is_at_fault });
         (self.terminating, self.has_waited) = (Some((uid, self.context.clock.now())), false);
     }
 
@@ -358,7 +371,12 @@ impl<'a> EvictionMonitor<'a> {
             let disk = usage::measure(&self.context, &pod, u64::MAX).await;
             return PodUsage { pod, processes: None, disk };
         }
-        let processes = self.context.runtime.usage(uid).await.ok().flatten();
+        let mut processes = self.context.runtime.usage(uid).await.ok().flatten();
+        if let Some(processes) = &mut processes {
+            // The agent wrote these files, so the Pod's cgroup does not have them.
+            let files = usage::measure_path(self.context.paths.tmpfs_volumes(uid)).await;
+            processes.memory_bytes = processes.memory_bytes.saturating_add_unsigned(files.bytes);
+        }
         PodUsage { pod, processes, disk: PodDiskUsage::default() }
     }
 }
@@ -373,7 +391,9 @@ impl PodUsage {
             Signal::NodeDiskAvailable | Signal::ImageDiskAvailable => {
                 Some(to_i64(self.disk.bytes()))
             }
-            Signal::NodeInodesFree | Signal::ImageInodesFree => Some(to_i64(self.disk.inodes)),
+            Signal::NodeInodesFree | Signal::ImageInodesFree => {
+                Some(to_i64(self.disk.total.inodes))
+            }
         }
     }
 

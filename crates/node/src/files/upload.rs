@@ -5,10 +5,12 @@ use std::{fs, io, path::PathBuf};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::files::UPLOAD_ANNOTATION;
 use piecework_content::{BlobStore, Digest};
+use piecework_images::Meter;
 use piecework_snapshot::{Error, Result, Snapshot};
 
 use super::{open_store, retry, upload_cache::CachedUpload};
 use crate::{
+    charges::Allowance,
     context::Context,
     host::disk,
     pod::{observed::PodEviction, spec::find_annotation},
@@ -48,7 +50,7 @@ pub async fn link(context: &Context, pod: &Pod, path: PathBuf) -> Result<bool, S
     disk::run_blocking(create).await.flatten()
 }
 
-/// Fetches the upload, or else describes the Pod's storage limit that it exceeds.
+/// Fetches the upload, or else describes the storage limit or budget that it exceeds.
 async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>> {
     let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) else { return Ok(None) };
     let root: Digest = text.parse()?;
@@ -63,6 +65,17 @@ async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>>
         if let Some(excess) = storage_limits::check(pod, &usage) {
             return Ok(Some(format!("{excess}The upload alone has {size} bytes.")));
         }
+    }
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    // Held until the upload is stored.
+    let allowance = match context.uploads.locate(namespace, &root).exists() {
+        true => None,
+        false => Allowance::request(context, pod, "The upload").await,
+    };
+    if let Some(allowance) = &allowance
+        && allowance.charge(Snapshot::load(&store, &root).await?.size(), 1).is_err()
+    {
+        return Ok(allowance.find_refusal());
     }
     fetch(context, pod).await.map(|_| None)
 }

@@ -63,7 +63,7 @@ impl UploadCache {
         namespace: &str,
         root: &Digest,
     ) -> Result<CachedUpload> {
-        let path = self.directory.join(Digest::of(format!("{namespace}/{root}").as_bytes()).hex());
+        let path = self.locate(namespace, root);
         let upload = CachedUpload(self.find_lock(&path).lock_owned().await);
         if path.exists() {
             return Ok(upload);
@@ -93,10 +93,30 @@ impl UploadCache {
         Ok(upload)
     }
 
-    /// Removes the least recently used bundles until at most `max_bytes` are unused. Blocking.
-    pub fn trim(&self, max_bytes: u64) {
+    /// Returns where the snapshot `root` of `namespace` is cached, if it is.
+    pub fn locate(&self, namespace: &str, root: &Digest) -> PathBuf {
+        self.directory.join(format!("{}{}", build_prefix(namespace), root.hex()))
+    }
+
+    /// Returns the bytes of a namespace's bundles that Pods use, and of its others. Blocking.
+    pub fn measure(&self, namespace: &str) -> (u64, u64) {
+        let files = self.list(Some(namespace)).filter_map(|entry| entry.metadata().ok());
+        files.fold((0, 0), |(used, unused), file| match file.nlink() {
+            1 => (used, unused + file.len()),
+            _ => (used + file.len(), unused),
+        })
+    }
+
+    fn list(&self, namespace: Option<&str>) -> impl Iterator<Item = fs::DirEntry> + use<> {
+        let prefix = namespace.map(build_prefix).unwrap_or_default();
         let entries = fs::read_dir(&self.directory).into_iter().flatten().flatten();
-        let mut unused = Vec::from_iter(entries.filter_map(|entry| {
+        entries.filter(move |entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+    }
+
+    /// Removes the least recently used bundles of one namespace or of all, until at most `max_bytes`
+    /// are unused. Blocking.
+    pub fn trim(&self, max_bytes: u64, namespace: Option<&str>) {
+        let mut unused = Vec::from_iter(self.list(namespace).filter_map(|entry| {
             let path = self.find_lock(&entry.path()).try_lock_owned().ok()?;
             let file = entry.metadata().ok()?;
             (file.is_file() && file.nlink() == 1).then_some((path, file))
@@ -117,7 +137,7 @@ impl UploadCache {
     /// Checks for space for the bundle and one item's copy, since no quota limits their size.
     fn make_room(&self, size: u64) -> io::Result<()> {
         for max_bytes in [MAX_UNUSED_UPLOAD_BYTES, 0] {
-            self.trim(max_bytes);
+            self.trim(max_bytes, None);
             let space = rustix::fs::statvfs(&self.directory)?;
             if space.f_bavail.saturating_mul(space.f_frsize) >= 2 * size {
                 return Ok(());
@@ -145,6 +165,11 @@ impl UploadCache {
     }
 }
 
+/// Returns how the names of a namespace's bundles start. The hash is safe as a file name.
+fn build_prefix(namespace: &str) -> String {
+    Digest::of(namespace.as_bytes()).hex()
+}
+
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
@@ -170,10 +195,13 @@ mod tests {
 
         let link = directory.path().join("link");
         fs::hard_link(cache.fetch(&empty, "a", &root).await.unwrap().path(), &link).unwrap();
-        cache.trim(0);
+        cache.trim(0, None);
         assert!(is_found(&empty, "a").await);
+        assert!(matches!((cache.measure("a"), cache.measure("b")), ((1.., 0), (0, 0))));
         fs::remove_file(link).unwrap();
-        cache.trim(0);
+        cache.trim(0, Some("b"));
+        assert!(matches!(cache.measure("a"), (0, 1..)));
+        cache.trim(0, Some("a"));
         assert!(!is_found(&empty, "a").await);
     }
 }

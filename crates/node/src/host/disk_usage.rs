@@ -37,6 +37,13 @@ impl TreeSize {
     }
 }
 
+impl std::ops::AddAssign for TreeSize {
+    fn add_assign(&mut self, other: Self) {
+        self.bytes = self.bytes.saturating_add(other.bytes);
+        self.inodes = self.inodes.saturating_add(other.inodes);
+    }
+}
+
 /// A directory on the traversal stack.
 struct WalkFrame {
     open: Option<File>,
@@ -93,6 +100,30 @@ pub fn measure(path: &Path) -> io::Result<TreeSize> {
     Ok(sum)
 }
 
+/// Measures the deleted files that processes keep open on the filesystems of `directories`, or on
+/// their own root filesystem.
+pub fn measure_deleted(pids: &BTreeSet<i32>, directories: &[PathBuf]) -> TreeSize {
+    let stat =
+        |path: &Path| statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::BASIC_STATS).ok();
+    let device = |stat: &Statx| (stat.stx_dev_major, stat.stx_dev_minor);
+    let disks = Vec::from_iter(directories.iter().filter_map(|path| stat(path)));
+    let mut sum = TreeSize::default();
+    let mut seen = BTreeSet::new();
+    for process in pids.iter().map(|pid| PathBuf::from(format!("/proc/{pid}"))) {
+        let root = stat(&process.join("root"));
+        let descriptors = std::fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
+        for file in descriptors.filter_map(|entry| stat(&entry.path())) {
+            if file.stx_nlink == 0
+                && disks.iter().chain(&root).any(|disk| device(disk) == device(&file))
+                && seen.insert((device(&file), file.stx_ino))
+            {
+                sum.add(&file);
+            }
+        }
+    }
+    sum
+}
+
 /// Stats an entry without following symlinks, or returns `None` for a mount point. Device numbers
 /// cannot detect mounts, because each btrfs subvolume has its own.
 fn stat_unless_mount(directory: impl AsFd, name: &Path) -> io::Result<Option<Statx>> {
@@ -146,6 +177,22 @@ mod tests {
         assert_eq!([&outer, &dead].map(|path| measure(path).unwrap().inodes), [1, 0]);
         crate::volumes::setup::remove_all(&outer).unwrap();
         assert!(!outer.exists());
+    }
+
+    #[test]
+    fn finds_a_deleted_file_once_while_it_is_open() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("hidden");
+        std::fs::write(&path, vec![1; 1 << 20]).unwrap();
+        let mut sleep = std::process::Command::new("sleep");
+        sleep.arg("1000").stdin(File::open(&path).unwrap()).stdout(File::open(&path).unwrap());
+        let mut child = sleep.stderr(std::process::Stdio::null()).spawn().unwrap();
+        let pids = BTreeSet::from([child.id().cast_signed()]);
+        let linked = measure_deleted(&pids, &[root.path().to_owned()]);
+        std::fs::remove_file(path).unwrap();
+        let deleted = measure_deleted(&pids, &[root.path().to_owned()]);
+        child.kill().and_then(|()| child.wait()).unwrap();
+        assert_eq!((linked.inodes, deleted.inodes), (0, 1));
     }
 
     #[test]

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `pods/<uid>.json`
 /// - `devices/<uid>.json` and `device-kinds.json`
 /// - `pulls/<image>/<ns>`
+/// - `members/<ns>/` and `volumes/<uid>/claims.d/`
 /// - `spool/`
 /// - `runner/` and `volumes/<uid>/batch.d/`
 /// - `uploads/`, `volumes/<uid>/upload.bundle` and `volumes/<uid>/work.d/`
@@ -100,6 +101,26 @@ impl Paths {
     /// The file of a namespace under [`Self::image_pulls`].
     pub fn image_pull(&self, id: &str, namespace_uid: &str) -> PathBuf {
         self.image_pulls(id).join(sanitize(namespace_uid))
+    }
+
+    /// Parent of the directories of team members.
+    pub fn members(&self) -> PathBuf {
+        self.data.join("members")
+    }
+
+    /// Directory of the notes about the claims and images of a member's namespace.
+    pub fn member(&self, namespace: &str) -> PathBuf {
+        self.members().join(sanitize(namespace))
+    }
+
+    /// The note that charges an image to a member.
+    pub fn member_image(&self, namespace: &str, id: &str) -> PathBuf {
+        self.member(namespace).join(sanitize(id))
+    }
+
+    /// Directory of links to the claims that a member's Pod can write to.
+    pub fn claim_links(&self, uid: &str) -> PathBuf {
+        self.volumes(uid).join("claims.d")
     }
 
     /// Directory of the device allocations.

@@ -69,8 +69,8 @@ pub struct Rejection {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodEviction {
     pub message: String,
-    /// `true` for node pressure, which counts as a disruption; `false` if the Pod exceeded its own
-    /// limit.
+    /// `true` for node pressure, which counts as a disruption; `false` if the Pod is at fault, for
+    /// example because it exceeded its own limit.
     pub by_pressure: bool,
 }
 

@@ -30,6 +30,8 @@ struct TerminationTarget<'a> {
     /// `false` while the container waits for others to exit first.
     may_signal: bool,
     own_grace_seconds: Option<i64>,
+    /// The least time between the stop signal and SIGKILL.
+    min_grace_seconds: i64,
 }
 
 /// Plans the termination of all live containers. Sidecars stop last, in reverse order.
@@ -45,6 +47,10 @@ pub fn stop_pod(pod: &Pod, observed: &ObservedPod, now: Timestamp, actions: &mut
         true => spec::grace_period(pod).min(SignedDuration::from_secs(EVICTION_GRACE_SECONDS)),
         false => spec::grace_period(pod),
     };
+    // Within a grace period, a member could fill the disk for everyone.
+    let is_urgent = spec::belongs_to_member(pod)
+        && observed.evicted.as_ref().is_some_and(|eviction| !eviction.by_pressure);
+    let grace = if is_urgent { SignedDuration::ZERO } else { grace };
     let grace = observed.shutdown_grace.map_or(grace, |limit| grace.min(limit));
     let deadline = plan_grace_deadline(observed, grace, now, actions);
     for (name, number, attempt) in observed.live_attempts() {
@@ -64,6 +70,7 @@ pub fn stop_pod(pod: &Pod, observed: &ObservedPod, now: Timestamp, actions: &mut
             deadline: individual_deadline.map_or(deadline, |individual| individual.min(deadline)),
             may_signal: !waits_for_others(pod_spec, observed, name),
             own_grace_seconds: None,
+            min_grace_seconds: if is_urgent { 0 } else { MIN_GRACE_SECONDS },
         };
         target.plan(now, actions);
     }
@@ -158,6 +165,7 @@ pub fn stop_failed_containers(
             deadline: saturating_add(began, SignedDuration::from_secs(grace_seconds)),
             may_signal: true,
             own_grace_seconds: Some(grace_seconds),
+            min_grace_seconds: MIN_GRACE_SECONDS,
         };
         target.plan(now, actions);
     }
@@ -271,7 +279,8 @@ impl TerminationTarget<'_> {
             }
             None => actions.push(PodAction::WakeAt(self.deadline)),
             Some(sent) => {
-                let earliest = saturating_add(sent, SignedDuration::from_secs(MIN_GRACE_SECONDS));
+                let earliest =
+                    saturating_add(sent, SignedDuration::from_secs(self.min_grace_seconds));
                 let kill_at = self.deadline.max(earliest);
                 actions.push(if kill_at <= now {
                     self.build_kill_action()

@@ -23,7 +23,7 @@ use crate::pod::{
 
 /// Pods of this priority and above are never evicted (upstream's SystemCriticalPriority).
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
-/// A Pod that uses less disk than the threshold divided by this is not worth evicting.
+/// A Pod that uses less than the threshold divided by this is not worth evicting.
 const MIN_USAGE_DIVISOR: i64 = 100;
 
 /// A Pod that can be evicted.
@@ -54,6 +54,13 @@ impl EvictionCandidate {
             requested,
         }
     }
+
+    /// Returns whether the Pod is to blame for a disk shortage: what it uses beyond its request
+    /// covers all that is missing, and is more than the node keeps in reserve.
+    pub fn has_caused(&self, shortage: &Shortage) -> bool {
+        let excess = self.used.unwrap_or(0).saturating_sub(self.requested);
+        shortage.signal.is_disk() && excess >= shortage.threshold
+    }
 }
 
 /// Returns `true` if the Pod's priority exempts it from eviction.
@@ -66,9 +73,10 @@ pub fn is_exempt(pod: &Pod, pressure: Pressure) -> bool {
     is_critical(pod) || (pressure == Pressure::Disk && pod.spec.as_ref().is_some_and(is_host_pod))
 }
 
-/// Keeps the candidates whose eviction helps to end a disk shortage, which may have other causes.
+/// Keeps the candidates whose eviction helps to end a shortage, which may have other causes.
 pub fn retain_effective(candidates: &mut Vec<EvictionCandidate>, shortage: &Shortage) {
-    if !shortage.signal.is_disk() {
+    // The runtime does not measure, or a Pod that it has lost track of may be the cause.
+    if candidates.iter().any(|candidate| candidate.used.is_none()) {
         return;
     }
     candidates.retain(|candidate| candidate.used > Some(shortage.threshold / MIN_USAGE_DIVISOR));
@@ -234,14 +242,32 @@ mod tests {
     }
 
     #[test]
-    fn evicts_only_pods_that_can_end_a_disk_shortage() {
-        let signal = Signal::NodeDiskAvailable;
+    fn evicts_only_pods_that_can_end_a_shortage() {
         let observed = Measurement { available: 400, capacity: 50_000 };
-        for (usages, expected) in [([1, 1, 1], 0), ([1, 1, 500], 0), ([1, 300, 300], 2)] {
-            let build = |used| EvictionCandidate::new(&pod("p", 0, ""), signal, Some(used));
-            let mut candidates = usages.map(build).to_vec();
-            retain_effective(&mut candidates, &Shortage { signal, threshold: 1000, observed });
-            assert_eq!(candidates.len(), expected, "{usages:?}");
+        for signal in Signal::ALL {
+            for (usages, expected) in [([1, 1, 1], 0), ([1, 1, 500], 0), ([1, 300, 300], 2)] {
+                let build = |used| EvictionCandidate::new(&pod("p", 0, ""), signal, Some(used));
+                let mut candidates = usages.map(build).to_vec();
+                retain_effective(&mut candidates, &Shortage { signal, threshold: 1000, observed });
+                assert_eq!(candidates.len(), expected, "{signal:?} {usages:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn blames_only_a_pod_that_took_much_more_disk_than_it_requested() {
+        let observed = Measurement { available: 990, capacity: 50_000 };
+        for (signal, used, requested, expected) in [
+            (Signal::NodeDiskAvailable, 30_000, 0, true),
+            (Signal::NodeInodesFree, 30_000, 0, true),
+            (Signal::NodeDiskAvailable, 30_000, 30_000, false),
+            (Signal::NodeDiskAvailable, 500, 0, false),
+            (Signal::MemoryAvailable, 30_000, 0, false),
+        ] {
+            let candidate =
+                EvictionCandidate { uid: String::new(), priority: 0, used: Some(used), requested };
+            let shortage = Shortage { signal, threshold: 1000, observed };
+            assert_eq!(candidate.has_caused(&shortage), expected, "{signal:?} {used}");
         }
     }
 

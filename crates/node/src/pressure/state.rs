@@ -12,6 +12,9 @@ use super::{
     threshold::Thresholds,
 };
 
+/// This fraction of a disk threshold is enough room for Pods that stay within a budget.
+const WORKING_ROOM_DIVISOR: i64 = 10;
+
 /// The set of active pressure conditions.
 pub type Pressures = BTreeSet<Pressure>;
 
@@ -41,10 +44,15 @@ pub struct Evaluation {
 impl PressureTracker {
     /// Evaluates `thresholds` against `observations`, keeping each condition for `transition` after
     /// it was last seen.
+    ///
+    /// `excess_share` is the fraction of the disk that members hold beyond their budgets. They can
+    /// add no more, so a shortage that this explains evicts nobody, and is a condition only while
+    /// there is no room to work.
     pub fn evaluate(
         &mut self,
         thresholds: &Thresholds,
         observations: &Observations,
+        excess_share: f64,
         transition: SignedDuration,
         now: Timestamp,
     ) -> Evaluation {
@@ -52,9 +60,18 @@ impl PressureTracker {
         let mut pressures = Pressures::new();
         for (threshold, observed) in thresholds.find_met(observations) {
             let pressure = threshold.signal.pressure();
+            let minimum = threshold.amount(observed.capacity);
+            let deficit = minimum.saturating_sub(observed.available);
+            if pressure == Pressure::Disk
+                && deficit as f64 <= excess_share * observed.capacity as f64
+            {
+                self.last_seen.remove(&pressure);
+                let has_room = observed.available >= minimum / WORKING_ROOM_DIVISOR;
+                pressures.extend((!has_room).then_some(pressure));
+                continue;
+            }
             self.last_seen.insert(pressure, now);
             pressures.insert(pressure);
-            let minimum = threshold.amount(observed.capacity);
             shortage.get_or_insert(Shortage {
                 signal: threshold.signal,
                 threshold: minimum,
@@ -74,6 +91,31 @@ mod tests {
     use super::*;
 
     type Row<'a> = (i64, Observations, &'a [Pressure], Option<(Signal, i64)>);
+
+    #[test]
+    fn a_members_excess_closes_the_node_only_while_there_is_no_room() {
+        let thresholds: Thresholds = "nodefs.available<100".parse().unwrap();
+        let mut state = PressureTracker::default();
+        // (available, excess share, is closed, evicts)
+        for (available, excess_share, is_closed, evicts) in [
+            (50, 0.0, true, true),
+            (50, 0.01, true, true),
+            (50, 0.5, false, false),
+            (5, 0.5, true, false),
+            (500, 0.0, false, false),
+        ] {
+            let observations =
+                [(Signal::NodeDiskAvailable, Measurement { available, capacity: 1000 })].into();
+            let (transition, now) = (SignedDuration::from_secs(300), Timestamp::UNIX_EPOCH);
+            let Evaluation { pressures, shortage } =
+                state.evaluate(&thresholds, &observations, excess_share, transition, now);
+            assert_eq!(
+                (!pressures.is_empty(), shortage.is_some()),
+                (is_closed, evicts),
+                "{available} {excess_share}"
+            );
+        }
+    }
 
     #[test]
     fn pressure_starts_immediately_and_clears_after_transition() {
@@ -115,6 +157,7 @@ mod tests {
             let evaluation = state.evaluate(
                 &thresholds,
                 observations,
+                0.0,
                 transition,
                 Timestamp::from_second(*second).unwrap(),
             );
@@ -131,6 +174,7 @@ mod tests {
                 .evaluate(
                     &thresholds,
                     &observe(100, 500, pids),
+                    0.0,
                     SignedDuration::ZERO,
                     Timestamp::from_second(0).unwrap(),
                 )

@@ -69,6 +69,13 @@ pub struct VolumeFile {
     pub owner: Option<u32>,
 }
 
+impl VolumeFile {
+    /// Returns the bytes that the file and its directories take on a tmpfs, at most.
+    pub fn estimate_memory(&self) -> usize {
+        self.content.len() + self.path.components().count() * FILE_OVERHEAD_BYTES
+    }
+}
+
 /// Limits the total size of one container's volume files, which occupy the agent's memory and then
 /// the shared tmpfs.
 #[derive(Debug, Default)]

@@ -49,6 +49,12 @@ pub fn assign_owners(mounts: &mut [Mount], preparations: &[(String, VolumePrepar
     }
 }
 
+/// Returns the provisioned claims that a container can write to. Call it after [`assign_owners`].
+pub fn list_writable_claims(mounts: &[Mount]) -> Vec<&Path> {
+    let is_claim = |mount: &&Mount| mount.owner == MountOwner::Pod && !mount.pod_private;
+    mounts.iter().filter(is_claim).filter(|it| !it.read_only).map(|it| &*it.source).collect()
+}
+
 /// Keeps a command from giving files in a host path to IDs that the member's shell lacks, unless it
 /// adds `CHOWN` explicitly. Call it after [`assign_owners`].
 pub fn forbid_chown(spec: &mut ContainerSpec) {

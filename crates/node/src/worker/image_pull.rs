@@ -9,20 +9,25 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use piecework_api::team::ACCOUNT_ANNOTATION;
 use piecework_client::{Api, path::find};
-use piecework_images::{Error, Image, PullSource, registry::Keyring, server::ServerImage};
+use piecework_images::{
+    Error, Image, PullSource,
+    registry::Keyring,
+    server::{SHARED_NAMESPACE, ServerImage},
+};
 
 use super::pod_volumes;
 use crate::{
+    charges::Allowance,
     context::{Context, events},
     go_duration,
     images::{
-        access,
+        Images, access,
         selection::{self, PodImages, SelectedImage},
         volumes::list_pulls,
     },
     pod::{
-        observed::{FAILED_MOUNT, ImageFailure, Observation},
-        spec::find_annotation,
+        observed::{FAILED_MOUNT, ImageFailure, Observation, PodEviction},
+        spec::{self, find_annotation},
     },
 };
 
@@ -261,8 +266,44 @@ async fn pull(
             PullSource::Registry { keyring: load_keyring(context, pod).await, usable_images }
         }
     };
-    let image = context.images.pull(reference, source).await?;
+    let image = pull_within_budget(context, pod, reference, source).await?;
     access::record_pull(context, pod, images, reference, &image.id).await?;
+    Ok(image)
+}
+
+/// Pulls an image, and charges it to the Pod's member unless the administrator has imported it. If it
+/// exceeds their budget, fails the Pod and does not return.
+async fn pull_within_budget(
+    context: &Context,
+    pod: &Pod,
+    reference: &str,
+    source: PullSource,
+) -> Result<Image, Error> {
+    let is_shared =
+        ServerImage::parse(reference).is_some_and(|it| it.namespace == SHARED_NAMESPACE);
+    let (Images::Store(store), true) =
+        (&context.images, spec::belongs_to_member(pod) && !is_shared)
+    else {
+        return context.images.pull(reference, source).await;
+    };
+    let allowance = Allowance::request(context, pod, "The unpacked image").await;
+    let mut store = store.clone();
+    if let Some(allowance) = &allowance {
+        store = store.with_meter(allowance.clone());
+    }
+    let result = store.pull_from(reference, source).await;
+    if let Some(message) = allowance.and_then(|allowance| allowance.find_refusal()) {
+        // If another pull prevents this, garbage collection removes the archives later.
+        let _ = store.collect_garbage().await;
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        context.evict(uid, PodEviction { message, by_pressure: false });
+        return std::future::pending().await;
+    }
+    let image = result?;
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    std::fs::write(context.paths.member_image(namespace, &image.id), "").map_err(|source| {
+        Error::Io { context: format!("record the pull of {reference}"), source }
+    })?;
     Ok(image)
 }
 

@@ -3,7 +3,7 @@
 //! Writes are serialized, and volumes that only other containers mount are checked once per Pod.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -20,13 +20,17 @@ use tokio::sync::OnceCell;
 use super::sources;
 use crate::{
     context::Context,
-    pod::spec::all_containers,
+    limits::MAX_CONTAINER_FILES_BYTES,
+    pod::{
+        resources::compute_pod_requests,
+        spec::{all_containers, belongs_to_member},
+    },
     resolve::{
         ConfigError, ResolveError,
         projected::VolumeInputs,
         required_volumes::find_required_volumes,
         sources::SourceRefs,
-        volumes::{SizeBudget, VolumeDirs, VolumePreparation, plan_preparations},
+        volumes::{SizeBudget, VolumeDirs, VolumeFile, VolumePreparation, plan_preparations},
     },
     volumes::{atomic_writer, confinement, host_paths, nfs, setup, tmpfs::Tmpfs},
 };
@@ -47,6 +51,8 @@ pub struct PodVolumes {
     /// `true` while no agent has written anything for this Pod. Saves three directory lookups per
     /// new Pod.
     is_blank: AtomicBool,
+    /// The memory that the files of a member's volumes take, by directory.
+    file_bytes: Mutex<BTreeMap<PathBuf, usize>>,
 }
 
 /// Returns the Pod's volume directories and the volumes that are already written.
@@ -162,6 +168,56 @@ impl PodVolumes {
         context.host_paths.check_responsive(preparations, account).await
     }
 
+    /// Calls [`Self::charge_volume`] for each volume of files.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first volume that does not fit.
+    pub fn charge_files(
+        &self,
+        pod: &Pod,
+        preparations: &[(String, VolumePreparation)],
+    ) -> Result<(), ResolveError> {
+        for (volume, preparation) in preparations {
+            if let VolumePreparation::Files { path, files, .. } = preparation {
+                self.charge_volume(pod, path, files)
+                    .map_err(|reason| ResolveError::set_up(volume, reason))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Accounts for files before they are written to the shared tmpfs, which no cgroup limits. It
+    /// has half of the node's memory, so a member's Pod gets half of what it requests.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the Pod's volumes would hold too much.
+    pub fn charge_volume(
+        &self,
+        pod: &Pod,
+        path: &Path,
+        files: &[VolumeFile],
+    ) -> Result<(), String> {
+        let Some(spec) = pod.spec.as_ref().filter(|_| belongs_to_member(pod)) else {
+            return Ok(());
+        };
+        let requested = usize::try_from(compute_pod_requests(spec).memory_bytes).unwrap_or(0);
+        let limit = MAX_CONTAINER_FILES_BYTES.min(requested / 2);
+        let bytes = files.iter().map(VolumeFile::estimate_memory).sum();
+        let mut volumes = self.file_bytes.lock();
+        let others = volumes.iter().filter(|(other, _)| *other != path).map(|(_, bytes)| bytes);
+        let total = bytes + others.sum::<usize>();
+        if total > limit {
+            return Err(format!(
+                "the files of the Pod's volumes need {total} bytes of memory, but may take only \
+                 {limit}; mount fewer keys, or request more memory"
+            ));
+        }
+        volumes.insert(path.to_owned(), bytes);
+        Ok(())
+    }
+
     /// Sets up one container's volumes. `files` is the Pod's tmpfs directory.
     ///
     /// # Errors
@@ -256,6 +312,7 @@ impl PodVolumes {
                 budget: SizeBudget::default(),
             };
             let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
+            self.charge_files(pod, &preparations)?;
             self.ensure_reachable(context, &preparations, account).await?;
             let (tmpfs, owner) = (context.tmpfs.clone(), account.cloned());
             let result = self.run_blocking(account, move |volumes| {
@@ -277,6 +334,29 @@ mod tests {
 
     use super::*;
     use crate::resolve::volumes::HostPathKind;
+
+    #[test]
+    fn files_of_a_members_pod_take_at_most_half_of_its_memory() {
+        let build = |annotations| -> Pod {
+            let container =
+                serde_json::json!({"name": "a", "resources": {"requests": {"memory": "8Mi"}}});
+            let pod = serde_json::json!({
+                "metadata": {"annotations": annotations},
+                "spec": {"containers": [container]},
+            });
+            serde_json::from_value(pod).unwrap()
+        };
+        let member = build(BTreeMap::from([(piecework_api::team::ACCOUNT_ANNOTATION, "a:1")]));
+        let volumes = PodVolumes::default();
+        let fits = |pod: &Pod, volume: &str, mebibytes: usize| {
+            let content = vec![0; mebibytes << 20];
+            let file = VolumeFile { path: "key".into(), content, mode: 0o644, owner: None };
+            volumes.charge_volume(pod, Path::new(volume), &[file]).is_ok()
+        };
+        assert!(fits(&member, "a", 2) && fits(&member, "b", 1) && fits(&member, "a", 2));
+        assert!(!fits(&member, "c", 1) && !fits(&member, "b", 2));
+        assert!(fits(&build(BTreeMap::new()), "c", 9));
+    }
 
     #[test]
     fn applies_fs_group_once_per_pod() {

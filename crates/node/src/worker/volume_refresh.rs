@@ -208,6 +208,7 @@ async fn refresh_volume(
         budget: volumes::SizeBudget::default(),
     };
     let files = volumes::build_api_files(volume, &inputs).map_err(|error| error.0)?;
+    pod_volumes.charge_volume(pod, &path, &files)?;
     let group = pod.spec.as_ref().and_then(volumes::fs_group);
     let written = pod_volumes.run_blocking(None, move |pod_volumes| {
         let removed = pod_volumes.lock();

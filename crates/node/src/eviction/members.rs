@@ -1,0 +1,298 @@
+//! Adds up what the node holds for each team member, publishes it, and enforces their budgets.
+//!
+//! Images and uploads that none of a member's Pods use are a cache. They are not published, and stay
+//! only while the budget has room for them. The policy is in [`crate::pressure::budget`].
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::Arc,
+    time::SystemTime,
+};
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use piecework_api::usage::storage::{
+    MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts, StorageKind, StorageReport,
+};
+use piecework_client::{
+    Api,
+    patch::{Patch, patch},
+};
+use piecework_images::{Image, server::ServerImage};
+use serde_json::json;
+
+use super::{
+    image_gc::{self, ImageUsers},
+    usage::measure_path,
+};
+use crate::{
+    charges::{self, MemberNotes},
+    context::Context,
+    host::{disk, disk_usage::TreeSize, stats::DiskSpace},
+    limits::NODE_WRITE_TIMEOUT,
+    pod::{observed::PodEviction, spec},
+    pressure::budget,
+    registration::COMPONENT,
+};
+
+/// What a scan has found before it turns to the members.
+pub struct NodeScan<'a> {
+    pub context: &'a Context,
+    pub pods: &'a [Arc<Pod>],
+    /// The sizes of the members' unfinished Pods, by UID.
+    pub pod_sizes: BTreeMap<String, TreeSize>,
+    pub disk: DiskSpace,
+}
+
+/// What the node holds for one member. Amounts are bytes.
+#[derive(Default)]
+struct Holdings {
+    amounts: StorageAmounts,
+    /// What can grow: claims by their directory, and Pods by that of their volumes.
+    sizes: BTreeMap<PathBuf, u64>,
+    /// The entries of `sizes` to which each unfinished Pod can write, by UID.
+    writers: BTreeMap<String, Vec<PathBuf>>,
+    unused_images: Vec<Image>,
+    cache_bytes: u64,
+}
+
+impl Holdings {
+    fn add(&mut self, kind: StorageKind, bytes: u64) {
+        let amount = self.amounts.entry(kind).or_default();
+        *amount = amount.saturating_add(bytes);
+    }
+}
+
+/// Sizes of trees that do not change, by path and version.
+type SettledSizes = BTreeMap<(PathBuf, Option<SystemTime>), TreeSize>;
+
+/// What one scan passes on to the next.
+#[derive(Default)]
+pub struct BudgetEnforcer {
+    /// The server's last answer, which applies while it is unreachable.
+    report: StorageReport,
+    recent: budget::RecentBudgets,
+    /// [`Holdings::sizes`] of each member when they were last within their budget.
+    baselines: Option<BTreeMap<String, BTreeMap<PathBuf, u64>>>,
+    settled: SettledSizes,
+    /// The previous scan's `settled`, less what this one has taken over.
+    previous: SettledSizes,
+}
+
+impl BudgetEnforcer {
+    /// Measures the members of `notes` and acts on the result. Returns all members' storage.
+    pub async fn enforce(
+        &mut self,
+        scan: &NodeScan<'_>,
+        notes: &[MemberNotes],
+    ) -> Vec<MemberStorage> {
+        let (context, node) = (scan.context, &scan.context.facts.node_name);
+        let fetched = charges::fetch_report(context).await;
+        let is_current = fetched.is_some();
+        let older = fetched.map(|report| std::mem::replace(&mut self.report, report));
+        let (images, users) = list_images(scan, notes).await;
+        self.previous = std::mem::take(&mut self.settled);
+        let mut holdings = BTreeMap::new();
+        for member in notes {
+            holdings.insert(&member.namespace, self.measure(scan, member, &images, &users).await);
+        }
+
+        let mut report = self.report.clone();
+        for member in &mut report.items {
+            let amounts = holdings.get(&member.namespace).map(|held| held.amounts.clone());
+            member.nodes.insert(node.clone(), amounts.unwrap_or_default());
+        }
+        let mut members = budget::limit_to_disk(report, node, &scan.disk);
+        self.recent.smooth(&mut members, context.clock.now());
+        let mut should_publish = (self.report.items.iter().zip(&members))
+            .any(|(old, new)| budget::is_noticeable(old, new, node));
+        let is_first = self.baselines.is_none();
+        let baselines = self.baselines.get_or_insert_default();
+        for (namespace, held) in holdings {
+            let is_own = |member: &&MemberStorage| member.namespace == *namespace;
+            let Some(member) = members.iter().find(is_own) else {
+                if is_current && held.writers.is_empty() {
+                    drop_caches(context, namespace, &held, &users, |_| true).await;
+                    // This fails until the namespace's claims are gone.
+                    should_publish |= std::fs::remove_dir(context.paths.member(namespace)).is_ok();
+                    baselines.remove(namespace);
+                }
+                continue;
+            };
+            let baseline = baselines.entry(namespace.clone()).or_default();
+            match member.describe_excess().filter(|_| !is_first) {
+                Some(message) => stop_writers(context, &held, baseline, &message),
+                None => baseline.clone_from(&held.sizes),
+            }
+            let old = older.iter().flat_map(|older| &older.items).find(is_own);
+            let is_unwanted = |kind| {
+                held.cache_bytes > budget::compute_headroom(member)
+                    || old
+                        .zip(kind)
+                        .is_some_and(|(old, kind)| budget::has_deleted(old, member, kind))
+            };
+            drop_caches(context, namespace, &held, &users, is_unwanted).await;
+        }
+        if should_publish {
+            publish(context, &members).await;
+        }
+        members
+    }
+
+    async fn measure(
+        &mut self,
+        scan: &NodeScan<'_>,
+        notes: &MemberNotes,
+        images: &[Image],
+        users: &ImageUsers,
+    ) -> Holdings {
+        let paths = &scan.context.paths;
+        let mut held = Holdings::default();
+        let is_own = |pod: &&Arc<Pod>| pod.metadata.namespace.as_ref() == Some(&notes.namespace);
+        for pod in scan.pods.iter().filter(is_own) {
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            if spec::has_terminated(pod) {
+                let logs = self.measure_settled(paths.pod_logs(pod), None).await;
+                held.add(StorageKind::Pods, scan.disk.to_bytes(logs));
+                continue;
+            }
+            let bytes = scan.disk.to_bytes(scan.pod_sizes.get(uid).copied().unwrap_or_default());
+            held.add(StorageKind::Pods, bytes);
+            held.sizes.insert(paths.volumes(uid), bytes);
+            let mut targets = charges::list_claims(&paths.claim_links(uid));
+            targets.push(paths.volumes(uid));
+            held.writers.insert(uid.to_owned(), targets);
+        }
+        for claim in &notes.claims {
+            let size = match held.writers.values().any(|targets| targets.contains(claim)) {
+                true => measure_path(claim.clone()).await,
+                false => self.measure_settled(claim.clone(), notes.started_at).await,
+            };
+            held.add(StorageKind::Claims, scan.disk.to_bytes(size));
+            held.sizes.insert(claim.clone(), scan.disk.to_bytes(size));
+        }
+
+        let is_used = |image: &&Image| {
+            users.get(&image.id).into_iter().flatten().any(|uid| held.writers.contains_key(uid))
+        };
+        let (used, unused): (Vec<&Image>, Vec<&Image>) =
+            images.iter().filter(|image| notes.image_ids.contains(&image.id)).partition(is_used);
+        let mut counted = BTreeSet::new();
+        held.add(StorageKind::Images, self.measure_images(scan, &used, &mut counted).await);
+        held.cache_bytes = self.measure_images(scan, &unused, &mut counted).await;
+        held.unused_images = unused.into_iter().cloned().collect();
+
+        let (uploads, namespace) = (scan.context.uploads.clone(), notes.namespace.clone());
+        let sizes = disk::run_blocking(move || uploads.measure(&namespace)).await;
+        let (used_bytes, unused_bytes) = sizes.unwrap_or_default();
+        held.add(StorageKind::Files, used_bytes);
+        held.cache_bytes += unused_bytes;
+        held.amounts.retain(|_, bytes| *bytes > 0);
+        held
+    }
+
+    /// Returns the bytes of the images' archives, and of their layers that are not `counted` yet.
+    async fn measure_images(
+        &mut self,
+        scan: &NodeScan<'_>,
+        images: &[&Image],
+        counted: &mut BTreeSet<PathBuf>,
+    ) -> u64 {
+        let mut bytes = images.iter().map(|image| image.size_bytes).fold(0, u64::saturating_add);
+        for layer in images.iter().flat_map(|image| &image.layers) {
+            if counted.insert(layer.clone()) {
+                let size = self.measure_settled(layer.clone(), None).await;
+                bytes = bytes.saturating_add(scan.disk.to_bytes(size));
+            }
+        }
+        bytes
+    }
+
+    /// Measures a tree that changes only together with `version`.
+    async fn measure_settled(&mut self, path: PathBuf, version: Option<SystemTime>) -> TreeSize {
+        let key = (path, version);
+        let size = match self.previous.remove(&key).or_else(|| self.settled.get(&key).copied()) {
+            Some(size) => size,
+            None => measure_path(key.0.clone()).await,
+        };
+        self.settled.insert(key, size);
+        size
+    }
+}
+
+/// Lists the images and their users, and drops the notes about removed images. If that fails, no
+/// image is charged or removed.
+async fn list_images(scan: &NodeScan<'_>, notes: &[MemberNotes]) -> (Vec<Image>, ImageUsers) {
+    let context = scan.context;
+    if notes.iter().any(|member| !member.image_ids.is_empty())
+        && let Ok(images) = context.images.list().await
+        && let Ok(users) = image_gc::list_image_users(context, scan.pods).await
+    {
+        for member in notes {
+            for id in member.image_ids.iter().filter(|id| images.iter().all(|it| it.id != **id)) {
+                let _ = std::fs::remove_file(context.paths.member_image(&member.namespace, id));
+            }
+        }
+        return (images, users);
+    }
+    Default::default()
+}
+
+/// Fails the Pods that have added storage since `baseline`.
+fn stop_writers(
+    context: &Context,
+    held: &Holdings,
+    baseline: &BTreeMap<PathBuf, u64>,
+    message: &str,
+) {
+    let has_grown = |path: &PathBuf| {
+        held.sizes
+            .get(path)
+            .is_some_and(|size| budget::has_grown(baseline.get(path).copied(), *size))
+    };
+    for (uid, _) in held.writers.iter().filter(|(_, targets)| targets.iter().any(has_grown)) {
+        context.evict(uid, PodEviction { message: message.to_owned(), by_pressure: false });
+    }
+}
+
+/// Removes a member's unused uploads and images. `is_unwanted` gets the kind as which the server
+/// stores the original, or `None` if that is in a registry.
+async fn drop_caches(
+    context: &Context,
+    namespace: &str,
+    held: &Holdings,
+    users: &ImageUsers,
+    is_unwanted: impl Fn(Option<StorageKind>) -> bool,
+) {
+    if held.cache_bytes > 0 && is_unwanted(Some(StorageKind::Files)) {
+        let (uploads, namespace) = (context.uploads.clone(), namespace.to_owned());
+        let _ = disk::run_blocking(move || uploads.trim(0, Some(&namespace))).await;
+    }
+    for image in &held.unused_images {
+        let is_import = image.references.iter().any(|name| ServerImage::parse(name).is_some());
+        // A member cannot be held to an image that only others need.
+        let must_stay =
+            users.contains_key(&image.id) || !image.pulled || image_gc::is_shared(context);
+        if is_unwanted(is_import.then_some(StorageKind::Images))
+            && (must_stay || image_gc::remove_image(context, &image.id).await)
+        {
+            let _ = std::fs::remove_file(context.paths.member_image(namespace, &image.id));
+        }
+    }
+}
+
+/// Writes the Node's annotation. After a failure, the next scan still finds the server's outdated.
+async fn publish(context: &Context, members: &[MemberStorage]) {
+    let node = &context.facts.node_name;
+    let storage: NodeStorage = (members.iter())
+        .filter_map(|member| Some((member.namespace.clone(), member.nodes.get(node)?.clone())))
+        .filter(|(_, amounts)| !amounts.is_empty())
+        .collect();
+    let annotations = json!({NODE_ANNOTATION: json!(storage).to_string()});
+    let change = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+    let nodes = Api::<Node>::all(context.client.clone());
+    let write = patch(&nodes, node, COMPONENT, &change);
+    if let Ok(Err(error)) = tokio::time::timeout(NODE_WRITE_TIMEOUT, write).await {
+        tracing::warn!(%error, "failed to publish the members' storage; retrying");
+    }
+}
