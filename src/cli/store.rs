@@ -29,7 +29,8 @@ pub struct StoreOptions {
     /// AWS_* variables. Servers on etcd store none without it [default: the data directory].
     #[arg(long, value_name = "URL", value_parser = parse_bucket)]
     pub content_store: Option<String>,
-    /// Space for the images, uploads and collected files of each namespace.
+    /// Space for the images, uploads and collected files of each namespace. Team members have a
+    /// storage budget instead.
     #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = parse_limit)]
     pub content_quota: usize,
     #[command(flatten)]

@@ -9,6 +9,7 @@ use anyhow::Context;
 use piecework_apiserver::{ApiServer, ContentOptions, HistoryMode};
 use piecework_content::{Bucket, copy_repositories};
 use piecework_fs::private;
+use piecework_node::pressure::threshold::Thresholds;
 
 use super::read_cluster_uid;
 
@@ -25,8 +26,10 @@ pub struct ContentConfig {
     pub data_dir: PathBuf,
     pub mode: HistoryMode,
     pub location: ContentLocation,
-    /// The limit of each namespace.
+    /// The limit of each namespace that is not a team member's.
     pub quota_bytes: Option<u64>,
+    /// Those of the server's own node, which content must not reach.
+    pub thresholds: Option<Thresholds>,
 }
 
 /// Where a server stores new content.
@@ -43,7 +46,7 @@ impl ContentConfig {
     /// Selects the content of `data_dir`, with no quota.
     pub fn new(data_dir: &Path, mode: HistoryMode) -> Self {
         let location = ContentLocation::DataDir;
-        Self { data_dir: data_dir.to_owned(), mode, location, quota_bytes: None }
+        Self { data_dir: data_dir.to_owned(), mode, location, quota_bytes: None, thresholds: None }
     }
 
     /// Attaches the store to `apiserver`, after its history. `has_peers` says whether other servers
@@ -74,8 +77,12 @@ impl ContentConfig {
                 Some(bucket)
             }
         };
+        let mut directory = Bucket::directory(&self.data_dir.join(DIRECTORY));
+        if let Some(thresholds) = self.thresholds.clone() {
+            directory = directory.with_reserve(move |size| thresholds.compute_disk_reserve(size));
+        }
         let options = ContentOptions {
-            directory: Bucket::directory(&self.data_dir.join(DIRECTORY)),
+            directory,
             bucket,
             has_peers,
             mode: self.mode,

@@ -65,6 +65,8 @@ pub struct HostFacts {
     pub probes: ProbeResults,
     /// If the host has a team server, the user's namespace there or the problem with it.
     pub team: Option<Result<String, String>>,
+    /// Unlike `team`, also set for root.
+    pub has_team_server: bool,
 }
 
 impl HostFacts {
@@ -118,6 +120,7 @@ impl HostFacts {
             mount_point,
             probes,
             team,
+            has_team_server: crate::team::find_socket_path().exists(),
         })
     }
 }

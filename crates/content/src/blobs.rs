@@ -29,8 +29,8 @@ pub struct Blob {
 }
 
 /// How much a namespace may store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Limits {
     /// The namespace's quota, if it has one.
     pub quota_bytes: Option<u64>,
@@ -38,12 +38,20 @@ pub struct Limits {
     pub used_bytes: u64,
     /// How much more the store's disk takes from all namespaces together, if that is known.
     pub free_disk_bytes: Option<u64>,
+    /// Names the quota and says how to make room in it.
+    pub advice: String,
 }
 
 impl Limits {
     /// Returns how many more bytes fit in the quota, which is `u64::MAX` without one.
     pub fn available_bytes(&self) -> u64 {
         self.quota_bytes.map_or(u64::MAX, |quota| quota.saturating_sub(self.used_bytes))
+    }
+
+    /// Builds the error for content that exceeds [`Self::available_bytes`].
+    pub fn build_error(&self) -> Error {
+        let left = self.available_bytes() >> 20;
+        Error::Full(format!("there is room for only {left} MiB more: {}", self.advice))
     }
 }
 

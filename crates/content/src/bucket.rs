@@ -50,6 +50,16 @@ pub struct Bucket {
     backend: Backend,
     prefix: ObjectPath,
     renew_before: Option<Timestamp>,
+    reserve: Option<Arc<dyn Fn(u64) -> u64 + Send + Sync>>,
+}
+
+/// The filesystem of a directory, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct Disk {
+    pub capacity: u64,
+    pub available: u64,
+    /// The capacity divided by the number of inodes, or zero if that is unlimited.
+    pub bytes_per_inode: u64,
 }
 
 #[derive(Clone)]
@@ -107,25 +117,21 @@ impl Bucket {
         let prefix = ObjectPath::parse(prefix).map_err(|error| reject(&error.to_string()))?;
         let service = s3::connect(name, variables.into_iter().collect())
             .map_err(|error| reject(&error.to_string()))?;
-        Ok(Self { backend: Backend::Service(Arc::new(service)), prefix, renew_before: None })
+        Ok(Self { prefix, ..Self::new(Backend::Service(Arc::new(service))) })
+    }
+
+    fn new(backend: Backend) -> Self {
+        Self { backend, prefix: ObjectPath::default(), renew_before: None, reserve: None }
     }
 
     /// Uses a directory, which the first write creates with mode 0700.
     pub fn directory(path: &Path) -> Self {
-        Self {
-            backend: Backend::Directory(path.to_owned()),
-            prefix: ObjectPath::default(),
-            renew_before: None,
-        }
+        Self::new(Backend::Directory(path.to_owned()))
     }
 
     /// Creates an empty bucket for tests.
     pub fn in_memory() -> Self {
-        Self {
-            backend: Backend::Service(Arc::new(InMemory::new())),
-            prefix: ObjectPath::default(),
-            renew_before: None,
-        }
+        Self::new(Backend::Service(Arc::new(InMemory::new())))
     }
 
     /// Returns the part of this bucket below `directory`.
@@ -139,6 +145,12 @@ impl Bucket {
     #[must_use]
     pub fn with_renewal(self, now: Timestamp) -> Self {
         Self { renew_before: now.checked_sub(RENEWAL_AGE).ok(), ..self }
+    }
+
+    /// Makes blobs leave `reserve(capacity)` more bytes of a directory's disk free.
+    #[must_use]
+    pub fn with_reserve(self, reserve: impl Fn(u64) -> u64 + Send + Sync + 'static) -> Self {
+        Self { reserve: Some(Arc::new(reserve)), ..self }
     }
 
     /// Creates or replaces an object.
@@ -262,14 +274,23 @@ impl Bucket {
         Ok(Arc::new(LocalFileSystem::new_with_prefix(root)?.with_fsync(true)))
     }
 
-    /// Returns how many more bytes of blobs fit on the disk, if that is known.
-    pub(crate) fn measure_free_space(&self) -> Option<u64> {
+    /// Measures the filesystem of a directory, if it has a size.
+    pub fn measure_disk(&self) -> Option<Disk> {
         let Backend::Directory(root) = &self.backend else { return None };
         let disk = root.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
-        let reserve = disk.f_blocks.saturating_mul(disk.f_frsize) / 20;
-        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
-        // Filesystems without a size report zeros.
-        (reserve > 0).then_some(available.saturating_sub(reserve.min(MAX_DISK_RESERVE_BYTES)))
+        let capacity = disk.f_blocks.saturating_mul(disk.f_frsize);
+        (capacity > 0).then(|| Disk {
+            capacity,
+            available: disk.f_bavail.saturating_mul(disk.f_frsize),
+            bytes_per_inode: capacity.checked_div(disk.f_files).unwrap_or_default(),
+        })
+    }
+
+    /// Returns how many more bytes of blobs fit on the disk, if that is known.
+    pub(crate) fn measure_free_space(&self) -> Option<u64> {
+        let Disk { capacity, available, .. } = self.measure_disk()?;
+        let reserve = self.reserve.as_ref().map_or(0, |reserve| reserve(capacity));
+        Some(available.saturating_sub(reserve + (capacity / 20).min(MAX_DISK_RESERVE_BYTES)))
     }
 
     fn check_disk_space(&self, bytes: u64) -> Result<()> {

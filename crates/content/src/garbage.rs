@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use crate::{
-    BlobStore, Bucket, Digest, Error, Repository, Result,
+    BlobStore, Bucket, Digest, Entry, Error, Repository, Result,
     bucket::{BLOBS, CONCURRENCY, build_blob_key},
     hold::{HOLDS, Holds},
     read_root,
@@ -55,20 +55,46 @@ impl Repository {
     ///
     /// Fails if the bucket does.
     pub async fn start_collection(&self, now: Timestamp) -> Result<Option<Collection>> {
-        for directory in [BLOBS, HOLDS, LEASES, SWEEPS, TAGS] {
-            self.bucket.remove_partial(directory, now - GRACE).await?;
-        }
         let blobs = self.bucket.list(BLOBS).await?;
         let is_busy = self.is_receiving() || blobs.iter().any(|blob| blob.modified > now - GRACE);
         let needs_room = self.quota.was_exceeded(GRACE.unsigned_abs());
+        let cutoff = now - if is_busy && !needs_room { BUSY_GRACE } else { GRACE };
+        self.prepare_collection(blobs, cutoff, now).await
+    }
+
+    /// Like [`Self::start_collection`], but writes and leases from before `deleted_at` protect only
+    /// uploads that have not paused since. All writers must use [`Self::start_request`] on clones
+    /// of `self`, and the bucket must have this process's clock.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the bucket does.
+    pub async fn start_release(
+        &self,
+        deleted_at: Timestamp,
+        now: Timestamp,
+    ) -> Result<Option<Collection>> {
+        let cutoff = self.activity.lock().find_start(now).min(deleted_at);
+        self.prepare_collection(self.bucket.list(BLOBS).await?, cutoff, now).await
+    }
+
+    async fn prepare_collection(
+        &self,
+        blobs: Vec<Entry>,
+        cutoff: Timestamp,
+        now: Timestamp,
+    ) -> Result<Option<Collection>> {
+        for directory in [BLOBS, HOLDS, LEASES, SWEEPS, TAGS] {
+            self.bucket.remove_partial(directory, now - GRACE).await?;
+        }
         let mut collection = Collection {
             repository: self.clone(),
-            cutoff: now - if is_busy && !needs_room { BUSY_GRACE } else { GRACE },
+            cutoff,
             stored: BTreeSet::new(),
             marked: BTreeSet::new(),
             garbage: BTreeSet::new(),
             applied_leases: BTreeSet::new(),
-            holds: Holds::list(&self.bucket, now - GRACE).await?,
+            holds: Holds::list(&self.bucket, cutoff.max(now - GRACE)).await?,
         };
         for blob in blobs {
             let Some(digest) = Digest::from_hex(&blob.name) else { continue };
@@ -78,6 +104,7 @@ impl Repository {
             }
         }
         collection.apply_leases().await?;
+        self.quota.invalidate().await;
         let has_work = !collection.garbage.is_empty() || !collection.holds.is_empty();
         Ok(has_work.then_some(collection))
     }
@@ -90,7 +117,9 @@ impl Repository {
 
     /// Writes a lease or a hold.
     pub(crate) async fn write_protection(&self, key: &str, bytes: Bytes) -> Result<()> {
-        let reservation = self.quota.reserve(bytes.len() as u64, LEASE_OVERDRAFT_BYTES).await?;
+        let size = bytes.len() as u64;
+        let reservation =
+            self.quota.reserve(self.allowance.as_ref(), size, LEASE_OVERDRAFT_BYTES).await?;
         self.bucket.write(key, bytes).await?;
         reservation.commit();
         Ok(())
@@ -136,6 +165,7 @@ impl Collection {
     /// unless every tag, root and lease was read.
     pub async fn sweep(mut self) -> Result<()> {
         let held = std::mem::take(&mut self.holds).release(&self.repository.bucket).await?;
+        self.repository.quota.invalidate().await;
         if self.garbage.is_empty() {
             return Ok(());
         }

@@ -5,6 +5,7 @@
 //!
 //! A blob becomes visible only when it is whole and matches its digest.
 
+mod activity;
 pub mod api;
 mod blobs;
 mod bucket;
@@ -24,11 +25,12 @@ mod tests;
 
 pub use api::ApiBlobs;
 pub use blobs::{Blob, BlobStore, BlobStream, IDLE_TIMEOUT, Limits, stream_bytes, stream_file};
-pub use bucket::{Bucket, Entry};
+pub use bucket::{Bucket, Disk, Entry};
 pub use copy::copy_repositories;
 pub use digest::{Digest, Hasher};
 pub use error::{Error, Result};
 pub use garbage::{Collection, find_digests};
+pub use quota::Allowance;
 pub use repository::Repository;
 pub use retry::RetryingStore;
 pub use root::{MAX_ROOT_BYTES, check_root, read_root};

@@ -8,15 +8,43 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{Bucket, Error, Limits, Result, bucket::BLOBS, garbage::LEASES, hold::HOLDS};
+use crate::{Bucket, Limits, Result, bucket::BLOBS, garbage::LEASES, hold::HOLDS};
 
 const MAX_LISTING_AGE: Duration = Duration::from_secs(60);
 /// The least that an object counts, since a small file still takes a block.
 const MIN_CHARGE_BYTES: u64 = 4096;
 
+/// How much a repository may store.
+#[derive(Clone, Debug)]
+pub struct Allowance {
+    pub bytes: u64,
+    /// See [`Limits::advice`].
+    pub advice: String,
+}
+
+impl Allowance {
+    /// Describes the server's `--content-quota`.
+    pub(crate) fn from_quota(bytes: u64) -> Self {
+        let advice = format!(
+            "the namespace has a quota of {} MiB for files and images; remove images, delete Jobs \
+             and purge their history (content stays for an hour after its last use), or raise \
+             --content-quota",
+            bytes >> 20
+        );
+        Self { bytes, advice }
+    }
+
+    pub(crate) fn build_limits(&self, used_bytes: u64) -> Limits {
+        let advice = self.advice.clone();
+        Limits { quota_bytes: Some(self.bytes), used_bytes, free_disk_bytes: None, advice }
+    }
+}
+
 pub(crate) struct Quota {
     bucket: Bucket,
-    limit: Option<u64>,
+    min_charge: u64,
+    /// The size of what tags name, until it may have changed.
+    pub(crate) tagged: Mutex<Option<u64>>,
     /// Locked during a listing.
     listed_at: tokio::sync::Mutex<Option<Instant>>,
     usage: Mutex<Usage>,
@@ -36,26 +64,34 @@ pub(crate) struct Reservation<'a> {
 }
 
 impl Quota {
-    pub(crate) fn new(bucket: Bucket, limit: Option<u64>) -> Self {
-        Self { bucket, limit, listed_at: Default::default(), usage: Mutex::default() }
+    pub(crate) fn new(bucket: Bucket) -> Self {
+        let inode = bucket.measure_disk().map_or(0, |disk| disk.bytes_per_inode);
+        Self {
+            bucket,
+            min_charge: inode.max(MIN_CHARGE_BYTES),
+            tagged: Mutex::default(),
+            listed_at: Default::default(),
+            usage: Mutex::default(),
+        }
     }
 
-    pub(crate) async fn measure(&self) -> Result<Limits> {
+    /// Returns the bytes that are stored or reserved.
+    pub(crate) async fn measure(&self) -> Result<u64> {
         let mut listed_at = self.listed_at.lock().await;
-        if self.limit.is_some() && listed_at.is_none_or(|time| time.elapsed() > MAX_LISTING_AGE) {
+        if listed_at.is_none_or(|time| time.elapsed() > MAX_LISTING_AGE) {
+            self.tagged.lock().take();
             let before = self.usage.lock().stored;
             let mut entries = self.bucket.list(BLOBS).await?;
             entries.extend(self.bucket.list(LEASES).await?);
             entries.extend(self.bucket.list(HOLDS).await?);
-            let listed: u64 = entries.iter().map(|entry| entry.size.max(MIN_CHARGE_BYTES)).sum();
+            let listed: u64 = entries.iter().map(|entry| entry.size.max(self.min_charge)).sum();
             // The listing may have missed the writes that ended meanwhile.
             let mut usage = self.usage.lock();
             usage.stored = listed + (usage.stored - before);
             *listed_at = Some(Instant::now());
         }
         let usage = self.usage.lock();
-        let used_bytes = usage.stored + usage.reserved;
-        Ok(Limits { quota_bytes: self.limit, used_bytes, free_disk_bytes: None })
+        Ok(usage.stored + usage.reserved)
     }
 
     /// Returns whether a write was refused within the last `period`.
@@ -69,21 +105,22 @@ impl Quota {
     }
 
     /// Reserves `bytes`, which may exceed the limit by `overdraft`.
-    pub(crate) async fn reserve(&self, bytes: u64, overdraft: u64) -> Result<Reservation<'_>> {
-        let Some(limit) = self.limit else {
+    pub(crate) async fn reserve(
+        &self,
+        allowance: Option<&Allowance>,
+        bytes: u64,
+        overdraft: u64,
+    ) -> Result<Reservation<'_>> {
+        let Some(allowance) = allowance else {
             return Ok(Reservation { usage: &self.usage, bytes: 0 });
         };
         self.measure().await?;
-        let (bytes, mut usage) = (bytes.max(MIN_CHARGE_BYTES), self.usage.lock());
+        let bytes = bytes.max(self.min_charge);
+        let mut usage = self.usage.lock();
         let used = usage.stored + usage.reserved;
-        if bytes > limit.saturating_add(overdraft).saturating_sub(used) {
+        if bytes > allowance.bytes.saturating_add(overdraft).saturating_sub(used) {
             usage.refused_at = Some(Instant::now());
-            let [used, limit, bytes] = [used, limit, bytes].map(|bytes| bytes.div_ceil(1 << 20));
-            return Err(Error::Full(format!(
-                "the namespace uses {used} MiB of its {limit} MiB quota for files and images, and \
-                 {bytes} MiB more do not fit; remove images, delete Jobs and purge their history \
-                 (content stays for an hour after its last use), or raise --content-quota"
-            )));
+            return Err(allowance.build_limits(used).build_error());
         }
         usage.reserved += bytes;
         Ok(Reservation { usage: &self.usage, bytes })

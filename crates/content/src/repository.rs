@@ -12,8 +12,11 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::sync::{Mutex, Semaphore};
 
 use crate::{
-    Blob, BlobStore, BlobStream, Bucket, Digest, Error, Limits, Result, blobs::fail_when_idle,
-    bucket::build_blob_key, quota::Quota,
+    Allowance, Blob, BlobStore, BlobStream, Bucket, Digest, Error, Limits, Result,
+    activity::{Activity, ActivityGuard},
+    blobs::fail_when_idle,
+    bucket::build_blob_key,
+    quota::Quota,
 };
 
 /// Further uploads to the namespace wait.
@@ -27,6 +30,9 @@ const FRESH_AGE: SignedDuration = SignedDuration::from_mins(5);
 pub struct Repository {
     pub(crate) bucket: Bucket,
     pub(crate) quota: Arc<Quota>,
+    pub(crate) allowance: Option<Allowance>,
+    pub(crate) activity: Arc<parking_lot::Mutex<Activity>>,
+    _request: Option<Arc<ActivityGuard>>,
     uploads: Arc<Semaphore>,
     /// Held while a root, which can be large, is in memory.
     root_check: Arc<Mutex<()>>,
@@ -40,7 +46,10 @@ impl Repository {
     /// Uses all of `bucket`.
     pub fn new(bucket: Bucket, quota_bytes: Option<u64>) -> Self {
         Self {
-            quota: Arc::new(Quota::new(bucket.clone(), quota_bytes)),
+            quota: Arc::new(Quota::new(bucket.clone())),
+            allowance: quota_bytes.map(Allowance::from_quota),
+            activity: Arc::default(),
+            _request: None,
             bucket,
             uploads: Arc::new(Semaphore::new(MAX_CONCURRENT_UPLOADS)),
             root_check: Arc::default(),
@@ -56,10 +65,19 @@ impl Repository {
         Self { sources, ..self }
     }
 
-    /// Lets a short-lived handle omit the leases on blobs that were written just before `now`.
+    /// Replaces the quota for this handle.
     #[must_use]
-    pub fn with_time(self, now: Timestamp) -> Self {
-        Self { fresh_since: now - FRESH_AGE, ..self }
+    pub fn with_allowance(self, allowance: Allowance) -> Self {
+        Self { allowance: Some(allowance), ..self }
+    }
+
+    /// Makes this the short-lived handle of a request that writes or refers to blobs. It protects
+    /// them from [`Self::start_release`], and omits the leases on those that were just written.
+    #[must_use]
+    pub fn start_request(self, now: Timestamp) -> Self {
+        let request = ActivityGuard::new(self.activity.clone(), now);
+        let fresh_since = self.activity.lock().find_start(now).max(now - FRESH_AGE);
+        Self { fresh_since, _request: Some(Arc::new(request)), ..self }
     }
 
     /// Calls [`crate::check_root`], for one root at a time.
@@ -119,7 +137,7 @@ impl BlobStore for Repository {
 
     async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()> {
         let _permit = self.uploads.acquire().await;
-        let reservation = self.quota.reserve(size, 0).await?;
+        let reservation = self.quota.reserve(self.allowance.as_ref(), size, 0).await?;
         self.bucket.put(digest, size, fail_when_idle(stream)).await?;
         reservation.commit();
         // A sweep may have been about to delete an older copy.
@@ -140,7 +158,10 @@ impl BlobStore for Repository {
     }
 
     async fn limits(&self) -> Result<Limits> {
-        let quota = self.quota.measure().await?;
+        let quota = match &self.allowance {
+            Some(allowance) => allowance.build_limits(self.quota.measure().await?),
+            None => Limits::default(),
+        };
         Ok(Limits { free_disk_bytes: self.bucket.measure_free_space(), ..quota })
     }
 }

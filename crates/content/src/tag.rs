@@ -1,14 +1,18 @@
 //! Names for roots.
 
+use std::collections::BTreeSet;
+
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{Digest, Error, Repository, Result, bucket::CONCURRENCY};
+use crate::{BlobStore, Digest, Error, Repository, Result, bucket::CONCURRENCY, find_digests};
 
 pub(crate) const TAGS: &str = "tags";
 const MAX_NAME_BYTES: usize = 512;
 const MAX_TAGS: usize = 1000;
+/// Far more than the root of an image takes.
+const MAX_MEASURED_ROOT_BYTES: u64 = 256 << 10;
 
 /// A name in a namespace that keeps a root alive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +47,22 @@ impl Repository {
         let mut tags: Vec<Tag> = found.into_iter().flatten().collect();
         tags.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(tags)
+    }
+
+    /// Returns the bytes of the blobs that tagged roots list. The result is cached.
+    pub async fn measure_tagged(&self) -> Result<u64> {
+        if let Some(bytes) = *self.quota.tagged.lock() {
+            return Ok(bytes);
+        }
+        let mut digests = Vec::new();
+        for tag in self.list_tags().await? {
+            let root = self.bucket.get_bytes(&tag.root, MAX_MEASURED_ROOT_BYTES).await;
+            digests.extend(find_digests(&root.unwrap_or_default()));
+        }
+        let mut blobs = self.bucket.find_blobs(&digests).await?;
+        let names = BTreeSet::from_iter(digests.iter().map(Digest::hex));
+        blobs.retain(|blob| names.contains(&blob.name));
+        Ok(*self.quota.tagged.lock().insert(blobs.iter().map(|blob| blob.size).sum()))
     }
 
     /// Returns the tag with this [ID](Tag::compute_id).
@@ -86,7 +106,9 @@ impl Repository {
 
     pub(crate) async fn write_tag(&self, tag: &Tag) -> Result<()> {
         let json = serde_json::to_vec(tag).map_err(std::io::Error::from)?;
-        self.bucket.write(&build_key(&Tag::compute_id(&tag.name)), json.into()).await
+        self.bucket.write(&build_key(&Tag::compute_id(&tag.name)), json.into()).await?;
+        self.quota.tagged.lock().take();
+        Ok(())
     }
 
     /// Removes the tag with this ID, and returns whether it existed.

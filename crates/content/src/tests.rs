@@ -102,13 +102,14 @@ async fn collection_keeps_what_is_marked_tagged_or_claimed_meanwhile() {
 
 #[tokio::test]
 async fn a_slow_upload_keeps_its_first_blobs_unless_the_quota_is_full() {
-    let (directory, store) = open(Some(10_000));
-    store.put_bytes("first".into()).await.unwrap();
+    let (directory, store) = open(Some(5 << 20));
+    let put = |byte: u8| store.put_bytes(vec![byte; 2 << 20].into());
+    put(1).await.unwrap();
     let now = backdate(&directory);
-    store.put_bytes("second".into()).await.unwrap();
+    put(2).await.unwrap();
     assert!(store.start_collection(now).await.unwrap().is_none());
     assert!(store.start_collection(now + SignedDuration::from_hours(2)).await.unwrap().is_some());
-    store.put_bytes("third".into()).await.unwrap_err();
+    put(3).await.unwrap_err();
     assert!(store.start_collection(now).await.unwrap().is_some());
 }
 
@@ -128,7 +129,7 @@ async fn a_check_waits_for_a_sweep_even_if_its_collector_dies() {
 async fn only_a_blob_that_is_not_fresh_gets_a_lease() {
     let (directory, store) = open(None);
     let old = store.put_bytes("old".into()).await.unwrap();
-    let store = store.with_time(backdate(&directory));
+    let store = store.start_request(backdate(&directory));
     let fresh = store.put_bytes("fresh".into()).await.unwrap();
     for (digest, is_leased) in [(fresh, false), (old, true)] {
         assert!(store.find_missing(&[digest]).await.unwrap().is_empty());
@@ -196,4 +197,64 @@ async fn a_damaged_or_unknown_root_stops_every_collection() {
         }
         assert_eq!(store.find_missing(&[root, file]).await.unwrap(), []);
     }
+}
+
+/// Returns the present by the clock of the directory's filesystem.
+fn read_clock(directory: &TempDir) -> Timestamp {
+    let file = tempfile::tempfile_in(directory).unwrap();
+    file.metadata().unwrap().modified().unwrap().try_into().unwrap()
+}
+
+async fn release(store: &Repository, deleted_at: Timestamp, now: Timestamp) {
+    if let Some(collection) = store.start_release(deleted_at, now).await.unwrap() {
+        collection.sweep().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_spares_an_upload_until_it_pauses() {
+    let (directory, store) = open(None);
+    let unused = put_root(&store, "unused").await;
+    let reused = put_root(&store, "reused").await;
+    let started = backdate(&directory);
+    let request = store.clone().start_request(started);
+    request.check_root(&reused[0]).await.unwrap();
+    let sent = put_root(&request, "sent").await;
+    let all = [unused, reused, sent].concat();
+    let later = read_clock(&directory) + SignedDuration::from_mins(1);
+
+    tokio::time::advance(Duration::from_secs(60)).await;
+    release(&store, later, later).await;
+    assert_eq!(store.bucket.find_missing(&all).await.unwrap(), unused);
+    drop(request);
+    release(&store, later, later).await;
+    assert_eq!(store.bucket.find_missing(&all).await.unwrap(), unused);
+
+    tokio::time::advance(Duration::from_secs(5)).await;
+    release(&store, started - SignedDuration::from_secs(1), later).await;
+    assert_eq!(store.bucket.find_missing(&all).await.unwrap(), unused, "they are newer");
+    release(&store, later, later).await;
+    assert_eq!(store.bucket.find_missing(&all).await.unwrap(), all);
+}
+
+#[tokio::test]
+async fn a_release_spares_a_recent_blob_that_is_claimed_meanwhile() {
+    let (directory, store) = open(None);
+    let claimed = put_root(&store, "claimed").await;
+    let now = backdate(&directory);
+    for digest in claimed {
+        let file = fs::File::open(directory.path().join("blobs").join(digest.hex())).unwrap();
+        file.set_modified((now - SignedDuration::from_secs(10)).into()).unwrap();
+    }
+    let collection = store.start_release(now, now).await.unwrap().unwrap();
+    store.clone().start_request(now).check_root(&claimed[0]).await.unwrap();
+    collection.sweep().await.unwrap();
+    assert_eq!(store.find_missing(&claimed).await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn blobs_leave_the_reserve_of_their_disk_free() {
+    let directory = tempfile::tempdir().unwrap();
+    let bucket = Bucket::directory(directory.path()).with_reserve(|capacity| capacity).child("n");
+    assert!(matches!(bucket.put_bytes("a".into()).await, Err(Error::Full(_))));
 }

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+pub use piecework_api::quantity::format_size as format_bytes;
 use piecework_api::{attempts::is_command, duration::format_human, sweep::Continuation};
 
 /// Entries of a list that are spelled out.
@@ -79,15 +80,13 @@ pub fn format_list(entries: &[String], total: u64) -> String {
     }
 }
 
-/// Formats a size with at most one decimal, such as `164B`, `64Mi` or `7.8Gi`.
-pub fn format_bytes(bytes: u64) -> String {
-    let units = [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")];
-    let (shift, unit) = units.into_iter().find(|(shift, _)| bytes >> shift > 0).unwrap_or((0, "B"));
-    let number = format!("{:.1}", bytes as f64 / (1_u64 << shift) as f64);
-    format!("{}{unit}", number.trim_end_matches(".0"))
-}
-
 /// Formats the time from `start` to `end`, such as `2m30s`.
 pub fn format_interval(start: Timestamp, end: Timestamp) -> String {
     format_human((end.as_second() - start.as_second()).max(0))
+}
+
+/// Formats `2m30s left` or `no time limit`.
+pub fn format_time_left(deadline: Option<Timestamp>, now: Timestamp) -> String {
+    deadline
+        .map_or_else(|| "no time limit".into(), |end| format!("{} left", format_interval(now, end)))
 }

@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -274,6 +275,11 @@ impl Archive {
             return Err(crate::Error::Invalid(message.to_owned()));
         }
         Ok(())
+    }
+
+    /// Returns the bytes of the records and output of each namespace, by its UID.
+    pub fn measure_namespaces(&self) -> Result<BTreeMap<String, u64>> {
+        self.database.read(retention::measure_namespaces)
     }
 
     /// Durably erases records, whatever their outcome, and refuses to record these Jobs again.

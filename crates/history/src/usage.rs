@@ -83,17 +83,17 @@ impl Archive {
         })
     }
 
-    /// Returns the usage from `since` until `now`, including that of the `running` Pods that have
+    /// Returns the usage from `since` to `until`, including that of the `running` Pods that have
     /// not been charged meanwhile. `with_local` includes `piecework run`.
     pub fn report_usage(
         &self,
         since: Timestamp,
-        now: Timestamp,
+        until: Timestamp,
         running: &[PodCharge],
         with_local: bool,
     ) -> Result<UsageReport> {
         self.database.read(|db| {
-            let mut report = ReportBuilder::new(since, now);
+            let mut report = ReportBuilder::new(since, until);
             for charge in running {
                 if !db
                     .exists("SELECT 1 FROM charged_pods WHERE hash = ?", [hash_id(&charge.uid)])?

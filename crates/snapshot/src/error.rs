@@ -26,11 +26,6 @@ pub enum Error {
     TooLarge,
     #[error("sparse files have over {} GiB of holes; pack them with tar -S", MAX_HOLE_BYTES >> 30)]
     TooSparse,
-    #[error(
-        "the files exceed the {available_bytes} bytes that are left of the quota; remove images, \
-         delete Jobs and purge their history, or raise --content-quota"
-    )]
-    OverQuota { available_bytes: u64 },
     #[error("invalid pattern {pattern:?}: {reason}")]
     Pattern { pattern: String, reason: String },
     #[error("invalid snapshot: {0}")]
@@ -47,7 +42,7 @@ impl Error {
 
     /// Returns whether the store's quota or disk has no room.
     pub fn is_store_full(&self) -> bool {
-        matches!(self, Self::OverQuota { .. } | Self::Store(piecework_content::Error::Full(_)))
+        matches!(self, Self::Store(piecework_content::Error::Full(_)))
     }
 
     pub(crate) fn read(path: &Path, error: impl Into<io::Error>) -> Self {

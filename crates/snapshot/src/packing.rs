@@ -53,7 +53,7 @@ pub async fn store(
 ///
 /// # Errors
 ///
-/// Fails with [`Error::OverQuota`], or like [`store`].
+/// Fails if the store [is full](Error::is_store_full), or like [`store`].
 pub async fn upload(
     selection: &Selection,
     store: &dyn BlobStore,
@@ -85,7 +85,7 @@ pub async fn upload(
 ///
 /// # Errors
 ///
-/// Fails with [`Error::OverQuota`], if the bundle is too short or sparse, or if the store fails.
+/// Fails if the bundle is too short or sparse, or if the store is full or fails.
 pub async fn store_bundle(bundle: Arc<Bundle>, store: &dyn BlobStore) -> Result<Stored> {
     let bundle = run_blocking(move || bundle.check_holes().map(|()| bundle)).await?;
     let entries = bundle.entries().to_vec();
@@ -183,7 +183,7 @@ impl Plan {
                 needed += pack.size;
             }
             if needed > available_bytes {
-                return Err(Error::OverQuota { available_bytes });
+                return Err(limits.build_error().into());
             }
             if needed > free_disk_bytes {
                 return Err(Error::Store(piecework_content::Error::Full(format!(
@@ -217,7 +217,8 @@ impl Plan {
         let (blobs, bytes) = encode(&self.entries)?;
         // Nothing refers to the first blobs yet, and a slow transfer can outlast their protection.
         if let Some(lost) = store.find_missing(&blobs).await?.pop() {
-            return Err(piecework_content::Error::NotFound(lost).into());
+            let message = format!("{lost} was removed during the upload; try again");
+            return Err(piecework_content::Error::Unavailable(message).into());
         }
         let root = Digest::of(&bytes);
         put_if_missing(store, root, bytes).await?;

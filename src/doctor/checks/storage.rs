@@ -28,6 +28,7 @@ pub(super) fn check_disk(facts: &HostFacts) -> Finding {
     let mount_point = quote_path(&facts.mount_point);
     let free_up = |du_flag: &str| {
         let command = match facts.filesystem.as_str() {
+            _ if facts.has_team_server => "piecework usage  # shows what each member stores".into(),
             "tmpfs" => {
                 let gibibytes = (size >> 30) * 2 + 2;
                 format!("mount -o remount,size={gibibytes}G,nr_inodes=0 {mount_point}")

@@ -91,6 +91,15 @@ fn a_large_disk_fails_at_the_eviction_threshold() {
 }
 
 #[test]
+fn a_full_team_server_points_to_its_members() {
+    assert_problem("disk Failure", "piecework usage", |facts| {
+        let space = Measurement { available: 10 << 30, capacity: 1 << 40 };
+        facts.disk = [(Signal::NodeDiskAvailable, space)].into();
+        facts.has_team_server = true;
+    });
+}
+
+#[test]
 fn reports_a_failed_container_unless_another_failure_explains_it() {
     for (release, problem, fix) in [
         ("6.1.0", "container Failure", "dmesg"),

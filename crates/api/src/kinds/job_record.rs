@@ -43,3 +43,15 @@ pub static USAGE: Kind = Kind {
     verbs: &["list"],
     ..DEFAULT_KIND
 };
+
+/// Like [`USAGE`], for the storage of a team's members.
+pub static STORAGE: Kind = Kind {
+    group: Borrowed(history::GROUP),
+    version: Borrowed(history::VERSION),
+    kind: Borrowed("Storage"),
+    plural: Borrowed(usage::storage::RESOURCE),
+    singular: Borrowed(usage::storage::RESOURCE),
+    scope: Scope::Cluster,
+    verbs: &["list"],
+    ..DEFAULT_KIND
+};

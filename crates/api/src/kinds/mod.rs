@@ -27,7 +27,7 @@ pub use content::{BLOB, TAG};
 use create_only::CREATE_ONLY;
 pub use custom::from_definition;
 use empty::EMPTY_KINDS;
-pub use job_record::{JOB_RECORD, USAGE};
+pub use job_record::{JOB_RECORD, STORAGE, USAGE};
 pub use metrics::METRICS_KINDS;
 pub use queue::QUEUE;
 pub use set::{KindRef, KindSet};

@@ -207,6 +207,14 @@ pub fn format_bytes(bytes: impl Into<i128>) -> String {
     canonicalize(&text).unwrap_or(text)
 }
 
+/// Formats a size with at most one decimal, such as `164B`, `64Mi` or `7.8Gi`.
+pub fn format_size(bytes: u64) -> String {
+    let units = [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")];
+    let (shift, unit) = units.into_iter().find(|(shift, _)| bytes >> shift > 0).unwrap_or((0, "B"));
+    let number = format!("{:.1}", bytes as f64 / (1_u64 << shift) as f64);
+    format!("{}{unit}", number.trim_end_matches(".0"))
+}
+
 /// Rounds a canonical quantity away from zero to thousandths, so `100u` becomes `1m`. Returns
 /// `None` if it needs no rounding or is invalid.
 pub fn round_to_milli(canonical: &str) -> Option<String> {

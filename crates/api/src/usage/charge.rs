@@ -21,7 +21,7 @@ pub fn holds_capacity(pod: &Value) -> bool {
     pod["spec"]["nodeName"].as_str().is_some_and(|node| !node.is_empty()) && !is_terminal_json(pod)
 }
 
-/// Returns what a bound Pod has held until it finished, or else until `now`. `None` if nothing.
+/// Returns what a bound Pod has held until `now`. `None` if nothing.
 pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
     let scheduled = iter_array(&pod["status"]["conditions"])
         .find(|condition| condition["type"] == "PodScheduled" && condition["status"] == "True")
@@ -29,8 +29,7 @@ pub fn charge_pod(pod: &Value, now: Timestamp) -> Option<UsageRow> {
     let start = parse_time(&pod["metadata"]["creationTimestamp"]).max(scheduled)?;
     // The start is rounded down, so a precise end would add half a second to the average Pod.
     let second = Timestamp::from_second(now.as_second()).ok()?;
-    let end = find_finish(pod).map_or(second, |finish| finish.min(second));
-    let end = end.max(start.checked_add(MIN_DURATION).ok()?.min(now));
+    let end = second.max(start.checked_add(MIN_DURATION).ok()?.min(now));
     let start = start.max(end.checked_sub(MAX_DURATION).ok()?);
     if end <= start {
         return None;
@@ -74,8 +73,9 @@ pub fn charge_attempt(job: &JobRecord, attempt: &Attempt) -> Option<UsageRow> {
 
 /// Returns when the last container of a terminal Pod exited, if all of them have. After an outage,
 /// that can be long before the server hears of it.
-fn find_finish(pod: &Value) -> Option<Timestamp> {
-    let exits: Option<Vec<Timestamp>> = ["initContainerStatuses", "containerStatuses"]
+pub fn find_finish(pod: &Value) -> Option<Timestamp> {
+    let lists = ["initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses"];
+    let exits: Option<Vec<Timestamp>> = lists
         .into_iter()
         .flat_map(|list| iter_array(&pod["status"][list]))
         .map(|status| parse_time(&status["state"]["terminated"]["finishedAt"]))

@@ -2,10 +2,11 @@
 
 mod charge;
 mod periods;
+pub mod storage;
 
 use std::collections::BTreeMap;
 
-pub use charge::{charge_attempt, charge_pod, holds_capacity};
+pub use charge::{charge_attempt, charge_pod, find_finish, holds_capacity};
 use jiff::Timestamp;
 pub use periods::{HOUR_SECONDS, ReportBuilder};
 use piecework_json::Value;
@@ -15,7 +16,7 @@ use crate::extensions::SUBMITTER_ANNOTATION;
 
 /// The resource name of [`UsageReport`], in the group [`crate::history::GROUP`].
 pub const RESOURCE: &str = "usage";
-/// Where [`UsageReport`] is served. The optional parameter `since` is an RFC 3339 time.
+/// Where [`UsageReport`] is served. The optional `since` and `until` are RFC 3339 times.
 pub const PATH: &str = "/apis/piecework.dev/v1/usage";
 
 /// Amounts multiplied by seconds, by resource name: cores for `cpu`, bytes for `memory`, and

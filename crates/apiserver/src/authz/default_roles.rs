@@ -262,7 +262,7 @@ fn build_member_rules() -> Vec<Rule> {
         Rule::new(READ, &["storage.k8s.io"], &["storageclasses"]),
         Rule::new(READ, &[metrics::GROUP], &["nodes"]),
         Rule::new(&["list"], &[history::GROUP], &["queue"]),
-        Rule::new(&["list"], &[history::GROUP], &[usage::RESOURCE]),
+        Rule::new(&["list"], &[history::GROUP], &[usage::storage::RESOURCE, usage::RESOURCE]),
     ]
 }
 

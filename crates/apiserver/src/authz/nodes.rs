@@ -11,6 +11,7 @@ use piecework_api::{
     pod::is_terminal_json,
     selector::FieldSelector,
     status::Status,
+    usage::storage,
 };
 use piecework_content::api::SHARED_NAMESPACE;
 use piecework_json::Value;
@@ -162,6 +163,7 @@ fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
         // The handlers check that the node ran the attempt.
         (history::GROUP, history::RESOURCE, "attempts") => allow_if(verb == "create"),
         (history::GROUP, history::RESOURCE, "log") => allow_if(verb == "update"),
+        (history::GROUP, storage::RESOURCE, "") => allow_if(verb == "list"),
         // Any Pod can use the administrator's images.
         (history::GROUP, "blobs" | "tags", "")
             if is_read && attributes.namespace == SHARED_NAMESPACE =>

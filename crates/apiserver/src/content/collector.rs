@@ -2,9 +2,13 @@
 //!
 //! Nothing is removed from a repository unless all that can refer to it was read.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use piecework_api::{kinds, status::Status};
 use piecework_content::{Collection, Repository, Tag, api::SHARED_NAMESPACE, find_digests};
 use piecework_history::Archive;
@@ -16,6 +20,10 @@ use crate::{error::ApiResult, history::HistoryMode, storage::keys};
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Lets interrupted uploads resume after the server was stopped.
 const FIRST_COLLECTION_DELAY: Duration = Duration::from_secs(10 * 60);
+/// The first pause between the passes of a release. It doubles after [`RELEASE_PASSES_PER_STEP`].
+const RELEASE_INTERVAL: Duration = Duration::from_secs(2);
+const RELEASE_PASSES_PER_STEP: u32 = 4;
+const RELEASE_PASSES: u32 = 32;
 const PAGE_OBJECTS: usize = 500;
 /// An empty object whose age tells runs when the last of them collected garbage.
 const STAMP: &str = "collected";
@@ -88,12 +96,44 @@ impl Content {
         Ok(())
     }
 
-    /// Starts a collection soon. An offline server is about to exit, and so collects at once.
-    pub(crate) async fn request_collection(&self) {
+    /// Starts a collection soon, after a deletion in one namespace or in all. An offline server is
+    /// about to exit, and so collects at once.
+    pub(crate) async fn request_collection(self: &Arc<Self>, namespace: Option<&str>) {
         if self.is_offline() {
-            Box::pin(self.collect_garbage()).await;
-        } else {
-            self.collection_requests.notify_one();
+            return Box::pin(self.collect_garbage()).await;
+        }
+        self.collection_requests.notify_one();
+        self.reports.invalidate();
+        // Only then does this process see every upload.
+        if self.options.mode == HistoryMode::Server && !self.is_remote() {
+            let now = self.storage.now();
+            for directory in self.own.list_children().await.unwrap_or_default() {
+                if namespace.is_none_or(|name| name == split_directory(&directory).0) {
+                    self.deletions.lock().insert(directory.clone(), now);
+                    tokio::spawn(Self::release(Arc::downgrade(self), directory, now));
+                }
+            }
+        }
+    }
+
+    /// Frees the unused content of a member or a removed namespace without the usual grace period.
+    /// It repeats, because an upload or a terminating Pod can still need some of it.
+    async fn release(content: Weak<Self>, directory: String, deleted_at: Timestamp) {
+        for pass in 0..RELEASE_PASSES {
+            let Some(content) = content.upgrade() else { return };
+            let turn = content.release_turn.lock().await;
+            let is_newest = content.deletions.lock().get(&directory) == Some(&deleted_at);
+            let is_member = content.is_member(split_directory(&directory).0).await.unwrap_or(false);
+            if !is_newest || !(is_member || content.is_removed(&directory).await.unwrap_or(false)) {
+                return;
+            }
+            let repository = content.open_repository(&directory);
+            // The ordinary collection logs any lasting failure.
+            let _ = content.collect_repository(&directory, &repository, Some(deleted_at)).await;
+            content.reports.invalidate();
+            drop(turn);
+            drop(content);
+            sleep(RELEASE_INTERVAL * (1 << (pass / RELEASE_PASSES_PER_STEP))).await;
         }
     }
 
@@ -121,7 +161,7 @@ impl Content {
             Vec::new()
         });
         for (directory, repository) in repositories {
-            if let Err(error) = self.collect_repository(&directory, &repository).await {
+            if let Err(error) = self.collect_repository(&directory, &repository, None).await {
                 let namespace = split_directory(&directory).0;
                 tracing::warn!(namespace, %error, "failed to remove unused files and images");
             }
@@ -144,19 +184,32 @@ impl Content {
         Ok(repositories)
     }
 
-    async fn collect_repository(&self, directory: &str, repository: &Repository) -> ApiResult<()> {
+    /// Returns whether the namespace of a repository is gone.
+    async fn is_removed(&self, directory: &str) -> ApiResult<bool> {
         let (namespace, uid) = split_directory(directory);
-        let is_removed =
-            uid.is_some() && find_namespace_uid(&self.storage, namespace).await?.as_deref() != uid;
+        Ok(uid.is_some() && find_namespace_uid(&self.storage, namespace).await?.as_deref() != uid)
+    }
+
+    /// `deleted_at` makes it a [release](Repository::start_release).
+    async fn collect_repository(
+        &self,
+        directory: &str,
+        repository: &Repository,
+        deleted_at: Option<Timestamp>,
+    ) -> ApiResult<()> {
+        let (namespace, uid) = split_directory(directory);
+        let is_removed = self.is_removed(directory).await?;
         if is_removed {
             self.repositories.lock().remove(directory);
             for tag in repository.list_tags().await? {
                 repository.delete_tag(&Tag::compute_id(&tag.name)).await?;
             }
         }
-        let Some(mut collection) = repository.start_collection(self.storage.now()).await? else {
-            return Ok(());
+        let collection = match deleted_at {
+            Some(time) => repository.start_release(time, self.storage.now()).await?,
+            None => repository.start_collection(self.storage.now()).await?,
         };
+        let Some(mut collection) = collection else { return Ok(()) };
         // In this order, because a Job is recorded before it is removed.
         if !is_removed {
             let scope = (namespace != SHARED_NAMESPACE).then_some(namespace);

@@ -3,20 +3,23 @@
 //! A server keeps a namespace's repository in `CLUSTER_UID/NAME.UID`, so that neither a later
 //! namespace nor another cluster shares it. All runs of a data directory share `local/NAME`.
 
+mod budgets;
 mod collector;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use piecework_api::{kinds, meta, status::Status};
 use piecework_content::{Bucket, Error, Repository, api};
 use tokio::sync::Notify;
 
+use self::budgets::{ReportCache, compute_allowance};
 use crate::{
     error::{ApiError, ApiResult},
     history::{History, HistoryMode},
-    identity::{Identity, is_superuser},
-    storage::{Storage, lookup},
+    identity::{Identity, is_superuser, node_name},
+    storage::{Storage, cache::DecodedObject, lookup},
 };
 
 const LOCAL: &str = "local";
@@ -30,7 +33,7 @@ pub struct ContentOptions {
     /// Whether other servers may share the cluster. Nothing is then stored without a `bucket`.
     pub has_peers: bool,
     pub mode: HistoryMode,
-    /// The limit of each namespace.
+    /// The limit of each namespace that is not a team member's.
     pub quota_bytes: Option<u64>,
 }
 
@@ -44,6 +47,11 @@ pub(crate) struct Content {
     /// By directory in `own`.
     repositories: Mutex<BTreeMap<String, Repository>>,
     collection_requests: Arc<Notify>,
+    /// When each repository that is being released last lost a reference.
+    deletions: Mutex<BTreeMap<String, Timestamp>>,
+    /// Held during each pass of a release.
+    release_turn: tokio::sync::Mutex<()>,
+    reports: ReportCache,
 }
 
 impl Content {
@@ -63,6 +71,9 @@ impl Content {
             history,
             repositories: Mutex::default(),
             collection_requests: Arc::default(),
+            deletions: Mutex::default(),
+            release_turn: Default::default(),
+            reports: ReportCache::default(),
         })
     }
 
@@ -82,7 +93,7 @@ impl Content {
 
     /// Returns the content of a namespace, with that of all the records that `caller` sees in it.
     pub(crate) async fn resolve(
-        &self,
+        self: &Arc<Self>,
         caller: &Identity,
         namespace: &str,
     ) -> ApiResult<Repository> {
@@ -96,7 +107,9 @@ impl Content {
         } else {
             namespace.to_owned()
         };
-        Ok(self.open_repository(&directory).with_sources(sources).with_time(self.storage.now()))
+        let repository = self.open_repository(&directory).with_sources(sources);
+        let Some(member) = self.find_member(namespace).await? else { return Ok(repository) };
+        Ok(repository.with_allowance(compute_allowance(&member, node_name(caller).is_some())))
     }
 
     /// Returns whether the content is in a bucket, which can fail while the server works.
@@ -138,9 +151,13 @@ fn split_directory(directory: &str) -> (&str, Option<&str>) {
     directory.split_once('.').map_or((directory, None), |(name, uid)| (name, Some(uid)))
 }
 
-async fn find_namespace_uid(storage: &Storage, name: &str) -> ApiResult<Option<String>> {
+async fn find_namespace(storage: &Storage, name: &str) -> ApiResult<Option<Arc<DecodedObject>>> {
     let kind = kinds::by_kind("v1", "Namespace").ok_or(ApiError::PageNotFound)?;
-    let namespace = lookup::find(storage, kind, None, name).await?;
+    lookup::find(storage, kind, None, name).await
+}
+
+async fn find_namespace_uid(storage: &Storage, name: &str) -> ApiResult<Option<String>> {
+    let namespace = find_namespace(storage, name).await?;
     Ok(namespace.map(|namespace| meta::uid(&namespace.object).to_owned()))
 }
 

@@ -35,11 +35,12 @@ pub(super) async fn route(
         return Err(Status::bad_request("content is served only by namespace").into());
     };
     let name = path.name.as_deref().map(str::parse::<Digest>).transpose()?;
+    let permit = exchange.throttle.open_stream()?;
+    let mut repository = content.resolve(&exchange.request.caller, namespace).await?;
     if matches!(verb, Verb::Create | Verb::Update) {
         content.check_writable()?;
+        repository = repository.start_request(exchange.state.storage.now());
     }
-    let permit = exchange.throttle.open_stream()?;
-    let repository = content.resolve(&exchange.request.caller, namespace).await?;
     let no_such_tag = || build_not_found_error(format!("namespace {namespace} has no such tag"));
     let is_tag = std::ptr::eq(&*path.kind, &TAG);
     let response = match (verb, name) {
@@ -67,7 +68,7 @@ pub(super) async fn route(
             if !repository.delete_tag(&id).await? {
                 return Err(no_such_tag());
             }
-            content.request_collection().await;
+            content.request_collection(Some(namespace)).await;
             Response::new(Body::empty())
         }
         (Verb::List, None) => build_json(StatusCode::OK, &repository.limits().await?),
@@ -90,7 +91,7 @@ pub(super) async fn route(
             let (size, stream) = receive_blob(exchange, body)?;
             let stored = repository.put(&digest, size, stream).await;
             if matches!(stored, Err(Error::Full(_))) {
-                content.request_collection().await;
+                content.request_collection(Some(namespace)).await;
             }
             stored.map(|()| Response::new(Body::empty()))?
         }

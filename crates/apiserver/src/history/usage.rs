@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use piecework_api::{
     kinds::Kind,
     meta,
-    usage::{UsageReport, charge_pod, holds_capacity},
+    usage::{UsageReport, charge_pod, find_finish, holds_capacity},
 };
 use piecework_history::{Archive, PodCharge};
 use piecework_json::Value;
@@ -44,7 +44,10 @@ impl History {
         {
             return None;
         }
-        let charge = build_charge(new.unwrap_or(old), self.storage.now())?;
+        // Reports have counted the Pod until now, unless it finished while this server was down.
+        let pod = new.unwrap_or(old);
+        let finish = find_finish(pod).filter(|time| time.as_second() < self.started_at.as_second());
+        let charge = build_charge(pod, finish.unwrap_or(self.storage.now()))?;
         let prefix = self.build_charge_prefix();
         if self.storage.store.usage(&prefix).in_directory >= MAX_PENDING_BYTES {
             self.executor.note_loss();
@@ -98,6 +101,7 @@ impl History {
     pub(crate) async fn report_usage(
         &self,
         since: Timestamp,
+        until: Timestamp,
         with_local: bool,
     ) -> ApiResult<UsageReport> {
         let (now, mut running) = (self.storage.now(), Vec::<PodCharge>::new());
@@ -105,8 +109,9 @@ impl History {
         self.visit_pods(HOLDING, |pod| running.extend(build_charge(&pod, now))).await?;
         // A full disk must not prevent reading. The executor has a warning for the reader.
         let _ = self.archive_charges().await;
-        let report =
-            move |archive: &Archive| archive.report_usage(since, now, &running, with_local);
+        let report = move |archive: &Archive| {
+            archive.report_usage(since, until.min(now), &running, with_local)
+        };
         self.executor.run(Pool::Scan, report).await
     }
 

@@ -122,6 +122,9 @@ pub(crate) async fn remove(
         {
             Ok(committed) => {
                 keys::set_revision(&mut after, committed.revision);
+                if removed {
+                    registry.admission.observe_removal(kind, &object).await;
+                }
                 match registry.history.get() {
                     Some(history) if removed => {
                         history.observe_removal(kind, &current, committed.revision).await

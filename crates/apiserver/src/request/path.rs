@@ -178,7 +178,8 @@ fn parse_resource(served: &KindSet, group: &str, version: &str, rest: &[&str]) -
     }
     let unstored = kinds::METRICS_KINDS
         .iter()
-        .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::USAGE, &kinds::BLOB, &kinds::TAG])
+        .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::STORAGE, &kinds::USAGE])
+        .chain([&kinds::BLOB, &kinds::TAG])
         .find(|kind| (&*kind.group, &*kind.version, &*kind.plural) == (group, version, *plural));
     let Some(kind) =
         unstored.map(KindRef::from).or_else(|| served.by_resource(group, version, plural))

@@ -593,6 +593,34 @@ async fn usage_counts_each_bound_pod_once_despite_a_failing_archive() {
 }
 
 #[tokio::test]
+async fn usage_never_falls_when_a_pod_ends_after_its_containers() {
+    use piecework_api::usage::{PATH, UsageReport};
+
+    let (server, _) = server_with_archive().await;
+    let mut pod = pod("p");
+    pod["spec"]["nodeName"] = json!("node");
+    pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
+    server.post(PODS, &pod).await.expect(201);
+    let sum_seconds = async |query: &str| {
+        let reply = server.get(&format!("{PATH}{query}")).await;
+        let report: UsageReport = serde_json::from_str(&reply.text).unwrap();
+        report.items.iter().map(|row| row.requested["cpu"]).sum::<f64>()
+    };
+    *server.now.lock() = "2026-01-01T02:00:00Z".parse().unwrap();
+    assert_eq!(sum_seconds("").await, 7200.0);
+    let state = json!({"terminated": {"exitCode": 0, "finishedAt": "2026-01-01T00:00:03Z"}});
+    let status =
+        json!({"phase": "Succeeded", "containerStatuses": [{"name": "c", "state": state}]});
+    server.merge(&format!("{PODS}/p/status"), &json!({"status": status})).await.expect(200);
+    assert_eq!(sum_seconds("").await, 7200.0);
+
+    *server.now.lock() = "2026-02-01T00:00:00Z".parse().unwrap();
+    assert_eq!(sum_seconds("?until=2026-01-01T00:30:00Z").await, 1800.0);
+    assert_eq!(sum_seconds("?since=2026-01-01T00:30:00Z&until=2026-01-02T00:00:00Z").await, 5400.0);
+    server.get(&format!("{PATH}?until=soon")).await.expect(400);
+}
+
+#[tokio::test]
 async fn forged_times_are_charged_only_within_the_life_of_the_job() {
     let (server, archive) = server_with_archive().await;
     let uid = get_uid(&server.post(JOBS, &job("forger")).await.expect(201));

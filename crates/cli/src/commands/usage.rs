@@ -1,12 +1,18 @@
-//! The `usage` command: CPU, memory and GPU hours by user and namespace (spec/usage.md 4).
+//! The `usage` command: compute hours by user and namespace, and storage (spec/usage.md 4).
 
 use std::collections::BTreeMap;
 
 use clap::Args;
-use piecework_api::usage::{HOUR_SECONDS, UsageRow, is_gpu};
+use piecework_api::usage::{
+    HOUR_SECONDS, UsageRow, is_gpu,
+    storage::{MemberStorage, StorageKind},
+};
 use piecework_client::untyped::Failure;
-use piecework_explain::text::neutralize;
-use piecework_jobs::{history::HistoryClient, usage::fetch};
+use piecework_explain::text::{format_bytes, neutralize};
+use piecework_jobs::{
+    history::HistoryClient,
+    usage::{fetch, fetch_storage},
+};
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
 
@@ -31,11 +37,14 @@ How busy GPUs were is not measured.";
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   piecework usage --since 7d
-  piecework usage --since 2026-01-01 -o csv")]
+  piecework usage --since 2026-01-01 --until 2026-02-01 -o csv")]
 pub struct UsageOptions {
     /// The start of the period: a duration before now, a date in UTC or an RFC 3339 time.
     #[arg(long, value_name = "TIME", default_value = "30d")]
     pub since: Since,
+    /// The end of the period, in the same forms. A date means its start [default: now].
+    #[arg(long, value_name = "TIME")]
+    pub until: Option<Since>,
     /// Show only this namespace.
     #[arg(short, long)]
     pub namespace: Option<String>,
@@ -54,33 +63,86 @@ pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failu
         let message = "this server records no usage, because it keeps no Job history";
         return Err(Failure::Rejected(message.into()));
     }
-    let (terminal, since) = (&context.terminal, options.since.resolve(context.clock.now()));
+    let terminal = &context.terminal;
+    let now = context.clock.now();
+    let since = options.since.resolve(now);
+    let until = options.until.map(|until| until.resolve(now));
+    let mut period = format!("since {since:.0}");
+    if let Some(until) = until {
+        if until <= since {
+            return Err(Failure::usage(format!("--until must be after --since, {since:.0}")));
+        }
+        period += &format!(" and before {until:.0}");
+    }
+    let is_selected = |name: &String| options.namespace.as_ref().is_none_or(|only| only == name);
     let mut totals = BTreeMap::<(String, String), UsageRow>::new();
-    for row in fetch(&context.client, since).await?.items {
-        if options.namespace.as_ref().is_none_or(|namespace| *namespace == row.namespace) {
+    for row in fetch(&context.client, since, until).await?.items {
+        if is_selected(&row.namespace) {
             let key = (row.user.clone(), row.namespace.clone());
             totals.entry(key).and_modify(|total| total.absorb(&row)).or_insert(row);
         }
     }
     let rows = Vec::from_iter(totals.into_values());
+    let mut members = fetch_storage(&context.client).await?.items;
+    members.retain(|member| is_selected(&member.namespace));
     match options.output {
         Some(TableFormat::Json) => {
-            let items = Vec::from_iter(rows.iter().map(build_object));
-            let report = json!({"since": format!("{since:.0}"), "items": items});
+            let report = json!({
+                "since": format!("{since:.0}"),
+                "until": format!("{:.0}", until.unwrap_or(now)),
+                "items": Vec::from_iter(rows.iter().map(build_object)),
+                "storage": Vec::from_iter(members.iter().map(build_storage_object)),
+            });
             terminal.write_line(format_pretty(&report).trim_end())?;
         }
-        Some(TableFormat::Csv) => terminal.write_line(&format_csv(&rows)?)?,
-        Some(TableFormat::Table) | None if rows.is_empty() => {
-            terminal.write_stderr_line(&format!("No usage since {since:.0}."))
-        }
+        Some(TableFormat::Csv) => terminal.write_line(&format_csv(rows, &members)?)?,
         Some(TableFormat::Table) | None => {
-            terminal.write(format_table(rows).as_bytes())?;
-            terminal.write_stderr_line(&format!(
-                "\nCore hours, GiB hours and GPU hours since {since:.0}.\n{LEGEND}"
-            ));
+            if rows.is_empty() {
+                terminal.write_stderr_line(&format!("No usage {period}."));
+            } else {
+                terminal.write(format_table(rows).as_bytes())?;
+                terminal.write_stderr_line(&format!(
+                    "\nCore hours, GiB hours and GPU hours {period}.\n{LEGEND}"
+                ));
+            }
+            if !members.is_empty() {
+                terminal.write(format!("\n{}", format_storage_table(&members)).as_bytes())?;
+            }
         }
     }
     Ok(())
+}
+
+/// Returns the name and the bytes of each column of a member's storage.
+fn list_storage_columns(member: &MemberStorage) -> Vec<(&'static str, u64)> {
+    let sums = member.sum_by_kind();
+    let kinds = StorageKind::ALL.map(|kind| (kind.name(), sums.get(&kind).copied().unwrap_or(0)));
+    [("stored", member.used_bytes()), ("budget", member.budget_bytes)]
+        .into_iter()
+        .chain(kinds)
+        .collect()
+}
+
+fn build_storage_object(member: &MemberStorage) -> Value {
+    let mut object = json!({"namespace": member.namespace});
+    for (name, bytes) in list_storage_columns(member) {
+        object[format!("{name}_bytes")] = json!(bytes);
+    }
+    object
+}
+
+fn format_storage_table(members: &[MemberStorage]) -> String {
+    let mut text = "NAMESPACE".to_owned();
+    for (name, _) in list_storage_columns(&MemberStorage::default()) {
+        text += &format!("\t{}", name.to_uppercase());
+    }
+    for member in members {
+        text += &format!("\n{}", neutralize(&member.namespace));
+        for (_, bytes) in list_storage_columns(member) {
+            text += &format!("\t{}", format_bytes(bytes));
+        }
+    }
+    align(&text)
 }
 
 /// Returns the amounts of [`COLUMNS`]. `None` means that nothing was measured.
@@ -105,13 +167,28 @@ fn build_object(row: &UsageRow) -> Value {
     object
 }
 
-fn format_csv(rows: &[UsageRow]) -> Result<String, Failure> {
-    let mut lines = vec![format!("user,namespace,{}", COLUMNS.map(|(_, name)| name).join(","))];
-    for row in rows {
+/// A member's storage is in the first row of their namespace, which is added if they used nothing.
+fn format_csv(mut rows: Vec<UsageRow>, members: &[MemberStorage]) -> Result<String, Failure> {
+    let mut header = format!("user,namespace,{}", COLUMNS.map(|(_, name)| name).join(","));
+    let columns = members.first().map(list_storage_columns).unwrap_or_default();
+    header.extend(columns.iter().map(|(name, _)| format!(",{name}_bytes")));
+    let mut storage = BTreeMap::new();
+    for member in members {
+        storage.insert(&member.namespace, list_storage_columns(member));
+        if rows.iter().all(|row| row.namespace != member.namespace) {
+            rows.push(UsageRow { namespace: member.namespace.clone(), ..UsageRow::default() });
+        }
+    }
+    let mut lines = vec![header];
+    for row in &rows {
         let mut cells = vec![row.user.clone(), row.namespace.clone()];
         for hours in compute_hours(row) {
             cells.push(hours.map(|hours| format!("{hours:.6}")).unwrap_or_default());
         }
+        let width = cells.len() + columns.len();
+        let stored = storage.remove(&row.namespace).unwrap_or_default();
+        cells.extend(stored.iter().map(|(_, bytes)| bytes.to_string()));
+        cells.resize(width, String::new());
         lines.push(format_record(&cells)?);
     }
     Ok(lines.join("\n"))

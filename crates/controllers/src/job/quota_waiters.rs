@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use parking_lot::Mutex;
-use piecework_api::admission::quota::QuotaError;
+use piecework_api::{admission::quota::QuotaError, usage::storage::BUDGET_RESOURCE};
 use piecework_client::{informer::Delta, workqueue::Workqueue};
 use piecework_reconcile::job::pods::has_terminated;
 use tokio::time::Instant;
@@ -77,6 +77,8 @@ impl WaitList {
         let (position, rejections) = previous
             .map_or((self.next_position, 0), |previous| (previous.position, previous.rejections));
         self.next_position += 1;
+        // No watch reports that storage was freed.
+        let rejections = if shortage == BUDGET_RESOURCE { rejections.min(1) } else { rejections };
         // Back off longer with more waiters, since the first success wakes the next Job anyway.
         let others: usize = in_namespace(&mut self.groups, namespace(key))
             .map(|group| group.asleep.len() + group.awake)

@@ -110,6 +110,18 @@ fn delay_grows_with_rejections_and_waiters() {
     assert_eq!(list.begin_sync("n/c", time), None, "the Job was changed");
 }
 
+#[test]
+fn job_over_the_storage_budget_keeps_retrying_soon() {
+    let message = QuotaError::OverBudget("namespace n uses 2Mi; delete it".into()).to_string();
+    let shortage = QuotaError::parse_shortage(&message).unwrap();
+    let now = Instant::now();
+    let mut list = WaitList::default();
+    for _ in 0..10 {
+        list.join("n/a", shortage, false, now);
+    }
+    assert_eq!(list.begin_sync("n/a", now), Some(Duration::from_secs(2)));
+}
+
 /// Each Job finishes immediately and frees the quota for the next.
 #[test]
 fn rejections_are_linear_in_jobs() {

@@ -1,5 +1,7 @@
 //! Measures the archive and executes the retention plan in short transactions.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use piecework_api::{history::JobOutcome, sweep::Continuation};
 
@@ -18,8 +20,10 @@ use crate::{
 
 /// The size of a database without records, in bytes, which does not count towards the limit.
 const EMPTY_DATABASE_BYTES: u64 = 144 * 1024;
-/// The approximate size of a record's columns and index entries, in bytes.
-const RECORD_BYTES: i64 = 400;
+/// The bytes of a record with its attempts and output. Columns and index entries take about 400.
+const RECORD_BYTES: &str = "400 + octet_length(snapshot) + attempt_bytes
+    + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
+    + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0)";
 /// The most outputs that one transaction drops. Erasing them takes as much space in the WAL.
 const BATCH_OUTPUTS: usize = 16;
 
@@ -92,18 +96,17 @@ fn measure_candidates(
 /// Omits undecodable records, which retention leaves alone. `ended_by`, in Unix microseconds,
 /// selects the sweeps that had ended by then, or that have such a record without items.
 fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Result<Vec<JobUsage>> {
-    let sql = r#"SELECT id, ended, snapshot,
-            ?1 + length(snapshot) + attempt_bytes
-                + coalesce((SELECT length(data) FROM manifests WHERE job = jobs.id), 0)
-                + coalesce((SELECT sum(length(data)) FROM inputs WHERE job = jobs.id), 0),
+    let sql = format!(
+        r#"SELECT id, ended, snapshot, {RECORD_BYTES},
             (SELECT coalesce(sum(size), 0) FROM outputs WHERE job = jobs.id), run,
-            coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{}')
-        FROM jobs WHERE NOT removed AND (?2 IS NULL OR coalesce(rerun_of, uid) IN (
-            SELECT coalesce(rerun_of, uid) FROM jobs WHERE ended <= ?2
+            coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{{}}')
+        FROM jobs WHERE NOT removed AND (?1 IS NULL OR coalesce(rerun_of, uid) IN (
+            SELECT coalesce(rerun_of, uid) FROM jobs WHERE ended <= ?1
                 AND (snapshot GLOB '*"items":0*' OR namespace || coalesce(rerun_of, uid) NOT IN (
                     SELECT namespace || rerun_of FROM jobs
-                    WHERE rerun_of IS NOT NULL AND (ended IS NULL OR ended > ?2)))))"#;
-    let jobs = db.query_all(sql, (RECORD_BYTES, ended_by), |row| {
+                    WHERE rerun_of IS NOT NULL AND (ended IS NULL OR ended > ?1)))))"#
+    );
+    let jobs = db.query_all(&sql, [ended_by], |row| {
         let Ok(Json(JobSnapshot { record, ends_with_job, .. })) = row.get(2) else {
             return Ok(None);
         };
@@ -136,6 +139,15 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
         job.is_leased = !leases::list(db, job.id, now)?.is_empty();
     }
     Ok(jobs)
+}
+
+pub(crate) fn measure_namespaces(db: &Connection) -> Result<BTreeMap<String, u64>> {
+    let sql = format!(
+        "SELECT namespace_uid, sum({RECORD_BYTES}) FROM jobs
+         WHERE NOT removed AND namespace_uid IS NOT NULL GROUP BY namespace_uid"
+    );
+    let sizes: Vec<(String, i64)> = db.query_all(&sql, [], |row| row.try_into())?;
+    Ok(sizes.into_iter().map(|(uid, bytes)| (uid, bytes.unsigned_abs())).collect())
 }
 
 /// Returns the size of all records on disk, or `None` while that includes removed ones.

@@ -31,6 +31,9 @@ pub struct LeaseRequest {
     /// The [`ItemIndexes`] whose output the reader no longer needs, or empty.
     #[serde(default)]
     pub delivered: String,
+    /// Whether the Job's owner has no room for more. Only the server sets it.
+    #[serde(skip)]
+    pub is_over_budget: bool,
 }
 
 impl Archive {
@@ -63,6 +66,7 @@ impl Archive {
         let (job, bytes, limit): (i64, i64, Option<i64>) =
             row.ok_or_else(|| Error::NotFound(format!("Job {job_uid}")))?;
         let limit = limit.map_or(self.retention().max_bytes, i64::unsigned_abs);
+        let limit = if request.is_over_budget { limit.min(SMALL_JOB_BYTES) } else { limit };
         let disk = self.database.directory.as_deref().map(measure_free_space).transpose()?;
         let free = disk.unwrap_or(u64::MAX);
 

@@ -6,7 +6,7 @@ mod policy;
 
 use std::{io, path::Path, time::Duration};
 
-pub(crate) use applier::apply;
+pub(crate) use applier::{apply, measure_namespaces};
 pub use leases::LeaseRequest;
 use piecework_fs::private;
 use serde::{Deserialize, Serialize};

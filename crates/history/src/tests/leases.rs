@@ -3,7 +3,8 @@
 use super::*;
 
 fn lease(archive: &Archive, reader: &str, seconds: u64, delivered: &str) -> Result<()> {
-    let request = LeaseRequest { reader: reader.into(), seconds, delivered: delivered.into() };
+    let (reader, delivered) = (reader.into(), delivered.into());
+    let request = LeaseRequest { reader, seconds, delivered, is_over_budget: false };
     archive.update_lease(&Scope::ALL, "a", &request, NOW)
 }
 
@@ -50,4 +51,22 @@ fn leases_are_bounded_and_early_renewals_write_nothing() {
     archive.database.with_writer(|db| db.execute("PRAGMA query_only = ON", [])).unwrap();
     lease(&archive, "0", 100, "0-9").unwrap();
     lease(&archive, "0", 120, "0-9").unwrap_err();
+}
+
+#[test]
+fn leased_output_counts_for_its_namespace_until_it_is_delivered_over_the_budget() {
+    let (_directory, archive) = open(u64::MAX);
+    add(&archive, "a", []);
+    lease(&archive, "run", 60, "").unwrap();
+    start_upload(&archive, "a", 0, &vec![7; 5 << 20]).commit().unwrap();
+    let measure = || archive.measure_namespaces().unwrap().into_values().sum::<u64>();
+    lease(&archive, "run", 60, "0").unwrap();
+    assert!(measure() > 5 << 20);
+
+    let (reader, delivered) = ("run".into(), "0".into());
+    let request = LeaseRequest { reader, seconds: 60, delivered, is_over_budget: true };
+    archive.update_lease(&Scope::ALL, "a", &request, NOW).unwrap();
+    assert!((1..10_000).contains(&measure()));
+    archive.purge(&["a".into()]).unwrap();
+    assert_eq!(measure(), 0);
 }

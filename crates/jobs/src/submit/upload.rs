@@ -166,11 +166,6 @@ impl Upload {
     fn explain(&self, error: &Error) -> Failure {
         let largest = self.scan.selection.list_largest(Entry::size);
         let reason = match error {
-            Error::OverQuota { available_bytes } => {
-                let left = format_bytes(*available_bytes);
-                let problem = format!("only {left} is left of the namespace's quota");
-                describe_excess(&problem, &largest, format_bytes)
-            }
             Error::TooLarge | Error::Store(piecework_content::Error::Full(_)) => {
                 describe_excess(error, &largest, format_bytes)
             }

@@ -257,7 +257,7 @@ async fn report_alone(
     let journal = output.journal.clone();
     let bytes = output.frames.end - output.frames.start;
     match reporter.store(&report, bytes, move || output.open()).await {
-        Err(RequestError::NoRoom) if journal.get(Slot::Delivered) == 1 => {
+        Err(RequestError::NoRoom(_)) if journal.get(Slot::Delivered) == 1 => {
             attempt.output = OutputState::Dropped;
             reporter.store_many(job, &[(attempt, Vec::new())]).await
         }

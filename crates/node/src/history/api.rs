@@ -28,8 +28,9 @@ pub enum RequestError {
     /// Repeating the request would not help.
     #[error("{0}")]
     Rejected(String),
-    #[error("the disk of the server's history is full")]
-    NoRoom,
+    /// The history's disk or a member's storage budget is full.
+    #[error("{0}")]
+    NoRoom(String),
     #[error("{0}")]
     Transient(String),
     #[error("no response within {0:?}")]
@@ -132,7 +133,7 @@ async fn send(
     }
     let text = serde_json::from_slice::<Status>(&body).map_or(text, |error| error.message.into());
     match status {
-        StatusCode::INSUFFICIENT_STORAGE => Err(RequestError::NoRoom),
+        StatusCode::INSUFFICIENT_STORAGE => Err(RequestError::NoRoom(text.into_owned())),
         StatusCode::GONE => Err(RequestError::Gone),
         StatusCode::BAD_REQUEST
         | StatusCode::FORBIDDEN

@@ -169,7 +169,10 @@ impl Reporter {
         let permit = timeout(HISTORY_REQUEST_TIMEOUT, self.permits.acquire()).await;
         if permit.is_ok() && self.state() != ServerState::Failing {
             let Err(error) = delivery.await else { return };
-            if self.replace_state(ServerState::Failing) != ServerState::Failing {
+            // One member's full budget must not send the reports of others to the spool.
+            if !matches!(error, RequestError::NoRoom(_))
+                && self.replace_state(ServerState::Failing) != ServerState::Failing
+            {
                 tracing::warn!(%error, "failed to report to the Job history; will retry");
             }
         }

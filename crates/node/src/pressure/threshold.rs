@@ -73,6 +73,14 @@ impl Thresholds {
             .filter(|(threshold, observed)| threshold.is_met(*observed))
     }
 
+    /// Returns the free bytes below which a disk of `capacity` bytes meets a threshold.
+    pub fn compute_disk_reserve(&self, capacity: u64) -> u64 {
+        let signals = [Signal::NodeDiskAvailable, Signal::ImageDiskAvailable];
+        let thresholds = self.0.iter().filter(|threshold| signals.contains(&threshold.signal));
+        let capacity = capacity.try_into().unwrap_or(i64::MAX);
+        thresholds.map(|threshold| threshold.amount(capacity).unsigned_abs()).max().unwrap_or(0)
+    }
+
     /// Removes the thresholds for disk space and inodes.
     pub fn ignore_disks(&mut self) {
         self.0.retain(|threshold| !threshold.signal.is_disk());

@@ -113,7 +113,7 @@ impl BatchRead {
                 || context.evictions.borrow().contains_key(&job_pod.uid)
                 || (self.container.failed
                     && spec::has_work_directory(&pod, &self.container.container));
-            let has_no_room = matches!(error, RequestError::NoRoom);
+            let has_no_room = matches!(error, RequestError::NoRoom(_));
             if (has_no_room && should_make_room)
                 || grace_period_end.is_some_and(|end| end.0 <= context.clock.now())
             {

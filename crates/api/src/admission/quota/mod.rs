@@ -14,6 +14,7 @@ use crate::{
     meta,
     quality_of_service::QualityOfService,
     quantity::{self, Quantity},
+    usage::storage::BUDGET_RESOURCE,
 };
 
 /// Core resources that a quota may name without the `count/` prefix.
@@ -61,12 +62,21 @@ pub enum QuotaError {
     /// Containers omit a request or limit that the quota restricts.
     #[error("failed quota: {quota}: must specify {}", .missing.join("; "))]
     MissingResources { quota: String, missing: Vec<String> },
+    /// A team member is over their storage budget. The text says what to delete.
+    #[error("exceeded quota: {BUDGET_RESOURCE}; {0}")]
+    OverBudget(String),
 }
 
 impl QuotaError {
-    /// Returns `NAME, requested: AMOUNTS` from a message that quotes [`Self::Exceeded`].
+    /// Returns `NAME, requested: AMOUNTS` from a message that quotes [`Self::Exceeded`], or
+    /// [`BUDGET_RESOURCE`] from one that quotes [`Self::OverBudget`].
     pub fn parse_shortage(message: &str) -> Option<&str> {
-        message.split_once("exceeded quota: ")?.1.split(", used: ").next()
+        message.split_once("exceeded quota: ")?.1.split(", used: ").next()?.split(';').next()
+    }
+
+    /// Returns the text of an [`Self::OverBudget`] that a message quotes.
+    pub fn parse_over_budget(message: &str) -> Option<&str> {
+        Some(message.split_once(&Self::OverBudget(String::new()).to_string())?.1)
     }
 
     /// Returns the quota's name from a message that quotes [`Self::Exceeded`].

@@ -17,8 +17,9 @@ use http::Response;
 use jiff::Timestamp;
 use piecework_api::{
     history::JobRecord,
-    kinds::{JOB_RECORD, USAGE},
+    kinds::{JOB_RECORD, STORAGE, USAGE},
     status::{Cause, Status},
+    usage::storage::StorageKind,
 };
 use piecework_history::{PageRequest, Scope};
 
@@ -47,6 +48,9 @@ pub(super) async fn route(
         return Err(Status::failure(404, "NotFound", "this server keeps no history").into());
     };
     let request = &HistoryRequest { exchange, history, namespace: path.namespace.as_deref() };
+    if std::ptr::eq(&*path.kind, &STORAGE) && verb == Verb::List {
+        return usage::report_storage(request).await;
+    }
     let is_purge = matches!(verb, Verb::Delete | Verb::DeleteCollection);
     let reads = is_purge || matches!(verb, Verb::Get | Verb::List);
     let gaps = if reads { history.pull_from_peers().await } else { Vec::new() };
@@ -62,7 +66,7 @@ pub(super) async fn route(
     if is_purge && result.is_ok() {
         history.flush_to_peers().await;
         if let Some(content) = exchange.state.registry.admission.content.get() {
-            content.request_collection().await;
+            content.request_collection(request.namespace).await;
         }
     }
     result
@@ -74,7 +78,7 @@ async fn dispatch(
     verb: Verb,
     body: Body,
 ) -> ApiResult<Response<Body>> {
-    if std::ptr::eq(&*path.kind, &USAGE) {
+    if std::ptr::eq(&*path.kind, &USAGE) || std::ptr::eq(&*path.kind, &STORAGE) {
         return match verb {
             Verb::List => usage::report(request).await,
             _ => Err(Status::method_not_allowed(verb.name(), &path.kind).into()),
@@ -143,6 +147,16 @@ impl HistoryRequest<'_> {
     fn parse_number(&self, name: &str) -> ApiResult<Option<u32>> {
         let number = self.get_parameter(name).map(|text| text.parse()).transpose();
         Ok(number.map_err(|_| Status::bad_request(format!("{name} must be a whole number")))?)
+    }
+
+    /// Says what to delete if the namespace is a member's, and has no room for results. Pods do not
+    /// count, because the results come from there.
+    async fn describe_full_budget(&self) -> ApiResult<Option<String>> {
+        let content = self.exchange.state.registry.admission.content.get();
+        let Some((content, namespace)) = content.zip(self.namespace) else { return Ok(None) };
+        let member = content.find_member(namespace).await?;
+        let full = member.filter(|found| found.sum_without(StorageKind::Pods) > found.budget_bytes);
+        Ok(full.map(|member| member.describe()))
     }
 
     fn parse_page(&self) -> ApiResult<PageRequest> {

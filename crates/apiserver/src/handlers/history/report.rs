@@ -6,8 +6,12 @@ use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
     history::{Attempt, AttemptEntry, Page},
+    items::batch::BATCH_INDEXES_ANNOTATION,
     kinds::JOB_RECORD,
+    meta,
     status::Status,
+    team::read_annotation,
+    usage::holds_capacity,
 };
 use piecework_history::{Archive, AttemptSource, Error};
 use piecework_json::Value;
@@ -72,6 +76,11 @@ pub(super) async fn admit(
         let was_behind = history.executor.is_behind() || history.backlog.affects(uid);
         if verify_reporter(request, uid, attempt, pod.as_ref()).await? {
             if let Some(pod) = &pod {
+                if may_add_results(pod)
+                    && let Some(excess) = request.describe_full_budget().await?
+                {
+                    return Err(Status::failure(507, "InsufficientStorage", excess).into());
+                }
                 for entry in &mut group {
                     history.classify_report(pod, &mut entry.attempt).await?;
                 }
@@ -93,6 +102,16 @@ pub(super) async fn admit(
     }
     let job_name = any_pod.as_ref().and_then(pods::find_owner).map(|owner| owner.name.to_owned());
     Ok(AdmittedReport { entries, job_name, warnings })
+}
+
+/// Returns whether a member's Pod can have further attempts. Only such a Pod waits for room. The
+/// last result of any other just moves from its node to the history, and frees its capacity.
+fn may_add_results(pod: &Value) -> bool {
+    let is_batch = pod["metadata"]["annotations"][BATCH_INDEXES_ANNOTATION].is_string();
+    read_annotation(pod).is_some()
+        && holds_capacity(pod)
+        && !meta::is_deleting(pod)
+        && (is_batch || pod["spec"]["restartPolicy"] != "Never")
 }
 
 /// Adds `entries` to the Job's record, which must belong to the request's namespace.

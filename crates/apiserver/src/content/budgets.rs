@@ -1,0 +1,182 @@
+//! Measures what is stored for each member of a team, and finds their budgets (spec/team.md).
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use piecework_api::{
+    admission::quota::parse_hard_limits,
+    meta,
+    team::read_annotation,
+    usage::storage::{
+        BUDGET_RESOURCE, MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts, StorageKind,
+        StorageReport, compute_default_budget,
+    },
+};
+use piecework_content::{Allowance, BlobStore};
+use piecework_history::Archive;
+use piecework_json::Value;
+use tokio::time::{Instant, timeout};
+
+use super::{Content, find_namespace};
+use crate::{
+    error::ApiResult,
+    history::{HistoryMode, executor::Pool},
+    storage::lookup,
+};
+
+/// For how long a report is reused. One that was slow to make lasts longer.
+const MIN_REPORT_AGE: Duration = Duration::from_millis(500);
+const MAX_REPORT_AGE: Duration = Duration::from_secs(10);
+/// After this time, a request continues with the previous report.
+const MEASUREMENT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The latest [`StorageReport`].
+#[derive(Default)]
+pub(super) struct ReportCache {
+    report: Mutex<Arc<StorageReport>>,
+    /// Locked during a measurement.
+    expires_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
+    is_stale: AtomicBool,
+}
+
+impl ReportCache {
+    /// Makes the next request measure again.
+    pub(super) fn invalidate(&self) {
+        self.is_stale.store(true, Ordering::SeqCst);
+    }
+
+    fn find(&self, namespace: &str) -> Option<MemberStorage> {
+        self.report.lock().items.iter().find(|member| member.namespace == namespace).cloned()
+    }
+}
+
+impl Content {
+    /// Returns a recent report. A failing or hung archive or bucket makes it older.
+    pub(crate) async fn report_storage(self: &Arc<Self>) -> Arc<StorageReport> {
+        let refresh = async {
+            let mut expires_at = self.reports.expires_at.clone().lock_owned().await;
+            let is_stale = self.reports.is_stale.swap(false, Ordering::SeqCst);
+            if !is_stale && *expires_at > Some(Instant::now()) {
+                return;
+            }
+            let content = self.clone();
+            // A task, so that a slow measurement still serves later requests.
+            let measurement = tokio::spawn(async move {
+                let started = Instant::now();
+                match content.measure_members().await {
+                    Ok(items) => *content.reports.report.lock() = Arc::new(StorageReport { items }),
+                    Err(error) => tracing::debug!(%error, "failed to measure members' storage"),
+                }
+                let age = (started.elapsed() * 10).clamp(MIN_REPORT_AGE, MAX_REPORT_AGE);
+                *expires_at = Some(Instant::now() + age);
+            });
+            let _ = measurement.await;
+        };
+        if self.options.mode == HistoryMode::Server {
+            let _ = timeout(MEASUREMENT_TIMEOUT, refresh).await;
+        }
+        self.reports.report.lock().clone()
+    }
+
+    /// Returns the storage of a namespace, if it is a member's.
+    pub(crate) async fn find_member(
+        self: &Arc<Self>,
+        namespace: &str,
+    ) -> ApiResult<Option<MemberStorage>> {
+        if !self.is_member(namespace).await? {
+            return Ok(None);
+        }
+        if self.reports.find(namespace).is_none() {
+            self.reports.invalidate();
+        }
+        self.report_storage().await;
+        Ok(self.reports.find(namespace))
+    }
+
+    pub(super) async fn is_member(&self, namespace: &str) -> ApiResult<bool> {
+        let found = find_namespace(&self.storage, namespace).await?;
+        Ok(found.is_some_and(|found| read_annotation(&found.object).is_some()))
+    }
+
+    async fn measure_members(&self) -> ApiResult<Vec<MemberStorage>> {
+        let mut namespaces = lookup::list_objects(&self.storage, "v1", "Namespace", None).await?;
+        namespaces.retain(|namespace| read_annotation(&namespace.object).is_some());
+        let results = match self.history.as_ref().filter(|_| !namespaces.is_empty()) {
+            Some(history) => history.executor.run(Pool::Read, Archive::measure_namespaces).await,
+            None => Ok(BTreeMap::new()),
+        };
+        let results = results.ok();
+        let members =
+            namespaces.iter().map(|found| self.measure_member(&found.object, results.as_ref()));
+        let mut members = join_all(members).await.into_iter().collect::<ApiResult<Vec<_>>>()?;
+        for node in lookup::list_objects(&self.storage, "v1", "Node", None).await? {
+            let text = node.object["metadata"]["annotations"][NODE_ANNOTATION].as_str();
+            let mut held: NodeStorage =
+                text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+            for member in &mut members {
+                if let Some(amounts) = held.remove(&member.namespace) {
+                    member.nodes.insert(meta::name(&node.object).to_owned(), amounts);
+                }
+            }
+        }
+        if let Some(disk) = self.options.directory.measure_disk() {
+            // Some of it can be on other disks.
+            let held = members.iter().map(MemberStorage::used_bytes).fold(0, u64::saturating_add);
+            let held = held.min(disk.capacity.saturating_sub(disk.available));
+            for member in members.iter_mut().filter(|member| member.is_default_budget) {
+                member.budget_bytes = compute_default_budget(disk.capacity, disk.available, held);
+            }
+        }
+        Ok(members)
+    }
+
+    /// Finds a member's quota and what the server holds. What cannot be read keeps its last size.
+    async fn measure_member(
+        &self,
+        namespace: &Value,
+        results: Option<&BTreeMap<String, u64>>,
+    ) -> ApiResult<MemberStorage> {
+        let (name, uid) = (meta::name(namespace), meta::uid(namespace));
+        let mut server: StorageAmounts = self.reports.find(name).unwrap_or_default().server;
+        if let Some(results) = results {
+            server.insert(StorageKind::Results, results.get(uid).copied().unwrap_or_default());
+        }
+        let repository = self.open_repository(&format!("{name}.{uid}"));
+        if let Ok(limits) = repository.limits().await
+            && let Ok(tagged) = repository.measure_tagged().await
+        {
+            server.insert(StorageKind::Images, tagged.min(limits.used_bytes));
+            server.insert(StorageKind::Files, limits.used_bytes.saturating_sub(tagged));
+        }
+        let quotas = lookup::list_objects(&self.storage, "v1", "ResourceQuota", Some(name)).await?;
+        let budget = (quotas.iter())
+            .filter_map(|quota| parse_hard_limits(&quota.object).remove(BUDGET_RESOURCE))
+            .map(|limit| limit.value().unsigned_abs())
+            .min();
+        Ok(MemberStorage {
+            namespace: name.to_owned(),
+            budget_bytes: budget.unwrap_or(u64::MAX),
+            is_default_budget: budget.is_none(),
+            server,
+            nodes: BTreeMap::new(),
+        })
+    }
+}
+
+/// Returns what a member's budget leaves for their content. What a node sends is leaving its Pods,
+/// so those do not count then.
+pub(super) fn compute_allowance(member: &MemberStorage, is_from_node: bool) -> Allowance {
+    let used =
+        if is_from_node { member.sum_without(StorageKind::Pods) } else { member.used_bytes() };
+    let content = member.server.iter().filter(|(kind, _)| **kind != StorageKind::Results);
+    let others = used.saturating_sub(content.map(|(_, bytes)| bytes).sum());
+    Allowance { bytes: member.budget_bytes.saturating_sub(others), advice: member.describe() }
+}
