@@ -29,7 +29,7 @@ pub fn find_fault(context: &Context) -> Option<String> {
 }
 
 /// Interrupts a command that has failed to start if the node has a fault, so that another node can
-/// run it.
+/// run it. A temporary server has no other node, so there the command fails with the error.
 pub fn interrupt_if_faulty(context: &Context, pod: &Pod) {
     if is_command(&pod.metadata)
         && phase(pod) != "Running"
@@ -37,6 +37,7 @@ pub fn interrupt_if_faulty(context: &Context, pod: &Pod) {
     {
         let message = format!("node {} {fault}", context.facts.node_name);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        context.evict(uid, PodEviction { message, by_pressure: true });
+        let by_pressure = !context.devices.config.is_temporary;
+        context.evict(uid, PodEviction { message, by_pressure });
     }
 }
