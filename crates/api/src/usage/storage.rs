@@ -126,6 +126,7 @@ impl MemberStorage {
         if !amounts.is_empty() {
             text += &format!(" ({})", amounts.join(", "));
         }
+        kinds.dedup_by_key(|(kind, _)| kind.suggest_deletion());
         for (kind, _) in kinds.iter().take(2) {
             text += &format!("; to delete {}, run {}", kind.name(), kind.suggest_deletion());
         }
