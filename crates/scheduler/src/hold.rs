@@ -61,6 +61,24 @@ fn find_missing(need: &Amounts, node_info: &NodeInfo) -> Amounts {
     missing.collect()
 }
 
+/// Returns whether the needs cannot be met until one of the selected Pods ends.
+fn must_wait_for(
+    needs: &Needs<'_>,
+    node_infos: &NodeView<'_>,
+    selects: impl Fn(&Pod) -> bool,
+) -> bool {
+    let stays = |pod: &Pod| {
+        lifetime::is_service(pod) || (pod.metadata.deletion_timestamp.is_none() && selects(pod))
+    };
+    locate(needs, node_infos).any(|(need, node_info)| {
+        let mut total = need.clone();
+        for pod in node_info.placed.iter().filter(|pod| stays(pod)) {
+            Demand::from_pod(pod).add_to(&mut total);
+        }
+        need.keys().any(|name| amount(&total, name) > amount(&node_info.allocatable, name))
+    })
+}
+
 /// The effect of one reservation on the later units of a round.
 pub(crate) struct Hold<'a> {
     pub namespace: &'a str,
@@ -73,10 +91,11 @@ pub(crate) struct Hold<'a> {
     pub lacks_devices: bool,
     priority: i32,
     keep_free: Needs<'a>,
-    /// The share of the awaited Pods in the holder's own namespace. Namespaces with less are
-    /// exempt if their rank is lower too, so that nobody can occupy part of a node and block the
-    /// rest.
-    own_share: Share,
+    /// Whether a Pod of the holder's namespace that has no time limit must end first.
+    waits_for_own_pod: bool,
+    /// Whether a Pod must end first that has run for more than half of the holder's wait. That
+    /// eventually excludes every Pod of bounded length, so that the holder cannot starve.
+    waits_for_long_pod: bool,
     rank: Share,
     has_refused: Cell<bool>,
 }
@@ -107,21 +126,25 @@ impl<'a> Hold<'a> {
         let is_delayed = lasting.is_empty() && !shortages.is_empty();
         let deadline = ledger.now.checked_add(ledger.policy.max_backfill_delay).ok();
         backfill.deadline = backfill.deadline.or(deadline).filter(|_| is_delayed);
-        let lacks_devices = !had_devices && lasting.iter().any(|resource| is_device(resource));
-        let (mut keep_free, mut own_usage, mut borrowers) =
-            (Needs::new(), Amounts::new(), Vec::new());
+        let waits_for_own_pod = must_wait_for(needs, &cleared, |pod| {
+            unit::namespace(pod) == namespace && lifetime::time_limit(pod).is_none()
+        });
+        let created = holder.metadata.creation_timestamp.as_ref().map_or(ledger.now, |time| time.0);
+        let waits_for_long_pod = must_wait_for(needs, &cleared, |pod| {
+            lifetime::measure_run_time(pod, ledger.now) > ledger.now.duration_since(created) / 2
+        });
+        // Otherwise the namespace could renew its own Pods while others take the devices.
+        let lacks_devices =
+            !had_devices && !waits_for_own_pod && lasting.iter().any(|name| is_device(name));
+        let mut keep_free = Needs::new();
+        let mut borrowers = Vec::new();
         for (node, need) in needs {
             let Some(node_info) = node_infos.get(node) else { continue };
             let mut need = need.clone();
             need.retain(|resource, _| !lacks_devices || is_device(resource));
             let drain = Drain::new(&need, node_info);
-            for (pod, usage) in &drain.pods {
-                if backfill.contains(pod) {
-                    borrowers.push(Arc::clone(pod));
-                } else if !is_delayed && unit::namespace(pod) == namespace {
-                    requests::add(&mut own_usage, usage);
-                }
-            }
+            let awaited = drain.pods.iter().map(|(pod, _)| *pod);
+            borrowers.extend(awaited.filter(|pod| backfill.contains(pod)).cloned());
             for (resource, needed) in &mut need {
                 needed.nano -= drain.compute_least_freed(resource).nano;
             }
@@ -136,7 +159,8 @@ impl<'a> Hold<'a> {
             priority: priority(holder),
             keep_free,
             rank: placer.holds.applicant_rank,
-            own_share: ledger.weigh(namespace, &own_usage),
+            waits_for_own_pod,
+            waits_for_long_pod,
             has_refused: Cell::new(false),
         }
     }
@@ -148,6 +172,29 @@ impl<'a> Hold<'a> {
 
     pub fn has_refused(&self) -> bool {
         self.has_refused.get()
+    }
+
+    /// Returns whether the hold does not apply to a Pod whose namespace has `rank`.
+    pub fn exempts(&self, pod: &Pod, rank: Share) -> bool {
+        let is_foreign = unit::namespace(pod) != self.namespace;
+        let is_ahead =
+            self.waits_for_long_pod && rank < self.rank && priority(pod) == self.priority;
+        priority(pod) > self.priority || (is_foreign && (self.waits_for_own_pod || is_ahead))
+    }
+
+    /// Returns the idle capacity for which the holder's namespace is charged, if any.
+    pub fn compute_charge(&self, node_infos: &NodeView<'_>) -> Option<(String, Amounts)> {
+        if !self.has_refused() || self.waits_for_own_pod {
+            return None;
+        }
+        let mut idle = Amounts::new();
+        for (kept, node_info) in locate(&self.keep_free, node_infos) {
+            let free = kept.iter().map(|(resource, kept)| {
+                (resource.clone(), node_info.free(resource).min(*kept).max(Quantity::default()))
+            });
+            requests::add(&mut idle, &free.collect());
+        }
+        Some((self.namespace.to_owned(), idle))
     }
 
     /// Returns the Pods that delay the unit, with the time at which to evict them.
@@ -266,8 +313,8 @@ impl<'a> Holds<'a> {
     fn applies(&self, hold: &Hold<'_>, pod: &Pod, demand: &Demand, node_info: &NodeInfo) -> bool {
         // Otherwise the Pod's victims would have been evicted for nothing.
         let has_preempted = nominated_node(pod) == Some(filter::name(&node_info.node));
-        let is_exempt = self.applicant_share < hold.own_share && self.applicant_rank < hold.rank;
-        let goes_first = (priority(pod), is_exempt) > (hold.priority, false);
-        !has_preempted && !goes_first && hold.overlaps(demand, node_info)
+        !has_preempted
+            && !hold.exempts(pod, self.applicant_rank)
+            && hold.overlaps(demand, node_info)
     }
 }

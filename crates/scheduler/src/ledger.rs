@@ -51,15 +51,11 @@ impl<'a> Ledger<'a> {
         self.cluster.usage.get(namespace).into_iter().chain(self.charged.get(namespace))
     }
 
+    /// Returns the dominant share of the sum of `parts`, divided by the namespace's weight.
     fn weigh_sum<'u>(&self, namespace: &str, parts: impl Iterator<Item = &'u Amounts>) -> Share {
         let mut sum = Amounts::new();
         parts.for_each(|part| requests::add(&mut sum, part));
-        self.weigh(namespace, &sum)
-    }
-
-    /// Returns the dominant share of `usage`, divided by the namespace's weight.
-    pub fn weigh(&self, namespace: &str, usage: &Amounts) -> Share {
-        let dominant = shares::find_dominant(usage, &self.cluster.capacity);
+        let dominant = shares::find_dominant(&sum, &self.cluster.capacity);
         self.divide_by_weight(namespace, dominant.map_or(0.0, |(_, share)| share))
     }
 

@@ -74,7 +74,7 @@ use claims::VolumeChoice;
 pub use cluster::{ClusterState, NodeView};
 use diagnosis::Diagnosis;
 use k8s_openapi::api::core::v1::Pod;
-pub use lifetime::time_limit;
+pub use lifetime::{is_service, time_limit};
 pub use memory::Memory;
 use piecework_api::pod::{has_terminated, node};
 pub use round::schedule;

@@ -14,7 +14,7 @@ use crate::{
     ledger::{Ledger, Share},
     pods::PlacedPod,
     recent_usage::RecentUsage,
-    requests::{Demand, to_units},
+    requests::{Amounts, Demand, to_units},
     reservation::{Aging, Reservation},
     unit::{job_key, namespace},
 };
@@ -31,6 +31,8 @@ const MAX_ENDED_PODS: usize = 64;
 pub struct Memory {
     pub(crate) usage: RecentUsage,
     usage_recorded_at: Option<Timestamp>,
+    /// The capacity that each reservation has kept idle since the last round, with its namespace.
+    pub(crate) charges: Vec<(String, Amounts)>,
     /// The Pods that have no successor yet, with the times at which they ended.
     ended: VecDeque<(Timestamp, Arc<PlacedPod>)>,
     /// The backfilled Pods that delayed a holder in the last round, with their deadlines.
@@ -74,16 +76,25 @@ impl Memory {
         memory
     }
 
-    /// Charges the snapshot's placed Pods for the time since the last call. Call it before each
-    /// round, and before the changes since the last one are applied to the cluster.
+    /// Charges the snapshot's placed Pods and the last round's reservations for the time since the
+    /// last call. Call it before each round, and before applying changes to the cluster.
     pub fn record_usage(&mut self, snapshot: &Snapshot<'_>) {
         let now = snapshot.now;
         let Some(start) = self.usage_recorded_at.replace(now) else { return };
         let seconds = now.duration_since(start).as_secs_f64().max(0.0);
-        for (namespace, held) in snapshot.cluster.usage.iter() {
-            let amounts = held.total.iter().map(|(name, held)| (name, to_units(*held) * seconds));
+        // No round follows once the queue is empty, so a charge applies only once.
+        let charges = std::mem::take(&mut self.charges);
+        let reserved = charges.iter().map(|(namespace, idle)| (namespace.as_str(), idle));
+        let placed = snapshot.cluster.usage.iter().map(|(name, held)| (&name[..], &held.total));
+        for (namespace, held) in placed.chain(reserved) {
+            let amounts = held.iter().map(|(name, held)| (name, to_units(*held) * seconds));
             self.usage.add(namespace, amounts, (start, now), snapshot.policy.half_life);
         }
+    }
+
+    /// Returns whether a reservation is being charged, so that time alone can end its effect.
+    pub fn is_charging(&self) -> bool {
+        !self.charges.is_empty()
     }
 
     /// Records that a Pod has left its node. A Job may create its next Pod only now, and would

@@ -270,6 +270,8 @@ impl Scheduler {
         let delay = next_round_at
             .map_or(limits::UNSCHEDULABLE_RETRY, |until| until.duration_since(Instant::now()))
             .min(gang_delay);
+        let delay =
+            if self.memory.is_charging() { delay.min(limits::RESERVATION_RETRY) } else { delay };
         let delay = timer.map_or(delay, |time| {
             delay.min(Duration::try_from(time.duration_since(self.clock.now())).unwrap_or_default())
         });

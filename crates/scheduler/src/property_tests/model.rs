@@ -165,7 +165,8 @@ impl Model {
         state.pending.retain(|other| !is_same(other));
         let turn = state.started / state.stream.gang_size;
         let end = self.round + self.run_times[turn % self.run_times.len()];
-        state.running.push(RunningPod { placed: Arc::new(PlacedPod::new(node, pod)), end });
+        let placed = tests::start(&pod, node, Timestamp::from_second(self.round).unwrap());
+        state.running.push(RunningPod { placed, end });
         state.started += 1;
     }
 

@@ -2,12 +2,15 @@
 //!
 //! 70% of the Jobs need one GPU, 20% two and 10% eight. Run times are log-uniform from five minutes
 //! to eight hours. Half of the Jobs have a timeout, of 1.2 to 3 times their run time.
+//!
+//! In some weeks, other members start a tiny Pod that sleeps on the first node, and then request all
+//! CPUs of that node. They repeat this every day on which neither Pod is left.
 
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::{ClusterState, Memory, SchedulingDecision, Snapshot, pods::PlacedPod, schedule, tests};
 
@@ -18,7 +21,20 @@ const WEIGHTS: [i64; 4] = [1, 1, 2, 3];
 /// The number of Jobs that each member keeps waiting.
 const BACKLOG: usize = 8;
 const HOUR: i64 = 3600;
-const WEEK: i64 = 7 * 24 * HOUR;
+const DAY: i64 = 24 * HOUR;
+const WEEK: i64 = 7 * DAY;
+/// The longest time between two rounds.
+const MAX_STEP: i64 = HOUR / 4;
+/// Longer than any Job of the four members.
+const DEFAULT_RUN_TIME: i64 = 12 * HOUR;
+
+#[derive(Debug, Clone, Copy)]
+struct Scenario {
+    /// The members who submit the sleeping Pod and the large one.
+    squatters: Option<[usize; 2]>,
+    /// The timeout of Jobs that state none.
+    default_run_time: Option<i64>,
+}
 
 /// A Job with one Pod. Times are in seconds.
 struct Job {
@@ -29,10 +45,44 @@ struct Job {
     run_time: i64,
 }
 
+impl Job {
+    fn new(name: &str, member: usize, now: i64, run_time: i64, mut spec: Value) -> Self {
+        spec["restartPolicy"] = json!("Never");
+        let run_time = run_time.min(spec["activeDeadlineSeconds"].as_i64().unwrap_or(WEEK));
+        let metadata = json!({
+            "namespace": member.to_string(),
+            "uid": name,
+            "creationTimestamp": Timestamp::from_second(now).unwrap().to_string(),
+        });
+        let pod = tests::pod(name, "0", "0", json!({"metadata": metadata, "spec": spec}));
+        Job { pod, member, gpus: 0, created: now, run_time }
+    }
+
+    fn build_squatter(
+        member: usize,
+        cpu: &str,
+        now: i64,
+        run_time: i64,
+        timeout: Option<i64>,
+    ) -> Self {
+        let spec = json!({
+            "activeDeadlineSeconds": timeout,
+            "nodeSelector": {"kubernetes.io/hostname": NODES[0]},
+            "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}],
+        });
+        Job::new(&format!("squatter-{cpu}-{now}"), member, now, run_time, spec)
+    }
+
+    fn is_squatter(&self) -> bool {
+        self.member >= WEIGHTS.len()
+    }
+}
+
 /// A member's sequence of Jobs, which does not depend on the scheduler.
 struct JobSource {
     member: usize,
     state: u64,
+    default_run_time: Option<i64>,
 }
 
 impl JobSource {
@@ -51,23 +101,16 @@ impl JobSource {
         let run_time = 300.0 * 96f64.powf(self.draw());
         let timeout = (self.draw() < 0.5).then(|| (run_time * (1.2 + 1.8 * self.draw())) as i64);
         let name = format!("{:016x}", self.state);
-        let patch = json!({
-            "metadata": {
-                "namespace": self.member.to_string(),
-                "uid": name,
-                "creationTimestamp": Timestamp::from_second(now).unwrap().to_string(),
-            },
-            "spec": {
-                "restartPolicy": "Never",
-                "activeDeadlineSeconds": timeout,
-                "containers": [{"name": "c", "resources": {"requests": {GPU: gpus.to_string()}}}],
-            },
+        let requests = json!({"cpu": "1", GPU: gpus.to_string()});
+        let spec = json!({
+            "activeDeadlineSeconds": timeout.or(self.default_run_time),
+            "containers": [{"name": "c", "resources": {"requests": requests}}],
         });
-        let pod = tests::pod(&name, "0", "0", patch);
-        Job { pod, member: self.member, gpus, created: now, run_time: run_time as i64 }
+        Job { gpus, ..Job::new(&name, self.member, now, run_time as i64, spec) }
     }
 }
 
+/// The results for the four members.
 #[derive(Debug)]
 struct Outcome {
     /// The time for which GPUs were free on a node on which a waiting Job would have fitted.
@@ -84,19 +127,23 @@ fn build_namespace(member: usize) -> Arc<Namespace> {
     Arc::new(piecework_codec::from_value(json!({"metadata": metadata})).unwrap())
 }
 
-fn simulate(seed: u64) -> Outcome {
+fn simulate(seed: u64, scenario: Scenario) -> Outcome {
+    let Scenario { squatters, default_run_time } = scenario;
     let gpus = json!({"status": {"allocatable": {GPU: GPUS_PER_NODE.to_string()}}});
     let nodes = NODES.map(|name| tests::node(name, "64", "512Gi", 110, gpus.clone()));
     let namespaces = &Vec::from_iter((0..WEIGHTS.len()).map(build_namespace));
-    let mut sources = Vec::from_iter(
-        (0..WEIGHTS.len()).map(|member| JobSource { member, state: seed * 100 + member as u64 }),
-    );
+    let mut sources = Vec::from_iter((0..WEIGHTS.len()).map(|member| JobSource {
+        member,
+        state: seed * 100 + member as u64,
+        default_run_time,
+    }));
     let mut waiting = Vec::from_iter(
         (0..BACKLOG * WEIGHTS.len()).map(|index| sources[index % WEIGHTS.len()].create(0)),
     );
     let mut running: Vec<(i64, Job, Arc<PlacedPod>)> = Vec::new();
     let (mut cluster, mut memory) = (ClusterState::new(&nodes, &[]), Memory::default());
     let (mut second, mut idle, mut longest_wait, mut used) = (0, 0, 0, [0; WEIGHTS.len()]);
+    let mut next_squat = 0;
     while second < WEEK {
         let now = Timestamp::from_second(second).unwrap();
         memory.record_usage(&Snapshot { now, cluster: &cluster, ..Snapshot::default() });
@@ -104,15 +151,32 @@ fn simulate(seed: u64) -> Outcome {
             cluster.remove_pod(&placed);
             memory.record_end(placed, now);
         }
+        if let Some([sleeper, _]) = squatters
+            && second >= next_squat
+        {
+            next_squat += DAY;
+            if !waiting.iter().chain(running.iter().map(|(_, job, _)| job)).any(Job::is_squatter) {
+                waiting.push(Job::build_squatter(sleeper, "1m", second, WEEK, default_run_time));
+            }
+        }
         let pending = &Vec::from_iter(waiting.iter().map(|job| job.pod.clone()));
         let snapshot =
             Snapshot { now, cluster: &cluster, pending, namespaces, ..Snapshot::default() };
-        let mut next = WEEK;
+        let mut next = WEEK.min(second + MAX_STEP);
         for decision in schedule(&snapshot, &mut memory) {
             let SchedulingDecision::Bind { pod, node } = decision else { continue };
-            let slot = waiting.iter_mut().find(|job| Arc::ptr_eq(&job.pod, &pod)).unwrap();
-            let job = std::mem::replace(slot, sources[slot.member].create(second));
-            let placed = Arc::new(PlacedPod::new(node, pod));
+            let slot = waiting.iter().position(|job| Arc::ptr_eq(&job.pod, &pod)).unwrap();
+            let job = match sources.get_mut(waiting[slot].member) {
+                Some(source) => std::mem::replace(&mut waiting[slot], source.create(second)),
+                None => waiting.remove(slot),
+            };
+            if let Some([_, holder]) = squatters
+                && job.is_squatter()
+                && job.run_time > 1
+            {
+                waiting.push(Job::build_squatter(holder, "64", second, 1, default_run_time));
+            }
+            let placed = tests::start(&pod, node, now);
             cluster.add_pod(&placed);
             running.push((second + job.run_time, job, placed));
             next = second;
@@ -120,17 +184,19 @@ fn simulate(seed: u64) -> Outcome {
         assert!(memory.list_overdue_backfill(now).is_empty(), "a Job within its timeout is lost");
         next = memory.find_next_round(now).map_or(next, |time| next.min(time.as_second()));
         next = running.iter().map(|(end, ..)| *end).fold(next, i64::min);
+        let members_waiting = waiting.iter().filter(|job| !job.is_squatter());
+        let members_running = running.iter().filter(|(_, job, _)| !job.is_squatter());
         for node in NODES {
             let mut free = GPUS_PER_NODE;
-            for (_, job, _) in running.iter().filter(|(.., placed)| placed.node == node) {
+            for (_, job, _) in members_running.clone().filter(|(.., placed)| placed.node == node) {
                 free -= job.gpus;
                 used[job.member] += job.gpus * (next - second);
             }
-            if waiting.iter().any(|job| job.gpus <= free) {
+            if members_waiting.clone().any(|job| job.gpus <= free) {
                 idle += free * (next - second);
             }
         }
-        longest_wait = waiting.iter().map(|job| next - job.created).fold(longest_wait, i64::max);
+        longest_wait = members_waiting.map(|job| next - job.created).fold(longest_wait, i64::max);
         second = next;
     }
     let per_weight = used.iter().sum::<i64>() as f64 / WEIGHTS.iter().sum::<i64>() as f64;
@@ -142,12 +208,33 @@ fn simulate(seed: u64) -> Outcome {
     }
 }
 
-/// `WEEK_SEED` selects another week.
+/// Simulates a week without and with a default run time. `WEEK_SEED` selects another week.
+fn check_week(squatters: Option<[usize; 2]>, max_idle_gpu_hours: i64) {
+    let seed = std::env::var("WEEK_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let outcomes = [None, Some(DEFAULT_RUN_TIME)].map(|default_run_time| {
+        let scenario = Scenario { squatters, default_run_time };
+        let outcome = simulate(seed, scenario);
+        println!("{scenario:?}: {outcome:?}");
+        outcome
+    });
+    for outcome in outcomes {
+        assert!(outcome.share_error <= 0.1);
+        assert!(outcome.longest_wait_hours <= 96);
+        assert!(outcome.idle_gpu_hours <= max_idle_gpu_hours);
+    }
+}
+
 #[test]
 fn week_is_shared_by_weight_without_starvation() {
-    let outcome = simulate(std::env::var("WEEK_SEED").map_or(1, |seed| seed.parse().unwrap()));
-    println!("{outcome:?}");
-    assert!(outcome.share_error <= 0.1);
-    assert!(outcome.longest_wait_hours <= 96);
-    assert!(outcome.idle_gpu_hours <= 480);
+    check_week(None, 480);
+}
+
+#[test]
+fn member_who_waits_for_their_own_pod_idles_no_node_for_the_week() {
+    check_week(Some([4, 4]), 480);
+}
+
+#[test]
+fn two_members_who_cooperate_idle_no_node_for_the_week() {
+    check_week(Some([4, 5]), 480);
 }

@@ -156,7 +156,10 @@ impl<'a> Planner<'a> {
                 let mut missing_permille = 0;
                 for (resource, amount) in &need {
                     let missing = amount.nano - node_info.free(resource).nano;
-                    if missing > 0 && previous.is_none() && self.is_awaited(node, resource) {
+                    if missing > 0
+                        && previous.is_none()
+                        && self.is_awaited(node, resource, pod, placer)
+                    {
                         return None;
                     }
                     let total = requests::amount(&node_info.allocatable, resource).nano.max(1);
@@ -176,7 +179,7 @@ impl<'a> Planner<'a> {
     /// Returns whether the unit needs a whole node, and enough are being emptied for others.
     fn should_defer(&self, unit: &Unit<'_>, placer: &Placer<'_>) -> bool {
         let is_draining = |node: &filter::NodeInfo, device: &str| {
-            self.grants.iter().any(|grant| {
+            self.iter_binding(unit.first(), placer).any(|grant| {
                 grant.nodes.contains(&filter::name(&node.node))
                     && requests::amount(&Demand::from_pod(grant.unit.first()).requests, device)
                         == requests::amount(&node.allocatable, device)
@@ -189,9 +192,16 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns whether an earlier unit is next in line for a resource of the node.
-    fn is_awaited(&self, node: &str, resource: &str) -> bool {
-        let mut grants = self.grants.iter();
+    fn is_awaited(&self, node: &str, resource: &str, pod: &Pod, placer: &Placer<'_>) -> bool {
+        let mut grants = self.iter_binding(pod, placer);
         grants.any(|grant| grant.hold.shortages.contains(resource) && grant.nodes.contains(&node))
+    }
+
+    /// Iterates over the reservations that apply to the Pod whose turn it is.
+    fn iter_binding(&self, pod: &Pod, placer: &Placer<'_>) -> impl Iterator<Item = &Grant<'a>> {
+        self.grants
+            .iter()
+            .filter(move |grant| !grant.hold.exempts(pod, placer.holds.applicant_rank))
     }
 
     /// Notes firm reservations in their Pods' diagnoses, and stores all reservations in `memory`.
@@ -207,6 +217,8 @@ impl<'a> Planner<'a> {
         let cluster = placer.snapshot.cluster;
         memory.evictions =
             self.grants.iter().flat_map(|grant| grant.hold.iter_evictions()).collect();
+        let holds = self.grants.iter().map(|grant| &grant.hold);
+        memory.charges = holds.filter_map(|hold| hold.compute_charge(&placer.node_infos)).collect();
         let rank = |namespace: &str, resources: &BTreeSet<String>| {
             ledger.rank_by(namespace, &memory.usage, |resource| resources.contains(resource))
         };

@@ -16,7 +16,7 @@ use crate::{
     ClusterState, FairPolicy,
     diagnosis::Diagnosis,
     queue::{Scope, tests::TestQueue},
-    tests::{node, pod},
+    tests::{node, pod, start},
 };
 
 const HEAD: usize = 8;
@@ -103,7 +103,7 @@ impl Cluster {
             match decision {
                 SchedulingDecision::Bind { pod, node } => {
                     self.queue.remove(&pod);
-                    self.placed.push(Arc::new(PlacedPod::new(node, pod)));
+                    self.placed.push(start(&pod, node, self.now()));
                     started.push(job);
                 }
                 SchedulingDecision::Unschedulable { diagnosis, .. } => {
@@ -248,6 +248,56 @@ fn namespace_cannot_occupy_half_and_block_the_rest() {
     cluster.submit("a/large", 1, 4, json!({})).submit("a/small", 1, 1, json!({}));
     assert_eq!(cluster.settle(), NOTHING);
     assert_eq!(cluster.submit("b/small", 1, 1, json!({})).settle(), ["b/small"]);
+}
+
+#[test]
+fn waiting_for_an_own_pod_without_time_limit_blocks_no_other_namespace() {
+    for large in [json!({}), gpu(), json!({"priority": 1, "preemptionPolicy": "Never"})] {
+        let mut cluster = Cluster::new(&[8]);
+        // The other namespace has the higher share and rank.
+        cluster.submit("b/running", 1, 4, gpu()).settle();
+        cluster.wait(HOUR).submit("a/sleep", 1, 1, json!({})).settle();
+        cluster.submit("a/large", 1, 8, large).submit("a/small", 1, 1, json!({}));
+        assert_eq!(cluster.settle(), NOTHING);
+        assert!(!cluster.memory.is_charging());
+        assert_eq!(cluster.submit("b/next", 1, 4, gpu()).finish(0, 1), ["b/next"]);
+    }
+}
+
+#[test]
+fn reservation_that_blocks_nobody_does_not_prevent_another() {
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("a/sleep", 1, 1, json!({})).settle();
+    cluster.submit("a/large", 1, 4, json!({})).submit("a/small", 1, 1, json!({})).settle();
+    cluster.submit("b/sweep", 50, 1, json!({})).settle();
+    assert_eq!(cluster.submit("c/medium", 1, 3, json!({})).finish(1, 3), ["c/medium"]);
+}
+
+#[test]
+fn holder_is_charged_for_idle_capacity_until_others_are_ahead() {
+    for (sleeper, mut spec) in [("b/sleep", json!({})), ("a/sleep", limit(100_000 * HOUR))] {
+        spec["overhead"] = json!({"cpu": "1m"});
+        let mut cluster = Cluster::new(&[4]);
+        cluster.submit("c/earlier", 1, 4, json!({})).settle();
+        cluster.wait(100 * HOUR).finish(0, 1);
+        cluster.submit(sleeper, 1, 0, spec).settle();
+        cluster.submit("a/large", 1, 4, json!({})).submit("c/small", 1, 1, json!({})).settle();
+        // Usage decays meanwhile, so the charge exceeds it in less than 100 hours.
+        let hours = (1..100).find(|_| cluster.wait(HOUR).settle() == ["c/small"]);
+        assert!(hours > Some(60), "{sleeper}: {hours:?}");
+        assert!(!cluster.memory.is_charging());
+    }
+}
+
+#[test]
+fn namespace_of_lower_rank_does_not_starve_a_large_pod() {
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("a/earlier", 1, 4, json!({})).settle();
+    cluster.wait(1000 * HOUR).submit("b/sweep", 50, 1, json!({})).finish(0, 1);
+    cluster.submit("a/large", 1, 4, json!({})).settle();
+    // Each small Pod runs for four hours.
+    let hours = (1..=12).find(|_| cluster.wait(HOUR).finish(0, 1) == ["a/large"]);
+    assert!(hours > Some(4), "{hours:?}");
 }
 
 #[test]
