@@ -27,7 +27,7 @@ fn build_command(data: &Path, line: &str) -> Command {
 
 /// Checks the exit code and phrases of the output, ignoring column widths.
 #[track_caller]
-fn check(data: &Path, line: &str, code: i32, phrases: &[&str]) {
+pub fn check(data: &Path, line: &str, code: i32, phrases: &[&str]) {
     let output = build_command(data, line).output().unwrap();
     let words = Vec::from_iter(text(&output).split_whitespace()).join(" ");
     assert_eq!(output.status.code(), Some(code), "{}", text(&output));

@@ -5,6 +5,8 @@ use piecework_harness::host_test;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use super::commands::check;
+
 const MESSAGE: &str = r#"{.status.conditions[?(@.type=="PodScheduled")].message}"#;
 const IDLE: &str = "trap exit TERM; sleep 3600 & wait";
 /// More Jobs than fit into the head of the queue.
@@ -15,7 +17,7 @@ struct Lab {
     server: Server,
     busy: Kubectl,
     guest: Kubectl,
-    _data: TempDir,
+    data: TempDir,
 }
 
 impl Lab {
@@ -37,7 +39,7 @@ impl Lab {
             (0..backlog).map(|index| build_job(&format!("queued-{index}"), 1, IDLE)).collect();
         busy.apply(&json!({"apiVersion": "v1", "kind": "List", "items": jobs}).to_string());
         wait_for_pod(&busy, "queued-0", MESSAGE, "Insufficient");
-        Lab { server, busy, guest, _data: data }
+        Lab { server, busy, guest, data }
     }
 
     /// Queues the Job `late` in `guest`, then frees one slot.
@@ -99,9 +101,24 @@ fn large_pod_reserves_freed_capacity() {
     lab.compete(2);
     wait_for_pod(&lab.guest, "late", MESSAGE, "waiting for running pods to end on node lab.");
     wait_for_pod(&lab.busy, "queued-0", MESSAGE, "reserved for a pod ahead");
+    let awaited = "busy/second (no time limit)";
+    let phrases = ["busy second 1 no time limit", "room reserved for guest/late", awaited];
+    check(lab.data.path(), "queue", 0, &phrases);
+    check(lab.data.path(), "why queued-0 -n busy", 0, &["reserved for guest/late", awaited]);
     lab.busy.ok(&["delete", "job/second"]);
     lab.guest.wait("condition=Complete", "job/late");
     wait_for_pod(&lab.busy, "queued-0", "{.spec.nodeName}", "lab");
+    lab.stop();
+}
+
+#[host_test(Root)]
+fn queue_and_why_explain_a_cordon() {
+    let lab = Lab::start(&[], 1);
+    lab.busy.ok(&["cordon", "lab"]);
+    wait_for_pod(&lab.busy, "queued-0", MESSAGE, "1 node(s) were unschedulable");
+    for line in ["queue", "why queued-0 -n busy"] {
+        check(lab.data.path(), line, 0, &["node lab, closed for maintenance"]);
+    }
     lab.stop();
 }
 

@@ -22,7 +22,7 @@ pub const WAIT_LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 pub const RECORD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Jobs in the table of `history` without `--limit`.
 pub const HISTORY_DEFAULT_JOBS: usize = 100;
-/// Waiting Jobs that `queue` lists without `--limit`.
+/// Running Jobs, and waiting ones, that `queue` lists without `--limit`.
 pub const QUEUE_DEFAULT_JOBS: usize = 20;
 /// Terminal columns for a command in the table of `queue`.
 pub const QUEUE_COMMAND_WIDTH: usize = 28;

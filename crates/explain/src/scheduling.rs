@@ -43,10 +43,10 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
             Some(nodes) => {
                 describe_cordon(nodes.iter().filter(|node| affinity::matches(spec, node)))
             }
-            None => Some("a node is closed for maintenance".to_owned()),
+            None => Some(wait.message.clone()),
         };
         if let Some(cordon) = cordon {
-            return explanation.add_cause("Maintenance", cordon);
+            return explanation.add_cause("Maintenance", format!("the Job waits for {cordon}"));
         }
     }
     if let Some(wait) = diagnosis.gang {
@@ -71,7 +71,7 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
     compare_with_nodes(snapshot, pod, explanation);
 }
 
-/// Says which of the nodes are cordoned, if any.
+/// Completes "waits for" with those of the nodes that are cordoned, if any.
 pub fn describe_cordon<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<String> {
     let closed =
         nodes.filter(|node| node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true));
@@ -79,8 +79,8 @@ pub fn describe_cordon<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<Stri
     let list = format_list(&names, names.len() as u64);
     match names.len() {
         0 => None,
-        1 => Some(format!("node {list} is closed for maintenance")),
-        _ => Some(format!("nodes {list} are closed for maintenance")),
+        1 => Some(format!("node {list}, closed for maintenance")),
+        _ => Some(format!("nodes {list}, closed for maintenance")),
     }
 }
 

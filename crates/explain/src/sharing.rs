@@ -2,17 +2,17 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
-use piecework_scheduler::requests::Demand;
+use piecework_scheduler::{diagnosis::Diagnosis, requests::Demand};
 
 use crate::{
     Explanation, JobSnapshot,
-    queue::{WaitReason, devices, reason::Wait},
+    queue::{Reservation, WaitReason, devices, reason::Wait},
     scheduling::find_diagnosis,
-    text::format_list,
+    text::{MAX_LISTED, format_list, format_time_left},
 };
 
 pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {
-    if Wait::from_pod(pod).reason == WaitReason::Placement {
+    if matches!(Wait::from_pod(pod).reason, WaitReason::Placement | WaitReason::Maintenance) {
         return;
     }
     let diagnosis = find_diagnosis(pod).unwrap_or_default();
@@ -30,9 +30,30 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         );
         explanation.add_cause("Reservation", message);
     }
+    note_reservations(snapshot, &diagnosis, explanation);
     note_devices(snapshot, pod, explanation);
     explanation.notes.extend(describe_shares(snapshot, &explanation.namespace));
     explanation.suggest(snapshot.format_command(&["queue"]));
+}
+
+/// Describes the reservations on the Pod's reserved node, or those that may keep it waiting.
+fn note_reservations(snapshot: &JobSnapshot, diagnosis: &Diagnosis, explanation: &mut Explanation) {
+    let all = snapshot.holdings.iter().flat_map(|holdings| &holdings.reservations);
+    let relevant = all.filter(|reservation| {
+        diagnosis.is_behind_reservation()
+            || diagnosis.reserved_node.as_ref() == Some(&reservation.node)
+    });
+    for Reservation { node, holder, waits_for } in relevant.take(MAX_LISTED) {
+        let awaited = waits_for.as_ref().map(|job| {
+            format!(
+                ", which waits for {} ({})",
+                job.name,
+                format_time_left(job.deadline, snapshot.now)
+            )
+        });
+        let awaited = awaited.unwrap_or_default();
+        explanation.notes.push(format!("Node {node} is reserved for {holder}{awaited}."));
+    }
 }
 
 fn note_devices(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {

@@ -331,7 +331,7 @@ export type PlotPoint = { index: number, values: Array<string>, value: number, }
 export type Program = { image: string | null, command: string, };
 
 /**
- * The shares, waiting Jobs and devices of a cluster. Unknown values are serialized as `null`.
+ * The shares, Jobs and devices of a cluster. Unknown values are serialized as `null`.
  */
 export type Queue = {
 /**
@@ -352,7 +352,7 @@ omittedJobs: number,
  */
 devices: Array<DeviceUsage>,
 /**
- * Sentences that say what the caller could not read.
+ * Sentences that say what the caller could not read, and why nodes take no Pods.
  */
 notes: Array<string>, };
 
@@ -413,7 +413,7 @@ reason: string, message: string, };
 /**
  * What a Job waits for. If its Pods have different reasons, the first one here applies.
  */
-export type WaitReason = "Gang" | "Reservation" | "Resource" | "Placement" | "Turn" | "Startup" | "Dependency" | "Quota" | "Operator" | "Suspension" | "Other";
+export type WaitReason = "Gang" | "Reservation" | "Resource" | "Maintenance" | "Placement" | "Turn" | "Startup" | "Dependency" | "Quota" | "Operator" | "Suspension" | "Other";
 
 export type WaitingGroup = { pods: number,
 /**

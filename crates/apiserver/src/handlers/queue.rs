@@ -18,7 +18,7 @@ use piecework_api::{
     status::Status,
 };
 use piecework_codec::Codec;
-use piecework_explain::queue::{Backlog, ClusterObjects, QueueView, WaitingJob};
+use piecework_explain::queue::{ClusterObjects, QueueView, WaitingJob};
 
 use super::Exchange;
 use crate::{
@@ -72,8 +72,11 @@ async fn build_view(
     let index = queue_index::read(storage).await?;
     let placed = index.decode_placed();
     let cluster = ClusterObjects { placed: &placed, nodes: &nodes, namespaces: &namespaces };
-    let backlog = if with_waiting { &index.backlog } else { &Backlog::default() };
-    Ok(backlog.summarize(&cluster, namespace, limit))
+    if with_waiting {
+        Ok(index.backlog.summarize(&cluster, namespace, limit))
+    } else {
+        Ok(index.backlog.summarize_holdings(&cluster, namespace))
+    }
 }
 
 /// Returns whether the caller may list each of `sources` in a namespace.

@@ -17,10 +17,14 @@ use piecework_api::{
     extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION},
     pod::{has_terminated, node},
 };
-use piecework_reconcile::{job::conditions, ownership};
+use piecework_reconcile::{
+    job::{conditions, deadlines::find_job_deadline},
+    ownership,
+};
+use piecework_scheduler::requests::Demand;
 
-use super::reason::Wait;
-use crate::needs_pods;
+use super::{reason::Wait, reservations::format_owner};
+use crate::{needs_pods, scheduling::find_diagnosis};
 
 /// Whether an object enters or leaves a [`Backlog`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub enum Update {
 #[derive(Default)]
 pub struct Backlog {
     pub(super) namespaces: BTreeMap<String, NamespaceBacklog>,
+    /// The Pods with a firm reservation: by node and holder, and then by UID.
+    pub(super) reservations: BTreeMap<(String, String), BTreeMap<String, Demand>>,
     /// Most Jobs of a long queue wait for the same thing, so equal reasons are shared.
     waits: BTreeSet<Arc<Wait>>,
     updates_since_sweep: usize,
@@ -66,6 +72,8 @@ pub(super) struct JobSummary {
     /// Set if the Job needs more Pods. It applies if nothing else explains that.
     pub idle: Option<Arc<Wait>>,
     pub is_ending: bool,
+    /// When the whole Job runs out of time.
+    pub deadline: Option<Timestamp>,
 }
 
 impl Backlog {
@@ -77,6 +85,7 @@ impl Backlog {
         let delta = if update == Update::Add { 1 } else { -1 };
         let namespace = self.namespace_mut(&pod.metadata);
         namespace.unplaced_pods = namespace.unplaced_pods.saturating_add_signed(delta);
+        self.update_reservation(pod, update);
         let Some(owner) = ownership::controller(&pod.metadata) else { return };
         let wait = self.share(Wait::from_pod(pod));
         self.edit(&pod.metadata, &owner.uid, |JobEntry { waits, .. }| {
@@ -89,6 +98,17 @@ impl Backlog {
             waits[index].1 = waits[index].1.saturating_add_signed(delta);
             waits.retain(|(_, pods)| *pods > 0);
         });
+    }
+
+    fn update_reservation(&mut self, pod: &Pod, update: Update) {
+        let Some(node) = find_diagnosis(pod).and_then(|found| found.reserved_node) else { return };
+        let pods = self.reservations.entry((node, format_owner(pod))).or_default();
+        let uid = ownership::uid(&pod.metadata);
+        match update {
+            Update::Add => pods.insert(uid.to_owned(), Demand::from_pod(pod)),
+            Update::Remove => pods.remove(uid),
+        };
+        self.reservations.retain(|_, pods| !pods.is_empty());
     }
 
     /// Adds or removes an Event. Only those with the reason `FailedCreate` matter.
@@ -124,6 +144,7 @@ impl Backlog {
             hold: Wait::from_hold(job).map(|wait| self.share(wait)),
             idle: needs_pods(job).then(|| self.share(Wait::from_idle_job(job))),
             is_ending: is_ending(job),
+            deadline: find_job_deadline(job),
         });
         self.edit(&job.metadata, ownership::uid(&job.metadata), |entry| entry.job = summary);
     }

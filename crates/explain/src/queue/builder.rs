@@ -19,7 +19,7 @@ pub struct QueueBuilder {
 }
 
 impl QueueBuilder {
-    /// Creates a builder whose view lists at most `max_jobs` waiting Jobs.
+    /// Creates a builder whose view lists at most `max_jobs` waiting Jobs, and as many running.
     pub fn new(max_jobs: usize) -> Self {
         Self { max_jobs, ..Self::default() }
     }

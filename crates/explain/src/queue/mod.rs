@@ -26,6 +26,7 @@ mod backlog;
 mod builder;
 pub(crate) mod devices;
 pub(crate) mod reason;
+mod reservations;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -35,7 +36,10 @@ pub use backlog::{Backlog, Update};
 pub use builder::QueueBuilder;
 pub use reason::WaitReason;
 pub use summary::ClusterObjects;
-pub use view::{DeviceHolder, DeviceUsage, NamespaceUsage, QueueView, WaitingJob};
+pub use view::{
+    AwaitedJob, DeviceHolder, DeviceUsage, NamespaceUsage, QueueView, Reservation, RunningJob,
+    WaitingJob,
+};
 
 /// The field selector of the Pods that run or wait.
 pub const UNFINISHED_PODS: &str = "status.phase!=Succeeded,status.phase!=Failed";

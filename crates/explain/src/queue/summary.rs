@@ -136,7 +136,7 @@ impl Candidate<'_> {
         if reason == WaitReason::Maintenance
             && let Some(cordon) = describe_cordon(nodes.iter().map(|info| &*info.node))
         {
-            message = format!("a node: {cordon}");
+            message = cordon;
         }
         if let (WaitReason::Reservation, [only]) = (reason, reservations) {
             message = format!("room reserved for {}", only.holder);

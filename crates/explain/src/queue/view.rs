@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::WaitReason;
 
-/// The shares, waiting Jobs and devices of a cluster. Unknown values are serialized as `null`.
+/// The shares, Jobs and devices of a cluster. Unknown values are serialized as `null`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(default, rename_all = "camelCase")]
 #[cfg_attr(feature = "ts-rs", derive(ts_rs::TS), ts(rename = "Queue"))]
 pub struct QueueView {
     /// The namespaces with unfinished Jobs or Pods, by name.
@@ -24,12 +24,21 @@ pub struct QueueView {
     pub waiting: Vec<WaitingJob>,
     /// The number of waiting Jobs that are not listed.
     pub omitted_jobs: usize,
+    /// The latest deadline first, after the Jobs without one.
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub running: Vec<RunningJob>,
+    /// The number of running Jobs that are not listed.
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub omitted_running_jobs: usize,
+    /// The firm reservations of all namespaces, by node.
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub reservations: Vec<Reservation>,
     /// By node, then resource.
     pub devices: Vec<DeviceUsage>,
     /// The requests of the Pods on each node, by resource, in thousandths of its unit.
     #[cfg_attr(feature = "ts-rs", ts(skip))]
     pub allocated_milli: BTreeMap<String, BTreeMap<String, i64>>,
-    /// Sentences that say what the caller could not read.
+    /// Sentences that say what the caller could not read, and why nodes take no Pods.
     pub notes: Vec<String>,
 }
 
@@ -86,8 +95,9 @@ impl WaitingJob {
     /// Replaces a message that can quote the Job's objects, for a user who may not read them.
     pub fn redact(&mut self) {
         let message = match self.reason {
-            // These consist of fixed words, amounts and node names.
+            // These consist of fixed words, amounts and names.
             WaitReason::Gang
+            | WaitReason::Maintenance
             | WaitReason::Reservation
             | WaitReason::Resource
             | WaitReason::Turn
@@ -101,6 +111,37 @@ impl WaitingJob {
         };
         self.message = message.to_owned();
     }
+}
+
+/// A Job with a running Pod.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RunningJob {
+    pub namespace: String,
+    pub name: String,
+    pub running_pods: usize,
+    /// When the last of these Pods runs out of time, or `None` if one has no time limit.
+    pub deadline: Option<Timestamp>,
+}
+
+/// Room on a node that is kept for a waiting Job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Reservation {
+    pub node: String,
+    /// `NAMESPACE/JOB`, or `Pod NAMESPACE/NAME` for a Pod without a Job.
+    pub holder: String,
+    /// Unknown without the Node, or once there is room.
+    pub waits_for: Option<AwaitedJob>,
+}
+
+/// The last Job that has to end for a [`Reservation`], if all run until their deadlines.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AwaitedJob {
+    /// In the format of [`Reservation::holder`].
+    pub name: String,
+    /// `None` if it has no time limit.
+    pub deadline: Option<Timestamp>,
 }
 
 /// One extended resource of a node.

@@ -4,10 +4,13 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
-    batch::v1::JobCondition,
+    batch::v1::{Job, JobCondition},
     core::v1::{ContainerStatus, Pod},
 };
-use piecework_api::{extensions::reason, pod::condition};
+use piecework_api::{
+    extensions::{JobExtensions, reason},
+    pod::condition,
+};
 
 use super::{
     conditions,
@@ -57,6 +60,18 @@ pub(super) fn update(sync: &mut JobSync<'_>) -> Option<Deadline> {
     deadlines.into_iter().flatten().min_by_key(|deadline| deadline.at)
 }
 
+/// Returns when `activeDeadlineSeconds` or the run deadline ends a Job that has started.
+pub fn find_job_deadline(job: &Job) -> Option<Timestamp> {
+    let status = job.status.as_ref()?;
+    let active = job.spec.as_ref()?.active_deadline_seconds.and_then(|seconds| {
+        status.start_time.as_ref()?.0.checked_add(SignedDuration::from_secs(seconds)).ok()
+    });
+    let run = conditions::find_true(status, STARTED).and_then(|started| {
+        transition_time(started)?.checked_add(JobExtensions::from_job(job).run_deadline?).ok()
+    });
+    active.into_iter().chain(run).min()
+}
+
 fn transition_time(condition: &JobCondition) -> Option<Timestamp> {
     condition.last_transition_time.as_ref().map(|time| time.0)
 }
@@ -95,7 +110,7 @@ fn update_run_timer(sync: &mut JobSync<'_>, limit: SignedDuration) -> Option<Dea
 
 /// Returns when the Pod's first container started. A slow node clock cannot move that before the
 /// Pod's creation.
-fn find_first_start(pod: &Pod) -> Option<Timestamp> {
+pub fn find_first_start(pod: &Pod) -> Option<Timestamp> {
     let states = pods::iter_container_statuses(pod)
         .flat_map(|status| status.state.iter().chain(&status.last_state));
     let starts = states.filter_map(|state| match &state.running {

@@ -1,4 +1,4 @@
-//! The `queue` command: shows shares, waiting Jobs and device use.
+//! The `queue` command: shows shares, running and waiting Jobs, and device use.
 
 mod tables;
 
@@ -23,7 +23,7 @@ pub struct QueueOptions {
     /// The default, accepted as in the other commands.
     #[arg(short = 'A', long, hide = true, conflicts_with = "namespace")]
     pub all_namespaces: bool,
-    /// List at most this many waiting Jobs, or all for 0. The counts always include all.
+    /// List at most this many running and this many waiting Jobs, or all for 0.
     #[arg(long, value_name = "N", default_value_t = QUEUE_DEFAULT_JOBS)]
     pub limit: usize,
     /// The output format.

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use piecework_explain::{
-    queue::{DeviceUsage, NamespaceUsage, QueueView, WaitingJob},
-    text::{count, format_interval, neutralize},
+    queue::{DeviceUsage, NamespaceUsage, QueueView, Reservation, RunningJob, WaitingJob},
+    text::{count, format_interval, format_time_left, neutralize},
 };
 
 use crate::{
@@ -11,12 +11,18 @@ use crate::{
     output::{align::align_and_cut, sweep_cells::SweepCells},
 };
 
-/// Returns the tables of namespaces, waiting Jobs and devices. `sweeps` has each waiting Job.
+/// Returns the tables of namespaces, Jobs, reservations and devices. `sweeps` has each waiting Job.
 pub fn format_queue(view: &QueueView, sweeps: &[SweepCells], now: Timestamp) -> String {
     let mut lines = Vec::new();
     if !view.namespaces.is_empty() {
         lines.push("NAMESPACE\tWEIGHT\tSHARE\tOF\tRUNNING\tWAITING".to_owned());
         lines.extend(view.namespaces.iter().map(format_namespace));
+        lines.push(String::new());
+    }
+    if !view.running.is_empty() {
+        lines.push("NAMESPACE\tRUNNING JOB\tPODS\tTIME".into());
+        lines.extend(view.running.iter().map(|job| format_running_job(job, now)));
+        lines.extend(format_omitted(view.omitted_running_jobs));
         lines.push(String::new());
     }
     if view.waiting.is_empty() {
@@ -26,9 +32,10 @@ pub fn format_queue(view: &QueueView, sweeps: &[SweepCells], now: Timestamp) -> 
         let jobs = view.waiting.iter().zip(sweeps);
         lines.extend(jobs.map(|(job, sweep)| format_job(job, sweep, now)));
     }
-    if view.omitted_jobs > 0 {
-        let omitted = count(view.omitted_jobs as u64, "more Job");
-        lines.push(format!("and {omitted}; list all with --limit 0"));
+    lines.extend(format_omitted(view.omitted_jobs));
+    if !view.reservations.is_empty() {
+        lines.push("\nNODE\tRESERVED FOR\tWAITS FOR".into());
+        lines.extend(view.reservations.iter().map(|each| format_reservation(each, now)));
     }
     if !view.devices.is_empty() {
         lines.push("\nNODE\tDEVICE\tUSED\tHELD BY".into());
@@ -46,6 +53,23 @@ pub fn format_queue(view: &QueueView, sweeps: &[SweepCells], now: Timestamp) -> 
         }
     }
     text
+}
+
+fn format_omitted(jobs: usize) -> Option<String> {
+    (jobs > 0).then(|| format!("and {}; list all with --limit 0", count(jobs as u64, "more Job")))
+}
+
+fn format_running_job(job: &RunningJob, now: Timestamp) -> String {
+    let RunningJob { namespace, name, running_pods, deadline } = job;
+    format!("{namespace}\t{name}\t{running_pods}\t{}", format_time_left(*deadline, now))
+}
+
+fn format_reservation(reservation: &Reservation, now: Timestamp) -> String {
+    let Reservation { node, holder, waits_for } = reservation;
+    let awaited = waits_for
+        .as_ref()
+        .map(|job| format!("{} ({})", neutralize(&job.name), format_time_left(job.deadline, now)));
+    format!("{node}\t{}\t{}", neutralize(holder), format_optional(awaited))
 }
 
 fn format_optional(value: Option<impl ToString>) -> String {
