@@ -1,8 +1,8 @@
 //! Notes which claims and images the node stores for each team member, and keeps a download within
 //! the member's budget (spec/team.md, "Storage").
 //!
-//! A node can read a claim only while one of its Pods uses it, so it keeps its own notes. A member's
-//! directory has a link to each claim, and an empty file for each image.
+//! A node can read a claim only while one of its Pods uses it, so it keeps its own notes. A
+//! member's directory has a link to each claim, and an empty file for each image.
 
 use std::{
     collections::BTreeMap,

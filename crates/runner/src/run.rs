@@ -107,8 +107,8 @@ fn check_disk(exit: &ItemExit, blame_at: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the value of [`count_written_bytes`] from which the next item has filled the disk itself:
-/// it has then taken half of what was free, and a hundredth of the disk.
+/// Returns the value of [`count_written_bytes`] from which the next item has filled the disk
+/// itself: it has then taken half of what was free, and a hundredth of the disk.
 fn compute_blame_mark() -> u64 {
     let Ok(disk) = rustix::fs::statvfs("/") else { return u64::MAX };
     let blocks = (disk.f_bavail / 2).max(disk.f_blocks / 100);

@@ -1,7 +1,7 @@
 //! Adds up what the node holds for each team member, publishes it, and enforces their budgets.
 //!
-//! Images and uploads that none of a member's Pods use are a cache. They are not published, and stay
-//! only while the budget has room for them. The policy is in [`crate::pressure::budget`].
+//! Images and uploads that none of a member's Pods use are a cache. They are not published, and
+//! stay only while the budget has room for them. The policy is in [`crate::pressure::budget`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},

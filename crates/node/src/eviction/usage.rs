@@ -1,8 +1,8 @@
 //! Measures the disk usage of Pods, and enforces ephemeral storage limits and members' budgets.
 //!
 //! Pods with limits and those of team members are measured periodically, one at a time. Other Pods
-//! are measured only under disk pressure. Scans are costly but the free space is cheap to read, so a
-//! scan starts early once enough was written to put a member over their budget.
+//! are measured only under disk pressure. Scans are costly but the free space is cheap to read, so
+//! a scan starts early once enough was written to put a member over their budget.
 
 use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, sync::Arc, time::Duration};
 

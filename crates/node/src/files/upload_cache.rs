@@ -113,8 +113,8 @@ impl UploadCache {
         entries.filter(move |entry| entry.file_name().to_string_lossy().starts_with(&prefix))
     }
 
-    /// Removes the least recently used bundles of one namespace or of all, until at most `max_bytes`
-    /// are unused. Blocking.
+    /// Removes the least recently used bundles of one namespace or of all, until at most
+    /// `max_bytes` are unused. Blocking.
     pub fn trim(&self, max_bytes: u64, namespace: Option<&str>) {
         let mut unused = Vec::from_iter(self.list(namespace).filter_map(|entry| {
             let path = self.find_lock(&entry.path()).try_lock_owned().ok()?;

@@ -267,7 +267,8 @@ pub fn has_flag(pod: &Pod, annotation: &str) -> bool {
     find_annotation(pod, annotation) == Some("true")
 }
 
-/// Returns whether the Pod belongs to a team member. The agent's cache drops this for finished Pods.
+/// Returns whether the Pod belongs to a team member. The agent's cache drops this for finished
+/// Pods.
 pub fn belongs_to_member(pod: &Pod) -> bool {
     find_annotation(pod, ACCOUNT_ANNOTATION).is_some()
 }

@@ -22,8 +22,8 @@ const BUDGET_MEMORY: SignedDuration = SignedDuration::from_secs(10);
 
 /// The default budgets of recent scans, by namespace.
 ///
-/// They dip whenever the free space has fallen by data that is not charged yet, or not any more. One
-/// member's burst must not put another over their budget.
+/// They dip whenever the free space has fallen by data that is not charged yet, or not any more.
+/// One member's burst must not put another over their budget.
 #[derive(Default)]
 pub struct RecentBudgets(Vec<(Timestamp, BTreeMap<String, u64>)>);
 

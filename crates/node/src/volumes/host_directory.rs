@@ -59,7 +59,8 @@ pub fn remove(volumes: &Path) {
     }
 }
 
-/// Returns where the directories are created. Prefers `/var/tmp` to `/tmp`, which is often in memory.
+/// Returns where the directories are created. Prefers `/var/tmp` to `/tmp`, which is often in
+/// memory.
 pub fn find_parent() -> PathBuf {
     let is_usable = |path: &PathBuf| {
         // Root starts processes for all users, and may have a private `TMPDIR`.

@@ -271,8 +271,8 @@ async fn pull(
     Ok(image)
 }
 
-/// Pulls an image, and charges it to the Pod's member unless the administrator has imported it. If it
-/// exceeds their budget, fails the Pod and does not return.
+/// Pulls an image, and charges it to the Pod's member unless the administrator has imported it. If
+/// it exceeds their budget, fails the Pod and does not return.
 async fn pull_within_budget(
     context: &Context,
     pod: &Pod,
