@@ -138,7 +138,9 @@ fn evicts_pod_that_fills_the_disk() {
 #[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
 fn command_that_fills_the_disk_fails_once() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let disk = SmallDisk::ext4(directory.path().join("data"), "200M");
+    // The node copies the binary there.
+    let mebibytes = 300 + (fs::metadata(binary_path()).unwrap().len() >> 20);
+    let disk = SmallDisk::ext4(directory.path().join("data"), &format!("{mebibytes}M"));
     import_busybox(&disk.0);
     for (name, thresholds, script) in [
         (
