@@ -2,6 +2,10 @@
 # memory and 1,000 PIDs. Every runaway is bounded, in case the node does not stop it.
 # shellcheck disable=SC2016
 
+# Members can run containers only from Linux 6.3.
+has_containers() { printf '%s\n' 6.3 "$(uname -r)" | sort --version-sort --check=quiet; }
+if has_containers; then WHERE=--image=busybox; else WHERE=--host; fi
+
 # hold SIZE: prints a command that keeps this much memory in one process.
 hold() { echo "dd if=/dev/zero bs=$1 count=1 2>/dev/null | sleep 900"; }
 
@@ -21,7 +25,7 @@ start_work() {
   eventually '[ -e starts ]'
 }
 
-run_new_job() { piecework run --attach --image busybox -- echo new | equals new; }
+run_new_job() { piecework run --attach "$WHERE" -- echo new | equals new; }
 
 claim_spare_memory() {
   piecework run --attach --host --memory 500Mi -- dd if=/dev/zero of=/dev/null bs=450M count=1
@@ -38,7 +42,8 @@ finish_work() {
 # Bob's runaways
 
 list_rows() {
-  printf '%s\n' one_large_process many_small_processes many_pods fill_tmpfs fork_in_many_pods
+  printf '%s\n' one_large_process many_small_processes many_pods fork_in_many_pods
+  if has_containers; then echo fill_tmpfs; fi
 }
 
 # fails_once JOB PATTERN: the Job has failed after one attempt, and `why` matches PATTERN.
@@ -56,7 +61,7 @@ stops_some() {
 }
 
 one_large_process() {
-  piecework submit --name large --image busybox -- sh -c "$(hold 1500M)"
+  piecework submit --name large "$WHERE" -- sh -c "$(hold 1500M)"
   fails_once large 'to spare.*--memory'
 }
 
