@@ -145,8 +145,8 @@ fn command_that_fills_the_disk_fails_once() {
     for (name, thresholds, script) in [
         (
             "evicted",
-            "nodefs.available<30%",
-            "dd if=/dev/zero of=/big bs=1M count=110; sleep 100000",
+            "nodefs.available<100Mi",
+            "dd if=/dev/zero of=/big bs=1M count=180; sleep 100000",
         ),
         ("refused", "", "cat /dev/zero > /big"),
     ] {
