@@ -343,12 +343,12 @@ proptest! {
 fn only_the_retry_of_a_failed_item_avoids_its_node() {
     let mut cluster = create_job("2", 6, |spec| spec.backoff_limit_per_index = Some(1));
     annotate(&mut cluster, "command", "true");
-    let first = expect_batches(&mut cluster, &["0-1", "2-3"]);
+    let first = expect_batches(&mut cluster, &["0,1", "2,3"]);
     report(&mut cluster, &first[0], "failed=0 running=1 elapsedMs=1");
     cluster.settle();
     cluster.advance(60);
     cluster.change_spec(|spec| spec.parallelism = Some(4));
-    let active = expect_batches(&mut cluster, &["0-1", "2-3", "0", "4-5"]);
+    let active = expect_batches(&mut cluster, &["0,1", "2,3", "0", "4,5"]);
     let count = |uid| piecework_api::attempts::FailedPlacement::read_all(&cluster.pods[uid]).len();
     assert_eq!(Vec::from_iter(active.iter().map(count)), [0, 0, 1, 0]);
 }
