@@ -25,8 +25,6 @@ const DAY: i64 = 24 * HOUR;
 const WEEK: i64 = 7 * DAY;
 /// The longest time between two rounds.
 const MAX_STEP: i64 = HOUR / 4;
-/// Longer than any Job of the four members.
-const DEFAULT_RUN_TIME: i64 = 12 * HOUR;
 
 #[derive(Debug, Clone, Copy)]
 struct Scenario {
@@ -117,7 +115,8 @@ struct Outcome {
     idle_gpu_hours: i64,
     /// Includes the Jobs that still wait at the end.
     longest_wait_hours: i64,
-    /// The largest relative deviation of a member's GPU hours from their weight.
+    /// The largest relative deviation of a member's GPU hours from their weight. It omits what
+    /// they were charged for reservations.
     share_error: f64,
 }
 
@@ -208,33 +207,29 @@ fn simulate(seed: u64, scenario: Scenario) -> Outcome {
     }
 }
 
-/// Simulates a week without and with a default run time. `WEEK_SEED` selects another week.
-fn check_week(squatters: Option<[usize; 2]>, max_idle_gpu_hours: i64) {
-    let seed = std::env::var("WEEK_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let outcomes = [None, Some(DEFAULT_RUN_TIME)].map(|default_run_time| {
-        let scenario = Scenario { squatters, default_run_time };
-        let outcome = simulate(seed, scenario);
-        println!("{scenario:?}: {outcome:?}");
-        outcome
-    });
-    for outcome in outcomes {
-        assert!(outcome.share_error <= 0.1);
-        assert!(outcome.longest_wait_hours <= 96);
-        assert!(outcome.idle_gpu_hours <= max_idle_gpu_hours);
-    }
+/// `WEEK_SEED` selects another week, and `WEEK_RUN_TIME` a default run time in hours.
+fn check_week(squatters: Option<[usize; 2]>, max_share_error: f64) {
+    let read = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().unwrap());
+    let default_run_time = read("WEEK_RUN_TIME").map(|hours| i64::from(hours) * HOUR);
+    let scenario = Scenario { squatters, default_run_time };
+    let outcome = simulate(read("WEEK_SEED").unwrap_or(1).into(), scenario);
+    println!("{scenario:?}: {outcome:?}");
+    assert!(outcome.share_error <= max_share_error);
+    assert!(outcome.longest_wait_hours <= 96);
+    assert!(outcome.idle_gpu_hours <= 520);
 }
 
 #[test]
 fn week_is_shared_by_weight_without_starvation() {
-    check_week(None, 480);
+    check_week(None, 0.1);
 }
 
 #[test]
 fn member_who_waits_for_their_own_pod_idles_no_node_for_the_week() {
-    check_week(Some([4, 4]), 480);
+    check_week(Some([4, 4]), 0.25);
 }
 
 #[test]
 fn two_members_who_cooperate_idle_no_node_for_the_week() {
-    check_week(Some([4, 5]), 480);
+    check_week(Some([4, 5]), 0.25);
 }

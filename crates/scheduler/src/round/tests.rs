@@ -293,22 +293,25 @@ fn holder_is_charged_for_idle_capacity_until_others_are_ahead() {
 fn namespace_of_lower_rank_does_not_starve_a_large_pod() {
     let mut cluster = Cluster::new(&[4]);
     cluster.submit("a/earlier", 1, 4, json!({})).settle();
-    cluster.wait(1000 * HOUR).submit("b/sweep", 50, 1, json!({})).finish(0, 1);
-    cluster.submit("a/large", 1, 4, json!({})).settle();
-    // Each small Pod runs for four hours.
+    cluster.wait(1000 * HOUR).submit("b/first", 3, 1, json!({})).finish(0, 1);
+    // Refusing the small Pod makes the reservation firm.
+    cluster.submit("a/large", 1, 4, json!({})).submit("a/small", 1, 1, json!({})).settle();
+    assert_eq!(cluster.submit("b/sweep", 50, 1, json!({})).settle(), ["b/sweep"]);
+    // Each of these Pods runs for four hours.
     let hours = (1..=12).find(|_| cluster.wait(HOUR).finish(0, 1) == ["a/large"]);
     assert!(hours > Some(4), "{hours:?}");
 }
 
 #[test]
-fn whole_node_pods_and_small_ones_get_equal_cpu_time() {
+fn whole_node_pods_with_their_drains_get_as_much_cpu_time_as_small_ones() {
     let mut cluster = Cluster::new(&[4]);
     cluster.submit("a/large", 50, 4, json!({})).submit("b/small", 90, 1, json!({})).settle();
     let mut difference = 0i32;
     for _ in 0..50 {
-        for placed in &cluster.placed {
-            difference += if job_key(&placed.pod) == "a/large" { 4 } else { -1 };
-        }
+        let small = cluster.placed.iter().filter(|placed| job_key(&placed.pod) == "b/small");
+        let small = small.count() as i32;
+        let used_or_reserved = 4 - small;
+        difference += used_or_reserved - small;
         cluster.wait(HOUR).finish(0, 1);
     }
     assert!(difference.abs() <= 16, "{difference} of 200 CPU hours");
