@@ -140,8 +140,6 @@ fn command_that_fills_the_disk_fails_once() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     // The node copies the binary there.
     let mebibytes = 300 + (fs::metadata(binary_path()).unwrap().len() >> 20);
-    let disk = SmallDisk::ext4(directory.path().join("data"), &format!("{mebibytes}M"));
-    import_busybox(&disk.0);
     for (name, thresholds, script) in [
         (
             "evicted",
@@ -150,6 +148,8 @@ fn command_that_fills_the_disk_fails_once() {
         ),
         ("refused", "", "cat /dev/zero > /big"),
     ] {
+        let disk = SmallDisk::ext4(directory.path().join(name), &format!("{mebibytes}M"));
+        import_busybox(&disk.0);
         let mut server = Server::start_in(&disk.0, &[&format!("--eviction-hard={thresholds}")]);
         let k = Kubectl::new(&newest_kubectl(), &server, name);
         let mut submit = Command::new(binary_path());
