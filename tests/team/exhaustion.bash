@@ -1,0 +1,166 @@
+# The steps of exhaustion.rs. About 200 MiB are free, so a member's default budget is about 50 MiB.
+
+# Alice's work
+
+store_results() {
+  mkdir project
+  head -c 200000 /dev/urandom >project/data
+  piecework submit --name old --image busybox --upload project --collect copy -- \
+    sh -c 'cp data copy; cat data'
+  piecework wait old
+}
+
+# start_job ROW: runs a container until check_work lets it write its result.
+start_job() {
+  mkdir "gate-$1"
+  piecework submit --name "running-$1" --image busybox --mount "./gate-$1:/gate" -- sh -c '
+    echo started >>/gate/starts
+    until [ -e /gate/open ]; do sleep 0.1; done
+    echo finished >/tmp/result && cat /tmp/result'
+  eventually "[ -e gate-$1/starts ]"
+}
+
+# check_work ROW: a new Job starts, the running one finishes, and the old results are whole.
+check_work() {
+  piecework run --attach --image busybox --upload project -- cat data | cmp - project/data
+  touch "gate-$1/open"
+  piecework wait "running-$1"
+  piecework results "running-$1" | equals finished
+  equals started <"gate-$1/starts"
+  piecework results old | cmp - project/data
+  piecework results old --dir "results-$1"
+  cmp "$(find "results-$1" -name copy)" project/data
+}
+
+# Bob's attempts
+
+# shellcheck disable=SC2016
+WRITE='i=0; while dd if=/dev/zero of="part-$((i += 1))" bs=1M count=2; do sleep 0.05; done'
+
+# fails_once JOB TEXT: the Job has failed after one attempt, and `why` says TEXT.
+fails_once() {
+  exits 1 piecework wait "$1"
+  piecework why "$1" | tee why
+  grep -q "$2" why
+  kubectl get job "$1" -o 'jsonpath={.status.failed}' | equals 1
+}
+
+# create_job SCRIPT VOLUME: creates the Job `greedy`, which runs SCRIPT in the volume.
+create_job() {
+  kubectl create -f - <<END
+apiVersion: batch/v1
+kind: Job
+metadata: {name: greedy}
+spec:
+  backoffLimit: 0
+  template:
+    spec:
+      restartPolicy: Never
+      terminationGracePeriodSeconds: 300
+      volumes: [{name: data, $2}]
+      containers:
+      - name: main
+        image: busybox
+        command: [sh, -c, '$1']
+        workingDir: /data
+        volumeMounts: [{name: data, mountPath: /data}]
+        resources: {limits: {memory: 64Mi}}
+END
+}
+
+write_to_claim() {
+  kubectl create -f - <<END
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: tiny}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+END
+  create_job "$1" 'persistentVolumeClaim: {claimName: tiny}'
+  fails_once greedy 'budget.*kubectl delete pvc'
+}
+
+fill_claim() { write_to_claim "$WRITE"; }
+
+# No measurement is fast enough for this. It leaves a fifth of the free space.
+allocate_disk_at_once() {
+  # shellcheck disable=SC2016
+  write_to_claim 'fallocate -l $(($(stat -f -c "%a * %S" .) / 5 * 4)) file; sleep 900'
+  piecework submit --name waiting --host -- true
+  eventually "piecework why waiting | tee why | grep 'kubectl delete pvc'"
+}
+
+use_all_inodes() {
+  # shellcheck disable=SC2016
+  write_to_claim 'i=0; while touch $(seq $i $((i + 200))); do i=$((i + 200)); sleep 0.05; done'
+}
+
+fill_container() {
+  piecework submit --name greedy --image busybox -- sh -c "$WRITE"
+  fails_once greedy budget
+}
+
+fill_working_directory() {
+  mkdir empty
+  touch empty/file
+  piecework submit --name greedy --host --upload empty -- sh -c "$WRITE"
+  fails_once greedy budget
+}
+
+unpack_large_image() {
+  mkdir image
+  head -c 250M /dev/zero >zeros
+  tar -cf layer zeros
+  gzip -1 <layer >image/layer
+  printf '{"rootfs": {"diff_ids": ["sha256:%s"]}}' "$(sha256sum layer | cut -c -64)" >image/config
+  rm zeros layer
+  echo '[{"Config": "config", "RepoTags": ["large:1"], "Layers": ["layer"]}]' >image/manifest.json
+  piecework image import image
+  piecework submit --name greedy --image large:1 -- true
+  eventually 'piecework why greedy | tee why | grep budget'
+}
+
+upload_too_much() {
+  mkdir large
+  head -c 80M /dev/urandom >large/file
+  exits 2 piecework submit --name greedy --host --upload large -- true
+  grep -q budget err
+  rm -r large
+}
+
+print_too_much() {
+  piecework submit --name greedy --host --array 1-100 -j 1 -- head -c 8M /dev/urandom
+  eventually 'piecework why greedy | tee why | grep budget'
+}
+
+project_large_config_map() {
+  head -c 1000000 /dev/zero | tr '\0' x >key
+  kubectl create configmap large --from-file key
+  create_job true "configMap: {name: large, items: [$(seq -f '{key: key, path: p%g}' -s , 100)]}"
+  eventually 'piecework why greedy | tee why | grep -i memory'
+}
+
+# What the messages tell Bob to delete
+
+delete_jobs() {
+  kubectl delete jobs --all --cascade=foreground
+  piecework history --purge
+}
+
+delete_claim() {
+  kubectl delete job greedy
+  kubectl delete pvc tiny
+}
+
+delete_claim_and_continue() {
+  delete_claim
+  piecework wait waiting
+}
+
+delete_image() {
+  delete_jobs
+  piecework image rm large:1
+}
+
+check_recovery() {
+  piecework run --attach --image busybox -- echo again | equals again
+}
