@@ -67,7 +67,7 @@ pub fn is_cut_short_by_shutdown(pod: &Pod, run: &Attempt) -> bool {
         && (is_command(&pod.metadata) || spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION))
 }
 
-/// Returns the Pod's eviction, unless its commands had succeeded before node pressure stopped them.
+/// Returns the Pod's eviction, unless its commands had succeeded before it stopped them.
 pub fn find_eviction<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a PodEviction> {
     let eviction = observed.evicted.as_ref()?;
     let had_succeeded =
@@ -80,7 +80,7 @@ pub fn find_eviction<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a Pod
                     run.exit_code() == Some(0) && run.termination.is_some() && !run.was_stopped()
                 })
         });
-    (!(eviction.by_pressure && had_succeeded)).then_some(eviction)
+    (!had_succeeded).then_some(eviction)
 }
 
 #[cfg(test)]
@@ -100,10 +100,15 @@ mod tests {
     fn success_before_an_eviction_stands() {
         let command = json!({"metadata": {"annotations": {COMMAND_ANNOTATION: "true"}}});
         let pod = pod("Never", &["a"], command);
-        for (finished, phase) in [(1, "Succeeded"), (3, "Failed")] {
+        for (by_pressure, finished, phase) in [
+            (true, 1, "Succeeded"),
+            (false, 1, "Succeeded"),
+            (true, 3, "Failed"),
+            (false, 3, "Failed"),
+        ] {
             let state = observed(vec![
                 running("a", 0, 0),
-                Observation::Evicted(PodEviction { message: String::new(), by_pressure: true }),
+                Observation::Evicted(PodEviction { message: String::new(), by_pressure }),
                 Observation::TerminationBegan {
                     container: "a".into(),
                     attempt: 0,
@@ -113,6 +118,19 @@ mod tests {
                 exited("a", 0, 0, 0, finished),
             ]);
             assert_eq!(compute_status(&pod, &state, at(4)).phase.as_deref(), Some(phase));
+        }
+    }
+
+    #[test]
+    fn an_eviction_fails_no_item_whose_result_is_recorded_as_lost() {
+        let command = json!({"metadata": {"annotations": {COMMAND_ANNOTATION: "true"}}});
+        let pod = pod("Never", &["a"], command);
+        for fault in [None, Some(NodeFault::OutputLost)] {
+            let state = observed(vec![
+                Observation::Evicted(PodEviction { message: String::new(), by_pressure: false }),
+                run("a", 0, AttemptState::Exited(Exit { fault, ..exit(137, 0, 1) })),
+            ]);
+            assert_eq!(crate::pod::interruption::is_interrupted(&pod, &state), fault.is_some());
         }
     }
 

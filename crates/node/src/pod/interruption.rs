@@ -20,7 +20,10 @@ pub fn is_interrupted(pod: &Pod, observed: &ObservedPod) -> bool {
         return rejection.reason == "Evicted" || rejection.reason.starts_with("OutOf");
     }
     if let Some(eviction) = fault::find_eviction(pod, observed) {
-        return eviction.by_pressure;
+        // Without its results, a batch would blame an item that may have succeeded.
+        let fault = fault::find_in_pod(pod, observed);
+        let has_lost_results = fault.is_some_and(|fault| fault.reason == fault::UNRECORDED_REASON);
+        return eviction.by_pressure || has_lost_results;
     }
     let container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
     let newest = container.and_then(|first| observed.containers.get(&first.name)?.newest_attempt());

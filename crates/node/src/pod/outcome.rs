@@ -211,8 +211,8 @@ pub fn compute_final_outcome(
     }
 }
 
-/// Returns the observations for an eviction request. Under node pressure, a Pod that already has a
-/// result keeps it and only loses its volumes.
+/// Returns the observations for an eviction request. A Pod that already has a result, which the
+/// history may have recorded, keeps it and only loses its volumes.
 pub fn build_eviction_observations(
     pod: &Pod,
     observed: &ObservedPod,
@@ -224,9 +224,11 @@ pub fn build_eviction_observations(
             .as_ref()
             .and_then(|pod_spec| compute_natural_outcome(pod_spec, observed))
             .is_some();
-    let is_done = evicted.by_pressure && has_result;
-    let remove_volumes = Observation::Volumes(VolumeState::RemovalRequested);
-    if is_done { vec![remove_volumes] } else { vec![remove_volumes, Observation::Evicted(evicted)] }
+    let mut observations = vec![Observation::Volumes(VolumeState::RemovalRequested)];
+    if !has_result {
+        observations.push(Observation::Evicted(evicted));
+    }
+    observations
 }
 
 /// Returns the outcome if all app containers have finished, an init container has failed

@@ -654,18 +654,20 @@ fn backward_clock_jump_does_not_undo_deadline() {
 #[test]
 fn eviction_removes_volumes_before_status_write() {
     let mut pod = pod("Never", &["a"], json!({}));
-    // (container state at eviction, expected status reason)
-    for (before, reason) in [
-        (running("a", 0, 0), Some("Evicted")),
-        (exited("a", 0, 0, 0, 1), None),
-        (exited("a", 0, 42, 0, 1), None),
+    // (container state at eviction, by pressure, expected status reason)
+    for (before, by_pressure, reason) in [
+        (running("a", 0, 0), true, Some("Evicted")),
+        (running("a", 0, 0), false, Some("Evicted")),
+        (exited("a", 0, 0, 0, 1), true, None),
+        (exited("a", 0, 0, 0, 1), false, None),
+        (exited("a", 0, 42, 0, 1), true, None),
     ] {
         pod.status = None;
         let mut pod_state = observed(vec![before]);
         for observation in super::outcome::build_eviction_observations(
             &pod,
             &pod_state,
-            PodEviction { message: "m".into(), by_pressure: true },
+            PodEviction { message: "m".into(), by_pressure },
         ) {
             pod_state.apply(observation);
         }
