@@ -258,7 +258,9 @@ async fn run_agent(
         };
         // A temporary server has no other node, so its user would wait and get no error.
         let is_permanent = !context.devices.config.is_temporary;
-        let find_fault = || node_status::self_check::find_fault(&context).filter(|_| is_permanent);
+        let find_fault = || async {
+            if is_permanent { node_status::self_check::find_fault(&context).await } else { None }
+        };
         tokio::select! {
             biased;
             never = sync_network => never,

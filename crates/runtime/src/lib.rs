@@ -106,6 +106,10 @@ pub trait Runtime: Send + Sync + 'static {
     fn list_directories(&self) -> Vec<std::path::PathBuf> {
         Vec::new()
     }
+    /// Describes recent, repeated failures to start containers that their specs cannot explain.
+    fn describe_start_failures(&self) -> Option<String> {
+        None
+    }
     /// Returns why containers cannot be given [`Devices`], or `None` if they can.
     async fn cdi_unsupported_reason(&self) -> Option<String> {
         None

@@ -14,9 +14,9 @@ use crate::limits::{RUNTIME_CHECK_PERIOD, RUNTIME_DOWN_AFTER, RUNTIME_RESPONSE_T
 
 /// Polls `check`, which returns the reason that Pods cannot run, and publishes persistent failures
 /// to `not_ready`. A result of `find_fault` is published at once.
-pub async fn watch<F: Future<Output = Option<String>>>(
+pub async fn watch<F: Future<Output = Option<String>>, G: Future<Output = Option<String>>>(
     check: impl Fn() -> F,
-    find_fault: impl Fn() -> Option<String>,
+    find_fault: impl Fn() -> G,
     not_ready: watch::Sender<Option<String>>,
 ) -> Infallible {
     let mut failing_since: Option<Instant> = None;
@@ -27,8 +27,10 @@ pub async fn watch<F: Future<Output = Option<String>>>(
             .unwrap_or_else(|_| Some("the container runtime is not responding".into()));
         failing_since = failure.as_ref().map(|_| failing_since.unwrap_or_else(Instant::now));
         let persistent = failure
-            .filter(|_| failing_since.is_some_and(|since| since.elapsed() >= RUNTIME_DOWN_AFTER))
-            .or_else(&find_fault);
+            .filter(|_| failing_since.is_some_and(|since| since.elapsed() >= RUNTIME_DOWN_AFTER));
+        // A slow disk is no fault.
+        let fault = timeout(RUNTIME_RESPONSE_TIMEOUT, find_fault()).await.unwrap_or_default();
+        let persistent = persistent.or(fault);
         if let (None, Some(reason)) = (not_ready.send_replace(persistent.clone()), persistent) {
             tracing::warn!("this node is not ready: {reason}");
         }
@@ -39,6 +41,15 @@ pub async fn watch<F: Future<Output = Option<String>>>(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_disk_leaves_the_node_ready() {
+        let (not_ready, mut reason) = watch::channel(Some("starting".to_owned()));
+        tokio::select! {
+            result = reason.wait_for(Option::is_none) => assert!(result.is_ok()),
+            never = watch(|| async { None }, std::future::pending, not_ready) => match never {}
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn reports_only_persistent_failures() {
@@ -62,7 +73,7 @@ mod tests {
         tokio::select! {
             biased;
             () = checks => {},
-            never = watch(check, || None, not_ready) => match never {}
+            never = watch(check, || async { None }, not_ready) => match never {}
         }
     }
 }

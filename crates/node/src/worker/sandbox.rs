@@ -39,7 +39,7 @@ pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -
             Observation::SandboxReady { ip, created_at }
         }
         Some(Err(message)) => {
-            self_check::interrupt_if_faulty(context, pod);
+            self_check::interrupt_if_faulty(context, pod).await;
             events::publish_warning(
                 context,
                 pod,

@@ -123,7 +123,7 @@ pub async fn start(
             }
         }
         Err((reason, message)) => {
-            self_check::interrupt_if_faulty(context, pod);
+            self_check::interrupt_if_faulty(context, pod).await;
             if reason == FAILED_MOUNT || reason == WAITING_FOR_DEVICES {
                 events::publish_warning(context, pod, None, reason, message.clone());
             } else if reason != CANCELLED {

@@ -19,6 +19,7 @@ pub mod process_tree;
 pub mod rootless;
 pub(crate) mod sandbox;
 pub(crate) mod shims;
+mod start_failures;
 pub mod state;
 mod stats;
 pub mod watch;
@@ -107,6 +108,7 @@ struct RuntimeState {
     owner: Option<process::ProcessIdentity>,
     is_host_only: bool,
     trash: Trash,
+    start_failures: Mutex<start_failures::StartFailures>,
     locks: Locks,
     /// A cache of sandbox IDs by container ID. The directories are authoritative.
     index: Mutex<BTreeMap<String, String>>,
@@ -164,6 +166,7 @@ impl LinuxRuntime {
             owner,
             is_host_only,
             trash: Trash::default(),
+            start_failures: Mutex::default(),
             locks: Locks::default(),
             index: Mutex::default(),
             reports: Mutex::default(),
@@ -259,7 +262,13 @@ impl Runtime for LinuxRuntime {
 
     fn list_directories(&self) -> Vec<PathBuf> {
         let directories = &self.shared.directories;
-        vec![directories.intents(), directories.roots(), directories.sandboxes()]
+        let mut paths = self.shared.layout.directories(&directories.cgroup_root());
+        paths.extend([directories.intents(), directories.roots(), directories.sandboxes()]);
+        paths
+    }
+
+    fn describe_start_failures(&self) -> Option<String> {
+        self.shared.start_failures.lock().describe(std::time::Instant::now())
     }
 
     fn account_unsupported_reason(&self, host_processes: bool) -> Option<String> {

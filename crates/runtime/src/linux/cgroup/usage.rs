@@ -2,11 +2,7 @@
 //!
 //! A cgroup that disappears during a read yields `None` rather than an error.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fs,
-    path::Path,
-};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use super::{CgroupLayout, members};
 use crate::{
@@ -22,7 +18,10 @@ pub(in crate::linux) fn read_sandbox(
 ) -> Result<Option<SandboxUsage>, Error> {
     let directories = &shared.directories;
     let path = members::find_sandbox(&shared.layout, directories, sandbox);
-    let Some(total) = read_cgroup(&shared.layout, &path)? else { return Ok(None) };
+    let Some(mut total) = read_cgroup(&shared.layout, &path)? else { return Ok(None) };
+    if let Some(directory) = shared.layout.directory("memory", &path) {
+        super::hierarchy::collect_processes(&directory, &mut total.pids);
+    }
     let mut per_container = BTreeMap::new();
     for id in containers::list_names(&directories.containers(sandbox)?)? {
         if let Some(bytes) = read_working_set(&shared.layout, &format!("{path}/{id}"))?
@@ -48,19 +47,9 @@ pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUs
         Some(directory) => read_number(&directory.join("pids.current"))?.unwrap_or(0),
         None => 0,
     };
-    let mut pids = BTreeSet::new();
-    if let Some(directory) = layout.directory("memory", path) {
-        super::hierarchy::collect_processes(&directory, &mut pids);
-    }
     let unreclaimable_bytes =
         read_needed_and_cache(layout, path).map_or(0, |(needed, _)| needed.cast_signed());
-    Ok(Some(SandboxUsage {
-        processes,
-        memory_bytes,
-        unreclaimable_bytes,
-        containers: BTreeMap::new(),
-        pids,
-    }))
+    Ok(Some(SandboxUsage { processes, memory_bytes, unreclaimable_bytes, ..Default::default() }))
 }
 
 /// Returns the lifetime usage of a container's cgroup. The peak includes the page cache, and is

@@ -102,18 +102,18 @@ impl RuntimeState {
             let launch_result = self.launch(&handle, pending_launch).await;
             state = self.resolve_launched(&handle).await?;
             if state.is_none() {
-                // Do not charge a transient host error to the container. Nothing ran, so a retry
-                // resumes from the intent.
-                let launch_result = match launch_result {
+                let reason = match launch_result {
+                    // Do not charge a transient host error to the container. Nothing ran, so a
+                    // retry resumes from the intent.
                     Err(error) if error.is_transient() => return Err(error),
-                    other => other,
+                    Err(error) => error.to_string(),
+                    Ok(()) => SHIM_VANISHED.to_owned(),
                 };
-                handle.record_start_error(
-                    launch_result
-                        .err()
-                        .map_or_else(|| SHIM_VANISHED.to_owned(), |error| error.to_string()),
-                )?;
+                handle.record_start_error(reason.clone())?;
+                self.start_failures.lock().record(reason, Instant::now().into_std());
                 state = handle.resolve_state(&self.layout).await?;
+            } else {
+                *self.start_failures.lock() = Default::default();
             }
         }
         let state = state.ok_or_else(|| {
