@@ -32,6 +32,16 @@ check_work() {
   cmp "$(find "results-$1" -name copy)" project/data
 }
 
+# The results fit the budget, but not together with the Pods' logs.
+print_more_than_the_logs_can_keep() {
+  for job in a b c d e f; do
+    piecework run --attach --name "$job" --image busybox -- head -c 9000000 /dev/zero >printed
+    head -c 9000000 /dev/zero | cmp - printed
+  done
+  eventually 'kubectl get events | grep LogsRemoved'
+  piecework results a | cmp - printed
+}
+
 # Bob's attempts
 
 # shellcheck disable=SC2016
@@ -76,7 +86,7 @@ metadata: {name: tiny}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 END
   create_job "$1" 'persistentVolumeClaim: {claimName: tiny}'
-  fails_once greedy 'budget.*kubectl delete pvc'
+  fails_once greedy 'budget.*kubectl delete job/JOB pvc/CLAIM'
 }
 
 fill_claim() { write_to_claim "$WRITE"; }
@@ -86,7 +96,7 @@ allocate_disk_at_once() {
   # shellcheck disable=SC2016
   write_to_claim 'fallocate -l $(($(stat -f -c "%a * %S" .) / 5 * 4)) file; sleep 900'
   piecework submit --name waiting --host -- true
-  eventually "piecework why waiting | tee why | grep 'kubectl delete pvc'"
+  eventually "piecework why waiting | tee why | grep pvc/CLAIM"
 }
 
 use_all_inodes() {
@@ -139,6 +149,14 @@ project_large_config_map() {
   eventually 'piecework why greedy | tee why | grep -i memory'
 }
 
+collect_most_of_budget() {
+  mkdir project
+  touch project/file
+  piecework run --attach --host --upload project --collect large -- \
+    sh -c 'head -c 20M /dev/urandom >large; cksum <large' >checksum
+  cksum <project/large | cmp - checksum
+}
+
 # What the messages tell Bob to delete
 
 delete_jobs() {
@@ -146,10 +164,7 @@ delete_jobs() {
   piecework history --purge
 }
 
-delete_claim() {
-  kubectl delete job greedy
-  kubectl delete pvc tiny
-}
+delete_claim() { kubectl delete job/greedy pvc/tiny; }
 
 delete_claim_and_continue() {
   delete_claim

@@ -21,6 +21,8 @@ const ROWS: &[(&str, &str)] = &[
     ("project_large_config_map", "delete_jobs"),
 ];
 
+const SMALL_QUOTA: &str = "piecework.dev/storage=30Mi";
+
 /// Puts the data directory on a small filesystem, in which the agent also stores the binary.
 const MOUNT_SMALL_DISK: &str = "size=$(($(stat -c %s bin/piecework) / 1048576 + 256))
     mke2fs -q -t ext4 -b 4096 -N 16384 data.ext4 ${size}M
@@ -35,11 +37,18 @@ fn a_member_who_exhausts_storage_stops_nobody_else() {
     let team = Team::start_in(directory, &[]);
     let call = |login: &Login, call: &str| login.ok(&format!("{SCRIPT}\nset -x\n{call}"));
     call(&team.alice, "store_results");
-    call(&team.bob, "piecework kubeconfig");
+    call(&team.bob, "piecework kubeconfig; print_more_than_the_logs_can_keep; delete_jobs");
     for (row, (exhaust, delete)) in ROWS.iter().enumerate() {
         call(&team.alice, &format!("start_job {row}"));
         call(&team.bob, exhaust);
         call(&team.alice, &format!("check_work {row}"));
         call(&team.bob, &format!("{delete}; check_recovery"));
     }
+}
+
+#[host_test(Root)]
+fn a_file_to_collect_counts_once() {
+    let team = Team::start(&[]);
+    team.admin().ok(&["create", "quota", "small", "-n", "piecework-policy", "--hard", SMALL_QUOTA]);
+    team.bob.ok(&format!("{SCRIPT}\nset -x\ncollect_most_of_budget"));
 }

@@ -67,7 +67,11 @@ pub fn list_claims(directory: &Path) -> Vec<PathBuf> {
     let follow = |entry: fs::DirEntry| {
         let claim = fs::read_link(entry.path()).ok()?;
         let is_gone = claim.try_exists().is_ok_and(|exists| !exists);
-        (!is_gone || fs::remove_file(entry.path()).is_err()).then_some(claim)
+        if is_gone {
+            let _ = fs::remove_file(entry.path());
+            return None;
+        }
+        Some(claim)
     };
     list_entries(directory).filter_map(follow).collect()
 }
@@ -80,7 +84,7 @@ fn list_entries(directory: &Path) -> impl Iterator<Item = fs::DirEntry> + use<> 
 ///
 /// # Errors
 ///
-/// Fails if the notes cannot be written.
+/// Fails if the data directory is full or unwritable.
 pub fn record_start(context: &Context, pod: &Pod, claims: &[&Path]) -> io::Result<()> {
     let member = context.paths.member(pod.metadata.namespace.as_deref().unwrap_or_default());
     let own = context.paths.claim_links(pod.metadata.uid.as_deref().unwrap_or_default());
@@ -97,6 +101,15 @@ pub fn record_start(context: &Context, pod: &Pod, claims: &[&Path]) -> io::Resul
     fs::File::open(member)?.set_modified(SystemTime::now())?;
     context.charges.started.notify_one();
     Ok(())
+}
+
+/// Notes that the history has a command's output, so that a member's logs are only a cache.
+/// Blocks briefly.
+pub fn release_logs(context: &Context, pod: &Pod) {
+    if spec::belongs_to_member(pod) && !context.history.is_disabled() {
+        // After a failure, the logs stay and are charged.
+        let _ = fs::write(context.paths.logs_archived(pod), "");
+    }
 }
 
 /// Asks the server for the members' budgets. Returns `None` if it does not answer.
@@ -134,7 +147,7 @@ impl Allowance {
         Some(Arc::new(Self {
             remaining,
             inode_bytes: space.inode_bytes,
-            refusal: budget::describe_refusal(member, subject),
+            refusal: format!("{subject} does not fit: {}", member.describe()),
             has_refused: false.into(),
         }))
     }

@@ -186,7 +186,8 @@ pub(super) async fn list_image_users(
     context: &Context,
     pods: &[Arc<Pod>],
 ) -> Result<ImageUsers, String> {
-    let (mut by_id, mut by_name) = (ImageUsers::new(), ImageUsers::new());
+    let mut by_id = ImageUsers::new();
+    let mut by_name = ImageUsers::new();
     for sandbox in context.runtime.list().await.map_err(|error| error.to_string())? {
         for image in sandbox.containers.into_values().map(|container| container.image_id) {
             let users = if image.contains('@') { &mut by_name } else { &mut by_id };

@@ -1,7 +1,8 @@
 //! Adds up what the node holds for each team member, publishes it, and enforces their budgets.
 //!
-//! Images and uploads that none of a member's Pods use are a cache. They are not published, and
-//! stay only while the budget has room for them. The policy is in [`crate::pressure::budget`].
+//! Logs that the history also has, and images and uploads that none of a member's Pods use, are a
+//! cache. They are not published, and stay only while the budget has room for them. The policy is
+//! in [`crate::pressure::budget`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,7 +19,7 @@ use piecework_client::{
     Api,
     patch::{Patch, patch},
 };
-use piecework_images::{Image, server::ServerImage};
+use piecework_images::Image;
 use serde_json::json;
 
 use super::{
@@ -27,7 +28,7 @@ use super::{
 };
 use crate::{
     charges::{self, MemberNotes},
-    context::Context,
+    context::{Context, events},
     host::{disk, disk_usage::TreeSize, stats::DiskSpace},
     limits::NODE_WRITE_TIMEOUT,
     pod::{observed::PodEviction, spec},
@@ -52,8 +53,12 @@ struct Holdings {
     sizes: BTreeMap<PathBuf, u64>,
     /// The entries of `sizes` to which each unfinished Pod can write, by UID.
     writers: BTreeMap<String, Vec<PathBuf>>,
+    /// Finished Pods whose logs the history also has.
+    archived_pods: Vec<Arc<Pod>>,
+    archived_log_bytes: u64,
     unused_images: Vec<Image>,
-    cache_bytes: u64,
+    /// The size of unused images and uploads.
+    unused_bytes: u64,
 }
 
 impl Holdings {
@@ -86,10 +91,13 @@ impl BudgetEnforcer {
         scan: &NodeScan<'_>,
         notes: &[MemberNotes],
     ) -> Vec<MemberStorage> {
-        let (context, node) = (scan.context, &scan.context.facts.node_name);
+        let context = scan.context;
+        let node = &context.facts.node_name;
         let fetched = charges::fetch_report(context).await;
         let is_current = fetched.is_some();
-        let older = fetched.map(|report| std::mem::replace(&mut self.report, report));
+        if let Some(report) = fetched {
+            self.report = report;
+        }
         let (images, users) = list_images(scan, notes).await;
         self.previous = std::mem::take(&mut self.settled);
         let mut holdings = BTreeMap::new();
@@ -104,15 +112,14 @@ impl BudgetEnforcer {
         }
         let mut members = budget::limit_to_disk(report, node, &scan.disk);
         self.recent.smooth(&mut members, context.clock.now());
-        let mut should_publish = (self.report.items.iter().zip(&members))
-            .any(|(old, new)| budget::is_noticeable(old, new, node));
+        let mut changes = self.report.items.iter().zip(&members);
+        let mut should_publish = changes.any(|(old, new)| budget::is_noticeable(old, new, node));
         let is_first = self.baselines.is_none();
         let baselines = self.baselines.get_or_insert_default();
         for (namespace, held) in holdings {
-            let is_own = |member: &&MemberStorage| member.namespace == *namespace;
-            let Some(member) = members.iter().find(is_own) else {
+            let Some(member) = members.iter().find(|member| member.namespace == *namespace) else {
                 if is_current && held.writers.is_empty() {
-                    drop_caches(context, namespace, &held, &users, |_| true).await;
+                    remove_unused(context, namespace, &held, &users).await;
                     // This fails until the namespace's claims are gone.
                     should_publish |= std::fs::remove_dir(context.paths.member(namespace)).is_ok();
                     baselines.remove(namespace);
@@ -124,14 +131,13 @@ impl BudgetEnforcer {
                 Some(message) => stop_writers(context, &held, baseline, &message),
                 None => baseline.clone_from(&held.sizes),
             }
-            let old = older.iter().flat_map(|older| &older.items).find(is_own);
-            let is_unwanted = |kind| {
-                held.cache_bytes > budget::compute_headroom(member)
-                    || old
-                        .zip(kind)
-                        .is_some_and(|(old, kind)| budget::has_deleted(old, member, kind))
-            };
-            drop_caches(context, namespace, &held, &users, is_unwanted).await;
+            let headroom = budget::compute_headroom(member);
+            if held.archived_log_bytes.saturating_add(held.unused_bytes) > headroom {
+                remove_logs(context, &held.archived_pods, &mut self.settled).await;
+            }
+            if held.unused_bytes > headroom {
+                remove_unused(context, namespace, &held, &users).await;
+            }
         }
         if should_publish {
             publish(context, &members).await;
@@ -153,7 +159,13 @@ impl BudgetEnforcer {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             if spec::has_terminated(pod) {
                 let logs = self.measure_settled(paths.pod_logs(pod), None).await;
-                held.add(StorageKind::Pods, scan.disk.to_bytes(logs));
+                let mark = self.measure_settled(paths.logs_archived(pod), None).await;
+                if mark.inodes > 0 {
+                    held.archived_pods.push(Arc::clone(pod));
+                    held.archived_log_bytes += scan.disk.to_bytes(logs);
+                } else {
+                    held.add(StorageKind::Pods, scan.disk.to_bytes(logs));
+                }
                 continue;
             }
             let bytes = scan.disk.to_bytes(scan.pod_sizes.get(uid).copied().unwrap_or_default());
@@ -179,14 +191,15 @@ impl BudgetEnforcer {
             images.iter().filter(|image| notes.image_ids.contains(&image.id)).partition(is_used);
         let mut counted = BTreeSet::new();
         held.add(StorageKind::Images, self.measure_images(scan, &used, &mut counted).await);
-        held.cache_bytes = self.measure_images(scan, &unused, &mut counted).await;
+        held.unused_bytes = self.measure_images(scan, &unused, &mut counted).await;
         held.unused_images = unused.into_iter().cloned().collect();
 
-        let (uploads, namespace) = (scan.context.uploads.clone(), notes.namespace.clone());
+        let uploads = scan.context.uploads.clone();
+        let namespace = notes.namespace.clone();
         let sizes = disk::run_blocking(move || uploads.measure(&namespace)).await;
         let (used_bytes, unused_bytes) = sizes.unwrap_or_default();
         held.add(StorageKind::Files, used_bytes);
-        held.cache_bytes += unused_bytes;
+        held.unused_bytes += unused_bytes;
         held.amounts.retain(|_, bytes| *bytes > 0);
         held
     }
@@ -255,27 +268,30 @@ fn stop_writers(
     }
 }
 
-/// Removes a member's unused uploads and images. `is_unwanted` gets the kind as which the server
-/// stores the original, or `None` if that is in a registry.
-async fn drop_caches(
-    context: &Context,
-    namespace: &str,
-    held: &Holdings,
-    users: &ImageUsers,
-    is_unwanted: impl Fn(Option<StorageKind>) -> bool,
-) {
-    if held.cache_bytes > 0 && is_unwanted(Some(StorageKind::Files)) {
-        let (uploads, namespace) = (context.uploads.clone(), namespace.to_owned());
-        let _ = disk::run_blocking(move || uploads.trim(0, Some(&namespace))).await;
+/// Removes the logs of finished Pods, and forgets their sizes.
+async fn remove_logs(context: &Context, pods: &[Arc<Pod>], sizes: &mut SettledSizes) {
+    for pod in pods {
+        let logs = context.paths.pod_logs(pod);
+        if disk::remove_directory(&logs).await.is_ok() {
+            let message = "The storage budget had no room for the Pod's logs. The history has \
+                           its output; see `piecework logs`.";
+            events::publish_warning(context, pod, None, "LogsRemoved", message.to_owned());
+        }
+        sizes.remove(&(logs, None));
+        sizes.remove(&(context.paths.logs_archived(pod), None));
     }
+}
+
+/// Removes a member's unused uploads and images.
+async fn remove_unused(context: &Context, namespace: &str, held: &Holdings, users: &ImageUsers) {
+    let uploads = context.uploads.clone();
+    let owner = namespace.to_owned();
+    let _ = disk::run_blocking(move || uploads.trim(0, Some(&owner))).await;
     for image in &held.unused_images {
-        let is_import = image.references.iter().any(|name| ServerImage::parse(name).is_some());
         // A member cannot be held to an image that only others need.
         let must_stay =
             users.contains_key(&image.id) || !image.pulled || image_gc::is_shared(context);
-        if is_unwanted(is_import.then_some(StorageKind::Images))
-            && (must_stay || image_gc::remove_image(context, &image.id).await)
-        {
+        if must_stay || image_gc::remove_image(context, &image.id).await {
             let _ = std::fs::remove_file(context.paths.member_image(namespace, &image.id));
         }
     }

@@ -117,7 +117,10 @@ impl<'a> EvictionMonitor<'a> {
             self.scanner.scan().await;
             shortage = self.update_conditions().await.shortage;
         }
-        let Some(shortage) = shortage else { return self.has_waited = false };
+        let Some(shortage) = shortage else {
+            self.has_waited = false;
+            return;
+        };
         tracing::warn!(
             signal = shortage.signal.name(),
             available = shortage.observed.available,

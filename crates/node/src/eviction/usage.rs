@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, convert::Infallible, path::PathBuf, sync::Arc, 
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_client::informer::Cache;
-use piecework_runner::journal::MAX_OUTPUT_BYTES;
+use piecework_runner::{handover::OUTBOX_FILE, journal::MAX_OUTPUT_BYTES};
 use tokio::time::Instant;
 
 use super::members::{BudgetEnforcer, NodeScan};
@@ -110,7 +110,8 @@ impl DiskScanner {
             }
         }
         if notes.is_empty() {
-            return *self.summary.lock() = None;
+            *self.summary.lock() = None;
+            return;
         }
         let [disk, _] = self.read_space().await;
         let has_writers = !pod_sizes.is_empty();
@@ -191,6 +192,7 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
         found.usage.volumes.insert(volume, size.bytes);
         found.total += size;
     }
+    let mut work_bytes = 0;
     for (container, attempt) in list_latest_attempts(pod) {
         let logs = measure_path(context.paths.container_logs(pod, &container)).await;
         // Only the writable layer counts, and only running containers have one.
@@ -204,15 +206,19 @@ pub async fn measure(context: &Context, pod: &Pod, max_log_bytes: u64) -> PodDis
         };
         if spec::has_work_directory(pod, &container) {
             let on_host = host_directory::load(&context.paths.volumes(uid)).map(|found| found.path);
-            writable_layer +=
-                measure_path(on_host.unwrap_or_else(|| context.paths.work(uid))).await;
+            let work = measure_path(on_host.unwrap_or_else(|| context.paths.work(uid))).await;
+            work_bytes = work.bytes;
+            writable_layer += work;
         }
         let log_bytes = logs.bytes.min(max_log_bytes);
         found.usage.containers.insert(container, log_bytes.saturating_add(writable_layer.bytes));
         found.total += logs;
         found.total += writable_layer;
     }
-    let results = measure_path(context.paths.batch(uid)).await;
+    let mut results = measure_path(context.paths.batch(uid)).await;
+    // The outbox briefly has a copy of the files to collect, which must not count twice.
+    let outbox = measure_path(context.paths.batch(uid).join(OUTBOX_FILE)).await;
+    results.bytes = results.bytes.saturating_sub(outbox.bytes.min(work_bytes));
     found.total += results;
     let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
     if let Some(bytes) = first.and_then(|first| found.usage.containers.get_mut(&first.name)) {

@@ -15,7 +15,7 @@ use super::{
     Report,
     api::{self, RequestError, Timeouts},
     output::Output,
-    spool::Spool,
+    spool::{Cause, Spool},
 };
 use crate::{
     host::disk,
@@ -29,7 +29,7 @@ use crate::{
 #[derive(Clone, Copy, PartialEq)]
 enum ServerState {
     Available,
-    /// New reports go straight to the spool until one from there is delivered.
+    /// New reports go straight to the spool until the server answers one from there.
     Failing,
     WithoutHistory {
         checked_at: Instant,
@@ -86,9 +86,9 @@ impl Reporter {
             let Ok((output, report)) = disk::run_blocking(load).await else { return Ok(()) };
             self.send(&report, output, HISTORY_UPLOAD_TIMEOUT).await
         };
-        let push = move |spool: &Spool| {
+        let push = move |spool: &Spool, cause| {
             let (output, report) = load_again();
-            spool.push(report, output);
+            spool.push(report, output, cause);
         };
         self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
     }
@@ -106,9 +106,9 @@ impl Reporter {
                 api::deliver_inline(&self.client, job, &attempts, HISTORY_REQUEST_TIMEOUT).await;
             self.keep_retryable(result, job).await
         };
-        let push = move |spool: &Spool| {
+        let push = move |spool: &Spool, cause| {
             for (attempt, output) in spooled.iter().cloned() {
-                spool.push(spooled_job.with_attempt(attempt), Output::Inline(output));
+                spool.push(spooled_job.with_attempt(attempt), Output::Inline(output), cause);
             }
         };
         self.deliver_or_spool(Box::pin(delivery), Box::new(push)).await;
@@ -159,26 +159,27 @@ impl Reporter {
     async fn deliver_or_spool(
         &self,
         delivery: BoxFuture<'_, Result<(), RequestError>>,
-        push: Box<dyn FnOnce(&Spool) + Send>,
+        push: Box<dyn FnOnce(&Spool, Cause) + Send>,
     ) {
         if matches!(self.state(), ServerState::WithoutHistory { .. })
             && (self.is_disabled() || !self.rediscover().await)
         {
             return;
         }
+        let mut cause = Cause::Outage;
         let permit = timeout(HISTORY_REQUEST_TIMEOUT, self.permits.acquire()).await;
         if permit.is_ok() && self.state() != ServerState::Failing {
             let Err(error) = delivery.await else { return };
             // One member's full budget must not send the reports of others to the spool.
-            if !matches!(error, RequestError::NoRoom(_))
-                && self.replace_state(ServerState::Failing) != ServerState::Failing
-            {
+            if matches!(error, RequestError::NoRoom(_)) {
+                cause = Cause::NoRoom;
+            } else if self.replace_state(ServerState::Failing) != ServerState::Failing {
                 tracing::warn!(%error, "failed to report to the Job history; will retry");
             }
         }
         let spool = Arc::clone(&self.spool);
         // The panic hook has already reported any panic.
-        let _ = disk::run_blocking(move || push(&spool)).await;
+        let _ = disk::run_blocking(move || push(&spool, cause)).await;
         self.spooled.notify_one();
     }
 
@@ -219,15 +220,15 @@ impl Reporter {
                 && let Err(error) = self.send(&report, output, SPOOLED_UPLOAD_TIMEOUT).await
             {
                 self.spool.postpone_first();
-                if matches!(error, RequestError::TimedOut(_)) {
-                    return Err(error);
+                match error {
+                    RequestError::TimedOut(_) => return Err(error),
+                    RequestError::NoRoom(_) => self.end_outage(),
+                    _ => {}
                 }
                 (failures, result) = (failures + 1, Err(error));
                 continue;
             }
-            if self.state() == ServerState::Failing {
-                self.replace_state(ServerState::Available);
-            }
+            self.end_outage();
             if let Some(entry) = self.spool.pop_first() {
                 let spool = Arc::clone(&self.spool);
                 let _ = disk::run_blocking(move || spool.erase(&entry)).await;
@@ -283,6 +284,12 @@ impl Reporter {
             self.disable();
         }
         is_served
+    }
+
+    fn end_outage(&self) {
+        if self.state() == ServerState::Failing {
+            self.replace_state(ServerState::Available);
+        }
     }
 
     fn disable(&self) {

@@ -28,6 +28,14 @@ pub struct SpoolEntry {
     unwritten: Option<Vec<u8>>,
 }
 
+/// Why a report is spooled.
+#[derive(Clone, Copy)]
+pub enum Cause {
+    Outage,
+    /// A team member can keep this up, so it may fill only half of the spool.
+    NoRoom,
+}
+
 /// A queue with many producers and one consumer.
 pub struct Spool {
     directory: PathBuf,
@@ -65,16 +73,21 @@ impl Spool {
 
     /// Appends a report. Output that does not fit becomes `Lost`, and a report that cannot be
     /// written is still queued in memory, as is short output.
-    pub fn push(&self, mut report: Report, output: Output) {
+    pub fn push(&self, mut report: Report, output: Output, cause: Cause) {
+        let (max_reports, max_bytes) = match cause {
+            Cause::Outage => (MAX_SPOOLED_REPORTS, self.max_output_bytes),
+            Cause::NoRoom => (MAX_SPOOLED_REPORTS / 2, self.max_output_bytes / 2),
+        };
         let attempt = &mut report.attempt;
-        if self.count() >= MAX_SPOOLED_REPORTS {
+        if self.count() >= max_reports {
             tracing::warn!(pod = attempt.pod, "the history spool is full; dropping an attempt");
             return;
         }
         let number = self.next_number.fetch_add(1, Relaxed);
         let inline = if let Output::Inline(bytes) = &output { Some(bytes.clone()) } else { None };
         let mut unwritten = None;
-        if let Err(error) = self.write_output(number, output, &mut attempt.output_bytes) {
+        if let Err(error) = self.write_output(number, output, max_bytes, &mut attempt.output_bytes)
+        {
             tracing::warn!(pod = attempt.pod, %error, "failed to spool output for the history");
             self.remove_files(number);
             self.output_bytes.fetch_sub(std::mem::take(&mut attempt.output_bytes), Relaxed);
@@ -98,14 +111,20 @@ impl Spool {
     }
 
     /// Copies `output`, and counts in `reserved` the bytes that it adds to the spool's size.
-    fn write_output(&self, number: u64, output: Output, reserved: &mut u64) -> io::Result<()> {
+    fn write_output(
+        &self,
+        number: u64,
+        output: Output,
+        max_bytes: u64,
+        reserved: &mut u64,
+    ) -> io::Result<()> {
         piecework_fs::private::make_directory(&self.directory)?;
         let mut file = File::create(self.output_path(number))?;
         let mut reader = BufReader::new(output.into_reader());
         while let chunk @ [_, ..] = reader.fill_buf()? {
             let (count, bytes) = (chunk.len(), chunk.len() as u64);
             *reserved += bytes;
-            if self.output_bytes.fetch_add(bytes, Relaxed) + bytes > self.max_output_bytes {
+            if self.output_bytes.fetch_add(bytes, Relaxed) + bytes > max_bytes {
                 return Err(io::Error::other("the spool is full"));
             }
             file.write_all(chunk)?;
@@ -149,11 +168,14 @@ impl Spool {
         self.output_bytes.fetch_sub(entry.report.attempt.output_bytes, Relaxed);
     }
 
-    /// Moves the oldest entry to the end, so that it cannot block the others.
+    /// Moves the oldest entry to the end, and the rest of its namespace just before it, so that
+    /// they cannot block the others.
     pub fn postpone_first(&self) {
         let mut entries = self.entries.lock();
-        let first = entries.pop_front();
-        entries.extend(first);
+        let Some(first) = entries.pop_front() else { return };
+        let namespace = &first.report.namespace;
+        entries.make_contiguous().sort_by_key(|entry| entry.report.namespace == *namespace);
+        entries.push_back(first);
     }
 
     /// Returns the number of entries.

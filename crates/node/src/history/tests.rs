@@ -50,6 +50,7 @@ impl Fixture {
             let server = Arc::clone(&server);
             async move {
                 let is_report = request.method() == Method::POST;
+                let is_full = request.uri().path().contains("/namespaces/full/");
                 let body = request.into_body().collect_bytes().await.unwrap();
                 let codes = server.lock().codes;
                 let Some((report, discovery)) = codes else { return std::future::pending().await };
@@ -58,6 +59,9 @@ impl Fixture {
                 if server.refusals > 0 {
                     server.refusals -= 1;
                     return Response::builder().status(503).body(Body::empty());
+                }
+                if is_full {
+                    return Response::builder().status(507).body(Body::empty());
                 }
                 if is_report && report == 200 {
                     let page: Page<AttemptEntry> = serde_json::from_slice(&body).unwrap();
@@ -74,10 +78,14 @@ impl Fixture {
 
     /// Reports an attempt, then removes its log.
     async fn report(&self, reporter: &Reporter) {
+        self.report_in("default", reporter).await;
+    }
+
+    async fn report_in(&self, namespace: &str, reporter: &Reporter) {
         let log = self.directory.path().join("0.log");
         fs::write(&log, "2026-01-01T00:00:00Z stdout F result\n").unwrap();
         let attempt = Attempt::default();
-        let report = Report { namespace: "default".into(), job_uid: "1".into(), attempt };
+        let report = Report { namespace: namespace.into(), job_uid: "1".into(), attempt };
         reporter.report(report, log.clone()).await;
         fs::remove_file(log).unwrap();
     }
@@ -178,4 +186,19 @@ async fn flush_continues_after_a_refused_report() {
     fixture.server.lock().refusals = 1;
     reporter.flush().await;
     assert_eq!((fixture.list_outputs().len(), fixture.count_spool_files()), (2, 2));
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespace_without_room_neither_fills_nor_blocks_the_spool() {
+    let fixture = Fixture::new();
+    let reporter = fixture.open_reporter(240);
+    fixture.respond_with(200, 200);
+    for _ in 0..100 {
+        fixture.report_in("full", &reporter).await;
+    }
+    fixture.server.lock().refusals = 1;
+    fixture.report(&reporter).await;
+    // This is too short for a second pass.
+    timeout(Duration::from_millis(1), reporter.retry_spooled()).await.unwrap_err();
+    assert_eq!(fixture.list_outputs(), [OutputState::Complete]);
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use piecework_api::usage::storage::{
-    MemberStorage, StorageAmounts, StorageKind, StorageReport, compute_default_budget,
+    MemberStorage, StorageAmounts, StorageReport, compute_default_budget,
 };
 
 use crate::host::stats::DiskSpace;
@@ -98,18 +98,10 @@ pub fn is_noticeable(old: &MemberStorage, new: &MemberStorage, node: &str) -> bo
         || is_over(old) != is_over(new)
 }
 
-/// Returns whether the member has deleted something of this kind on the server.
-pub fn has_deleted(old: &MemberStorage, new: &MemberStorage, kind: StorageKind) -> bool {
-    new.server.get(&kind).unwrap_or(&0) < old.server.get(&kind).unwrap_or(&0)
-}
-
-/// Says that `subject`, such as "The upload", does not fit.
-pub fn describe_refusal(member: &MemberStorage, subject: &str) -> String {
-    format!("{subject} does not fit: {}", member.describe())
-}
-
 #[cfg(test)]
 mod tests {
+    use piecework_api::usage::storage::StorageKind;
+
     use super::*;
 
     const MIB: u64 = 1 << 20;

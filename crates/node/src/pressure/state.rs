@@ -67,7 +67,9 @@ impl PressureTracker {
             {
                 self.last_seen.remove(&pressure);
                 let has_room = observed.available >= minimum / WORKING_ROOM_DIVISOR;
-                pressures.extend((!has_room).then_some(pressure));
+                if !has_room {
+                    pressures.insert(pressure);
+                }
                 continue;
             }
             self.last_seen.insert(pressure, now);

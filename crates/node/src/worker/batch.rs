@@ -22,6 +22,7 @@ use tokio::{
 use super::Worker;
 use crate::{
     batch::{control, tracker::BatchTracker},
+    charges,
     context::{Context, events},
     history::{RequestError, job_pod::JobPod},
     host::paths::build_log_path,
@@ -101,7 +102,13 @@ impl BatchRead {
             let start = Instant::now();
             let error = match self.tracker.finish(reporter, &report, self.has_succeeded, &log).await
             {
-                Ok(true) => return,
+                Ok(true) => {
+                    let pod = updates.borrow().clone();
+                    if let Some(pod) = pod.filter(|_| job_pod.command_container.is_some()) {
+                        charges::release_logs(context, &pod);
+                    }
+                    return;
+                }
                 Ok(false) => break,
                 Err(error) => error,
             };

@@ -281,13 +281,11 @@ async fn pull_within_budget(
 ) -> Result<Image, Error> {
     let is_shared =
         ServerImage::parse(reference).is_some_and(|it| it.namespace == SHARED_NAMESPACE);
-    let (Images::Store(store), true) =
-        (&context.images, spec::belongs_to_member(pod) && !is_shared)
-    else {
-        return context.images.pull(reference, source).await;
+    let mut store = match &context.images {
+        Images::Store(store) if spec::belongs_to_member(pod) && !is_shared => store.clone(),
+        images => return images.pull(reference, source).await,
     };
     let allowance = Allowance::request(context, pod, "The unpacked image").await;
-    let mut store = store.clone();
     if let Some(allowance) = &allowance {
         store = store.with_meter(allowance.clone());
     }
