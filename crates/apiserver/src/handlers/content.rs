@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use http::{Response, StatusCode, header::CONTENT_LENGTH};
 use piecework_api::{kinds::TAG, status::Status};
 use piecework_content::{
-    Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Tag,
+    Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Repository, Tag,
     api::{List, TagRequest},
 };
 use serde::de::DeserializeOwned;
@@ -76,15 +76,10 @@ pub(super) async fn route(
         (Verb::Create, None) => {
             let (bytes, _reservation) = exchange.throttle.buffer_body(body).await?;
             let digests: List<Digest> = parse(&bytes)?;
-            let items = repository.find_missing(&digests.items).await?;
-            if let Some(job_uid) = exchange.request.query.get_non_empty("holdFor") {
-                let [root] = digests.items.as_slice() else {
-                    return Err(Status::bad_request("holdFor needs exactly one root").into());
-                };
-                if items.is_empty() {
-                    repository.hold(job_uid, root).await?;
-                }
-            }
+            let items = match exchange.request.query.get_non_empty("holdFor") {
+                Some(job_uid) => hold_root(&repository, job_uid, &digests.items).await?,
+                None => repository.find_missing(&digests.items).await?,
+            };
             build_json(StatusCode::OK, &List { items })
         }
         (Verb::Update, Some(digest)) if !is_tag => {
@@ -98,6 +93,24 @@ pub(super) async fn route(
         _ => return Err(Status::method_not_allowed(verb.name(), &path.kind).into()),
     };
     Ok(hold_during_response(permit, response))
+}
+
+/// Holds a root for a Job, or returns a missing blob. A collection can remove any of them while
+/// their upload pauses.
+async fn hold_root(
+    repository: &Repository,
+    job_uid: &str,
+    roots: &[Digest],
+) -> ApiResult<Vec<Digest>> {
+    let [root] = roots else {
+        return Err(Status::bad_request("holdFor needs exactly one root").into());
+    };
+    match repository.check_root(root).await {
+        Err(Error::NotFound(missing)) => return Ok(vec![missing]),
+        result => result?,
+    }
+    repository.hold(job_uid, root).await?;
+    Ok(Vec::new())
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Error> {

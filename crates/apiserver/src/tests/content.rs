@@ -193,7 +193,11 @@ async fn unreported_files_stay_until_their_job_is_purged() {
     let job = server.post(JOBS, &job("a")).await.expect(201);
     let uid = job["metadata"]["uid"].as_str().unwrap();
     blobs.hold(uid, &files[0]).await.unwrap();
-    assert!(blobs.hold(uid, &Digest::of(b"gone")).await.unwrap_err().is_transient());
+    let gone = Digest::of(b"gone");
+    let incomplete = blobs.put_bytes(format!(r#"{{"blobs":["{gone}"]}}"#).into()).await.unwrap();
+    for root in [gone, incomplete] {
+        assert!(blobs.hold(uid, &root).await.unwrap_err().is_transient());
+    }
     delete_job(&server).await;
     get_content(&server).collect_garbage().await;
     assert!(blobs.find_missing(&files).await.unwrap().is_empty());
