@@ -21,6 +21,9 @@ const EXCEPTION_PREFIX: &str = "piecework-exception-";
 const GENERAL_PREFIX: &str = "piecework-policy-";
 const LIMIT_FIELDS: [&str; 5] = ["min", "max", "default", "defaultRequest", "maxLimitRequestRatio"];
 
+/// The longest name in [`NAMESPACE`] that leaves room for the prefix of a copy.
+pub const MAX_NAME_LENGTH: usize = 253 - EXCEPTION_PREFIX.len();
+
 /// Returns whether an object of this name in a member's namespace belongs to the policy.
 pub fn is_copy(name: &str) -> bool {
     name.starts_with(EXCEPTION_PREFIX) || name.starts_with(GENERAL_PREFIX)
@@ -34,7 +37,8 @@ pub fn have_same_scopes(left: &Value, right: &Value) -> bool {
 /// Builds the copies for the account `name`, from the policy's `sources` of one kind. They are its
 /// exceptions, followed by the general objects without the entries that those set.
 pub fn build_copies(sources: &[&Value], name: &str) -> Vec<Value> {
-    let (mut exceptions, mut general) = (Vec::new(), Vec::new());
+    let mut exceptions = Vec::new();
+    let mut general = Vec::new();
     for source in sources {
         match source["metadata"]["annotations"][MEMBERS_ANNOTATION].as_str() {
             None => general.push(build_copy(source, GENERAL_PREFIX)),
@@ -73,9 +77,10 @@ fn remove_overridden(copy: &mut Value, exception: &Value) {
             LIMIT_FIELDS.iter().for_each(|field| remove_entries(item, other, field));
         }
     }
-    // An item for claims is invalid without an entry.
-    let has_entries = |map: &Value| map.as_object().is_some_and(|map| !map.is_empty());
-    items.retain(|item| LIMIT_FIELDS.iter().any(|field| has_entries(&item[*field])));
+    // An item for claims is invalid without a bound.
+    let has_bound =
+        |item: &Value| !(item["min"]["storage"].is_null() && item["max"]["storage"].is_null());
+    items.retain(|item| item["type"] != "PersistentVolumeClaim" || has_bound(item));
 }
 
 /// Removes the keys of `exception[field]` from `target[field]`.

@@ -53,7 +53,11 @@ pub(super) async fn check_run_time(
     path: &str,
 ) -> ApiResult<()> {
     let read = |object: &Value| read_timeout(object.pointer(path)?);
-    let new = read(object);
+    let mut new = read(object);
+    if review.old.is_none() {
+        // A Pod that leaves its Job before it is annotated keeps the limit of the template.
+        new = new.max(object["spec"]["template"]["spec"]["activeDeadlineSeconds"].as_i64());
+    }
     let is_exempt = match review.old.map(read) {
         // A CronJob's Jobs get the default, and are checked whoever wrote their template.
         old if !path.is_empty() => new.is_none() || old == Some(new),

@@ -11,13 +11,13 @@ use piecework_api::{
     meta,
     status::{FieldError, Status},
     strategy::{self, warnings},
-    validation,
+    team, validation,
     webhook::{AdmissionRequest, Operation},
 };
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
-use super::{Registry, create};
+use super::{Registry, bootstrap::policy, create};
 use crate::{
     admission::{
         self, AdmissionReview, definition_names, finalizers, interventions, quota,
@@ -314,6 +314,11 @@ pub(crate) async fn write(
                         history.observe_write(write.kind, Some(old), &stored.object).await
                     }
                     None => {}
+                }
+                if KindStrategy::for_kind(write.kind).is_namespace
+                    && team::read_annotation(old) != team::read_annotation(&stored.object)
+                {
+                    policy::update_copies(registry, write.name).await?;
                 }
                 return Ok((stored, warnings));
             }

@@ -57,6 +57,8 @@ fn assert_forbidden(reply: &Reply, text: &str) {
 async fn wait_for_defaults(server: &TestServer, namespace: &str, expected: Value) {
     let path = format!("/api/v1/namespaces/{namespace}/pods?dryRun=All");
     let mut actual = Value::Null;
+    let mut polls = tokio::time::interval(std::time::Duration::from_millis(10));
+    polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for _ in 0..3000 {
         let spec = &server.post(&path, &pod("p")).await.json()["spec"];
         let memory = &spec["containers"][0]["resources"]["limits"]["memory"];
@@ -64,7 +66,7 @@ async fn wait_for_defaults(server: &TestServer, namespace: &str, expected: Value
         if actual == expected {
             return;
         }
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        polls.tick().await;
     }
     panic!("{namespace} has the defaults {actual}, not {expected}");
 }
@@ -124,6 +126,35 @@ async fn mistakes_in_a_policy_are_rejected() {
 }
 
 #[tokio::test]
+async fn a_policy_that_could_not_be_copied_is_rejected() {
+    let server = server().await;
+    ensure_namespace(&server.api.registry).await.unwrap();
+    let quotas = format!("{POLICY}/resourcequotas");
+    for (name, resource) in [("q".repeat(234), "pods"), ("q".into(), "count/limitranges")] {
+        let quota = json!({"metadata": {"name": name}, "spec": {"hard": {(resource): "1"}}});
+        server.post(&quotas, &quota).await.expect(422);
+        server.post(&format!("{NAMESPACE}/resourcequotas"), &quota).await.expect(201);
+    }
+}
+
+#[tokio::test]
+async fn an_exception_for_claims_keeps_the_rest_of_the_policy() {
+    let server = server().await;
+    ensure_namespace(&server.api.registry).await.unwrap();
+    let size = json!({"storage": "1Gi"});
+    let limits = json!([{"type": "PersistentVolumeClaim", "max": size, "default": size}]);
+    let general = build_range("all", json!({MAX_RUN_TIME_ANNOTATION: "1m"}), limits);
+    let limits = json!([{"type": "PersistentVolumeClaim", "max": {"storage": "9Gi"}}]);
+    let exception = build_range("large", json!({MEMBERS_ANNOTATION: "alice"}), limits);
+    for range in [general, exception] {
+        server.post(&format!("{POLICY}/limitranges"), &range).await.expect(201);
+    }
+    server.merge(NAMESPACE, &annotate(ACCOUNT_ANNOTATION, json!("alice:1001"))).await.expect(200);
+    let first = server.post(PODS, &pod("first")).await.expect(201);
+    assert_eq!(first["spec"]["activeDeadlineSeconds"], 60);
+}
+
+#[tokio::test]
 async fn time_limits_above_the_maximum_are_rejected_at_submission() {
     let server = start_with_run_times().await;
     let mut long_pod = pod("p");
@@ -135,9 +166,15 @@ async fn time_limits_above_the_maximum_are_rejected_at_submission() {
     let spec = json!({"schedule": "@daily", "jobTemplate": {"spec": long_job["spec"]}});
     let cron_job = json!({"metadata": {"name": "c"}, "spec": spec});
     let cron_jobs = "/apis/batch/v1/namespaces/default/cronjobs";
-    for (path, object) in
-        [(PODS, long_pod), (JOBS, long_job), (JOBS, annotated), (cron_jobs, cron_job)]
-    {
+    let mut masked = long_job.clone();
+    masked["metadata"]["annotations"][ITEM_TIMEOUT_ANNOTATION] = json!("60");
+    for (path, object) in [
+        (PODS, long_pod),
+        (JOBS, long_job),
+        (JOBS, annotated),
+        (JOBS, masked),
+        (cron_jobs, cron_job),
+    ] {
         let reply = server.post(path, &object).await;
         assert_forbidden(&reply, "is 1h30m, but the time limit is 1h30m1s");
     }

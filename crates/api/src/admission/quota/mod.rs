@@ -247,7 +247,8 @@ pub fn parse_hard_limits(quota: &Value) -> Amounts {
 /// Returns true if `status.used` has an entry for every hard limit.
 pub fn has_recorded_usage(quota: &Value) -> bool {
     let used = &quota["status"]["used"];
-    parse_hard_limits(quota).keys().all(|name| !used[name.as_str()].is_null())
+    let is_recorded = |name: &String| name == BUDGET_RESOURCE || !used[name.as_str()].is_null();
+    parse_hard_limits(quota).keys().all(is_recorded)
 }
 
 /// Returns the object's usage of the resources the quota limits. The result is empty if the object
@@ -308,7 +309,14 @@ pub fn build_status(quota: &Value, used: &Amounts) -> Value {
         let text = format_amount(&name, amount);
         (name, json!(text))
     });
-    json!({"hard": quota["spec"]["hard"], "used": used.collect::<Map>()})
+    let mut status = json!({"hard": quota["spec"]["hard"], "used": used.collect::<Map>()});
+    // Storage is measured elsewhere, and kubectl would show that none is used.
+    for field in ["hard", "used"] {
+        if let Some(amounts) = status[field].as_object_mut() {
+            amounts.remove(BUDGET_RESOURCE);
+        }
+    }
+    status
 }
 
 /// Computes `status.used` after an object changes from `old` to `new`, where `None` means it does

@@ -242,8 +242,8 @@ fn detects_increased_capacity() {
 
 #[test]
 fn recorded_usage_requires_every_limit() {
-    let object =
-        quota(json!({"pods": "2", "requests.memory": "1Gi"}), json!({"pods": "1"}), json!({}));
+    let hard = json!({"pods": "2", "requests.memory": "1Gi", "piecework.dev/storage": "9Gi"});
+    let object = quota(hard, json!({"pods": "1"}), json!({}));
     assert!(!has_recorded_usage(&object));
     let used = Amounts::from([
         ("requests.memory".to_owned(), Quantity::parse("512Mi").unwrap()),

@@ -131,8 +131,7 @@ pub(crate) async fn add_default_objects_everywhere(registry: &Registry) -> ApiRe
 
 /// Creates the standard objects of one namespace.
 pub(crate) async fn add_default_objects(registry: &Registry, namespace: &str) -> ApiResult<()> {
-    // Boxed because the future is large.
-    Box::pin(policy::update_copies(registry, namespace)).await?;
+    policy::update_copies(registry, namespace).await?;
     if let Some(kind) = kinds::by_kind("v1", "ServiceAccount") {
         let object = json!({
             "apiVersion": "v1",

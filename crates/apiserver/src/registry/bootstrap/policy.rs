@@ -3,6 +3,7 @@
 //! They are default objects, so they exist before a member gets a token and before a restarted
 //! server admits a Pod.
 
+use futures::future::BoxFuture;
 use piecework_api::{
     kinds::{self, Kind},
     meta,
@@ -39,8 +40,16 @@ pub(crate) async fn ensure_namespace(registry: &Registry) -> ApiResult<()> {
     ensure_object(registry, bindings, Some(policy::NAMESPACE), binding).await
 }
 
-/// Brings the copies in `namespace` up to date, if it belongs to an account.
-pub(super) async fn update_copies(registry: &Registry, namespace: &str) -> ApiResult<()> {
+/// Brings the copies in `namespace` up to date, if it belongs to an account. The future is boxed
+/// because it makes writes, and the write of a Namespace calls it.
+pub(crate) fn update_copies<'a>(
+    registry: &'a Registry,
+    namespace: &'a str,
+) -> BoxFuture<'a, ApiResult<()>> {
+    Box::pin(write_copies(registry, namespace))
+}
+
+async fn write_copies(registry: &Registry, namespace: &str) -> ApiResult<()> {
     let Some(namespaces) = namespace_lifecycle::kind() else { return Ok(()) };
     let stored = lookup::find(&registry.storage, namespaces, None, namespace).await?;
     let account = stored.and_then(|stored| team::read_annotation(&stored.object)?.parse().ok());

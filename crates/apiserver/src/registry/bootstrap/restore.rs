@@ -120,16 +120,8 @@ async fn restore(
     let prefix = keys::build_prefix(kind, None);
     let relative_key = change.key.strip_prefix(prefix.as_str());
     if target == DefaultObject::NodeLeaseNamespace {
-        return match (relative_key, &change.entry) {
-            (Some(namespace), None) if namespace == name => {
-                bootstrap::restore_defaults(registry).await
-            }
-            // It may have been given to an account.
-            (Some(namespace), Some(_)) => {
-                bootstrap::policy::update_copies(registry, namespace).await
-            }
-            _ => Ok(()),
-        };
+        let is_deleted = change.entry.is_none() && relative_key == Some(name);
+        return if is_deleted { bootstrap::restore_defaults(registry).await } else { Ok(()) };
     }
     let relative_key = relative_key.and_then(|relative_key| relative_key.split_once('/'));
     if target == DefaultObject::Policy {

@@ -36,6 +36,7 @@ const POD_AMOUNTS: &[&str] =
 /// Validates a ResourceQuota's amounts and scopes.
 pub fn validate_resource_quota(quota: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
     validate_policy_annotations(quota, &[MEMBERS_ANNOTATION, RELEASED_PODS_ANNOTATION], errors);
+    validate_copyable(quota, errors);
     let spec = &quota["spec"];
     validate_amounts(&spec["hard"], "spec.hard", errors);
     let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
@@ -162,6 +163,23 @@ fn validate_policy_annotations(object: &Value, known: &[&str], errors: &mut Vec<
     }
 }
 
+/// Rejects a team's policy that could not be copied to members' namespaces.
+fn validate_copyable(object: &Value, errors: &mut Vec<FieldError>) {
+    if meta::namespace(object) != policy::NAMESPACE {
+        return;
+    }
+    if meta::name(object).len() > policy::MAX_NAME_LENGTH {
+        let detail = format!("must be no more than {} characters", policy::MAX_NAME_LENGTH);
+        errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
+    }
+    for name in ["resourcequotas", "count/resourcequotas", "count/limitranges"] {
+        if !object["spec"]["hard"][name].is_null() {
+            let detail = "could reject the copies of the policy; members cannot create this kind";
+            errors.push(FieldError::forbidden(format!("spec.hard[{name}]"), detail));
+        }
+    }
+}
+
 fn validate_run_times(range: &Value, errors: &mut Vec<FieldError>) {
     let annotations = &range["metadata"]["annotations"];
     let max = run_time::parse(text(annotations, MAX_RUN_TIME_ANNOTATION));
@@ -180,6 +198,7 @@ fn validate_run_times(range: &Value, errors: &mut Vec<FieldError>) {
 pub fn validate_limit_range(range: &Value, errors: &mut Vec<FieldError>) {
     let known = [MEMBERS_ANNOTATION, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION];
     validate_policy_annotations(range, &known, errors);
+    validate_copyable(range, errors);
     validate_run_times(range, errors);
     let mut seen = BTreeSet::new();
     for (index, item) in list(&range["spec"], "limits").iter().enumerate() {
