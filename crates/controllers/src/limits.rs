@@ -94,7 +94,7 @@ pub const RETRY_BASE: Duration = Duration::from_secs(1);
 pub const RETRY_CAP: Duration = Duration::from_secs(60);
 /// How often the Event for a pending claim is repeated.
 pub const CLAIM_EVENT_PERIOD: Duration = Duration::from_secs(600);
-/// Maximum delay before a Job's sync is retried after a 503.
+/// Maximum delay before the sync of an account's Job is retried after a 503.
 pub const UNAVAILABLE_RETRY: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed CronJob history cleanup.
 pub const CRON_HISTORY_RETRY: Duration = Duration::from_secs(10);

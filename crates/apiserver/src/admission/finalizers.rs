@@ -7,6 +7,7 @@ use super::{AdmissionReview, accounts::find_account, persistent_volumes::CLAIM_P
 use crate::{
     authn::team,
     error::ApiResult,
+    identity::is_control_plane,
     strategy::{KindStrategy, Plugin, PodSecurity},
 };
 
@@ -16,6 +17,9 @@ use crate::{
 ///
 /// Fails with 403 if a member or one of their ServiceAccounts adds a finalizer.
 pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+    if is_control_plane(review.requester) {
+        return Ok(());
+    }
     let existing = review.old.map(|old| list_finalizers(review, old)).unwrap_or_default();
     let is_claim = review.plugins().contains(&Plugin::VolumeClaim);
     let mut added = list_finalizers(review, object);

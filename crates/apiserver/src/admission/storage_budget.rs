@@ -7,7 +7,7 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::AdmissionReview;
+use super::{AdmissionReview, accounts::find_account};
 use crate::error::ApiResult;
 
 /// Rejects a Pod as a quota does, so that its Job waits.
@@ -29,6 +29,8 @@ pub(super) fn is_new_input(review: &AdmissionReview<'_>, config_map: &Value) -> 
 
 async fn check(review: &AdmissionReview<'_>, measure: fn(&MemberStorage) -> u64) -> ApiResult<()> {
     if let (Some(content), Some(namespace)) = (review.admission.content.get(), review.namespace)
+        // Usually cached, so other namespaces cost no read.
+        && find_account(review).await?.is_some()
         && let Some(member) = Box::pin(content.find_member(namespace)).await?
         && measure(&member) > member.budget_bytes
     {

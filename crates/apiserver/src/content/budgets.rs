@@ -1,13 +1,6 @@
 //! Measures what is stored for each member of a team, and finds their budgets (spec/team.md).
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -44,13 +37,16 @@ pub(super) struct ReportCache {
     report: Mutex<Arc<StorageReport>>,
     /// Locked during a measurement.
     expires_at: Arc<tokio::sync::Mutex<Option<Instant>>>,
-    is_stale: AtomicBool,
+    /// The members who have deleted something that the report still counts, and when.
+    outdated: Mutex<BTreeMap<String, Instant>>,
 }
 
 impl ReportCache {
-    /// Makes the next request measure again.
-    pub(super) fn invalidate(&self) {
-        self.is_stale.store(true, Ordering::SeqCst);
+    /// Makes a member's next request wait for a new measurement.
+    pub(super) fn invalidate(&self, namespace: &str) {
+        if self.find(namespace).is_some() {
+            self.outdated.lock().insert(namespace.to_owned(), Instant::now());
+        }
     }
 
     fn find(&self, namespace: &str) -> Option<MemberStorage> {
@@ -61,28 +57,7 @@ impl ReportCache {
 impl Content {
     /// Returns a recent report. A failing or hung archive or bucket makes it older.
     pub(crate) async fn report_storage(self: &Arc<Self>) -> Arc<StorageReport> {
-        let refresh = async {
-            let mut expires_at = self.reports.expires_at.clone().lock_owned().await;
-            let is_stale = self.reports.is_stale.swap(false, Ordering::SeqCst);
-            if !is_stale && *expires_at > Some(Instant::now()) {
-                return;
-            }
-            let content = self.clone();
-            // A task, so that a slow measurement still serves later requests.
-            let measurement = tokio::spawn(async move {
-                let started = Instant::now();
-                match content.measure_members().await {
-                    Ok(items) => *content.reports.report.lock() = Arc::new(StorageReport { items }),
-                    Err(error) => tracing::debug!(%error, "failed to measure members' storage"),
-                }
-                let age = (started.elapsed() * 10).clamp(MIN_REPORT_AGE, MAX_REPORT_AGE);
-                *expires_at = Some(Instant::now() + age);
-            });
-            let _ = measurement.await;
-        };
-        if self.options.mode == HistoryMode::Server {
-            let _ = timeout(MEASUREMENT_TIMEOUT, refresh).await;
-        }
+        self.refresh_report(|| !self.reports.outdated.lock().is_empty()).await;
         self.reports.report.lock().clone()
     }
 
@@ -94,11 +69,43 @@ impl Content {
         if !self.is_member(namespace).await? {
             return Ok(None);
         }
-        if self.reports.find(namespace).is_none() {
-            self.reports.invalidate();
+        let reports = &self.reports;
+        let is_outdated =
+            || reports.find(namespace).is_none() || reports.outdated.lock().contains_key(namespace);
+        self.refresh_report(is_outdated).await;
+        Ok(reports.find(namespace))
+    }
+
+    /// Measures again if the report is old or `is_outdated`. Only in the latter case does it wait
+    /// for another request's measurement, so that one member cannot delay the others.
+    async fn refresh_report(self: &Arc<Self>, is_outdated: impl Fn() -> bool + Send + Sync) {
+        let refresh = async {
+            let turn = self.reports.expires_at.clone();
+            let mut expires_at = match turn.clone().try_lock_owned() {
+                Ok(guard) => guard,
+                Err(_) if is_outdated() => turn.lock_owned().await,
+                Err(_) => return,
+            };
+            if !is_outdated() && *expires_at > Some(Instant::now()) {
+                return;
+            }
+            let content = self.clone();
+            // A task, so that a slow measurement still serves later requests.
+            let measurement = tokio::spawn(async move {
+                let started = Instant::now();
+                match content.measure_members().await {
+                    Ok(items) => *content.reports.report.lock() = Arc::new(StorageReport { items }),
+                    Err(error) => tracing::debug!(%error, "failed to measure members' storage"),
+                }
+                content.reports.outdated.lock().retain(|_, deleted_at| *deleted_at > started);
+                let age = (started.elapsed() * 10).clamp(MIN_REPORT_AGE, MAX_REPORT_AGE);
+                *expires_at = Some(Instant::now() + age);
+            });
+            let _ = measurement.await;
+        };
+        if self.options.mode == HistoryMode::Server {
+            let _ = timeout(MEASUREMENT_TIMEOUT, refresh).await;
         }
-        self.report_storage().await;
-        Ok(self.reports.find(namespace))
     }
 
     pub(super) async fn is_member(&self, namespace: &str) -> ApiResult<bool> {
@@ -179,4 +186,23 @@ pub(super) fn compute_allowance(member: &MemberStorage, is_from_node: bool) -> A
     let content = member.server.iter().filter(|(kind, _)| **kind != StorageKind::Results);
     let others = used.saturating_sub(content.map(|(_, bytes)| bytes).sum());
     Allowance { bytes: member.budget_bytes.saturating_sub(others), advice: member.describe() }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::storage_budgets::start;
+
+    #[tokio::test]
+    async fn only_the_member_who_deleted_waits_for_a_measurement() {
+        let server = start("10Mi").await;
+        let content = server.api.registry.admission.content.get().unwrap();
+        content.find_member("bob").await.unwrap();
+        let _measurement = content.reports.expires_at.lock().await;
+        content.request_collection(Some("bob")).await;
+        tokio::select! {
+            biased;
+            _ = content.find_member("bob") => panic!("bob did not wait, or alice did"),
+            alice = content.find_member("alice") => assert!(alice.unwrap().is_some()),
+        }
+    }
 }

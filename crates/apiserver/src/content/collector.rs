@@ -103,7 +103,9 @@ impl Content {
             return Box::pin(self.collect_garbage()).await;
         }
         self.collection_requests.notify_one();
-        self.reports.invalidate();
+        if let Some(namespace) = namespace {
+            self.reports.invalidate(namespace);
+        }
         // Only then does this process see every upload.
         if self.options.mode == HistoryMode::Server && !self.is_remote() {
             let now = self.storage.now();
@@ -119,18 +121,19 @@ impl Content {
     /// Frees the unused content of a member or a removed namespace without the usual grace period.
     /// It repeats, because an upload or a terminating Pod can still need some of it.
     async fn release(content: Weak<Self>, directory: String, deleted_at: Timestamp) {
+        let namespace = split_directory(&directory).0;
         for pass in 0..RELEASE_PASSES {
             let Some(content) = content.upgrade() else { return };
             let turn = content.release_turn.lock().await;
             let is_newest = content.deletions.lock().get(&directory) == Some(&deleted_at);
-            let is_member = content.is_member(split_directory(&directory).0).await.unwrap_or(false);
+            let is_member = content.is_member(namespace).await.unwrap_or(false);
             if !is_newest || !(is_member || content.is_removed(&directory).await.unwrap_or(false)) {
                 return;
             }
             let repository = content.open_repository(&directory);
             // The ordinary collection logs any lasting failure.
             let _ = content.collect_repository(&directory, &repository, Some(deleted_at)).await;
-            content.reports.invalidate();
+            content.reports.invalidate(namespace);
             drop(turn);
             drop(content);
             sleep(RELEASE_INTERVAL * (1 << (pass / RELEASE_PASSES_PER_STEP))).await;

@@ -29,7 +29,7 @@ mod protobuf;
 mod resource_matrix;
 mod server_side_apply;
 mod services;
-mod storage_budgets;
+pub(crate) mod storage_budgets;
 mod team_policy;
 mod tls;
 mod usage;

@@ -23,7 +23,7 @@ const BOB_PODS: &str = "/api/v1/namespaces/bob/pods";
 const BOB_RECORDS: &str = "/apis/piecework.dev/v1/namespaces/bob/jobrecords";
 
 /// Starts a server with the members alice and bob. Only bob has a quota.
-async fn start(budget: &str) -> TestServer {
+pub(crate) async fn start(budget: &str) -> TestServer {
     let server = server().await;
     let archive = Archive::open(server._dir.path().join("history"), Retention::default());
     server.api.set_history(Arc::new(archive), HistoryMode::Server).await;
@@ -54,8 +54,9 @@ fn synchronize_clock(server: &TestServer) {
 
 async fn wait_until(server: &TestServer, condition: impl AsyncFn() -> bool) {
     let poll = async {
+        let mut polls = tokio::time::interval(Duration::from_millis(50));
         while !condition().await {
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            polls.tick().await;
             synchronize_clock(server);
         }
     };
@@ -111,10 +112,11 @@ async fn only_the_member_over_the_budget_waits_until_the_storage_is_gone() {
     let refusal = server.post(BOB_PODS, &pod("late")).await.expect(403);
     let expected = "pods \"late\" is forbidden: exceeded quota: piecework.dev/storage; namespace bob \
         uses 11Mi of its storage budget of 10Mi (claims 11Mi); to delete claims, run `kubectl \
-        delete pvc CLAIM`; an administrator can raise the budget";
+        delete job/JOB pvc/CLAIM` with the Jobs that mount it; an administrator can raise the \
+        budget";
     assert_eq!(refusal["message"], expected);
     let error = upload(&connect(&server, "bob"), 1).await.unwrap_err();
-    assert!(matches!(&error, Error::Full(text) if text.contains("kubectl delete pvc")), "{error}");
+    assert!(matches!(&error, Error::Full(text) if text.contains("pvc/CLAIM")), "{error}");
     server.post(BOB_JOBS, &job("waits")).await.expect(201);
     server.post("/api/v1/namespaces/alice/pods", &pod("p")).await.expect(201);
     upload(&connect(&server, "alice"), 1).await.unwrap();

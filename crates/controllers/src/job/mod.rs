@@ -253,7 +253,11 @@ impl JobController {
             // retry.
             (Err(ApplyError::QuotaExceeded { .. }), _) => Ok(Requeue::After(Duration::ZERO)),
             (Err(error), requeue) => {
-                if error.is_unavailable() {
+                // A member's Job resumes soon after an outage of the name service.
+                let annotations = job.metadata.annotations.as_ref();
+                let has_account = annotations
+                    .is_some_and(|all| all.contains_key(piecework_api::team::ACCOUNT_ANNOTATION));
+                if has_account && error.is_unavailable() {
                     self.queue.add_after(key.clone(), crate::limits::UNAVAILABLE_RETRY);
                 }
                 // The retry backoff may be longer than the time to the Job's deadline.
