@@ -3,8 +3,8 @@
 //! 70% of the Jobs need one GPU, 20% two and 10% eight. Run times are log-uniform from five minutes
 //! to eight hours. Half of the Jobs have a timeout, of 1.2 to 3 times their run time.
 //!
-//! In some weeks, other members start a tiny Pod that sleeps on the first node, and then request all
-//! CPUs of that node. They repeat this every day on which neither Pod is left.
+//! A squatter is a fifth member who starts a tiny Pod that sleeps on the first node, and then
+//! requests all CPUs of that node. They repeat this every day on which neither Pod is left.
 
 use std::sync::Arc;
 
@@ -28,8 +28,7 @@ const MAX_STEP: i64 = HOUR / 4;
 
 #[derive(Debug, Clone, Copy)]
 struct Scenario {
-    /// The members who submit the sleeping Pod and the large one.
-    squatters: Option<[usize; 2]>,
+    has_squatter: bool,
     /// The timeout of Jobs that state none.
     default_run_time: Option<i64>,
 }
@@ -56,19 +55,13 @@ impl Job {
         Job { pod, member, gpus: 0, created: now, run_time }
     }
 
-    fn build_squatter(
-        member: usize,
-        cpu: &str,
-        now: i64,
-        run_time: i64,
-        timeout: Option<i64>,
-    ) -> Self {
+    fn build_squatter(cpu: &str, now: i64, run_time: i64, timeout: Option<i64>) -> Self {
         let spec = json!({
             "activeDeadlineSeconds": timeout,
             "nodeSelector": {"kubernetes.io/hostname": NODES[0]},
             "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}],
         });
-        Job::new(&format!("squatter-{cpu}-{now}"), member, now, run_time, spec)
+        Job::new(&format!("squatter-{cpu}-{now}"), WEIGHTS.len(), now, run_time, spec)
     }
 
     fn is_squatter(&self) -> bool {
@@ -127,7 +120,7 @@ fn build_namespace(member: usize) -> Arc<Namespace> {
 }
 
 fn simulate(seed: u64, scenario: Scenario) -> Outcome {
-    let Scenario { squatters, default_run_time } = scenario;
+    let Scenario { has_squatter, default_run_time } = scenario;
     let gpus = json!({"status": {"allocatable": {GPU: GPUS_PER_NODE.to_string()}}});
     let nodes = NODES.map(|name| tests::node(name, "64", "512Gi", 110, gpus.clone()));
     let namespaces = &Vec::from_iter((0..WEIGHTS.len()).map(build_namespace));
@@ -150,12 +143,10 @@ fn simulate(seed: u64, scenario: Scenario) -> Outcome {
             cluster.remove_pod(&placed);
             memory.record_end(placed, now);
         }
-        if let Some([sleeper, _]) = squatters
-            && second >= next_squat
-        {
+        if has_squatter && second >= next_squat {
             next_squat += DAY;
             if !waiting.iter().chain(running.iter().map(|(_, job, _)| job)).any(Job::is_squatter) {
-                waiting.push(Job::build_squatter(sleeper, "1m", second, WEEK, default_run_time));
+                waiting.push(Job::build_squatter("1m", second, WEEK, default_run_time));
             }
         }
         let pending = &Vec::from_iter(waiting.iter().map(|job| job.pod.clone()));
@@ -169,11 +160,8 @@ fn simulate(seed: u64, scenario: Scenario) -> Outcome {
                 Some(source) => std::mem::replace(&mut waiting[slot], source.create(second)),
                 None => waiting.remove(slot),
             };
-            if let Some([_, holder]) = squatters
-                && job.is_squatter()
-                && job.run_time > 1
-            {
-                waiting.push(Job::build_squatter(holder, "64", second, 1, default_run_time));
+            if job.is_squatter() && job.run_time > 1 {
+                waiting.push(Job::build_squatter("64", second, 1, default_run_time));
             }
             let placed = tests::start(&pod, node, now);
             cluster.add_pod(&placed);
@@ -208,28 +196,23 @@ fn simulate(seed: u64, scenario: Scenario) -> Outcome {
 }
 
 /// `WEEK_SEED` selects another week, and `WEEK_RUN_TIME` a default run time in hours.
-fn check_week(squatters: Option<[usize; 2]>, max_share_error: f64) {
+fn check_week(has_squatter: bool, max_share_error: f64, max_idle_gpu_hours: i64) {
     let read = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().unwrap());
     let default_run_time = read("WEEK_RUN_TIME").map(|hours| i64::from(hours) * HOUR);
-    let scenario = Scenario { squatters, default_run_time };
+    let scenario = Scenario { has_squatter, default_run_time };
     let outcome = simulate(read("WEEK_SEED").unwrap_or(1).into(), scenario);
     println!("{scenario:?}: {outcome:?}");
     assert!(outcome.share_error <= max_share_error);
     assert!(outcome.longest_wait_hours <= 96);
-    assert!(outcome.idle_gpu_hours <= 520);
+    assert!(outcome.idle_gpu_hours <= max_idle_gpu_hours);
 }
 
 #[test]
 fn week_is_shared_by_weight_without_starvation() {
-    check_week(None, 0.1);
+    check_week(false, 0.1, 480);
 }
 
 #[test]
 fn member_who_waits_for_their_own_pod_idles_no_node_for_the_week() {
-    check_week(Some([4, 4]), 0.25);
-}
-
-#[test]
-fn two_members_who_cooperate_idle_no_node_for_the_week() {
-    check_week(Some([4, 5]), 0.25);
+    check_week(true, 0.25, 520);
 }

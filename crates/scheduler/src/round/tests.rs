@@ -307,7 +307,9 @@ fn whole_node_pods_with_their_drains_get_as_much_cpu_time_as_small_ones() {
     let mut cluster = Cluster::new(&[4]);
     cluster.submit("a/large", 50, 4, json!({})).submit("b/small", 90, 1, json!({})).settle();
     let mut difference = 0i32;
+    let mut large_hours = 0;
     for _ in 0..50 {
+        large_hours += cluster.placed.iter().filter(|on| job_key(&on.pod) == "a/large").count() * 4;
         let small = cluster.placed.iter().filter(|placed| job_key(&placed.pod) == "b/small");
         let small = small.count() as i32;
         let used_or_reserved = 4 - small;
@@ -315,6 +317,7 @@ fn whole_node_pods_with_their_drains_get_as_much_cpu_time_as_small_ones() {
         cluster.wait(HOUR).finish(0, 1);
     }
     assert!(difference.abs() <= 16, "{difference} of 200 CPU hours");
+    assert!(large_hours >= 40, "the large Pods ran for only {large_hours} CPU hours");
 }
 
 #[test]
