@@ -54,7 +54,8 @@ impl StorageKind {
 
     fn suggest_deletion(self) -> &'static str {
         match self {
-            Self::Claims => "`kubectl delete pvc CLAIM`",
+            // Even a finished Pod keeps its claims from being deleted.
+            Self::Claims => "`kubectl delete job/JOB pvc/CLAIM` with the Jobs that mount it",
             Self::Pods => "`kubectl delete job JOB`",
             Self::Images => "`piecework image rm IMAGE` and purge the Jobs that used it",
             Self::Files | Self::Results => {
@@ -109,7 +110,7 @@ impl MemberStorage {
         self.used_bytes() - self.sum_by_kind().get(&excluded).copied().unwrap_or_default()
     }
 
-    /// Says what the member stores, and how to delete the two largest kinds.
+    /// Says what the member stores, and how to delete the largest kind.
     pub fn describe(&self) -> String {
         let mut kinds = Vec::from_iter(self.sum_by_kind());
         kinds.retain(|(_, bytes)| *bytes > 0);
@@ -126,8 +127,7 @@ impl MemberStorage {
         if !amounts.is_empty() {
             text += &format!(" ({})", amounts.join(", "));
         }
-        kinds.dedup_by_key(|(kind, _)| kind.suggest_deletion());
-        for (kind, _) in kinds.iter().take(2) {
+        if let Some((kind, _)) = kinds.first() {
             text += &format!("; to delete {}, run {}", kind.name(), kind.suggest_deletion());
         }
         text + "; an administrator can raise the budget"
