@@ -125,7 +125,7 @@ impl CronJobSnapshot {
         if let Some(holder) = find_holder(metadata) {
             let message =
                 format!("held by {holder}; no run starts until an administrator resumes it");
-            explanation.add_cause("Held", message);
+            explanation.add_cause("Suspended", message);
         } else if spec.suspend == Some(true) {
             explanation.add_cause("Suspended", "no run starts until the CronJob is resumed");
             let target = format!("cronjob/{}", explanation.name);

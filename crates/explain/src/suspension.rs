@@ -25,7 +25,7 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let units = snapshot.name_units();
     if let Some(holder) = find_holder(&snapshot.job.metadata) {
         let message = format!("held by {holder}; no {units} run until an administrator resumes it");
-        return explanation.add_cause("Held", message);
+        return explanation.add_cause("Suspended", message);
     }
     let (reason, message) = match (&snapshot.kueue, &owner) {
         (Some(entry), _) => ("Kueue", format!("the Job waits for {}", entry.describe())),
