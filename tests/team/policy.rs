@@ -40,6 +40,7 @@ submit() { piecework submit --cpus 0.1 --grace-period 1s --name "$@"; }
 submit frozen --host -- sh -c 'kill -STOP $PPID; sleep 600'
 submit slow --image busybox -- sleep 600
 submit large --host -- sh -c 'head -c 200M /dev/zero | tail'
+# The pause is longer than the maximum run time.
 kubectl create job extended --image busybox --dry-run=client -o json -- sleep 5 |
     kubectl patch --local -f - -o json -p '{"spec": {"suspend": true, "backoffLimit": 0}}' |
     kubectl create -f -
