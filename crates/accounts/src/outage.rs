@@ -22,8 +22,12 @@ pub fn confirm<T>(database: &str, result: nix::Result<Option<T>>) -> io::Result<
     Ok(found)
 }
 
-/// Fails if a source of groups has stopped answering, so that an account's groups may be
-/// incomplete. A source that has never answered is ignored: many hosts list an unused `sss`.
+/// Checks that an account's groups would be complete.
+///
+/// # Errors
+///
+/// Fails if a source of groups has stopped answering. One that has never answered is ignored: many
+/// hosts list an unused `sss`.
 pub fn check_group_sources() -> io::Result<()> {
     static HAS_ANSWERED: AtomicBool = AtomicBool::new(false);
     match Group::from_name("piecework-no-such-group") {

@@ -98,7 +98,7 @@ pub fn record_start(context: &Context, pod: &Pod, claims: &[&Path]) -> io::Resul
             }
         }
     }
-    fs::File::open(member)?.set_modified(SystemTime::now())?;
+    fs::File::open(member)?.set_modified(context.clock.now().into())?;
     context.charges.started.notify_one();
     Ok(())
 }

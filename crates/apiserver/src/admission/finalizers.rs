@@ -23,7 +23,8 @@ pub(crate) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
     let existing = review.old.map(|old| list_finalizers(review, old)).unwrap_or_default();
     let is_claim = review.plugins().contains(&Plugin::VolumeClaim);
     let mut added = list_finalizers(review, object);
-    added.retain(|name| !existing.contains(name) && !(is_claim && *name == CLAIM_PROTECTION));
+    let is_allowed = |name| existing.contains(&name) || (is_claim && name == CLAIM_PROTECTION);
+    added.retain(|name| !is_allowed(*name));
     if let Some(name) = added.first()
         && team::find_account(&review.admission.storage, review.requester).await?.is_some()
         && find_account(review).await?.is_some()

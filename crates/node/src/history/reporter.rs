@@ -26,6 +26,9 @@ use crate::{
     },
 };
 
+/// Adds a report that could not be delivered to the spool.
+type SpoolWrite = Box<dyn FnOnce(&Spool, Cause) + Send>;
+
 #[derive(Clone, Copy, PartialEq)]
 enum ServerState {
     Available,
@@ -159,7 +162,7 @@ impl Reporter {
     async fn deliver_or_spool(
         &self,
         delivery: BoxFuture<'_, Result<(), RequestError>>,
-        push: Box<dyn FnOnce(&Spool, Cause) + Send>,
+        push: SpoolWrite,
     ) {
         if matches!(self.state(), ServerState::WithoutHistory { .. })
             && (self.is_disabled() || !self.rediscover().await)

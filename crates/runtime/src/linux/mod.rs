@@ -268,7 +268,7 @@ impl Runtime for LinuxRuntime {
     }
 
     fn describe_start_failures(&self) -> Option<String> {
-        self.shared.start_failures.lock().describe(std::time::Instant::now())
+        self.shared.start_failures.lock().describe(crate::clock::instant())
     }
 
     fn account_unsupported_reason(&self, host_processes: bool) -> Option<String> {

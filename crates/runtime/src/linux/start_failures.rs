@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn repeated_failures_are_a_fault_until_it_is_time_to_try_again() {
         let mut failures = StartFailures::default();
-        let start = Instant::now();
+        let start = crate::clock::instant();
         for _ in 0..MIN_FAILURES {
             assert_eq!(failures.describe(start), None);
             failures.record("no shim".into(), start);
