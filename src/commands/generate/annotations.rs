@@ -263,6 +263,10 @@ const POLICY: Section = Section {
             run_time::MAX_RUN_TIME_ANNOTATION,
             "LimitRange: the longest time limit. The server also sets it on Jobs and Pods.",
         ),
+        (
+            piecework_api::usage::storage::BUDGET_RESOURCE,
+            "ResourceQuota, as an entry of `spec.hard`: a member's storage budget in bytes.",
+        ),
     ],
 };
 
