@@ -45,7 +45,7 @@ print_more_than_the_logs_can_keep() {
 # Bob's attempts
 
 # shellcheck disable=SC2016
-WRITE='i=0; while dd if=/dev/zero of="part-$((i += 1))" bs=1M count=2; do sleep 0.05; done'
+WRITE='i=0; while dd if=/dev/zero of="part-$((i += 1))" bs=1M count=1; do sleep 0.05; done'
 
 # fails_once JOB TEXT: the Job has failed after one attempt, and `why` says TEXT.
 fails_once() {
