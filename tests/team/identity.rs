@@ -55,9 +55,10 @@ fn members_get_a_namespace_and_private_credentials() {
     alice.ok("piecework delete rolebinding piecework:owner --wait=false; piecework get jobs");
     assert_refused(alice, "piecework get jobs --kubeconfig laptop", "was revoked");
 
-    alice.ok(r#"piecework kubeconfig
-        kubectl patch rolebinding piecework:owner -p '{"metadata": {"finalizers": ["a.io/b"]}}'
-        kubectl delete rolebinding piecework:owner --wait=false"#);
+    alice.ok("piecework kubeconfig");
+    let finalizer = r#"{"metadata": {"finalizers": ["a.io/b"]}}"#;
+    team.admin().ok(&["patch", "rolebinding", "piecework:owner", "-n", "alice", "-p", finalizer]);
+    alice.ok("kubectl delete rolebinding piecework:owner --wait=false");
     assert_refused(alice, "piecework get jobs --kubeconfig .kube/config", "was revoked");
     assert_refused(alice, "piecework kubeconfig", "remove its finalizers");
 }
