@@ -46,6 +46,7 @@ mod tests {
     async fn a_stalled_disk_leaves_the_node_ready() {
         let (not_ready, mut reason) = watch::channel(Some("starting".to_owned()));
         tokio::select! {
+            biased;
             result = reason.wait_for(Option::is_none) => assert!(result.is_ok()),
             never = watch(|| async { None }, std::future::pending, not_ready) => match never {}
         }
