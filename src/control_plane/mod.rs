@@ -147,14 +147,6 @@ impl ControlPlane {
         let ip = if address.ip().is_unspecified() { node_ip } else { address.ip() };
         let endpoint = SocketAddr::new(ip, address.port());
         apiserver.publish_endpoint(endpoint, is_store_shared).await;
-        if is_store_shared {
-            let options = piecework_apiserver::ReplicationOptions {
-                server_id: data_dir::load_or_create_id(&config.state_dir)?,
-                address: endpoint,
-                tls: pki.build_client_config("system:piecework:history", &["system:masters"])?,
-            };
-            apiserver.replicate_history(options).await;
-        }
         let mut names: Vec<String> =
             API_SERVICE_NAMES.iter().map(|name| (*name).to_owned()).collect();
         names.extend([
@@ -424,7 +416,6 @@ impl ControlPlane {
                     .count();
             }
         }
-        self.apiserver.hand_over_history().await;
         let _ = self.stop_api.send(true);
         // These are independent and mostly wait for the kernel, so run them concurrently.
         let close = async {

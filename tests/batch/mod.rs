@@ -11,7 +11,6 @@ mod names;
 mod output;
 mod policies;
 mod records;
-mod replication;
 mod results;
 mod run;
 mod runner;

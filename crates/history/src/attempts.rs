@@ -52,7 +52,7 @@ pub(crate) fn estimate_entry_bytes(entry: &AttemptEntry) -> usize {
 }
 
 /// Returns whether the attempt claims to have output that `entry` does not contain.
-pub(crate) fn lacks_output(entry: &AttemptEntry) -> bool {
+fn lacks_output(entry: &AttemptEntry) -> bool {
     matches!(entry.attempt.output, OutputState::Complete | OutputState::Truncated)
         && entry.attempt.output_bytes > 0
         && entry.inline_output.is_none()

@@ -107,15 +107,11 @@ impl Database {
         let mut synced = self.synced_writes.lock();
         if *synced < needed {
             let covered = self.writes.load(Ordering::SeqCst);
-            self.sync_wal()?;
+            // The writer's turn comes after a commit that is in progress.
+            sync_file(self.with_writer(|db| Ok(locate_wal(db)))?)?;
             *synced = covered;
         }
         Ok(())
-    }
-
-    /// Makes the commits of all processes durable, including one in progress in this process.
-    pub(crate) fn sync_wal(&self) -> Result<()> {
-        sync_file(self.with_writer(|db| Ok(locate_wal(db)))?)
     }
 
     /// Like [`Self::read`], but returns only what a power failure cannot take back. Any process can

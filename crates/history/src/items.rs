@@ -10,11 +10,34 @@ use piecework_api::{
 };
 
 use crate::{
-    Archive, Cursor, MAX_PAGE_ITEMS, PageRequest, Result, attempts, changes,
+    Archive, MAX_PAGE_ITEMS, PageRequest, Result, attempts,
     connection::{Connection, Json, compress},
     outputs,
     records::{self, JobRow},
 };
+
+/// A position in the change sequence of one archive. The default is the start of any archive.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Cursor {
+    /// The ID of the archive. A replaced archive has a new one.
+    pub archive: String,
+    pub seq: i64,
+}
+
+impl Cursor {
+    /// Returns the last position of an archive.
+    pub(crate) fn read_end(db: &Connection) -> Result<Self> {
+        let end = db.query_first("SELECT id, seq FROM archive", [], |row| {
+            Ok(Cursor { archive: row.get(0)?, seq: row.get(1)? })
+        })?;
+        Ok(end.unwrap_or_default())
+    }
+
+    /// Returns whether an archive that ends here has everything up to `other`.
+    pub fn includes(&self, other: &Cursor) -> bool {
+        self.archive == other.archive && self.seq >= other.seq
+    }
+}
 
 /// The rows of one response.
 #[derive(Default)]
@@ -72,7 +95,8 @@ impl Archive {
     ) -> Result<(Vec<ItemRow>, Cursor, bool)> {
         self.database.read(|db| {
             let job = records::load(db, job_uid)?.id;
-            let (end, mut after) = changes::locate(db, cursor)?;
+            let end = Cursor::read_end(db)?;
+            let mut after = if end.includes(cursor) { cursor.seq } else { 0 };
             if after == 0 {
                 let sql = "SELECT coalesce(min(+seq) - 1, ?) FROM attempts WHERE job = ?";
                 after = db.query_value(sql, [end.seq, job])?;

@@ -9,7 +9,6 @@
 mod archive;
 mod attempts;
 mod backup;
-mod changes;
 mod connection;
 mod database;
 mod directory;
@@ -38,8 +37,8 @@ pub use backup::{
     RestoreOutcome, backup, backup_content, backup_standalone, is_standalone_backup, restore,
     restore_content,
 };
-pub use changes::{ChangeBatch, Cursor, MissingOutput};
 pub use error::{Error, Result};
+pub use items::Cursor;
 pub use lock::try_lock_file;
 pub use outputs::{OutputReader, OutputWriter};
 pub use query::{

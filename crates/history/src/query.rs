@@ -102,7 +102,7 @@ impl AttemptQuery {
 }
 
 /// Who describes an attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttemptSource {
     /// The API server, from a Pod's status. Never replaces an existing attempt.
     PodStatus,

@@ -21,8 +21,7 @@ use crate::{
     outputs, records,
 };
 
-/// The copied tables, each with its first column, by which it is sorted. Without `cursors`, peers
-/// send everything again.
+/// The copied tables, each with its first column, by which it is sorted.
 const TABLES: [(&str, &str); 10] = [
     ("jobs", "id"),
     ("manifests", "job"),

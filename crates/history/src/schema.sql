@@ -85,5 +85,3 @@ CREATE INDEX dropped_jobs_by_namespace ON dropped_jobs (namespace_uid);
 
 -- The UIDs of purged Jobs and namespaces.
 CREATE TABLE purges (seq INTEGER PRIMARY KEY, uid TEXT NOT NULL UNIQUE);
-
-CREATE TABLE cursors (peer TEXT PRIMARY KEY, archive TEXT NOT NULL, seq INTEGER NOT NULL);

@@ -1,7 +1,4 @@
 //! The usage ledger: totals by hour, namespace and user, which nothing removes (ADR 0058).
-//!
-//! A report adds up all series. Of two versions of one total, that with more charges wins, so
-//! copying between archives never counts anything twice.
 
 use jiff::Timestamp;
 use piecework_api::{
@@ -17,13 +14,14 @@ use crate::{
 };
 
 pub(crate) const TABLES: &str = include_str!("usage.sql");
-/// The series of everything that `piecework run` has requested and used. It is not copied.
+/// The series of everything that `piecework run` has requested and used.
 const LOCAL_SERIES: &str = "local";
+/// The series of what the Pods of servers have held.
+const REQUESTED_SERIES: &str = "requested/single";
 /// The series of what the attempts on all servers have used.
 const USED_SERIES: &str = "used";
 /// How many Pods are remembered, so that charging them again has no effect.
 const MAX_CHARGED_PODS: i64 = 4096;
-const SELECT: &str = "SELECT hour, series, charges, total FROM usage";
 
 /// What one Pod has held.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -32,49 +30,18 @@ pub struct PodCharge {
     pub usage: UsageRow,
 }
 
-/// One row of the ledger.
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct HourlyTotal {
-    hour: i64,
-    series: String,
-    charges: i64,
-    total: UsageRow,
-}
-
-impl HourlyTotal {
-    fn decode(row: &rusqlite::Row) -> rusqlite::Result<Self> {
-        let Json(total) = row.get(3)?;
-        Ok(Self { hour: row.get(0)?, series: row.get(1)?, charges: row.get(2)?, total })
-    }
-
-    fn find_stored(&self, db: &Connection, copied: bool) -> Result<Option<Self>> {
-        let sql = format!(
-            "{SELECT} WHERE hour = ? AND series = ? AND namespace = ? AND user = ? AND copied = ?"
-        );
-        let key = (self.hour, &self.series, &self.total.namespace, &self.total.user, copied);
-        skip_invalid(db.query_first(&sql, key, Self::decode))
-    }
-
-    fn save(&self, db: &Connection, copied: bool) -> Result<()> {
-        let Self { hour, series, charges, total } = self;
-        let (seq, UsageRow { namespace, user, .. }) = (db.next_seq()?, total);
-        let row = (seq, hour, series, namespace, user, copied, charges, Json(total));
-        db.execute("REPLACE INTO usage VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row).map(drop)
-    }
-}
-
 #[allow(clippy::missing_errors_doc, reason = "documented on the type")]
 impl Archive {
-    /// Adds what Pods have held, skipping any that are among the last few thousand. `server` is the
-    /// ID of the only server that charges these Pods, or `None` for a `piecework run`.
-    pub fn charge_pods(&self, server: Option<&str>, charges: &[PodCharge]) -> Result<()> {
-        let series = server.map_or(LOCAL_SERIES.to_owned(), |id| format!("requested/{id}"));
+    /// Adds what Pods have held, skipping any that are among the last few thousand. `is_local` says
+    /// whether they belong to a `piecework run`.
+    pub fn charge_pods(&self, is_local: bool, charges: &[PodCharge]) -> Result<()> {
+        let series = if is_local { LOCAL_SERIES } else { REQUESTED_SERIES };
         self.database.write(|db| {
             ensure_tables(db)?;
             for charge in charges {
                 let sql = "INSERT OR IGNORE INTO charged_pods VALUES (?, ?)";
                 if db.execute(sql, (db.next_seq()?, hash_id(&charge.uid)))? == 1 {
-                    add(db, &series, &charge.usage)?;
+                    add(db, series, &charge.usage)?;
                 }
             }
             let sql = "DELETE FROM charged_pods
@@ -101,15 +68,13 @@ impl Archive {
                     report.add(&charge.usage);
                 }
             }
-            // SQLite takes the other columns from the row that has the maximum.
             let mut statement = db.sqlite.prepare_cached(
-                "SELECT hour, series, max(charges), total FROM usage
-                 WHERE hour > ? AND (? OR series != ?) GROUP BY hour, series, namespace, user",
+                "SELECT total FROM usage WHERE hour > ? AND (? = 1 OR series != ?) AND copied = 0",
             )?;
             let params = (since.as_second() - HOUR_SECONDS, with_local, LOCAL_SERIES);
-            for row in statement.query_map(params, HourlyTotal::decode)? {
-                if let Some(row) = skip_invalid(row.map(Some).map_err(Error::from))? {
-                    report.add(&row.total);
+            for row in statement.query_map(params, |row| row.get(0))? {
+                if let Some(Json(total)) = skip_invalid(row.map(Some).map_err(Error::from))? {
+                    report.add(&total);
                 }
             }
             Ok(report.finish())
@@ -124,30 +89,19 @@ pub(crate) fn add_attempt(db: &Connection, job: &JobSnapshot, attempt: &Attempt)
     add(db, if matches!(job.origin, Origin::Local(_)) { LOCAL_SERIES } else { USED_SERIES }, &usage)
 }
 
-/// Returns the total that changed at `seq`, if other servers may copy it.
-pub(crate) fn find_change(db: &Connection, seq: i64) -> Result<Option<HourlyTotal>> {
-    let sql = format!("{SELECT} WHERE seq = ? AND series != ?");
-    skip_invalid(db.query_first(&sql, (seq, LOCAL_SERIES), HourlyTotal::decode))
-}
-
-/// Stores another archive's total, unless a later version is known.
-pub(crate) fn merge(db: &Connection, row: &HourlyTotal) -> Result<()> {
-    // This archive may yet receive the attempts themselves, and add them to its own total.
-    let copied = row.series == USED_SERIES;
-    if row.find_stored(db, copied)?.is_none_or(|stored| stored.charges < row.charges) {
-        row.save(db, copied)?;
-    }
-    Ok(())
-}
-
 fn add(db: &Connection, series: &str, usage: &UsageRow) -> Result<()> {
-    for (hour, total) in usage.split(HOUR_SECONDS) {
-        let mut row = HourlyTotal { hour, series: series.to_owned(), charges: 1, total };
-        if let Some(stored) = row.find_stored(db, false)? {
-            row.charges += stored.charges;
-            row.total.absorb(&stored.total);
+    let find = r#"SELECT total FROM usage
+        WHERE hour = ? AND series = ? AND namespace = ? AND "user" = ? AND copied = 0"#;
+    let save = r#"INSERT INTO usage VALUES (?, ?, ?, ?, ?, 0, 1, ?)
+        ON CONFLICT (hour, series, namespace, "user", copied)
+        DO UPDATE SET charges = usage.charges + 1, total = excluded.total"#;
+    for (hour, mut total) in usage.split(HOUR_SECONDS) {
+        let key = (hour, series, &total.namespace, &total.user);
+        if let Some(Json(stored)) = skip_invalid(db.query_first(find, key, |row| row.get(0)))? {
+            total.absorb(&stored);
         }
-        row.save(db, false)?;
+        let row = (db.next_seq()?, hour, series, &total.namespace, &total.user, Json(&total));
+        db.execute(save, row)?;
     }
     Ok(())
 }
@@ -161,7 +115,7 @@ fn ensure_tables(db: &Connection) -> Result<()> {
 }
 
 /// Keeps one garbled total from blocking reports and the recording of attempts.
-fn skip_invalid(found: Result<Option<HourlyTotal>>) -> Result<Option<HourlyTotal>> {
+fn skip_invalid(found: Result<Option<Json<UsageRow>>>) -> Result<Option<Json<UsageRow>>> {
     if let Err(error @ Error::InvalidRow(_)) = &found {
         tracing::warn!(%error, "skipped an hour of one user's usage");
         return Ok(None);

@@ -6,7 +6,7 @@ CREATE TABLE IF NOT EXISTS usage (
     series TEXT NOT NULL,
     namespace TEXT NOT NULL,
     user TEXT NOT NULL,
-    -- Whether this is another archive's sum of the attempts that this one also adds up.
+    -- Always 0. Other rows come from earlier versions, and repeat what these add up to.
     copied INTEGER NOT NULL,
     -- How many charges `total` includes.
     charges INTEGER NOT NULL,

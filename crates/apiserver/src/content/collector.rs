@@ -273,7 +273,7 @@ impl Content {
             visited.map(|()| collection)
         };
         let Some(history) = &self.history else { return Ok(collection) };
-        history.check_complete().await?;
+        history.check_complete()?;
         let archive = history.executor.archive.clone();
         let marked = tokio::task::spawn_blocking(move || mark(&archive, collection)).await;
         let marked = marked.map_err(|error| Status::internal(error.to_string()))?;

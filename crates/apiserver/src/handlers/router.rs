@@ -119,9 +119,6 @@ pub(crate) async fn route(
         RequestTarget::OpenIdConfiguration => {
             Ok(openid::serve_configuration(&exchange.state.cluster.advertise))
         }
-        RequestTarget::Replication(endpoint) => {
-            Box::pin(history::replication::serve(exchange, endpoint)).await
-        }
         RequestTarget::OpenIdKeys => {
             Ok(openid::serve_keys(&exchange.state.authenticator.token_key))
         }

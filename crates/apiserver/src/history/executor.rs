@@ -40,7 +40,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(crate) enum Pool {
     Read,
     Write,
-    /// One chunk of an output that is being stored, or the changes of a peer.
+    /// One chunk of an output that is being stored.
     Upload,
     /// One chunk of an output that is being read, or its reader's lease.
     Download,

@@ -119,7 +119,6 @@ async fn run_maintenance(history: Weak<History>, executor: Arc<ArchiveExecutor>)
             // A pass visits every record, so a large archive gets fewer of them.
             busy_interval =
                 (started.elapsed() * 20).clamp(BUSY_RETENTION_INTERVAL, MAX_BUSY_INTERVAL);
-            let _ = history.prune_rerun_notes().await;
             let is_complete = history.repeat_failed_recordings().await.is_ok();
             retention_due =
                 Instant::now() + if is_complete { idle_interval } else { BUSY_RETENTION_INTERVAL };

@@ -13,15 +13,11 @@ mod late_reports;
 mod maintenance;
 mod namespaces;
 pub(crate) mod pods;
-pub(crate) mod replication;
 mod stopped;
 mod unreported;
 mod usage;
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, OnceLock},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use piecework_api::{
     kinds::{self, Kind},
@@ -71,8 +67,6 @@ struct CatchUpState {
 pub(crate) struct History {
     pub(crate) executor: Arc<ArchiveExecutor>,
     pub(crate) backlog: Backlog,
-    /// Set if other servers share the store.
-    pub(crate) replication: OnceLock<Arc<replication::Replication>>,
     /// Shared by reports, from the check of their Pod until they are stored.
     pub(crate) reports: RwLock<()>,
     /// The UIDs of Jobs whose items may have changed.
@@ -105,7 +99,6 @@ impl History {
             backlog: Backlog::default(),
             reports: RwLock::default(),
             item_changes: broadcast::Sender::new(ITEM_CHANGE_BACKLOG),
-            replication: OnceLock::new(),
             caught_up: Mutex::default(),
             removed_namespaces: Mutex::default(),
             charge_consumer: Mutex::default(),
@@ -139,13 +132,12 @@ impl History {
         let _ = self.item_changes.send(job_uid.to_owned());
     }
 
-    /// Fails with 503 if the archive may lack something that this server or a peer has accepted.
-    pub(crate) async fn check_complete(&self) -> ApiResult<()> {
-        let mut gaps = self.pull_from_peers().await;
+    /// Fails with 503 if the archive may lack something that this server has accepted.
+    pub(crate) fn check_complete(&self) -> ApiResult<()> {
         if self.executor.is_behind() || self.backlog.count() > 0 {
-            gaps.push("some Jobs have not reached the history yet".to_owned());
+            return Err(Status::unavailable("some Jobs have not reached the history yet").into());
         }
-        if gaps.is_empty() { Ok(()) } else { Err(Status::unavailable(gaps.join("; ")).into()) }
+        Ok(())
     }
 
     async fn list_namespace_uids(&self, name: Option<&str>) -> ApiResult<Vec<String>> {

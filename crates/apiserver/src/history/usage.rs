@@ -1,7 +1,7 @@
 //! Charges each Pod once for the capacity that it held (ADR 0058).
 //!
 //! The transaction that ends a Pod also stores its charge, under a key that the API does not serve.
-//! The same server later moves such pending charges to the archive, many at a time.
+//! A server later moves such pending charges to the archive, many at a time.
 
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use tokio::time::timeout;
 use super::{History, HistoryMode, executor::Pool, parse_time, pods};
 use crate::{error::ApiResult, strategy::HistoryRole};
 
-/// The space that a server's pending charges may take in the store, in bytes.
+const PREFIX: &str = "/usage-charges/single/";
+/// The space that pending charges may take in the store, in bytes.
 const MAX_PENDING_BYTES: usize = 16 << 20;
 /// The archive must remember at least this many Pods, because a crash repeats the batch.
 const CHARGES_PER_BATCH: usize = 1000;
@@ -48,26 +49,25 @@ impl History {
         let pod = new.unwrap_or(old);
         let finish = find_finish(pod).filter(|time| time.as_second() < self.started_at.as_second());
         let charge = build_charge(pod, finish.unwrap_or(self.storage.now()))?;
-        let prefix = self.build_charge_prefix();
-        if self.storage.store.usage(&prefix).in_directory >= MAX_PENDING_BYTES {
+        if self.storage.store.usage(PREFIX).in_directory >= MAX_PENDING_BYTES {
             self.executor.note_loss();
             return None;
         }
         self.executor.written.notify_one();
         let value = serde_json::to_vec(&charge).ok()?.into();
         Some(Op::Put {
-            key: (prefix + charge.uid.as_str()).into(),
+            key: format!("{PREFIX}{}", charge.uid).into(),
             expect: Expect::Anything,
             value,
         })
     }
 
-    /// Moves this server's pending charges to the archive. Cancel safe.
+    /// Moves the pending charges to the archive. Cancel safe.
     async fn archive_charges(&self) -> ApiResult<()> {
-        let (store, prefix) = (&self.storage.store, self.build_charge_prefix());
+        let store = &self.storage.store;
         let _consumer = self.charge_consumer.lock().await;
         loop {
-            let page = store.list(&prefix, None, CHARGES_PER_BATCH, None).await?;
+            let page = store.list(PREFIX, None, CHARGES_PER_BATCH, None).await?;
             let charges: Vec<PodCharge> = page
                 .entries
                 .iter()
@@ -89,8 +89,8 @@ impl History {
 
     /// Archives any pending charges. It waits only briefly, because history must keep working while
     /// the store does not. The maintenance task retries what remains.
-    pub(crate) async fn flush_charges(&self) {
-        if self.storage.store.usage(&self.build_charge_prefix()).in_directory > 0
+    pub(super) async fn flush_charges(&self) {
+        if self.storage.store.usage(PREFIX).in_directory > 0
             && !matches!(timeout(FLUSH_TIMEOUT, self.archive_charges()).await, Ok(Ok(())))
         {
             self.executor.written.notify_one();
@@ -144,22 +144,14 @@ impl History {
         if charges.is_empty() {
             return Ok(());
         }
-        let server = (self.mode == HistoryMode::Server).then(|| self.server_id().to_owned());
-        let write = move |archive: &Archive| archive.charge_pods(server.as_deref(), &charges);
+        let is_local = self.mode != HistoryMode::Server;
+        let write = move |archive: &Archive| archive.charge_pods(is_local, &charges);
         self.executor.run(Pool::Write, write).await?;
         if self.mode == HistoryMode::Server {
             // Their deletion from the store will be durable.
             self.executor.run(Pool::Maintenance, Archive::sync).await?;
         }
         Ok(())
-    }
-
-    fn server_id(&self) -> &str {
-        self.replication.get().map_or("single", |peers| peers.options.server_id.as_str())
-    }
-
-    fn build_charge_prefix(&self) -> String {
-        format!("/usage-charges/{}/", self.server_id())
     }
 }
 

@@ -115,7 +115,6 @@ pub(crate) async fn remove(
         let charge = quota::charge(&registry.admission, change).await?;
         let mut ops = vec![op];
         ops.extend(history.and_then(|history| history.prepare_charge(kind, &object, None)));
-        ops.extend(history.and_then(|history| history.prepare_rerun_note(kind, &object)));
         match charge
             .commit(&*registry.storage.store, Transaction { ops, relaxed: keys::is_relaxed(kind) })
             .await

@@ -278,9 +278,6 @@ pub(crate) async fn write(
             .chain(allocation.iter().map(|allocation| allocation.op.clone()))
             .chain(history.and_then(|history| history.prepare_charge(write.kind, old, after)))
             .collect();
-        if let Some(history) = history.filter(|_| is_removed) {
-            ops.extend(history.prepare_rerun_note(write.kind, old));
-        }
         if allocation.is_some() {
             ops.extend(definition_names::hand_over(&review, after).await?);
         }

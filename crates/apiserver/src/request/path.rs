@@ -35,8 +35,6 @@ pub(crate) enum RequestTarget {
     OpenIdConfiguration,
     /// `/openid/v1/jwks`
     OpenIdKeys,
-    /// `/replication/ENDPOINT`
-    Replication(String),
     Resource(ResourcePath),
     /// One of `kinds::create_only()`, with its namespace.
     CreateOnly {
@@ -121,7 +119,6 @@ pub(crate) fn parse(served: &KindSet, path: &str) -> RequestTarget {
         ["openapi", "v3", rest @ ..] => RequestTarget::OpenApiV3(rest.join("/")),
         [".well-known", "openid-configuration"] => RequestTarget::OpenIdConfiguration,
         ["openid", "v1", "jwks"] => RequestTarget::OpenIdKeys,
-        ["replication", endpoint] => RequestTarget::Replication((*endpoint).to_owned()),
         ["api"] => RequestTarget::CoreVersions,
         ["apis"] => RequestTarget::Groups,
         ["apis", group] => RequestTarget::Group((*group).to_owned()),

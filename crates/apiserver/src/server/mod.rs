@@ -24,7 +24,7 @@ use crate::{
     error::StartError,
     flow_control::FlowControl,
     handlers::{HandlerState, non_resource::discovery::DiscoveryDocuments},
-    history::{History, HistoryMode, replication::ReplicationOptions},
+    history::{History, HistoryMode},
     identity::Identity,
     metrics::Metrics,
     outbound::{node_client::NodeAgents, webhook_client::WebhookClient},
@@ -260,22 +260,6 @@ impl ApiServer {
             content.spawn_collector();
         }
         Ok(())
-    }
-
-    /// Exchanges history with the other servers on the same store. Only the first call after
-    /// [`ApiServer::set_history`] has an effect.
-    pub async fn replicate_history(&self, options: ReplicationOptions) {
-        if let Some(history) = self.registry.history.get() {
-            history.start_replication(options).await;
-        }
-    }
-
-    /// Lets the other servers copy the latest history. Call it before serving stops.
-    pub async fn hand_over_history(&self) {
-        if let Some(history) = self.registry.history.get() {
-            history.flush_charges().await;
-            history.flush_to_peers().await;
-        }
     }
 
     /// Finishes recording and syncs the archive. A temporary server also ends its active records

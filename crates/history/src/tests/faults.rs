@@ -146,7 +146,6 @@ fn undecodable_rows_are_skipped_reported_and_kept() {
         assert!(archive.skip_notice(&Scope::ALL, Some("good")).is_some());
         archive.list_failures("good", &PageRequest::default()).unwrap();
         archive.get_statistics("good").unwrap();
-        archive.read_changes(&Cursor::default()).unwrap();
 
         add(&archive, "good", [attempt(0, true, b"again")]);
         delete(&archive, "good");

@@ -8,7 +8,6 @@ mod leases;
 mod reading;
 mod recording;
 mod removal;
-mod replication;
 mod sharing;
 mod usage;
 

@@ -2,7 +2,7 @@
 
 use piecework_api::usage::UsageRow;
 
-use super::{replication::pull, *};
+use super::*;
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).unwrap()
@@ -39,7 +39,7 @@ fn repeated_charges_count_once_and_are_split_at_the_start() {
         let mut entry = measured(0);
         entry.attempt.output = output;
         add(&archive, "job", [entry]);
-        archive.charge_pods(Some(""), &[pod("a")]).unwrap();
+        archive.charge_pods(false, &[pod("a")]).unwrap();
     }
     assert_eq!(sum(&archive, 0, &[]), [200.0, 40.0]);
     assert_eq!(sum(&archive, 3550, &[pod("a"), pod("b")]), [300.0, 30.0]);
@@ -49,7 +49,7 @@ fn repeated_charges_count_once_and_are_split_at_the_start() {
 fn totals_survive_purge_salvage_and_restore() {
     let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
     add(&archive, "job", [measured(0)]);
-    archive.charge_pods(Some(""), &[pod("a")]).unwrap();
+    archive.charge_pods(false, &[pod("a")]).unwrap();
     archive.purge_namespace("ns").unwrap();
     archive.maintain(Timestamp::MAX).unwrap();
     drop(archive);
@@ -62,25 +62,10 @@ fn totals_survive_purge_salvage_and_restore() {
 }
 
 #[test]
-fn servers_agree_even_if_they_join_after_a_purge() {
-    let [(_first, first), (_second, second), (_third, third)] = [u64::MAX; 3].map(open);
-    for (archive, server, index) in [(&first, "first", 1), (&second, "second", 2)] {
-        add(archive, "job", [measured(0), measured(index)]);
-        archive.charge_pods(Some(server), &[pod(server)]).unwrap();
-    }
-    assert!((0..5).any(|_| !(pull(&first, &second) | pull(&second, &first))), "the changes echo");
-    first.purge(&["job".into()]).unwrap();
-    pull(&first, &third);
-    for archive in [first, second, third] {
-        assert_eq!(sum(&archive, 0, &[]), [400.0, 120.0]);
-    }
-}
-
-#[test]
 fn size_does_not_grow_with_the_number_of_pods() {
     let archive = Archive::in_memory();
     let pods = Vec::from_iter((0..4500).map(|number| pod(&number.to_string())));
-    archive.charge_pods(None, &pods).unwrap();
+    archive.charge_pods(true, &pods).unwrap();
     let sql = "SELECT (SELECT count(*) FROM usage) + (SELECT count(*) FROM charged_pods)";
     assert_eq!(archive.database.read(|db| db.query_value::<i64>(sql, [])).unwrap(), 2 + 4096);
 }

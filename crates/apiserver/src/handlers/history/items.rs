@@ -24,8 +24,6 @@ use crate::{
 
 /// How long a watch waits for a change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same if there are other servers, whose changes wake no watch.
-const REPLICATED_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn get(
     request: &HistoryRequest<'_>,
@@ -91,14 +89,12 @@ async fn watch(
             let changes = ItemChanges { items, cursor, has_more, settled, has_ended };
             return Ok(response::build_json(StatusCode::OK, &changes));
         }
-        let limit =
-            request.history.replication.get().map_or(WAIT_TIMEOUT, |_| REPLICATED_WAIT_TIMEOUT);
         let changed = async { while announcements.recv().await.is_ok_and(|other| other != uid) {} };
         let mut stop = request.exchange.request.stop.clone();
         tokio::select! {
             biased;
             () = wait_for_shutdown(&mut stop) => {}
-            _ = timeout(limit, changed) => {}
+            _ = timeout(WAIT_TIMEOUT, changed) => {}
         }
     }
 }
@@ -126,7 +122,5 @@ async fn read_rules(
     let job = job.map_err(|error| {
         Status::failure(404, "NotFound", format!("Job {reference} has no valid manifest: {error}"))
     })?;
-    // The status follows the records, but those may have gone to another server.
-    request.history.pull_from_peers().await;
     Ok((uid, ItemRules::new(job, is_active)))
 }

@@ -6,7 +6,6 @@ mod lease;
 mod output;
 mod purge;
 mod records;
-pub(super) mod replication;
 mod report;
 mod usage;
 
@@ -26,7 +25,7 @@ use piecework_history::{PageRequest, Scope};
 use super::Exchange;
 use crate::{
     codec::response,
-    error::{ApiError, ApiResult},
+    error::ApiResult,
     history::{History, executor::Pool},
     request::{path::ResourcePath, verb::Verb},
 };
@@ -52,22 +51,12 @@ pub(super) async fn route(
         return usage::report_storage(request).await;
     }
     let is_purge = matches!(verb, Verb::Delete | Verb::DeleteCollection);
-    let reads = is_purge || matches!(verb, Verb::Get | Verb::List);
-    let gaps = if reads { history.pull_from_peers().await } else { Vec::new() };
-    let mut result = dispatch(request, path, verb, body).await;
-    match &mut result {
-        Ok(response) => response::add_warnings(response.headers_mut(), &gaps),
-        // Clients act on a 404, but another server may have what this one lacks.
-        Err(ApiError::Status(status)) if status.code == 404 && !gaps.is_empty() => {
-            **status = Status::unavailable(format!("{}; {}", status.message, gaps.join("; ")));
-        }
-        Err(_) => {}
-    }
-    if is_purge && result.is_ok() {
-        history.flush_to_peers().await;
-        if let Some(content) = exchange.state.registry.admission.content.get() {
-            content.request_collection(request.namespace).await;
-        }
+    let result = dispatch(request, path, verb, body).await;
+    if is_purge
+        && result.is_ok()
+        && let Some(content) = exchange.state.registry.admission.content.get()
+    {
+        content.request_collection(request.namespace).await;
     }
     result
 }

@@ -74,7 +74,7 @@ pub(super) async fn download(
     Ok(long_running::hold_during_response(permit, response))
 }
 
-pub(super) fn stream_body(request: &HistoryRequest<'_>, reader: Box<dyn Read + Send>) -> Body {
+fn stream_body(request: &HistoryRequest<'_>, reader: Box<dyn Read + Send>) -> Body {
     let executor = request.history.executor.clone();
     let chunks = stream::try_unfold(reader, move |mut reader| {
         let executor = executor.clone();

@@ -103,10 +103,6 @@ impl RecordSelector {
 pub(super) async fn list(request: &HistoryRequest<'_>) -> ApiResult<Response<Body>> {
     request.exchange.throttle.acquire_read_seat().await?;
     let (selector, scope) = (RecordSelector::parse(request)?, request.resolve_scope().await?);
-    if let Some(original) = selector.find_required("rerunOf") {
-        // With only a warning, an older result could pass for the newest.
-        request.history.check_reruns(&original).await?;
-    }
     let page = selector.list(request, &scope, request.parse_page()?).await?;
     let reference = selector.find_required("metadata.name").or(selector.find_required("rerunOf"));
     let warnings = if request.get_parameter("continue").is_none() {

@@ -161,18 +161,12 @@ async fn verify_reporter(
             Some(pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned())
         }
         _ => {
-            // Another server may have removed the Pod and recorded its node.
-            let gaps = request.history.pull_from_peers().await;
             let (job, pod) = (job_uid.to_owned(), attempt.pod_uid.clone());
             let find = move |archive: &Archive| match archive.find_pod_node(&job, &pod) {
                 Err(Error::NotFound(_)) => Ok(None),
                 other => other,
             };
-            let node = request.history.executor.run(Pool::Read, find).await?;
-            if node.is_none() && !gaps.is_empty() {
-                return Err(Status::unavailable(gaps.join("; ")).into());
-            }
-            node
+            request.history.executor.run(Pool::Read, find).await?
         }
     };
     node.map_or(Ok(false), |node| check_node(request, job_uid, &node).map(|()| true))
