@@ -1,5 +1,6 @@
 //! Chooses an API server and builds clients for it.
 
+mod bucket;
 pub(crate) mod interactive;
 pub(crate) mod job_location;
 pub mod kubeconfig;

@@ -1,9 +1,10 @@
 //! In-process API servers for commands that need no running server.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use anyhow::Context;
 use piecework_apiserver::{ApiServer, HistoryMode, Identity, Options, pki::Pki};
+use piecework_history::Archive;
 
 use super::kubeconfig::ADMINISTRATOR;
 use crate::control_plane::{content::ContentConfig, history::HistoryConfig, store::StoreConfig};
@@ -24,6 +25,22 @@ pub async fn serve_history(data_dir: &Path) -> anyhow::Result<kube::Client> {
 ///
 /// Fails if no temporary directory is writable.
 pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Client> {
+    let apiserver = start_server().await?;
+    if let Some(data_dir) = data_dir {
+        HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
+        ContentConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver, false).await?;
+    }
+    Ok(connect(&apiserver))
+}
+
+/// Like [`serve_scratch`], for an archive that the caller fills.
+pub(super) async fn serve_archive(archive: Arc<Archive>) -> anyhow::Result<kube::Client> {
+    let apiserver = start_server().await?;
+    apiserver.set_history(archive, HistoryMode::Offline).await;
+    Ok(connect(&apiserver))
+}
+
+async fn start_server() -> anyhow::Result<ApiServer> {
     // In memory, so that `history --purge` works on a full disk. The store keeps its files open,
     // and removing them on return means that a killed command leaves nothing behind.
     let scratch = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
@@ -41,9 +58,10 @@ pub async fn serve_scratch(data_dir: Option<&Path>) -> anyhow::Result<kube::Clie
         apiserver.set_account(account);
     }
     apiserver.publish_root_ca(&pki.ca_pem).await?;
-    if let Some(data_dir) = data_dir {
-        HistoryConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver).await;
-        ContentConfig::new(data_dir, HistoryMode::Offline).attach(&apiserver, false).await?;
-    }
-    Ok(kube::Client::new(apiserver.service(Identity::new(user, groups)), "default"))
+    Ok(apiserver)
+}
+
+fn connect(apiserver: &ApiServer) -> kube::Client {
+    let (user, groups) = ADMINISTRATOR;
+    kube::Client::new(apiserver.service(Identity::new(user, groups)), "default")
 }

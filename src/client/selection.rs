@@ -1,7 +1,7 @@
 //! Chooses the server for a client command.
 //!
-//! The order is `--kubeconfig` or `--data-dir`, `$KUBECONFIG`, the running server of the default
-//! data directory, the team server, `~/.kube/config`. It is the same for every command.
+//! The order is `--kubeconfig`, `--context` or `--data-dir`, `$KUBECONFIG`, the running server of
+//! the default data directory, the team server, `~/.kube/config`. It is the same for every command.
 
 use std::{
     path::{Path, PathBuf},
@@ -13,8 +13,9 @@ use piecework_apiserver::SignInError;
 use piecework_cli::ServerFlags;
 
 use super::{
+    bucket,
     interactive::connect,
-    kubeconfig::{infer_config, load_config},
+    kubeconfig::{infer_config, load_config, load_context},
     local_jobs::LocalHistory,
     offline, personal_server, print_note,
     reconnect::LocalServer,
@@ -155,6 +156,7 @@ impl Selection {
 /// What chooses the server, in order of precedence.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Source {
+    /// `--kubeconfig` or `--context`.
     KubeconfigFlag,
     DataDirFlag,
     /// `$KUBECONFIG`.
@@ -165,7 +167,7 @@ pub enum Source {
 impl Source {
     /// Returns the first source that is set.
     pub fn detect(flags: &ServerFlags) -> Self {
-        match (&flags.kubeconfig, &flags.data_dir, read_variable()) {
+        match (flags.find_kubeconfig_flag(), &flags.data_dir, read_variable()) {
             (Some(_), ..) => Self::KubeconfigFlag,
             (_, Some(_), _) => Self::DataDirFlag,
             (.., Some(_)) => Self::Variable,
@@ -186,6 +188,10 @@ pub fn find_data_dir(flags: &ServerFlags) -> Option<PathBuf> {
 /// Fails with instructions if nothing is configured, or if the configuration is invalid.
 pub async fn select(flags: &ServerFlags) -> anyhow::Result<Selection> {
     let mut selection = match (&flags.kubeconfig, &flags.data_dir, read_variable()) {
+        (file, ..) if flags.context.is_some() => {
+            let context = flags.context.as_deref().unwrap_or_default();
+            select_config(load_context(file.as_deref(), context).await?)?
+        }
         (Some(file), ..) => select_file(file, flags).await?,
         (_, Some(path), _) => select_directory(path.clone()).await?,
         (.., Some(files)) => match find_server_directory(&files) {
@@ -391,7 +397,8 @@ async fn select_inferred() -> anyhow::Result<Selection> {
 }
 
 fn select_config(config: kube::Config) -> anyhow::Result<Selection> {
-    open(config).map(Selection::Server)
+    let connection = open(config)?;
+    Ok(Selection::Server(Connection { client: bucket::adapt(connection.client)?, ..connection }))
 }
 
 fn open(config: kube::Config) -> anyhow::Result<Connection> {

@@ -1,10 +1,24 @@
-//! Moves bundles of files between the bucket and the runner, as a node agent would.
+//! Moves inputs, output and files between the bucket and the runner, as a node agent would.
 
-use std::{collections::BTreeMap, env, fs::File, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    env,
+    fs::File,
+    io::{self, Read},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
-use piecework_api::transfer::{DIRECTORY, Transfer};
-use piecework_content::{Bucket, Digest, RetryingStore};
-use piecework_jobs::limits::MAX_STORE_OUTAGE;
+use anyhow::Context;
+use base64::prelude::{BASE64_STANDARD, Engine};
+use piecework_api::{
+    history::{Attempt, AttemptEntry, MAX_INLINE_OUTPUT_BYTES},
+    items::{InputChunk, Inputs},
+    transfer::{DIRECTORY, Transfer, build_chunk_key},
+};
+use piecework_content::{BlobStore, Bucket, Digest, Hasher, RetryingStore, read_root, stream_file};
 use piecework_runner::{
     handover::{
         OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, lengthen_pause, read_number, write_receipt,
@@ -13,41 +27,115 @@ use piecework_runner::{
 };
 use piecework_snapshot::{Bundle, Snapshot, store_bundle};
 
+use super::records::Record;
+
 /// A short outage of the bucket must not cost an item its work.
-const MAX_OUTAGE_AFTER_WORK: Duration = Duration::from_secs(300);
+const MAX_OUTAGE: Duration = Duration::from_secs(300);
+/// Holds a large output while it is stored.
+const OUTPUT_FILE: &str = "output";
 
-/// Opens the bucket with the transfer's keys, or else with the Pod's own identity.
-#[allow(clippy::disallowed_methods)] // Objects expire in real time.
-pub fn open_bucket(transfer: &Transfer) -> piecework_content::Result<Bucket> {
-    // The container's variables must not send the keys elsewhere.
-    let own = (env::vars_os().filter(|_| !transfer.has_keys()))
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let mut variables: BTreeMap<String, String> = own.collect();
-    variables.extend(transfer.variables.clone());
-    Ok(Bucket::open_with(&transfer.bucket, variables)?.with_renewal(jiff::Timestamp::now()))
+/// A Pod's connection to the bucket.
+pub struct PodStore {
+    pub bucket: Bucket,
+    /// Retries during an outage, and renews the blobs that it reuses.
+    pub blobs: RetryingStore,
 }
 
-/// Puts the snapshot `root` where the runner expects it.
-pub async fn fetch_upload(bucket: &Bucket, root: &str) -> anyhow::Result<()> {
-    let store = RetryingStore::new(Arc::new(bucket.clone()), MAX_STORE_OUTAGE);
-    let snapshot = Snapshot::load(&store, &root.parse::<Digest>()?).await?;
-    let bundle = File::create(Path::new(DIRECTORY).join(UPLOAD_FILE))?;
-    Ok(snapshot.write_bundle(&store, bundle).await?)
-}
-
-/// Waits for the runner's only request, and returns the root of the files if they were stored.
-pub async fn answer_request(bucket: &Bucket) -> io::Result<Option<Digest>> {
-    let open =
-        |name: &str| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
-    let (requests, mut pause) = (open(REQUEST_FILE)?, Duration::ZERO);
-    while read_number(&requests)? == 0 {
-        pause = lengthen_pause(pause);
-        tokio::time::sleep(pause).await;
+impl PodStore {
+    /// Uses the transfer's keys, or else the Pod's own identity.
+    #[allow(clippy::disallowed_methods)] // Objects expire in real time.
+    pub fn open(transfer: &Transfer) -> anyhow::Result<Self> {
+        // The container's variables must not send the keys elsewhere.
+        let own = (env::vars_os().filter(|_| !transfer.has_keys())).filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        let mut variables: BTreeMap<String, String> = own.collect();
+        variables.extend(transfer.variables.clone());
+        let bucket = Bucket::open_with(&transfer.bucket, variables)?;
+        let renewing = bucket.clone().with_renewal(jiff::Timestamp::now());
+        Ok(Self { bucket, blobs: RetryingStore::new(Arc::new(renewing), MAX_OUTAGE) })
     }
-    let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
-    let store = RetryingStore::new(Arc::new(bucket.clone()), MAX_OUTAGE_AFTER_WORK);
-    let stored = store_bundle(bundle, &store).await;
-    let receipt = stored.map(|stored| stored.root).map_err(|error| error.to_string());
-    write_receipt(&open(RECEIPT_FILE)?, read_number(&requests)?, receipt.clone())?;
-    Ok(receipt.ok())
+
+    /// Returns the chunk of `inputs` that has the line of item `index`.
+    pub async fn fetch_chunk(
+        &self,
+        namespace: &str,
+        inputs: &Inputs,
+        index: u32,
+    ) -> anyhow::Result<InputChunk> {
+        let number =
+            inputs.find_chunk(index).with_context(|| format!("item {index} has no input"))?;
+        let key = build_chunk_key(namespace, &inputs.chunk_name(number));
+        let json = self.blobs.retry(|| self.bucket.read(&key)).await?;
+        let object = serde_json::from_slice(&json.with_context(|| format!("{key} is missing"))?)?;
+        Ok(inputs.decode_chunk(number, &piecework_jobs::batch::decode(&object)?)?)
+    }
+
+    /// Puts the snapshot `root` where the runner expects it.
+    pub async fn fetch_upload(&self, root: &str) -> anyhow::Result<()> {
+        let snapshot = Snapshot::load(&self.blobs, &root.parse::<Digest>()?).await?;
+        let bundle = File::create(Path::new(DIRECTORY).join(UPLOAD_FILE))?;
+        Ok(snapshot.write_bundle(&self.blobs, bundle).await?)
+    }
+
+    /// Stores the files of each item when the runner asks for that.
+    pub async fn answer_requests(&self) -> io::Result<Infallible> {
+        let open =
+            |name| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
+        let requests = open(REQUEST_FILE)?;
+        let receipts = open(RECEIPT_FILE)?;
+        loop {
+            let mut pause = Duration::ZERO;
+            while read_number(&requests)? == read_number(&receipts)? {
+                pause = lengthen_pause(pause);
+                tokio::time::sleep(pause).await;
+            }
+            let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
+            let stored = store_bundle(bundle, &self.blobs).await;
+            let receipt = stored.map(|stored| stored.root).map_err(|error| error.to_string());
+            write_receipt(&receipts, read_number(&requests)?, receipt)?;
+        }
+    }
+
+    /// Stores the compressed `output` of an attempt unless it fits into the returned record.
+    pub async fn build_record(
+        &self,
+        mut attempt: Attempt,
+        mut output: Box<dyn Read + Send>,
+    ) -> anyhow::Result<Record> {
+        let mut blobs = Vec::new();
+        if let Some(root) = &attempt.files {
+            let root = root.parse()?;
+            blobs = read_root(&self.blobs, &root).await?;
+            blobs.push(root);
+        }
+        let mut head = Vec::new();
+        output.by_ref().take(MAX_INLINE_OUTPUT_BYTES as u64 + 1).read_to_end(&mut head)?;
+        if head.len() <= MAX_INLINE_OUTPUT_BYTES {
+            let inline_output = Some(BASE64_STANDARD.encode(head));
+            return Ok(Record { entry: AttemptEntry { attempt, inline_output }, blobs });
+        }
+        let digest = self.store_output(io::Cursor::new(head).chain(output)).await?;
+        blobs.push(digest);
+        attempt.output_blob = Some(digest.into());
+        Ok(Record { entry: AttemptEntry { attempt, inline_output: None }, blobs })
+    }
+
+    /// Goes through a file, because the digest and the size must be known first.
+    async fn store_output(&self, mut output: impl Read + Send + 'static) -> anyhow::Result<Digest> {
+        let path = Path::new(DIRECTORY).join(OUTPUT_FILE);
+        let copy = path.clone();
+        let spool = move || -> io::Result<(u64, Digest)> {
+            let size = io::copy(&mut output, &mut File::create(&copy)?)?;
+            let mut hasher = Hasher::new();
+            io::copy(&mut File::open(&copy)?, &mut hasher)?;
+            Ok((size, hasher.finish()))
+        };
+        let (size, digest) = tokio::task::spawn_blocking(spool).await??;
+        let put =
+            || async { self.bucket.put(&digest, size, stream_file(File::open(&path)?)).await };
+        self.blobs.retry(put).await?;
+        std::fs::remove_file(&path)?;
+        Ok(digest)
+    }
 }

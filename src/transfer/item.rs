@@ -1,5 +1,5 @@
-//! The first process of the main container: fetches the upload, starts the runner, and stores the
-//! item's files. It prints nothing, because the log is the item's output.
+//! The first process of the main container: prepares the items, starts the runner, and stores what
+//! it reports. It prints nothing, because the log is a copy of the items' output.
 
 use std::{
     env,
@@ -7,11 +7,10 @@ use std::{
     fs,
     os::unix::process::{CommandExt, ExitStatusExt},
     path::Path,
-    pin::pin,
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use futures::stream::{self, BoxStream, StreamExt};
 use nix::{
     sys::{
@@ -22,17 +21,28 @@ use nix::{
 };
 use piecework_api::{
     files::WORK_DIRECTORY,
-    transfer::{DIRECTORY, RUN_COMMAND, TRANSFER_VARIABLE, Transfer, TransferReport},
+    items::{COMPLETION_INDEX_VARIABLE, Placeholder, raw_bytes},
+    transfer::{
+        DIRECTORY, INTERRUPTED_EXIT_CODE, KEY_VARIABLES, POD_VARIABLES, REFERENCE_PREFIX,
+        RUN_COMMAND, TRANSFER_VARIABLE, Transfer, format_reference,
+    },
 };
+use piecework_node::JournalReader;
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
-    handover::create_files,
-    plan::{PLAN_VARIABLE, Plan, PlannedFiles},
+    handover,
+    journal::{FIRST_FRAME, JOURNAL_FILE},
+    plan::{PLAN_FILE, Plan, PlannedFiles, PlannedItem},
 };
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::Notify,
+    time::timeout,
+};
 
 use super::{
-    files::{answer_request, fetch_upload, open_bucket},
+    batch::Batch,
+    files::PodStore,
     install::{CERTIFICATES, build_command},
 };
 
@@ -40,11 +50,13 @@ const MESSAGE_PATH: &str = "/dev/termination-log";
 const CERTIFICATES_VARIABLE: &str = "SSL_CERT_FILE";
 /// The usual stop signals of images.
 const STOP_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
-const STOPPED_EXIT_CODE: u8 = 128 + Signal::SIGTERM as u8;
+/// Items that finish within this time share an object. The runner waits for a record after twice
+/// as long.
+const RECORD_PERIOD: Duration = Duration::from_secs(1);
 
 type StopRequests = BoxStream<'static, ()>;
 
-/// Runs `command` with its files, and returns the container's exit code.
+/// Runs `command` for the Pod's items, and returns the container's exit code.
 pub fn run(command: &[OsString]) -> anyhow::Result<u8> {
     if env::var_os(CERTIFICATES_VARIABLE).is_none() {
         // The TLS library reads this from the environment, which safe code cannot change.
@@ -53,44 +65,99 @@ pub fn run(command: &[OsString]) -> anyhow::Result<u8> {
     }
     // The program has the same user, and could otherwise read the keys through /proc.
     prctl::set_dumpable(false)?;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let (code, report) = runtime.block_on(run_with_files(command)).unwrap_or_else(|error| {
-        let reason = Some(ExitCause::RunnerFailed.to_reason(1).to_owned());
-        (1, TransferReport { files: None, reason, message: format!("{error:#}") })
-    });
-    runtime.shutdown_background();
-    fs::write(MESSAGE_PATH, report.encode())
-        .with_context(|| format!("cannot write {MESSAGE_PATH}"))?;
-    Ok(code)
-}
-
-async fn run_with_files(command: &[OsString]) -> anyhow::Result<(u8, TransferReport)> {
-    let mut stops = listen_for_stops()?;
     // The parser's message could quote a key.
     let transfer: Transfer = serde_json::from_str(&env::var(TRANSFER_VARIABLE)?)
         .ok()
         .context("PIECEWORK_TRANSFER_IMAGE does not match the client; use the same version")?;
-    let bucket = open_bucket(&transfer)?;
-    if let Some(root) = &transfer.upload {
-        tokio::select! {
-            biased;
-            _ = stops.next() => bail!("the Pod was stopped while it fetched the upload"),
-            result = fetch_upload(&bucket, root) => {
-                result.with_context(|| format!("cannot fetch the upload from {}", transfer.bucket))?
-            }
-        }
-    }
-    create_files(Path::new(DIRECTORY)).with_context(|| format!("cannot write to {DIRECTORY}"))?;
-    let mut running = pin!(supervise(command, &transfer, &mut stops));
-    let (files, ItemExit { cause, code, message, .. }) = tokio::select! {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let result = runtime.block_on(run_batch(command, &transfer));
+    runtime.shutdown_background();
+    result.or_else(|error| {
+        // A service can quote a key in its refusal.
+        let keys = KEY_VARIABLES.iter().filter_map(|name| transfer.variables.get(*name));
+        let message = keys.fold(format!("{error:#}"), |text, key| text.replace(key, "***"));
+        fs::write(MESSAGE_PATH, message).with_context(|| format!("cannot write {MESSAGE_PATH}"))?;
+        Ok(1)
+    })
+}
+
+async fn run_batch(command: &[OsString], transfer: &Transfer) -> anyhow::Result<u8> {
+    let mut stops = listen_for_stops()?;
+    let store = PodStore::open(transfer)?;
+    let (mut batch, items) = tokio::select! {
         biased;
-        root = answer_request(&bucket) => {
-            (root.context("cannot take the item's files")?.map(String::from), running.await?)
+        _ = stops.next() => return Ok(INTERRUPTED_EXIT_CODE),
+        result = fetch_items(transfer, &store) => {
+            result.with_context(|| format!("cannot fetch the items from {}", transfer.bucket))?
         }
-        exit = &mut running => (None, exit?),
     };
-    let reason = (cause != ExitCause::Exited).then(|| cause.to_reason(code.into()).to_owned());
-    Ok((code, TransferReport { files, reason, message }))
+    if items.is_empty() {
+        return Ok(batch.choose_exit_code(false));
+    }
+    create_files(transfer, items).with_context(|| format!("cannot write to {DIRECTORY}"))?;
+    let mut journal = JournalReader::open(Path::new(DIRECTORY), true)?;
+    let exited = Notify::new();
+    let running = async {
+        let result = tokio::select! {
+            biased;
+            result = supervise(command, transfer, &mut stops) => result,
+            Err(error) = store.answer_requests() => Err(error).context("cannot take an item's files"),
+        };
+        exited.notify_one();
+        result
+    };
+    let describe = || format!("cannot store the results in {}", transfer.bucket);
+    let recording = async {
+        let mut is_running = true;
+        while is_running {
+            is_running = timeout(RECORD_PERIOD, exited.notified()).await.is_err();
+            batch.record_finished(&mut journal).await.with_context(describe)?;
+        }
+        Ok(())
+    };
+    let ((exit, is_stopped), ()) = futures::try_join!(running, recording)?;
+    batch.record_last(&journal, exit, is_stopped).await.with_context(describe)?;
+    Ok(batch.choose_exit_code(is_stopped))
+}
+
+async fn fetch_items<'a>(
+    transfer: &'a Transfer,
+    store: &'a PodStore,
+) -> anyhow::Result<(Batch<'a>, Vec<PlannedItem>)> {
+    let batch = Batch::load(transfer, store).await?;
+    let items = batch.plan_items().await?;
+    if let Some(root) = transfer.upload.as_ref().filter(|_| !items.is_empty()) {
+        store.fetch_upload(root).await?;
+    }
+    Ok((batch, items))
+}
+
+/// Creates the runner's files. A single item is a batch too, so that the journal has its outcome.
+fn create_files(transfer: &Transfer, items: Vec<PlannedItem>) -> std::io::Result<()> {
+    let plan = Plan {
+        items,
+        reference_prefix: REFERENCE_PREFIX.into(),
+        raw_byte_base: env::var_os(raw_bytes::VARIABLE).map(|_| raw_bytes::BASE),
+        timeout: transfer.timeout,
+        grace_period: transfer.grace_period,
+        stop_signal: Signal::SIGTERM as i32,
+        termination_message_path: Some(MESSAGE_PATH.into()),
+        is_command: true,
+        has_journal: true,
+        awaits_records: true,
+        copies_to_log: true,
+        files: transfer.has_files().then(|| PlannedFiles {
+            directory: WORK_DIRECTORY.into(),
+            has_upload: transfer.upload.is_some(),
+            patterns: transfer.patterns.clone(),
+            restart: 0,
+        }),
+        ..Plan::default()
+    };
+    let directory = Path::new(DIRECTORY);
+    fs::write(directory.join(PLAN_FILE), serde_json::to_vec(&plan)?)?;
+    fs::write(directory.join(JOURNAL_FILE), [0; FIRST_FRAME as usize])?;
+    handover::create_files(directory)
 }
 
 fn listen_for_stops() -> anyhow::Result<StopRequests> {
@@ -102,28 +169,23 @@ fn listen_for_stops() -> anyhow::Result<StopRequests> {
     Ok(stream::select_all(streams).boxed())
 }
 
-/// Runs `command` under the runner, which applies the same rules as on a piecework node.
+/// Runs `command` under the runner. Returns how that ended, and whether the Pod was stopped.
 async fn supervise(
     command: &[OsString],
     transfer: &Transfer,
     stops: &mut StopRequests,
-) -> anyhow::Result<ItemExit> {
-    let plan = Plan {
-        is_command: true,
-        grace_period: Duration::from_secs(transfer.grace_period_seconds),
-        stop_signal: Signal::SIGTERM as i32,
-        termination_message_path: Some(MESSAGE_PATH.into()),
-        files: Some(PlannedFiles {
-            directory: WORK_DIRECTORY.into(),
-            has_upload: transfer.upload.is_some(),
-            patterns: transfer.patterns.clone(),
-            restart: 0,
-        }),
-        ..Plan::default()
-    };
+) -> anyhow::Result<(ItemExit, bool)> {
     let mut runner = tokio::process::Command::from(build_command(piecework_runner::COMMAND));
-    runner.args(command).env("PWD", WORK_DIRECTORY);
-    runner.env(PLAN_VARIABLE, serde_json::to_string(&plan)?).env_remove(TRANSFER_VARIABLE);
+    runner.args(command).env_remove(TRANSFER_VARIABLE);
+    for (name, _) in POD_VARIABLES {
+        runner.env_remove(name);
+    }
+    if transfer.has_files() {
+        runner.env("PWD", WORK_DIRECTORY);
+    }
+    if let Some(index) = transfer.indexes.as_ref().and(format_reference(Placeholder::Index)) {
+        runner.env(COMPLETION_INDEX_VARIABLE, index);
+    }
     if env::var_os(CERTIFICATES_VARIABLE).is_some_and(|path| path == CERTIFICATES) {
         runner.env_remove(CERTIFICATES_VARIABLE);
     }
@@ -131,17 +193,14 @@ async fn supervise(
     let pid = Pid::from_raw(child.id().context("the runner has no PID")?.try_into()?);
     let is_stopped = tokio::select! {
         biased;
-        _ = child.wait() => false,
         _ = stops.next() => kill(pid, Signal::SIGTERM).is_ok(),
+        _ = child.wait() => false,
     };
     let status = child.wait().await?;
-    let code = match status.code() {
-        // A program that is stopped has not succeeded.
-        Some(0) if is_stopped => STOPPED_EXIT_CODE,
-        Some(code) => code as u8,
-        None => 128 + status.signal().unwrap_or_default() as u8,
-    };
+    let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default()) as u8;
     let text = fs::read_to_string(MESSAGE_PATH).unwrap_or_default();
     let (cause, message) = ExitCause::decode(&text);
-    Ok(ItemExit { cause, code, message: message.into(), ..ItemExit::default() })
+    // It explains a Pod that ends before its first item, and so has no record.
+    let _ = fs::write(MESSAGE_PATH, message);
+    Ok((ItemExit { cause, code, message: message.into(), ..ItemExit::default() }, is_stopped))
 }

@@ -1,11 +1,13 @@
-//! Runs an item with `--upload` or `--collect` in a Pod on Kubernetes, where no agent moves its
-//! files. [`piecework_api::transfer`] describes that Pod.
+//! Runs a command's items in a Pod on Kubernetes, where no agent moves their files or records them.
+//! [`piecework_api::transfer`] describes that Pod.
 //!
-//! The container exits with 0 only after its files are stored and its report is written.
+//! The container exits with 0 only after the bucket has a record of each item's success.
 
+mod batch;
 mod files;
 mod install;
 mod item;
+pub(crate) mod records;
 
 use std::{ffi::OsString, io::Write};
 

@@ -1,4 +1,4 @@
-//! `--upload` and `--collect` on a real kubelet, through a bucket.
+//! Commands on a real kubelet that keep their files and records in a bucket.
 
 use std::process::Command;
 
@@ -6,17 +6,15 @@ use piecework_fixture::{Bucket, binary_path, repository, text};
 
 use super::kubelet::Cluster;
 
-const SCRIPT: &str = r#"
+const FILES: &str = r#"
 cd "$(mktemp -dp .)"
 mkdir -p project/out
 cd project
 echo untouched > out/old
 cat > sim <<'EOF'
 #!/bin/sh
-env | grep -e AWS_ -e ITEM_TRANSFER -e SSL_CERT && exit 8
+env | grep -e AWS_ -e ITEM_TRANSFER -e SSL_CERT -e PIECEWORK_POD && exit 8
 grep -qs AWS_ /proc/1/environ && exit 9
-# A launcher that stayed would repeat the runner's SIGTERM.
-[ "$(cat /proc/$PPID/comm)" = sh ] && exit 10
 echo "item $1"
 case $1$FIXED in 2) exit 0 ;; 3) exit 7 ;; esac
 echo "result $1" > out/$1.txt
@@ -45,6 +43,12 @@ kubectl get secrets -o jsonpath='{..ownerReferences[*].name}' | grep -w files
 kubectl get job/files -o yaml > ../job.yaml
 exits 1 grep AWS_ ../job.yaml
 
+# The logs of its Pods must not stand in for the records.
+for command in results rerun; do
+    env -u PIECEWORK_BUCKET piecework $command files > ../log 2>&1 && exit 1
+    grep -qF "PIECEWORK_BUCKET=$PIECEWORK_BUCKET" ../log
+done
+
 # A rerun uses the snapshot.
 rm sim
 piecework rerun files --failed --env FIXED=yes --dry-run -o json > ../rerun.json
@@ -56,23 +60,44 @@ find ../results -name '[123].txt' -exec cat {} + | sort | diff - <(seq -f 'resul
 kubectl delete job files files-rerun-1
 "#;
 
-/// Starts a bucket and imports the transfer image. Returns the shell code that selects them.
-pub fn prepare(cluster: &Cluster) -> (Bucket, String) {
+const BENCHMARK: &str = r#"
+measure() {
+    local start=$EPOCHREALTIME
+    piecework run --attach -j 4 --image busybox --array "1-$1" "${@:2}" -- echo {} |
+        sort -n | cmp - <(seq "$1")
+    awk "BEGIN { print $1 / ($EPOCHREALTIME - $start) }"
+}
+single=$(measure 24)
+batched=$(measure 2000 --batch 250)
+ratio=$(awk "BEGIN { print $batched / $single }")
+echo "items per second: $single with a Pod each, $batched in batches ($ratio times)"
+"#;
+
+/// Imports the transfer image. Returns the shell code that selects it and `bucket`.
+pub fn prepare(cluster: &Cluster, bucket: &Bucket) -> String {
     let directory = tempfile::tempdir().unwrap();
     let archive = directory.path().join("piecework.oci.tar");
     let mut build = Command::new(repository().join("testing/fixture/transfer-image"));
     let output = build.arg(binary_path()).arg(&archive).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
     cluster.import_image(&archive);
-    let bucket = Bucket::start_at(cluster.address());
     let mut variables = bucket.variables();
     variables.push(("PIECEWORK_BUCKET".into(), bucket.url()));
     variables.push(("PIECEWORK_TRANSFER_IMAGE".into(), "localhost/piecework:test".into()));
     let exports = variables.iter().map(|(name, value)| format!("export {name}='{value}'\n"));
-    (bucket, exports.collect())
+    exports.collect()
 }
 
 pub fn check(cluster: &Cluster) {
-    let (_bucket, exports) = prepare(cluster);
-    cluster.check(&format!("{exports}{SCRIPT}"));
+    let bucket = Bucket::start_garage_at(cluster.address());
+    let exports = prepare(cluster, &bucket);
+    cluster.check(&format!("{exports}{FILES}"));
+    let sweep = repository().join("tests/upstream/bucket_sweep.bash");
+    cluster.check(&format!("{exports}source '{}'", sweep.display()));
+}
+
+/// Prints the rates of short items with and without batches.
+pub fn measure_batches(cluster: &Cluster) {
+    let bucket = Bucket::start_at(cluster.address());
+    println!("{}", cluster.check(&format!("{}{BENCHMARK}", prepare(cluster, &bucket))));
 }

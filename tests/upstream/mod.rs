@@ -51,10 +51,13 @@ pub fn list_trials() -> Vec<Trial> {
     trials.push(guard(agent::trial(), &[Requirement::Root]));
     trials.push(kubelet_trial("commands run with nothing installed", portable_jobs::check));
     let with_bucket = [
-        kubelet_trial("files travel through a bucket", bucket_files::check),
+        kubelet_trial("results in a bucket outlast their Pods and Job", bucket_files::check),
         guard(same_command::trial(), kubelet::REQUIREMENTS),
     ];
     trials.extend(with_bucket.map(|trial| guard(trial, &[Bucket::REQUIREMENT])));
+    if std::env::var_os("BENCH_KUBELET").is_some() {
+        trials.push(kubelet_trial("benchmark of batches", bucket_files::measure_batches));
+    }
     trials.extend(client_tools::trials());
     trials.extend(control_plane::trials());
     trials.extend(custom_resources::trials());

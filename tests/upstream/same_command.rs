@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, thread};
 
 use libtest_mimic::Trial;
 use piecework_fixture::{
-    Kubectl, Server, busybox_layout,
+    Bucket, Kubectl, Server, busybox_layout,
     network::{self, SWITCH, TestHost, create_token},
     newest_kubectl,
     objects::list_attempts,
@@ -108,6 +108,7 @@ fn run_on_two_hosts() -> String {
 fn run_on_kubernetes() -> String {
     let cluster = Cluster::start();
     cluster.import_busybox("docker.io/library/sim:1");
-    let (_bucket, settings) = bucket_files::prepare(&cluster);
+    let bucket = Bucket::start_at(cluster.address());
+    let settings = bucket_files::prepare(&cluster, &bucket);
     cluster.check(&build_script(&format!("{settings}\npiecework run --attach {OPTIONS}")))
 }

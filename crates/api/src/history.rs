@@ -211,9 +211,12 @@ pub struct Attempt {
     /// Whether the attempt was ended from outside, and counts as neither a success nor a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub interrupted: bool,
-    /// Whether its live log starts with [`crate::launcher::LOG_START`].
+    /// See [`crate::launcher::reports_checksum`].
     #[serde(skip)]
-    pub marks_log_start: bool,
+    pub reports_checksum: bool,
+    /// What its launcher has reported on Kubernetes.
+    #[serde(skip)]
+    pub log_checksum: Option<crate::launcher::LogChecksum>,
     /// User plus system time. `None` if the runtime does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_microseconds: Option<u64>,
@@ -224,6 +227,9 @@ pub struct Attempt {
     pub output: OutputState,
     /// The compressed size of the output.
     pub output_bytes: u64,
+    /// The digest of the blob that has a large output, if the record is in a bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub output_blob: Option<String>,
     /// The sizes and CRC-32 of an item's output, as `STDOUT+STDERR:CRC`. `None` for a log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checksum: Option<String>,

@@ -89,7 +89,7 @@ pub use clock::{Clock, system_clock};
 pub use codec::body::parse_yaml;
 pub use content::ContentOptions;
 pub use error::StartError;
-pub use history::HistoryMode;
+pub use history::{HistoryMode, claim::HistoryClaim, jobs::build_record};
 pub use identity::Identity;
 pub use server::{
     ApiServer,

@@ -166,6 +166,35 @@ impl Bucket {
         Ok(Some(object.bytes().await?))
     }
 
+    /// Creates or replaces an object of `size` bytes, which need not fit in memory.
+    pub async fn write_stream(&self, key: &str, size: u64, stream: BlobStream) -> Result<()> {
+        let store = self.connect_for_writing()?;
+        self.check_disk_space(size)?;
+        let part_bytes = match self.backend {
+            Backend::Directory(_) => FILE_PART_BYTES,
+            Backend::Service(_) => S3_PART_BYTES.max(size.div_ceil(S3_MAX_PARTS)),
+        };
+        if size <= part_bytes {
+            return self.write(key, collect(stream).await?).await;
+        }
+        let upload = store.put_multipart(&self.locate(key)).await?;
+        self.write_parts(key, upload, stream, part_bytes).await
+    }
+
+    /// Starts to read an object, if it exists. Its bytes are not verified.
+    pub async fn read_stream(&self, key: &str) -> Result<Option<Blob>> {
+        let found = allow_missing(self.connect()?.get(&self.locate(key)).await)?;
+        let Some(object) = found else { return Ok(None) };
+        let size = object.meta.size;
+        let stream = match object.payload {
+            GetResultPayload::File(file, _) => stream_file(file),
+            GetResultPayload::Stream(chunks) => {
+                fail_when_idle(chunks.err_into::<Error>().err_into::<io::Error>().boxed())
+            }
+        };
+        Ok(Some(Blob { size, stream }))
+    }
+
     /// Describes an object, if it exists.
     pub async fn find(&self, key: &str) -> Result<Option<Entry>> {
         Ok(allow_missing(self.connect()?.head(&self.locate(key)).await)?.map(Entry::from))
@@ -175,6 +204,17 @@ impl Bucket {
     pub async fn list(&self, directory: &str) -> Result<Vec<Entry>> {
         let listing = self.connect()?.list_with_delimiter(Some(&self.locate(directory))).await?;
         Ok(listing.objects.into_iter().map(Entry::from).collect())
+    }
+
+    /// Lists all objects below `directory`, each named by the rest of its key, in no order.
+    pub async fn list_below(&self, directory: &str) -> Result<Vec<Entry>> {
+        let prefix = self.locate(directory);
+        let describe = |object: ObjectMeta| {
+            let key = object.location.as_ref();
+            let name = key.strip_prefix(prefix.as_ref()).unwrap_or(key).trim_start_matches('/');
+            Entry { name: name.to_owned(), ..object.clone().into() }
+        };
+        Ok(self.connect()?.list(Some(&prefix)).map_ok(describe).try_collect().await?)
     }
 
     /// Lists the names of the directories at the top of this bucket.
@@ -325,31 +365,12 @@ impl BlobStore for Bucket {
     }
 
     async fn put(&self, digest: &Digest, size: u64, stream: BlobStream) -> Result<()> {
-        let (store, key) = (self.connect_for_writing()?, build_blob_key(digest));
-        self.check_disk_space(size)?;
-        let stream = verify(*digest, size, stream);
-        let part_bytes = match self.backend {
-            Backend::Directory(_) => FILE_PART_BYTES,
-            Backend::Service(_) => S3_PART_BYTES.max(size.div_ceil(S3_MAX_PARTS)),
-        };
-        if size <= part_bytes {
-            return self.write(&key, collect(stream).await?).await;
-        }
-        let upload = store.put_multipart(&self.locate(&key)).await?;
-        self.write_parts(&key, upload, stream, part_bytes).await
+        self.write_stream(&build_blob_key(digest), size, verify(*digest, size, stream)).await
     }
 
     async fn get(&self, digest: &Digest) -> Result<Blob> {
-        let location = self.locate(&build_blob_key(digest));
-        let found = allow_missing(self.connect()?.get(&location).await)?;
-        let object = found.ok_or(Error::NotFound(*digest))?;
-        let size = object.meta.size;
-        let stream = match object.payload {
-            GetResultPayload::File(file, _) => stream_file(file),
-            GetResultPayload::Stream(chunks) => {
-                fail_when_idle(chunks.err_into::<Error>().err_into::<io::Error>().boxed())
-            }
-        };
+        let found = self.read_stream(&build_blob_key(digest)).await?;
+        let Blob { size, stream } = found.ok_or(Error::NotFound(*digest))?;
         Ok(Blob { size, stream: verify(*digest, size, stream) })
     }
 

@@ -27,7 +27,12 @@ impl RetryingStore {
         Self { inner, max_outage, outage_start: Mutex::default() }
     }
 
-    async fn retry<T, F: Future<Output = Result<T>>>(&self, send: impl Fn() -> F) -> Result<T> {
+    /// Repeats any request to the same service.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error of `send` that is not transient or has outlasted the limit.
+    pub async fn retry<T, F: Future<Output = Result<T>>>(&self, send: impl Fn() -> F) -> Result<T> {
         let mut start: Option<Instant> = None;
         loop {
             let error = match send().await {

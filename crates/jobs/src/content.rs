@@ -8,7 +8,12 @@ use piecework_content::{ApiBlobs, BlobStore, Bucket, RetryingStore};
 use crate::{limits::MAX_STORE_OUTAGE, submit::preflight::is_piecework};
 
 /// Names the bucket that takes the place of the server's store on Kubernetes.
-pub(crate) const BUCKET_VARIABLE: &str = "PIECEWORK_BUCKET";
+pub const BUCKET_VARIABLE: &str = "PIECEWORK_BUCKET";
+
+/// Returns the URL in a value of [`BUCKET_VARIABLE`], in the form in which Jobs record it.
+pub fn parse_bucket_url(value: &str) -> Option<&str> {
+    value.starts_with("s3://").then(|| value.trim_end_matches('/'))
+}
 
 /// Returns the store that the Jobs of `namespace` use.
 ///

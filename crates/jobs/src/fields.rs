@@ -69,9 +69,15 @@ pub fn is_single_command(job: &Job) -> bool {
     is_command_job(job) && job_spec(job).completions == Some(1)
 }
 
+/// Returns how often a command's item runs again after a failure.
+pub fn count_retries(job: &Job) -> u32 {
+    let spec = job_spec(job);
+    spec.backoff_limit_per_index.or(spec.backoff_limit).unwrap_or(0).unsigned_abs()
+}
+
 /// Returns whether a failed item can run again, as with `--retries` or `--max-memory`.
 pub fn has_retries(job: &Job) -> bool {
-    job_spec(job).backoff_limit_per_index.or(job_spec(job).backoff_limit) > Some(0)
+    count_retries(job) > 0
         || find_annotation(job, piecework_api::extensions::OOM_MEMORY_CAP_ANNOTATION).is_some()
 }
 

@@ -6,20 +6,25 @@ use futures::{
     io::Cursor,
     stream::{self, BoxStream},
 };
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
-    history::{AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION},
+    history::{
+        Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION,
+    },
     items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
     statistics::JobStatistics,
+    transfer::{BUCKET_DISCOVERY_FIELD, find_bucket},
 };
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, JSON, append_query, paging::list_pages},
 };
+use piecework_content::{Blob, Error};
 use piecework_logs::{Checksum, Decompressor, RecordSplitter};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::limits::ITEM_PAGE_ROWS;
+use crate::{content::open_store, limits::ITEM_PAGE_ROWS};
 
 /// Returns the name or UID in a `JOB` argument: `NAME`, `job/NAME` or a UID. Suits clap's
 /// `value_parser`.
@@ -65,15 +70,17 @@ pub struct AttemptFilter {
 #[derive(Clone)]
 pub struct HistoryClient {
     client: ApiClient,
+    /// Set if this was discovered to be a bucket's history, which has only some of the Jobs.
+    bucket: Option<String>,
 }
 
 impl HistoryClient {
     /// Skips discovery. If the server keeps no history, requests fail with 403 or 404.
     pub fn new(client: &ApiClient) -> Self {
-        Self { client: client.clone() }
+        Self { client: client.clone(), bucket: None }
     }
 
-    /// Returns `None` if the server keeps no history.
+    /// Returns `None` if neither the server nor a bucket keeps a history.
     ///
     /// # Errors
     ///
@@ -81,7 +88,23 @@ impl HistoryClient {
     pub async fn discover(client: &ApiClient) -> Result<Option<Self>, Failure> {
         let list = client.get("/apis").await?;
         let mut groups = list["groups"].as_array().into_iter().flatten();
-        Ok(groups.any(|group| group["name"] == GROUP).then(|| Self { client: client.clone() }))
+        let bucket = list[BUCKET_DISCOVERY_FIELD].as_str().map(str::to_owned);
+        let exists = bucket.is_some() || groups.any(|group| group["name"] == GROUP);
+        Ok(exists.then(|| Self { client: client.clone(), bucket }))
+    }
+
+    /// Returns `None` unless this is a piecework server with a history.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the discovery request fails.
+    pub async fn discover_on_server(client: &ApiClient) -> Result<Option<Self>, Failure> {
+        Ok(Self::discover(client).await?.filter(|history| history.bucket.is_none()))
+    }
+
+    /// Returns whether `job` is recorded here.
+    pub fn covers(&self, job: &Job) -> bool {
+        self.bucket.is_none() || self.bucket.as_deref() == find_bucket(job)
     }
 
     /// Returns a record, including its Job.
@@ -242,7 +265,13 @@ impl HistoryClient {
     ) -> Result<BoxStream<'static, Result<Vec<u8>, Failure>>, Failure> {
         let attempt = &entry.attempt;
         let is_stored = matches!(attempt.output, OutputState::Complete | OutputState::Truncated);
+        let mut expected_length = attempt.output_bytes;
         let source: Box<dyn AsyncBufRead + Send + Unpin> = match &entry.inline_output {
+            _ if attempt.output_blob.is_some() => {
+                let Blob { size, stream } = self.open_blob(record, attempt).await?;
+                expected_length = size;
+                Box::new(stream.into_async_read())
+            }
             Some(text) => {
                 Box::new(Cursor::new(BASE64_STANDARD.decode(text).map_err(describe_read_error)?))
             }
@@ -259,13 +288,19 @@ impl HistoryClient {
             records: RecordSplitter::default(),
             length: 0,
             checksum: Checksum::default(),
-            expected_length: attempt.output_bytes,
+            expected_length,
             expected_checksum: attempt.checksum.clone(),
         };
         let chunks = stream::try_unfold(reader, |mut reader| async move {
             Ok(reader.read_chunk().await?.map(|chunk| (chunk, reader)))
         });
         Ok(chunks.boxed())
+    }
+
+    async fn open_blob(&self, record: &JobRecord, attempt: &Attempt) -> Result<Blob, Failure> {
+        let store = open_store(&self.client, &record.metadata.namespace).await?;
+        let digest = attempt.output_blob.as_deref().unwrap_or_default().parse();
+        store.get(&digest.map_err(describe_read_error)?).await.map_err(describe_source_error)
     }
 
     /// Returns the failures grouped by cause, largest group first.
@@ -334,7 +369,7 @@ impl VerifyingReader {
         // A small input can expand to a lot of text without ever waiting for the network.
         tokio::task::coop::consume_budget().await;
         let input = self.source.fill_buf().await;
-        let input = input.map_err(|error| Failure::Connection(error.to_string()))?;
+        let input = input.map_err(|error| describe_source_error(error.into()))?;
         let step = self.decompressor.decompress(input).map_err(describe_read_error)?;
         let Some((consumed, chunk)) = step else {
             let checksum = self.checksum.to_string();
@@ -354,6 +389,13 @@ impl VerifyingReader {
             self.checksum.update(record.stream, &text);
         });
         Ok(Some(chunk.to_vec()))
+    }
+}
+
+fn describe_source_error(error: Error) -> Failure {
+    match error {
+        Error::Unavailable(_) | Error::Io(_) => Failure::Connection(error.to_string()),
+        _ => describe_read_error(error),
     }
 }
 

@@ -17,12 +17,17 @@ use piecework_snapshot::{Kind, Snapshot};
 use crate::{
     access::{find_annotation, job_spec, main_container},
     authorship::find_other_user,
-    build::{describe_command, files::read_patterns, spec::CommandSpec},
+    build::{
+        describe_command,
+        files::{read_patterns, read_relocation},
+        spec::CommandSpec,
+        transfer,
+    },
     content::open_retrying_store,
     control::ensure_not_held,
     fields::{find_inputs, reads_stdin},
     history::HistoryClient,
-    submit::request::SubmitRequest,
+    submit::{preflight::is_piecework, request::SubmitRequest},
     sweep::{Execution, ItemList, ItemSelection, Share, Sweep, SweepBase, is_here},
 };
 
@@ -50,7 +55,11 @@ pub async fn plan(
 ) -> Result<ResumePlan, Failure> {
     let name = job.name_any();
     if HistoryClient::discover(client).await?.is_none() {
-        return Err(refuse(&name, "this server keeps no history; use `piecework rerun --failed`"));
+        let problem = "this server keeps no history; set PIECEWORK_BUCKET, or use `piecework rerun \
+                       --failed`";
+        return Err(refuse(&name, problem));
+    } else if !transfer::is_possible(job) && !is_piecework(client).await? {
+        return Err(refuse(&name, transfer::REQUIREMENT));
     }
     let mut items = ItemList::from_inputs(job, inputs);
     let sweep = loop {
@@ -209,7 +218,9 @@ pub async fn report_changes(client: &ApiClient, base: &SweepBase, job: &Job) {
     };
     let has_items = job_spec(job).completions != Some(0);
     let image = crate::image::describe_change(&execution.job, job, has_items);
-    for change in image.into_iter().chain(upload) {
+    let links = (read_relocation(&execution.job).links != read_relocation(job).links)
+        .then(|| "the links that leave the upload have changed".to_owned());
+    for change in image.into_iter().chain(upload).chain(links) {
         client.report(&neutralize(&format!("Note: {change}; finished items keep their results")));
     }
 }

@@ -7,9 +7,10 @@ use k8s_openapi::api::{
 use piecework_api::{
     attempts::is_command,
     history::JobOutcome,
-    launcher::marks_log_start,
+    launcher::reports_checksum,
     pod::{condition, container_statuses, phase},
     sweep::{Continuation, SweepStatus},
+    transfer::find_bucket,
 };
 use piecework_explain::startup::find_scheduling_holds;
 
@@ -73,7 +74,8 @@ pub fn is_false_success(job: &Job, pod: &Pod) -> bool {
         && phase(pod) == "Succeeded"
         && is_command(&job.metadata)
         && !is_command(&pod.metadata)
-        && !marks_log_start(main_container(job))
+        && find_bucket(job).is_none()
+        && !reports_checksum(main_container(job))
 }
 
 /// Waiting reasons that are unlikely to resolve soon, unlike `ContainerCreating` or

@@ -61,8 +61,9 @@ pub struct Submission<'a> {
     client: &'a ApiClient,
     request: &'a SubmitRequest,
     resources: Resources,
+    is_on_kubernetes: bool,
     inputs: Vec<CreatedInput>,
-    /// Set if the only Job moves its files through a bucket.
+    /// Set if the only Job keeps its files and records in a bucket.
     transfer: Option<TransferSettings<'a>>,
     /// The Jobs of all stages so far.
     all_jobs: Vec<CreatedJob>,
@@ -109,6 +110,7 @@ impl<'a> Submission<'a> {
             client,
             request,
             resources: Resources::discover(client).await?,
+            is_on_kubernetes: !preflight::is_piecework(client).await?,
             inputs: Vec::new(),
             transfer: None,
             has_upload: upload.is_some(),
@@ -147,6 +149,9 @@ impl<'a> Submission<'a> {
                 let caller = request.caller.as_ref().filter(|caller| {
                     *is_generated || host::runs_as(&typed, caller) || request.is_ephemeral_server
                 });
+                let is_scheduled = submission.schedule.is_some();
+                submission.transfer =
+                    TransferSettings::load(client, &mut typed, key_owner, is_scheduled).await?;
                 if let Some(warning) = preflight::check(
                     client,
                     &mut typed,
@@ -167,7 +172,6 @@ impl<'a> Submission<'a> {
                 preflight::check_history(client, &typed, request).await?;
                 dependencies::remove_expired(client, &mut typed).await;
                 default_batches::apply(client, &mut typed, request).await;
-                submission.transfer = TransferSettings::load(client, &typed, key_owner).await?;
                 match upload.as_ref() {
                     Some(upload) => {
                         upload.send(client, &mut typed, request.caller.as_ref(), reporter).await?
@@ -330,6 +334,7 @@ impl<'a> Submission<'a> {
         let stored =
             self.post(&job, "").await.map_err(|failure| self.describe_rejection(&job, failure))?;
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
+        created.is_on_kubernetes = self.is_on_kubernetes;
         created.earlier = self.base.take().map(|base| base.shares.into()).unwrap_or_default();
         let server = self.request.server_url.as_ref().map(|url| format!(" on {url}"));
         let name = match is_command_job(&created.job) {

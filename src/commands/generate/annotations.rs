@@ -155,7 +155,15 @@ const JOB: Section = Section {
             files::UPLOAD_DIRECTORY_ANNOTATION,
             "The uploaded directory on the client. Flag: `--upload`.",
         ),
+        (
+            piecework_api::transfer::BUCKET_ANNOTATION,
+            "On Kubernetes, the bucket that has a command's records. From `PIECEWORK_BUCKET`.",
+        ),
         (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
+        (
+            extensions::SHARED_DIRECTORY_ANNOTATION,
+            "`true` if a host command may run on any node. Flag: `--shared-dir`.",
+        ),
         (
             extensions::PROGRAM_ANNOTATION,
             "Where the program was found at submission. Flag: `--host`.",
@@ -293,6 +301,7 @@ const LABELS: Section = Section {
     title: "Labels",
     introduction: "Agents set the Node labels, which you can use in a `nodeSelector`.",
     rows: &[
+        (node_labels::TEMPORARY_LABEL, "Node: it is removed when its agent leaves or is silent."),
         (node_labels::HOST_IMAGE_LABEL, "Node: whether Pods may use the host image."),
         (node_labels::HOST_PROCESSES_LABEL, "Node: whether Pods may run host processes."),
         (
@@ -399,6 +408,7 @@ const INTERNAL: Section = Section {
         (batch::BATCH_MAX_FAILS_ANNOTATION, "Pod: how many failed items end its batch."),
         (batch::BATCH_SLICE_ANNOTATION, "Pod: for how long its batch starts items."),
         (steering::BATCH_DRAIN_ANNOTATION, "Pod: its batch ends after the current item."),
+        (node_labels::DEPARTED_ANNOTATION, "Node: its temporary agent has left."),
         ("piecework.dev/agent", "Node: the agent that owns it."),
         (network_policy::UNSUPPORTED_ANNOTATION, "Node: why it cannot enforce NetworkPolicies."),
         (quota::RELEASED_PODS_ANNOTATION, "ResourceQuota: existing Pods that no longer count."),

@@ -14,10 +14,9 @@ pub use pod_items::{ItemState, PodItems};
 use crate::{
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
-    launcher,
+    launcher::{self, LogChecksum},
     pod::{condition, container_statuses, is_sidecar, node, phase},
     quantity::Quantity,
-    transfer,
 };
 
 /// How far an attempt has come.
@@ -89,15 +88,17 @@ pub fn derive_attempts(pod: &Pod) -> Vec<PodAttempt> {
         let attempt = Attempt {
             container: container.name.clone(),
             container_role,
-            marks_log_start: launcher::marks_log_start(container),
+            reports_checksum: launcher::reports_checksum(container),
             memory_limit_bytes: find_memory_limit(container),
             ..identify_pod(pod)
         };
         let status = container_statuses(pod).find(|status| status.name == container.name);
         attempts.extend(read_status(status.unwrap_or(&ContainerStatus::default()), attempt));
     }
-    if transfer::has_transfer(spec) {
-        attempts.iter_mut().for_each(|found| transfer::apply_report(&mut found.attempt));
+    for PodAttempt { attempt, .. } in &mut attempts {
+        if attempt.reports_checksum {
+            attempt.log_checksum = LogChecksum::take_from(&mut attempt.message);
+        }
     }
     if launcher::lacks_shell(pod) {
         for found in attempts.iter_mut().filter(|found| found.attempt.failed) {

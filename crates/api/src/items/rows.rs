@@ -10,6 +10,7 @@ use crate::{
     attempts::is_command,
     gang::disrupts_all,
     history::{Attempt, AttemptEntry, ContainerRole},
+    transfer::find_bucket,
 };
 
 /// What became of an item.
@@ -84,8 +85,8 @@ impl ItemSummary {
     }
 }
 
-/// Returns whether a piecework server has a record of every finished item of the Job, so that
-/// readers need no Pods. The manifest of a command may have been edited.
+/// Returns whether a piecework server or a bucket has a record of every finished item of the Job,
+/// so that readers need no Pods. The manifest of a command may have been edited.
 pub fn has_item_records(job: &Job) -> bool {
     let Some(spec) = &job.spec else { return false };
     let Some(pod) = &spec.template.spec else { return false };
@@ -94,7 +95,7 @@ pub fn has_item_records(job: &Job) -> bool {
             || matches!(spec.completions, Some(0 | 1)))
         && pod.restart_policy.as_deref() == Some("Never")
         && pod.containers.len() == 1
-        && pod.init_containers.as_ref().is_none_or(Vec::is_empty)
+        && (pod.init_containers.as_ref().is_none_or(Vec::is_empty) || find_bucket(job).is_some())
 }
 
 /// Returns whether `attempt` can be the one for which `job` counts a success. As in Kubernetes, a

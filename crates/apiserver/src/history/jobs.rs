@@ -282,7 +282,8 @@ pub(super) fn strip_managed_fields(object: &Value) -> Value {
     object
 }
 
-fn build_record(job: &Value) -> JobRecord {
+/// Builds the record of a Job that exists, with its manifest.
+pub fn build_record(job: &Value) -> JobRecord {
     let mut manifest = (&strip_managed_fields(job)).into();
     restore_original_ttls(&mut manifest);
     JobRecord { job: Some(manifest), ..build_summary(job) }

@@ -5,10 +5,11 @@
 
 mod backlog;
 mod changed_jobs;
+pub(crate) mod claim;
 pub(crate) mod executor;
 mod hooks;
 mod inputs;
-mod jobs;
+pub(crate) mod jobs;
 mod late_reports;
 mod maintenance;
 mod namespaces;

@@ -48,7 +48,7 @@ pub async fn cancel(context: &Context, options: CancelOptions) -> Result<(), Fai
         return cancel_all(context, &options.scope).await;
     }
     let namespace = resolve_namespace(context, &options.scope);
-    let history = HistoryClient::discover(&context.client).await?;
+    let history = HistoryClient::discover_on_server(&context.client).await?;
     if let Some(items) = &options.index {
         let [name] = &options.jobs[..] else {
             return Err(Failure::usage("--index selects the items of one Job; name only that Job"));
@@ -84,7 +84,7 @@ async fn cancel_own_jobs(
     scope: &Scope,
 ) -> Result<Vec<Result<String, Failure>>, Failure> {
     let namespace = resolve_namespace(context, scope);
-    let history = HistoryClient::discover(&context.client).await?;
+    let history = HistoryClient::discover_on_server(&context.client).await?;
     let mut results = Vec::new();
     // Newest first, so that a waiting Job does not start in the place of a cancelled one.
     for job in

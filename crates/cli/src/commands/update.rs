@@ -45,7 +45,7 @@ pub struct UpdateOptions {
 /// Fails if the Job has finished or cannot honour an option, or if a request fails.
 pub async fn update(context: &Context, options: UpdateOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
-    let history = HistoryClient::discover(&context.client).await?;
+    let history = HistoryClient::discover_on_server(&context.client).await?;
     let name = require_job(&context.client, namespace, &options.job).await?;
     let job = find_job(&context.client, namespace, &name).await?;
     let changes = JobUpdate { parallelism: options.parallelism, timeout: options.timeout };

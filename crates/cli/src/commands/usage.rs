@@ -59,7 +59,7 @@ pub struct UsageOptions {
 ///
 /// Fails if the server keeps no history or a request fails.
 pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failure> {
-    if HistoryClient::discover(&context.client).await?.is_none() {
+    if HistoryClient::discover_on_server(&context.client).await?.is_none() {
         let message = "this server records no usage, because it keeps no Job history";
         return Err(Failure::Rejected(message.into()));
     }

@@ -5,19 +5,22 @@ use std::{collections::BTreeSet, process::Command};
 
 use clap::Args;
 use piecework_api::{
+    attempts::derive_attempts,
     items::{LINES_KEY, PathPart, Placeholder, raw_bytes},
-    launcher::INPUTS_DIRECTORY,
+    launcher::{CHECKSUM_VARIABLE, INPUTS_DIRECTORY, LogChecksum},
 };
 use piecework_client::untyped::Silent;
 use piecework_jobs::{
-    access::main_container,
+    access::{job_spec, main_container, pod_spec},
+    batch::decode,
     build::{
-        portability::{restore, translate},
+        portability::{request_checksum, restore, translate},
         sources::Source,
         targets::OPTIONS,
     },
     fields::unescape,
 };
+use serde_json::json;
 
 use super::{CommandOptions, tests::build_objects};
 use crate::commands::run::OutputOptions;
@@ -50,7 +53,7 @@ fn translation_is_repeatable_and_reversible() {
 fn names_options_that_kubernetes_cannot_honour() {
     let input = format!("{}\n", "\x01".repeat(20_000)).repeat(65);
     for (options, expected) in [
-        ("--array 1-9 --batch 2 --after b -- a", "support --after, --batch;"),
+        ("--array 1-9 --batch 2 --after b -- a", "support --after, --batch without"),
         ("--gang 2 --retries 1 -- a", "--retries with --gang"),
         ("--each-line f", "support --each-line without a command"),
         ("--array 1-2 --env a.b=c -- a", "--env a.b"),
@@ -106,4 +109,40 @@ fn launched_program_can_be_interrupted() {
     let mut command = Command::new("env");
     command.arg("PIECEWORK_POSITION=0").args(words).stdin(script.reopen().unwrap());
     assert_eq!(command.status().unwrap().code(), Some(7));
+}
+
+#[test]
+fn launcher_adds_a_checksum_to_the_message_of_a_success() {
+    let (_, mut job) = build_objects("--image i -- sh -s", "").unwrap();
+    request_checksum(&mut job);
+    translate(&mut job, &[], &Silent).unwrap();
+    let words = main_container(&job).command.iter().flatten().map(|word| unescape(word).unwrap());
+    let words = Vec::from_iter(words.skip(1));
+    let sha256 = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad".to_owned();
+    for (shell, code) in [("sh", 0), ("bash", 0), ("sh", 3)] {
+        let directory = tempfile::tempdir().unwrap();
+        let [script, message] = ["script", "message"].map(|name| directory.path().join(name));
+        let program = "printf a; printf b > /dev/stderr; printf c & echo own > message";
+        std::fs::write(&script, format!("{program}; exit {code}")).unwrap();
+        let mut command = Command::new(shell);
+        command.args(&words).current_dir(&directory).env(CHECKSUM_VARIABLE, &message);
+        let output = command.stdin(std::fs::File::open(script).unwrap()).output().unwrap();
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(code), &b"abc"[..]));
+
+        let exit = json!({"exitCode": code, "message": std::fs::read_to_string(message).unwrap()});
+        let statuses = json!([{"name": "main", "state": {"terminated": exit}}]);
+        let pod = json!({"spec": pod_spec(&job), "status": {"containerStatuses": statuses}});
+        let attempt = derive_attempts(&decode(&pod).unwrap()).remove(0).attempt;
+        let expected = (code == 0).then(|| LogChecksum { bytes: 3, sha256: sha256.clone() });
+        assert_eq!((attempt.message.as_str(), attempt.log_checksum), ("own\n", expected));
+    }
+}
+
+#[test]
+fn only_an_item_that_can_start_again_alone_survives_an_eviction() {
+    for (options, survives) in [("--array 1-9", true), ("--gang 2", false), ("-i", false)] {
+        let (_, mut job) = build_objects(&format!("--image i {options} -- a"), "").unwrap();
+        translate(&mut job, &[], &Silent).unwrap();
+        assert_eq!(job_spec(&job).pod_failure_policy.is_some(), survives, "{options}");
+    }
 }

@@ -57,7 +57,7 @@ pub(super) async fn scale(
 pub(super) async fn cancel(State(gateway): State<Gateway>, target: JobTarget) -> ActionResponse {
     perform(gateway, async move |client| {
         let job = find_live_job(client, target).await?;
-        let history = HistoryClient::discover(client).await?;
+        let history = HistoryClient::discover_on_server(client).await?;
         client.report(&request_cancellation(client, &job, history.as_ref()).await?);
         Ok(Vec::new())
     })

@@ -3,7 +3,9 @@
 //! What cannot be translated is refused, so that no Job computes something else there.
 
 use k8s_openapi::api::{
-    batch::v1::Job,
+    batch::v1::{
+        Job, PodFailurePolicy, PodFailurePolicyOnPodConditionsPattern, PodFailurePolicyRule,
+    },
     core::v1::{Container, EnvVar},
 };
 use piecework_api::{
@@ -17,15 +19,16 @@ use piecework_api::{
         INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, MAX_CHUNK_BYTES, PARAMETERS_ANNOTATION,
         RERUN_OF_ANNOTATION, batch::MAY_BATCH_ANNOTATION,
     },
-    launcher::{self, LOG_START, LOG_START_VARIABLE, Launcher},
+    launcher::{self, CHECKSUM_VARIABLE, Launcher},
     sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION, SWEEP_ANNOTATION},
     team::ACCOUNT_ANNOTATION,
+    transfer::{BUCKET_ANNOTATION, find_bucket},
 };
 use piecework_client::untyped::{Failure, Reporter};
 
 use super::{
     command::find_flag,
-    gang, script,
+    gang, pod_cache, script,
     sources::{Source, format_flags},
     targets::Target,
     transfer,
@@ -35,7 +38,7 @@ use crate::{
         find_annotation, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
         pod_spec, pod_spec_mut, remove_annotations,
     },
-    fields::{find_inputs, has_retries, has_terminal, is_command_job, uses_host},
+    fields::{find_inputs, has_retries, has_terminal, is_command_job, reads_stdin, uses_host},
     limits::{MAX_LAUNCHER_CHUNKS, MAX_LAUNCHER_INDEXES_BYTES},
 };
 
@@ -49,6 +52,7 @@ const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are sc
 const ADVISORY: &[&str] = &[
     ACCOUNT_ANNOTATION,
     BASE_ANNOTATION,
+    BUCKET_ANNOTATION,
     CAP_ANNOTATION,
     COMMAND_LINE_ANNOTATION,
     DEFAULT_RUN_TIME_ANNOTATION,
@@ -113,17 +117,20 @@ pub fn restore(job: &mut Job) {
     if is_command_job(job) {
         transfer::remove(job);
         launcher::remove(pod_spec_mut(job));
+        pod_cache::remove(job);
+        job_spec_mut(job).pod_failure_policy.take_if(|policy| *policy == build_eviction_policy());
     }
     if gang::uses_gang(job) && job_spec(job).scheduling.is_none() {
         gang::schedule_together(job);
     }
 }
 
-/// Makes a command and its reruns mark the start of their logs once they are translated, so that
-/// readers notice a rotation.
-pub fn mark_log_start(job: &mut Job) {
+/// Makes a command and its reruns report a checksum of their logs once they are translated.
+pub fn request_checksum(job: &mut Job) {
     if main_container(job).command.is_some() {
-        let (name, value) = (LOG_START_VARIABLE.to_owned(), Some(LOG_START.to_owned()));
+        let path = main_container(job).termination_message_path.as_deref();
+        let value = Some(path.unwrap_or("/dev/termination-log").to_owned());
+        let name = CHECKSUM_VARIABLE.to_owned();
         let variables = main_container_mut(job).env.get_or_insert_default();
         variables.push(EnvVar { name, value, value_from: None });
     }
@@ -131,13 +138,13 @@ pub fn mark_log_start(job: &mut Job) {
 
 /// Returns a translated Job without its launcher, if it has one and nothing else needs `sh`.
 pub(crate) fn build_without_shell(job: &Job) -> Option<Job> {
-    if !is_command_job(job) || !launcher::marks_log_start(main_container(job)) {
+    if !is_command_job(job) || !launcher::reports_checksum(main_container(job)) {
         return None;
     }
     let mut plain = job.clone();
     launcher::remove(pod_spec_mut(&mut plain));
     let container = main_container_mut(&mut plain);
-    container.env.as_mut()?.retain(|variable| variable.name != LOG_START_VARIABLE);
+    container.env.as_mut()?.retain(|variable| variable.name != CHECKSUM_VARIABLE);
     let runs_shell = container.command.as_ref()?.first()? == "sh";
     (!runs_shell && plan_launcher(&plain).is_none()).then_some(plain)
 }
@@ -155,11 +162,15 @@ fn try_translate(
     restore(job);
     let launcher = plan_launcher(job);
     obstacles.extend(list_refused(job).into_iter().map(String::from));
+    obstacles.extend(transfer::find_batch_obstacle(job).map(String::from));
     obstacles.extend(
         launcher.as_ref().and_then(|launcher| find_launcher_obstacle(job, sources, launcher)),
     );
     if !obstacles.is_empty() {
         return Err(obstacles.join(", "));
+    }
+    if is_command_job(job) {
+        pod_cache::add(job);
     }
     if let Some(launcher) = launcher {
         launcher.install(pod_spec_mut(job));
@@ -168,14 +179,34 @@ fn try_translate(
         // Without retries, the first failure still stops all members.
         job_spec_mut(job).scheduling = None;
         reporter.report(GANG_WARNING);
+    } else if is_command_job(job)
+        // What was read cannot be given to another attempt.
+        && !reads_stdin(job)
+        && pod_spec(job).restart_policy.as_deref() == Some("Never")
+    {
+        job_spec_mut(job).pod_failure_policy.get_or_insert_with(build_eviction_policy);
     }
     Ok(())
 }
 
+/// Returns the policy by which an evicted or preempted item uses no retry, as on piecework.
+fn build_eviction_policy() -> PodFailurePolicy {
+    let disruption = PodFailurePolicyOnPodConditionsPattern {
+        type_: "DisruptionTarget".into(),
+        status: Some("True".into()),
+    };
+    let rule = PodFailurePolicyRule {
+        action: "Ignore".into(),
+        on_pod_conditions: Some(vec![disruption]),
+        on_exit_codes: None,
+    };
+    PodFailurePolicy { rules: vec![rule] }
+}
+
 fn plan_launcher(job: &Job) -> Option<Launcher> {
     let is_needed = ITEM_ANNOTATIONS.iter().any(|key| find_annotation(job, key).is_some())
-        || find_variable(main_container(job), LOG_START_VARIABLE).is_some();
-    (is_needed && is_command_job(job)).then(|| Launcher {
+        || find_variable(main_container(job), CHECKSUM_VARIABLE).is_some();
+    (is_needed && is_command_job(job) && find_bucket(job).is_none()).then(|| Launcher {
         indexes: ItemIndexes::from_job(job).unwrap_or_default(),
         inputs: find_inputs(job),
     })

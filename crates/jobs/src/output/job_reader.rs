@@ -15,6 +15,7 @@ use piecework_api::{
     items::ItemIndexes,
     pod::has_terminated,
     sweep::Continuation,
+    transfer::find_bucket,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;
@@ -30,6 +31,7 @@ use super::{
 use crate::{
     access::{job_status, main_container},
     batch::decode,
+    build::transfer,
     fields::{has_terminal, owns, uses_batches},
     history::AttemptFilter,
     limits::MAX_LOG_STREAMS,
@@ -263,7 +265,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         }
         let [min_index, max_index] = [read, finished - 1].map(|n| match &items {
             Some(items) => items.assignment.indexes.iter().nth(n as usize),
-            None => identify_pod(pod).index,
+            None => identify_pod(pod).index.filter(|_| find_bucket(&self.sources.job).is_none()),
         });
         let filter = AttemptFilter { min_index, max_index, pod: name, ..self.filter.clone() };
         let mut entries = history.list_outputs(record, &filter);
@@ -280,6 +282,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     fn select_unprinted(&self, pod: &Pod, only_last: bool) -> Vec<PodAttempt> {
         let batch = PodItems::from_pod(pod).filter(|_| self.sources.archive.is_some());
         let mut attempts = derive_attempts(pod);
+        attempts.retain_mut(|live| transfer::identify_item(&self.sources.job, &mut live.attempt));
         self.note_attempts(pod, &attempts);
         if let Some(PodItems { assignment, progress, container }) = &batch {
             let current = progress.find_interrupted(&assignment.indexes);
@@ -380,6 +383,7 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         let job = &self.sources.job;
         let has_journal = attempt.container == main_container(job).name
             && self.sources.archive.is_some()
+            && find_bucket(job).is_none()
             && (uses_batches(job) || (self.sources.has_records() && !has_terminal(job)));
         let item = has_journal.then(|| attempt.index.unwrap_or(0));
         let (options, is_previous) =

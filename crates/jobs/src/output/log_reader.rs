@@ -9,9 +9,10 @@ use piecework_client::untyped::{
     ApiClient, Failure,
     limits::{RECONNECT_ATTEMPTS, RECONNECT_DELAY},
 };
-use tokio::sync::watch;
+use tokio::sync::{SemaphorePermit, watch};
 
 use super::{
+    checksum::LogHasher,
     destination::PodState,
     line_writer::{LineWriter, OutputQueue},
     missing::describe_gap,
@@ -34,6 +35,11 @@ pub struct LogSource {
 }
 
 impl LogSource {
+    /// Returns whether a later status of the Pod may have the log's checksum.
+    pub fn awaits_checksum(&self) -> bool {
+        self.attempt.reports_checksum && self.attempt.exit_code.is_none()
+    }
+
     /// Selects the container's attempts in the history.
     pub fn build_filter(&self) -> AttemptFilter {
         AttemptFilter {
@@ -62,21 +68,25 @@ pub struct LogReader<'a> {
     /// Bytes of each stream passed to the sink.
     written: [u64; 2],
     gap: Option<Gap>,
+    /// Set if the checksum is known only after the log has been read.
+    hasher: Option<LogHasher>,
 }
 
 impl<'a> LogReader<'a> {
     /// Creates a reader. The caller finishes the sink.
     pub fn new(source: &'a LogSource, sink: LogSink<'a>) -> Self {
-        Self { source, sink, position: [0; 2], written: [0; 2], gap: None }
+        let hasher = source.awaits_checksum().then(LogHasher::default);
+        Self { source, sink, position: [0; 2], written: [0; 2], gap: None, hasher }
     }
 
     /// Follows the log to its end, and returns a message if a part is missing. `is_previous` is set
-    /// if the container has since been restarted.
+    /// if the container has since been restarted. `permit` is held while the log is open.
     pub async fn follow(
         mut self,
         client: &ApiClient,
         is_previous: bool,
-        pod: &watch::Receiver<PodState>,
+        permit: SemaphorePermit<'_>,
+        pod: &mut watch::Receiver<PodState>,
     ) -> Option<String> {
         let mut result = self.read_with_retries(client, is_previous).await;
         if let Err(failure) = &result
@@ -85,6 +95,13 @@ impl<'a> LogReader<'a> {
             && (failure.is_not_found() || found >= self.count_expected_items(pod))
         {
             result = Ok(());
+        }
+        // Updates of Pods pause while too many logs wait for a permit.
+        drop(permit);
+        if let Some(hasher) = self.hasher.take() {
+            while pod.changed().await.is_ok() {}
+            let expected = pod.borrow().log_checksum.clone();
+            self.gap = expected.and_then(|expected| hasher.find_damage(&expected)).or(self.gap);
         }
         let attempt = &self.source.attempt;
         self.describe_problem(attempt.index.filter(|_| self.source.batch.is_empty()), result)
@@ -160,7 +177,7 @@ impl<'a> LogReader<'a> {
 
     /// Returns the number of archived outputs, of which a batch has one for each item.
     async fn resume_from_history(&mut self, client: &ApiClient) -> Result<u32, Failure> {
-        let Some(history) = HistoryClient::discover(client).await? else { return Ok(0) };
+        let Some(history) = HistoryClient::discover_on_server(client).await? else { return Ok(0) };
         let mut entries = history.list_outputs(&self.source.record, &self.source.build_filter());
         let mut found = 0;
         self.position = [0; 2];
@@ -209,6 +226,7 @@ impl<'a> LogReader<'a> {
             if *position > *written {
                 *written = *position;
                 let bytes = &bytes[repeated as usize..];
+                self.hasher.iter_mut().for_each(|hasher| hasher.update(bytes));
                 match &mut self.sink {
                     LogSink::Lines(lines) => lines.write(stream, bytes).await,
                     LogSink::Spool(output, queue) => {

@@ -16,6 +16,7 @@ use piecework_api::{
     history::{Attempt, ContainerRole, JobRecord, OutputState},
     items::{ItemIndexes, Parameters},
     pod::has_terminated,
+    transfer::find_bucket,
 };
 use piecework_client::{
     path::escape,
@@ -104,6 +105,10 @@ struct JobLogs {
     has_prefix: bool,
     /// Unset if the output comes from records or through the attached terminal.
     reads_logs: bool,
+    /// Unset if the records are in a bucket, because a kubelet serves no journal.
+    has_journals: bool,
+    /// Set if the log of a successful attempt has no checksum.
+    lacks_checksum: bool,
     /// The items whose success was observed. Unused if a collator keeps track of them.
     succeeded: BTreeSet<u32>,
     /// By UID.
@@ -141,7 +146,7 @@ impl JobLogs {
         listed: &BTreeSet<String>,
         created_until: Timestamp,
     ) -> Result<(), Failure> {
-        let Some(history) = HistoryClient::discover(client).await? else { return Ok(()) };
+        let Some(history) = HistoryClient::discover_on_server(client).await? else { return Ok(()) };
         let mut entries = history.list_outputs(&self.record, &AttemptFilter::default());
         while let Some(entry) = entries.try_next().await? {
             let attempt = &entry.attempt;
@@ -179,7 +184,7 @@ async fn compare_with_history(
     only_successes: bool,
     missing: &mut BTreeSet<u32>,
 ) -> Result<(), Failure> {
-    let Some(history) = HistoryClient::discover(client).await? else { return Ok(()) };
+    let Some(history) = HistoryClient::discover_on_server(client).await? else { return Ok(()) };
     let mut entries = history.list_attempts(record, &AttemptFilter::default());
     let mut last_lost = None;
     while let Some(entry) = entries.try_next().await? {
@@ -242,6 +247,7 @@ impl LogReaders {
                 inputs: Arc::new(InputLookup::new(&created.job)),
                 is_command,
                 uses_batches: uses_batches(&created.job),
+                has_journals: find_bucket(&created.job).is_none(),
                 reads_logs: !has_terminal(&created.job) && !created.has_records,
                 has_prefix: prefix || jobs.len() > 1 || (!is_command && is_parallel(&created.job)),
                 ..JobLogs::default()
@@ -364,11 +370,17 @@ impl LogReaders {
         observed.result_count = observed.result_count.max(results);
         // Distinguish a retry from the previous Pod.
         logs.has_prefix |= !logs.is_command && logs.pod_count > 1;
+        let mut log_checksum = None;
         // The previous attempt may have exited before it was observed running.
         for found in derive_attempts(pod).into_iter().filter(PodAttempt::has_started) {
             if !self.jobs[job].reads_logs {
                 self.announce_running(job, found, items.as_ref());
                 continue;
+            }
+            if found.attempt.container_role == ContainerRole::Main && found.attempt.has_succeeded()
+            {
+                self.jobs[job].lacks_checksum |= found.attempt.log_checksum.is_none();
+                log_checksum = log_checksum.or(found.attempt.log_checksum.clone());
             }
             if self.collated_job.is_none() && found.attempt.container_role == ContainerRole::Main {
                 let succeeded = &mut self.jobs[job].succeeded;
@@ -386,7 +398,7 @@ impl LogReaders {
         }
         if let Some(state) = self.pod_states.get(uid) {
             let progress = items.map(|items| items.progress).unwrap_or_default();
-            state.send_replace(PodState { progress, ending: Ending::from_pod(pod) });
+            state.send_replace(PodState { progress, ending: Ending::from_pod(pod), log_checksum });
         }
         if observed.is_finished {
             self.pod_states.remove(uid);
@@ -396,7 +408,10 @@ impl LogReaders {
 
     fn announce_running(&self, job: usize, found: PodAttempt, items: Option<&PodItems>) {
         let Some(reader) = self.running_attempts.get(&job) else { return };
-        if self.order == OutputOrder::Live && found.phase == AttemptPhase::Running {
+        if self.order == OutputOrder::Live
+            && found.phase == AttemptPhase::Running
+            && self.jobs[job].has_journals
+        {
             let current =
                 |state| matches!(state, ItemState::Current).then(|| found.attempt.clone());
             let attempt = match items {
@@ -423,7 +438,7 @@ impl LogReaders {
         let is_collated = destination.find_collator(&source.attempt).is_some();
 
         let (sender, pod) = watch::channel(PodState::default());
-        if is_collated {
+        if is_collated || source.awaits_checksum() {
             self.pod_states.insert(source.attempt.pod_uid.clone(), sender);
         }
         let (client, permits) = (self.client.clone(), self.permits.clone());
@@ -548,6 +563,11 @@ impl LogReaders {
         !self.queue.is_terminal[0]
             && self.queue.count_live_writers() > 1
             && self.jobs.iter().any(|job| job.pod_count > 1 || !job.reads_logs)
+    }
+
+    /// Returns whether the log of a successful attempt of the Job had no checksum.
+    pub fn lacks_checksum(&self, job: usize) -> bool {
+        self.jobs[job].lacks_checksum
     }
 
     /// Returns `true` if all readers have finished.

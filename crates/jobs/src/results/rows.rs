@@ -24,6 +24,7 @@ use serde_json::Value;
 
 use crate::{
     batch::decode,
+    build::transfer,
     fields::{owns, uses_batches},
     history::{AttemptFilter, HistoryClient},
     output::{
@@ -146,7 +147,10 @@ pub(super) async fn list_running(
         list(client, &path).await?.0.iter().map(decode).collect::<Result<_, _>>()?;
     let find_item = |pod: &Pod| match PodItems::from_pod(pod) {
         Some(batch) => batch.progress.find_interrupted(&batch.assignment.indexes),
-        None => derive_attempts(pod).pop().map(|live| live.attempt.index.unwrap_or(0)),
+        None => {
+            let mut attempt = derive_attempts(pod).pop()?.attempt;
+            transfer::identify_item(&sources.job, &mut attempt).then(|| attempt.index.unwrap_or(0))
+        }
     };
     Ok(pods.iter().filter(|pod| owns(&sources.job, pod)).filter_map(find_item).collect())
 }

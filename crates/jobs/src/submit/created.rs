@@ -8,6 +8,7 @@ use piecework_api::{
     history::{GROUP, RESOURCE},
     items::has_item_records,
     sweep::Continuation,
+    transfer::find_bucket,
 };
 use piecework_client::{
     clock::{Clock, SystemClock},
@@ -37,6 +38,8 @@ pub struct CreatedJob {
     pub job: Job,
     /// Whether the server has a record of each finished item, so that its Pods supply no results.
     pub has_records: bool,
+    /// Whether the server is not piecework.
+    pub is_on_kubernetes: bool,
     /// A merge patch that restores the manifest's TTLs, if any was extended.
     pub original_ttl: Option<Value>,
     /// The results of earlier executions that a resumed run delivers too.
@@ -63,12 +66,14 @@ impl CreatedJob {
         let job = decode(&stored)?;
         Ok(Self {
             has_records: has_item_records(&job)
-                && resources.find(&format!("{RESOURCE}.{GROUP}")).is_ok(),
+                && (find_bucket(&job).is_some()
+                    || resources.find(&format!("{RESOURCE}.{GROUP}")).is_ok()),
             pods_path: append_query(&pods, &[("labelSelector", &selector)]),
             object: SelectedObject { resource, namespace, name },
             uid,
             job,
             original_ttl,
+            is_on_kubernetes: false,
             earlier: Arc::default(),
         })
     }

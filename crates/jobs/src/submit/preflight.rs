@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use kube::ResourceExt;
-use piecework_api::items::has_item_records;
+use piecework_api::{items::has_item_records, transfer::find_bucket};
 use piecework_api::{
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
@@ -46,9 +46,11 @@ pub async fn check(
     let is_piecework = is_piecework(client).await?;
     if is_piecework {
         portability::restore(job);
+    } else if find_bucket(job).is_some() {
+        portability::translate(job, sources, client.reporter())?;
     } else {
         if is_generated {
-            portability::mark_log_start(job);
+            portability::request_checksum(job);
         }
         portability::translate(job, sources, client.reporter())?;
         if fields::is_command_job(job) {
@@ -93,10 +95,11 @@ pub async fn check(
     })?;
     let mut nodes: Vec<Node> = nodes.iter().map(decode).collect::<Result<_, _>>()?;
     let node = match local {
-        Some((caller, _))
-            if fields::uses_host(job) && fields::uses_upload(job) && !is_ephemeral_server =>
-        {
-            host_nodes::place(job, nodes, caller, policy.has_account, client.reporter())?
+        Some((caller, _)) if host_nodes::runs_anywhere(job) && !is_ephemeral_server => {
+            match host_nodes::place(job, nodes, caller, policy.has_account, client.reporter())? {
+                Some(node) => node,
+                None => return Ok(None),
+            }
         }
         Some((caller, flag)) => place_on_local_node(job, nodes, caller, flag)?,
         None => nodes.pop().unwrap_or_default(),
@@ -104,7 +107,7 @@ pub async fn check(
     if is_ephemeral_server {
         if let Some((option, available)) = find_shortage(job, &node) {
             return Err(Failure::usage(format!(
-                "{option} is more than this machine has; use at most {available}"
+                "{option} is more than this machine or allocation has; use at most {available}"
             )));
         }
         check_mounts(job)?;
@@ -178,7 +181,11 @@ pub async fn check_history(
 }
 
 /// Tells a piecework server from another Kubernetes API server.
-pub(crate) async fn is_piecework(client: &ApiClient) -> Result<bool, Failure> {
+///
+/// # Errors
+///
+/// Fails if the request for its version fails.
+pub async fn is_piecework(client: &ApiClient) -> Result<bool, Failure> {
     let version = client.get("/version").await?;
     Ok(version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")))
 }
@@ -223,7 +230,8 @@ fn place_on_local_node(
         .ok_or_else(|| {
             Failure::usage(format!(
                 "{flag} needs a node on this machine, but the server has none; use `piecework \
-                 run`, or send the directory to its nodes with --upload",
+                 run`, send the directory with --upload, or use --host --shared-dir if the nodes \
+                 have it",
             ))
         })?;
     let user = match root_uid {

@@ -1,17 +1,24 @@
-//! Connects `--upload` and `--collect` to the user's bucket on Kubernetes.
+//! Connects a command to the user's bucket on Kubernetes (ADR 0069).
 //!
 //! The bucket, its address and the transfer image come only from the caller, never from a Job.
 
-use std::ffi::OsStr;
+use std::{ffi::OsStr, time::Duration};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, parse_patterns},
-    transfer::{KEY_VARIABLES, TRANSFER_VARIABLE, Transfer},
+    items::{INPUTS_ANNOTATION, ItemIndexes, steering::find_timeout},
+    transfer::{
+        BUCKET_ANNOTATION, KEY_VARIABLES, TRANSFER_VARIABLE, Transfer, build_chunk_key,
+        find_batch_size,
+    },
 };
-use piecework_client::untyped::{ApiClient, Failure, Reporter};
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, Reporter},
+};
 use piecework_content::BlobStore;
 use serde_json::json;
 
@@ -20,11 +27,16 @@ use super::{
     preflight::is_piecework,
 };
 use crate::{
-    access::{find_annotation, main_container, pod_spec, pod_spec_mut},
-    build::transfer::wrap,
+    access::{
+        find_annotation, main_container, pod_spec, pod_spec_mut, remove_annotations, set_annotation,
+    },
+    build::{
+        portability,
+        transfer::{REQUIREMENT, insert_references, is_possible, wrap},
+    },
     caller::Caller,
-    content::{BUCKET_VARIABLE, open_bucket},
-    fields::{is_command_job, uses_work_directory},
+    content::{BUCKET_VARIABLE, open_bucket, parse_bucket_url},
+    fields::{count_retries, find_inputs, is_single_command, uses_batches, uses_work_directory},
 };
 
 const IMAGE_VARIABLE: &str = "PIECEWORK_TRANSFER_IMAGE";
@@ -51,49 +63,52 @@ pub struct TransferSettings<'a> {
 }
 
 impl<'a> TransferSettings<'a> {
-    /// Returns `None` unless `job` needs a bucket on this server. `caller` must be unset for a
-    /// manifest, whose author would otherwise get the caller's keys.
+    /// Decides whether `job` uses a bucket on this server, and marks it if so. `caller` must be
+    /// unset for a manifest, whose author would otherwise get the caller's keys.
     ///
     /// # Errors
     ///
-    /// Fails if the Job cannot use a bucket, a setting is missing, or the bucket is not writable.
+    /// Fails if the Job has files but cannot use a bucket, if a setting is missing, or if the bucket
+    /// is not writable.
     pub async fn load(
         client: &ApiClient,
-        job: &Job,
+        job: &mut Job,
         caller: Option<&'a Caller>,
+        is_scheduled: bool,
     ) -> Result<Option<Self>, Failure> {
-        if !uses_work_directory(job) || is_piecework(client).await? {
+        remove_annotations(job, &[BUCKET_ANNOTATION]);
+        let has_bucket = caller.and_then(|caller| find_variable(caller, BUCKET_VARIABLE)).is_some();
+        // A schedule can outlast its objects in the bucket, so it has none unless it must.
+        let is_preferred = has_bucket && (uses_batches(job) || (is_possible(job) && !is_scheduled));
+        if !(is_preferred || uses_work_directory(job)) || is_piecework(client).await? {
             return Ok(None);
         }
-        let Some(caller) = caller.filter(|_| is_command_job(job)) else {
-            return Err(require(
-                "the command line; pass them to `piecework submit`, or use \
-                                `piecework rerun`",
-            ));
-        };
-        if main_container(job).command.is_none() {
-            return Err(require("a command; add one after --, without --keep-entrypoint"));
+        let caller = caller.ok_or_else(|| {
+            Failure::usage(
+                "on Kubernetes, --upload and --collect need the command line; pass them to \
+                 `piecework submit`, or use `piecework rerun`",
+            )
+        })?;
+        if !is_possible(job) {
+            return Err(Failure::usage(REQUIREMENT));
         }
         let settings = Self::read(caller)?;
         // Otherwise, a Job without an upload would find out only after its work.
-        let bucket = settings.bucket;
-        open_bucket(bucket)?.put_bytes("piecework".into()).await.map_err(|error| {
-            Failure::usage(format!(
-                "cannot write to {bucket}: {error}; check {BUCKET_VARIABLE} and the AWS_* variables"
-            ))
-        })?;
+        let probe = open_bucket(settings.bucket)?.put_bytes("piecework".into()).await;
+        probe.map_err(|error| settings.describe_error(&error))?;
+        portability::restore(job);
+        set_annotation(job, BUCKET_ANNOTATION, settings.bucket);
         Ok(Some(settings))
     }
 
     fn read(caller: &'a Caller) -> Result<Self, Failure> {
-        let find = |name: &str| -> Option<&'a str> {
-            caller.variables.get(OsStr::new(name))?.to_str().filter(|value| !value.is_empty())
-        };
-        let bucket = find(BUCKET_VARIABLE).filter(|url| url.starts_with("s3://"));
+        let find = |name: &str| find_variable(caller, name);
+        let bucket = find(BUCKET_VARIABLE).and_then(parse_bucket_url);
         let (Some(bucket), Some(image)) = (bucket, find(IMAGE_VARIABLE)) else {
-            return Err(require(&format!(
-                "a bucket and piecework's image; set {BUCKET_VARIABLE}=s3://BUCKET/PREFIX, \
-                 {IMAGE_VARIABLE}=IMAGE and the bucket's AWS_* variables"
+            return Err(Failure::usage(format!(
+                "on Kubernetes, this Job needs a bucket and piecework's image; set \
+                 {BUCKET_VARIABLE}=s3://BUCKET/PREFIX, {IMAGE_VARIABLE}=IMAGE and the bucket's \
+                 AWS_* variables"
             )));
         };
         let service_account = find(ACCOUNT_VARIABLE);
@@ -104,7 +119,8 @@ impl<'a> TransferSettings<'a> {
         Ok(Self { bucket, image, service_account, variables })
     }
 
-    /// Makes the Job's Pods move their files. Creates their Secret, and adds it to `created`.
+    /// Stores the Job's items, whose ConfigMaps must exist, and makes its Pods use the bucket.
+    /// Creates their Secret, and adds it to `created`.
     ///
     /// # Errors
     ///
@@ -122,9 +138,17 @@ impl<'a> TransferSettings<'a> {
         let transfer = Transfer {
             bucket: self.bucket.into(),
             variables: self.variables.iter().cloned().collect(),
+            namespace: job.namespace().unwrap_or_default(),
+            container: main_container(job).name.clone(),
+            indexes: self.store_items(client, job).await?,
+            inputs: find_annotation(job, INPUTS_ANNOTATION).map(String::from),
+            references: insert_references(job),
+            batch_size: find_batch_size(job),
+            retries: count_retries(job),
+            timeout: find_timeout(job),
+            grace_period: Duration::from_secs(grace_period.unsigned_abs()),
             upload: find_annotation(job, UPLOAD_ANNOTATION).map(String::from),
             patterns,
-            grace_period_seconds: grace_period.unsigned_abs(),
         };
         let value = BASE64_STANDARD.encode(json!(transfer).to_string());
         let secret = create_secret(client, job, json!({TRANSFER_VARIABLE: value}), created).await?;
@@ -140,12 +164,43 @@ impl<'a> TransferSettings<'a> {
             ),
             false => format!("the Pods use their own identity to reach {}", self.bucket),
         });
+        if is_single_command(job) {
+            let name = job.name_any();
+            reporter.inform(&format!(
+                "with a bucket, output arrives when the command ends; `piecework logs -f \
+                 job/{name}` shows it meanwhile"
+            ));
+        }
         Ok(())
+    }
+
+    /// Copies the Job's inputs to the bucket. Returns the digest of its indexes, if it has any.
+    async fn store_items(&self, client: &ApiClient, job: &Job) -> Result<Option<String>, Failure> {
+        let Some(indexes) = ItemIndexes::from_job(job) else { return Ok(None) };
+        let bucket = open_bucket(self.bucket)?;
+        let namespace = job.namespace().unwrap_or_default();
+        let inputs = find_inputs(job);
+        for name in inputs.iter().flat_map(|all| (0..all.chunk_count()).map(|n| all.chunk_name(n)))
+        {
+            let path = format!("/api/v1/namespaces/{}/configmaps/{name}", escape(&namespace));
+            let chunk = client.get(&path).await?.to_string();
+            let written = bucket.write(&build_chunk_key(&namespace, &name), chunk.into()).await;
+            written.map_err(|error| self.describe_error(&error))?;
+        }
+        let digest = bucket.put_bytes(indexes.to_string().into()).await;
+        Ok(Some(digest.map_err(|error| self.describe_error(&error))?.into()))
+    }
+
+    fn describe_error(&self, error: &piecework_content::Error) -> Failure {
+        Failure::usage(format!(
+            "cannot write to {}: {error}; check {BUCKET_VARIABLE} and the AWS_* variables",
+            self.bucket
+        ))
     }
 }
 
-fn require(condition: &str) -> Failure {
-    Failure::usage(format!("on Kubernetes, --upload and --collect need {condition}"))
+fn find_variable<'a>(caller: &'a Caller, name: &str) -> Option<&'a str> {
+    caller.variables.get(OsStr::new(name))?.to_str().filter(|value| !value.is_empty())
 }
 
 #[cfg(test)]

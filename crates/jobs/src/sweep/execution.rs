@@ -13,17 +13,20 @@ use piecework_api::{
     index_set::{CompletionIndexes, Position},
     items::{InputChunk, Inputs, ItemIndexes, ItemRules},
     sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, find_original_uid},
+    transfer::find_bucket,
 };
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, watcher::list},
 };
+use piecework_explain::text::neutralize;
 use piecework_reconcile::{job::conditions::is_finished, ownership};
 use serde_json::{Value, json};
 
 use crate::{
     access::{find_annotation, job_spec, pod_spec},
     batch::{decode, job_path, jobs_path},
+    content::BUCKET_VARIABLE,
     fields,
     history::{AttemptFilter, HistoryClient, identify_record},
     output::sources::{JobSources, find_record},
@@ -151,12 +154,25 @@ impl ExecutionReader {
     /// Fails if it is a command whose record cannot be read.
     pub async fn locate_output(&self, execution: &Execution) -> Result<JobSources, Failure> {
         let job = execution.job.clone();
+        self.ensure_bucket(&job)?;
         let mut archive = None;
-        if let Some(history) = &self.history {
+        if let Some(history) = self.history.as_ref().filter(|history| history.covers(&job)) {
             archive = find_record(history, &job).await?.map(|record| (history.clone(), record));
         }
         let (namespace, name) = (self.namespace.clone(), job.name_any());
         Ok(JobSources { namespace, name, job, is_named_job: execution.exists, archive })
+    }
+
+    /// Fails if the records of `job` are in a bucket that this process does not read. Its Pods
+    /// would give weaker results.
+    pub(super) fn ensure_bucket(&self, job: &Job) -> Result<(), Failure> {
+        let is_read = self.history.as_ref().is_some_and(|history| history.covers(job));
+        let Some(url) = find_bucket(job).filter(|_| !is_read) else { return Ok(()) };
+        Err(Failure::usage(neutralize(&format!(
+            "the results of job/{} are in a bucket; set {BUCKET_VARIABLE}={url} and its AWS_* \
+             variables",
+            job.name_any()
+        ))))
     }
 
     /// Reads a chunk of the `inputs` of an execution.

@@ -9,6 +9,7 @@ use piecework_api::{
         RERUN_OF_ANNOTATION,
     },
     sweep::{Continuation, RERUN_OF_LABEL, SWEEP_ANNOTATION, find_original_uid},
+    transfer::find_bucket,
 };
 use piecework_client::{
     path::escape,
@@ -55,6 +56,7 @@ impl Sweep {
     /// Fails if the newest one has not finished, or if a request fails.
     pub async fn ensure_finished(&self) -> Result<(), Failure> {
         let name = self.name();
+        self.reader.ensure_bucket(&self.newest.job)?;
         if self.newest.outcome == JobOutcome::Active {
             ensure_not_held(&format!("job/{name}"), &self.newest.job.metadata)?;
             return Err(Failure::usage(format!(
@@ -161,7 +163,12 @@ impl Sweep {
         if items.number == newest.place.list && newest.place.has_only_successes() {
             // This is known even if their records are gone.
             let own = ItemList::from_job(&newest.job, items.number).indexes;
-            succeeded.extend(items.indexes.difference(&own).iter());
+            let mut others = items.indexes.difference(&own);
+            // A bucket can lose single results, which then count as failures.
+            for share in shares.iter().filter(|share| find_bucket(&share.execution.job).is_some()) {
+                others = others.difference(&share.indexes);
+            }
+            succeeded.extend(others.iter());
         } else if shares.last().is_some_and(|oldest| oldest.execution.place.previous.is_some()) {
             self.reader.client.report(&format!(
                 "Warning: the record of an earlier run of job/{} is gone, so its items count as \

@@ -51,7 +51,10 @@ impl Sweep {
     ) -> Result<Self, Failure> {
         let history = HistoryClient::discover(client).await?;
         // It holds several Jobs, which would enlarge the future of every caller.
-        Box::pin(Self::read(ExecutionReader::new(client, namespace, history), reference)).await
+        let reader = ExecutionReader::new(client, namespace, history);
+        let mut sweep = Box::pin(Self::read(reader, reference)).await?;
+        sweep.reader.history.take_if(|history| !history.covers(&sweep.newest.job));
+        Ok(sweep)
     }
 
     /// Like [`Self::find`], but sees only the Jobs that exist, so it works with a failing archive.

@@ -1,0 +1,245 @@
+//! Copies Jobs and their records from a cluster and a bucket into an archive in memory.
+//!
+//! A Job's last known state is at `jobs/NAMESPACE/ORIGINAL_UID/NAME/UID`, so one listing finds it
+//! by any of these. Large output and files stay in the bucket.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use anyhow::Context;
+use futures::{StreamExt, TryStreamExt, stream};
+use k8s_openapi::{
+    api::{batch::v1::Job, core::v1::Pod},
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use kube::ResourceExt;
+use piecework_api::{
+    history::{AttemptEntry, JobOutcome},
+    sweep::find_original_uid,
+    transfer::{build_chunk_key, find_bucket},
+};
+use piecework_client::{
+    clock::{Clock, SystemClock},
+    path::escape,
+    untyped::{ApiClient, append_query, watcher::list},
+};
+use piecework_content::Bucket;
+use piecework_history::{Archive, AttemptSource, JobSnapshot, Origin, Scope};
+use piecework_jobs::{
+    batch::{decode, get_job, jobs_path},
+    fields::{encode, find_inputs},
+    status::determine_outcome,
+};
+
+use super::status;
+use crate::{
+    client::print_note,
+    transfer::records::{CONCURRENT_READS, RecordLog, Tallies},
+};
+
+struct MirroredJob {
+    job: Job,
+    log: RecordLog,
+    tallies: Tallies,
+    /// Set once the Job has finished and all its records have been read.
+    is_final: bool,
+}
+
+/// The part of a bucket's history that this process has needed. Its methods can be cancelled.
+pub struct Mirror {
+    cluster: ApiClient,
+    url: String,
+    bucket: Bucket,
+    pub archive: Arc<Archive>,
+    /// By UID.
+    jobs: BTreeMap<String, MirroredJob>,
+    /// Orders the states of a Job in the archive.
+    revision: u64,
+}
+
+impl Mirror {
+    /// Sends no request.
+    pub fn new(cluster: ApiClient, url: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            cluster,
+            url: url.into(),
+            bucket: Bucket::open(url)?,
+            archive: Arc::new(Archive::in_memory()),
+            jobs: BTreeMap::new(),
+            revision: 0,
+        })
+    }
+
+    /// Mirrors the Job that a UID or name means, with its attempts. Returns it if there is one.
+    pub async fn read_job(
+        &mut self,
+        namespace: &str,
+        reference: &str,
+    ) -> anyhow::Result<Option<Job>> {
+        if !self.jobs.contains_key(reference) {
+            self.list_jobs(Some(namespace), Some(reference)).await?;
+        }
+        let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
+        let Some(record) = self.archive.find_record(&scope, reference)? else { return Ok(None) };
+        let known = self.jobs.get(&record.metadata.uid).context("the Job is not mirrored")?;
+        if known.is_final {
+            return Ok(Some(known.job.clone()));
+        }
+        let last = known.job.clone();
+        let live = match get_job(&self.cluster, namespace, &record.metadata.name).await {
+            Err(failure) if failure.is_not_found() => None,
+            live => Some(live?).filter(|live| live.uid() == last.uid()),
+        };
+        let exists = live.is_some();
+        self.read_attempts(live.unwrap_or(last), exists).await.map(Some)
+    }
+
+    /// Mirrors the Jobs of one or all namespaces, or those with this name, UID or original's UID.
+    /// Attempts are read only if the outcome depends on them.
+    pub async fn list_jobs(
+        &mut self,
+        namespace: Option<&str>,
+        reference: Option<&str>,
+    ) -> anyhow::Result<()> {
+        let is_wanted =
+            |key: &str| reference.is_none_or(|one| key.split('/').any(|part| part == one));
+        // The bucket comes first, so that no Job that is created meanwhile looks deleted.
+        let directory = format!("jobs/{}", namespace.unwrap_or_default());
+        let mut objects = self.bucket.list_below(&directory).await?;
+        let path = namespace.map_or("/apis/batch/v1/jobs".to_owned(), jobs_path);
+        let path =
+            append_query(&path, &[("labelSelector", "app.kubernetes.io/managed-by=piecework")]);
+        for manifest in list(&self.cluster, &path).await?.0 {
+            let mut job: Job = decode(&manifest)?;
+            if find_bucket(&job) == Some(&self.url) && is_wanted(&build_key(&job)) {
+                status::expand_batches(&mut job);
+                self.add(&job, true)?;
+            }
+        }
+        let is_new =
+            |key: &str| key.rsplit('/').next().is_some_and(|uid| !self.jobs.contains_key(uid));
+        objects.retain(|object| is_wanted(&object.name) && is_new(&object.name));
+        let keys = objects.iter().map(|object| format!("{directory}/{}", object.name));
+        let reads = Vec::from_iter(keys.map(|key| self.read_stored(key)));
+        let stored: Vec<Option<Job>> =
+            stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
+        for job in stored.into_iter().flatten() {
+            self.add(&job, false)?;
+            if determine_outcome(&job).is_none() {
+                self.read_attempts(job, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the Job or its inputs, which are older, have expired.
+    async fn read_stored(&self, key: String) -> anyhow::Result<Option<Job>> {
+        let Some(json) = self.bucket.read(&key).await? else { return Ok(None) };
+        let describe = || format!("{key} is damaged; delete it to forget that Job");
+        let job: Job = decode(&serde_json::from_slice(&json).with_context(describe)?)?;
+        let Some(key) = find_chunk_key(&job, 0) else { return Ok(Some(job)) };
+        Ok(self.bucket.find(&key).await?.map(|_| job))
+    }
+
+    /// Returns the JSON of one of a Job's input ConfigMaps.
+    pub async fn read_chunk(&self, job: &Job, number: usize) -> anyhow::Result<Option<Vec<u8>>> {
+        let Some(key) = find_chunk_key(job, number) else { return Ok(None) };
+        Ok(self.bucket.read(&key).await?.map(Vec::from))
+    }
+
+    /// Mirrors the attempts of `job`, and returns it with the status that they give it. Its status
+    /// must have been read before this call, so that it counts nothing that is yet to be listed.
+    pub async fn read_attempts(&mut self, mut job: Job, exists: bool) -> anyhow::Result<Job> {
+        status::expand_batches(&mut job);
+        self.add(&job, exists)?;
+        let uid = job.uid().unwrap_or_default();
+        let known = self.jobs.get_mut(&uid).context("the Job is not mirrored")?;
+        let MirroredJob { log, tallies, is_final, .. } = known;
+        let accept = |tallies: &mut Tallies, entries: Vec<AttemptEntry>| {
+            self.archive.record_attempts(&uid, &entries, AttemptSource::Agent)?;
+            entries.iter().for_each(|entry| tallies.add(&entry.attempt));
+            anyhow::Ok(())
+        };
+        if !*is_final {
+            log.read_new(|entries| accept(tallies, entries)).await?;
+            let pods = match status::lacks_failures(&job, tallies) {
+                true => list_failed_pods(&self.cluster, &job).await?,
+                false => Vec::new(),
+            };
+            let attempts = status::explain_missing_records(&job, tallies, &pods).into_iter();
+            accept(
+                tallies,
+                attempts.map(|attempt| AttemptEntry { attempt, inline_output: None }).collect(),
+            )?;
+        }
+        status::apply_records(&mut job, tallies, exists, Time(SystemClock.now()));
+        let was_final = std::mem::replace(is_final, determine_outcome(&job).is_some());
+        let is_news = known.is_final && !was_final;
+        known.job = job.clone();
+        self.record(&job, exists)?;
+        if exists && (is_news || self.bucket.find(&build_key(&job)).await?.is_none()) {
+            self.store(&job).await;
+        }
+        Ok(job)
+    }
+
+    /// Writes a Job to the bucket. A failure only warns, because a reader may be unable to write.
+    pub async fn store(&self, job: &Job) {
+        let write = async {
+            let key = build_key(job);
+            let stored = self.read_stored(key.clone()).await.ok().flatten();
+            if stored.is_some_and(|stored| determine_outcome(&stored).is_some()) {
+                return Ok(());
+            }
+            anyhow::Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
+        };
+        if let Err(error) = write.await {
+            let (name, url) = (job.name_any(), &self.url);
+            print_note(&format!("Warning: cannot save job/{name} in {url}: {error:#}"));
+        }
+    }
+
+    /// Adds a Job without its attempts, unless it is known.
+    fn add(&mut self, job: &Job, exists: bool) -> anyhow::Result<()> {
+        let uid = job.uid().unwrap_or_default();
+        if !self.jobs.contains_key(&uid) {
+            self.record(job, exists)?;
+            let log = RecordLog::new(self.bucket.clone(), &uid, None);
+            let tallies = Tallies::default();
+            self.jobs.insert(uid, MirroredJob { job: job.clone(), log, tallies, is_final: false });
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, job: &Job, exists: bool) -> anyhow::Result<()> {
+        let mut record = piecework_apiserver::build_record(&encode(job)?.into());
+        if !exists {
+            record.deleted_at = Some(*record.finished_at.get_or_insert(SystemClock.now()));
+            if record.outcome == JobOutcome::Active {
+                record.outcome = JobOutcome::Interrupted;
+            }
+        }
+        self.revision += 1;
+        let created = record.metadata.creation_timestamp;
+        let origin = Origin::Namespace(record.metadata.namespace.clone());
+        let snapshot =
+            JobSnapshot { record, origin, revision: self.revision, ends_with_job: false };
+        Ok(self.archive.record_job(&snapshot, created)?)
+    }
+}
+
+fn build_key(job: &Job) -> String {
+    let [namespace, uid] = [job.namespace(), job.uid()].map(Option::unwrap_or_default);
+    format!("jobs/{namespace}/{}/{}/{uid}", find_original_uid(job), job.name_any())
+}
+
+fn find_chunk_key(job: &Job, number: usize) -> Option<String> {
+    Some(build_chunk_key(&job.namespace()?, &find_inputs(job)?.chunk_name(number)))
+}
+
+async fn list_failed_pods(cluster: &ApiClient, job: &Job) -> anyhow::Result<Vec<Pod>> {
+    let path = format!("/api/v1/namespaces/{}/pods", escape(&job.namespace().unwrap_or_default()));
+    let labels = format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default());
+    let query = [("labelSelector", &*labels), ("fieldSelector", "status.phase=Failed")];
+    let (pods, _) = list(cluster, &append_query(&path, &query)).await?;
+    Ok(pods.iter().map(decode).collect::<Result<_, _>>()?)
+}
