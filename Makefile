@@ -106,7 +106,7 @@ screenshots: ui ## Regenerate the screenshots in docs/images
 	scripts/ui screenshots
 
 test-cluster: ## Run 50 failure schedules on a seven-host cluster (`make test-all` runs 6)
-	@scripts/setup build run test
+	@scripts/setup build run test test-all
 	CLUSTER_SCHEDULES=50 $(CARGO) test $(WORKSPACE) --test cluster -- --nocapture
 
 .PHONY: test-sweeps

@@ -1,5 +1,7 @@
-//! Tests servers on etcd (TLS, connection errors, leader failover), store backup and migration, and
+//! Tests servers on etcd (TLS, connection errors, replacement), store backup and migration, and
 //! standalone controllers.
+
+mod several_servers;
 
 use std::{
     fs,
@@ -71,122 +73,34 @@ fn etcd_with_client_certificates() {
 }
 
 #[host_test(Program("etcd"))]
-fn custom_kinds_are_current_on_every_server() {
+fn only_one_server_runs_without_a_shared_history() {
     let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
     let etcd = Etcd::start(1, None);
-    let start = |name: &str| {
-        Server::start_in(&directory.path().join(name), &["--no-agent", &store_flag(&etcd)])
-    };
-    let connect = |server: &Server| Kubectl::new(&newest_kubectl(), server, "default");
-    let servers = [start("first"), start("second")];
-    let (first, second) = (connect(&servers[0]), connect(&servers[1]));
-    let definition = "
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: widgets.example.com}
-spec:
-  group: example.com
-  scope: Namespaced
-  names: {plural: widgets, kind: Widget}
-  versions:
-  - name: v1
-    served: true
-    storage: true
-    schema:
-      openAPIV3Schema: {type: object, properties: {size: {type: integer}}}
-";
-    first.apply(definition);
-    second.apply("apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: a}\n");
-    first.apply(&definition.replace("integer", "integer, default: 7"));
-    assert_eq!(second.jsonpath(&["widget", "a"], "{.size}"), "7");
-
-    let late = start("late");
-    assert_eq!(connect(&late).jsonpath(&["widget", "a"], "{.size}"), "7");
-
-    second.ok(&["delete", "crd", "widgets.example.com", "--timeout=60s"]);
-    assert!(!first.ok(&["get", "--raw=/apis"]).contains("example.com"));
-    first.apply(definition);
-    assert_eq!(second.jsonpath(&["widgets"], "{.items[*].metadata.name}"), "");
-}
-
-/// Kills the leader of two servers during a Job with real containers. A third server then joins
-/// with an empty data directory.
-#[host_test(Root, Program("etcd"))]
-fn completions_count_once_across_leader_failover() {
-    let directory = tempfile::tempdir().unwrap();
-    let etcd = Etcd::start(1, None);
-    let path = |name: &str| directory.path().join(name);
-    // The first server has no agent, so it becomes leader before any Pod can run.
-    let mut first = Server::start_in(&path("first"), &["--no-agent", &store_flag(&etcd)]);
+    let store = store_flag(&etcd);
+    let start =
+        |name: &str| Server::start_in(&directory.path().join(name), &["--no-agent", &store]);
+    let mut first = start("first");
     let kubectl = Kubectl::new(&newest_kubectl(), &first, "default");
-    kubectl.apply(&job(
-        "many",
-        "  completions: 30\n  parallelism: 5\n  completionMode: Indexed\n",
-        "Never",
-        "exit 0",
-    ));
-    kubectl.wait("jsonpath={.status.active}=5", "job/many");
-    let token = kubectl.ok(&["create", "token", "default"]);
-
-    import_busybox(&path("second"));
-    let second = Server::start_in(&path("second"), &["--node-name=second", &store_flag(&etcd)]);
-    let second_kubectl = Kubectl::new(&newest_kubectl(), &second, "default");
-    let seen = second_kubectl.watch_until(
-        &["job", "--field-selector=metadata.name=many"],
-        "{.status.succeeded}",
-        |line| line.parse::<u32>().is_ok_and(|count| count >= 5),
-    );
-    assert!(seen.is_some());
-    first.kill();
-    let killed_at = tokio::time::Instant::now();
-    let lease =
-        ["lease", "-n", "kube-system", "--field-selector=metadata.name=piecework-controllers"];
-    let transition =
-        second_kubectl.watch_until(&lease, "{.spec.leaseTransitions}", |line| line == "1");
-    println!("fail-over after {:.1} s", killed_at.elapsed().as_secs_f64());
-    assert!(transition.is_some());
-    second_kubectl.wait("condition=complete", "job/many");
-
-    assert_eq!(
-        second_kubectl.jsonpath(
-            &["job", "many"],
-            "{.status.succeeded} {.status.failed} {.status.completedIndexes}"
-        ),
-        "30  0-29"
-    );
-    assert_eq!(
-        second_kubectl.jsonpath(&["job", "many"], "{.status.uncountedTerminatedPods}"),
-        "{}"
-    );
-    let pods = second_kubectl.jsonpath(
-        &["pods", "-l", "job-name=many"],
-        "{range .items[*]}{.status.phase}{.metadata.finalizers}{\"\\n\"}{end}",
-    );
-    assert_eq!(pods.lines().collect::<Vec<_>>(), vec!["Succeeded"; 30]);
-
-    // All servers share their keys: the killed server's token stays valid, and a new server gets
-    // the same CA.
-    let whoami = Command::new("curl")
-        .args([
-            "--silent",
-            "--insecure",
-            "--write-out",
-            "%{http_code}",
-            "--output",
-            "/dev/null",
-            "--header",
-        ])
-        .args([&format!("Authorization: Bearer {}", token.trim()), &format!("{}/api", second.url)])
+    kubectl.apply(&job("recorded", "  suspend: true\n", "Never", "true"));
+    let refusal = Command::new("timeout")
+        .args(["60", binary_path(), "server", "--no-agent", "--listen=127.0.0.1:0", &store])
+        .args(["--data-dir", &path("second")])
         .output()
         .unwrap();
-    assert_eq!(String::from_utf8(whoami.stdout).unwrap(), "200");
-    let third = Server::start_in(&path("third"), &["--no-agent", &store_flag(&etcd)]);
-    let ca = |server: &Server| fs::read_to_string(server.data.join("pki/pki/ca.crt")).unwrap();
-    assert_eq!(ca(&third), ca(&second));
-    let third_kubectl = Kubectl::new(&newest_kubectl(), &third, "default");
-    assert_eq!(third_kubectl.jsonpath(&["job", "many"], "{.status.succeeded}"), "30");
-    third_kubectl.ok(&["delete", "job", "many"]);
-    assert!(second_kubectl.fails(&["get", "job", "many"]).contains("NotFound"));
+    assert_eq!(refusal.status.code(), Some(1), "{}", text(&refusal));
+    assert!(text(&refusal).contains("--history-database and --content-store"));
+
+    let summary =
+        run_piecework(&["store", "backup", &path("backup"), &store, "--data-dir", &path("first")]);
+    assert!(summary.contains("1 Job"), "{summary}");
+    first.kill();
+    let mut restarted = start("first");
+    assert!(!restarted.log().contains("previous server"), "{}", restarted.log());
+    restarted.kill();
+    let mut replacement = start("second");
+    assert!(replacement.log().contains("previous server"), "{}", replacement.log());
+    replacement.kill();
 }
 
 fn run_piecework(arguments: &[&str]) -> String {

@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("explain", &["api", "reconcile", "scheduler"]),
     ("store", &["telemetry"]),
     ("content", &["fs", "proxy", "telemetry", "tls"]),
-    ("history", &["api", "codec", "fs", "logs"]),
+    ("history", &["api", "codec", "content", "fs", "logs", "telemetry", "tls"]),
     (
         "apiserver",
         &[

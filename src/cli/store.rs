@@ -29,6 +29,10 @@ pub struct StoreOptions {
     /// AWS_* variables. Servers on etcd store none without it [default: the data directory].
     #[arg(long, value_name = "URL", value_parser = parse_bucket)]
     pub content_store: Option<String>,
+    /// Keep the Job history in PostgreSQL, at postgresql://USER@HOST/DATABASE with the password in
+    /// PGPASSWORD. Several servers on etcd need it [default: the data directory].
+    #[arg(long, value_name = "URL", requires = "content_store")]
+    pub history_database: Option<String>,
     /// Space for the images, uploads and collected files of each namespace. Team members have a
     /// storage budget instead.
     #[arg(long, value_name = "SIZE", default_value = "100Gi", value_parser = parse_limit)]
@@ -65,8 +69,12 @@ pub enum StoreCommand {
     /// first.
     #[command(after_help = super::help::examples::STORE_COPY)]
     Copy(CopyOptions),
-    /// Back up an embedded store, its CA, the Job history and the content store to a file. The
-    /// server can keep running.
+    /// Copy the Job history of a data directory to an empty PostgreSQL database, and its large
+    /// output to a bucket. Stop the server first.
+    #[command(after_help = super::help::examples::STORE_COPY_HISTORY)]
+    CopyHistory(CopyHistoryOptions),
+    /// Back up the store, the CA, the Job history and the content store to a file. Servers can
+    /// keep running.
     #[command(after_help = super::help::examples::STORE_BACKUP)]
     Backup(BackupOptions),
     /// Restore a backup into a new data directory.
@@ -87,6 +95,19 @@ pub struct CopyOptions {
 }
 
 #[derive(Debug, Clone, Args)]
+pub struct CopyHistoryOptions {
+    /// The server's data directory [default: same as `piecework server`].
+    #[arg(long, value_name = "DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Destination: postgresql://USER@HOST/DATABASE, with the password in PGPASSWORD.
+    #[arg(long, value_name = "URL")]
+    pub history_database: String,
+    /// Destination of large output: the servers' s3://BUCKET/PREFIX.
+    #[arg(long, value_name = "URL", value_parser = parse_bucket)]
+    pub content_store: String,
+}
+
+#[derive(Debug, Clone, Args)]
 pub struct BackupOptions {
     /// Backup file to create.
     #[arg(value_name = "FILE")]
@@ -94,6 +115,14 @@ pub struct BackupOptions {
     /// The server's data directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
+    /// The server's store: `embedded`, or `etcd=URL[,URL...]`.
+    #[arg(long, value_name = "STORE", default_value = "embedded", value_parser = parse_store)]
+    pub store: StoreChoice,
+    /// The server's history in PostgreSQL, if it has one.
+    #[arg(long, value_name = "URL")]
+    pub history_database: Option<String>,
+    #[command(flatten)]
+    pub etcd: EtcdFlags,
 }
 
 #[derive(Debug, Clone, Args)]

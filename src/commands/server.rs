@@ -13,6 +13,8 @@ use crate::{
         ControlPlane,
         config::ControlPlaneConfig,
         content::{ContentConfig, ContentLocation},
+        history::HistoryConfig,
+        history_location::SharedHistory,
     },
     data_dir,
     host::default_node_name,
@@ -37,10 +39,15 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     let store = options.store.to_config("")?;
     let saved_name = ownership::saved_node_name(&state_dir)?.filter(|_| !options.no_agent);
     let name = options.node_name.or(saved_name).unwrap_or_else(default_node_name);
+    let shared = options.store.history_database.zip(options.store.content_store.clone());
+    let shared = shared.map(|(database, bucket)| SharedHistory { database, bucket });
     let mut config = ControlPlaneConfig {
         image_dir: state_dir.join("images"),
         devices: options.node.devices.to_config(&state_dir, options.team.is_some()),
-        history: Some(options.history.to_config(&state_dir, HistoryMode::Server)),
+        history: Some(HistoryConfig {
+            shared,
+            ..options.history.to_config(&state_dir, HistoryMode::Server)
+        }),
         content: ContentConfig {
             location: options
                 .store

@@ -9,21 +9,24 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use piecework_apiserver::pki::Pki;
+use piecework_apiserver::{HistoryClaim, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
-use piecework_history::RestoreOutcome;
+use piecework_history::{Archive, RestoreOutcome, Retention};
 use piecework_store::{
-    EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy,
+    EmbeddedOptions, EmbeddedStore, EtcdOptions, EtcdStore, Store, copy, copy_snapshot,
     embedded::{self, Attachment},
     mark_complete,
 };
+use tokio::task::spawn_blocking;
 
 use crate::{
     cli::store::{
-        BackupOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreCommand, StoreLocation,
+        BackupOptions, CopyHistoryOptions, CopyOptions, EtcdFlags, RestoreOptions, StoreChoice,
+        StoreCommand, StoreLocation,
     },
     control_plane::{
-        content,
+        content, history,
+        history_location::{SharedHistory, check_claim},
         store::{build_etcd_options, has_embedded_store, superseded},
     },
     data_dir,
@@ -41,9 +44,8 @@ const CA_FILES: [&str; 3] = ["ca.key", "service-accounts.key", "ca.crt"];
 pub async fn execute(command: StoreCommand) -> anyhow::Result<()> {
     match command {
         StoreCommand::Copy(options) => copy_store(options).await,
-        StoreCommand::Backup(options) => {
-            tokio::task::spawn_blocking(move || backup(&options)).await?
-        }
+        StoreCommand::CopyHistory(options) => copy_history(options).await,
+        StoreCommand::Backup(options) => backup(options).await,
         StoreCommand::Restore(options) => restore(options),
     }
 }
@@ -85,6 +87,35 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn copy_history(options: CopyHistoryOptions) -> anyhow::Result<()> {
+    let data_dir = resolve_data_dir(options.data_dir)?;
+    let directory = data_dir.join(history::DIRECTORY);
+    if !directory.is_dir() {
+        bail!("{} has no history; pass the server's --data-dir", data_dir.display());
+    }
+    let shared =
+        SharedHistory { database: options.history_database, bucket: options.content_store };
+    let target = shared.connect(&data_dir).await?;
+    let source = Archive::open(&directory, Retention::load(&directory)?);
+    let copy = move || {
+        // Servers could not tell that these have ended.
+        source.interrupt_abandoned_runs(SystemClock.now())?;
+        source.copy_to(&target)
+    };
+    let records = spawn_blocking(copy)
+        .await?
+        .with_context(|| format!("failed to copy {}", directory.display()))?;
+    print_summary(&format!(
+        "copied the history and output of {}; start this directory's server first",
+        count_jobs(records)
+    ));
+    Ok(())
+}
+
+fn count_jobs(count: u32) -> String {
+    format!("{count} Job{}", if count == 1 { "" } else { "s" })
+}
+
 /// Opens a store. With `create_above`, a missing store is created above that revision.
 async fn open(
     location: &StoreLocation,
@@ -119,32 +150,77 @@ fn resolve_data_dir(explicit: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     }
 }
 
-fn backup(options: &BackupOptions) -> anyhow::Result<()> {
+async fn backup(options: BackupOptions) -> anyhow::Result<()> {
     let directory = resolve_data_dir(options.data_dir.clone())?;
+    let StoreChoice::Etcd(endpoints) = &options.store else {
+        if options.history_database.is_some() {
+            bail!("--history-database requires --store etcd=URL");
+        }
+        let own = directory.join(history::DIRECTORY);
+        return spawn_blocking(move || write_backup(&directory, &directory, &own, &options.file))
+            .await?;
+    };
+    let source = open(&StoreLocation::Etcd(endpoints.clone()), &options.etcd, None).await?;
+    let temporary = tempfile::tempdir_in(std::path::absolute(&options.file)?.with_file_name(""))?;
+    let staging = data_dir::prepare(Some(temporary.path().join("data")))?;
+    let shared = match (options.history_database, content::find_bucket(&directory)?) {
+        (Some(database), Some((bucket, _))) => {
+            Some(SharedHistory { database, bucket }.connect(&staging).await?)
+        }
+        (Some(_), None) => bail!("pass the --data-dir of a server that uses --history-database"),
+        (None, _) => None,
+    };
+    match HistoryClaim::read(&*source).await?.map(|(claim, _)| claim) {
+        Some(HistoryClaim::Directory { id, server })
+            if shared.is_some() || id != data_dir::load_or_create_id(&directory)? =>
+        {
+            bail!("the history is in the data directory of {server}; pass that with --data-dir")
+        }
+        claim => check_claim(claim.as_ref(), shared.as_ref()).await?,
+    }
+
+    let location = StoreLocation::Embedded(staging.clone());
+    let copy = open(&location, &options.etcd, Some(source.revision().await?)).await?;
+    copy_snapshot(&*source, &*copy).await.context("failed to copy etcd")?;
+    HistoryClaim::remove(&*copy).await?;
+    Pki::open_shared(&staging.join("pki"), &*copy).await?;
+    mark_complete(&*copy).await?;
+    let write = move || {
+        let mut history = directory.join(history::DIRECTORY);
+        // The history is copied later, so it has the result of every item that the store counts.
+        if let Some(shared) = shared {
+            history = staging.join(history::DIRECTORY);
+            let target = Archive::open(&history, Retention::default());
+            shared.copy_to(&target).context("failed to copy the history")?;
+        }
+        write_backup(&directory, &staging, &history, &options.file)
+    };
+    spawn_blocking(write).await?
+}
+
+/// Saves the content of the data directory `directory`, the store and CA of the data directory
+/// `state`, and the archive in `history`.
+fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> anyhow::Result<()> {
     let content = directory.join(content::DIRECTORY);
-    if !has_embedded_store(&directory) {
+    if !has_embedded_store(state) {
         // Only `piecework run` leaves a history without a CA. A server on etcd has both.
-        if directory.join("history").is_dir() && !directory.join("pki").exists() {
-            let (from, to) = (directory.display(), options.file.display());
-            piecework_history::backup_standalone(
-                &directory.join("history"),
-                &content,
-                &options.file,
-            )
-            .with_context(|| format!("failed to back up {from} to {to}"))?;
+        if history.is_dir() && !directory.join("pki").exists() {
+            let (from, to) = (directory.display(), file.display());
+            piecework_history::backup_standalone(history, &content, file)
+                .with_context(|| format!("failed to back up {from} to {to}"))?;
             print_summary(&format!("backed up the history of {from}, which has no store, to {to}"));
             return Ok(());
         }
         bail!(
-            "{} does not contain a store; pass a server's data directory with --data-dir (to back \
-             up etcd, use `etcdctl snapshot save`)",
+            "{} does not contain a store; pass a server's data directory with --data-dir, and \
+             its --store if that is etcd",
             directory.display()
         );
     }
-    superseded::ensure_not_marked(&directory)?;
+    superseded::ensure_not_marked(state)?;
     let mut attachments: Vec<Attachment> = Vec::new();
     for name in CA_FILES {
-        let path = ca_dir(&directory).join(name);
+        let path = ca_dir(state).join(name);
         attachments.push((
             name.to_owned(),
             std::fs::read_to_string(&path)
@@ -153,25 +229,24 @@ fn backup(options: &BackupOptions) -> anyhow::Result<()> {
     }
     let (mut records, mut bucket) = (Ok(None), Ok(()));
     // The history is copied later, so it has the result of every item that the store counts.
-    embedded::backup(&directory.join("store"), &options.file, &attachments, |file| {
-        records = piecework_history::backup(&directory.join("history"), file);
-        bucket = content::backup_bucket(&directory, file);
+    embedded::backup(&state.join("store"), file, &attachments, |file| {
+        records = piecework_history::backup(history, file);
+        bucket = content::backup_bucket(directory, file);
         piecework_history::backup_content(&content, file).map_err(|error| {
             piecework_store::Error::Backend(format!("back up {}: {error}", content.display()))
         })
     })?;
     let records = records.with_context(|| {
-        format!("saved the store and CA to {}, but not the history", options.file.display())
+        format!("saved the store and CA to {}, but not the history", file.display())
     })?;
     bucket.with_context(|| {
-        format!("saved {}, but without the files and images in the bucket", options.file.display())
+        format!("saved {}, but without the files and images in the bucket", file.display())
     })?;
     let history = match records {
         None => "which has no history".to_owned(),
-        Some(1) => "with the history and output of 1 Job".to_owned(),
-        Some(count) => format!("with the history and output of {count} Jobs"),
+        Some(count) => format!("with the history and output of {}", count_jobs(count)),
     };
-    let (from, to) = (directory.display(), options.file.display());
+    let (from, to) = (directory.display(), file.display());
     print_summary(&format!("backed up {from}, {history}, to {to}"));
     Ok(())
 }

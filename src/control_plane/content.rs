@@ -138,6 +138,16 @@ pub fn mark_restored(data_dir: &Path) -> anyhow::Result<()> {
     private::write(&marker, "").with_context(|| format!("failed to write {}", marker.display()))
 }
 
+/// Returns the `--content-store` of the last server of `data_dir`, and the UID of its cluster.
+///
+/// # Errors
+///
+/// Fails if the directory cannot be read.
+pub fn find_bucket(data_dir: &Path) -> anyhow::Result<Option<(String, String)>> {
+    let location = private::read(&data_dir.join(BUCKET_FILE))?.unwrap_or_default();
+    Ok(location.rsplit_once('/').map(|(url, cluster)| (url.to_owned(), cluster.to_owned())))
+}
+
 /// Adds what the server of `data_dir` keeps in a bucket, if it has one, to the backup `file`.
 /// Blocks, and needs the context of a runtime.
 ///
@@ -145,12 +155,12 @@ pub fn mark_restored(data_dir: &Path) -> anyhow::Result<()> {
 ///
 /// Fails if the bucket cannot be read, or `file` and its directory cannot be written.
 pub fn backup_bucket(data_dir: &Path, file: &Path) -> anyhow::Result<()> {
-    let Some(url) = private::read(&data_dir.join(BUCKET_FILE))? else { return Ok(()) };
+    let Some((url, cluster)) = find_bucket(data_dir)? else { return Ok(()) };
     let staging = tempfile::tempdir_in(std::path::absolute(file)?.with_file_name(""))?;
     // The bucket creates this for its owner only.
     let copy = staging.path().join(DIRECTORY);
-    let cluster = url.rsplit('/').next().unwrap_or_default();
-    let (from, to) = (Bucket::open(&url)?, Bucket::directory(&copy).child(cluster));
+    let (from, to) =
+        (Bucket::open(&url)?.child(&cluster), Bucket::directory(&copy).child(&cluster));
     tokio::runtime::Handle::current().block_on(copy_repositories(&from, &to)).with_context(
         || format!("failed to copy {url}, which needs the server's AWS_* variables"),
     )?;

@@ -9,6 +9,8 @@ use std::{
 use piecework_apiserver::{ApiServer, HistoryMode};
 use piecework_history::{Archive, Retention, RetentionOverrides};
 
+use super::history_location::SharedHistory;
+
 /// The archive's directory in a data directory.
 pub const DIRECTORY: &str = "history";
 
@@ -16,6 +18,8 @@ pub const DIRECTORY: &str = "history";
 #[derive(Debug, Clone)]
 pub struct HistoryConfig {
     pub directory: PathBuf,
+    /// Replaces `directory` for a server on etcd.
+    pub shared: Option<SharedHistory>,
     pub mode: HistoryMode,
     /// A server stores these as the archive's limits. Those of `run` govern only its own records.
     pub limits: RetentionOverrides,
@@ -27,13 +31,17 @@ impl HistoryConfig {
     /// Selects the archive of `data_dir`, with no limit set.
     pub fn new(data_dir: &Path, mode: HistoryMode) -> Self {
         let directory = data_dir.join(DIRECTORY);
-        Self { directory, mode, limits: RetentionOverrides::default(), ends_with_job: false }
+        let limits = RetentionOverrides::default();
+        Self { directory, shared: None, mode, limits, ends_with_job: false }
     }
 
     /// Attaches the archive to `apiserver`. An unusable archive is logged, and holds up only
     /// commands.
     pub async fn attach(&self, apiserver: &ApiServer) {
-        let archive = self.open_archive();
+        self.attach_archive(self.open_archive(), apiserver).await;
+    }
+
+    pub(super) async fn attach_archive(&self, archive: Archive, apiserver: &ApiServer) {
         let max_age = archive.retention().max_age.as_secs();
         if self.limits.max_failure_age_seconds.is_some_and(|age| age < max_age) {
             tracing::warn!("--history-max-failure-age has no effect below --history-max-age");
@@ -41,7 +49,7 @@ impl HistoryConfig {
         apiserver.set_history(Arc::new(archive), self.mode).await;
     }
 
-    fn open_archive(&self) -> Archive {
+    pub(super) fn open_archive(&self) -> Archive {
         if self.mode != HistoryMode::Server {
             return Archive::open_for_run(&self.directory, self.limits);
         }

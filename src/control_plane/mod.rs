@@ -6,6 +6,7 @@
 pub mod config;
 pub mod content;
 pub mod history;
+pub mod history_location;
 mod memory_limit;
 mod signer;
 pub mod store;
@@ -21,7 +22,7 @@ use anyhow::{Context, bail};
 use k8s_openapi::api::core::v1::Namespace;
 use piecework_api::cluster_ip;
 use piecework_apiserver::{
-    ApiServer, AuditLog, Identity, MemoryLimit, StaticTokens,
+    ApiServer, AuditLog, HistoryClaim, Identity, MemoryLimit, StaticTokens,
     pki::{KubeconfigFile, Pki},
     system_clock,
 };
@@ -87,6 +88,8 @@ pub struct ControlPlane {
     controllers: Option<JoinHandle<()>>,
     /// Leader election for the controllers, if the store is shared.
     elector: Option<Arc<Elector>>,
+    /// Ends if another server takes over a cluster whose history is not shared.
+    claim_renewal: Option<JoinHandle<()>>,
     api: JoinHandle<std::io::Result<()>>,
 }
 
@@ -124,12 +127,32 @@ impl ControlPlane {
             StoreConfig::Etcd(_) => Pki::open_shared(&directory, &*store).await,
         };
         let pki = pki.context("certificates")?;
+        let (archive, claim_renewal) = match &config.history {
+            Some(history) if is_store_shared => {
+                let (archive, renewal) =
+                    Box::pin(history_location::claim(history, &store, &config.state_dir)).await?;
+                (Some(archive), renewal)
+            }
+            Some(history) => {
+                // The store may be a copy of one whose history is in PostgreSQL.
+                if let Some((HistoryClaim::Database { .. }, _)) =
+                    HistoryClaim::read(&*store).await?
+                {
+                    bail!(
+                        "the history of this store is in PostgreSQL; to leave etcd, use `piecework \
+                         store backup` and `store restore`"
+                    );
+                }
+                (Some(history.open_archive()), None)
+            }
+            None => (None, None),
+        };
         let apiserver = start_apiserver(&config, store, address, &pki, memory_limit).await?;
         if config.run_agent {
             claim_directory(&config, &apiserver).await?;
         }
-        if let Some(history) = &config.history {
-            history.attach(&apiserver).await;
+        if let Some((history, archive)) = config.history.as_ref().zip(archive) {
+            history.attach_archive(archive, &apiserver).await;
         }
         config.content.attach(&apiserver, is_store_shared).await?;
         if is_store_shared {
@@ -232,6 +255,7 @@ impl ControlPlane {
             agent: None,
             controllers,
             elector,
+            claim_renewal,
             api,
         };
         if config.run_agent {
@@ -351,8 +375,16 @@ impl ControlPlane {
                 None => std::future::pending().await,
             }
         };
+        let takeover = async {
+            match self.claim_renewal.as_mut() {
+                Some(task) => drop(task.await),
+                None => std::future::pending().await,
+            }
+        };
         let reason = tokio::select! {
             biased;
+            () = takeover => "another server has replaced this one; to run several, give them \
+                the same --history-database and --content-store".to_owned(),
             reason = agent => reason,
             reason = controllers => reason,
             result = &mut self.api => format!("the API server exited: {result:?}"),
@@ -425,6 +457,9 @@ impl ControlPlane {
             }
         };
         let (closed, served, ()) = tokio::join!(close, self.api, self.apiserver.close_history());
+        if let Some(task) = self.claim_renewal {
+            task.abort();
+        }
         closed?;
         served.context("API server")??;
         Ok(still_running)

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Trial};
 use parking_lot::Mutex;
-use piecework_fixture::network;
+use piecework_fixture::{SharedHistory, network};
 use piecework_harness::{Requirement, guard};
 use tokio::{runtime::Runtime, sync::watch};
 use topology::Topology;
@@ -45,7 +45,7 @@ fn main() {
                 cluster.lock().get_or_insert_with(TestCluster::new).run_schedule(seed);
                 Ok(())
             });
-            guard(trial, &[Requirement::Root, Requirement::Program("etcd")])
+            guard(guard(trial, &[Requirement::Root]), &SharedHistory::REQUIREMENTS)
         })
         .collect();
     let conclusion = libtest_mimic::run(&arguments, trials);

@@ -1,5 +1,5 @@
 //! The cluster of docs/operations.md: three hosts with a server and an etcd member, four hosts with
-//! an agent, and a load balancer. Also injects failures into it.
+//! an agent, a load balancer, PostgreSQL and a bucket. Also injects failures into it.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ use nix::{
     unistd::Pid,
 };
 use piecework_fixture::{
-    binary_path,
+    SharedHistory, binary_path,
     etcd::{MemberTls, build_member_arguments},
     etcd_certificates::write_certificates,
     network::{SWITCH, TestHost, create_token, run_with_timeout},
@@ -37,6 +37,7 @@ pub struct Topology {
     servers: Vec<ControlPlaneHost>,
     agents: Vec<TestHost>,
     healthy: watch::Sender<Vec<bool>>,
+    _shared: SharedHistory,
     directory: TempDir,
 }
 
@@ -46,6 +47,7 @@ struct ControlPlaneHost {
     member_arguments: Vec<String>,
     member: Option<Child>,
     server_arguments: Vec<String>,
+    server_variables: Vec<(String, String)>,
     server: Option<Child>,
 }
 
@@ -62,7 +64,10 @@ impl Topology {
         let (tls, flags) = write_certificates(root, &["10.77.0.1", "10.77.0.2", "10.77.0.3"]);
         let mut servers: Vec<ControlPlaneHost> =
             (1..=SERVERS).map(|number| ControlPlaneHost::new(root, number, &tls, &flags)).collect();
+        let shared = SharedHistory::start_at(SWITCH);
         for control_plane in &mut servers {
+            control_plane.server_arguments.extend(shared.flags());
+            control_plane.server_variables = shared.variables();
             control_plane.start_member();
         }
         let agents = (1..=AGENTS)
@@ -70,7 +75,8 @@ impl Topology {
                 TestHost::start(root, &format!("agent{number}"), (SERVERS + number) as u8)
             })
             .collect();
-        Topology { servers, agents, healthy: watch::Sender::new(vec![true; SERVERS]), directory }
+        let healthy = watch::Sender::new(vec![true; SERVERS]);
+        Topology { servers, agents, healthy, _shared: shared, directory }
     }
 
     /// Opens a direct connection to the store.
@@ -205,7 +211,14 @@ impl ControlPlaneHost {
         server_arguments.push(format!("--store=etcd={}", etcd_urls().join(",")));
         server_arguments.push(format!("--data-dir={}", host.data.display()));
         server_arguments.extend(etcd_flags.iter().cloned());
-        ControlPlaneHost { host, member_arguments, member: None, server_arguments, server: None }
+        ControlPlaneHost {
+            host,
+            member_arguments,
+            member: None,
+            server_arguments,
+            server_variables: Vec::new(),
+            server: None,
+        }
     }
 
     fn log_path(&self) -> PathBuf {
@@ -229,6 +242,7 @@ impl ControlPlaneHost {
         let mut command = self.host.command(binary_path());
         let mut server = command
             .args(&self.server_arguments)
+            .envs(self.server_variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log)

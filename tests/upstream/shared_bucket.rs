@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use libtest_mimic::Trial;
 use piecework_content::{ApiBlobs, BlobStore, Digest, Error, Repository, Tag, stream_bytes};
-use piecework_fixture::{Bucket, Server, binary_path, etcd::Etcd, text};
+use piecework_fixture::{Bucket, Server, SharedHistory, binary_path, etcd::Etcd, text};
 use piecework_harness::guard;
 
 use super::build_client;
@@ -22,7 +22,7 @@ fn trial<F: Future<Output = ()> + 'static>(name: &str, check: fn() -> F) -> Tria
         tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(check());
         Ok(())
     });
-    guard(trial, &[Bucket::REQUIREMENT])
+    guard(trial, &SharedHistory::REQUIREMENTS)
 }
 
 async fn start_server(data: &Path, bucket: &Bucket, flags: &[&str]) -> (Server, ApiBlobs) {
@@ -34,12 +34,13 @@ async fn start_server(data: &Path, bucket: &Bucket, flags: &[&str]) -> (Server, 
 }
 
 async fn check_sharing() {
-    let (etcd, bucket, data) =
-        (Etcd::start(1, None), Bucket::start(), tempfile::tempdir().unwrap());
-    let (store, url) = (format!("--store=etcd={}", etcd.urls().join(",")), bucket.url());
-    let flags = ["--content-store", &url, &store];
-    let (mut server, first) = start_server(&data.path().join("first"), &bucket, &flags).await;
-    let (_server, second) = start_server(&data.path().join("second"), &bucket, &flags).await;
+    let (etcd, shared, data) =
+        (Etcd::start(1, None), SharedHistory::start(), tempfile::tempdir().unwrap());
+    let store = format!("--store=etcd={}", etcd.urls().join(","));
+    let start = |name: &str| shared.start_server(&data.path().join(name), &["--no-agent", &store]);
+    let (mut server, other) = (start("first"), start("second"));
+    let first = ApiBlobs::new(build_client(&server.kubeconfig()).await, "default");
+    let second = ApiBlobs::new(build_client(&other.kubeconfig()).await, "default");
 
     // Large enough for a multipart upload.
     let bytes = b"eleven byte".repeat(1 << 20);

@@ -14,10 +14,11 @@ use piecework_api::{
 };
 
 use crate::{
-    AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, Origin, OutputReader, OutputWriter,
-    PageRequest, RecordQuery, Result, Retention, RetentionOverrides, Scope, attempts,
-    connection::Connection, database::Database, directory, failures, inputs, outputs, records,
-    removal, retention, runs::RunLocks, statistics::StatisticsCache, undecodable,
+    AttemptQuery, AttemptSource, Cursor, DroppedRecords, Fence, JobSnapshot, Origin, OutputReader,
+    OutputWriter, PageRequest, RecordQuery, Result, Retention, RetentionOverrides, Scope,
+    SharedStorage, attempts, connection::Connection, database::Database, directory, failures,
+    inputs, outputs, records, removal, retention, runs::RunLocks, sql::Json,
+    statistics::StatisticsCache, undecodable,
 };
 
 /// A handle to an archive. Clones are cheap and share their connections.
@@ -44,9 +45,24 @@ pub struct Archive {
 impl Archive {
     /// Uses the archive in `directory`. The first operation creates it if necessary.
     pub fn open(directory: impl Into<PathBuf>, retention: Retention) -> Self {
-        let database = Arc::new(Database::new(Some(directory.into())));
+        Archive::new(Database::new(Some(directory.into())), retention)
+    }
+
+    /// Creates a deterministic archive that does no I/O.
+    pub fn in_memory() -> Self {
+        Archive::new(Database::new(None), Retention::default())
+    }
+
+    /// Connects to the archive in `storage`, creating it if the database is empty. It has its
+    /// stored limits. Returns [`Invalid`](crate::Error::Invalid) if the bucket is not its own.
+    pub fn connect(storage: SharedStorage) -> Result<Self> {
+        let archive = Archive::new(Database::from_shared(storage), Retention::default());
+        Ok(Archive { retention: archive.load_limits()?, ..archive })
+    }
+
+    fn new(database: Database, retention: Retention) -> Self {
         Archive {
-            database,
+            database: Arc::new(database),
             retention,
             run_limits: None,
             runs: Arc::default(),
@@ -54,16 +70,28 @@ impl Archive {
         }
     }
 
-    /// Creates a deterministic archive that does no I/O.
-    pub fn in_memory() -> Self {
-        let database = Arc::new(Database::new(None));
-        Archive {
-            database,
-            retention: Retention::default(),
-            run_limits: None,
-            runs: Arc::default(),
-            statistics: Arc::default(),
+    /// Replaces the limits, and stores them for all users of the archive.
+    pub fn with_limits(self, retention: Retention) -> Result<Self> {
+        self.save_limits(retention)?;
+        Ok(Archive { retention, ..self })
+    }
+
+    pub(crate) fn save_limits(&self, limits: Retention) -> Result<()> {
+        if self.is_shared() {
+            let json = limits.encode()?;
+            self.database.write(|db| db.execute("UPDATE settings SET limits = ?", [&json]))?;
         }
+        Ok(self.database.directory.as_deref().map_or(Ok(()), |directory| limits.save(directory))?)
+    }
+
+    /// Like [`Archive::retention`], with any change by another server.
+    pub(crate) fn load_limits(&self) -> Result<Retention> {
+        if !self.is_shared() {
+            return Ok(self.retention());
+        }
+        let Json::<RetentionOverrides>(stored) =
+            self.database.read(|db| db.query_value("SELECT limits FROM settings", []))?;
+        Ok(stored.apply(self.retention))
     }
 
     /// Like [`Archive::open`], with the archive's stored limits. `limits` are saved in the local
@@ -81,7 +109,17 @@ impl Archive {
 
     /// Returns whether calls never wait for a disk, and so need no blocking thread.
     pub fn is_in_memory(&self) -> bool {
-        self.database.directory.is_none()
+        self.database.is_in_memory()
+    }
+
+    /// Returns whether other servers may use the archive, which is then in PostgreSQL.
+    pub fn is_shared(&self) -> bool {
+        self.database.shared.is_some()
+    }
+
+    /// Returns the archive's ID and last position, which is 0 if nothing was ever recorded.
+    pub fn read_end(&self) -> Result<Cursor> {
+        self.database.read(Cursor::read_end)
     }
 
     /// Creates or updates a record, unless it already has a later outcome or revision. Returns
@@ -164,13 +202,17 @@ impl Archive {
 
     /// Durably notes that something could not be recorded.
     pub fn record_loss(&self) -> Result<()> {
+        if self.is_shared() {
+            return self.database.write(Connection::record_loss);
+        }
+        // This needs no transaction, which could fail like the write that was lost.
         self.database.read(Connection::record_loss)
     }
 
     /// Returns a warning for readers if a loss was noted at or after `since`.
     pub fn loss_notice(&self, since: Timestamp) -> Option<String> {
-        let generation = self.database.read(|db| Ok(db.generation.clone())).ok()??;
-        let time = generation.last_loss_at().filter(|time| *time >= since)?;
+        let time = self.database.read(Connection::find_last_loss).ok()?;
+        let time = time.filter(|time| *time >= since)?;
         Some(format!(
             "some history from before {time:.0} was lost to a failing or damaged archive, or was \
              not in a restored backup"
@@ -184,9 +226,21 @@ impl Archive {
         entries: &[AttemptEntry],
         source: AttemptSource,
     ) -> Result<()> {
+        self.record_fenced_attempts(job_uid, entries, source, Fence::default())
+    }
+
+    /// Like [`Archive::record_attempts`], unless the Job was settled after `fence`.
+    pub fn record_fenced_attempts(
+        &self,
+        job_uid: &str,
+        entries: &[AttemptEntry],
+        source: AttemptSource,
+        fence: Fence,
+    ) -> Result<()> {
         self.database.write(|db| {
             let mut job = records::load(db, job_uid)?;
-            if let Some(directory) = db.output_directory() {
+            fence.check(db, job.id)?;
+            if let Some(directory) = db.output_directory().filter(|_| !self.is_shared()) {
                 let bytes = entries.iter().flat_map(|entry| &entry.inline_output).map(String::len);
                 outputs::check_room(&directory, bytes.sum::<usize>() as u64)?;
             }
@@ -331,7 +385,7 @@ impl Archive {
         let limits = match (&self.database.directory, self.run_limits) {
             // A server may have raised them since the run began.
             (Some(directory), Some(_)) => Retention::load(directory)?,
-            _ => self.retention,
+            _ => self.load_limits()?,
         };
         retention::apply(&self.database, &limits, now)?;
         self.interrupt_abandoned_runs(now)

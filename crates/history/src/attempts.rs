@@ -2,25 +2,26 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use piecework_api::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
-use rusqlite::{Row, Rows, params};
+use rusqlite::{ToSql, params};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::{
     AttemptQuery, AttemptSource, Result,
-    connection::{Connection, Json, decode_base64},
+    connection::{Connection, decode_base64},
     outputs::{self, Content},
     query::build_page,
     records::JobRow,
+    sql::{Json, Row},
     usage,
 };
 
 /// The approximate size of an attempt's row and index entries, without its free text.
 /// Stored totals include it, so changing it needs a migration.
 const ROW_BYTES: usize = 700;
-/// Selects by Job and Pod UID. IDs start with that UID and a dot, and '/' follows '.' in ASCII.
-const OF_POD: &str = "job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/'
-    AND json_valid(attempt) AND attempt ->> 'podUid' = ?2";
-pub(crate) const SELECT: &str = "SELECT seq, from_agent, attempt, item, started FROM attempts";
+/// Narrows down by Job and Pod UID. IDs start with that UID and a dot, and '/' follows '.'.
+const OF_POD: &str = "job = ?1 AND id >= ?2 || '.' AND id < ?2 || '/'";
+const SELECT: &str = "SELECT seq, from_agent, attempt, item, started FROM attempts";
 
 pub(crate) struct AttemptRow {
     pub(crate) seq: i64,
@@ -163,7 +164,7 @@ pub(crate) fn recount(db: &Connection, mut job: JobRow) -> Result<()> {
     let sql = "SELECT coalesce(sum(size), 0) FROM outputs WHERE job = ?";
     job.attempt_bytes = db.query_value(sql, [job.id])?;
     let sql = "SELECT seq FROM attempts WHERE job = ?";
-    for seq in db.query_all(sql, [job.id], |row| row.get::<_, i64>(0))? {
+    for seq in db.query_all(sql, [job.id], |row| row.get::<i64>(0))? {
         if let Some(row) = find_by_seq(db, job.id, seq)? {
             job.attempt_bytes += estimate_row_bytes(&row.attempt) as i64;
             adjust_totals(&mut job, &row.attempt, u64::saturating_add);
@@ -197,8 +198,8 @@ fn delete(db: &Connection, job: &mut JobRow, row: &AttemptRow) -> Result<()> {
 pub(crate) fn drop_output(db: &Connection, job: &mut JobRow, row: AttemptRow) -> Result<()> {
     job.attempt_bytes -= outputs::delete(db, row.seq)?;
     job.snapshot.record.dropped.outputs += u64::from(row.attempt.output != OutputState::Dropped);
-    let sql = "UPDATE attempts SET attempt = json_set(attempt, '$.output', json(?)) WHERE seq = ?";
-    db.execute(sql, (Json(OutputState::Dropped), row.seq)).map(drop)
+    let patch = json!({"output": OutputState::Dropped});
+    db.patch_json(("attempts", "attempt", "seq"), row.seq, &[patch])
 }
 
 pub(crate) fn find(db: &Connection, job: i64, id: &str) -> Result<Option<AttemptRow>> {
@@ -211,26 +212,32 @@ pub(crate) fn find_by_seq(db: &Connection, job: i64, seq: i64) -> Result<Option<
 }
 
 pub(crate) fn list_by_pod(db: &Connection, job: i64, pod_uid: &str) -> Result<Vec<Attempt>> {
-    let sql = format!("SELECT seq FROM attempts WHERE {OF_POD}");
+    let sql = format!("{SELECT} WHERE {OF_POD} ORDER BY id");
     let mut attempts = Vec::new();
-    for seq in db.query_all(&sql, (job, pod_uid), |row| row.get(0))? {
-        attempts.extend(find_by_seq(db, job, seq)?.map(|row| row.attempt));
+    for row in db.query_all(&sql, (job, pod_uid), |row| Ok(AttemptRow::decode(row)))? {
+        let attempt = db.skip_undecodable(job, row)?.map(|row| row.attempt);
+        attempts.extend(attempt.filter(|attempt| attempt.pod_uid == pod_uid));
     }
     Ok(attempts)
 }
 
 /// Attempts without an index belong to the item 0.
 pub(crate) fn list_by_item(db: &Connection, job: i64, index: u32) -> Result<Vec<AttemptRow>> {
-    let sql =
-        format!("{SELECT} INDEXED BY attempts_in_order WHERE job = ? AND item BETWEEN ? AND ?");
+    let sql = format!(
+        "{SELECT} INDEXED BY attempts_in_order WHERE job = ? AND item BETWEEN ? AND ?
+         ORDER BY item, started, seq"
+    );
     let first = if index == 0 { -1 } else { i64::from(index) };
     let rows = db.query_all(&sql, (job, first, index), |row| Ok(AttemptRow::decode(row)))?;
     rows.into_iter().filter_map(|row| db.skip_undecodable(job, row).transpose()).collect()
 }
 
 pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Option<String>> {
-    let sql = format!("SELECT attempt ->> 'node' FROM attempts WHERE {OF_POD}");
-    db.query_first(&sql, (job, pod_uid), |row| row.get(0))
+    db.find_map(&format!("SELECT attempt FROM attempts WHERE {OF_POD}"), (job, pod_uid), |row| {
+        // This also reads the attempts of other versions.
+        let Ok(Json::<serde_json::Value>(attempt)) = row.get(0) else { return Ok(None) };
+        Ok(attempt["node"].as_str().filter(|_| attempt["podUid"] == pod_uid).map(str::to_owned))
+    })
 }
 
 pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Page<AttemptEntry>> {
@@ -242,13 +249,13 @@ pub(crate) fn list(db: &Connection, job: i64, query: &AttemptQuery) -> Result<Pa
     } else {
         "INDEXED BY attempts_in_order WHERE"
     };
-    let mut statement = db.sqlite.prepare_cached(&format!(
+    let sql = format!(
         "{SELECT} {source} job = ?1 AND (item, started, seq) >= (?2, ?3, ?4) AND item <= ?5
          AND (?6 IS NULL OR pod = ?6) AND (?7 IS NULL OR container = ?7)
          ORDER BY item, started, seq"
-    ))?;
-    let rows = statement.query((job, item, started, seq, last, &query.pod, &query.container))?;
-    read_page(db, job, rows, query)
+    );
+    let params = params![job, item, started, seq, last, query.pod, query.container];
+    read_page(db, job, &sql, params, query)
 }
 
 pub(crate) fn list_newest(
@@ -264,33 +271,36 @@ pub(crate) fn list_newest(
         (None, None) => ("job = ?1", "finished"),
     };
     let failed = if query.failed_only { "AND failed = 1" } else { "" };
-    let mut statement = db.sqlite.prepare_cached(&format!(
+    let sql = format!(
         "SELECT seq, from_agent, attempt, 0, finished FROM attempts
          WHERE {selection} {failed} AND ({time}, seq) <= (?2, ?3)
          AND +item BETWEEN ?4 AND ?7 AND (?6 IS NULL OR container = ?6)
          ORDER BY {time} DESC, seq DESC"
-    ))?;
+    );
     let (first, last) = query.item_bounds();
-    let rows = statement.query((job, finished, seq, first, &query.pod, &query.container, last))?;
-    read_page(db, job, rows, query)
+    let params = params![job, finished, seq, first, query.pod, query.container, last];
+    read_page(db, job, &sql, params, query)
 }
 
 /// Reads rows that have the columns of an [`AttemptRow`], followed by two sort keys.
 fn read_page(
     db: &Connection,
     job: i64,
-    mut rows: Rows,
+    sql: &str,
+    params: &[&dyn ToSql],
     query: &AttemptQuery,
 ) -> Result<Page<AttemptEntry>> {
     let (mut items, mut bytes) = (Vec::new(), 0);
-    while let Some(row) = rows.next()? {
+    let next = db.find_map(sql, params, |row| {
         if query.page.is_full(items.len(), bytes) {
-            return Ok(build_page(items, Some([row.get(3)?, row.get(4)?, row.get(0)?])));
+            return Ok(Some([row.get(3)?, row.get(4)?, row.get(0)?]));
         }
-        let Some(row) = db.skip_undecodable(job, AttemptRow::decode(row))? else { continue };
-        let entry = row.into_entry(db, query.inline_output)?;
-        bytes += estimate_entry_bytes(&entry);
-        items.push(entry);
-    }
-    Ok(build_page(items, None))
+        if let Some(row) = db.skip_undecodable(job, AttemptRow::decode(row))? {
+            let entry = row.into_entry(db, query.inline_output)?;
+            bytes += estimate_entry_bytes(&entry);
+            items.push(entry);
+        }
+        Ok(None)
+    })?;
+    Ok(build_page(items, next))
 }

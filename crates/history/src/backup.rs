@@ -68,7 +68,7 @@ pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
     if generation.last_loss_at().is_some() {
         add_file(&target, HISTORY, INCOMPLETE, io::empty())?;
     }
-    for name in outputs::list_files(&copy)? {
+    for name in outputs::list_files(&crate::connection::Connection::from_sqlite(copy))? {
         match File::open(generation.outputs().join(&name)) {
             // Retention or a purge may have removed it since the snapshot.
             Err(error) if error.kind() == ErrorKind::NotFound && generation.path().exists() => {

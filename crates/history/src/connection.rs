@@ -1,36 +1,41 @@
-//! One SQLite connection, and the encodings of its columns.
+//! One connection to the database.
+//!
+//! Queries must be valid in SQLite and in PostgreSQL, apart from what [`crate::postgres`]
+//! translates. Flags are the integers 0 and 1, and JSON is text that only Rust decodes.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::BTreeSet,
     fs::{self, File, Permissions},
     io::{self, Write},
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
-use rusqlite::{
-    OptionalExtension, Params, Row, ToSql, Transaction, TransactionBehavior,
-    types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
-};
-use serde::{Serialize, de::DeserializeOwned};
+use rusqlite::{Transaction, TransactionBehavior, types::FromSql};
+use serde_json::Value;
 
 use crate::{
-    Error, Result,
+    Error, Result, SharedStorage,
     directory::{self, Generation},
-    salvage, usage,
+    postgres::Session,
+    salvage,
+    sql::{Json, Params, Row},
+    usage,
 };
 
 /// Version 2 differs from 1 only in that its outputs can have multiline records.
-const SCHEMA_VERSION: i64 = 2;
+pub(crate) const SCHEMA_VERSION: i64 = 2;
 /// How long to wait for another process to finish its transaction.
 pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint, which blocks writers, waits for readers.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(20);
-const INDEXES: &str = include_str!("indexes.sql");
+pub(crate) const TABLES: &str = include_str!("schema.sql");
+pub(crate) const INDEXES: &str = include_str!("indexes.sql");
 const CACHED_STATEMENTS: usize = 64;
 const SETTINGS: &str =
     "PRAGMA secure_delete = ON; PRAGMA temp_store = MEMORY; PRAGMA cache_size = -1024;";
@@ -41,34 +46,56 @@ const LOCAL_JOURNAL: &str = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NOR
 const SHARED_JOURNAL: &str = "PRAGMA synchronous = FULL; PRAGMA journal_size_limit = 512;
     PRAGMA journal_mode = PERSIST; PRAGMA locking_mode = NORMAL; PRAGMA user_version;";
 
+enum Driver {
+    Sqlite(rusqlite::Connection),
+    Postgres(Session),
+}
+
 pub(crate) struct Connection {
-    pub(crate) sqlite: rusqlite::Connection,
-    /// `None` in memory.
+    driver: Driver,
+    /// `None` in memory and in PostgreSQL.
     pub(crate) generation: Option<Generation>,
     inode: u64,
-    /// Whether other hosts may use the archive. Every commit is then synced, and there is no WAL.
+    /// Whether other hosts may use the directory. Every commit is then synced, and there is no WAL.
     is_shared: bool,
     /// Whether this locks out all other connections until it is dropped.
-    pub(crate) is_exclusive: bool,
+    is_exclusive: bool,
+    /// The last position that the current transaction has allocated.
+    last_seq: Cell<Option<i64>>,
     /// The Jobs for which the current operation has skipped a row.
     pub(crate) skipped_jobs: RefCell<BTreeSet<i64>>,
 }
 
 impl Connection {
+    fn new(driver: Driver) -> Self {
+        Connection {
+            driver,
+            generation: None,
+            inode: 0,
+            is_shared: false,
+            is_exclusive: false,
+            last_seq: Cell::default(),
+            skipped_jobs: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn from_sqlite(sqlite: rusqlite::Connection) -> Self {
+        Self::new(Driver::Sqlite(sqlite))
+    }
+
+    pub(crate) fn open_postgres(storage: &Arc<SharedStorage>) -> Result<Self> {
+        let db = Self::new(Driver::Postgres(Session::connect(storage)?));
+        storage.check_archive(&db)?;
+        Ok(db)
+    }
+
     /// Connects to the archive in `root`, replacing it if it is damaged, or creates one in memory.
     pub(crate) fn open(root: Option<&Path>) -> Result<Self> {
         let Some(root) = root else {
             let sqlite = rusqlite::Connection::open_in_memory()?;
             sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
             create_schema(&sqlite, "'memory'")?;
-            return Ok(Connection {
-                sqlite,
-                generation: None,
-                inode: 0,
-                is_shared: false,
-                is_exclusive: false,
-                skipped_jobs: RefCell::default(),
-            });
+            return Ok(Self::from_sqlite(sqlite));
         };
         let _lock = directory::lock(root)?;
         let generation = Generation::find_current(root)?;
@@ -137,13 +164,36 @@ impl Connection {
         }
         let inode = fs::metadata(&path)?.ino();
         Ok(Connection {
-            sqlite,
             generation: Some(generation.clone()),
             inode,
             is_shared,
             is_exclusive,
-            skipped_jobs: RefCell::default(),
+            ..Self::from_sqlite(sqlite)
         })
+    }
+
+    /// Returns the connection for work that only SQLite needs.
+    pub(crate) fn sqlite(&self) -> Result<&rusqlite::Connection> {
+        match &self.driver {
+            Driver::Sqlite(sqlite) => Ok(sqlite),
+            Driver::Postgres(_) => Err(Error::Invalid("the history is not in SQLite".to_owned())),
+        }
+    }
+
+    /// Returns the storage of an archive in PostgreSQL.
+    pub(crate) fn shared_storage(&self) -> Option<&SharedStorage> {
+        match &self.driver {
+            Driver::Sqlite(_) => None,
+            Driver::Postgres(session) => Some(&session.storage),
+        }
+    }
+
+    /// Returns whether another operation can use this connection.
+    pub(crate) fn is_reusable(&self) -> bool {
+        match &self.driver {
+            Driver::Sqlite(_) => !self.is_exclusive,
+            Driver::Postgres(session) => session.is_ready(),
+        }
     }
 
     /// Runs `operation`, during which no other connection uses a shared archive.
@@ -165,54 +215,164 @@ impl Connection {
     }
 
     pub(crate) fn record_loss(&self) -> Result<()> {
+        if self.shared_storage().is_some() {
+            self.execute("UPDATE settings SET lost_at = extract(epoch FROM now()) * 1e6", [])?;
+        }
         Ok(self.generation.as_ref().map_or(Ok(()), Generation::record_loss)?)
     }
 
-    pub(crate) fn output_directory(&self) -> Option<PathBuf> {
-        self.generation.as_ref().map(Generation::outputs)
+    pub(crate) fn find_last_loss(&self) -> Result<Option<Timestamp>> {
+        if self.shared_storage().is_some() {
+            let time: Option<i64> = self.query_value("SELECT lost_at FROM settings", [])?;
+            return Ok(time.and_then(|time| Timestamp::from_microsecond(time).ok()));
+        }
+        Ok(self.generation.as_ref().and_then(Generation::last_loss_at))
     }
 
+    /// Returns where large outputs are written. Those for a bucket only pass through it.
+    pub(crate) fn output_directory(&self) -> Option<PathBuf> {
+        let spool = self.shared_storage().map(|storage| storage.spool.clone());
+        spool.or(self.generation.as_ref().map(Generation::outputs))
+    }
+
+    /// Runs a transaction. An `Immediate` one excludes all other writers, and any other only reads.
     pub(crate) fn transact<T>(
         &self,
         behavior: TransactionBehavior,
         operation: impl FnOnce(&Self) -> Result<T>,
     ) -> Result<T> {
-        let transaction = Transaction::new_unchecked(&self.sqlite, behavior)?;
-        let value = operation(self)?;
-        transaction.commit()?;
-        Ok(value)
+        self.last_seq.set(None);
+        let run = || {
+            let value = operation(self)?;
+            if let Some(seq) = self.last_seq.take() {
+                self.execute("UPDATE archive SET seq = ? WHERE rowid = 1", [seq])?;
+            }
+            Ok(value)
+        };
+        match &self.driver {
+            Driver::Sqlite(sqlite) => {
+                let transaction = Transaction::new_unchecked(sqlite, behavior)?;
+                let value = run()?;
+                transaction.commit()?;
+                Ok(value)
+            }
+            Driver::Postgres(session) => session.transact(behavior, run),
+        }
     }
 
+    /// Returns the number of changed rows.
     pub(crate) fn execute(&self, sql: &str, params: impl Params) -> Result<usize> {
-        Ok(self.sqlite.prepare_cached(sql)?.execute(params)?)
+        let values = params.to_values();
+        match &self.driver {
+            Driver::Sqlite(sqlite) => Ok(sqlite.prepare_cached(sql)?.execute(&*values)?),
+            Driver::Postgres(session) => session.execute(sql, &values),
+        }
     }
 
-    pub(crate) fn query_first<T>(
+    pub(crate) fn execute_batch(&self, sql: &str) -> Result<()> {
+        match &self.driver {
+            Driver::Sqlite(sqlite) => Ok(sqlite.execute_batch(sql)?),
+            Driver::Postgres(session) => session.execute_batch(sql),
+        }
+    }
+
+    /// Creates a table that an SQLite archive may lack.
+    pub(crate) fn ensure_table(&self, name: &str, definition: &str) -> Result<()> {
+        if self.has_table(name)? { Ok(()) } else { self.execute_batch(definition) }
+    }
+
+    pub(crate) fn has_table(&self, name: &str) -> Result<bool> {
+        let sql = "SELECT 1 FROM sqlite_schema WHERE name = ?";
+        Ok(self.shared_storage().is_some() || self.exists(sql, [name])?)
+    }
+
+    /// Reads rows until `visit` returns a value, holding only a few at a time. Requires a
+    /// transaction, in which `visit` may run other queries.
+    pub(crate) fn find_map<T>(
         &self,
         sql: &str,
         params: impl Params,
-        decode: impl FnOnce(&Row) -> rusqlite::Result<T>,
+        mut visit: impl FnMut(&Row) -> Result<Option<T>>,
     ) -> Result<Option<T>> {
-        Ok(self.sqlite.prepare_cached(sql)?.query_row(params, decode).optional()?)
+        let values = params.to_values();
+        let sqlite = match &self.driver {
+            Driver::Sqlite(sqlite) => sqlite,
+            Driver::Postgres(session) => return session.find_map(sql, &values, visit),
+        };
+        let mut statement = sqlite.prepare_cached(sql)?;
+        let mut rows = statement.query(&*values)?;
+        while let Some(row) = rows.next()? {
+            if let Some(found) = visit(&Row::Sqlite(row))? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Like [`Self::find_map`], for all rows.
+    pub(crate) fn for_each(
+        &self,
+        sql: &str,
+        params: impl Params,
+        mut visit: impl FnMut(&Row) -> Result<()>,
+    ) -> Result<()> {
+        self.find_map(sql, params, |row| visit(row).map(|()| None::<()>)).map(drop)
     }
 
     pub(crate) fn query_all<T>(
         &self,
         sql: &str,
         params: impl Params,
-        decode: impl FnMut(&Row) -> rusqlite::Result<T>,
+        mut decode: impl FnMut(&Row) -> rusqlite::Result<T>,
     ) -> Result<Vec<T>> {
-        let mut statement = self.sqlite.prepare_cached(sql)?;
-        Ok(statement.query_map(params, decode)?.collect::<rusqlite::Result<_>>()?)
+        let values = params.to_values();
+        let decoded: rusqlite::Result<_> = match &self.driver {
+            Driver::Sqlite(sqlite) => {
+                let mut statement = sqlite.prepare_cached(sql)?;
+                statement.query_map(&*values, |row| decode(&Row::Sqlite(row)))?.collect()
+            }
+            Driver::Postgres(session) => {
+                session.query(sql, &values)?.iter().map(|row| decode(&Row::Postgres(row))).collect()
+            }
+        };
+        Ok(decoded?)
+    }
+
+    /// Runs a query that returns at most one row.
+    pub(crate) fn query_first<T>(
+        &self,
+        sql: &str,
+        params: impl Params,
+        decode: impl FnMut(&Row) -> rusqlite::Result<T>,
+    ) -> Result<Option<T>> {
+        Ok(self.query_all(sql, params, decode)?.into_iter().next())
     }
 
     /// Runs a query that returns exactly one value.
     pub(crate) fn query_value<T: FromSql>(&self, sql: &str, params: impl Params) -> Result<T> {
-        Ok(self.sqlite.prepare_cached(sql)?.query_row(params, |row| row.get(0))?)
+        let value = self.query_first(sql, params, |row| row.get(0))?;
+        Ok(value.ok_or(rusqlite::Error::QueryReturnedNoRows)?)
     }
 
     pub(crate) fn exists(&self, sql: &str, params: impl Params) -> Result<bool> {
-        Ok(self.sqlite.prepare_cached(sql)?.exists(params)?)
+        Ok(self.query_first(&format!("{sql} LIMIT 1"), params, |_| Ok(()))?.is_some())
+    }
+
+    /// Merges `patches` (RFC 7396) into the JSON `column` of the row whose `key` is `id`. That
+    /// keeps the fields that this version does not know.
+    pub(crate) fn patch_json(
+        &self,
+        (table, column, key): (&str, &str, &str),
+        id: i64,
+        patches: &[Value],
+    ) -> Result<()> {
+        let sql = format!("SELECT {column} FROM {table} WHERE {key} = ?");
+        let Json(mut json) = self.query_value(&sql, [id])?;
+        for patch in patches {
+            json_patch::merge(&mut json, patch);
+        }
+        let sql = format!("UPDATE {table} SET {column} = ? WHERE {key} = ?");
+        self.execute(&sql, (Json(json), id)).map(drop)
     }
 
     /// Returns `None` for a row of `job` that cannot be decoded, and notes that for readers.
@@ -231,45 +391,30 @@ impl Connection {
 
     /// Empties the WAL, or returns false if it is in use.
     pub(crate) fn truncate_wal(&self) -> Result<bool> {
-        self.sqlite.busy_timeout(CHECKPOINT_TIMEOUT)?;
+        self.sqlite()?.busy_timeout(CHECKPOINT_TIMEOUT)?;
         let busy = self.query_value::<bool>("PRAGMA wal_checkpoint(TRUNCATE)", []);
-        self.sqlite.busy_timeout(BUSY_TIMEOUT)?;
+        self.sqlite()?.busy_timeout(BUSY_TIMEOUT)?;
         Ok(!busy?)
     }
 
-    /// Allocates a position in the change sequence.
+    /// Allocates a position in the change sequence. Requires a write transaction.
     pub(crate) fn next_seq(&self) -> Result<i64> {
-        self.execute("UPDATE archive SET seq = seq + 1 WHERE rowid = 1", [])?;
-        self.query_value("SELECT seq FROM archive", [])
+        let last = match self.last_seq.get() {
+            Some(last) => last,
+            None => self.query_value("SELECT seq FROM archive", [])?,
+        };
+        self.last_seq.set(Some(last + 1));
+        Ok(last + 1)
     }
 }
 
 fn create_schema(sqlite: &rusqlite::Connection, id_expression: &str) -> rusqlite::Result<()> {
     sqlite.execute_batch(&format!(
-        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {} {INDEXES} {}
+        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {TABLES} {INDEXES} {}
          INSERT INTO archive VALUES ({id_expression}, 0, NULL);
          PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;",
-        include_str!("schema.sql"),
         usage::TABLES
     ))
-}
-
-/// A column that holds JSON. A row that cannot be decoded is hidden from readers, so this is not
-/// for values whose structure users control.
-pub(crate) struct Json<T>(pub(crate) T);
-
-impl<T: Serialize> ToSql for Json<T> {
-    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
-        let text = serde_json::to_string(&self.0);
-        text.map(Into::into).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
-    }
-}
-
-impl<T: DeserializeOwned> FromSql for Json<T> {
-    fn column_result(value: ValueRef<'_>) -> FromSqlResult<Self> {
-        let decoded = serde_json::from_slice(value.as_bytes()?);
-        decoded.map(Json).map_err(|error| FromSqlError::Other(error.into()))
-    }
 }
 
 pub(crate) fn compress(data: &[u8]) -> io::Result<Vec<u8>> {

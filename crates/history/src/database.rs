@@ -4,25 +4,31 @@ use std::{
     collections::BTreeSet,
     fs::File,
     path::PathBuf,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
 use rusqlite::TransactionBehavior::{Deferred, Immediate};
 
 use crate::{
-    Error, Result,
+    Error, Result, SharedStorage,
     connection::Connection,
     directory::{self, Generation},
     salvage,
 };
 
 const MAX_IDLE_READERS: usize = 4;
+/// Each new connection starts a process in PostgreSQL.
+const MAX_IDLE_SHARED_READERS: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct Database {
-    /// `None` in memory.
+    /// At most one of these two is set, and neither in memory.
     pub(crate) directory: Option<PathBuf>,
+    pub(crate) shared: Option<Arc<SharedStorage>>,
     /// The Jobs in which this handle has skipped an undecodable row.
     pub(crate) skipped_jobs: Mutex<BTreeSet<i64>>,
     /// Held while waiting for `writer`, so that a loop of transactions cannot starve other threads.
@@ -39,6 +45,14 @@ impl Database {
         Database { directory, ..Database::default() }
     }
 
+    pub(crate) fn from_shared(storage: SharedStorage) -> Self {
+        Database { shared: Some(Arc::new(storage)), ..Database::default() }
+    }
+
+    pub(crate) fn is_in_memory(&self) -> bool {
+        self.directory.is_none() && self.shared.is_none()
+    }
+
     pub(crate) fn write<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
         self.with_writer(|db| {
             self.writes.fetch_add(1, Ordering::SeqCst);
@@ -51,15 +65,16 @@ impl Database {
         })
     }
 
-    /// Runs `operation` on a snapshot, which blocks writers only if hosts share the archive.
+    /// Runs `operation` on a snapshot, which blocks writers only if hosts share the directory.
     pub(crate) fn read<T>(&self, operation: impl Fn(&Connection) -> Result<T>) -> Result<T> {
-        if self.directory.is_none() {
+        if self.is_in_memory() {
             return self.with_writer(operation);
         }
         let mut reader = self.readers.lock().pop();
         let result = self.run(&mut reader, |db| db.transact(Deferred, &operation));
         let mut readers = self.readers.lock();
-        if readers.len() < MAX_IDLE_READERS {
+        let limit = if self.shared.is_some() { MAX_IDLE_SHARED_READERS } else { MAX_IDLE_READERS };
+        if readers.len() < limit {
             readers.extend(reader);
         }
         result
@@ -80,21 +95,23 @@ impl Database {
         operation: impl Fn(&Connection) -> Result<T>,
     ) -> Result<T> {
         let root = self.directory.as_deref();
-        let db = match slot.take().filter(Connection::is_current) {
-            Some(db) => slot.insert(db),
-            None => slot.insert(Connection::open(root)?),
+        let db = match (slot.take().filter(|db| db.is_reusable() && db.is_current()), &self.shared)
+        {
+            (Some(db), _) => slot.insert(db),
+            (None, Some(storage)) => slot.insert(Connection::open_postgres(storage)?),
+            (None, None) => slot.insert(Connection::open(root)?),
         };
         let result = db.run(&operation);
         self.skipped_jobs.lock().extend(db.skipped_jobs.take());
         let generation = db.generation.clone();
-        slot.take_if(|db| db.is_exclusive);
+        slot.take_if(|db| !db.is_reusable());
         match (result, root, &generation) {
             (Err(Error::Damaged(cause)), Some(root), Some(generation)) => {
                 let lock = directory::lock(root)?;
                 salvage::replace(generation, &cause)?;
                 drop(lock);
                 let result = slot.insert(Connection::open(Some(root))?).run(operation);
-                slot.take_if(|db| db.is_exclusive);
+                slot.take_if(|db| !db.is_reusable());
                 result
             }
             (result, ..) => result,
@@ -105,7 +122,8 @@ impl Database {
     pub(crate) fn sync(&self) -> Result<()> {
         let needed = self.writes.load(Ordering::SeqCst);
         let mut synced = self.synced_writes.lock();
-        if *synced < needed {
+        // PostgreSQL syncs each commit.
+        if *synced < needed && self.shared.is_none() {
             let covered = self.writes.load(Ordering::SeqCst);
             // The writer's turn comes after a commit that is in progress.
             sync_file(self.with_writer(|db| Ok(locate_wal(db)))?)?;

@@ -2,7 +2,9 @@
 
 use std::io;
 
+use piecework_telemetry::format_error_chain;
 use rusqlite::{ErrorCode, ffi::SQLITE_IOERR_SHMSIZE};
+use tokio_postgres::error::SqlState;
 
 /// The result of an archive operation.
 pub type Result<T> = std::result::Result<T, Error>;
@@ -19,6 +21,9 @@ pub enum Error {
     /// An argument is malformed. Do not retry.
     #[error("{0}")]
     Invalid(String),
+    /// The Job was settled after the [`Fence`](crate::Fence) of a report. Check the report again.
+    #[error("the Job changed while the report was checked; try again")]
+    Outdated,
     /// The database is corrupt. The next call uses a new one.
     #[error("the history archive is damaged: {0}")]
     Damaged(String),
@@ -28,7 +33,7 @@ pub enum Error {
     /// The disk has no room. A later call can succeed.
     #[error("the disk of the history archive is full; free some space")]
     Full,
-    /// The disk is failing or busy. A later call can succeed.
+    /// The disk, database or bucket is failing or busy. A later call can succeed.
     #[error("the history archive is unavailable: {0}")]
     Unavailable(String),
 }
@@ -56,9 +61,27 @@ impl From<rusqlite::Error> for Error {
                 Error::Full
             }
             (_, FromSqlConversionFailure(..) | InvalidColumnType(..)) => Error::InvalidRow(message),
-            // SQLite's JSON operators have no error code of their own.
-            _ if message.contains("malformed JSON") => Error::InvalidRow(message),
             _ => Error::Unavailable(message),
         }
+    }
+}
+
+impl From<tokio_postgres::Error> for Error {
+    fn from(error: tokio_postgres::Error) -> Self {
+        // The details of a database error can quote a user's row.
+        let cause = error.as_db_error().map(|cause| cause.message().to_owned());
+        let message = format!("PostgreSQL: {}", cause.unwrap_or(format_error_chain(&error)));
+        match error.code() {
+            Some(&SqlState::DISK_FULL) => Error::Full,
+            // A key is too long for an index. That must not hold up other Jobs.
+            Some(&SqlState::PROGRAM_LIMIT_EXCEEDED) => Error::InvalidRow(message),
+            _ => Error::Unavailable(message),
+        }
+    }
+}
+
+impl From<piecework_content::Error> for Error {
+    fn from(error: piecework_content::Error) -> Self {
+        Error::Unavailable(error.to_string())
     }
 }

@@ -13,11 +13,8 @@ use piecework_api::{
 use piecework_logs::{Stream, read_last_lines};
 
 use crate::{
-    Archive, PageRequest, Result, Scope,
-    connection::{Connection, Json},
-    error_line, outputs,
-    query::build_page,
-    records,
+    Archive, PageRequest, Result, Scope, connection::Connection, error_line, outputs,
+    query::build_page, records, sql::Json,
 };
 
 const MAX_GROUPS_PER_PAGE: usize = 50;
@@ -126,13 +123,21 @@ pub(crate) fn list(
 
 /// Returns when each container of each index with failures last succeeded, in microseconds.
 fn find_last_successes(db: &Connection, job: i64) -> Result<BTreeMap<(Option<u32>, String), i64>> {
-    let sql = "SELECT item, container, max(finished) FROM attempts INDEXED BY attempts_in_order
-        WHERE job = ?1 AND item IN (SELECT item FROM attempts INDEXED BY failed_attempts
-            WHERE job = ?1 AND failed = 1 AND item >= 0)
-        AND NOT failed AND json_valid(attempt) AND attempt ->> 'exitCode' = 0
-        AND attempt ->> 'interrupted' IS NOT 1 GROUP BY item, container";
-    let rows = db.query_all(sql, [job], |row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))?;
-    Ok(rows.into_iter().collect())
+    let sql = "SELECT attempt FROM attempts INDEXED BY attempts_in_order
+        WHERE job = ?1 AND failed = 0 AND item IN (SELECT item FROM attempts
+            INDEXED BY failed_attempts WHERE job = ?1 AND failed = 1 AND item >= 0)";
+    let mut successes = BTreeMap::new();
+    db.for_each(sql, [job], |row| {
+        if let Ok(Json::<Attempt>(attempt)) = row.get(0)
+            && attempt.exit_code == Some(0)
+            && !attempt.interrupted
+        {
+            let last = successes.entry((attempt.index, attempt.container)).or_insert(i64::MIN);
+            *last = attempt.finished_at.as_microsecond().max(*last);
+        }
+        Ok(())
+    })?;
+    Ok(successes)
 }
 
 fn collect_groups(
@@ -151,16 +156,16 @@ fn collect_groups(
         normalized: BTreeMap::new(),
     };
     let successes = find_last_successes(db, job)?;
-    let mut statement = db.sqlite.prepare_cached(
-        "SELECT attempt FROM attempts INDEXED BY failed_attempts WHERE job = ? AND failed = 1
-         ORDER BY item",
-    )?;
+    let sql = "SELECT attempt FROM attempts INDEXED BY failed_attempts WHERE job = ? AND failed = 1
+        ORDER BY item, started, seq";
     let mut groups = BTreeMap::<_, FailureGroup>::new();
-    for row in statement.query_map([job], |row| row.get::<_, Json<Attempt>>(0))? {
-        let Some(Json(attempt)) = db.skip_undecodable(job, row)? else { continue };
+    db.for_each(sql, [job], |row| {
+        let Some(Json::<Attempt>(attempt)) = db.skip_undecodable(job, row.get(0))? else {
+            return Ok(());
+        };
         let success = successes.get(&(attempt.index, attempt.container.clone()));
         if success.is_some_and(|&time| time >= attempt.finished_at.as_microsecond()) {
-            continue;
+            return Ok(());
         }
         let (cause, error_line) = causes.read(&attempt);
         let group = groups.entry((attempt.reason.clone(), attempt.exit_code, cause)).or_default();
@@ -174,7 +179,8 @@ fn collect_groups(
             ..FailureGroup::default()
         };
         merge(group, single);
-    }
+        Ok(())
+    })?;
     let mut groups = merge_rare_lines(groups);
     let working = if groups.is_empty() { BTreeSet::new() } else { find_working_places(db, job)? };
     for group in &mut groups {
@@ -227,10 +233,10 @@ fn merge_rare_lines(
 
 /// Returns the nodes and devices of the latest successes.
 fn find_working_places(db: &Connection, job: i64) -> Result<BTreeSet<(String, Vec<String>)>> {
-    let sql = "SELECT attempt FROM attempts WHERE job = ? AND NOT failed
+    let sql = "SELECT attempt FROM attempts WHERE job = ? AND failed = 0
         ORDER BY finished DESC LIMIT ?";
     let rows =
-        db.query_all(sql, [job, SAMPLED_SUCCESSES], |row| Ok(row.get::<_, Json<Attempt>>(0).ok()))?;
+        db.query_all(sql, (job, SAMPLED_SUCCESSES), |row| Ok(row.get::<Json<Attempt>>(0).ok()))?;
     let attempts = rows.into_iter().flatten().map(|Json(attempt)| attempt);
     Ok(attempts
         .filter(|attempt| attempt.has_succeeded() && attempt.container_role == ContainerRole::Main)

@@ -11,9 +11,10 @@ use piecework_api::{
 
 use crate::{
     Archive, MAX_PAGE_ITEMS, PageRequest, Result, attempts,
-    connection::{Connection, Json, compress},
+    connection::{Connection, compress},
     outputs,
     records::{self, JobRow},
+    sql::Json,
 };
 
 /// A position in the change sequence of one archive. The default is the start of any archive.
@@ -27,10 +28,13 @@ pub struct Cursor {
 impl Cursor {
     /// Returns the last position of an archive.
     pub(crate) fn read_end(db: &Connection) -> Result<Self> {
-        let end = db.query_first("SELECT id, seq FROM archive", [], |row| {
-            Ok(Cursor { archive: row.get(0)?, seq: row.get(1)? })
-        })?;
-        Ok(end.unwrap_or_default())
+        Self::read(db, "SELECT id, seq FROM archive")
+    }
+
+    pub(crate) fn read(db: &Connection, sql: &str) -> Result<Self> {
+        let row = db.query_first(sql, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
+        let (archive, seq) = row.unwrap_or_default();
+        Ok(Cursor { archive, seq })
     }
 
     /// Returns whether an archive that ends here has everything up to `other`.
@@ -99,12 +103,12 @@ impl Archive {
             let mut after = if end.includes(cursor) { cursor.seq } else { 0 };
             if after == 0 {
                 let sql = "SELECT coalesce(min(+seq) - 1, ?) FROM attempts WHERE job = ?";
-                after = db.query_value(sql, [end.seq, job])?;
+                after = db.query_value(sql, (end.seq, job))?;
             }
             let changes: Vec<(i64, u32)> = db.query_all(
-                "SELECT seq, max(item, 0) FROM attempts WHERE seq > ? AND +job = ?
-                 ORDER BY seq LIMIT ?",
-                [after, job, MAX_PAGE_ITEMS as i64 + 1],
+                "SELECT seq, CASE WHEN item < 0 THEN 0 ELSE item END FROM attempts
+                 WHERE seq > ? AND +job = ? ORDER BY seq LIMIT ?",
+                (after, job, MAX_PAGE_ITEMS as i64 + 1),
                 |row| Ok((row.get(0)?, row.get(1)?)),
             )?;
             let mut page = RowPage::default();
@@ -124,14 +128,17 @@ impl Archive {
 
     /// Returns the items that have a successful attempt of their main container.
     pub fn summarize_items(&self, job_uid: &str) -> Result<ItemSummary> {
-        self.database.read_durable(|db| summarize(db, records::load(db, job_uid)?.id))
+        self.database.read_durable(|db| {
+            let job = records::load(db, job_uid)?.id;
+            summarize(db, job, &outputs::list_damaged(db, job)?)
+        })
     }
 }
 
-pub(crate) fn summarize(db: &Connection, job: i64) -> Result<ItemSummary> {
+/// `damaged` has the positions of the attempts whose output is missing.
+pub(crate) fn summarize(db: &Connection, job: i64, damaged: &BTreeSet<i64>) -> Result<ItemSummary> {
     let (mut succeeded, mut whole) = (Vec::new(), Vec::new());
-    let damaged = outputs::list_damaged(db, job)?;
-    db.query_all("SELECT attempt, seq FROM attempts WHERE job = ? AND NOT failed", [job], |row| {
+    db.for_each("SELECT attempt, seq FROM attempts WHERE job = ? AND failed = 0", [job], |row| {
         if let Ok(Json::<Attempt>(attempt)) = row.get(0)
             && attempt.container_role == ContainerRole::Main
             && attempt.has_succeeded()
@@ -166,5 +173,5 @@ pub(crate) fn count_successes(db: &Connection, row: &mut JobRow) -> Result<()> {
     status["succeeded"] = count.into();
     row.snapshot.record.totals.succeeded_items = count;
     let data = compress(manifest.to_string().as_bytes())?;
-    db.execute("REPLACE INTO manifests VALUES (?, ?)", (row.id, data)).map(drop)
+    records::write_manifest(db, row.id, &data)
 }

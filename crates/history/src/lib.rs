@@ -1,7 +1,8 @@
 //! The archive of Jobs, their attempts and their output (docs/spec/history.md, ADR 0044).
 //!
-//! An [`Archive`] is a SQLite database plus one file per large output. Its methods block, read no
-//! clock and start no threads. Several threads and processes can use one directory at once.
+//! An [`Archive`] is a SQLite database plus one file per large output, or a PostgreSQL database
+//! plus a bucket (ADR 0070). Its methods block, read no clock and start no threads. Several threads
+//! and processes can use one archive at once.
 //!
 //! Writes are idempotent. A write survives the death of the process as soon as it returns, and a
 //! power failure after the next [`Archive::sync`].
@@ -10,22 +11,28 @@ mod archive;
 mod attempts;
 mod backup;
 mod connection;
+mod copy;
 mod database;
 mod directory;
 mod error;
 mod error_line;
 mod failures;
+mod fence;
 mod inputs;
 mod items;
 mod lock;
+mod objects;
 mod outputs;
 mod owner;
+mod postgres;
 mod query;
 mod records;
 mod removal;
 mod retention;
 mod runs;
 mod salvage;
+mod shared;
+mod sql;
 mod statistics;
 #[cfg(test)]
 mod tests;
@@ -38,6 +45,7 @@ pub use backup::{
     restore_content,
 };
 pub use error::{Error, Result};
+pub use fence::Fence;
 pub use items::Cursor;
 pub use lock::try_lock_file;
 pub use outputs::{OutputReader, OutputWriter};
@@ -46,4 +54,5 @@ pub use query::{
     RecordQuery, Scope,
 };
 pub use retention::{LeaseRequest, Retention, RetentionOverrides};
+pub use shared::SharedStorage;
 pub use usage::PodCharge;

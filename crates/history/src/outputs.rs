@@ -1,7 +1,7 @@
 //! Compressed output: small ones in the database, large ones in files with random names.
 //!
 //! A file is locked while it is written, and synced before a row refers to it. An unlocked file
-//! without a row is therefore an orphan.
+//! without a row is therefore an orphan. A shared archive moves the file to its bucket instead.
 
 use std::{
     collections::BTreeSet,
@@ -14,11 +14,11 @@ use piecework_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
 use tempfile::NamedTempFile;
 
 use crate::{
-    Archive, AttemptSource, Error, Result, attempts,
+    Archive, AttemptSource, Error, Fence, Result, attempts,
     connection::Connection,
     database::Database,
     directory::{ignore_missing, measure_free_space},
-    lock, records,
+    lock, objects, records,
 };
 
 const FILE_NAME_LENGTH: usize = 20;
@@ -28,7 +28,7 @@ const RESERVED_BYTES: u64 = 8 << 20;
 const RESERVE_FACTOR: u64 = 16;
 
 /// Reads the zstd frames of an output.
-pub type OutputReader = Box<dyn Read + Send + Sync>;
+pub type OutputReader = Box<dyn Read + Send>;
 
 pub(crate) enum Content<'a> {
     Inline(&'a [u8]),
@@ -49,7 +49,10 @@ impl Content<'_> {
 pub struct OutputWriter {
     archive: Archive,
     job_uid: String,
+    max_bytes: u64,
     is_discarded: bool,
+    /// Whether `file` is synced, or in the bucket.
+    is_finished: bool,
     size: u64,
     directory: Option<PathBuf>,
     /// The data, until it needs a file.
@@ -66,7 +69,9 @@ impl OutputWriter {
         Ok(OutputWriter {
             archive: archive.clone(),
             job_uid: job_uid.to_owned(),
+            max_bytes: archive.load_limits()?.max_bytes,
             is_discarded: false,
+            is_finished: false,
             size: 0,
             directory,
             buffer: Vec::new(),
@@ -79,28 +84,59 @@ impl OutputWriter {
     /// # Errors
     ///
     /// See [`Archive`].
-    pub fn commit(mut self, mut attempt: Attempt) -> Result<()> {
+    pub fn commit(self, attempt: Attempt) -> Result<()> {
+        self.commit_fenced(attempt, Fence::default())
+    }
+
+    /// Like [`Self::commit`], unless the Job was settled after `fence`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Archive`].
+    pub fn commit_fenced(mut self, mut attempt: Attempt, fence: Fence) -> Result<()> {
+        self.finish()?;
         attempt.output_bytes = self.size;
         if self.is_discarded {
             attempt.output = OutputState::Dropped;
         }
-        let content = match self.file.as_ref().zip(self.directory.as_ref()) {
-            Some((file, directory)) => {
-                file.as_file().sync_all()?;
-                File::open(directory)?.sync_all()?;
-                Content::File { path: file.path(), size: self.size }
-            }
+        let content = match &self.file {
+            Some(file) => Content::File { path: file.path(), size: self.size },
             None => Content::Inline(&self.buffer),
         };
+        let is_shared = self.archive.is_shared();
         let stored = self.archive.database.write(|db| {
             let mut job = records::load(db, &self.job_uid)?;
+            fence.check(db, job.id)?;
             let stored =
                 attempts::upsert(db, &mut job, attempt.clone(), AttemptSource::Agent, &content)?;
+            if let Some(file) = self.file.as_ref().filter(|_| is_shared && !stored) {
+                objects::release(db, get_name(file.path()))?;
+            }
             job.save(db).map(|()| stored)
         })?;
         if let Some(file) = &mut self.file {
-            file.disable_cleanup(stored);
+            file.disable_cleanup(stored && !is_shared);
         }
+        Ok(())
+    }
+
+    /// Does the slow part of a commit in advance. Write nothing afterwards.
+    ///
+    /// # Errors
+    ///
+    /// See [`Archive`].
+    pub fn finish(&mut self) -> Result<()> {
+        let pending = self.file.as_ref().filter(|_| !self.is_finished);
+        let Some((file, directory)) = pending.zip(self.directory.as_ref()) else { return Ok(()) };
+        if let Some(storage) = &self.archive.database.shared {
+            let name = get_name(file.path());
+            self.archive.database.write(|db| objects::reserve(db, name))?;
+            objects::upload(storage, name, file.reopen()?)?;
+        } else {
+            file.as_file().sync_all()?;
+            File::open(directory)?.sync_all()?;
+        }
+        self.is_finished = true;
         Ok(())
     }
 }
@@ -110,9 +146,7 @@ impl Write for OutputWriter {
         self.size += data.len() as u64;
         match &self.directory {
             _ if self.is_discarded => {}
-            _ if self.size > self.archive.retention().max_bytes
-                && !self.archive.is_leased(&self.job_uid) =>
-            {
+            _ if self.size > self.max_bytes && !self.archive.is_leased(&self.job_uid) => {
                 self.is_discarded = true;
                 self.buffer.clear();
                 self.file = None;
@@ -165,8 +199,42 @@ fn load_attempt(
     }
 }
 
-fn resolve_file(db: &Connection, name: Option<String>) -> Option<PathBuf> {
-    Some(db.output_directory()?.join(Path::new(&name?).file_name()?))
+fn get_name(path: &Path) -> &str {
+    path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+}
+
+fn resolve_file(db: &Connection, name: &str) -> Option<PathBuf> {
+    Some(db.output_directory()?.join(Path::new(name).file_name()?))
+}
+
+/// Returns the size in bytes and a reader of a large output, if it exists.
+pub(crate) fn open_file(db: &Connection, name: &str) -> Result<Option<(u64, OutputReader)>> {
+    if let Some(storage) = db.shared_storage() {
+        return objects::open(storage, name);
+    }
+    let Some(file) = allow_missing(resolve_file(db, name).map(File::open))? else {
+        return Ok(None);
+    };
+    Ok(Some((file.metadata()?.len(), Box::new(file))))
+}
+
+fn allow_missing<T>(result: Option<io::Result<T>>) -> io::Result<Option<T>> {
+    match result.transpose() {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        other => other,
+    }
+}
+
+/// Stores a large output of another archive under its name there.
+pub(crate) fn import_file(database: &Database, name: &str, mut reader: OutputReader) -> Result<()> {
+    let directory = database.read(|db| Ok(db.output_directory()))?;
+    let directory = directory.ok_or(Error::Invalid("the archive has no files".to_owned()))?;
+    let mut file = create_file(&directory)?;
+    io::copy(&mut reader, &mut file)?;
+    if let Some(storage) = &database.shared {
+        return objects::upload(storage, name, file.reopen()?);
+    }
+    Ok(file.persist(directory.join(name)).map_err(io::Error::from)?.sync_all()?)
 }
 
 pub(crate) fn insert(
@@ -182,10 +250,13 @@ pub(crate) fn insert(
         Content::File { path, .. } => {
             // The archive may have been replaced, or the file removed before it was locked.
             fs::metadata(path)?;
-            (path.file_name().and_then(|name| name.to_str()), None)
+            if db.shared_storage().is_some() {
+                objects::adopt(db, get_name(path))?;
+            }
+            (Some(get_name(path)), None)
         }
     };
-    let row = (attempt, job, failed, content.size() as i64, file, data);
+    let row = rusqlite::params![attempt, job, failed, content.size() as i64, file, data];
     db.execute("INSERT INTO outputs VALUES (?, ?, ?, ?, ?, ?)", row).map(drop)
 }
 
@@ -194,9 +265,11 @@ pub(crate) fn insert(
 pub(crate) fn delete(db: &Connection, attempt: i64) -> Result<i64> {
     let sql = "SELECT size, file FROM outputs WHERE attempt = ?";
     let row = db.query_first(sql, [attempt], |row| Ok((row.get(0)?, row.get(1)?)))?;
-    let Some((size, file)) = row else { return Ok(0) };
-    if let Some(path) = resolve_file(db, file) {
-        ignore_missing(fs::remove_file(path))?;
+    let Some((size, file)): Option<(i64, Option<String>)> = row else { return Ok(0) };
+    match file {
+        Some(name) if db.shared_storage().is_some() => objects::release(db, &name)?,
+        Some(name) => ignore_missing(resolve_file(db, &name).map_or(Ok(()), fs::remove_file))?,
+        None => {}
     }
     db.execute("DELETE FROM outputs WHERE attempt = ?", [attempt])?;
     Ok(size)
@@ -210,14 +283,13 @@ pub(crate) fn read_inline(db: &Connection, attempt: i64) -> Result<Option<Vec<u8
 pub(crate) fn open(db: &Connection, job_uid: &str, id: &str) -> Result<(Attempt, OutputReader)> {
     let (_, attempts::AttemptRow { seq, attempt, .. }) = load_attempt(db, job_uid, id)?;
     let sql = "SELECT file, data FROM outputs WHERE attempt = ?";
-    let (file, data): (_, Option<Vec<u8>>) =
+    let (file, data): (Option<String>, Option<Vec<u8>>) =
         db.query_first(sql, [seq], |row| Ok((row.get(0)?, row.get(1)?)))?.unwrap_or_default();
-    let Some(path) = resolve_file(db, file) else {
+    let Some(name) = file else {
         return Ok((attempt, Box::new(io::Cursor::new(data.unwrap_or_default()))));
     };
-    match File::open(path) {
-        Ok(file) if file.metadata()?.len() == attempt.output_bytes => Ok((attempt, Box::new(file))),
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+    match open_file(db, &name)? {
+        Some((size, reader)) if size == attempt.output_bytes => Ok((attempt, reader)),
         _ => Ok((Attempt { output: OutputState::Lost, ..attempt }, Box::new(io::empty()))),
     }
 }
@@ -225,33 +297,43 @@ pub(crate) fn open(db: &Connection, job_uid: &str, id: &str) -> Result<(Attempt,
 /// Returns the attempts of a Job whose output file is missing or has another size.
 pub(crate) fn list_damaged(db: &Connection, job: i64) -> Result<BTreeSet<i64>> {
     let sql = "SELECT attempt, size, file FROM outputs WHERE job = ? AND file IS NOT NULL";
-    let rows: Vec<(i64, i64, Option<String>)> = db.query_all(sql, [job], |row| row.try_into())?;
+    let rows = db.query_all(sql, [job], |row| Ok(((row.get(0)?, row.get(1)?), row.get(2)?)))?;
+    let (expected, names): (Vec<(i64, i64)>, Vec<String>) = rows.into_iter().unzip();
+    let measure_file = |name: &String| {
+        let metadata = allow_missing(resolve_file(db, name).map(fs::metadata))?;
+        Ok(metadata.map(|metadata| metadata.len()))
+    };
+    let sizes = match db.shared_storage() {
+        Some(storage) => objects::measure(storage, &names)?,
+        None => names.iter().map(measure_file).collect::<Result<_>>()?,
+    };
     let mut damaged = BTreeSet::new();
-    for (attempt, size, file) in rows {
-        match resolve_file(db, file).map(fs::metadata) {
-            Some(Ok(found)) if found.len() == size.unsigned_abs() => {}
-            Some(Err(error)) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
-            _ => {
-                damaged.insert(attempt);
-            }
+    for ((attempt, size), found) in expected.into_iter().zip(sizes) {
+        if found != Some(size.unsigned_abs()) {
+            damaged.insert(attempt);
         }
     }
     Ok(damaged)
 }
 
-/// Returns the names of the files that a database refers to.
-pub(crate) fn list_files(sqlite: &rusqlite::Connection) -> Result<Vec<String>> {
-    let sql = "SELECT DISTINCT file FROM outputs
-        WHERE file IS NOT NULL AND file GLOB '*.zst' AND file NOT GLOB '*[^A-Za-z0-9.]*'";
-    let mut statement = sqlite.prepare(sql)?;
-    Ok(statement.query_map([], |row| row.get(0))?.collect::<rusqlite::Result<_>>()?)
+/// Returns the names of the files that a database refers to, without those that damage has garbled.
+pub(crate) fn list_files(db: &Connection) -> Result<Vec<String>> {
+    let sql = "SELECT DISTINCT file FROM outputs WHERE file IS NOT NULL";
+    let names = db.query_all(sql, [], |row| Ok(row.get::<String>(0).unwrap_or_default()))?;
+    let is_valid = |name: &String| {
+        let stem = name.strip_suffix(".zst");
+        stem.is_some_and(|stem| stem.bytes().all(|byte| byte.is_ascii_alphanumeric()))
+    };
+    Ok(names.into_iter().filter(is_valid).collect())
 }
 
 /// Removes the files of uploads whose process died.
 pub(crate) fn remove_orphans(database: &Database) -> Result<()> {
     let Some(directory) = database.read(|db| Ok(db.output_directory()))? else { return Ok(()) };
-    let is_referenced =
-        |db: &Connection, name: &str| db.exists("SELECT 1 FROM outputs WHERE file = ?", [name]);
+    let is_referenced = |db: &Connection, name: &str| -> Result<bool> {
+        Ok(database.shared.is_none()
+            && db.exists("SELECT 1 FROM outputs WHERE file = ?", [name])?)
+    };
     let candidates = database.read(|db| {
         let mut names = Vec::new();
         for entry in fs::read_dir(&directory)? {

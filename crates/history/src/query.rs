@@ -50,8 +50,8 @@ impl Scope {
 
     /// A condition on the parameters `namespace`, [`Scope::encode_uids`] and `local`.
     pub(crate) const SQL: &str = r"(?1 IS NULL OR namespace = ?1)
-         AND iif(namespace_uid IS NULL, ?3,
-         ?2 IS NULL OR namespace_uid IN (SELECT value FROM json_each(?2)))";
+         AND CASE WHEN namespace_uid IS NULL THEN ?3 = 1
+         ELSE ?2 IS NULL OR namespace_uid IN (SELECT value FROM json_each(?2)) END";
 
     pub(crate) fn encode_uids(&self) -> Option<String> {
         self.namespace_uids.as_deref().map(|uids| serde_json::Value::from(uids).to_string())

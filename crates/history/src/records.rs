@@ -1,23 +1,27 @@
 //! Job records.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use jiff::Timestamp;
 use piecework_api::history::{DroppedData, JobOutcome, JobRecord, JobTotals, Page};
-use rusqlite::{Row, params};
+use rusqlite::params;
+use serde_json::json;
 
 use crate::{
     Error, JobSnapshot, Origin, RecordQuery, Result, RetentionOverrides, Scope,
-    connection::{Connection, Json, compress},
+    connection::{Connection, compress},
     items,
     query::build_page,
     removal,
+    sql::{Json, Row},
 };
 
 const SELECT: &str = "SELECT id, attempt_bytes, snapshot, created, recorded FROM jobs";
 const NEWEST_FIRST: &str = "created DESC, recorded DESC, id DESC";
+const SNAPSHOT: (&str, &str, &str) = ("jobs", "snapshot", "id");
 /// The expression of the index `scheduled_runs`.
-const CRON_JOB: &str = "iif(json_valid(snapshot), snapshot ->> '$.record.cronJob', NULL)";
+pub(crate) const CRON_JOB: &str =
+    "iif(json_valid(snapshot), snapshot ->> '$.record.cronJob', NULL)";
 
 /// A record without its manifest.
 pub(crate) struct JobRow {
@@ -51,17 +55,19 @@ impl JobRow {
         if !self.new_successes.is_empty() {
             items::count_successes(db, self)?;
         }
-        let sql = "UPDATE jobs SET attempt_bytes = ?,
-            snapshot = json_patch(json_remove(snapshot, '$.record.metadata.labels',
-                '$.record.finishedAt', '$.record.cronJob', '$.record.failureReason',
-                '$.record.controller', '$.record.failedItems', '$.record.totals.items'), ?)
-            WHERE id = ?";
-        db.execute(sql, (self.attempt_bytes, Json(&self.snapshot), self.id)).map(drop)
+        let removal = json!({"record": {
+            "metadata": {"labels": null}, "finishedAt": null, "cronJob": null,
+            "failureReason": null, "controller": null, "failedItems": null,
+            "totals": {"items": null},
+        }});
+        db.patch_json(SNAPSHOT, self.id, &[removal, json!(self.snapshot)])?;
+        let sql = "UPDATE jobs SET attempt_bytes = ? WHERE id = ?";
+        db.execute(sql, (self.attempt_bytes, self.id)).map(drop)
     }
 }
 
 pub(crate) fn load(db: &Connection, uid: &str) -> Result<JobRow> {
-    let sql = format!("{SELECT} WHERE uid = ? AND NOT removed");
+    let sql = format!("{SELECT} WHERE uid = ? AND removed = 0");
     match db.query_first(&sql, [uid], JobRow::decode)? {
         Some(job) => Ok(job),
         None if removal::is_removed(db, uid)? => Err(Error::Gone(uid.to_owned())),
@@ -70,13 +76,19 @@ pub(crate) fn load(db: &Connection, uid: &str) -> Result<JobRow> {
 }
 
 pub(crate) fn load_by_id(db: &Connection, id: i64) -> Result<Option<JobRow>> {
-    let sql = format!("{SELECT} WHERE id = ? AND NOT removed");
+    let sql = format!("{SELECT} WHERE id = ? AND removed = 0");
     Ok(db.skip_undecodable(id, db.query_first(&sql, [id], JobRow::decode))?.flatten())
 }
 
 /// Returns the compressed JSON of the Job.
 pub(crate) fn read_manifest(db: &Connection, id: i64) -> Result<Option<Vec<u8>>> {
     db.query_first("SELECT data FROM manifests WHERE job = ?", [id], |row| row.get(0))
+}
+
+pub(crate) fn write_manifest(db: &Connection, id: i64, compressed: &[u8]) -> Result<()> {
+    let sql = "INSERT INTO manifests VALUES (?, ?)
+        ON CONFLICT (job) DO UPDATE SET data = excluded.data";
+    db.execute(sql, (id, compressed)).map(drop)
 }
 
 pub(crate) fn decode_manifest(compressed: &[u8]) -> io::Result<serde_json::Value> {
@@ -88,8 +100,8 @@ pub(crate) fn visit_documents(
     namespace: Option<(&str, Option<&str>)>,
     visit: &mut dyn FnMut(&str, &[u8]),
 ) -> Result<()> {
-    let sql = "SELECT id, uid FROM jobs WHERE NOT removed
-        AND (?1 IS NULL OR (namespace = ?1 AND namespace_uid IS ?2))";
+    let sql = "SELECT id, uid FROM jobs WHERE removed = 0
+        AND (?1 IS NULL OR (namespace = ?1 AND namespace_uid IS NOT DISTINCT FROM ?2))";
     let jobs: Vec<(i64, String)> =
         db.query_all(sql, namespace.unzip(), |row| Ok((row.get(0)?, row.get(1)?)))?;
     for (id, uid) in jobs {
@@ -97,8 +109,8 @@ pub(crate) fn visit_documents(
             Some(manifest) => visit(&uid, &zstd::decode_all(manifest.as_slice())?),
             None => visit(&uid, &[]),
         }
-        db.query_all("SELECT attempt FROM attempts WHERE job = ?", [id], |row| {
-            visit(&uid, row.get_ref(0)?.as_bytes()?);
+        db.for_each("SELECT attempt FROM attempts WHERE job = ?", [id], |row| {
+            visit(&uid, row.get_ref(0)?.as_bytes().map_err(rusqlite::Error::from)?);
             Ok(())
         })?;
     }
@@ -123,9 +135,9 @@ pub(crate) fn upsert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) ->
 
 /// Saves the limits of a `piecework run` in one of its records.
 pub(crate) fn set_limits(db: &Connection, uid: &str, limits: RetentionOverrides) -> Result<()> {
-    let sql = "UPDATE jobs SET snapshot = json_set(snapshot, '$.limits', json(?))
-        WHERE uid = ? AND run IS NOT NULL";
-    db.execute(sql, (Json(limits), uid)).map(drop)
+    let sql = "SELECT id FROM jobs WHERE uid = ? AND run IS NOT NULL";
+    let Some(id) = db.query_first(sql, [uid], |row| row.get(0))? else { return Ok(()) };
+    db.patch_json(SNAPSHOT, id, &[json!({"limits": limits})])
 }
 
 /// Combines `new`, whose manifest is passed separately, with the stored state.
@@ -151,7 +163,7 @@ pub(crate) fn merge(
             ..new.record.clone()
         };
         if let Some(manifest) = manifest {
-            db.execute("REPLACE INTO manifests VALUES (?, ?)", (job.id, manifest))?;
+            write_manifest(db, job.id, manifest)?;
         }
     } else if deleted_at == stored.record.deleted_at {
         return Ok(());
@@ -159,9 +171,12 @@ pub(crate) fn merge(
     stored.record.deleted_at = deleted_at;
     let ended = (stored.record.outcome != JobOutcome::Active)
         .then(|| stored.record.finished_at.or(deleted_at).unwrap_or(now).as_microsecond());
-    db.execute("UPDATE jobs SET seq = ?, ended = ? WHERE id = ?", (db.next_seq()?, ended, job.id))?;
+    // This counts as a change of the archive, but leaves the Job's fence where it is.
+    db.next_seq()?;
+    db.execute("UPDATE jobs SET ended = ? WHERE id = ?", (ended, job.id))?;
     if job.counts_successes() {
-        job.new_successes = items::summarize(db, job.id)?.list_succeeded().iter().collect();
+        let summary = items::summarize(db, job.id, &BTreeSet::new())?;
+        job.new_successes = summary.list_succeeded().iter().collect();
     }
     job.save(db)
 }
@@ -176,10 +191,14 @@ fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<Job
         Origin::Namespace(uid) => (Some(uid), None),
         Origin::Local(run) => (None, Some(run)),
     };
+    // A position is higher than every earlier ID.
+    let id = db.next_seq()?;
     db.execute(
-        "INSERT INTO jobs (seq, snapshot, uid, name, namespace, namespace_uid, run, rerun_of,
-         created, recorded) VALUES (0, '{}', ?, ?, ?, ?, ?, ?, ?, ?)",
+        "INSERT INTO jobs (id, seq, snapshot, uid, name, namespace, namespace_uid, run, rerun_of,
+         created, recorded) VALUES (?, ?, '{}', ?, ?, ?, ?, ?, ?, ?, ?)",
         params![
+            id,
+            id,
             metadata.uid,
             metadata.name,
             metadata.namespace,
@@ -193,13 +212,12 @@ fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<Job
     let mut snapshot = snapshot.clone();
     snapshot.record.totals = JobTotals::default();
     snapshot.record.dropped = DroppedData::default();
-    let id = db.sqlite.last_insert_rowid();
     Ok(JobRow { id, attempt_bytes: 0, snapshot, recorded_at: now, new_successes: Vec::new() })
 }
 
 pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Option<JobRecord>> {
     let sql = format!(
-        "SELECT id FROM jobs WHERE {} AND (uid = ?4 OR name = ?4) AND NOT removed
+        "SELECT id FROM jobs WHERE {} AND (uid = ?4 OR name = ?4) AND removed = 0
          ORDER BY uid = ?4 DESC, {NEWEST_FIRST} LIMIT 1",
         Scope::SQL
     );
@@ -215,18 +233,20 @@ pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Op
 pub(crate) fn format_list_sql(scope: &Scope, query: &RecordQuery) -> String {
     let by_name = if query.name.is_some() { "name = ?4" } else { "?4 IS NULL" };
     let by_original = if query.rerun_of.is_some() { "rerun_of = ?5" } else { "?5 IS NULL" };
-    let by_cron_job = if query.cron_job.is_some() { CRON_JOB } else { "NULL" };
+    let by_cron_job =
+        if query.cron_job.is_some() { &format!("{CRON_JOB} = ?9") } else { "?9 IS NULL" };
     let by_outcome = match query.outcome {
         Some(JobOutcome::Active) => "ended IS NULL",
         Some(_) => "ended IS NOT NULL",
-        None => "1",
+        None => "TRUE",
     };
     // Repeats the scope in a form that can use an index, unless a narrower index applies.
     let is_narrow = query.name.is_some() || query.rerun_of.is_some() || query.cron_job.is_some();
-    let by_namespace = if scope.namespace.is_some() && !is_narrow { "namespace = ?1" } else { "1" };
+    let by_namespace =
+        if scope.namespace.is_some() && !is_narrow { "namespace = ?1" } else { "TRUE" };
     format!(
         "{SELECT} WHERE {} AND {by_name} AND {by_outcome} AND {by_original} AND {by_namespace}
-         AND {by_cron_job} IS ?9 AND NOT removed AND (created, recorded, id) <= (?6, ?7, ?8)
+         AND {by_cron_job} AND removed = 0 AND (created, recorded, id) <= (?6, ?7, ?8)
          ORDER BY {NEWEST_FIRST}",
         Scope::SQL
     )
@@ -239,10 +259,10 @@ pub(crate) fn list(
     filter: &dyn Fn(&JobRecord) -> bool,
 ) -> Result<Page<JobRecord>> {
     let [created, recorded, id] = query.page.parse_position()?.unwrap_or([i64::MAX; 3]);
-    let mut statement = db.sqlite.prepare_cached(&format_list_sql(scope, query))?;
-    let mut rows = statement.query(params![
+    let uids = scope.encode_uids();
+    let params = params![
         scope.namespace,
-        scope.encode_uids(),
+        uids,
         scope.local,
         query.name,
         query.rerun_of,
@@ -250,26 +270,27 @@ pub(crate) fn list(
         recorded,
         id,
         query.cron_job
-    ])?;
+    ];
     let (mut items, mut bytes) = (Vec::new(), 0);
-    while let Some(row) = rows.next()? {
+    let next = db.find_map(&format_list_sql(scope, query), params, |row| {
         let job = match query.rerun_of {
             // Without it, the results that it has superseded would pass for the newest.
             Some(_) => Some(JobRow::decode(row)?),
             None => db.skip_undecodable(row.get(0)?, JobRow::decode(row))?,
         };
-        let Some(job) = job else { continue };
+        let Some(job) = job else { return Ok(None) };
         let record = job.snapshot.record;
         if query.outcome.is_some_and(|outcome| outcome != record.outcome) || !filter(&record) {
-            continue;
+            return Ok(None);
         }
         if query.page.is_full(items.len(), bytes) {
-            return Ok(build_page(items, Some([row.get(3)?, row.get(4)?, row.get(0)?])));
+            return Ok(Some([row.get(3)?, row.get(4)?, row.get(0)?]));
         }
         bytes += row.get_ref(2)?.as_bytes().map_or(0, <[u8]>::len);
         items.push(record);
-    }
-    Ok(build_page(items, None))
+        Ok(None)
+    })?;
+    Ok(build_page(items, next))
 }
 
 pub(crate) fn interrupt(db: &Connection, run: &str, now: Timestamp) -> Result<()> {

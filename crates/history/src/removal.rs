@@ -7,7 +7,7 @@ use std::{fs::File, time::Duration};
 
 use crate::{
     DroppedRecords, Error, Result, Scope, connection::Connection, database::Database,
-    directory::measure_free_space, outputs,
+    directory::measure_free_space, objects, outputs, records,
 };
 
 /// The most rows that one transaction deletes, so that other writers do not wait long.
@@ -30,12 +30,13 @@ pub(crate) fn is_removed(db: &Connection, uid: &str) -> Result<bool> {
 /// Hides the records of a Job or namespace UID.
 pub(crate) fn purge(db: &Connection, uid: &str) -> Result<()> {
     if !db.exists("SELECT 1 FROM purges WHERE uid = ?", [uid])? {
-        db.execute("INSERT INTO purges VALUES (?, ?)", (db.next_seq()?, uid))?;
+        let seq = db.next_seq()?;
+        db.execute("INSERT INTO purges VALUES (?, ?)", (seq, uid))?;
         let rows = db
             .execute("UPDATE jobs SET removed = 1 WHERE uid = ?1 OR namespace_uid = ?1", [uid])?
             + db.execute("DELETE FROM dropped_jobs WHERE uid = ?1 OR namespace_uid = ?1", [uid])?;
         if rows > 0 {
-            db.execute("UPDATE archive SET rebuild_after = seq", [])?;
+            db.execute("UPDATE archive SET rebuild_after = ?", [seq])?;
         }
     }
     Ok(())
@@ -43,11 +44,13 @@ pub(crate) fn purge(db: &Connection, uid: &str) -> Result<()> {
 
 /// Hides a record for retention. One that ends with its Job is no gap, so its name is not kept.
 pub(crate) fn drop_record(db: &Connection, job: i64) -> Result<()> {
+    let Some(row) = records::load_by_id(db, job)? else { return Ok(()) };
+    let name = if row.snapshot.ends_with_job { "" } else { &row.snapshot.record.metadata.name };
     db.execute(
         "INSERT INTO dropped_jobs
-         SELECT NULL, uid, iif(snapshot ->> 'ends_with_job', '', name), namespace, namespace_uid
-         FROM jobs WHERE id = ? AND NOT removed",
-        [job],
+         SELECT (SELECT coalesce(max(id), 0) + 1 FROM dropped_jobs), uid, ?, namespace,
+         namespace_uid FROM jobs WHERE id = ?",
+        (name, job),
     )?;
     db.execute(
         "DELETE FROM dropped_jobs WHERE id <= (SELECT max(id) FROM dropped_jobs) - ?",
@@ -89,6 +92,10 @@ pub(crate) fn erase(database: &Database) -> Result<()> {
     while database.with_writer(find_hidden)?.is_some() {
         database.write(delete_batch)?;
     }
+    if let Some(storage) = &database.shared {
+        // PostgreSQL vacuums by itself.
+        return objects::remove_released(database, storage);
+    }
     if let Some(directory) = database.with_writer(|db| Ok(db.output_directory()))? {
         File::open(directory)?.sync_all()?;
     }
@@ -115,20 +122,20 @@ fn rebuild_after_purge(db: &Connection) -> Result<()> {
     let bytes = db.query_value::<i64>(sql, [])?.unsigned_abs();
     let limit = MAX_REBUILD_BYTES.min(measure_free_space(&directory)? / 2);
     if bytes <= limit && find_hidden(db)?.is_none() {
-        db.sqlite.execute_batch("VACUUM")?;
+        db.execute_batch("VACUUM")?;
         db.execute("UPDATE archive SET rebuild_after = NULL WHERE rebuild_after = ?", [purge])?;
     }
     Ok(())
 }
 
 fn find_hidden(db: &Connection) -> Result<Option<i64>> {
-    db.query_first("SELECT id FROM jobs WHERE removed = 1", [], |row| row.get(0))
+    db.query_first("SELECT id FROM jobs WHERE removed = 1 LIMIT 1", [], |row| row.get(0))
 }
 
 fn delete_batch(db: &Connection) -> Result<()> {
     let Some(job) = find_hidden(db)? else { return Ok(()) };
     let sql = "SELECT seq FROM attempts WHERE job = ? ORDER BY item, started LIMIT ?";
-    let attempts: Vec<i64> = db.query_all(sql, [job, BATCH_ROWS], |row| row.get(0))?;
+    let attempts: Vec<i64> = db.query_all(sql, (job, BATCH_ROWS), |row| row.get(0))?;
     for &seq in &attempts {
         outputs::delete(db, seq)?;
         db.execute("DELETE FROM attempts WHERE seq = ?", [seq])?;

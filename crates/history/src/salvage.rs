@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The copied tables, each with its first column, by which it is sorted.
-const TABLES: [(&str, &str); 10] = [
+pub(crate) const TABLES: [(&str, &str); 10] = [
     ("jobs", "id"),
     ("manifests", "job"),
     ("inputs", "seq"),
@@ -80,11 +80,11 @@ fn copy_generation(damaged: &Generation, next: &Generation) -> Result<()> {
             is_whole &= copy_table(&source, target, table, key, last_key)?;
         }
         target.execute("UPDATE archive SET seq = ?", [last_key.unwrap_or(0)])?;
-        target.sqlite.execute_batch(CONTINUE_SEQUENCE)?;
+        target.execute_batch(CONTINUE_SEQUENCE)?;
         rebuild_records(&source, target)?;
-        Ok(target.sqlite.execute_batch(RESTORE_CONSISTENCY)?)
+        target.execute_batch(RESTORE_CONSISTENCY)
     })?;
-    for name in outputs::list_files(&target.sqlite)? {
+    for name in outputs::list_files(&target)? {
         let (from, to) = (damaged.outputs().join(&name), next.outputs().join(&name));
         ignore_missing(fs::hard_link(from, to))?;
     }
@@ -101,9 +101,10 @@ fn copy_table(
     last_key: Option<i64>,
 ) -> Result<bool> {
     let sql = format!("SELECT * FROM {table} WHERE {key} >= ? ORDER BY {key}");
-    let columns = target.sqlite.prepare(&sql)?.column_count();
+    let columns = target.sqlite()?.prepare(&sql)?.column_count();
     let Some(mut select) = skip_damage(source.prepare(&sql))? else { return Ok(false) };
     let insert = format!("INSERT OR IGNORE INTO {table} VALUES ({})", vec!["?"; columns].join(","));
+    let mut insert = target.sqlite()?.prepare(&insert)?;
     let (mut position, mut is_whole) = (0_i64, true);
     for _ in 0..=last_key.unwrap_or(MAX_BLIND_SEEKS) {
         let mut rows = select.query([position])?;
@@ -117,7 +118,7 @@ fn copy_table(
                 (0..columns).map(|column| row.get_ref(column).map(ToSqlOutput::Borrowed)).collect();
             match (row.get::<_, i64>(0), values) {
                 (Ok(found), Ok(values)) if last_key.is_none_or(|last| found <= last) => {
-                    is_whole &= target.execute(&insert, params_from_iter(values))? == 1;
+                    is_whole &= insert.execute(params_from_iter(values))? == 1;
                     position = position.max(found);
                 }
                 _ => is_whole = false,
@@ -145,7 +146,7 @@ fn skip_damage<T>(result: rusqlite::Result<T>) -> Result<Option<T>> {
 /// Recreates lost records from their manifests, so that their attempts stay reachable.
 fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result<()> {
     let sql = "SELECT job FROM manifests WHERE job NOT IN (SELECT id FROM jobs)";
-    for id in target.query_all(sql, [], |row| row.get::<_, i64>(0))? {
+    for id in target.query_all(sql, [], |row| row.get::<i64>(0))? {
         let manifest = target.skip_undecodable(id, records::read_manifest(target, id))?.flatten();
         let Some(record) = manifest.as_deref().and_then(summarize_manifest) else { continue };
         // The index has a copy of the column. Without it, only administrators see the record.

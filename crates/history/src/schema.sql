@@ -8,6 +8,7 @@ CREATE TABLE archive (
 
 CREATE TABLE jobs (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
+    -- When the record was added or last settled.
     seq INTEGER NOT NULL UNIQUE,
     uid TEXT NOT NULL UNIQUE,
     name TEXT NOT NULL,

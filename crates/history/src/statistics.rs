@@ -12,11 +12,7 @@ use piecework_api::{
 };
 
 use crate::{
-    Result,
-    attempts::hash_id,
-    connection::{Connection, Json},
-    database::Database,
-    records,
+    Result, attempts::hash_id, connection::Connection, database::Database, records, sql::Json,
 };
 
 const MAX_CACHED_JOBS: usize = 16;
@@ -68,15 +64,17 @@ impl Progress {
         } else {
             "INDEXED BY attempts_in_order"
         };
-        let mut statement = db.sqlite.prepare_cached(&format!(
-            "SELECT attempt FROM attempts {index} WHERE job = ? AND seq > ? AND from_agent"
-        ))?;
-        for row in statement.query_map([job.id, self.seq], |row| row.get::<_, Json<Attempt>>(0))? {
-            let Some(Json(attempt)) = db.skip_undecodable(job.id, row)? else { continue };
-            if self.counted.insert(hash_id(&attempt.id())) {
+        let sql = format!(
+            "SELECT attempt FROM attempts {index} WHERE job = ? AND seq > ? AND from_agent = 1"
+        );
+        db.for_each(&sql, (job.id, self.seq), |row| {
+            if let Some(Json::<Attempt>(attempt)) = db.skip_undecodable(job.id, row.get(0))?
+                && self.counted.insert(hash_id(&attempt.id()))
+            {
                 self.builder.add(&attempt);
             }
-        }
+            Ok(())
+        })?;
         self.seq = seq;
         Ok(self.builder.build())
     }

@@ -4,11 +4,7 @@
 
 use piecework_api::history::Attempt;
 
-use crate::{
-    JobSnapshot, Result, Scope,
-    connection::{Connection, Json},
-    database::Database,
-};
+use crate::{JobSnapshot, Result, Scope, connection::Connection, database::Database, sql::Json};
 
 /// Returns up to five names of Jobs in which reads have skipped a row.
 pub(crate) fn list_skipped(
@@ -22,19 +18,19 @@ pub(crate) fn list_skipped(
     }
     let sql = format!(
         "SELECT DISTINCT name FROM jobs WHERE {} AND (?4 IS NULL OR ?4 IN (uid, name))
-         AND jobs.id IN (SELECT value FROM json_each(?5)) AND NOT removed LIMIT 5",
+         AND jobs.id IN (SELECT CAST(value AS BIGINT) FROM json_each(?5)) AND removed = 0 LIMIT 5",
         Scope::SQL
     );
     let (uids, jobs) = (scope.encode_uids(), Json(jobs));
-    let params = (&scope.namespace, &uids, scope.local, reference, &jobs);
+    let params = rusqlite::params![scope.namespace, uids, scope.local, reference, jobs];
     database.read(|db| db.query_all(&sql, params, |row| row.get(0)))
 }
 
 /// Returns the UIDs of the undecodable records in `scope`.
 pub(crate) fn list_records(db: &Connection, scope: &Scope) -> Result<Vec<String>> {
-    let sql = format!("SELECT uid, snapshot FROM jobs WHERE {} AND NOT removed", Scope::SQL);
+    let sql = format!("SELECT uid, snapshot FROM jobs WHERE {} AND removed = 0", Scope::SQL);
     let uids = db.query_all(&sql, (&scope.namespace, scope.encode_uids(), scope.local), |row| {
-        row.get::<_, Json<JobSnapshot>>(1).is_err().then(|| row.get::<_, String>(0)).transpose()
+        row.get::<Json<JobSnapshot>>(1).is_err().then(|| row.get::<String>(0)).transpose()
     })?;
     Ok(uids.into_iter().flatten().collect())
 }
@@ -42,5 +38,5 @@ pub(crate) fn list_records(db: &Connection, scope: &Scope) -> Result<Vec<String>
 /// Returns whether a record has undecodable attempts.
 pub(crate) fn has_attempts(db: &Connection, job: i64) -> Result<bool> {
     let sql = "SELECT attempt FROM attempts WHERE job = ?";
-    Ok(db.query_all(sql, [job], |row| Ok(row.get::<_, Json<Attempt>>(0).is_err()))?.contains(&true))
+    Ok(db.find_map(sql, [job], |row| Ok(row.get::<Json<Attempt>>(0).err()))?.is_some())
 }

@@ -5,12 +5,12 @@ use piecework_api::{
     history::Attempt,
     usage::{HOUR_SECONDS, ReportBuilder, UsageReport, UsageRow, charge_attempt},
 };
+use rusqlite::params;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Archive, Error, JobSnapshot, Origin, Result,
-    attempts::hash_id,
-    connection::{Connection, Json},
+    Archive, Error, JobSnapshot, Origin, Result, attempts::hash_id, connection::Connection,
+    sql::Json,
 };
 
 pub(crate) const TABLES: &str = include_str!("usage.sql");
@@ -39,7 +39,7 @@ impl Archive {
         self.database.write(|db| {
             ensure_tables(db)?;
             for charge in charges {
-                let sql = "INSERT OR IGNORE INTO charged_pods VALUES (?, ?)";
+                let sql = "INSERT INTO charged_pods VALUES (?, ?) ON CONFLICT DO NOTHING";
                 if db.execute(sql, (db.next_seq()?, hash_id(&charge.uid)))? == 1 {
                     add(db, series, &charge.usage)?;
                 }
@@ -68,15 +68,18 @@ impl Archive {
                     report.add(&charge.usage);
                 }
             }
-            let mut statement = db.sqlite.prepare_cached(
-                "SELECT total FROM usage WHERE hour > ? AND (? = 1 OR series != ?) AND copied = 0",
+            let sql = "SELECT total FROM usage
+                WHERE hour > ? AND (? = 1 OR series != ?) AND copied = 0 ORDER BY hour, series";
+            db.for_each(
+                sql,
+                (since.as_second() - HOUR_SECONDS, with_local, LOCAL_SERIES),
+                |row| {
+                    if let Some(Json(total)) = skip_invalid(row.get(0).map_err(Error::from))? {
+                        report.add(&total);
+                    }
+                    Ok(())
+                },
             )?;
-            let params = (since.as_second() - HOUR_SECONDS, with_local, LOCAL_SERIES);
-            for row in statement.query_map(params, |row| row.get(0))? {
-                if let Some(Json(total)) = skip_invalid(row.map(Some).map_err(Error::from))? {
-                    report.add(&total);
-                }
-            }
             Ok(report.finish())
         })
     }
@@ -100,18 +103,15 @@ fn add(db: &Connection, series: &str, usage: &UsageRow) -> Result<()> {
         if let Some(Json(stored)) = skip_invalid(db.query_first(find, key, |row| row.get(0)))? {
             total.absorb(&stored);
         }
-        let row = (db.next_seq()?, hour, series, &total.namespace, &total.user, Json(&total));
-        db.execute(save, row)?;
+        let seq = db.next_seq()?;
+        db.execute(save, params![seq, hour, series, total.namespace, total.user, Json(&total)])?;
     }
     Ok(())
 }
 
 /// Creates the tables if the disk was full when the archive was opened.
 fn ensure_tables(db: &Connection) -> Result<()> {
-    if db.exists("SELECT 1 FROM charged_pods WHERE 0", []).is_err() {
-        db.sqlite.execute_batch(TABLES)?;
-    }
-    Ok(())
+    db.ensure_table("charged_pods", TABLES)
 }
 
 /// Keeps one garbled total from blocking reports and the recording of attempts.

@@ -5,13 +5,13 @@ CREATE TABLE IF NOT EXISTS usage (
     hour INTEGER NOT NULL,
     series TEXT NOT NULL,
     namespace TEXT NOT NULL,
-    user TEXT NOT NULL,
+    "user" TEXT NOT NULL,
     -- Always 0. Other rows come from earlier versions, and repeat what these add up to.
     copied INTEGER NOT NULL,
     -- How many charges `total` includes.
     charges INTEGER NOT NULL,
     total TEXT NOT NULL,
-    UNIQUE (hour, series, namespace, user, copied)
+    UNIQUE (hour, series, namespace, "user", copied)
 );
 
 -- Hashes of the UIDs of the Pods that were charged last.

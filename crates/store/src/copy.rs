@@ -39,6 +39,17 @@ pub struct CopySummary {
 /// Returns [`Error::Copy`] if `to` is not empty, if either store is an incomplete copy, or if
 /// either is modified during the copy. Errors from the stores are passed on.
 pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<CopySummary, Error> {
+    let summary = copy_snapshot(from, to).await?;
+    verify(from, summary.revision, to).await?;
+    Ok(summary)
+}
+
+/// Like [`copy`], for a source that is in use. It copies one revision, and compares nothing.
+///
+/// # Errors
+///
+/// Fails like [`copy`], or if the source compacts that revision meanwhile.
+pub async fn copy_snapshot(from: &dyn Store, to: &dyn Store) -> Result<CopySummary, Error> {
     check_complete(from).await?;
     check_complete(to).await?;
     if !to.list("", None, 1, None).await?.entries.is_empty() {
@@ -76,7 +87,6 @@ pub async fn copy(from: &dyn Store, to: &dyn Store) -> Result<CopySummary, Error
             break;
         }
     }
-    verify(from, revision, to).await?;
     Ok(CopySummary { entries, revision })
 }
 

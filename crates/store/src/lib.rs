@@ -59,7 +59,7 @@ mod watchers;
 #[cfg(test)]
 mod tests;
 
-pub use copy::{CopySummary, check_complete, copy, mark_complete};
+pub use copy::{CopySummary, check_complete, copy, copy_snapshot, mark_complete};
 pub use embedded::{CommitMode, DATABASE_FILE, EmbeddedOptions, EmbeddedStore, HISTORY_AGE};
 pub use error::{BackupError, CopyError, Error};
 pub use etcd::{EtcdOptions, EtcdStore, with_read_scope};

@@ -58,6 +58,10 @@ Examples:
   piecework store copy --from embedded:/var/lib/piecework --to etcd=http://127.0.0.1:2379
   piecework store copy --from etcd=http://127.0.0.1:2379 --to embedded:/srv/piecework";
 
+pub const STORE_COPY_HISTORY: &str = "\
+Examples:
+  piecework store copy-history --history-database postgresql://db/jobs --content-store s3://jobs";
+
 pub const STORE_BACKUP: &str = "\
 Examples:
   piecework store backup /backups/piecework-$(date +%F).db

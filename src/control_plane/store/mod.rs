@@ -83,6 +83,7 @@ impl StoreOptions {
         Ok(match &self.store {
             StoreChoice::Embedded => {
                 let etcd_flags = [
+                    ("--history-database", self.history_database.is_some()),
                     ("--etcd-ca", self.etcd.etcd_ca.is_some()),
                     ("--etcd-cert", self.etcd.etcd_cert.is_some()),
                     (

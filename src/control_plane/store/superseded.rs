@@ -39,7 +39,7 @@ pub fn ensure_not_marked(state_dir: &Path) -> anyhow::Result<()> {
     if marker.try_exists().with_context(|| format!("failed to check for {}", marker.display()))? {
         bail!(
             "the embedded store in {} is stale because its server has switched to etcd (use \
-             --store, or `etcdctl snapshot save` for backups); to use it anyway, remove {}",
+             --store); to use it anyway, remove {}",
             state_dir.display(),
             marker.display()
         );

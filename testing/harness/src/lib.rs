@@ -21,6 +21,7 @@
 //! [`run_with`].
 
 mod port;
+mod postgres;
 mod requirement;
 
 use std::{env, panic, thread};
@@ -30,6 +31,7 @@ pub use inventory;
 use libtest_mimic::{Arguments, Trial};
 pub use piecework_harness_macros::host_test;
 pub use port::reserve_port;
+pub use postgres::Postgres;
 pub use requirement::Requirement;
 
 /// A test that [`host_test`] has registered.

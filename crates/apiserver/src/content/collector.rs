@@ -176,8 +176,9 @@ impl Content {
         for directory in self.own.list_children().await? {
             repositories.push((directory.clone(), self.open_repository(&directory)));
         }
-        // A server also purges and expires the records of runs.
-        if self.options.mode == HistoryMode::Server {
+        // A server also purges and expires the records of runs, unless its archive is elsewhere.
+        let is_shared = self.history.as_ref().is_some_and(|own| own.executor.archive.is_shared());
+        if self.options.mode == HistoryMode::Server && !is_shared {
             let local = self.options.directory.child(LOCAL);
             for directory in local.list_children().await? {
                 let repository = Repository::new(local.child(&directory), None);

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use piecework_api::{history::AttemptEntry, meta};
-use piecework_history::{AttemptSource, Origin};
+use piecework_history::{AttemptSource, Fence, Origin};
 use piecework_json::Value;
 use piecework_store::Revision;
 use serde::Serialize;
@@ -195,7 +195,9 @@ impl History {
             }
             Recording::Attempts { namespace, job_name, job_uid, entries } => {
                 let (entries, source) = (entries.clone(), AttemptSource::PodStatus);
-                self.record_attempts(namespace, job_uid, entries, source, Some(job_name)).await
+                let fence = Fence::default();
+                self.record_attempts(namespace, job_uid, entries, source, Some(job_name), fence)
+                    .await
             }
             Recording::Input(config_map) => self.record_owned_input(config_map).await,
         }

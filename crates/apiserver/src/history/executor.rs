@@ -185,6 +185,7 @@ impl ArchiveExecutor {
             // After a 410, an agent would discard a result that another version could store.
             Error::InvalidRow(_) => Status::failure(422, "Invalid", message).into(),
             Error::Invalid(_) => Status::bad_request(message).into(),
+            Error::Outdated => Status::unavailable(message).into(),
             Error::Full => {
                 self.count_failure(pool, &message);
                 Status::failure(507, "InsufficientStorage", message).into()

@@ -12,7 +12,7 @@ use piecework_api::{
     meta,
     owner::GroupKind,
 };
-use piecework_history::{AttemptSource, Error};
+use piecework_history::{AttemptSource, Error, Fence};
 use piecework_json::{
     Projection::{self, All, AllBut, Nothing, Only},
     Value,
@@ -183,6 +183,7 @@ impl History {
         mut entries: Vec<AttemptEntry>,
         source: AttemptSource,
         job_name: Option<&str>,
+        fence: Fence,
     ) -> ApiResult<()> {
         let origin = self.resolve_origin(namespace).await?;
         entries.iter_mut().for_each(|entry| self.normalize(&mut entry.attempt));
@@ -196,7 +197,7 @@ impl History {
                 if job.origin != origin || job.record.metadata.namespace != namespace {
                     return Err(Error::Gone(uid));
                 }
-                archive.record_attempts(&uid, &entries, source)
+                archive.record_fenced_attempts(&uid, &entries, source, fence)
             })
         };
         let result = write(entries.clone()).await;

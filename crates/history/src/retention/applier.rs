@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use piecework_api::{history::JobOutcome, sweep::Continuation};
+use serde::Deserialize;
 
 use super::{
-    Retention, leases,
+    Retention, RetentionOverrides, leases,
     policy::{self, JobUsage, Loss},
 };
 use crate::{
     JobSnapshot, Result, attempts,
-    connection::{Connection, Json},
+    connection::Connection,
     database::Database,
     records,
     removal::{self, BATCH_ROWS},
+    sql::Json,
     undecodable,
 };
 
@@ -27,11 +29,24 @@ const RECORD_BYTES: &str = "400 + octet_length(snapshot) + attempt_bytes
 /// The most outputs that one transaction drops. Erasing them takes as much space in the WAL.
 const BATCH_OUTPUTS: usize = 16;
 
+/// What a snapshot of a `piecework run` can have in addition.
+#[derive(Deserialize)]
+pub(super) struct OwnLimits {
+    #[serde(default)]
+    pub(super) limits: RetentionOverrides,
+}
+
 pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) -> Result<()> {
     let ((mut jobs, actual), generation) =
         database.read(|db| Ok((measure_candidates(db, retention, now)?, db.generation.clone())))?;
+    let has_expired = |time| retention.has_expired(time, true, now);
     if let Some(generation) = generation {
-        generation.expire_damage(|time| retention.has_expired(time, true, now))?;
+        generation.expire_damage(has_expired)?;
+    } else if let Some(time) = database.read(Connection::find_last_loss)?
+        && has_expired(time)
+    {
+        let sql = "UPDATE settings SET lost_at = NULL WHERE lost_at = ?";
+        database.write(|db| db.execute(sql, [time.as_microsecond()]))?;
     }
     policy::plan(&mut jobs, retention, actual, now);
     let mut removable = Vec::new();
@@ -45,7 +60,7 @@ pub(crate) fn apply(database: &Database, retention: &Retention, now: Timestamp) 
         }
     }
     removable.sort_by_key(|job| (job.number, job.id));
-    let is_kept = "SELECT 1 FROM jobs WHERE id = ? AND NOT removed";
+    let is_kept = "SELECT 1 FROM jobs WHERE id = ? AND removed = 0";
     for jobs in removable.chunks(BATCH_ROWS as usize) {
         database.write(|db| {
             for job in jobs {
@@ -84,8 +99,8 @@ fn measure_candidates(
     let actual = measure_files(db)?;
     let has_room =
         actual.is_some_and(|bytes| bytes + EMPTY_DATABASE_BYTES < retention.max_bytes / 4);
-    let with_own_limits = r#"SELECT 1 FROM jobs WHERE snapshot GLOB '*"limits"*'
-        OR snapshot GLOB '*"ends_with_job"*'"#;
+    let with_own_limits = r#"SELECT 1 FROM jobs WHERE snapshot LIKE '%"limits"%'
+        OR snapshot LIKE '%"ends_with_job"%'"#;
     if !has_room || db.exists(with_own_limits, [])? {
         return Ok((measure_jobs(db, None, now)?, actual));
     }
@@ -97,12 +112,11 @@ fn measure_candidates(
 /// selects the sweeps that had ended by then, or that have such a record without items.
 fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Result<Vec<JobUsage>> {
     let sql = format!(
-        r#"SELECT id, ended, snapshot, {RECORD_BYTES},
-            (SELECT coalesce(sum(size), 0) FROM outputs WHERE job = jobs.id), run,
-            coalesce(iif(json_valid(snapshot), snapshot -> 'limits', NULL), '{{}}')
-        FROM jobs WHERE NOT removed AND (?1 IS NULL OR coalesce(rerun_of, uid) IN (
+        r#"SELECT id, ended, snapshot, CAST({RECORD_BYTES} AS BIGINT),
+            (SELECT CAST(coalesce(sum(size), 0) AS BIGINT) FROM outputs WHERE job = jobs.id), run
+        FROM jobs WHERE removed = 0 AND (?1 IS NULL OR coalesce(rerun_of, uid) IN (
             SELECT coalesce(rerun_of, uid) FROM jobs WHERE ended <= ?1
-                AND (snapshot GLOB '*"items":0*' OR namespace || coalesce(rerun_of, uid) NOT IN (
+                AND (snapshot LIKE '%"items":0%' OR namespace || coalesce(rerun_of, uid) NOT IN (
                     SELECT namespace || rerun_of FROM jobs
                     WHERE rerun_of IS NOT NULL AND (ended IS NULL OR ended > ?1)))))"#
     );
@@ -110,10 +124,10 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
         let Ok(Json(JobSnapshot { record, ends_with_job, .. })) = row.get(2) else {
             return Ok(None);
         };
-        let Ok(Json(limits)) = row.get(6) else { return Ok(None) };
+        let Ok(Json(OwnLimits { limits })) = row.get(2) else { return Ok(None) };
         let ended: Option<i64> = row.get(1)?;
         let run: Option<String> = row.get(5)?;
-        let output_bytes = row.get::<_, i64>(4)?.unsigned_abs();
+        let output_bytes = row.get::<i64>(4)?.unsigned_abs();
         Ok(Some(JobUsage {
             id: row.get(0)?,
             number: Continuation::from_record(&record).number,
@@ -129,29 +143,34 @@ fn measure_jobs(db: &Connection, ended_by: Option<i64>, now: Timestamp) -> Resul
             ends_with_job,
             is_incomplete: record.dropped.outputs + record.dropped.attempts > 0,
             has_failures: record.outcome == JobOutcome::Failed || record.totals.failed_attempts > 0,
-            fixed_bytes: row.get::<_, i64>(3)?.unsigned_abs().saturating_sub(output_bytes),
+            fixed_bytes: row.get::<i64>(3)?.unsigned_abs().saturating_sub(output_bytes),
             output_bytes,
             ..JobUsage::default()
         }))
     })?;
     let mut jobs: Vec<JobUsage> = jobs.into_iter().flatten().collect();
+    let leased = leases::list_jobs(db, now)?;
     for job in &mut jobs {
-        job.is_leased = !leases::list(db, job.id, now)?.is_empty();
+        job.is_leased = leased.contains(&job.id);
     }
     Ok(jobs)
 }
 
 pub(crate) fn measure_namespaces(db: &Connection) -> Result<BTreeMap<String, u64>> {
     let sql = format!(
-        "SELECT namespace_uid, sum({RECORD_BYTES}) FROM jobs
-         WHERE NOT removed AND namespace_uid IS NOT NULL GROUP BY namespace_uid"
+        "SELECT namespace_uid, CAST(sum({RECORD_BYTES}) AS BIGINT) FROM jobs
+         WHERE removed = 0 AND namespace_uid IS NOT NULL GROUP BY namespace_uid"
     );
-    let sizes: Vec<(String, i64)> = db.query_all(&sql, [], |row| row.try_into())?;
+    let sizes: Vec<(String, i64)> = db.query_all(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)))?;
     Ok(sizes.into_iter().map(|(uid, bytes)| (uid, bytes.unsigned_abs())).collect())
 }
 
-/// Returns the size of all records on disk, or `None` while that includes removed ones.
+/// Returns the size of all records on disk, or `None` while that includes removed ones, as it
+/// always may in PostgreSQL.
 fn measure_files(db: &Connection) -> Result<Option<u64>> {
+    if db.shared_storage().is_some() {
+        return Ok(None);
+    }
     let sql = "SELECT (page_count - freelist_count) * page_size
             + (SELECT coalesce(sum(size), 0) FROM outputs WHERE file IS NOT NULL)
         FROM pragma_page_count, pragma_freelist_count, pragma_page_size
@@ -163,10 +182,10 @@ fn measure_files(db: &Connection) -> Result<Option<u64>> {
 /// Reduces a Job's output to its planned size. It keeps that of failures first, then the smallest.
 fn shrink(database: &Database, job: &JobUsage, now: Timestamp) -> Result<()> {
     let sql = "SELECT attempt FROM (SELECT attempt, size,
-            sum(size) OVER (ORDER BY size > ?2, NOT failed, size, attempt DESC) AS kept
-            FROM outputs WHERE job = ?1)
+            sum(size) OVER (ORDER BY size > ?2, failed DESC, size, attempt DESC) AS kept
+            FROM outputs WHERE job = ?1) AS ranked
         WHERE kept > ?2 ORDER BY size DESC";
-    let params = [job.id, job.output_bytes as i64];
+    let params = (job.id, job.output_bytes as i64);
     let attempts = database.read(|db| db.query_all(sql, params, |row| row.get(0)))?;
     if drop_outputs(database, job.id, &attempts, None, now)? {
         log_loss(job, "output");

@@ -1,13 +1,15 @@
 //! The leases with which readers keep retention away from a Job (spec/history.md 6).
 
+use std::collections::BTreeSet;
+
 use jiff::{SignedDuration, Timestamp};
 use piecework_api::{history::RecordMetadata, items::ItemIndexes};
 use serde::Deserialize;
 
-use super::applier::drop_outputs;
+use super::applier::{OwnLimits, drop_outputs};
 use crate::{
     Archive, Error, Result, Scope, connection::Connection, directory::measure_free_space, records,
-    removal,
+    removal, sql::Json,
 };
 
 const MAX_SECONDS: u64 = 3600;
@@ -19,7 +21,7 @@ const SMALL_JOB_BYTES: u64 = 4 << 20;
 const MIN_FREE_BYTES: u64 = 32 << 20;
 const MAX_FREE_BYTES: u64 = 2 << 30;
 /// The first lease creates the table, so that an archive without it works on a full disk.
-const TABLE: &str = "CREATE TABLE IF NOT EXISTS leases
+pub(crate) const TABLE: &str = "CREATE TABLE IF NOT EXISTS leases
     (job INTEGER, reader TEXT, expires INTEGER NOT NULL, PRIMARY KEY (job, reader)) WITHOUT ROWID";
 
 /// Starts, renews or ends the lease of one reader.
@@ -57,15 +59,17 @@ impl Archive {
             text => text.parse().map_err(|error| Error::Invalid(format!("delivered: {error}")))?,
         };
         let sql = format!(
-            "SELECT id, attempt_bytes, snapshot ->> '$.limits.maxBytes' FROM jobs
-             WHERE {} AND uid = ?4 AND NOT removed",
+            "SELECT id, attempt_bytes, snapshot FROM jobs
+             WHERE {} AND uid = ?4 AND removed = 0",
             Scope::SQL
         );
         let params = (&scope.namespace, &scope.encode_uids(), scope.local, job_uid);
-        let row = self.database.read(|db| db.query_first(&sql, params, |row| row.try_into()))?;
-        let (job, bytes, limit): (i64, i64, Option<i64>) =
+        let row = self.database.read(|db| {
+            db.query_first(&sql, params, |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
+        })?;
+        let (job, bytes, Json(OwnLimits { limits })): (i64, i64, _) =
             row.ok_or_else(|| Error::NotFound(format!("Job {job_uid}")))?;
-        let limit = limit.map_or(self.retention().max_bytes, i64::unsigned_abs);
+        let limit = limits.apply(self.load_limits()?).max_bytes;
         let limit = if request.is_over_budget { limit.min(SMALL_JOB_BYTES) } else { limit };
         let disk = self.database.directory.as_deref().map(measure_free_space).transpose()?;
         let free = disk.unwrap_or(u64::MAX);
@@ -95,9 +99,11 @@ impl Archive {
             return Ok(());
         }
         self.database.write(|db| {
-            db.sqlite.execute_batch(TABLE)?;
+            db.ensure_table("leases", TABLE)?;
             let row = (job, &request.reader, (now + duration).as_microsecond());
-            db.execute("REPLACE INTO leases VALUES (?, ?, ?)", row)?;
+            let sql = "INSERT INTO leases VALUES (?, ?, ?)
+                ON CONFLICT (job, reader) DO UPDATE SET expires = excluded.expires";
+            db.execute(sql, row)?;
             db.execute("DELETE FROM leases WHERE expires <= ?", [now.as_microsecond()])?;
             if list(db, job, now)?.len() > MAX_LEASES_PER_JOB {
                 let message = format!("the Job has {MAX_LEASES_PER_JOB} readers; try again later");
@@ -117,8 +123,9 @@ impl Archive {
         // The largest outputs are files, whose removal needs no free space.
         let sql = "SELECT seq, item FROM outputs JOIN attempts ON seq = outputs.attempt
             WHERE outputs.job = ? AND item >= 0 ORDER BY size DESC";
-        let mut stored: Vec<(i64, u32)> =
-            self.database.read(|db| db.query_all(sql, [job], |row| row.try_into()))?;
+        let mut stored: Vec<(i64, u32)> = self
+            .database
+            .read(|db| db.query_all(sql, [job], |row| Ok((row.get(0)?, row.get(1)?))))?;
         stored.retain(|(_, item)| delivered.contains(*item));
         let seqs: Vec<i64> = stored.into_iter().map(|(seq, _)| seq).collect();
         let before = self.database.read(|db| records::load_by_id(db, job))?;
@@ -142,11 +149,20 @@ fn is_short_of_room(bytes: u64, limit: u64, free: u64) -> bool {
 
 /// Returns the readers whose lease on a Job lasts beyond `time`.
 pub(super) fn list(db: &Connection, job: i64, time: Timestamp) -> Result<Vec<String>> {
-    if !db.exists("SELECT 1 FROM sqlite_schema WHERE name = 'leases'", [])? {
+    if !db.has_table("leases")? {
         return Ok(Vec::new());
     }
     let sql = "SELECT reader FROM leases WHERE job = ? AND expires > ?";
-    db.query_all(sql, [job, time.as_microsecond()], |row| row.get(0))
+    db.query_all(sql, (job, time.as_microsecond()), |row| row.get(0))
+}
+
+/// Returns the Jobs with a lease that lasts beyond `time`.
+pub(super) fn list_jobs(db: &Connection, time: Timestamp) -> Result<BTreeSet<i64>> {
+    if !db.has_table("leases")? {
+        return Ok(BTreeSet::new());
+    }
+    let sql = "SELECT job FROM leases WHERE expires > ?";
+    Ok(db.query_all(sql, [time.as_microsecond()], |row| row.get(0))?.into_iter().collect())
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::{io, path::Path, time::Duration};
 
 pub(crate) use applier::{apply, measure_namespaces};
 pub use leases::LeaseRequest;
+pub(crate) use leases::TABLE as LEASES;
 use piecework_fs::private;
 use serde::{Deserialize, Serialize};
 

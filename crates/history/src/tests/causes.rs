@@ -8,7 +8,7 @@ fn fail(index: u32, error: &str) -> AttemptEntry {
 }
 
 fn list_groups(attempts: impl IntoIterator<Item = AttemptEntry>) -> Vec<FailureGroup> {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     add(&archive, "a", attempts);
     archive.list_failures("a", &PageRequest::default()).unwrap().items
 }

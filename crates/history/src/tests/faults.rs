@@ -159,11 +159,13 @@ fn undecodable_rows_are_skipped_reported_and_kept() {
 
 #[test]
 fn updates_keep_the_fields_of_a_newer_version() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     archive.record_job(&job("a", JobOutcome::Active), NOW).unwrap();
-    let sql = "UPDATE jobs SET snapshot = json_set(snapshot, '$.record.totals.joules', 7)";
-    archive.database.write(|db| db.execute(sql, [])).unwrap();
+    let select = "SELECT snapshot FROM jobs";
+    edit_json(&archive, select, "UPDATE jobs SET snapshot = ?", |json| {
+        json["record"]["totals"]["joules"] = 7.into();
+    });
     add(&archive, "a", [attempt(0, false, b"")]);
-    let sql = "SELECT snapshot ->> '$.record.totals.joules' FROM jobs";
-    assert_eq!(archive.database.read(|db| db.query_value::<i64>(sql, [])).unwrap(), 7);
+    let stored: String = archive.database.read(|db| db.query_value(select, [])).unwrap();
+    assert!(stored.contains(r#""joules":7"#), "{stored}");
 }

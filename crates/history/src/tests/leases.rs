@@ -16,7 +16,7 @@ fn a_lease_binds_other_processes_for_at_most_an_hour() {
     start_upload(&archive, "a", 0, &[7; LARGE]).commit().unwrap();
     delete(&archive, "a");
     let limits = Retention { max_age: std::time::Duration::ZERO, ..archive.retention() };
-    let other = Archive::open(directory.path(), limits);
+    let other = reopen(&directory, limits);
     other.maintain(Timestamp::from_second(3599).unwrap()).unwrap();
     assert_eq!(read_output(&archive, "a", 0).1.len(), LARGE);
     other.maintain(Timestamp::from_second(3600).unwrap()).unwrap();
@@ -48,9 +48,12 @@ fn leases_are_bounded_and_early_renewals_write_nothing() {
     add(&archive, "a", []);
     let granted = (0..70).filter(|reader| lease(&archive, &reader.to_string(), 60, "").is_ok());
     assert_eq!(granted.count(), 64);
-    archive.database.with_writer(|db| db.execute("PRAGMA query_only = ON", [])).unwrap();
-    lease(&archive, "0", 100, "0-9").unwrap();
-    lease(&archive, "0", 120, "0-9").unwrap_err();
+    let renew = |seconds| -> i64 {
+        lease(&archive, "0", seconds, "0-9").unwrap();
+        let sql = "SELECT expires / 1000000 FROM leases WHERE reader = '0'";
+        archive.database.read(|db| db.query_value(sql, [])).unwrap()
+    };
+    assert_eq!([100, 120].map(renew), [60, 120]);
 }
 
 #[test]

@@ -1,10 +1,13 @@
 //! Tests of the public interface, and their fixtures.
+//!
+//! Tests that use `open` or `create` also run on PostgreSQL. Those in `SQLITE_ONLY` do not.
 
 mod backups;
 mod causes;
 mod faults;
 mod formats;
 mod leases;
+mod postgres;
 mod reading;
 mod recording;
 mod removal;
@@ -27,10 +30,58 @@ use crate::*;
 const NOW: Timestamp = Timestamp::UNIX_EPOCH;
 const LARGE: usize = 100_000;
 
+/// Parts of the names of tests that depend on SQLite or on a local directory, or only repeat
+/// queries thousands of times.
+const SQLITE_ONLY: [&str; 16] = [
+    "size_does_not_grow",
+    "tests::backups::",
+    "tests::formats::",
+    "tests::postgres::",
+    "tests::sharing::",
+    "damaged_",
+    "all_handles_follow_a_replacement",
+    "full_database_rejects_a_report",
+    "records_of_a_dead_run",
+    "limits_of_a_run",
+    "only_committed_uploads_keep_their_file",
+    "purge_erases_stale_copies",
+    "recovers_from_an_unusable_directory",
+    "adds_missing_indexes",
+    "stored_with_its_inputs_or_not_at_all",
+    "totals_survive_purge_salvage_and_restore",
+];
+
 fn open(max_bytes: u64) -> (TempDir, Archive) {
     let directory = tempfile::tempdir().unwrap();
-    let archive = Archive::open(directory.path(), Retention { max_bytes, ..Retention::default() });
+    let archive = reopen(&directory, Retention { max_bytes, ..Retention::default() });
     (directory, archive)
+}
+
+/// Returns another handle to the archive of `directory`.
+fn reopen(directory: &TempDir, limits: Retention) -> Archive {
+    match postgres::find_selected() {
+        Some(url) => postgres::connect(&url, directory).unwrap().with_limits(limits).unwrap(),
+        None => Archive::open(directory.path(), limits),
+    }
+}
+
+/// Like [`open`], but in memory for SQLite.
+fn create() -> (Option<TempDir>, Archive) {
+    if postgres::find_selected().is_none() {
+        return (None, Archive::in_memory());
+    }
+    let (directory, archive) = open(Retention::default().max_bytes);
+    (Some(directory), archive)
+}
+
+/// Edits the JSON that `select` returns, and passes it to `update`.
+fn edit_json(archive: &Archive, select: &str, update: &str, edit: impl Fn(&mut serde_json::Value)) {
+    let written = archive.database.write(|db| {
+        let sql::Json(mut json) = db.query_value(select, [])?;
+        edit(&mut json);
+        db.execute(update, [sql::Json(json)])
+    });
+    assert_eq!(written.unwrap(), 1);
 }
 
 fn job(uid: &str, outcome: JobOutcome) -> JobSnapshot {

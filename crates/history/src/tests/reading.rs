@@ -1,5 +1,7 @@
 //! Newest-first lists and statistics.
 
+use piecework_api::items::{ItemIndexes, ItemRules};
+
 use super::*;
 
 fn run_for(index: u32, seconds: i64) -> AttemptEntry {
@@ -26,7 +28,7 @@ fn list_newest(archive: &Archive, mut query: AttemptQuery) -> Vec<u32> {
 
 #[test]
 fn pages_newest_first() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     add(&archive, "a", [run_for(0, 5), run_for(1, 9), run_for(2, 5), run_for(3, 1)]);
     add(&archive, "b", [run_for(2, 7)]);
     let list = |query| list_newest(&archive, query);
@@ -39,7 +41,7 @@ fn pages_newest_first() {
 
 #[test]
 fn selects_a_range_of_indexes_in_both_orders() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     add(&archive, "a", [run_for(0, 1), run_for(1, 2), run_for(2, 3), run_for(3, 4)]);
     let query = AttemptQuery { min_index: Some(1), max_index: Some(2), ..Default::default() };
     let page = archive.list_attempts("a", &query).unwrap();
@@ -61,7 +63,7 @@ fn adds_missing_indexes_to_an_existing_archive() {
 
 #[test]
 fn runs_of_a_schedule_are_found_without_a_scan() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     for (uid, cron_job) in [("a", Some("backup")), ("b", None), ("c", Some("report"))] {
         let mut snapshot = job(uid, JobOutcome::Complete);
         snapshot.record.cron_job = cron_job.map(String::from);
@@ -70,16 +72,21 @@ fn runs_of_a_schedule_are_found_without_a_scan() {
     let query = RecordQuery { cron_job: Some("backup".into()), ..RecordQuery::default() };
     let runs = archive.list_records(&Scope::ALL, &query, |_| true).unwrap().items;
     assert_eq!(Vec::from_iter(runs.iter().map(|run| &run.metadata.uid)), ["a"]);
+    if archive.is_shared() {
+        return;
+    }
     let sql =
         format!("EXPLAIN QUERY PLAN {}", crate::records::format_list_sql(&Scope::ALL, &query));
-    let plan = archive.database.read(|db| db.query_all(&sql, [0; 9], |row| row.get(3)));
+    let plan = archive
+        .database
+        .read(|db| db.query_all(&sql, &[&0 as &dyn rusqlite::ToSql; 9][..], |row| row.get(3)));
     let plan: Vec<String> = plan.unwrap();
     assert!(plan[0].starts_with("SEARCH jobs USING INDEX scheduled_runs"), "{plan:?}");
 }
 
 #[test]
 fn statistics_read_and_count_each_attempt_once() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let summarize = || {
         let container = archive.get_statistics("a").unwrap().containers.remove(0);
         container.duration_seconds.map(|duration| (duration.count, duration.max)).unwrap()
@@ -88,12 +95,56 @@ fn statistics_read_and_count_each_attempt_once() {
     assert_eq!(summarize(), (2, 2.0));
 
     // This row would count as another attempt if it were read again.
-    let sql = "UPDATE attempts SET attempt = json_set(attempt, '$.restart', 9) WHERE item = 0";
-    archive.database.write(|db| db.execute(sql, [])).unwrap();
+    let update = "UPDATE attempts SET attempt = ? WHERE item = 0";
+    edit_json(&archive, "SELECT attempt FROM attempts WHERE item = 0", update, |json| {
+        json["restart"] = 9.into();
+    });
     add(&archive, "a", [run_for(1, 2), run_for(2, 3), attempt(3, true, b"never started")]);
     add(&archive, "b", [run_for(4, 60)]);
     assert_eq!(summarize(), (3, 3.0));
 
     archive.purge(&["a".into()]).unwrap();
     assert!(archive.get_statistics("a").is_err());
+}
+
+#[test]
+fn items_are_read_by_index_and_as_they_arrive() {
+    let (_directory, archive) = open(u64::MAX);
+    let manifest = serde_json::json!({
+        "spec": {"completionMode": "Indexed", "completions": 2000, "template": {}},
+    });
+    let rules = ItemRules::new(serde_json::from_value(manifest).unwrap(), true);
+    let read_changes = |cursor: &Cursor| archive.list_changed_items("a", &rules, cursor).unwrap();
+    add(&archive, "a", (0..300).map(|index| run_for(index * 2, 1)));
+    let (rows, cursor, has_more) = read_changes(&Cursor::default());
+    assert_eq!((rows.len(), has_more), (300, false));
+    assert_eq!(archive.list_attempts("a", &AttemptQuery::default()).unwrap().items.len(), 300);
+
+    let mut upload = start_upload(&archive, "a", 1, &[7; LARGE]);
+    upload.1.exit_code = Some(0);
+    upload.commit().unwrap();
+    assert_eq!(Vec::from_iter(read_changes(&cursor).0.iter().map(|row| row.index)), [1]);
+    assert_eq!(archive.list_items("a", &rules, &"0-2".parse().unwrap()).unwrap().len(), 3);
+    let whole: ItemIndexes = archive.summarize_items("a").unwrap().whole.parse().unwrap();
+    assert!(whole.contains(1) && whole.len() == 301, "{whole}");
+    assert_eq!(archive.list_pod_attempts("a", "uid-2").unwrap().len(), 1);
+    let mut documents = 0;
+    archive.visit_documents(Some(("default", Some("ns"))), |_, _| documents += 1).unwrap();
+    assert_eq!(documents, 302);
+}
+
+#[test]
+fn text_with_nul_bytes_is_stored_and_searched() {
+    let (_directory, archive) = create();
+    let mut snapshot = job("a", JobOutcome::Failed);
+    (snapshot.record.command, snapshot.record.cron_job) = (Some("\0".into()), Some("c".into()));
+    archive.record_job(&snapshot, NOW).unwrap();
+    let mut entry = attempt(0, true, b"\0");
+    (entry.attempt.message, entry.attempt.pod) = ("a\0b".into(), "p\0".into());
+    add(&archive, "a", [entry]);
+    let query = AttemptQuery { pod: Some("p\0".into()), ..AttemptQuery::default() };
+    assert_eq!(archive.list_attempts("a", &query).unwrap().items[0].attempt.message, "a\0b");
+    let query = RecordQuery { cron_job: Some("c".into()), ..RecordQuery::default() };
+    assert_eq!(archive.list_records(&Scope::ALL, &query, |_| true).unwrap().items.len(), 1);
+    assert_eq!(archive.find_record(&Scope::ALL, "a\0").unwrap(), None);
 }

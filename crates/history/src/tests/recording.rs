@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn record_never_returns_to_an_older_state() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let mut stale = job("a", JobOutcome::Active);
     archive.record_job(&stale, NOW).unwrap();
     add(&archive, "a", []);
@@ -20,7 +20,7 @@ fn record_never_returns_to_an_older_state() {
 
 #[test]
 fn scope_hides_other_namespace_uids_and_local_records() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let namespace = |uid: &str| Origin::Namespace(uid.into());
     for (uid, origin) in
         [("a", namespace("old")), ("b", namespace("new")), ("c", Origin::Local("run".into()))]
@@ -41,7 +41,7 @@ fn scope_hides_other_namespace_uids_and_local_records() {
 
 #[test]
 fn report_replaces_a_placeholder_and_is_counted_once() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     add(&archive, "a", []);
     let mut placeholder = [attempt(1, true, b"")];
     placeholder[0].attempt.output = OutputState::Unreported;
@@ -60,7 +60,7 @@ fn report_replaces_a_placeholder_and_is_counted_once() {
 
 #[test]
 fn attempts_are_filtered_and_paged_by_index() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     add(&archive, "a", (0..6).rev().map(|index| attempt(index, index % 2 == 1, b"x")));
     let list = |query: &AttemptQuery| {
         let page = archive.list_attempts("a", query).unwrap();
@@ -83,7 +83,7 @@ fn attempts_are_filtered_and_paged_by_index() {
 
 #[test]
 fn failure_groups_omit_indexes_that_later_succeeded() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let output = connection::compress(b"2026-01-01T00:00:00.000000000Z stderr F bad\n").unwrap();
     let runs = [(0, 0, 1), (0, 1, 0), (1, 0, 2), (1, 1, 2), (2, 0, 2), (3, 0, 1)];
     let attempts = runs.map(|(index, restart, code)| {
@@ -101,7 +101,7 @@ fn failure_groups_omit_indexes_that_later_succeeded() {
 #[test]
 fn concurrent_handles_keep_exact_totals() {
     let directory = tempfile::tempdir().unwrap();
-    let open = || Archive::open(directory.path(), Retention::default());
+    let open = || reopen(&directory, Retention::default());
     std::thread::scope(|scope| {
         for start in [0, 25, 50, 75] {
             scope.spawn(move || {
@@ -126,7 +126,7 @@ fn read_in_progress_does_not_block_writes() {
 
 #[test]
 fn attempts_of_an_index_are_listed_by_start() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let time = |second: i64| Timestamp::from_second(second).unwrap();
     let runs = [("unstarted", None, 4), ("short", Some(2), 3), ("long", Some(1), 9)];
     let attempts = runs.map(|(container, start, end)| {
@@ -147,7 +147,7 @@ fn attempts_of_an_index_are_listed_by_start() {
 
 #[test]
 fn an_interrupted_command_counts_each_recorded_success_once() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let origin = Origin::Local("run".into());
     let mut snapshot = JobSnapshot { origin, ..job("a", JobOutcome::Active) };
     snapshot.record.succeeds_once = true;
@@ -182,7 +182,7 @@ fn an_interrupted_command_counts_each_recorded_success_once() {
 
 #[test]
 fn a_record_is_stored_with_its_inputs_or_not_at_all() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let execute = |sql: &str| archive.database.with_writer(|db| db.execute(sql, [])).unwrap();
     let snapshot = job("a", JobOutcome::Complete);
     let write = || archive.record_job_with_inputs(&snapshot, [(0, "lines".to_owned())], NOW);

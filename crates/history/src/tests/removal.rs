@@ -6,14 +6,16 @@ use super::*;
 fn purge_erases_the_bytes_and_refuses_new_reports() {
     let (directory, archive) = open(u64::MAX);
     let contains = |text| String::from_utf8_lossy(&read_tree(directory.path())).contains(text);
-    for index in 0..600 {
-        add(&archive, "a", [attempt(index, false, b"classified")]);
-        add(&archive, "b", [attempt(index, false, b"public")]);
+    for start in (0..600).step_by(10) {
+        add(&archive, "a", (start..start + 10).map(|index| attempt(index, false, b"classified")));
+        add(&archive, "b", [attempt(start, false, b"public")]);
     }
     start_upload(&archive, "a", 999, &b"classified".repeat(LARGE)).commit().unwrap();
-    assert!(contains("classified") && contains("name-a"));
+    // The rows of a shared archive are not in the directory.
+    let has_rows = !archive.is_shared();
+    assert_eq!(["classified", "name-a"].map(contains), [true, has_rows]);
     archive.purge(&["a".into()]).unwrap();
-    assert_eq!(["classified", "name-a", "public"].map(contains), [false, false, true]);
+    assert_eq!(["classified", "name-a", "public"].map(contains), [false, false, has_rows]);
     assert!(matches!(archive.record_job(&job("a", JobOutcome::Failed), NOW), Err(Error::Gone(_))));
 
     archive.purge_namespace("ns").unwrap();
@@ -23,7 +25,7 @@ fn purge_erases_the_bytes_and_refuses_new_reports() {
 
 #[test]
 fn failures_expire_last_and_dropped_records_are_named() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     add(&archive, "good", []);
     add(&archive, "flaky", [attempt(0, true, b"")]);
     archive.record_job(&job("bad", JobOutcome::Failed), NOW).unwrap();
@@ -91,7 +93,7 @@ fn failed_output_outlives_successful_output_unless_it_cannot_fit() {
 
 #[test]
 fn the_first_snapshot_decides_whether_a_record_ends_with_its_job() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     archive.record_job(&job("earlier", JobOutcome::Active), NOW).unwrap();
     for uid in ["earlier", "deleted", "existing"] {
         let snapshot = JobSnapshot { ends_with_job: true, ..job(uid, JobOutcome::Complete) };
@@ -162,7 +164,7 @@ fn build_execution(number: u32, items: u64, day: Option<i64>) -> JobSnapshot {
 
 #[test]
 fn a_sweep_expires_with_its_newest_job_apart_from_earlier_empty_reruns() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let write = |number, items, day| {
         archive.record_job(&build_execution(number, items, day), NOW).unwrap();
     };
@@ -184,7 +186,7 @@ fn a_sweep_expires_with_its_newest_job_apart_from_earlier_empty_reruns() {
 
 #[test]
 fn records_that_end_with_their_jobs_stay_until_the_whole_sweep_is_deleted() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     for (number, day, kept) in [(1, None, 1), (0, Some(0), 2), (1, Some(0), 0)] {
         let snapshot = JobSnapshot { ends_with_job: true, ..build_execution(number, 1, day) };
         archive.record_job(&snapshot, NOW).unwrap();

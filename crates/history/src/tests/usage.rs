@@ -34,7 +34,7 @@ fn sum(archive: &Archive, since: i64, running: &[PodCharge]) -> [f64; 2] {
 
 #[test]
 fn repeated_charges_count_once_and_are_split_at_the_start() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     for output in [OutputState::Unreported, OutputState::Complete, OutputState::Complete] {
         let mut entry = measured(0);
         entry.attempt.output = output;
@@ -63,7 +63,7 @@ fn totals_survive_purge_salvage_and_restore() {
 
 #[test]
 fn size_does_not_grow_with_the_number_of_pods() {
-    let archive = Archive::in_memory();
+    let (_directory, archive) = create();
     let pods = Vec::from_iter((0..4500).map(|number| pod(&number.to_string())));
     archive.charge_pods(true, &pods).unwrap();
     let sql = "SELECT (SELECT count(*) FROM usage) + (SELECT count(*) FROM charged_pods)";

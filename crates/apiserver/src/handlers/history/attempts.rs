@@ -30,6 +30,10 @@ pub(super) async fn list(
     if request.exchange.request.query.is_enabled("settled") {
         // Later reports see that their Pod has failed, and add no success.
         drop(request.history.reports.write().await);
+        if request.history.executor.archive.is_shared() {
+            let uid = uid.clone();
+            request.history.executor.run(Pool::Write, move |archive| archive.settle(&uid)).await?;
+        }
         request.history.sync().await?;
     }
     let query = AttemptQuery {

@@ -24,6 +24,8 @@ use crate::{
 
 /// How long a watch waits for a change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same if there can be other servers, whose changes wake no watch.
+const SHARED_WAIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) async fn get(
     request: &HistoryRequest<'_>,
@@ -89,12 +91,14 @@ async fn watch(
             let changes = ItemChanges { items, cursor, has_more, settled, has_ended };
             return Ok(response::build_json(StatusCode::OK, &changes));
         }
+        let is_shared = request.history.executor.archive.is_shared();
+        let limit = if is_shared { SHARED_WAIT_TIMEOUT } else { WAIT_TIMEOUT };
         let changed = async { while announcements.recv().await.is_ok_and(|other| other != uid) {} };
         let mut stop = request.exchange.request.stop.clone();
         tokio::select! {
             biased;
             () = wait_for_shutdown(&mut stop) => {}
-            _ = timeout(WAIT_TIMEOUT, changed) => {}
+            _ = timeout(limit, changed) => {}
         }
     }
 }

@@ -14,7 +14,7 @@ use piecework_api::{
     history::{AttemptEntry, OutputState},
     status::Status,
 };
-use piecework_history::Archive;
+use piecework_history::{Archive, Fence};
 use piecework_logs::TextReader;
 use tokio::time::timeout;
 
@@ -114,7 +114,8 @@ pub(super) async fn upload(
     let (entry, start) = read_attempt(&mut body).await?;
     // Only a caller that may report the attempt gets to use the disk.
     let admitted = wait_for_progress(report::admit(request, uid, vec![entry.clone()])).await??;
-    wait_for_progress(report::store(request, uid, Vec::new(), admitted.job_name)).await??;
+    let stored = report::store(request, uid, Vec::new(), admitted.job_name, Fence::default());
+    wait_for_progress(stored).await??;
 
     let executor = &request.history.executor;
     let job = uid.to_owned();
@@ -127,13 +128,15 @@ pub(super) async fn upload(
         writer = wait_for_progress(executor.run(Pool::Upload, write)).await??;
         next = read_chunk(&mut body).await?;
     }
+    let writer = executor.run(Pool::Upload, move |_| writer.finish().map(|()| writer)).await?;
 
     // The Pod may have been given up during the upload.
     let in_progress = request.history.reports.read().await;
-    if let Some(mut entry) = report::admit(request, uid, vec![entry]).await?.entries.pop() {
+    let mut admitted = report::admit(request, uid, vec![entry]).await?;
+    if let Some(mut entry) = admitted.entries.pop() {
         request.history.normalize(&mut entry.attempt);
-        let committed = executor.run(Pool::Upload, move |_| writer.commit(entry.attempt)).await;
-        committed.map_err(report::stop_retries)?;
+        let commit = move |_: &Archive| writer.commit_fenced(entry.attempt, admitted.fence);
+        executor.run(Pool::Upload, commit).await.map_err(report::stop_retries)?;
     }
     drop(in_progress);
     executor.written.notify_one();

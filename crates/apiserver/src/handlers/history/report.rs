@@ -13,7 +13,7 @@ use piecework_api::{
     team::read_annotation,
     usage::holds_capacity,
 };
-use piecework_history::{Archive, AttemptSource, Error};
+use piecework_history::{Archive, AttemptSource, Error, Fence};
 use piecework_json::Value;
 
 use super::HistoryRequest;
@@ -38,7 +38,7 @@ pub(super) async fn create(
         .map_err(|error| Status::bad_request(format!("invalid list of attempts: {error}")))?;
     let in_progress = request.history.reports.read().await;
     let report = admit(request, uid, page.items).await?;
-    store(request, uid, report.entries, report.job_name).await?;
+    store(request, uid, report.entries, report.job_name, report.fence).await?;
     drop(in_progress);
     let mut response = acknowledge(request, uid).await?;
     response::add_warnings(response.headers_mut(), &report.warnings);
@@ -49,6 +49,7 @@ pub(super) async fn create(
 pub(super) struct AdmittedReport {
     pub entries: Vec<AttemptEntry>,
     pub job_name: Option<String>,
+    pub fence: Fence,
     warnings: Vec<String>,
 }
 
@@ -63,6 +64,11 @@ pub(super) async fn admit(
     if history.backlog.contains_job(namespace, uid) {
         return Err(Status::unavailable(BUSY).into());
     }
+    let fence = if history.executor.archive.is_shared() {
+        history.executor.run(Pool::Read, Archive::read_fence).await?
+    } else {
+        Fence::default()
+    };
     let mut remaining = reported.into_iter().peekable();
     while let Some(first) = remaining.next() {
         // The items of a batch share one lookup and one check.
@@ -101,7 +107,7 @@ pub(super) async fn admit(
         return Err(build_gone_error(message));
     }
     let job_name = any_pod.as_ref().and_then(pods::find_owner).map(|owner| owner.name.to_owned());
-    Ok(AdmittedReport { entries, job_name, warnings })
+    Ok(AdmittedReport { entries, job_name, fence, warnings })
 }
 
 /// Returns whether a member's Pod can have further attempts. Only such a Pod waits for room. The
@@ -120,11 +126,18 @@ pub(super) async fn store(
     uid: &str,
     entries: Vec<AttemptEntry>,
     job_name: Option<String>,
+    fence: Fence,
 ) -> ApiResult<()> {
     let namespace = request.namespace.unwrap_or_default();
     let source = AttemptSource::Agent;
-    let stored =
-        request.history.record_attempts(namespace, uid, entries, source, job_name.as_deref());
+    let stored = request.history.record_attempts(
+        namespace,
+        uid,
+        entries,
+        source,
+        job_name.as_deref(),
+        fence,
+    );
     stored.await.map_err(stop_retries)
 }
 

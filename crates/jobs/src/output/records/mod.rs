@@ -155,7 +155,7 @@ impl RecordReader {
         if printout.done.contains(&row.index) {
             return Ok(());
         }
-        // Another server's large output is copied after its attempt.
+        // A node can deliver the output after the attempt.
         let has_output =
             row.find_chosen().is_some_and(|entry| entry.attempt.output != OutputState::Unreported);
         if row.outcome == ItemOutcome::Pending || !has_output {

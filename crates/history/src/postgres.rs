@@ -1,0 +1,202 @@
+//! A blocking connection to PostgreSQL that runs the queries of SQLite (ADR 0070).
+
+use std::{cell::Cell, sync::Arc};
+
+use rusqlite::{
+    ToSql, TransactionBehavior,
+    types::{ToSqlOutput, ValueRef},
+};
+use tokio::task::AbortHandle;
+use tokio_postgres::{
+    Client,
+    types::{self, FromSql, Type},
+};
+
+use crate::{Error, Result, SharedStorage, records::CRON_JOB, sql::Row};
+
+/// What SQLite writes differently, or needs as a hint for its planner.
+const DIALECT: [(&str, &str); 10] = [
+    (" INTEGER", " BIGINT"),
+    (" TEXT", r#" TEXT COLLATE "C""#),
+    (" BLOB", " BYTEA"),
+    (" AUTOINCREMENT", ""),
+    (" WITHOUT ROWID", ""),
+    (" WHERE rowid = 1", ""),
+    ("INDEXED BY attempts_in_order", ""),
+    ("INDEXED BY failed_attempts", ""),
+    ("NOT INDEXED", ""),
+    (CRON_JOB, "read_cron_job(snapshot)"),
+];
+/// The lock admits one writer, so positions are committed in order. The timeouts free it if its
+/// holder is lost. A commit is synced even if the database's default is not to.
+const BEGIN_WRITE: &str = "BEGIN ISOLATION LEVEL READ COMMITTED;
+    SET LOCAL idle_in_transaction_session_timeout = '10s'; SET LOCAL lock_timeout = '20s';
+    SELECT set_config('synchronous_commit', 'on', true)
+        WHERE current_setting('synchronous_commit') = 'off';
+    LOCK TABLE archive IN EXCLUSIVE MODE";
+const BEGIN_READ: &str = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY;
+    SET LOCAL idle_in_transaction_session_timeout = '10min'";
+const ROWS_PER_FETCH: usize = 256;
+
+type Parameter = (Box<dyn types::ToSql + Sync>, Type);
+
+pub(crate) struct Session {
+    pub(crate) storage: Arc<SharedStorage>,
+    client: Client,
+    task: AbortHandle,
+    /// Set by any failure, because PostgreSQL would turn a later commit into a rollback.
+    has_failed: Cell<bool>,
+    is_in_transaction: Cell<bool>,
+    cursors: Cell<u64>,
+}
+
+impl Session {
+    pub(crate) fn connect(storage: &Arc<SharedStorage>) -> Result<Self> {
+        let (client, connection) = storage.wait(storage.config.connect(storage.tls.clone()))?;
+        Ok(Session {
+            storage: storage.clone(),
+            client,
+            task: storage.runtime.spawn(connection).abort_handle(),
+            has_failed: Cell::new(false),
+            is_in_transaction: Cell::new(false),
+            cursors: Cell::new(0),
+        })
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.has_failed.get() && !self.is_in_transaction.get() && !self.client.is_closed()
+    }
+
+    pub(crate) fn transact<T>(
+        &self,
+        behavior: TransactionBehavior,
+        operation: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let writes = matches!(behavior, TransactionBehavior::Immediate);
+        self.is_in_transaction.set(true);
+        self.execute_batch(if writes { BEGIN_WRITE } else { BEGIN_READ })?;
+        let result = operation();
+        let ended = self.execute_batch(if result.is_ok() { "COMMIT" } else { "ROLLBACK" });
+        self.is_in_transaction.set(false);
+        result.and_then(|value| ended.map(|()| value))
+    }
+
+    pub(crate) fn execute_batch(&self, sql: &str) -> Result<()> {
+        self.send(self.client.batch_execute(&translate(sql)))
+    }
+
+    pub(crate) fn execute(&self, sql: &str, values: &[&dyn ToSql]) -> Result<usize> {
+        let (sql, parameters) = bind(sql, values)?;
+        Ok(self.send(self.client.execute_typed(&sql, &borrow(&parameters)))? as usize)
+    }
+
+    pub(crate) fn query(
+        &self,
+        sql: &str,
+        values: &[&dyn ToSql],
+    ) -> Result<Vec<tokio_postgres::Row>> {
+        let (sql, parameters) = bind(sql, values)?;
+        self.send(self.client.query_typed(&sql, &borrow(&parameters)))
+    }
+
+    pub(crate) fn find_map<T>(
+        &self,
+        sql: &str,
+        values: &[&dyn ToSql],
+        mut visit: impl FnMut(&Row) -> Result<Option<T>>,
+    ) -> Result<Option<T>> {
+        let cursor = self.cursors.replace(self.cursors.get() + 1);
+        self.execute(&format!("DECLARE rows_{cursor} NO SCROLL CURSOR FOR {sql}"), values)?;
+        loop {
+            let rows = self.query(&format!("FETCH {ROWS_PER_FETCH} FROM rows_{cursor}"), &[])?;
+            let found = rows.iter().find_map(|row| visit(&Row::Postgres(row)).transpose());
+            if found.is_some() || rows.len() < ROWS_PER_FETCH {
+                let closed = self.execute_batch(&format!("CLOSE rows_{cursor}"));
+                return found.transpose().and_then(|found| closed.map(|()| found));
+            }
+        }
+    }
+
+    fn send<T>(
+        &self,
+        request: impl Future<Output = std::result::Result<T, tokio_postgres::Error>>,
+    ) -> Result<T> {
+        if self.has_failed.get() {
+            return Err(Error::Unavailable("an earlier statement has failed".to_owned()));
+        }
+        self.storage.wait(request).inspect_err(|_| {
+            self.has_failed.set(true);
+            // Closes the socket, which ends the transaction even while a response is due.
+            self.task.abort();
+        })
+    }
+}
+
+fn translate(sql: &str) -> String {
+    DIALECT.iter().fold(sql.to_owned(), |sql, (sqlite, postgres)| sql.replace(sqlite, postgres))
+}
+
+/// Numbers the placeholders of a query. A null is written into it, because its type is unknown.
+fn bind(sql: &str, values: &[&dyn ToSql]) -> Result<(String, Vec<Parameter>)> {
+    let parameters: Vec<_> = values.iter().map(|value| convert(*value)).collect::<Result<_>>()?;
+    let sql = translate(sql);
+    let mut pieces = sql.split('?');
+    let mut bound = pieces.next().unwrap_or_default().to_owned();
+    for (count, piece) in (1..).zip(pieces) {
+        let rest = piece.trim_start_matches(|character: char| character.is_ascii_digit());
+        let number: usize = piece[..piece.len() - rest.len()].parse().unwrap_or(count);
+        match parameters.get(number - 1) {
+            Some(None) => bound += &format!("NULL{rest}"),
+            _ => bound += &format!("${number}{rest}"),
+        }
+    }
+    let unused = || -> Parameter { (Box::new(0_i64), Type::INT8) };
+    Ok((bound, parameters.into_iter().map(|value| value.unwrap_or_else(unused)).collect()))
+}
+
+fn convert(value: &dyn ToSql) -> Result<Option<Parameter>> {
+    let output = value.to_sql()?;
+    let value = match &output {
+        ToSqlOutput::Borrowed(value) => *value,
+        ToSqlOutput::Owned(value) => value.into(),
+        _ => return Err(Error::Invalid("a parameter has an unsupported type".to_owned())),
+    };
+    Ok(match value {
+        ValueRef::Null => None,
+        ValueRef::Integer(number) => Some((Box::new(number), Type::INT8)),
+        ValueRef::Real(number) => Some((Box::new(number), Type::FLOAT8)),
+        ValueRef::Blob(bytes) => Some((Box::new(bytes.to_vec()), Type::BYTEA)),
+        // Text cannot hold a NUL. JSON escapes it, so this changes only keys.
+        ValueRef::Text(bytes) => {
+            Some((Box::new(String::from_utf8_lossy(bytes).replace('\0', "\u{fffd}")), Type::TEXT))
+        }
+    })
+}
+
+fn borrow(parameters: &[Parameter]) -> Vec<(&(dyn types::ToSql + Sync), Type)> {
+    parameters.iter().map(|(value, type_)| (&**value, type_.clone())).collect()
+}
+
+/// The value of a column, as SQLite would return it.
+pub(crate) struct Column<'a>(pub(crate) ValueRef<'a>);
+
+type DecodeResult<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+impl<'a> FromSql<'a> for Column<'a> {
+    fn from_sql(type_: &Type, raw: &'a [u8]) -> DecodeResult<Self> {
+        Ok(Column(match *type_ {
+            Type::INT4 => ValueRef::Integer(i32::from_sql(type_, raw)?.into()),
+            Type::INT8 => ValueRef::Integer(i64::from_sql(type_, raw)?),
+            Type::TEXT => ValueRef::Text(raw),
+            _ => ValueRef::Blob(raw),
+        }))
+    }
+
+    fn from_sql_null(_: &Type) -> DecodeResult<Self> {
+        Ok(Column(ValueRef::Null))
+    }
+
+    fn accepts(type_: &Type) -> bool {
+        matches!(*type_, Type::INT4 | Type::INT8 | Type::TEXT | Type::BYTEA)
+    }
+}

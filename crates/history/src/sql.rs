@@ -1,0 +1,96 @@
+//! The parameters and rows of queries. Both databases use SQLite's value types.
+
+use rusqlite::{
+    ToSql,
+    types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::postgres::Column;
+
+/// The values of `?` and `?N` in a query.
+pub(crate) trait Params {
+    fn to_values(&self) -> Vec<&dyn ToSql>;
+}
+
+impl Params for &[&dyn ToSql] {
+    fn to_values(&self) -> Vec<&dyn ToSql> {
+        self.to_vec()
+    }
+}
+
+impl Params for [&dyn ToSql; 0] {
+    fn to_values(&self) -> Vec<&dyn ToSql> {
+        Vec::new()
+    }
+}
+
+impl<T: ToSql> Params for [T; 1] {
+    fn to_values(&self) -> Vec<&dyn ToSql> {
+        vec![&self[0]]
+    }
+}
+
+macro_rules! impl_params {
+    ($($name:ident $position:tt),*) => {
+        impl<$($name: ToSql),*> Params for ($($name,)*) {
+            fn to_values(&self) -> Vec<&dyn ToSql> {
+                vec![$(&self.$position),*]
+            }
+        }
+    };
+}
+
+impl_params!(A 0, B 1);
+impl_params!(A 0, B 1, C 2);
+impl_params!(A 0, B 1, C 2, D 3);
+
+/// One row of a result.
+pub(crate) enum Row<'a> {
+    Sqlite(&'a rusqlite::Row<'a>),
+    Postgres(&'a tokio_postgres::Row),
+}
+
+impl Row<'_> {
+    pub(crate) fn get<T: FromSql>(&self, index: usize) -> rusqlite::Result<T> {
+        let value = self.get_ref(index)?;
+        T::column_result(value).map_err(|error| {
+            rusqlite::Error::FromSqlConversionFailure(index, value.data_type(), error.into())
+        })
+    }
+
+    pub(crate) fn get_ref(&self, index: usize) -> rusqlite::Result<ValueRef<'_>> {
+        match self {
+            Row::Sqlite(row) => row.get_ref(index),
+            Row::Postgres(row) => match row.try_get(index) {
+                Ok(Column(value)) => Ok(value),
+                Err(_) => Err(rusqlite::Error::InvalidColumnIndex(index)),
+            },
+        }
+    }
+
+    pub(crate) fn count_columns(&self) -> usize {
+        match self {
+            Row::Sqlite(row) => row.as_ref().column_count(),
+            Row::Postgres(row) => row.len(),
+        }
+    }
+}
+
+/// A column that holds JSON. A row that cannot be decoded is hidden from readers, so this is not
+/// for values whose structure users control.
+pub(crate) struct Json<T>(pub(crate) T);
+
+impl<T: Serialize> ToSql for Json<T> {
+    fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {
+        let text = serde_json::to_string(&self.0);
+        text.map(Into::into).map_err(|error| rusqlite::Error::ToSqlConversionFailure(error.into()))
+    }
+}
+
+impl<T: DeserializeOwned> FromSql for Json<T> {
+    fn column_result(value: ValueRef<'_>) -> FromSqlResult<Self> {
+        let decoded = serde_json::from_slice(value.as_bytes()?);
+        decoded.map(Json).map_err(|error| FromSqlError::Other(error.into()))
+    }
+}
