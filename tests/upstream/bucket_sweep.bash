@@ -74,3 +74,6 @@ exits 1 piecework wait mixed
 grep '2 of 4 succeeded' out
 piecework rerun mixed --failed --attach --shell -- 'echo {}'
 piecework results mixed | diff - <(seq 4)
+
+piecework submit --name hourly --schedule @hourly --batch 2 "${items[@]}"
+kubectl get cronjob/hourly -o jsonpath='{.spec.jobTemplate.spec.completions}' | equals 2

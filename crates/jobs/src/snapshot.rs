@@ -11,7 +11,6 @@ use piecework_api::{
     extensions::JobExtensions,
     history::{Attempt, FailureGroup, JobRecord},
     items::{ItemIndexes, ItemRules, Parameters, has_item_records},
-    launcher::LOG_START,
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
     sweep::Continuation,
@@ -33,6 +32,7 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 use crate::{
     access::job_spec,
     batch,
+    build::transfer,
     fields::find_inputs,
     history::{AttemptFilter, HistoryClient, identify_record},
     kueue,
@@ -298,6 +298,7 @@ impl SnapshotReader<'_> {
             let page = self.list::<Pod>("Pods", &path, &fields, WHY_MAX_PODS).await;
             let Some((mut pods, has_more)) = page else { return };
             pods.retain(|pod| ownership::controller(&pod.metadata).is_some_and(|o| o.uid == uid));
+            pods.iter_mut().for_each(|pod| transfer::annotate_item(&self.snapshot.job, pod));
             self.snapshot.pods.extend(pods);
             self.snapshot.has_more_pods |= has_more;
         }
@@ -411,7 +412,7 @@ impl SnapshotReader<'_> {
         let read = log.take(MAX_LOG_LINE_BYTES as u64).read_to_end(&mut bytes).await;
         read.map_err(|error| Failure::Connection(error.to_string()))?;
         let text = String::from_utf8_lossy(&bytes);
-        Ok(text.lines().filter(|line| *line != LOG_START).map(str::to_owned).collect())
+        Ok(text.lines().map(str::to_owned).collect())
     }
 
     /// Returns whether the container of a failed attempt is running again.

@@ -1,6 +1,8 @@
 //! Rewrites a Job's status to count items, as that of a piecework server does. Kubernetes counts
 //! batches, and does not know the records.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::{
     api::{
         batch::v1::{Job, JobCondition},
@@ -57,7 +59,6 @@ fn write_outcomes(job: &mut Job, succeeded: &ItemIndexes, failed: &ItemIndexes) 
     let items = ItemIndexes::from_job(job);
     let status = job.status.get_or_insert_default();
     status.succeeded = Some(succeeded.len().cast_signed()).filter(|count| *count > 0);
-    status.failed = status.failed.max(Some(failed.len().cast_signed())).filter(|count| *count > 0);
     let Some(items) = items else { return };
     let format = |indexes: &ItemIndexes| {
         let positions = indexes.iter().filter_map(|index| Some(items.position(index)?.0));
@@ -83,7 +84,7 @@ pub fn lacks_failures(job: &Job, tallies: &Tallies) -> bool {
 }
 
 /// Returns an attempt for each outcome in the status that no record explains. The death of one of
-/// the `failed_pods` is that of the first undecided item of its batch, and the rest never started.
+/// the `failed_pods` stands for all undecided items of its batch, because nothing tells them apart.
 pub fn explain_missing_records(job: &Job, tallies: &Tallies, failed_pods: &[Pod]) -> Vec<Attempt> {
     let items = list_items(job);
     let is_indexed = ItemIndexes::from_job(job).is_some();
@@ -104,26 +105,26 @@ pub fn explain_missing_records(job: &Job, tallies: &Tallies, failed_pods: &[Pod]
 
     let find_batch =
         |index| items.position(index).map(|place| place.0.unsigned_abs() / find_batch_size(job));
-    let failed = Vec::from_iter(failed.iter());
-    let deaths = Vec::from_iter(failed_pods.iter().filter_map(describe_death));
-    for batch in failed.chunk_by(|a, b| find_batch(*a) == find_batch(*b)) {
-        let Some(&index) = batch.iter().find(|index| is_undecided(tallies, **index)) else {
-            continue;
+    let mut deaths = Vec::from_iter(failed_pods.iter().filter_map(describe_death));
+    deaths.sort_by_key(|death| death.created_at);
+    let deaths = BTreeMap::from_iter(deaths.iter().map(|death| (death.index.unwrap_or(0), death)));
+    let gone = Attempt {
+        reason: "PodFailed".into(),
+        message: "its Pod has failed and is gone, and the bucket has no record".into(),
+        ..unknown
+    };
+    for index in failed.iter().filter(|index| is_undecided(tallies, *index)) {
+        let recorded = &tallies.get(index).pods;
+        let mut attempt = match find_batch(index).and_then(|batch| deaths.get(&batch)) {
+            Some(&death) if !recorded.contains(&death.pod_uid) => death.clone(),
+            None if recorded.is_empty() => gone.clone(),
+            // It was interrupted.
+            _ => continue,
         };
-        let own = deaths.iter().filter(|death| death.index.or(Some(0)) == find_batch(index));
-        let attempt = match own.max_by_key(|death| death.created_at) {
-            Some(death) => death.clone(),
-            None if batch.iter().any(|index| !tallies.get(*index).pods.is_empty()) => continue,
-            None => Attempt {
-                reason: "PodFailed".into(),
-                message: "its Pod has failed and is gone, and the bucket has no record".into(),
-                ..unknown.clone()
-            },
-        };
-        // A Pod that has recorded why it ended has not reached this item.
-        if !batch.iter().any(|index| tallies.get(*index).pods.contains(&attempt.pod_uid)) {
-            attempts.push(describe(index, Attempt { output: OutputState::Unreported, ..attempt }));
+        if find_batch_size(job) > 1 && attempt.message.is_empty() {
+            attempt.message = "its Pod ended during this or another item of its batch".into();
         }
+        attempts.push(describe(index, Attempt { output: OutputState::Unreported, ..attempt }));
     }
     attempts
 }
@@ -147,6 +148,9 @@ pub fn apply_records(job: &mut Job, tallies: &Tallies, exists: bool, now: Time) 
         failures => !exists && failures > count_retries(job),
     };
     let failed: ItemIndexes = items.difference(&succeeded).iter().filter(is_failed).collect();
+    write_outcomes(job, &succeeded, &failed);
+    let count = &mut job.status.get_or_insert_default().failed;
+    *count = (*count).max(Some(failed.len().cast_signed())).filter(|count| *count > 0);
     let (type_, reason, message) = match determine_outcome(job).map(|(outcome, _)| outcome) {
         Some(JobOutcome::Complete) if succeeded != items => {
             ("Failed", "ResultLost", "results in the bucket have expired or are damaged")
@@ -155,9 +159,8 @@ pub fn apply_records(job: &mut Job, tallies: &Tallies, exists: bool, now: Time) 
         None if !exists && succeeded.len() + failed.len() == items.len() => {
             ("Failed", "FailedIndexes", "Job has failed indexes")
         }
-        _ => return write_outcomes(job, &succeeded, &failed),
+        _ => return,
     };
-    write_outcomes(job, &succeeded, &failed);
     job.status.get_or_insert_default().conditions = Some(vec![JobCondition {
         type_: type_.into(),
         status: "True".into(),
@@ -222,8 +225,8 @@ mod tests {
             (finish("Complete", "0-2", ""), true, "s fs s is s", (Some(Complete), "11-15", "")),
             (finish("Complete", "0-2", ""), true, "s s - s s", (Some(Failed), "11,12,14,15", "13")),
             (finish("Failed", "0,2", "1"), true, "s s ff s s", (Some(Failed), "11,12,14,15", "13")),
-            (finish("Failed", "0,2", "1"), true, "s s - - s", (Some(Failed), "11,12,15", "13")),
-            (finish("Failed", "0,2", "1"), true, "s s i - s", (Some(Failed), "11,12,15", "")),
+            (finish("Failed", "0,2", "1"), true, "s s - - s", (Some(Failed), "11,12,15", "13,14")),
+            (finish("Failed", "0,2", "1"), true, "s s s i s", (Some(Failed), "11-13,15", "")),
             (json!({}), true, "s s ff s s", (None, "11,12,14,15", "")),
             (json!({}), false, "s s s s s", (Some(Complete), "11-15", "")),
             (json!({}), false, "s s ff s s", (Some(Failed), "11,12,14,15", "13")),
@@ -238,14 +241,15 @@ mod tests {
             apply_records(&mut job, &tallies, exists, Time(jiff::Timestamp::UNIX_EPOCH));
             let (outcome, succeeded, failed) = expected;
             assert_eq!(determine_outcome(&job).map(|(found, _)| found), outcome, "{records}");
-            let expected = [succeeded, failed].map(|text| ItemIndexes::parse(text).unwrap());
+            let expected =
+                [succeeded, failed].map(|text| ItemIndexes::parse(text).unwrap_or_default());
             assert_eq!(read_outcomes(&job), expected, "{records}");
             assert_eq!(job_spec(&job).completions, Some(5));
         }
     }
 
     #[test]
-    fn a_killed_pod_explains_the_item_that_it_was_running() {
+    fn a_killed_pod_explains_the_items_without_a_record() {
         let job = build_job(&finish("Failed", "0,2", "1"));
         let state = json!({"terminated": {"exitCode": 137, "reason": "OOMKilled"}});
         let annotations = json!({"batch.kubernetes.io/job-completion-index": "1"});

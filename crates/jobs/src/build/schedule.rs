@@ -53,14 +53,22 @@ impl Schedule {
     ///
     /// Fails if the CronJob would be invalid, or if the name leaves no room for a run's number.
     pub fn wrap(&self, job: &Job) -> Result<CronJob, Failure> {
-        let ObjectMeta { name, namespace, labels, annotations, .. } = job.metadata.clone();
         if job.name_any().len() > MAX_CRON_JOB_NAME_BYTES {
             return Err(Failure::usage(format!(
                 "with --schedule, --name can have at most {MAX_CRON_JOB_NAME_BYTES} characters, \
                  because each run adds a number; shorten it"
             )));
         }
-        let cron_job = CronJob {
+        // These are the rules of a piecework server, which has no use for a bucket.
+        let mut plain = job.clone();
+        super::transfer::remove(&mut plain);
+        validate_as("CronJob", &self.build(&plain))?;
+        Ok(self.build(job))
+    }
+
+    fn build(&self, job: &Job) -> CronJob {
+        let ObjectMeta { name, namespace, labels, annotations, .. } = job.metadata.clone();
+        CronJob {
             metadata: ObjectMeta {
                 name,
                 namespace,
@@ -80,9 +88,7 @@ impl Schedule {
                 ..CronJobSpec::default()
             },
             status: None,
-        };
-        validate_as("CronJob", &cron_job)?;
-        Ok(cron_job)
+        }
     }
 }
 

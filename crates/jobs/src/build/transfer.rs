@@ -5,15 +5,18 @@ use std::{collections::BTreeSet, time::Duration};
 use k8s_openapi::api::{
     batch::v1::{Job, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule},
     core::v1::{
-        Container, EnvVarSource, ObjectFieldSelector, ResourceRequirements, SecretKeySelector,
+        Container, EnvVarSource, ObjectFieldSelector, Pod, ResourceRequirements, SecretKeySelector,
         Volume, VolumeMount,
     },
 };
+use kube::ResourceExt;
 use piecework_api::{
+    attempts::identify_pod,
     files::WORK_DIRECTORY,
     history::{Attempt, ContainerRole},
     items::{
-        COMPLETION_INDEX_ANNOTATION, INDEXES_ANNOTATION, ItemIndexes, Placeholder,
+        COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INDEXES_ANNOTATION, ItemIndexes,
+        Placeholder,
         batch::{BatchSize, ITEM_TIMEOUT_ANNOTATION},
         has_item_records,
         steering::find_annotated_timeout,
@@ -172,6 +175,16 @@ pub(crate) fn identify_item(job: &Job, attempt: &mut Attempt) -> bool {
     let items = ItemIndexes::from_job(job).unwrap_or_default();
     attempt.index = attempt.index.and_then(|number| select_batch(&items, 1, number).next());
     find_batch_size(job) == 1 && attempt.container_role == ContainerRole::Main
+}
+
+/// Like [`identify_item`], for a Pod. That of a batch is left without an index.
+pub(crate) fn annotate_item(job: &Job, pod: &mut Pod) {
+    let mut attempt = identify_pod(pod);
+    if !identify_item(job, &mut attempt) {
+        pod.annotations_mut().remove(COMPLETION_INDEX_ANNOTATION);
+    } else if let Some(index) = attempt.index.filter(|_| find_bucket(job).is_some()) {
+        pod.annotations_mut().insert(INDEX_ANNOTATION.into(), index.to_string());
+    }
 }
 
 /// Returns a container's command as it was before [`wrap`].

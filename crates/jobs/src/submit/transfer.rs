@@ -150,6 +150,13 @@ impl<'a> TransferSettings<'a> {
             upload: find_annotation(job, UPLOAD_ANNOTATION).map(String::from),
             patterns,
         };
+        if is_single_command(job) {
+            let name = job.name_any();
+            reporter.inform(&format!(
+                "with a bucket, output arrives when the command ends; `piecework logs -f \
+                 job/{name}` shows it meanwhile"
+            ));
+        }
         let value = BASE64_STANDARD.encode(json!(transfer).to_string());
         let secret = create_secret(client, job, json!({TRANSFER_VARIABLE: value}), created).await?;
         wrap(job, self.image, &secret);
@@ -164,13 +171,6 @@ impl<'a> TransferSettings<'a> {
             ),
             false => format!("the Pods use their own identity to reach {}", self.bucket),
         });
-        if is_single_command(job) {
-            let name = job.name_any();
-            reporter.inform(&format!(
-                "with a bucket, output arrives when the command ends; `piecework logs -f \
-                 job/{name}` shows it meanwhile"
-            ));
-        }
         Ok(())
     }
 
