@@ -225,8 +225,16 @@ pub struct AgentOptions {
     #[command(flatten)]
     pub config: config::ConfigFlags,
     /// URL of the server, such as https://10.0.0.1:6443.
-    #[arg(long, value_name = "URL")]
-    pub server: String,
+    #[arg(long, value_name = "URL", required_unless_present = "temporary")]
+    pub server: Option<String>,
+    /// Join only until this process ends, as inside a Slurm job. Picks a name, port and private
+    /// directory, and hands its work back on a signal. Without --server, it joins the server of
+    /// your kubeconfig.
+    #[arg(long)]
+    pub temporary: bool,
+    /// With --temporary, leave after this long without work.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = parse_duration)]
+    pub idle_timeout: Duration,
     /// File containing a bootstrap token from `piecework token create`; required until the node has
     /// a certificate.
     #[arg(long, value_name = "FILE")]
@@ -251,6 +259,7 @@ pub struct AgentOptions {
     pub node_ip: Option<IpAddr>,
     /// Port to listen on for requests from the server; use 0 to pick a free port.
     #[arg(long, value_name = "PORT", default_value_t = 10250)]
+    #[arg(default_value_if("temporary", "true", "0"))]
     pub port: u16,
     /// The cluster's Service IP range: kube-apiserver's --service-cluster-ip-range
     /// [default: 10.96.0.0/16, the range of `piecework server`].
@@ -339,6 +348,9 @@ pub struct TokenCreateOptions {
     /// in the default data directory].
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: Option<PathBuf>,
+    /// Use this context of --kubeconfig, $KUBECONFIG or ~/.kube/config.
+    #[arg(long, value_name = "NAME", conflicts_with = "data_dir")]
+    pub context: Option<String>,
     /// Time until the token expires; use 0s for no expiry.
     #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = parse_duration)]
     pub ttl: Duration,
@@ -395,8 +407,11 @@ pub struct ControllersOptions {
     #[arg(long)]
     pub all_jobs: bool,
     /// Path to the kubeconfig file.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", help_heading = "Server")]
     pub kubeconfig: PathBuf,
+    /// Use this context of the kubeconfig [default: its current one].
+    #[arg(long, value_name = "NAME", help_heading = "Server")]
+    pub context: Option<String>,
     /// Use a Lease in kube-system to elect one active instance.
     #[arg(long, value_name = "BOOL", default_value_t = true, action = clap::ArgAction::Set)]
     pub leader_elect: bool,
@@ -409,11 +424,14 @@ pub struct ImageOptions {
     /// Use the server in this kubeconfig file [default: chosen as for `piecework submit`].
     #[arg(long, value_name = "FILE", global = true)]
     pub kubeconfig: Option<PathBuf>,
+    /// Use this context of --kubeconfig, $KUBECONFIG or ~/.kube/config.
+    #[arg(long, value_name = "NAME", global = true, conflicts_with = "data_dir")]
+    pub context: Option<String>,
     /// Use this namespace's images [default: yours; for an administrator, those shared by all].
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,
     /// Use only this host's images, as `piecework run` and `piecework with` do, and no server.
-    #[arg(long, global = true, conflicts_with_all = ["kubeconfig", "namespace"])]
+    #[arg(long, global = true, conflicts_with_all = ["kubeconfig", "context", "namespace"])]
     pub local: bool,
     /// Whether the command uses a server without its data directory.
     #[arg(skip)]

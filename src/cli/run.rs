@@ -7,7 +7,9 @@ use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
     options::Scope,
-    run::{AdaptOptions, ManifestFormat, ManifestSources, OutputOptions, RerunSelection},
+    run::{
+        AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, OutputOptions, RerunSelection,
+    },
 };
 
 use super::{
@@ -33,7 +35,8 @@ Examples:
   piecework run --check k8s/
   piecework run --adapt --volume data=./data train.yaml
 
-Exit codes: 0 complete, 1 failed, 2 rejected or cannot run here, 130 interrupted, 141 closed pipe.";
+Exit codes: 0 complete, 1 failed, 2 rejected or cannot run here, 3 detached from a Job that
+continues, 130 interrupted, 141 closed pipe.";
 
 const SUBMIT_EXAMPLES: &str = "\
 Examples:
@@ -105,6 +108,8 @@ pub struct SubmitOptions {
     #[arg(conflicts_with_all = ["files", "resume", "after", "after_failure", "after_any"])]
     #[arg(conflicts_with_all = ["interactive", "tty", "gang"])]
     pub schedule: Option<String>,
+    #[command(flatten)]
+    pub fields: FieldOptions,
     #[command(flatten)]
     pub target: TargetOptions,
     #[command(flatten)]

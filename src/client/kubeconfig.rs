@@ -1,13 +1,9 @@
 //! Loads client configuration from kubeconfig files.
 
-use std::{
-    error::Error,
-    net::Ipv4Addr,
-    path::{Path, PathBuf},
-};
+use std::{error::Error, net::Ipv4Addr, path::Path};
 
-use anyhow::Context;
-use kube::config::Kubeconfig;
+use anyhow::{Context, ensure};
+use kube::config::{Kubeconfig, KubeconfigError};
 
 use crate::host::detect_node_address;
 
@@ -48,10 +44,7 @@ pub async fn convert_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<kube::
 ///
 /// Fails if no configuration is found, or if it is invalid.
 pub async fn infer_config() -> anyhow::Result<kube::Config> {
-    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
-    // Like kubectl, skip missing files.
-    let files: Vec<PathBuf> = std::env::split_paths(&paths).filter(|file| file.exists()).collect();
-    if files.is_empty() {
+    let Some(merged) = read_variable_files()? else {
         let explicit_proxy = Kubeconfig::read().is_ok_and(|kubeconfig| has_proxy_url(&kubeconfig));
         return match kube::Config::infer().await {
             Ok(config) => Ok(strip_env_proxy(config, explicit_proxy)),
@@ -61,11 +54,37 @@ pub async fn infer_config() -> anyhow::Result<kube::Config> {
                 error.source().map_or_else(|| error.to_string(), ToString::to_string),
             )),
         };
-    }
-    let merged = files.iter().try_fold(Kubeconfig::default(), |merged, file| {
-        merged.merge(Kubeconfig::read_from(file)?)
-    })?;
+    };
     convert_kubeconfig(merged).await
+}
+
+/// Loads a context of `file`, or else of `$KUBECONFIG` or `~/.kube/config`.
+///
+/// # Errors
+///
+/// Fails if the kubeconfig is unreadable or invalid, or has no such context.
+pub async fn load_context(file: Option<&Path>, context: &str) -> anyhow::Result<kube::Config> {
+    let kubeconfig = match file {
+        Some(file) => Kubeconfig::read_from(file)?,
+        None => read_variable_files()?.map_or_else(Kubeconfig::read, Ok)?,
+    };
+    let names = Vec::from_iter(kubeconfig.contexts.iter().map(|named| named.name.as_str()));
+    ensure!(
+        names.contains(&context),
+        "the kubeconfig has no context {context:?}; choose from: {}",
+        names.join(", ")
+    );
+    convert_kubeconfig(Kubeconfig { current_context: Some(context.into()), ..kubeconfig }).await
+}
+
+/// Merges the files of `$KUBECONFIG`. Like kubectl, skips those that do not exist.
+fn read_variable_files() -> Result<Option<Kubeconfig>, KubeconfigError> {
+    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
+    let mut merged = None::<Kubeconfig>;
+    for file in std::env::split_paths(&paths).filter(|file| file.exists()) {
+        merged = Some(merged.unwrap_or_default().merge(Kubeconfig::read_from(file)?)?);
+    }
+    Ok(merged)
 }
 
 /// Keeps only a proxy that the kubeconfig sets. `kube` also takes `$HTTPS_PROXY`, even for

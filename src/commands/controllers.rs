@@ -15,7 +15,10 @@ use piecework_controllers::Scope;
 use super::build_controller_options;
 use crate::{
     cli::ControllersOptions,
-    client::{kubeconfig::load_config, retry},
+    client::{
+        kubeconfig::{load_config, load_context},
+        retry,
+    },
     host::generate_process_identity,
     process::signals,
 };
@@ -28,8 +31,11 @@ use crate::{
 /// released.
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::listen_for_shutdown()?;
-    let unthrottled =
-        retry::build_client(load_config(&options.kubeconfig).await?, RetryPolicy::server_retry())?;
+    let config = match &options.context {
+        Some(context) => load_context(Some(&options.kubeconfig), context).await?,
+        None => load_config(&options.kubeconfig).await?,
+    };
+    let unthrottled = retry::build_client(config, RetryPolicy::server_retry())?;
     let client = with_limits(unthrottled.clone());
     let scope =
         if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };

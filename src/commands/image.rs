@@ -45,7 +45,7 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(20);
 ///
 /// Fails if the user chose a server that cannot store images.
 pub fn choose_target(options: &mut ImageOptions) -> anyhow::Result<()> {
-    if options.kubeconfig.is_none() && options.namespace.is_none() {
+    if options.kubeconfig.is_none() && options.context.is_none() && options.namespace.is_none() {
         options.local |= matches!(options.command, ImageCommand::Pull { .. });
         if let Some(directory) = &options.data_dir {
             options.local |= !directory.join("kubeconfig").exists();
@@ -108,7 +108,11 @@ async fn check_server(connection: &Connection) -> anyhow::Result<()> {
 }
 
 fn to_server_flags(options: &ImageOptions) -> ServerFlags {
-    ServerFlags { kubeconfig: options.kubeconfig.clone(), data_dir: options.data_dir.clone() }
+    ServerFlags {
+        kubeconfig: options.kubeconfig.clone(),
+        context: options.context.clone(),
+        data_dir: options.data_dir.clone(),
+    }
 }
 
 /// Returns `--data-dir` if it does not exist and the subcommand must not create it.

@@ -160,8 +160,9 @@ async fn select(verb: &Verb) -> anyhow::Result<Selection> {
     let (flags, query) = (verb.server(), verb.build_job_query());
     let selection = locate(flags, &query).await?;
     // `locate` has checked that the Jobs to cancel are not those of a stopped server.
-    let is_located =
-        matches!(verb, Verb::Cancel(_)) && !query.jobs.is_empty() && flags.kubeconfig.is_none();
+    let is_located = matches!(verb, Verb::Cancel(_))
+        && !query.jobs.is_empty()
+        && flags.find_kubeconfig_flag().is_none();
     if verb.is_destructive() && !is_located {
         reject_override(flags, &selection)?;
     }

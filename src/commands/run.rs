@@ -2,7 +2,7 @@
 //! control plane that is then removed with its containers.
 //!
 //! The exit code is 0 if the Job completed or was submitted, 1 if it failed or output is missing,
-//! 2 if it was rejected or cannot run here, and 130 if interrupted.
+//! 2 if it was rejected or cannot run here, 3 if it continues unobserved, and 130 if interrupted.
 
 use std::{
     fs::File,
@@ -101,7 +101,7 @@ pub async fn run(
         server,
         mut temporary,
     } = options;
-    let kubeconfig = server.kubeconfig.as_ref().map(|_| "--kubeconfig");
+    let kubeconfig = server.find_kubeconfig_flag();
     if attach {
         reject_temporary_server_flags()?;
     } else if let Some(flag) = job.policies.find_server_only_flag().or(kubeconfig)
@@ -126,6 +126,7 @@ pub async fn run(
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
+    unless_interrupted(size_for(&mut workload, connection.as_ref()), &mut interrupts).await?;
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     let request = RunRequest { upload, resumes: workload.resumes, ..request };
     let changes = Adaptations::from(changes);
@@ -208,7 +209,7 @@ async fn follow(
 ///
 /// Fails if the input is invalid or there is no server.
 pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Result<u8> {
-    let SubmitOptions { files, schedule, target, job, server } = options;
+    let SubmitOptions { files, schedule, fields, target, job, server } = options;
     if !target.dry_run && !matches!(target.output, None | Some(run::ManifestFormat::Json)) {
         return Err(RunError::rejected("this format needs --dry-run; use -o json").into());
     }
@@ -238,24 +239,24 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
     let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
-    let Some(connection) = connection else {
-        let request = build_request(&target, &server, &caller, None, OutputOptions::default());
-        preview_resume(&mut workload, &request, &target, None).await?;
-        return print_manifest(workload, &target);
-    };
+    unless_interrupted(size_for(&mut workload, connection.as_ref()), &mut interrupts).await?;
     let mut request =
-        build_request(&target, &server, &caller, Some(&connection), OutputOptions::default());
-    request.submit.detach = true;
-    request.submit.warning_file = connection.data_dir.as_deref().and_then(locate_warning_file);
-    let options = &Adaptations::default();
+        build_request(&target, &server, &caller, connection.as_ref(), OutputOptions::default());
     let check = Check {
-        options,
+        options: &Adaptations { overrides: fields.overrides, ..Adaptations::default() },
         command_line: &[],
         namespace: &request.submit.namespace,
         is_standalone: false,
         is_strict: false,
         reporter: Arc::new(Terminal::standard()),
     };
+    check.supply(&mut workload)?;
+    let Some(connection) = connection else {
+        preview_resume(&mut workload, &request, &target, None).await?;
+        return print_manifest(workload, &target);
+    };
+    request.submit.detach = true;
+    request.submit.warning_file = connection.data_dir.as_deref().and_then(locate_warning_file);
     unless_interrupted(
         check.validate(&workload, connection.client.clone(), false),
         &mut interrupts,
@@ -317,6 +318,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;
+    unless_interrupted(size_for(&mut workload, connection.as_ref()), &mut interrupts).await?;
     match connection {
         _ if target.dry_run => print_manifest(workload, &target),
         Some(connection) => {
@@ -395,6 +397,15 @@ async fn request_gpus(
         print_note("to use the GPUs of a running server, use `piecework run --attach`");
     }
     result
+}
+
+/// Chooses the default of `-j` for the connected server, if there is one.
+async fn size_for(
+    workload: &mut Workload,
+    connection: Option<&Connection>,
+) -> Result<(), RunError> {
+    let Some(Connection { client, .. }) = connection else { return Ok(()) };
+    Ok(workload.choose_parallelism(&ApiClient::new(client.clone(), Terminal::standard())).await?)
 }
 
 async fn run_on_temporary_server(

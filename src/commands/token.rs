@@ -5,6 +5,8 @@
 use std::{
     fs::File,
     io::{Read, Write, stderr},
+    path::{Path, PathBuf},
+    time::Duration,
 };
 
 use anyhow::{Context, bail};
@@ -21,7 +23,7 @@ use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
     client::{
         interactive,
-        kubeconfig::{infer_config, load_config, to_external_url},
+        kubeconfig::{infer_config, load_config, load_context, to_external_url},
     },
     data_dir,
 };
@@ -47,37 +49,17 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
              0-9, ':' and '-'"
         );
     }
-    let config = match (options.kubeconfig, options.data_dir) {
-        (Some(file), _) => load_config(&file).await,
-        (_, None) if std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) => {
-            infer_config().await
-        }
-        (_, directory) => {
-            let directory = directory.map_or_else(data_dir::default_path, Ok)?;
-            data_dir::check_owner(&directory)?;
-            load_config(&directory.join("kubeconfig")).await
-        }
+    let config = match (options.kubeconfig, options.context, options.data_dir) {
+        (file, Some(context), _) => load_context(file.as_deref(), &context).await,
+        (Some(file), ..) => load_config(&file).await,
+        (.., Some(directory)) => load_from_directory(&directory).await,
+        (.., None) => find_config(None).await,
     };
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
     let pin = format_pin_flags(config.root_cert.as_deref().unwrap_or_default())?;
     let client = interactive::connect(config)?;
-
-    let ttl = SignedDuration::try_from(options.ttl).context("--ttl")?;
-    let expires = if ttl.is_zero() {
-        None
-    } else {
-        Some(SystemClock.now().checked_add(ttl).context("--ttl")?)
-    };
-    let token = Token {
-        id: generate_random_string(ID_LENGTH)?,
-        secret: generate_random_string(SECRET_LENGTH)?,
-    };
-    let secret =
-        bootstrap_token::build_secret(&token, expires, &options.groups, &options.description);
-    let secret: Secret = piecework_codec::from_value(&secret)?;
-    let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
-    secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
+    let token = issue(client, options.ttl, &options.groups, &options.description).await?;
     writeln!(std::io::stdout(), "{}.{}", token.id, token.secret)
         .context("failed to write the token to standard output")?;
     let url = to_external_url(url.trim_end_matches('/'));
@@ -95,6 +77,43 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Loads `$KUBECONFIG`, or else the administrator's kubeconfig in `data_dir`.
+pub(super) async fn find_config(data_dir: Option<PathBuf>) -> anyhow::Result<kube::Config> {
+    match std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) {
+        true => infer_config().await,
+        false => load_from_directory(&data_dir.map_or_else(data_dir::default_path, Ok)?).await,
+    }
+}
+
+async fn load_from_directory(data_dir: &Path) -> anyhow::Result<kube::Config> {
+    data_dir::check_owner(data_dir)?;
+    load_config(&data_dir.join("kubeconfig")).await
+}
+
+/// Creates a token, which never expires if `ttl` is zero.
+pub(super) async fn issue(
+    client: kube::Client,
+    ttl: Duration,
+    groups: &[String],
+    description: &str,
+) -> anyhow::Result<Token> {
+    let ttl = SignedDuration::try_from(ttl).context("--ttl")?;
+    let expires = if ttl.is_zero() {
+        None
+    } else {
+        Some(SystemClock.now().checked_add(ttl).context("--ttl")?)
+    };
+    let token = Token {
+        id: generate_random_string(ID_LENGTH)?,
+        secret: generate_random_string(SECRET_LENGTH)?,
+    };
+    let secret = bootstrap_token::build_secret(&token, expires, groups, description);
+    let secret: Secret = piecework_codec::from_value(&secret)?;
+    let secrets: Api<Secret> = Api::namespaced(client, NAMESPACE);
+    secrets.create(&PostParams::default(), &secret).await.context("failed to create the token")?;
+    Ok(token)
+}
+
 /// Formats a `--ca-cert-hash` flag for each DER-encoded CA, because any of them may have signed the
 /// server's certificate.
 fn format_pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
@@ -108,7 +127,7 @@ fn format_pin_flags(cas: &[Vec<u8>]) -> anyhow::Result<String> {
 }
 
 /// Returns `length` uniformly random characters from `/dev/urandom`.
-fn generate_random_string(length: usize) -> anyhow::Result<String> {
+pub(super) fn generate_random_string(length: usize) -> anyhow::Result<String> {
     let mut text = String::new();
     let mut source = File::open("/dev/urandom").context("failed to open /dev/urandom")?;
     let mut byte = [0_u8];

@@ -6,6 +6,10 @@ use std::{
     process::{Command, Stdio},
 };
 
+use nix::{
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
 use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
     text,
@@ -75,6 +79,24 @@ fn why_and_wait_work_after_deletion_and_without_a_server() {
     check(&w);
     w.server.stop();
     check(&w);
+}
+
+#[host_test(Root)]
+fn a_hangup_stops_only_a_job_that_reads_input() {
+    let w = Workspace::start(&[]);
+    w.expect("run --attach --context none --image busybox", 2, &["--context", "--data-dir"]);
+    for (name, stdin, code) in [("reader", Stdio::piped(), 130), ("batch", Stdio::null(), 3)] {
+        let mut run = w.command(&format!("run --attach --name {name} --image busybox -- sh -c"));
+        let mut child = run.arg("echo up; sleep 999").stdin(stdin).spawn().unwrap();
+        BufReader::new(child.stdout.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+        kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGHUP).unwrap();
+        let output = child.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+        assert_eq!(text(&output).contains("piecework results batch --data-dir data"), code == 3);
+    }
+    let jobs = w.k.jsonpath(&["jobs"], "{.items[*].metadata.name} {.items[*].status.failed}");
+    assert_eq!(jobs.trim(), "batch");
+    w.server.delete_workloads();
 }
 
 #[host_test(Root)]

@@ -76,10 +76,10 @@ const REPORTS_A_ROTATED_LOG: &str = r#"
         yes $(seq -s: 99) | head -c 11000000; touch /full; until [ -e /end ]; do sleep 1; done'
     piecework submit --name big --image busybox -- sh -c "$script"
     : > out
-    attach 1 unmarked --env PATH=/none -- /bin/sh -c "PATH=/bin:/usr/bin; $script" &
+    attach 1 unchecked --env PATH=/none -- /bin/sh -c "PATH=/bin:/usr/bin; $script" &
     timeout 90 sh -c 'until [ -s out ] && kubectl exec job/big -- touch /go; do sleep 1; done'
-    kubectl exec job/unmarked -- /bin/touch /go
-    for job in job/big job/unmarked; do
+    kubectl exec job/unchecked -- /bin/touch /go
+    for job in job/big job/unchecked; do
         timeout 90 sh -c 'until kubectl exec $0 -- /bin/ls /full &&
             kubectl logs $0 --limit-bytes=1 > first && ! grep -q " " first; do sleep 1; done' $job
         kubectl exec $job -- /bin/touch /end || true
@@ -88,12 +88,74 @@ const REPORTS_A_ROTATED_LOG: &str = r#"
     grep 'is truncated' err
     exits 0 piecework wait job/big
     exits 1 piecework results big
-    grep 'is truncated' err
+    grep 'item 0 does not match its checksum' err
+"#;
+
+const REPORTS_CHANGED_OUTPUT: &str = r#"
+    piecework submit --name daemon --image busybox -- sh -c 'echo started; sleep 999 &'
+    attach 1 changed -k --array 0-2 --shell -- \
+        'sleep 2; echo own > /dev/termination-log; [ {} = 1 ] && printf "a\r\n" || printf "b\0\377"'
+    grep 'item 1 .*does not match its checksum.*files-on-kubernetes' err
+    grep -c 'its checksum\|unverified' err | equals 1
+    exits 1 piecework results changed
+    grep 'of item 1 does not match its checksum' err
+    attach 1 live -- sh -c 'printf "a\r\n"; sleep 2'
+    grep 'does not match its checksum' err
+    exits 0 piecework wait job/daemon
+    exits 0 piecework results daemon
+    grep -x started out
+    grep unverified err
+"#;
+
+const KEEPS_WORK_THROUGH_A_HANGUP_AN_EVICTION_AND_AN_INTERRUPT: &str = r#"
+    context=$(kubectl config current-context)
+    wait_for_item() { eventually "kubectl logs -l job-name=$1 | grep -x up"; }
+    follow() {
+        : > out
+        env --default-signal piecework $1 --attach --context "$context" "${@:2}" > out 2> err &
+    }
+    follow run --name away --image busybox --array 0-1 --shell -- \
+        'echo {}; [ {}$T != 1 ] || { echo up; sleep 999; }'
+    eventually grep -x 0 out
+    wait_for_item away
+    kill -HUP $!
+    wait $! || [ $? = 3 ]
+    grep "piecework results away --context" err
+    pod=$(kubectl get pods -l job-name=away,batch.kubernetes.io/job-completion-index=1 -o name)
+    echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'${pod#*/}'"}}' |
+        kubectl create --raw /api/v1/namespaces/default/pods/${pod#*/}/eviction -f -
+    kubectl wait --for=delete $pod
+    wait_for_item away
+    kubectl get job/away -o jsonpath='{.status.active} {.status.failed}' | equals '1 '
+    exits 0 piecework cancel away
+    exits 1 piecework wait job/away
+
+    follow rerun away
+    eventually grep -x 0 out
+    wait_for_item away-rerun-1
+    kill -INT $!
+    wait $! || [ $? = 130 ]
+    cat err >&2
+    grep '1 of 2 succeeded; to continue: piecework rerun away --failed' err
+    exits 0 piecework rerun away --failed --attach --env T=0
+    piecework results away | equals $'0\n1'
+"#;
+
+const SETS_FIELDS_OF_A_SUBMISSION: &str = r#"
+    pod=job:spec.template.spec
+    exits 0 piecework submit --name fields --image busybox --array 1-9 \
+        --set "$pod.nodeSelector[example.com/none]=true" \
+        --set "$pod.volumes[-]"='{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}' \
+        -- true
+    kubectl get job/fields -o jsonpath='{.spec.parallelism} {..claimName} {..nodeSelector.*}' |
+        equals '8 data true'
+    kubectl delete job/fields
 "#;
 
 const RUNS_WITHOUT_A_SHELL: &str = r#"
     attach 0 plain -k --env PATH=/none --array 0-1 -- /bin/echo {}
     [ "$(xargs < out)" = '0 1' ]
+    grep unverified err
     exits 0 kubectl get jobs -o name
     [ "$(grep -c probe out)" = 0 ]
 "#;
@@ -149,6 +211,9 @@ pub fn check(cluster: &Cluster) {
         READS_SEVERAL_CONFIG_MAPS,
         NAMES_A_MISSING_SHELL,
         REPORTS_A_ROTATED_LOG,
+        REPORTS_CHANGED_OUTPUT,
+        KEEPS_WORK_THROUGH_A_HANGUP_AN_EVICTION_AND_AN_INTERRUPT,
+        SETS_FIELDS_OF_A_SUBMISSION,
         RUNS_WITHOUT_A_SHELL,
         FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER,
         EXPLAINS_A_PARTLY_PLACED_GANG,

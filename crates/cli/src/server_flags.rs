@@ -6,25 +6,35 @@ use clap::Args;
 use piecework_client::untyped::ApiClient;
 use piecework_explain::text::quote;
 
-/// `--kubeconfig` and `--data-dir`.
+/// `--kubeconfig`, `--context` and `--data-dir`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ServerFlags {
     /// Use the server in this kubeconfig file [default: the server of --data-dir, else
     /// $KUBECONFIG, else a server running on this host, else ~/.kube/config].
     #[arg(long, value_name = "FILE", help_heading = "Server")]
     pub kubeconfig: Option<PathBuf>,
+    /// Use this context of --kubeconfig, $KUBECONFIG or ~/.kube/config.
+    #[arg(long, value_name = "NAME", help_heading = "Server", conflicts_with = "data_dir")]
+    pub context: Option<String>,
     /// Use the server or Job history in this directory [default: same as `piecework server`].
     #[arg(long, value_name = "DIR", help_heading = "Server")]
     pub data_dir: Option<PathBuf>,
 }
 
 impl ServerFlags {
+    /// Returns a flag that names a server in a kubeconfig, if one is set.
+    pub fn find_kubeconfig_flag(&self) -> Option<&'static str> {
+        let context = self.context.as_ref().map(|_| "--context");
+        self.kubeconfig.as_ref().map(|_| "--kubeconfig").or(context)
+    }
+
     /// Returns the arguments that make a suggested command use the same server and `namespace`.
     pub fn to_arguments(&self, namespace: Option<&str>) -> Vec<String> {
         let format = |path: &PathBuf| path.display().to_string();
         [
             ("-n", namespace.map(str::to_owned)),
             ("--kubeconfig", self.kubeconfig.as_ref().map(format)),
+            ("--context", self.context.clone()),
             ("--data-dir", self.data_dir.as_ref().map(format)),
         ]
         .into_iter()

@@ -11,6 +11,9 @@ pub const FAILED: u8 = 1;
 /// The manifest is unreadable or was rejected, or cannot run here.
 pub const REJECTED: u8 = 2;
 
+/// The Jobs continue, but a hangup or expired credentials have ended the run that followed them.
+pub const DETACHED: u8 = 3;
+
 /// The run was interrupted (128 + SIGINT).
 pub const INTERRUPTED: u8 = 130;
 

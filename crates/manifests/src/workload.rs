@@ -32,7 +32,7 @@ use piecework_jobs::{
     fields,
     manifest::{read_job, write_job},
     resume::{self, ResumePlan},
-    submit::{inputs, request::SubmitRequest, upload::Upload},
+    submit::{default_parallelism, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };
 use serde_json::Value;
@@ -179,6 +179,19 @@ impl Workload {
         self.jobs().try_for_each(|job| schedule.wrap(&job).map(drop))?;
         self.schedule = Some(schedule);
         Ok(())
+    }
+
+    /// Chooses the default of `-j` for a new command on a running server.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the server is unreachable.
+    pub async fn choose_parallelism(&mut self, client: &ApiClient) -> Result<(), Failure> {
+        let job = self.documents.last_mut().filter(|_| self.is_generated);
+        let Some(Document { object, .. }) = job else { return Ok(()) };
+        let mut job = decode(object)?;
+        default_parallelism::apply(client, &mut job).await?;
+        write_job(object, &job)
     }
 
     /// Returns the name and directory of the sweep that a rerun or a resume continues.

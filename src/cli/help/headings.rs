@@ -35,7 +35,7 @@ const SERVER_AND_AGENT: &[Heading] = &[
         ],
     ),
     ("Security", &["team", "tls-san", "audit-log", "token-auth-file"]),
-    ("Joining", &["server", "token-file", "ca-file", "ca-cert-hash"]),
+    ("Joining", &["server", "token-file", "ca-file", "ca-cert-hash", "temporary", "idle-timeout"]),
     ("Node options", &["node-name", "node-labels", "register-with-taints"]),
     (
         "Node health",
@@ -112,7 +112,7 @@ const REGISTRIES: &[Heading] =
 pub fn assign_headings(subcommand: Command) -> Command {
     let headings = match subcommand.get_name() {
         "server" | "agent" => SERVER_AND_AGENT,
-        "run" => RUN,
+        "run" | "submit" => RUN,
         "logs" => LOGS,
         "delete" => DELETE,
         "image" | "with" => REGISTRIES,

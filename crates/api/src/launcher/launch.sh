@@ -1,7 +1,8 @@
-# Runs one item of a piecework Job, and needs only builtins. Values are never evaluated.
+# Runs one item of a piecework Job. Only the checksum needs programs. Values are never evaluated.
 # Arguments: item indexes, lines per input file, VARIABLE:COLUMN:MODIFIER list, command.
 # Functions that print text end it with a dot, which protects trailing newlines.
-[ -z "$PIECEWORK_LOG_START" ] || { exec 2>&1; printf '%s\n' "$PIECEWORK_LOG_START"; }
+pw_report=$PIECEWORK_CHECKSUM_FILE pw_tee=
+[ -z "$pw_report" ] || exec 2>&1
 pw_locale=${LC_ALL-unset} LC_ALL=C
 fail() { echo "piecework: $1" >&2; exit 125; }
 find_index() {
@@ -100,7 +101,7 @@ for pw_rest do
   set -- "$@" "$pw_word"
 done
 case $pw_locale in unset) unset LC_ALL ;; *) LC_ALL=$pw_locale ;; esac
-unset PIECEWORK_LOG_START PIECEWORK_POSITION
+unset PIECEWORK_CHECKSUM_FILE PIECEWORK_POSITION
 # With --upload or --collect, the runner supervises and signals every process itself.
 [ ! -e /dev/piecework/loader ] || exec "$@"
 # A background command ignores SIGINT and SIGQUIT. Bash can undo that, and dash needs GNU env.
@@ -108,10 +109,40 @@ case $1 in *=* | -*) ;; *)
   pw_word=--default-signal=INT,QUIT
   /usr/bin/env $pw_word sh -c : 2>/dev/null && set -- /usr/bin/env $pw_word "$@"
 esac
+# Copies all further output to the log, wc and sha256sum, which outlast the program.
+measure_output() {
+  type tee wc sha256sum sleep rm >/dev/null 2>&1 &&
+    pw_dir=$(mktemp -d /dev/shm/.piecework-XXXXXX 2>/dev/null) &&
+    mkfifo "$pw_dir/tee" "$pw_dir/wc" "$pw_dir/sum" 2>/dev/null || return
+  pw_ignored='HUP TERM USR1 USR2'
+  (trap '' $pw_ignored; exec wc -c <"$pw_dir/wc" >"$pw_dir/length" 2>/dev/null) &
+  pw_readers=$!
+  (trap '' $pw_ignored; exec sha256sum <"$pw_dir/sum" >"$pw_dir/digest" 2>/dev/null) &
+  pw_readers="$pw_readers $!"
+  (trap '' $pw_ignored; exec tee "$pw_dir/wc" "$pw_dir/sum" <"$pw_dir/tee") &
+  pw_tee=$!
+  exec >"$pw_dir/tee" 2>&1
+}
+# Exits with $1 once the output is in the log. A success adds its checksum to the Pod's status.
+finish() {
+  trap '' TERM INT QUIT
+  [ -n "$pw_tee" ] || exit "$1"
+  exec >/dev/null
+  # A background process can keep the pipe open. The output then has no end, and no checksum.
+  (sleep 10; kill -KILL $pw_tee) &
+  wait $pw_tee && wait $pw_readers && [ "$1" = 0 ] &&
+    read -r pw_length <"$pw_dir/length" && read -r pw_digest pw_rest <"$pw_dir/digest" &&
+    printf '\npiecework-output %s %s' "$pw_length" "$pw_digest" >>"$pw_report"
+  kill -KILL $!
+  rm -r "$pw_dir"
+  exit "$1"
+}
+[ -z "$pw_report" ] || measure_output
 # A program that is stopped has not succeeded, even if it exits with 0.
 exec 3<&0
 (trap - INT QUIT; exec "$@") <&3 3<&- &
 [ $$ = 1 ] && pw_target=-1 || pw_target=$!
-trap 'kill -TERM $pw_target; while kill -0 $!; do wait $!; done; exit 143' TERM INT QUIT
+trap 'kill -TERM $pw_target; while kill -0 $!; do wait $!; done; finish 143' TERM INT QUIT
 exec 2>/dev/null
 wait $!
+finish $?

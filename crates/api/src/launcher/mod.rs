@@ -11,11 +11,9 @@ use crate::items::{
     COMPLETION_INDEX_ANNOTATION, Inputs, ItemIndexes, LINES_KEY, Placeholder, Position,
 };
 
-/// If this variable is set, the launcher prints it as the first line of the log.
-pub const LOG_START_VARIABLE: &str = "PIECEWORK_LOG_START";
-/// Its value. A log without that line has been rotated. It is blank so as not to disturb readers
-/// of `kubectl logs`.
-pub const LOG_START: &str = " \t\t \t   \t ";
+/// If this variable names the file of the termination message, the launcher merges stderr into
+/// stdout, and appends a [`LogChecksum`] to that file.
+pub const CHECKSUM_VARIABLE: &str = "PIECEWORK_CHECKSUM_FILE";
 /// Where the launcher finds each input chunk under its number.
 pub const INPUTS_DIRECTORY: &str = "/.piecework-inputs";
 /// Explains a Pod for which [`lacks_shell`] holds.
@@ -28,6 +26,25 @@ const NAME: &str = "piecework-launcher";
 const WORDS: usize = 7;
 const INPUTS_VOLUME: &str = "piecework-inputs";
 const POSITION_VARIABLE: &str = "PIECEWORK_POSITION";
+
+/// What a successful program wrote to its log, which a runtime can change or cut.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LogChecksum {
+    pub bytes: u64,
+    /// In lower-case hexadecimal.
+    pub sha256: String,
+}
+
+impl LogChecksum {
+    /// Removes the launcher's line from a termination message, which leaves the program's own.
+    pub(crate) fn take_from(message: &mut String) -> Option<Self> {
+        let (own, line) = message.rsplit_once("\npiecework-output ")?;
+        let (bytes, sha256) = line.split_once(' ')?;
+        let checksum = Self { bytes: bytes.parse().ok()?, sha256: sha256.to_owned() };
+        message.truncate(own.len());
+        Some(checksum)
+    }
+}
 
 /// The items that a launcher chooses from.
 pub struct Launcher {
@@ -154,10 +171,10 @@ pub fn find_index(pod: &Pod) -> Option<u32> {
     indexes.nth(Position(position.parse().ok()?))
 }
 
-/// Returns whether the container's log starts with the line [`LOG_START`].
-pub fn marks_log_start(container: &Container) -> bool {
+/// Returns whether the container's launcher reports a [`LogChecksum`] if its image allows that.
+pub fn reports_checksum(container: &Container) -> bool {
     find(container).is_some()
-        && container.env.iter().flatten().any(|variable| variable.name == LOG_START_VARIABLE)
+        && container.env.iter().flatten().any(|variable| variable.name == CHECKSUM_VARIABLE)
 }
 
 /// Returns whether the Pod's launcher could not start because the image has no shell.

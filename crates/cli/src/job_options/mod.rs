@@ -51,6 +51,9 @@ pub struct CommandOptions {
     /// Run on this machine as your shell would: with your user, directory, variables and files.
     #[arg(long)]
     pub host: bool,
+    /// With --host, run on any node of the server. All must have this directory at the same path.
+    #[arg(long, conflicts_with_all = ["image", "upload"])]
+    pub shared_dir: bool,
     /// With --image, work in the current directory; files written there belong to you.
     #[arg(long, conflicts_with = "workdir")]
     pub here: bool,
@@ -92,7 +95,7 @@ pub struct CommandOptions {
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Execution")]
 pub struct ExecutionOptions {
-    /// Items to run at once [default for a new Job: the number of CPUs].
+    /// Items to run at once [default for a new Job: the CPUs of its nodes; 8 on Kubernetes].
     #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(alias = "jobs")]
     pub parallelism: Option<u32>,
@@ -252,6 +255,7 @@ impl From<CommandOptions> for CommandSpec {
             image: options.image,
             keep_entrypoint: options.keep_entrypoint,
             host: options.host,
+            shared_dir: options.shared_dir,
             gang: options.gang,
             sources: options.items.sources,
             shell: options.items.shell,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use piecework_api::{
     history::{Attempt, AttemptEntry, ContainerRole},
     items::{Parameters, batch::Progress},
+    launcher::LogChecksum,
 };
 use piecework_client::untyped::ApiClient;
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -24,6 +25,7 @@ pub struct PodState {
     /// Empty unless the Pod runs a batch.
     pub progress: Progress,
     pub ending: Ending,
+    pub log_checksum: Option<LogChecksum>,
 }
 
 /// The way to a collator, which finishes when all clones are dropped.
@@ -94,7 +96,8 @@ impl Destination {
         is_previous: bool,
         mut pod: watch::Receiver<PodState>,
     ) {
-        let (attempt, permit) = (&source.attempt, permits.acquire().await);
+        let attempt = &source.attempt;
+        let permit = permits.acquire().await.expect("the semaphore is never closed");
         let prefix = if self.uses_batches {
             self.style.format(attempt, None)
         } else {
@@ -103,16 +106,15 @@ impl Destination {
         let Some(collator) = self.find_collator(attempt) else {
             let mut lines = LineWriter::new(self.queue.clone(), prefix);
             let reader = LogReader::new(source, LogSink::Lines(&mut lines));
-            let problem = Box::pin(reader.follow(client, is_previous, &pod)).await;
+            let problem = Box::pin(reader.follow(client, is_previous, permit, &mut pod)).await;
             return self.finish_lines(lines, problem).await;
         };
         let mut whole = collator.start_output(attempt, prefix);
         let reader = LogReader::new(source, LogSink::Spool(&mut whole.output, &self.queue));
-        whole.problem = Box::pin(reader.follow(client, is_previous, &pod)).await;
+        whole.problem = Box::pin(reader.follow(client, is_previous, permit, &mut pod)).await;
         whole.output.finish().await;
-        drop(permit);
         while pod.changed().await.is_ok() {}
-        let PodState { progress, ending } = pod.borrow().clone();
+        let PodState { progress, ending, .. } = pod.borrow().clone();
         if !source.batch.is_empty() {
             return collator.send_batch(attempt, whole, &progress).await;
         }

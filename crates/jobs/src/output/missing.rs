@@ -39,6 +39,10 @@ pub fn describe_gap(gap: Gap) -> &'static str {
         Gap::Rotated | Gap::Truncated => {
             "is truncated: its node deleted older lines to save disk space"
         }
+        Gap::Damaged => {
+            "does not match its checksum: Kubernetes has cut or changed the log; to get exact \
+             output, set PIECEWORK_BUCKET (docs/how-to/files-on-kubernetes.md)"
+        }
         Gap::Unreported => "was not reported by its node",
         Gap::Dropped => "was dropped by history retention (see --history-max-size) or to make room",
         Gap::Lost => "was lost to a full disk or a damaged file",

@@ -1,5 +1,6 @@
 //! Reads a Job's output from its Pods and from the history.
 
+pub mod checksum;
 mod collator;
 mod destination;
 pub(crate) mod input_lookup;

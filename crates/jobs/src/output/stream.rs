@@ -12,7 +12,6 @@ use futures::{
 use jiff::Timestamp;
 use piecework_api::{
     history::{Attempt, AttemptEntry, JobRecord, OutputState},
-    launcher::LOG_START,
     pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::{
@@ -21,6 +20,7 @@ use piecework_client::{
 };
 use piecework_logs::{LogLine, RecordSplitter, Stream, TextDecoder, TextOptions};
 
+use super::checksum::verify;
 use crate::{
     history::HistoryClient,
     limits::{MAX_LOG_LINE_BYTES, MIN_ROTATED_OUTPUT_BYTES},
@@ -39,12 +39,14 @@ pub enum Chunk {
     Gap(Gap),
 }
 
-/// Why output is missing. All but `Rotated` mirror the archive's [`OutputState`] and come first,
-/// except that `Lost` comes last in a live log.
+/// Why output is missing. All but `Rotated` and `Damaged` mirror the archive's [`OutputState`] and
+/// come first, except that `Lost` comes last in a live log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Gap {
     /// The node deleted this part of the log before it was read.
     Rotated,
+    /// The log does not match its checksum. This comes last.
+    Damaged,
     Truncated,
     Unreported,
     Dropped,
@@ -97,47 +99,21 @@ pub async fn open_live(
         return Ok(skip_lines(open(all).await?, skipped));
     }
     let (output, is_cri) = request_log(client, namespace, attempt, is_previous, options).await?;
-    if !attempt.marks_log_start || attempt.reason == "StartError" {
-        if is_cri || !options.separate_streams || !options.follow {
-            return Ok(output);
-        }
-        let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
-        let reopen = async move {
-            let options = ReadOptions { follow: false, ..options };
-            let log = request_log(&client, &namespace, &attempt, is_previous, options).await;
-            log.map(|(output, _)| output)
-        };
-        return Ok(detect_shrinking(output, stream::once(reopen).try_flatten().boxed()));
+    let ReadOptions { since, timestamps, tail_lines, limit_bytes, .. } = options;
+    let is_filtered = since.is_some() || timestamps || tail_lines.or(limit_bytes).is_some();
+    if let Some(checksum) = attempt.log_checksum.clone().filter(|_| !is_filtered) {
+        return Ok(verify(output, checksum));
     }
-    let (start, rest) = split_log_start(output).await?;
-    let is_rotated = match start {
-        _ if options.since.is_some() || options.tail_lines.is_some() => false,
-        LogStart::Marked => false,
-        LogStart::Unmarked => true,
-        LogStart::Empty => options.follow || attempt.exit_code.is_some(),
-    };
-    if is_rotated {
-        return Ok(stream::iter([Ok(Chunk::Gap(Gap::Rotated))]).chain(rest).boxed());
+    if is_cri || attempt.reports_checksum || !options.separate_streams || !options.follow {
+        return Ok(output);
     }
-    if !options.follow || start != LogStart::Marked {
-        return Ok(rest);
-    }
-    // A kubelet can skip lines when it rotates a log that is being followed.
     let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
-    let check = async move {
-        let options = ReadOptions { limit_bytes: Some(LOG_START.len() + 1), ..Default::default() };
-        let (head, _) = request_log(&client, &namespace, &attempt, is_previous, options).await?;
-        Ok::<_, Failure>(split_log_start(head).await?.0)
+    let reopen = async move {
+        let options = ReadOptions { follow: false, ..options };
+        let log = request_log(&client, &namespace, &attempt, is_previous, options).await;
+        log.map(|(output, _)| output)
     };
-    let verdict = stream::once(check).filter_map(|start| {
-        ready(match start {
-            Ok(LogStart::Marked) => None,
-            Ok(_) => Some(Ok(Chunk::Gap(Gap::Rotated))),
-            // Any other failure means that the container was removed, as in an interrupted run.
-            Err(failure) => failure.is_retryable().then_some(Err(failure)),
-        })
-    });
-    Ok(rest.chain(verdict).boxed())
+    Ok(detect_shrinking(output, stream::once(reopen).try_flatten().boxed()))
 }
 
 /// Ends a followed log with a gap if it is shorter when it is read `again`, which proves a rotation.
@@ -165,36 +141,6 @@ fn detect_shrinking(followed: OutputStream, again: OutputStream) -> OutputStream
         Ok((kept < size).then_some((Chunk::Gap(Gap::Rotated), None)))
     })
     .boxed()
-}
-
-/// Whether a log begins with the line [`LOG_START`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum LogStart {
-    Marked,
-    Unmarked,
-    Empty,
-}
-
-/// Returns how a log begins, and the log without the mark, which may follow a timestamp.
-async fn split_log_start(output: OutputStream) -> Result<(LogStart, OutputStream), Failure> {
-    let (mut output, mut head, mut other) = (output.fuse(), Vec::<u8>::new(), None);
-    while other.is_none() && !head.contains(&b'\n') && head.len() < MAX_LOG_LINE_BYTES {
-        match output.try_next().await? {
-            Some(Chunk::Data(Stream::Stdout, bytes)) => head.extend(bytes),
-            Some(chunk) => other = Some(chunk),
-            None => break,
-        }
-    }
-    let start = match head.iter().position(|byte| *byte == b'\n') {
-        Some(end) if head[..end].ends_with(LOG_START.as_bytes()) => {
-            head.drain(..=end);
-            LogStart::Marked
-        }
-        None if head.is_empty() => LogStart::Empty,
-        _ => LogStart::Unmarked,
-    };
-    let head = (!head.is_empty()).then_some(Chunk::Data(Stream::Stdout, head));
-    Ok((start, stream::iter(head.into_iter().chain(other)).map(Ok).chain(output).boxed()))
 }
 
 /// Returns a log, and whether it came in the CRI format, in which a piecework node marks gaps.
@@ -242,7 +188,7 @@ async fn request_bytes(
             ("timestamps", flag(options.timestamps)),
             ("tailLines", &number(options.tail_lines)),
             // A piecework node would count the headers of records.
-            ("limitBytes", &number(options.limit_bytes.filter(|_| attempt.marks_log_start))),
+            ("limitBytes", &number(options.limit_bytes.filter(|_| attempt.reports_checksum))),
         ],
     );
     let describe = |error: std::io::Error| {
@@ -392,8 +338,6 @@ fn skip_lines(text: OutputStream, mut remaining: usize) -> OutputStream {
 
 #[cfg(test)]
 mod tests {
-    use piecework_client::untyped::Silent;
-
     use super::*;
 
     /// Checks every size of piece. Shows stderr in upper case and a gap as `#`.
@@ -422,46 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_log_that_lost_its_mark_has_a_gap() {
-        let marked = format!("{LOG_START}\na\n");
-        let marked = marked.as_str();
-        for (followed, afterwards, expected) in
-            [(marked, marked, "a\n"), (marked, "", "a\n#"), ("b\n", "b\n", "#b\n"), ("", "", "#")]
-        {
-            let logs = [afterwards, followed].map(String::from);
-            let respond = move |uri: axum::http::Uri| {
-                ready(logs[usize::from(uri.to_string().contains("follow=true"))].clone())
-            };
-            let router: axum::Router = axum::Router::new().fallback(respond);
-            let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
-            let attempt = Attempt { pod: "p".into(), marks_log_start: true, ..Attempt::default() };
-            let options = ReadOptions { follow: true, ..ReadOptions::default() };
-            let output = open_live(&client, "default", &attempt, false, options).await.unwrap();
-            let shown = output.map_ok(|chunk| match chunk {
-                Chunk::Data(_, bytes) => bytes,
-                Chunk::Gap(_) => b"#".to_vec(),
-            });
-            assert_eq!(shown.try_concat().await.unwrap(), expected.as_bytes());
-        }
-    }
-
-    #[tokio::test]
-    async fn a_log_whose_mark_cannot_be_checked_again_is_not_whole() {
-        use axum::http::{StatusCode, Uri};
-        let respond = |uri: Uri| {
-            let log = uri.to_string().contains("follow=true").then(|| format!("{LOG_START}\n"));
-            ready(log.ok_or(StatusCode::INTERNAL_SERVER_ERROR))
-        };
-        let router: axum::Router = axum::Router::new().fallback(respond);
-        let client = ApiClient::new(kube::Client::new(router, "default"), Silent);
-        let attempt = Attempt { pod: "p".into(), marks_log_start: true, ..Attempt::default() };
-        let options = ReadOptions { follow: true, ..ReadOptions::default() };
-        let mut output = open_live(&client, "default", &attempt, false, options).await.unwrap();
-        assert!(output.try_next().await.is_err());
-    }
-
-    #[tokio::test]
-    async fn an_unmarked_log_has_a_gap_only_if_it_has_shrunk() {
+    async fn a_log_without_a_checksum_has_a_gap_only_if_it_has_shrunk() {
         let open = |size: usize| -> OutputStream {
             stream::iter([Ok(Chunk::Data(Stream::Stdout, vec![0; size]))]).boxed()
         };

@@ -13,22 +13,23 @@ use piecework_api::{
     history::{Attempt, AttemptEntry, JobOutcome},
     index_set::Position,
     items::{InputChunk, ItemIndexes},
-    launcher::marks_log_start,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 pub use piecework_logs::Stream;
 
 use self::rows::{RowCursor, list_running};
 use crate::{
-    access::{job_spec, job_status, main_container, pod_spec},
+    access::{job_spec, job_status, pod_spec},
     build::portability::MERGED_STREAMS_NOTE,
     fields::{find_inputs, uses_batches},
     image::ImageVersions,
     lease::ReaderLease,
     output::{
+        checksum::UNVERIFIED_WARNING,
         missing::{MissingOutput, NOT_RECORDED, describe_failure, describe_gap},
         stream::Chunk,
     },
+    submit::preflight::is_piecework,
     sweep::{Execution, Sweep},
 };
 
@@ -74,6 +75,8 @@ pub struct ResultReader<'a> {
     running: ItemIndexes,
     /// Whether an item so far has not succeeded.
     has_remaining: bool,
+    /// Set until the reader has warned about a kubelet's log without a checksum.
+    expects_checksums: bool,
 
     position: Position,
     /// The remaining items of a non-indexed Job that have succeeded or have an attempt.
@@ -126,12 +129,6 @@ impl<'a> ResultReader<'a> {
         }
         if sweep.reader.history.is_none() {
             client.report(MERGED_STREAMS_NOTE);
-            if !marks_log_start(main_container(&job)) {
-                client.report(
-                    "Warning: this Job does not mark the start of its logs, so a log that its \
-                     node has rotated looks whole",
-                );
-            }
         }
         if let [first, _, ..] = &pod_spec(&job).containers[..] {
             client.report(&format!("Using the output of the first container, {:?}.", first.name));
@@ -141,7 +138,9 @@ impl<'a> ResultReader<'a> {
             Some(newest) => list_running(client, &newest.sources).await.unwrap_or_default(),
             None => ItemIndexes::default(),
         };
+        let reads_logs = cursors.iter().any(|cursor| cursor.sources.archive.is_none());
         let mut reader = Self {
+            expects_checksums: reads_logs && !is_piecework(client).await?,
             listing: sweep.read_listing().await?,
             sweep,
             indexes,
@@ -312,6 +311,12 @@ impl<'a> ResultReader<'a> {
         let (ItemOutcome::Succeeded, Some((entry, position))) = (item.outcome, &item.chosen) else {
             return Ok(false);
         };
+        if self.cursors[*position].sources.archive.is_none()
+            && entry.attempt.log_checksum.is_none()
+            && std::mem::take(&mut self.expects_checksums)
+        {
+            self.client.report(UNVERIFIED_WARNING);
+        }
         let output = self.cursors[*position].open_output(self.client, entry).await;
         let mut output = stream::iter([output]).try_flatten();
         let mut problem = None;

@@ -2,6 +2,7 @@
 
 pub mod created;
 pub mod default_batches;
+pub mod default_parallelism;
 pub mod dependencies;
 pub mod gang;
 mod host_nodes;

@@ -1,36 +1,46 @@
-//! Removes the Jobs and Pods of an interrupted run.
+//! Stops the Jobs and Pods of an interrupted run.
 
 use std::collections::BTreeSet;
 
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::extensions::STOP_SIGNAL_ANNOTATION;
-use piecework_client::untyped::{ApiClient, Failure, object::wait_for_deletion};
+use piecework_api::{extensions::STOP_SIGNAL_ANNOTATION, pod::has_terminated};
+use piecework_client::untyped::{ApiClient, Failure, append_query, object::wait_for_deletion};
+use piecework_reconcile::job::conditions::is_finished;
 use serde_json::json;
 
 use super::created::{CreatedJob, delete};
 use crate::{
+    batch::jobs_path,
+    control::{can_cancel, request_cancellation},
     fields::{is_command_job, owns},
     limits::MAX_CONCURRENT_DELETES,
     watch::{Update, watch},
 };
 
+const UNFINISHED: &str = "status.phase!=Succeeded,status.phase!=Failed,spec.nodeName!=";
+
+/// Returns whether stopping `job` cancels it, because deleting it would delete its finished items.
+pub fn keeps_job(job: &CreatedJob) -> bool {
+    job.is_on_kubernetes && can_cancel(&job.job)
+}
+
 /// Asks the nodes to stop a command with `signal`. If that fails, it gets its usual stop signal.
 async fn request_signal(client: &ApiClient, job: &CreatedJob, signal: &str) {
-    let unfinished = "status.phase!=Succeeded,status.phase!=Failed,spec.nodeName!=";
-    let Ok(pods) = job.list_pods(client, unfinished).await else { return };
+    let Ok(pods) = job.list_pods(client, UNFINISHED).await else { return };
     let patch = json!({"metadata": {"annotations": {STOP_SIGNAL_ANNOTATION: signal}}});
     let annotate = async |pod| drop(client.merge_patch(&job.pod_path(pod), &patch).await);
     futures::stream::iter(&pods).for_each_concurrent(MAX_CONCURRENT_DELETES, annotate).await;
 }
 
-/// Deletes `jobs` and waits until their Pods are gone. Commands get `signal`, such as `SIGINT`.
+/// Deletes or [cancels](keeps_job) `jobs`, and waits until their Pods have ended. Commands get
+/// `signal`, such as `SIGINT`.
 ///
 /// # Errors
 ///
-/// Fails if a deletion or a watch fails.
-pub async fn delete_jobs_and_wait(
+/// Fails if a request or a watch fails.
+pub async fn stop_jobs_and_wait(
     client: &ApiClient,
     jobs: &[CreatedJob],
     signal: Option<&str>,
@@ -39,24 +49,44 @@ pub async fn delete_jobs_and_wait(
         if let Some(signal) = signal.filter(|_| is_command_job(&job.job)) {
             request_signal(client, job, signal).await;
         }
-        match delete(client, job).await {
+        let result = match keeps_job(job) {
+            true => request_cancellation(client, &job.job, None).await.map(drop),
+            false => delete(client, job).await,
+        };
+        match result {
             Ok(()) => {}
             Err(failure) if failure.is_not_found() || failure.code() == 409 => {}
             Err(failure) => return Err(failure),
         }
     }
     for job in jobs {
-        wait_for_deletion(client, &job.object, &job.uid).await?;
-        wait_for_pod_deletion(client, job).await?;
+        match keeps_job(job) {
+            true => wait_for_end(client, job).await?,
+            false => wait_for_deletion(client, &job.object, &job.uid).await?,
+        }
+        wait_for_pods(client, job).await?;
     }
     Ok(())
 }
 
-/// Deletes the Pods without a grace period. Errors are ignored, because graceful deletion is
-/// already under way.
+async fn wait_for_end(client: &ApiClient, created: &CreatedJob) -> Result<(), Failure> {
+    let selector = format!("metadata.name={}", created.object.name);
+    let path = append_query(&jobs_path(&created.object.namespace), &[("fieldSelector", &selector)]);
+    let is_active = |job: &Job| job.uid().as_ref() == Some(&created.uid) && !is_finished(job);
+    let mut changes = watch::<Job>(client, &path);
+    while let Some(change) = changes.next().await {
+        if !change?.into_existing().iter().any(is_active) {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the unfinished Pods without a grace period. Errors are ignored, because graceful
+/// deletion is already under way.
 pub async fn force_delete_pods(client: &ApiClient, jobs: &[CreatedJob]) {
     for job in jobs {
-        let Ok(pods) = job.list_pods(client, "").await else { continue };
+        let Ok(pods) = job.list_pods(client, UNFINISHED).await else { continue };
         let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0});
         let force_delete = async |pod| drop(client.delete(&job.pod_path(pod), &options).await);
         futures::stream::iter(&pods)
@@ -65,15 +95,16 @@ pub async fn force_delete_pods(client: &ApiClient, jobs: &[CreatedJob]) {
     }
 }
 
-async fn wait_for_pod_deletion(client: &ApiClient, job: &CreatedJob) -> Result<(), Failure> {
+async fn wait_for_pods(client: &ApiClient, job: &CreatedJob) -> Result<(), Failure> {
+    let is_awaited = |pod: &Pod| owns(&job.job, pod) && !(keeps_job(job) && has_terminated(pod));
     let mut changes = watch::<Pod>(client, &job.pods_path);
     let mut remaining = BTreeSet::new();
     while let Some(change) = changes.next().await {
         match change? {
             Update::Listed(pods) => {
-                remaining = pods.iter().filter(|pod| owns(&job.job, pod)).map(Pod::uid).collect()
+                remaining = pods.iter().filter(|pod| is_awaited(pod)).map(Pod::uid).collect()
             }
-            Update::Changed(pod) if owns(&job.job, &pod) => {
+            Update::Changed(pod) if is_awaited(&pod) => {
                 remaining.insert(pod.uid());
             }
             Update::Changed(pod) | Update::Deleted(pod) => {

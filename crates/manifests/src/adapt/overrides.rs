@@ -6,13 +6,13 @@ use piecework_api::schema::Type;
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
-use crate::{document::Document, filter::ObjectPattern, variables::slots::rewrite};
+use crate::{document::Document, filter::ObjectPattern, variables::slots::rewrite_any};
 
 /// An argument of `--set`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldOverride {
     objects: ObjectPattern,
-    /// Such as `spec.containers[0].image` or `metadata.labels[a.b/c]`.
+    /// Such as `spec.containers[0].image` or `metadata.labels[a.b/c]`. `[-]` is a new item.
     field: String,
     /// Null removes the field.
     value: Value,
@@ -100,7 +100,7 @@ fn expects_text(document: &Document, field: &str) -> bool {
     const MARKER: &str = "\0";
     let (mut probe, mut is_text) = (document.clone(), false);
     replace_field(&mut probe.object, field, MARKER.into());
-    rewrite(&probe, &mut |slot| {
+    rewrite_any(&probe, &mut |slot| {
         is_text |= slot.text == MARKER && matches!(slot.expected, Some(Type::String));
         None
     });
@@ -119,9 +119,13 @@ pub fn replace_field(parent: &mut Value, path: &str, value: Value) -> Option<Val
     let rest = rest.trim_start_matches('.');
     let removes = rest.is_empty() && value.is_null();
     if parent.is_null() {
-        *parent = json!({});
+        *parent = if key == "-" { json!([]) } else { json!({}) };
     }
     let child = match parent {
+        Value::Array(items) if key == "-" && !removes => {
+            items.push(Value::Null);
+            items.last_mut()?
+        }
         Value::Array(items) => {
             let index = key.parse::<usize>().ok().filter(|index| *index < items.len())?;
             if removes {
@@ -136,5 +140,23 @@ pub fn replace_field(parent: &mut Value, path: &str, value: Value) -> Option<Val
     match rest {
         "" => Some(std::mem::replace(child, value)),
         _ => replace_field(child, rest, value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn appends_to_lists_and_keeps_text_in_a_job_from_options() {
+        let mut job = Document::from(json!({"apiVersion": "batch/v1", "kind": "Job"}));
+        let overrides =
+            ["nodeSelector.gpu=true", r#"volumes[-]={"name":"a"}"#, "volumes[-].name=1"]
+                .map(|change| format!("job:spec.template.spec.{change}").parse().unwrap());
+        apply([&mut job], &overrides).unwrap();
+        assert_eq!(
+            job.object["spec"]["template"]["spec"],
+            json!({"nodeSelector": {"gpu": "true"}, "volumes": [{"name": "a"}, {"name": "1"}]})
+        );
     }
 }

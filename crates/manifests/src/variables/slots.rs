@@ -108,8 +108,16 @@ impl Slot<'_> {
 /// Returns the object with each string replaced for which `edit` returns a value. Objects that
 /// come from no file are not visited.
 pub fn rewrite(document: &Document, edit: &mut dyn FnMut(&Slot) -> Option<Value>) -> Value {
+    match document.origin.text() {
+        Some(_) => rewrite_any(document, edit),
+        None => document.object.clone(),
+    }
+}
+
+/// Like [`rewrite`], but also visits an object that comes from no file.
+pub fn rewrite_any(document: &Document, edit: &mut dyn FnMut(&Slot) -> Option<Value>) -> Value {
     let object = &document.object;
-    let Some(source) = document.origin.text() else { return object.clone() };
+    let source = document.origin.text().unwrap_or_default();
     let current = find_current_version(object);
     let version = current.as_deref().or(object["apiVersion"].as_str()).unwrap_or_default();
     let mut visitor = Visitor { edit, document, unquoted: syntax::list_unquoted(source) };

@@ -10,11 +10,12 @@ use piecework_api::history::JobOutcome;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
     collect::collects_files,
+    fields::reads_stdin,
     submit::{ttl, webhooks},
 };
 use piecework_manifests::{
     check::BlockerMonitor,
-    error::{CLOSED_PIPE, COMPLETE, FAILED, INTERRUPTED, REJECTED, RunError},
+    error::{CLOSED_PIPE, COMPLETE, DETACHED, FAILED, INTERRUPTED, REJECTED, RunError},
     stages::{describe, plan_stages},
     submission::{Submission, unless_interrupted},
     workload::Workload,
@@ -109,7 +110,7 @@ pub async fn submit_and_follow(
     if is_blocked {
         return code;
     }
-    if request.submit.detach && code == COMPLETE {
+    if (request.submit.detach && code == COMPLETE) || code == DETACHED {
         for name in submission.services.list_names() {
             progress.print_note(&format!("{name} keeps running until you delete it"));
         }
@@ -162,6 +163,8 @@ async fn follow_jobs(
         });
     }
     let mut follower = follow::JobFollower::new(context, request, jobs);
+    let can_detach =
+        !request.submit.is_ephemeral_server && !jobs.iter().any(|job| reads_stdin(&job.job));
     let mut stdin = StdinForwarder::start(context, request, jobs);
     let broken_dependency = async {
         let services = submission.services.monitor(&context.client, &*context.clock, jobs);
@@ -174,6 +177,11 @@ async fn follow_jobs(
     let followed = tokio::select! {
         biased;
         signal = interrupts.next() => {
+            if can_detach && signal == Some(Signal::SIGHUP) {
+                follower.report_detachment(progress);
+                ttl::restore(&context.client, &request.submit, jobs, progress).await;
+                return Ok(DETACHED);
+            }
             let follower = Some(follower);
             return Ok(interrupt::stop(context, jobs, follower, signal, interrupts, progress).await);
         }
@@ -246,7 +254,13 @@ async fn follow_jobs(
             ttl::restore(&context.client, &request.submit, jobs, progress).await;
             follower.salvage_files(interrupts.next(), progress).await;
             follower.report_files(progress);
-            report_failure(progress, &failure)
+            let code = report_failure(progress, &failure);
+            // The watches wait through an outage, but not for new credentials.
+            if can_detach && matches!(failure.code(), 401 | 403) {
+                follower.report_detachment(progress);
+                return Ok(DETACHED);
+            }
+            code
         }
     })
 }

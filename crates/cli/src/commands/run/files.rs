@@ -67,7 +67,7 @@ impl RunFiles {
             Some(history) if self.checked.is_err() || downloader.lacks_files() => {
                 history.is_needed.store(true, Relaxed);
                 let flags =
-                    ServerFlags { kubeconfig: None, data_dir: Some(history.kept_path.clone()) };
+                    ServerFlags { data_dir: Some(history.kept_path.clone()), ..Default::default() };
                 let reader = flags.suggest_results(client, &job.namespace, &job.name);
                 let path = history.kept_path.display();
                 progress.print_note(&format!("the results are kept until you delete {path}"));

@@ -23,26 +23,31 @@ use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{
     Cause, describe_operator_hold, describe_unready_nodes,
     startup::find_pod_blocker,
-    text::{neutralize, quote},
+    text::{format_command, neutralize, quote},
 };
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
-    batch::list_typed,
+    batch::{decode, list_typed},
     build::gang::explain_unplaced_member,
+    collect::collects_files,
     fields::{
         find_program, has_terminal, is_command_job, is_single_command, owns, reads_stdin, uses_host,
     },
     history::{HistoryClient, identify_record},
     image::ImageVersions,
     limits::{CLEANUP_TIMEOUT, LOG_DRAIN_TIMEOUT},
-    output::{line_writer::LogItem, missing::MissingOutput, readers::LogReaders},
+    output::{
+        checksum::UNVERIFIED_WARNING, line_writer::LogItem, missing::MissingOutput,
+        readers::LogReaders,
+    },
     status::{
         ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
         format_summary, is_false_success, to_count,
     },
     submit::{
         created::CreatedJob,
+        stop::keeps_job,
         updates::{WatchUpdate, WatchUpdates, watch_jobs},
     },
     sweep::add_archived_successes,
@@ -594,6 +599,11 @@ impl JobFollower {
                 progress.print_note(&failure.to_string());
             }
         }
+        let mut jobs = self.jobs.iter().enumerate();
+        if jobs.any(|(index, job)| job.created.is_on_kubernetes && self.logs.lacks_checksum(index))
+        {
+            progress.print_note(UNVERIFIED_WARNING);
+        }
         let has_all_files = self.report_files(progress);
         let reader = self.suggest_reader();
         if self.is_output_incomplete {
@@ -623,17 +633,49 @@ impl JobFollower {
         }
     }
 
+    /// Says that the Jobs go on without this process, and how to get their results.
+    pub fn report_detachment(&self, progress: &Progress) {
+        progress.finish();
+        for FollowedJob { created, job, .. } in &self.jobs {
+            let CreatedJob { object, .. } = created;
+            let name = Continuation::from_job(job).name;
+            let flags = self.format_server_flags(&object.namespace);
+            let wait = format_command(&["wait", &format!("job/{name}")], &flags);
+            let results = format_command(&["results", &name], &flags);
+            let files = if collects_files(job) { " --dir DIR" } else { "" };
+            progress.print_note(&format!(
+                "detached: job/{name} continues on the server; for its results: {wait} && \
+                 {results}{files}"
+            ));
+        }
+    }
+
     /// Prints how far each interrupted Job has come, and the command that continues it.
     pub async fn suggest_reruns(&self, progress: &Progress) {
         if self.request.scratch_history.is_some() {
             return;
         }
         let discovering = timeout(CLEANUP_TIMEOUT, HistoryClient::discover(&self.client));
-        let Ok(Ok(Some(history))) = discovering.await else { return };
-        for FollowedJob { created: CreatedJob { object, uid, .. }, job, .. } in &self.jobs {
-            let (record, mut job) = (identify_record(&object.namespace, uid), job.clone());
-            let counted =
-                timeout(CLEANUP_TIMEOUT, add_archived_successes(&history, &record, &mut job)).await;
+        let Ok(Ok(history)) = discovering.await else { return };
+        for FollowedJob { created, job, .. } in &self.jobs {
+            if history.is_none() && !keeps_job(created) {
+                continue;
+            }
+            let object = &created.object;
+            let mut job = job.clone();
+            let counting = async {
+                match &history {
+                    Some(history) if history.covers(&created.job) => {
+                        let record = identify_record(&object.namespace, &created.uid);
+                        add_archived_successes(history, &record, &mut job).await.map(drop)
+                    }
+                    _ => {
+                        job = decode(&self.client.get(&object.path()).await?)?;
+                        Ok(())
+                    }
+                }
+            };
+            let counted = timeout(CLEANUP_TIMEOUT, counting).await;
             let flags = self.format_server_flags(&object.namespace);
             let sweep = SweepStatus::from_job(&job, JobOutcome::Interrupted);
             let flags = String::from_iter(flags.iter().map(|word| format!(" {}", quote(word))));

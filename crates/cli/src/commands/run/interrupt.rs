@@ -1,7 +1,7 @@
 //! Ctrl-C handling for `piecework run`.
 //!
-//! The first interrupt deletes the Jobs and waits for their Pods to terminate. A second one
-//! force-deletes the Pods. Both waits have a timeout.
+//! The first interrupt deletes the Jobs, or cancels them on Kubernetes, and waits for their Pods to
+//! terminate. A second one force-deletes the Pods. Both waits have a timeout.
 
 use std::{convert::Infallible, future::pending, pin::Pin, time::Duration};
 
@@ -14,7 +14,7 @@ use piecework_jobs::{
     limits::CLEANUP_TIMEOUT,
     submit::{
         created::CreatedJob,
-        stop::{delete_jobs_and_wait, force_delete_pods},
+        stop::{force_delete_pods, keeps_job, stop_jobs_and_wait},
     },
 };
 use piecework_manifests::error::{CLOSED_PIPE, INTERRUPTED};
@@ -26,7 +26,7 @@ use crate::{
     limits::{INTERRUPT_TIMEOUT, INTERRUPTED_OUTPUT_TIMEOUT},
 };
 
-/// Deletes `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
+/// Stops `jobs`, printing logs while their Pods terminate, and returns [`INTERRUPTED`].
 /// Commands are stopped with `signal`. Without one, stdout was closed: only problems are
 /// reported, and the result is [`CLOSED_PIPE`].
 pub async fn stop(
@@ -45,7 +45,7 @@ pub async fn stop(
         let parts = if are_commands { "items" } else { "Pods" };
         if signal.is_some() {
             progress.set_status(format!(
-                "interrupted: deleting the Job; waiting up to {grace_period}s for its {parts} to \
+                "interrupted: stopping the Job; waiting up to {grace_period}s for its {parts} to \
                  exit (press Ctrl-C again to force)"
             ));
         }
@@ -64,7 +64,7 @@ pub async fn stop(
         let removal = async {
             tokio::select! {
                 biased;
-                result = delete_jobs_and_wait(&context.client, jobs, signal) => Some(result),
+                result = stop_jobs_and_wait(&context.client, jobs, signal) => Some(result),
                 () = sleep(max_wait) => None,
                 () = force_stop => None,
             }
@@ -74,14 +74,17 @@ pub async fn stop(
             removed = removal => removed,
             never = keep_printing(follower.as_mut(), progress) => match never {},
         };
-        if let Some(follower) = &mut follower
-            && signal.is_some()
-            && timeout(INTERRUPTED_OUTPUT_TIMEOUT, follower.print_remaining(progress))
-                .await
-                .is_err()
-        {
-            let reader = follower.suggest_reader();
-            progress.print_note(&format!("not all logs were printed; try `{reader}`"));
+        if let Some(follower) = follower.as_mut().filter(|_| signal.is_some()) {
+            let printing = async {
+                match jobs.iter().any(keeps_job) {
+                    true => drop(follower.drain(progress).await),
+                    false => follower.print_remaining(progress).await,
+                }
+            };
+            if timeout(INTERRUPTED_OUTPUT_TIMEOUT, printing).await.is_err() {
+                let reader = follower.suggest_reader();
+                progress.print_note(&format!("not all logs were printed; try `{reader}`"));
+            }
         }
         if let Some(follower) = &mut follower {
             follower.salvage_files(interrupts.next(), progress).await;
@@ -90,7 +93,7 @@ pub async fn stop(
         match removed {
             Some(Ok(())) => {}
             Some(Err(failure)) => {
-                progress.print_note(&format!("failed to delete the Job: {failure}"))
+                progress.print_note(&format!("failed to stop the Job: {failure}"))
             }
             None => progress.print_note(&format!("timed out waiting for the {parts} to exit")),
         }

@@ -1,7 +1,7 @@
 //! The client side of `run`, `submit` and `rerun`: creates Jobs and streams their output.
 //!
 //! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, `FAILED`,
-//! `REJECTED`, `INTERRUPTED` or `CLOSED_PIPE`. Interrupting a run deletes its Jobs.
+//! `REJECTED`, `DETACHED`, `INTERRUPTED` or `CLOSED_PIPE`. Interrupting a run stops its Jobs.
 
 pub(super) mod bar;
 mod execute;
@@ -35,7 +35,9 @@ use progress::Progress;
 use crate::{Context, ServerFlags, limits::INTERRUPTED_OUTPUT_TIMEOUT, terminal::Terminal};
 
 pub use rerun::{RerunSelection, prepare_rerun};
-pub use workload::{AdaptOptions, ManifestFormat, ManifestSources, load_workload, print_workload};
+pub use workload::{
+    AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, load_workload, print_workload,
+};
 
 /// The options that choose how a run prints output.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]

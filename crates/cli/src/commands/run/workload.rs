@@ -80,6 +80,13 @@ pub struct AdaptOptions {
     /// Create the ConfigMap NAME, in the same way as --secret (repeatable)
     #[arg(long = "configmap", value_name = "NAME=SOURCE", value_parser = parse_named_path)]
     pub config_maps: Vec<(String, PathBuf)>,
+    #[command(flatten)]
+    pub fields: FieldOptions,
+}
+
+/// The option that changes a field of a manifest, or of the Job for a command.
+#[derive(Debug, Clone, Default, PartialEq, Eq, clap::Args)]
+pub struct FieldOptions {
     /// Set a field, as in job/pi:spec.parallelism=2, or remove it with null (repeatable)
     #[arg(long = "set", value_name = "OBJECT:FIELD=VALUE")]
     pub overrides: Vec<FieldOverride>,
@@ -97,7 +104,7 @@ impl From<AdaptOptions> for Adaptations {
             volumes: options.volumes,
             secrets: options.secrets,
             config_maps: options.config_maps,
-            overrides: options.overrides,
+            overrides: options.fields.overrides,
         }
     }
 }
