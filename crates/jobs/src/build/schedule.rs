@@ -59,9 +59,9 @@ impl Schedule {
                  because each run adds a number; shorten it"
             )));
         }
-        // These are the rules of a piecework server, which has no use for a bucket.
+        // These are the rules of a piecework server, which needs no translation.
         let mut plain = job.clone();
-        super::transfer::remove(&mut plain);
+        super::portability::restore(&mut plain);
         validate_as("CronJob", &self.build(&plain))?;
         Ok(self.build(job))
     }
