@@ -6,7 +6,7 @@ use std::{fs, path::Path, time::Duration};
 
 use parking_lot::Mutex;
 use piecework_apiserver::MemoryLimit;
-use piecework_runtime::linux::cgroup::{self, CgroupLayout};
+use piecework_runtime::linux::allocation::EnclosingCgroups;
 use procfs::{Current, FromRead, Meminfo, process::Status};
 use tokio::time::Instant;
 
@@ -22,8 +22,9 @@ pub const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 /// is unknown.
 pub fn resolve(configured: Option<usize>) -> Option<MemoryLimit> {
     let bytes = configured.or_else(|| {
-        let host_bytes = Meminfo::current().ok().map(|memory| memory.mem_total as usize);
-        Some(read_available_memory(host_bytes, read)? / DEFAULT_LIMIT_DIVISOR)
+        let host = Meminfo::current().ok().map(|memory| memory.mem_total);
+        let available = host.into_iter().chain(EnclosingCgroups::read().read_memory_limit()).min();
+        Some(available? as usize / DEFAULT_LIMIT_DIVISOR)
     })?;
     let last_sample: Mutex<Option<(Instant, usize)>> = Mutex::default();
     let used = move || {
@@ -64,69 +65,4 @@ fn read_used_bytes() -> usize {
     let status = Status::from_read(read(Path::new("/proc/self/status")).as_bytes());
     status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0)) as usize
         * 1024
-}
-
-/// Returns the minimum of the host's memory and the limits of this process's cgroup and its
-/// ancestors.
-fn read_available_memory(
-    host_bytes: Option<usize>,
-    read: impl Fn(&Path) -> String,
-) -> Option<usize> {
-    let memberships = read(Path::new("/proc/self/cgroup"));
-    let layout = cgroup::parse_layout(&read(Path::new("/proc/self/mountinfo")))
-        .unwrap_or(CgroupLayout::Absent);
-    let (cgroup_path, file) = match layout {
-        CgroupLayout::V1 { .. } => (
-            cgroup::parse_memberships(&memberships).remove("memory").unwrap_or_default(),
-            "memory.limit_in_bytes",
-        ),
-        _ => (cgroup::parse_original_v2_path(&memberships).to_owned(), "memory.max"),
-    };
-    let directories = Path::new(&cgroup_path)
-        .ancestors()
-        .filter_map(|path| layout.directory("memory", path.to_str()?));
-    let limits =
-        directories.filter_map(|directory| read(&directory.join(file)).trim().parse().ok());
-    limits.chain(host_bytes).min()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn uses_smallest_limit() {
-        const V1: &str = "1 0 0:1 / /c rw - cgroup cgroup rw,memory";
-        const V2: &str = "1 0 0:1 / /c rw - cgroup2 cgroup2 rw";
-        // (mountinfo, cgroup membership, limit files, expected bytes)
-        type Row<'a> = (&'a str, &'a str, &'a [(&'a str, &'a str)], usize);
-        let rows: [Row; 4] = [
-            ("", "", &[], 8192),
-            (
-                V2,
-                "0::/a/b",
-                &[
-                    ("/c/a/b/memory.max", "max\n"),
-                    ("/c/a/memory.max", "500\n"),
-                    ("/c/other/memory.max", "1\n"),
-                ],
-                500,
-            ),
-            (V1, "4:memory:/a", &[("/c/a/memory.limit_in_bytes", "9223372036854771712\n")], 8192),
-            // A container that has only its own cgroup mounted.
-            (V1, "4:memory:/docker/a", &[("/c/memory.limit_in_bytes", "700\n")], 700),
-        ];
-        for (mounts, cgroup_path, limits, bytes) in rows {
-            let files = [("/proc/self/mountinfo", mounts), ("/proc/self/cgroup", cgroup_path)];
-            let read = |path: &Path| {
-                files
-                    .iter()
-                    .chain(limits)
-                    .filter(|(name, _)| path == Path::new(name))
-                    .map(|file| file.1)
-                    .collect()
-            };
-            assert_eq!(read_available_memory(Some(8192), read), Some(bytes), "{cgroup_path}");
-        }
-    }
 }

@@ -10,7 +10,7 @@ use nix::{
     unistd::{Gid, getegid, geteuid, getgroups},
 };
 use piecework_jobs::caller::{Caller, StdinKind, UnixUser};
-use piecework_runtime::linux::process::boot_id;
+use piecework_runtime::linux::{allocation, process::boot_id};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{FileType, fstat, makedev, tell},
@@ -50,7 +50,7 @@ pub fn capture() -> Caller {
         stdin: inspect_stdin(),
         hostname: default_node_name(),
         boot_id: boot_id().to_owned(),
-        cpus: std::thread::available_parallelism().map_or(1, |count| count.get() as u32),
+        cpus: allocation::count_cpus() as u32,
     }
 }
 

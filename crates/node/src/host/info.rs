@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
+use piecework_runtime::linux::{allocation, cgroup::huge_pages};
 use procfs::{Current, Meminfo};
 
 /// Host information, read once at startup. Restart the agent to pick up changes such as added
@@ -38,17 +39,20 @@ impl HostInfo {
     /// storage capacity.
     pub fn read(data: &Path) -> Self {
         let name = rustix::system::uname();
+        let total_memory = read_total_memory();
+        let allowed_memory = allocation::read_memory_limit().unwrap_or(u64::MAX);
+        // They are the whole host's, and would be subtracted from an allocation.
+        let has_huge_pages = allowed_memory >= total_memory;
         HostInfo {
             hostname: name.nodename().to_string_lossy().into_owned(),
             kernel: name.release().to_string_lossy().into_owned(),
-            cpus: std::thread::available_parallelism()
-                .map_or(1, |count| i64::try_from(count.get()).unwrap_or(1)),
-            memory_bytes: read_total_memory().cast_signed(),
+            cpus: allocation::count_cpus().cast_signed(),
+            memory_bytes: total_memory.min(allowed_memory).cast_signed(),
             reserved_memory_bytes: 0,
             storage_bytes: rustix::fs::statvfs(data).map_or(0, |stat| {
                 i64::try_from(stat.f_blocks.saturating_mul(stat.f_frsize)).unwrap_or(i64::MAX)
             }),
-            huge_pages: piecework_runtime::linux::cgroup::huge_pages::read_pools(),
+            huge_pages: has_huge_pages.then(huge_pages::read_pools).unwrap_or_default(),
             os_image: parse_os_image(&read_trimmed("/etc/os-release")),
             machine_id: read_trimmed("/etc/machine-id"),
             system_uuid: SYSTEM_UUID_PATHS

@@ -6,6 +6,7 @@
 //! All state is recorded in files, so containers and their exit statuses survive agent restarts.
 //! Locks are held only during individual operations.
 
+pub mod allocation;
 pub mod cgroup;
 pub mod cni;
 pub(crate) mod containers;

@@ -44,6 +44,7 @@ use crate::{
     full_disk,
     hooks::ContainerHooks,
     linux::{
+        allocation::SharedOomCounter,
         cgroup::{CgroupLayout, hierarchy, usage},
         containers::overlay,
         peak_memory::MemorySampler,
@@ -163,6 +164,8 @@ fn claim_and_run(
     let layout = detect_layout()?;
     let mut attach_server = None;
     let hooks = ContainerHooks::find(directory, &intent);
+    let has_memory_cgroup = !hierarchy::list_missing_controllers(layout).contains(&"memory");
+    let shared_oom = (!has_memory_cgroup).then(SharedOomCounter::open).flatten();
     let exit = match start(directory, &intent, layout, hooks.as_ref(), stdin) {
         Ok(started) => {
             let record_start = || -> Result<(), Error> {
@@ -195,8 +198,9 @@ fn claim_and_run(
                 || kill_remaining_processes(&intent, layout),
             )?;
             attach_server = Some(server);
-            let oom_killed =
-                status.oom_killed || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0;
+            let oom_killed = status.oom_killed
+                || hierarchy::read_oom_kills(layout, &intent.cgroup) > 0
+                || shared_oom.is_some_and(|mut counter| counter.has_killed(status.exit_code));
             let charged = usage::read_at_exit(layout, &intent.cgroup);
             let cpu_microseconds = charged.cpu_microseconds.or(status.usage.cpu_microseconds);
             let peak_memory_bytes = match charged.peak_memory_bytes {

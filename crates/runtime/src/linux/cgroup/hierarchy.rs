@@ -1,7 +1,8 @@
 //! Creates, limits, kills and removes cgroups.
 //!
-//! The runtime's cgroups live under `/piecework/<root>` and `/piecework/<root>.shared`. Killing
-//! waits on pidfds instead of polling for an empty cgroup.
+//! The runtime's cgroups live under `/piecework/<root>` and `/piecework/<root>.shared`, inside any
+//! cgroup that confines this process. Killing waits on pidfds instead of polling for an empty
+//! cgroup.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -16,7 +17,7 @@ use super::{CgroupLayout, device_filter, huge_pages, v2};
 use crate::{
     Error, Resources,
     error::Context as _,
-    linux::{cgroup, privileges, process},
+    linux::{allocation::EnclosingCgroups, cgroup, privileges, process},
     pids,
     shim::confinement::{self, DeviceRule},
 };
@@ -39,7 +40,7 @@ pub(crate) const CGROUP_PROCS: &str = "cgroup.procs";
 /// mounted.
 pub fn detect() -> Result<CgroupLayout, Error> {
     let mounts = crate::mounts::read_mountinfo().context(|| "read /proc/self/mountinfo".into())?;
-    match cgroup::parse_layout(&mounts) {
+    let mut layout = match cgroup::parse_layout(&mounts) {
         layout if privileges::is_restricted() => {
             Ok(layout.map_or(CgroupLayout::Absent, restrict_to_delegated))
         }
@@ -49,7 +50,9 @@ pub fn detect() -> Result<CgroupLayout, Error> {
              limits can be enforced"
                 .into(),
         )),
-    }
+    }?;
+    EnclosingCgroups::parse_own(&mounts).confine(&mut layout);
+    Ok(layout)
 }
 
 /// Drops optional v1 hierarchies that are read-only, as they may be when the host is itself a
