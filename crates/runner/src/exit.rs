@@ -65,6 +65,10 @@ pub(crate) struct Incident {
 pub enum ExitCause {
     #[default]
     Exited,
+    /// The runner of a command was told to stop, so the item's exit code is no result.
+    Stopped,
+    /// The kernel killed it in a memory cgroup that it shares with other Pods.
+    OutOfMemory,
     TimedOut,
     /// It was cancelled while it ran.
     Cancelled,
@@ -95,6 +99,8 @@ impl ExitCause {
         matches!(
             self,
             Self::Exited
+                | Self::Stopped
+                | Self::OutOfMemory
                 | Self::ChildrenKilled
                 | Self::StrayFiles
                 | Self::FilesMissing
@@ -110,8 +116,9 @@ impl ExitCause {
     /// Returns the reason for a container's status or an attempt.
     pub fn to_reason(self, exit_code: i32) -> &'static str {
         match self {
-            Self::Exited if exit_code == 0 => "Completed",
-            Self::Exited => "Error",
+            Self::Exited | Self::Stopped if exit_code == 0 => "Completed",
+            Self::Exited | Self::Stopped => "Error",
+            Self::OutOfMemory => "OOMKilled",
             Self::TimedOut => "DeadlineExceeded",
             Self::Cancelled | Self::Skipped => "Cancelled",
             Self::StartError => "StartError",

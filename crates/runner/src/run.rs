@@ -14,7 +14,7 @@ use nix::sys::{
     signal::SigSet,
     stat::{Mode, umask},
 };
-use piecework_runtime::full_disk;
+use piecework_runtime::{full_disk, linux::allocation::SharedOomCounter};
 use piecework_snapshot::relocation;
 
 use crate::{
@@ -82,7 +82,14 @@ fn run_plan(
     let mut supervisor = Supervisor::new(plan, command, directory.transpose()?, control)?;
     let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(JOURNAL_FILE)));
     let mut journal = journal.transpose()?;
-    let exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;
+    let mut exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;
+    if supervisor.is_terminated() && exit.cause.is_own_exit() {
+        // The agent may not know: Slurm signals every process of a job at once.
+        exit.cause = ExitCause::Stopped;
+        if exit.message.is_empty() {
+            exit.message = message.map(TerminationMessage::take).unwrap_or_default();
+        }
+    }
     if let Some(journal) = &mut journal {
         journal.append(&Frame::End)?;
     }
@@ -136,6 +143,8 @@ fn run_items(
     ];
     let is_batch = !plan.items.is_empty();
     let oom_kills = OomCounter::open(files);
+    // The shim does this for a single item.
+    let mut shared_oom = (is_batch && oom_kills.is_none()).then(SharedOomCounter::open).flatten();
     let mut failures = 0;
     let mut summary = ItemExit::default();
     for position in 0..plan.items.len().max(1) {
@@ -160,6 +169,10 @@ fn run_items(
         let code = exit.code.max(u8::from(!exit.has_succeeded()));
         if is_batch && is_cut_short {
             return Ok(ItemExit { code, ..ItemExit::default() });
+        }
+        let is_killed = shared_oom.as_mut().is_some_and(|oom| oom.has_killed(exit.code.into()));
+        if is_killed && exit.cause == ExitCause::Exited {
+            exit.cause = ExitCause::OutOfMemory;
         }
         if let Some(blame_at) = blame_at {
             check_disk(&exit, blame_at)?;

@@ -51,6 +51,8 @@ const RESIDENT_SET_TOLERANCE_KIB: i64 = 1024;
 const LEFTOVER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The part of the grace period that is kept for rescuing files before the agent kills the runner.
 const RESCUE_TIME: Duration = Duration::from_millis(500);
+/// How long the runner waits for a SIGTERM that may have reached its item first.
+const LATE_SIGNAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts items and waits for all of their processes.
 pub struct Supervisor<'a> {
@@ -68,6 +70,8 @@ pub struct Supervisor<'a> {
     stop_signal: Option<i32>,
     /// Set between Ctrl-Z and SIGCONT.
     is_paused: bool,
+    /// Set by a SIGCONT without a pause, which Slurm sends to all processes before SIGTERM.
+    expects_stop: bool,
     /// Whether a process remains that only the container's exit can end.
     has_leftovers: bool,
 }
@@ -122,6 +126,7 @@ impl<'a> Supervisor<'a> {
             signals,
             stop_signal: None,
             is_paused: false,
+            expects_stop: false,
             has_leftovers: false,
         })
     }
@@ -129,6 +134,11 @@ impl<'a> Supervisor<'a> {
     /// Returns whether the container has been told to stop.
     pub fn is_stopping(&self) -> bool {
         self.stop_signal.is_some()
+    }
+
+    /// Returns whether a command has been told to stop by something other than its terminal.
+    pub fn is_terminated(&self) -> bool {
+        self.plan.is_command && matches!(self.stop_signal, Some(SIGTERM | SIGINT))
     }
 
     /// Returns whether the batch has used up its time slice, as it always has after a release.
@@ -174,6 +184,11 @@ impl<'a> Supervisor<'a> {
         if std::mem::replace(&mut self.is_directory_used, true) {
             self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         }
+        if let Some(message) = self.work_directory.as_ref().and_then(WorkDirectory::find_broken_link)
+        {
+            let cause = ExitCause::StartError;
+            return Ok(ItemExit { cause, code: ABNORMAL_EXIT_CODE, message, ..ItemExit::default() });
+        }
         let parents = self.plan.caller_directory.as_deref().map(ParentSnapshot::take);
         if let Some(files) = &mut self.caller_files {
             for argument in self.command.list_arguments(self.plan, item) {
@@ -211,6 +226,9 @@ impl<'a> Supervisor<'a> {
         self.has_leftovers = !kill_descendants();
         pipes.iter_mut().try_for_each(ItemPipes::copy)?;
         let mut exit = tree.build_exit();
+        if self.plan.is_command && exit.cause == ExitCause::Exited {
+            self.receive_late_stop(exit.code)?;
+        }
         let moved =
             self.caller_files.as_mut().map(|files| files.find_moved(&self.plan.scratch_volumes));
         let rescue = parents.and_then(|before| before.rescue(&moved.unwrap_or_default()));
@@ -309,6 +327,23 @@ impl<'a> Supervisor<'a> {
         Ok(true)
     }
 
+    /// Learns whether the item has ended because all processes are being signalled, one by one.
+    fn receive_late_stop(&mut self, exit_code: u8) -> io::Result<()> {
+        while self.receive_signal()?.is_some() {}
+        let is_likely = std::mem::take(&mut self.expects_stop)
+            || exit_code == ABNORMAL_EXIT_CODE + SIGTERM as u8;
+        let deadline = read_monotonic_clock() + LATE_SIGNAL_TIMEOUT;
+        while is_likely
+            && !self.is_stopping()
+            && let Some(remaining) = deadline.checked_sub(read_monotonic_clock())
+        {
+            let mut source = [PollFd::new(&self.signals, PollFlags::IN)];
+            let _ = poll(&mut source, remaining.try_into().ok().as_ref());
+            while self.receive_signal()?.is_some() {}
+        }
+        Ok(())
+    }
+
     fn is_cancelled(&self, index: Option<u32>) -> bool {
         index.is_some_and(|index| self.control.current.cancelled.contains(&index))
     }
@@ -362,6 +397,7 @@ impl<'a> Supervisor<'a> {
                 SIGTSTP if self.plan.is_command => SIGSTOP,
                 signal => signal,
             };
+            self.expects_stop |= signal == SIGCONT && !self.is_paused;
             self.is_paused = signal == SIGSTOP || (self.is_paused && signal != SIGCONT);
             let stops_command =
                 [SIGINT, SIGHUP, HostProcess::ORPHANED_SIGNAL as i32].contains(&signal);

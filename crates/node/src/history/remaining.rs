@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::history::{Attempt, STOPPED_REASON};
 use piecework_client::Api;
+use piecework_runner::exit::ExitCause;
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, Runtime, SandboxStatus};
 use tokio::time::timeout;
 
@@ -79,6 +80,7 @@ impl StoppedNode<'_> {
             // A shim kills its container when the run dies.
             let was_stopped = pod.as_ref().is_none_or(spec::is_deleted)
                 || matches!(status.state, ContainerState::Running { .. })
+                || ExitCause::decode(&exit.termination_message).0 == ExitCause::Stopped
                 || (exit.signal == Some(SIGKILL) && !exit.oom_killed);
             let identity = attempt::build_identity(&job_pod, name, container, restart);
             let mut report = job_pod.build_report(add_exit(identity, &exit, was_stopped));

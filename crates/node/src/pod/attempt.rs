@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Container as ContainerSpec;
+use piecework_runner::exit::ExitCause;
 use piecework_runtime::{ContainerState, Exit};
 use serde::{Deserialize, Serialize};
 
@@ -127,8 +128,19 @@ impl Attempt {
         }
     }
 
-    /// Returns whether the attempt exited after the agent began to stop it along with its Pod.
+    /// Returns whether the attempt was told to stop, along with its Pod, before it exited.
     pub fn was_stopped(&self) -> bool {
+        self.was_stopped_by_agent() || self.was_stopped_from_outside()
+    }
+
+    /// Returns whether its runner got a stop signal that did not come from the agent.
+    pub fn was_stopped_from_outside(&self) -> bool {
+        let AttemptState::Exited(exit) = &self.state else { return false };
+        ExitCause::decode(&exit.termination_message).0 == ExitCause::Stopped
+            && !self.was_stopped_by_agent()
+    }
+
+    fn was_stopped_by_agent(&self) -> bool {
         let (AttemptState::Exited(exit), Some(stop)) = (&self.state, &self.termination) else {
             return false;
         };

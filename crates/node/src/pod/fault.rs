@@ -62,8 +62,7 @@ pub fn find(pod: &Pod, name: &str, run: &Attempt) -> Option<Fault> {
 /// Returns whether a host shutdown stopped `run`, in a Pod for which even exit code 0 then does not
 /// mean that the work is done.
 pub fn is_cut_short_by_shutdown(pod: &Pod, run: &Attempt) -> bool {
-    run.interrupted
-        && run.was_stopped()
+    ((run.interrupted && run.was_stopped()) || run.was_stopped_from_outside())
         && (is_command(&pod.metadata) || spec::has_flag(pod, FAIL_STOPPED_PODS_ANNOTATION))
 }
 
