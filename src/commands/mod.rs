@@ -93,6 +93,16 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
         _ => false,
     };
     ensure!(!uses_cni || data_dir::is_root(), "--cni-conf-dir needs root");
+    if let Command::Agent(options) = command
+        && options.temporary
+    {
+        ensure!(
+            options.node.runtime == RuntimeChoice::Embedded,
+            "--temporary needs the embedded runtime, whose containers can end with the agent"
+        );
+        // As on every rootless node. The flag also makes user namespaces optional.
+        options.node.allow_host_processes |= !data_dir::is_root();
+    }
     let has_team = matches!(command, Command::Server(options) if options.team.is_some());
     ensure!(!has_team || data_dir::is_root(), "--team needs root, to run Jobs as their accounts");
     match command {

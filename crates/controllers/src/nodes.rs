@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, Pod},
 };
 use kube::{Client, Error, api::PropagationPolicy};
-use piecework_api::node_lease;
+use piecework_api::{node_labels::has_departed, node_lease};
 use piecework_client::{
     Api,
     clock::Clock,
@@ -30,6 +30,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::{
     Options, Tasks,
     informers::{BY_NODE, Informers},
+    podgc,
     worker::log_sync_error,
     writes::{self, FIELD_MANAGER},
 };
@@ -53,6 +54,7 @@ pub(crate) fn start(
         let is_relevant = match delta {
             Delta::Updated { old, new } => {
                 taints(old) != taints(new)
+                    || has_departed(new)
                     || piecework_reconcile::node::readiness(old)
                         != piecework_reconcile::node::readiness(new)
                     || piecework_reconcile::node::compute_no_schedule_keys(old)
@@ -252,6 +254,12 @@ impl NodeController {
                     .map(drop)
             }
             NodeStep::Evict(pod) => self.evict(pod, observed, now).await,
+            NodeStep::Remove { node, pods } => {
+                for pod in pods {
+                    podgc::remove_from_lost_node(&self.client, pod, now).await?;
+                }
+                writes::delete(&nodes, node, PropagationPolicy::Background).await.map(drop)
+            }
         }
     }
 

@@ -181,6 +181,23 @@ impl PodGcController {
     }
 }
 
+/// Fails and deletes a Pod whose Node is about to be deleted. Fails with a conflict if the cached
+/// Pod is out of date, because its agent's last status must stand.
+pub(crate) async fn remove_from_lost_node(
+    client: &Client,
+    pod: &Pod,
+    now: jiff::Timestamp,
+) -> Result<(), kube::Error> {
+    let object = ObjectRef::from_meta(&pod.metadata);
+    let api: Api<Pod> = Api::namespaced(client.clone(), &object.namespace);
+    let document = Patch::Strategic(json!({
+        "metadata": {"resourceVersion": object.resource_version},
+        "status": build_failed_status(RemovalCause::NodeGone, pod.metadata.generation, now),
+    }));
+    patch_status::<Pod>(&api, &object.name, FIELD_MANAGER, &document).await?;
+    writes::force_delete(&api, &object).await.map(drop)
+}
+
 fn find_cached<'a>(removal: &PodRemoval, pods: &'a [Arc<Pod>]) -> Option<&'a Pod> {
     pods.iter().find(|pod| pod.metadata.uid.as_deref() == Some(&removal.pod.uid)).map(AsRef::as_ref)
 }

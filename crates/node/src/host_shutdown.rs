@@ -32,7 +32,7 @@ pub struct HostShutdown(watch::Sender<Option<Instant>>);
 impl HostShutdown {
     /// Gives containers at most `grace` to exit. Call it before asking the agent to stop.
     pub fn begin(&self, grace: Duration) {
-        tracing::info!(?grace, "the host is shutting down; terminating Pods");
+        tracing::info!(?grace, "the node is shutting down; terminating Pods");
         self.0.send_replace(Some(Instant::now() + grace.min(MAX_SHUTDOWN_GRACE)));
     }
 

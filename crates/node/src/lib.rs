@@ -257,7 +257,7 @@ async fn run_agent(
             context.runtime.not_ready_reason().await.or_else(|| context.network.check_synced())
         };
         // A temporary server has no other node, so its user would wait and get no error.
-        let is_permanent = !context.devices.config.is_temporary;
+        let is_permanent = !context.is_only_node;
         let find_fault = || async {
             if is_permanent { node_status::self_check::find_fault(&context).await } else { None }
         };

@@ -13,7 +13,7 @@ use piecework_api::{
         API_CLIENT, LEGACY, NODE_CLIENT, NODE_SERVING, NODE_USER_PREFIX, Request, RequestError,
         SubjectNames, find_node_client_violation, find_node_serving_violation,
     },
-    cluster_ip,
+    cluster_ip, node_labels,
 };
 
 /// Retention of issued, denied and failed requests.
@@ -121,15 +121,16 @@ fn parse_canonical_ip(text: &str) -> Option<IpAddr> {
 /// Returns `true` if every SAN belongs to the requesting node, which prevents impersonation.
 ///
 /// The only allowed DNS name is the node name, which the API server has verified. An IP must be in
-/// the Node's status and belong to no other node, API server or Service. DNS names in the status
-/// are not trusted, because the node writes it.
+/// the Node's status and belong to no other node, API server or Service. A temporary node has no
+/// claim to its address, because several can share a host. DNS names in the status are not trusted,
+/// because the node writes it.
 fn names_belong_to_node(names: &SubjectNames, nodes: &[Arc<Node>], reserved: &[String]) -> bool {
     let Some(name) = names.user.strip_prefix(NODE_USER_PREFIX) else { return false };
     let is_requester = |node: &Arc<Node>| node.metadata.name.as_deref() == Some(name);
     let Some(node) = nodes.iter().find(|node| is_requester(node)) else { return false };
     let others = nodes
         .iter()
-        .filter(|node| !is_requester(node))
+        .filter(|node| !is_requester(node) && !node_labels::is_temporary(node))
         .flat_map(|node| addresses(node))
         .map(|(_, text)| text);
     let in_use: Vec<IpAddr> =
@@ -287,7 +288,11 @@ mod tests {
     #[test]
     fn approves_serving_certificates_only_for_own_names() {
         let requester = || node("n1", &["10.0.0.7", "n1"]);
+        let mut temporary = Arc::unwrap_or_clone(node("n2", &["10.0.0.7"]));
+        temporary.metadata.labels =
+            Some([(node_labels::TEMPORARY_LABEL.into(), "true".into())].into());
         let rows = [
+            (vec![requester(), Arc::new(temporary)], "", json!({}), true),
             (vec![requester(), node("n2", &["10.0.0.8", "n2"])], "10.0.0.1", json!({}), true),
             (vec![], "", json!({}), false),
             (vec![node("n1", &["n1"])], "", json!({}), false),

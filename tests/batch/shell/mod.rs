@@ -1,5 +1,6 @@
 //! Tests that a command does under piecework what it does in a shell.
 
+mod allocations;
 mod copies;
 mod disks;
 mod effects;

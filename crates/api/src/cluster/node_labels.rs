@@ -2,6 +2,12 @@
 //!
 //! Other labels in the reserved domains could let a node attract Pods meant for other nodes.
 
+use k8s_openapi::api::core::v1::Node;
+
+/// Set by `agent --temporary`. The Node is removed when its agent leaves or falls silent.
+pub const TEMPORARY_LABEL: &str = "piecework.dev/temporary";
+/// Set on a temporary Node once its agent has reported all that it will.
+pub const DEPARTED_ANNOTATION: &str = "piecework.dev/departed";
 /// Set by the agent: `true` if Pods may use the host image, otherwise `false`.
 pub const HOST_IMAGE_LABEL: &str = "piecework.dev/host-image";
 /// Set by the agent: `true` if Pods may run host processes, otherwise `false`.
@@ -29,6 +35,17 @@ const ALLOWED_LABELS: [&str; 11] = [
     "beta.kubernetes.io/os",
     "beta.kubernetes.io/arch",
 ];
+
+/// Returns whether the Node belongs to `agent --temporary`.
+pub fn is_temporary(node: &Node) -> bool {
+    node.metadata.labels.as_ref().is_some_and(|all| all.contains_key(TEMPORARY_LABEL))
+}
+
+/// Returns whether the agent of a temporary Node has left.
+pub fn has_departed(node: &Node) -> bool {
+    let annotations = node.metadata.annotations.as_ref();
+    is_temporary(node) && annotations.is_some_and(|all| all.contains_key(DEPARTED_ANNOTATION))
+}
 
 /// Returns true if a node may set the label key on itself.
 pub fn may_set(label: &str) -> bool {

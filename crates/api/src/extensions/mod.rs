@@ -69,6 +69,8 @@ pub const FAIL_STOPPED_PODS_ANNOTATION: &str = "piecework.dev/fail-stopped-pods"
 pub const COMMAND_ANNOTATION: &str = "piecework.dev/command";
 /// The octal umask of a command.
 pub const UMASK_ANNOTATION: &str = "piecework.dev/umask";
+/// `true` if a host command may run on any node, because they share its working directory.
+pub const SHARED_DIRECTORY_ANNOTATION: &str = "piecework.dev/shared-directory";
 /// Where a host command's program was found at submission. `rerun` warns if that changes.
 pub const PROGRAM_ANNOTATION: &str = "piecework.dev/program";
 /// On a command's Pod: the signal with which a deletion stops it, such as `SIGINT`.
@@ -135,6 +137,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     COMMAND_ANNOTATION,
     UMASK_ANNOTATION,
     PROGRAM_ANNOTATION,
+    SHARED_DIRECTORY_ANNOTATION,
     files::UPLOAD_ANNOTATION,
     files::UPLOAD_DIRECTORY_ANNOTATION,
     files::COLLECT_ANNOTATION,

@@ -77,7 +77,9 @@ pub fn build(
     set_annotation(&mut job, extensions::COMMAND_ANNOTATION, "true");
     if options.here || options.host {
         set_annotation(&mut job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
-        if options.upload.is_none() {
+        if options.shared_dir {
+            set_annotation(&mut job, extensions::SHARED_DIRECTORY_ANNOTATION, "true");
+        } else if options.upload.is_none() {
             select_node(&mut job, &caller.hostname);
         }
         // On the caller's own server, root in a container is the caller.
@@ -297,7 +299,7 @@ fn add_mount(pod: &mut PodSpec, name: &str, mount: &Mount) {
     add_volume(pod, volume, &mount.destination, mount.is_read_only);
 }
 
-fn add_volume(pod: &mut PodSpec, volume: Volume, path: &str, is_read_only: bool) {
+pub(super) fn add_volume(pod: &mut PodSpec, volume: Volume, path: &str, is_read_only: bool) {
     pod.containers[0].volume_mounts.get_or_insert_default().push(VolumeMount {
         name: volume.name.clone(),
         mount_path: path.into(),

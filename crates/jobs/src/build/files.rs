@@ -26,6 +26,9 @@ pub(crate) const PENDING_DIGEST: &str =
     "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
 pub(super) fn apply(job: &mut Job, options: &CommandSpec) -> Result<(), Failure> {
+    if options.shared_dir && !options.host {
+        return Err(Failure::usage("--shared-dir needs --host; with --image, use --mount"));
+    }
     if let Some(directory) = &options.upload {
         request_upload(job, directory)?;
     } else if options.host && !options.collect.is_empty() {

@@ -101,6 +101,8 @@ impl CommandSpec {
         // Joining several words into a script would lose their quotes.
         self.shell &= changes.command.len() <= 1 && !changes.keep_entrypoint;
         self.keep_entrypoint &= !changes.shell && !changes.host;
+        self.shared_dir &= changes.image.is_none() && changes.upload.is_none();
+        self.upload.take_if(|_| changes.shared_dir);
         if changes.host {
             (self.image, self.here) = (None, false);
             self.mount.clear();

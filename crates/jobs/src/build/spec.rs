@@ -22,6 +22,7 @@ pub struct CommandSpec {
     pub image: Option<String>,
     pub keep_entrypoint: bool,
     pub host: bool,
+    pub shared_dir: bool,
     pub gang: Option<u16>,
     #[serde(skip)]
     pub sources: Vec<Source>,

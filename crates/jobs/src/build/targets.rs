@@ -69,7 +69,7 @@ pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--max-memory", PIECEWORK_ONLY),
     ("--retries", differs("The cluster's delays apply")),
     ("--max-fails", EVERYWHERE),
-    ("--timeout", differs("Includes the image pull")),
+    ("--timeout", differs("Includes the image pull, unless there is a bucket")),
     (
         "--grace-period",
         differs("Background processes end with the command, or 10 s later if they hold its output"),

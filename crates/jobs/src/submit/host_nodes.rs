@@ -1,4 +1,5 @@
-//! Chooses the nodes and the user of a `--host` Job that brings its files, and so can run anywhere.
+//! Chooses the nodes and the user of a `--host` Job that can run anywhere, because it brings its
+//! files or finds them in a shared directory.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +8,7 @@ use k8s_openapi::api::{
     core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
 };
 use piecework_api::{
+    extensions::SHARED_DIRECTORY_ANNOTATION,
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL},
     quantity::Quantity,
 };
@@ -14,21 +16,30 @@ use piecework_client::untyped::{Failure, Reporter};
 
 use super::preflight::{HOST_REFUSED, find_boot_id, read_label};
 use crate::{
-    access::{job_spec, main_container, main_container_mut, pod_spec_mut},
+    access::{find_annotation, job_spec, main_container, main_container_mut, pod_spec_mut},
     build::{command, gang::uses_gang, host},
     caller::Caller,
-    fields::HOSTNAME_LABEL,
+    fields::{HOSTNAME_LABEL, uses_host, uses_upload},
 };
 
-/// Restricts the Job to the nodes that can run it, and returns one of them. `has_account` is set
-/// in a team member's namespace.
+const NO_NODE_NOTE: &str = "the server has no node yet, so the Job waits for one";
+
+/// Returns whether the Job is a host command that does not depend on the caller's machine.
+pub(super) fn runs_anywhere(job: &Job) -> bool {
+    let is_shared = find_annotation(job, SHARED_DIRECTORY_ANNOTATION) == Some("true");
+    uses_host(job) && (uses_upload(job) || is_shared)
+}
+
+/// Restricts the Job to the nodes that can run it, and returns one of them unless the server has
+/// none yet. `has_account` is set in a team member's namespace.
 pub(super) fn place(
     job: &mut Job,
     mut nodes: Vec<Node>,
     caller: &Caller,
     has_account: bool,
     reporter: &dyn Reporter,
-) -> Result<Node, Failure> {
+) -> Result<Option<Node>, Failure> {
+    let must_wait = nodes.is_empty();
     let is_local = |node: &Node| find_boot_id(node) == Some(caller.boot_id.as_str());
     let read_owner = |node: &Node| read_label(node, ROOT_UID_LABEL).to_owned();
     let mut owners = BTreeSet::from(["0".to_owned()]);
@@ -37,7 +48,7 @@ pub(super) fn place(
         nodes.retain(|node| read_label(node, HOST_PROCESSES_LABEL) == "true");
         requirements.push(require(HOST_PROCESSES_LABEL, vec!["true".into()]));
         owners.insert(caller.user.uid.to_string());
-        if !nodes.iter().any(|node| owners.contains(&read_owner(node))) {
+        if !must_wait && !nodes.iter().any(|node| owners.contains(&read_owner(node))) {
             // The default user is the owner of a rootless node. It must never reach another node.
             owners = nodes.iter().map(read_owner).collect();
             pod_spec_mut(job).security_context = None;
@@ -53,7 +64,9 @@ pub(super) fn place(
     let node = nodes
         .into_iter()
         .max_by_key(|node| (fits_all_pods(job, node), is_available(node), is_local(node)));
-    let node = node.ok_or_else(|| Failure::usage(HOST_REFUSED))?;
+    if node.is_none() && !must_wait {
+        return Err(Failure::usage(HOST_REFUSED));
+    }
     requirements.push(require(ROOT_UID_LABEL, Vec::from_iter(owners)));
     let pod = pod_spec_mut(job);
     let affinity = pod.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
@@ -68,7 +81,13 @@ pub(super) fn place(
     }
     if uses_gang(job) {
         // Its members meet on the loopback address.
-        command::select_node(job, read_label(&node, HOSTNAME_LABEL));
+        let node = node.as_ref().ok_or_else(|| {
+            Failure::usage("--gang with --host must choose its node now; start an agent first")
+        })?;
+        command::select_node(job, read_label(node, HOSTNAME_LABEL));
+    }
+    if must_wait {
+        reporter.inform(NO_NODE_NOTE);
     }
     if !host::runs_as(job, caller) {
         // A rerun would get a copy of the earlier variables.
@@ -159,7 +178,7 @@ mod tests {
         let mut job: Job = decode(&job).unwrap();
         for _ in 0..2 {
             let node = place(&mut job, nodes.to_vec(), &Caller::default(), false, &Silent).unwrap();
-            assert_eq!(read_label(&node, "cpus"), "4");
+            assert_eq!(read_label(&node.unwrap(), "cpus"), "4");
             let pod = encode(pod_spec(&job)).unwrap();
             let term = &pod["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"][0];
             assert_eq!(term["matchExpressions"].as_array().unwrap().len(), 3);

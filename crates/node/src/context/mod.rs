@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use permits::Permits;
+use piecework_api::node_labels::TEMPORARY_LABEL;
 use piecework_client::{clock::Clock, recorder::Recorder};
 use piecework_images::server::ServerImage;
 use piecework_runtime::{Runtime, account::PodAccount};
@@ -26,7 +27,7 @@ use crate::{
     charges::Charges,
     devices::manager::DeviceManager,
     eviction::runaways::RunawayChecks,
-    files::upload_cache::UploadCache,
+    files::{item_cache::ItemCaches, upload_cache::UploadCache},
     history::reporter::Reporter,
     host::{info::HostInfo, paths::Paths},
     host_shutdown::HostShutdown,
@@ -45,6 +46,7 @@ pub struct Context {
     pub runtime: Arc<dyn Runtime>,
     pub images: Images,
     pub uploads: UploadCache,
+    pub item_caches: ItemCaches,
     pub charges: Charges,
     pub devices: DeviceManager,
     pub clock: Arc<dyn Clock>,
@@ -82,6 +84,8 @@ pub struct Context {
     /// See [`crate::Housekeeping::max_log_bytes`].
     pub max_log_bytes: Option<u64>,
     pub host_shutdown: HostShutdown,
+    /// Set for the node of a temporary server, which has no other.
+    pub is_only_node: bool,
 }
 
 impl Context {
@@ -118,6 +122,7 @@ impl Context {
         Context {
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
             uploads: UploadCache::open(paths.uploads()),
+            item_caches: ItemCaches::new(paths.clone()),
             charges: Charges::default(),
             runner_command: OnceCell::new(),
             devices: DeviceManager::new(paths.clone(), options.devices.clone()),
@@ -146,6 +151,8 @@ impl Context {
             huge_pages: host_info.huge_pages.clone(),
             max_log_bytes: options.housekeeping.as_ref().and_then(|limits| limits.max_log_bytes),
             host_shutdown: options.host_shutdown.clone(),
+            is_only_node: options.devices.is_temporary
+                && !options.registration.labels.contains_key(TEMPORARY_LABEL),
         }
     }
 

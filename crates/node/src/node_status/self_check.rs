@@ -47,7 +47,7 @@ pub async fn interrupt_if_faulty(context: &Context, pod: &Pod) {
     {
         let message = format!("node {} {fault}", context.facts.node_name);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let by_pressure = !context.devices.config.is_temporary;
+        let by_pressure = !context.is_only_node;
         context.evict(uid, PodEviction { message, by_pressure });
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A node that misses its heartbeats becomes `Unknown`, its conditions are mapped to taints, and
 //! `NoExecute` taints evict Pods. The node agent or the Pod garbage collector then terminates them.
+//! A temporary node never returns, so it is removed instead.
 
 use std::sync::Arc;
 
@@ -10,7 +11,12 @@ use k8s_openapi::{
     api::core::v1::{Node, NodeCondition, Pod, Taint},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{pod::condition as pod_condition, time::truncate_to_seconds, toleration};
+use piecework_api::{
+    node_labels::{has_departed, is_temporary},
+    pod::condition as pod_condition,
+    time::truncate_to_seconds,
+    toleration,
+};
 
 use crate::{job::pods, ownership::ObjectRef};
 
@@ -73,6 +79,9 @@ pub enum NodeStep {
     Taints { node: ObjectRef, taints: Vec<Taint>, starts_eviction: bool },
     /// Sets `DisruptionTarget` with reason `DeletionByTaintManager`, then deletes the Pod.
     Evict(ObjectRef),
+    /// Fails and deletes the unfinished Pods of a temporary node as the Pod garbage collector
+    /// would, but without its delay. Then deletes the Node.
+    Remove { node: ObjectRef, pods: Vec<Arc<Pod>> },
 }
 
 /// The actions computed for all nodes.
@@ -120,9 +129,15 @@ pub fn reconcile(
     let mut limiter = EvictionLimiter::new(observed, grace_period, last_eviction, now);
     for observed in observed {
         let node = ObjectRef::from_meta(&observed.node.metadata);
+        let is_silent = observed.since_heartbeat >= grace_period;
+        if has_departed(&observed.node) || (is_temporary(&observed.node) && is_silent) {
+            let unfinished = observed.pods.iter().filter(|pod| !pods::has_terminated(pod));
+            plan.steps.push(NodeStep::Remove { node, pods: unfinished.cloned().collect() });
+            continue;
+        }
         let can_become_unknown = readiness(&observed.node) != Readiness::Unknown
             || find_ready_condition(&observed.node).is_none();
-        if can_become_unknown && observed.since_heartbeat >= grace_period {
+        if can_become_unknown && is_silent {
             let was_ready = readiness(&observed.node) == Readiness::Ready;
             plan.steps.push(NodeStep::Conditions {
                 node: node.clone(),

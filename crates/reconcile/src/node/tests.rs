@@ -93,8 +93,31 @@ fn describe(plan: &Plan) -> Vec<String> {
                 )
             }
             NodeStep::Evict(pod) => format!("evict {}", pod.name),
+            NodeStep::Remove { node, pods } => format!("remove {} with {}", node.name, pods.len()),
         })
         .collect()
+}
+
+#[test]
+fn removes_a_temporary_node_that_has_left_or_is_silent() {
+    use piecework_api::node_labels::{DEPARTED_ANNOTATION, TEMPORARY_LABEL};
+    for (is_temporary, has_left, silent, is_removed) in [
+        (true, false, 49, false),
+        (true, false, 50, true),
+        (true, true, 0, true),
+        (false, true, 0, false),
+        (false, false, 5000, false),
+    ] {
+        let mut node = Arc::unwrap_or_clone(node("n", "True", json!([])));
+        let flag = |key: &str| [(key.to_owned(), "true".to_owned())].into();
+        node.metadata.labels = is_temporary.then(|| flag(TEMPORARY_LABEL));
+        node.metadata.annotations = has_left.then(|| flag(DEPARTED_ANNOTATION));
+        let pods = ["Pending", "Running", "Failed", "Succeeded"].map(|phase| pod(phase, json!([])));
+        // It is the only node, which for a permanent one would suggest a network outage.
+        let nodes = [observed(Arc::new(node), silent, pods.into())];
+        let steps = describe(&reconcile(&nodes, DEFAULT_GRACE_PERIOD, None, at(0)));
+        assert_eq!(steps == ["remove n with 2"], is_removed, "{steps:?}");
+    }
 }
 
 fn taint(key: &str, effect: &str, added: i64) -> Value {
@@ -489,7 +512,7 @@ proptest! {
                             last = Some(now);
                         }
                     }
-                    NodeStep::Evict(_) => {}
+                    NodeStep::Evict(_) | NodeStep::Remove { .. } => {}
                 }
             }
             for observed in &mut all {

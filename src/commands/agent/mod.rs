@@ -2,6 +2,9 @@
 //!
 //! Prints a `ready` line once the Node is registered, and runs until it receives a signal. Unless
 //! the host is shutting down, containers outlive the agent and are adopted at its next start.
+//! Those of a temporary agent end with it.
+
+mod temporary;
 
 use std::{
     convert::Infallible,
@@ -9,11 +12,13 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use anyhow::{Context, bail};
-use piecework_api::{bootstrap_token::Token, cluster_ip};
-use piecework_apiserver::pki::Pki;
+use futures::future::OptionFuture;
+use piecework_api::{bootstrap_token::Token, cluster_ip, node_labels::TEMPORARY_LABEL};
+use piecework_apiserver::{HistoryMode, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_join::{Membership, Trust, connection::Server};
 use piecework_node::{
@@ -21,11 +26,18 @@ use piecework_node::{
     registration::Registration,
 };
 use piecework_runtime::linux::Lifetime;
-use tokio::sync::{oneshot, watch};
+use tokio::{
+    sync::{oneshot, watch},
+    time::timeout,
+};
 
 use crate::{
     cli::AgentOptions,
-    data_dir,
+    control_plane::history::HistoryConfig,
+    data_dir::{
+        self,
+        ephemeral::{EphemeralDir, collect_abandoned},
+    },
     host::{default_node_name, find_source_address},
     node::{
         describe_exit, ownership,
@@ -40,62 +52,92 @@ use crate::{
 ///
 /// Fails if the data directory or container runtime cannot be opened, the server rejects the node,
 /// or the agent exits unexpectedly.
-pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
-    let mut shutdown = signals::listen_for_shutdown()?;
+pub async fn execute(mut options: AgentOptions) -> anyhow::Result<()> {
+    let shutdown = match options.temporary {
+        true => temporary::listen_for_shutdown()?,
+        false => signals::listen_for_shutdown()?,
+    };
     check_privileges(options.node.allow_host_processes, Lifetime::Persistent)?;
-    let state_dir = data_dir::prepare(options.data_dir.clone())?;
-    let server = Server::parse(&options.server).map_err(anyhow::Error::msg).context("--server")?;
+    let base = data_dir::prepare(options.data_dir.clone())?;
+    if !options.temporary {
+        return run(options, &base, &base, shutdown).await;
+    }
+    options.node_name.get_or_insert(temporary::generate_name()?);
+    options.node_labels.push((TEMPORARY_LABEL.into(), "true".into()));
+    let directory = EphemeralDir::new(&base)?;
+    let result = run(options, &base, directory.path(), shutdown).await;
+    // This also cleans up after agents that were killed.
+    drop(directory);
+    collect_abandoned(&base, &HistoryConfig::new(&base, HistoryMode::Temporary)).await;
+    result
+}
+
+/// Runs a node that has its images in the data directory `base`, and all else in `state_dir`.
+async fn run(
+    options: AgentOptions,
+    base: &Path,
+    state_dir: &Path,
+    mut shutdown: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
     let name = options
         .node_name
         .clone()
-        .or(ownership::saved_node_name(&state_dir)?)
+        .or(ownership::saved_node_name(state_dir)?)
         .unwrap_or_else(default_node_name);
+    let invitation = Invitation::find(&options, base).await?;
+    let url = invitation.server.url();
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     // Lock before contacting the server. Two agents in one directory would act as the same node.
-    let _lock = ownership::lock(&state_dir).await?;
+    let _lock = ownership::lock(state_dir).await?;
     let node_flags = &options.node;
     let owner = ownership::DataDirOwner { node: &name, cluster: "", runtime: &node_flags.runtime };
-    ownership::check(&state_dir, &owner)?;
+    ownership::check(state_dir, &owner)?;
     let node_runtime = NodeRuntime::open(
         &node_flags.runtime,
-        &state_dir,
-        &state_dir.join("images"),
+        state_dir,
+        &base.join("images"),
         EmbeddedOptions {
             registries: node_flags.registries.to_config(),
             host_image: node_flags.allow_host_image,
             host_processes: node_flags.allow_host_processes,
             cni: node_flags.cni_paths(),
             rlimits: node_flags.default_ulimit.clone(),
-            lifetime: Lifetime::Persistent,
+            lifetime: match options.temporary {
+                true => Lifetime::Temporary { shares_stdin: false, is_host_only: false },
+                false => Lifetime::Persistent,
+            },
         },
     )
     .await?;
 
     let host_shutdown = HostShutdown::default();
     let detect_host_shutdown = async {
-        if is_host_shutting_down().await {
-            host_shutdown.begin(options.node.shutdown_grace_period);
+        let grace = options.node.shutdown_grace_period;
+        if options.temporary {
+            host_shutdown.begin(grace.min(temporary::MAX_GRACE_PERIOD));
+        } else if is_host_shutting_down().await {
+            host_shutdown.begin(grace);
         }
     };
+    let patience = if options.temporary { temporary::SERVER_TIMEOUT } else { Duration::MAX };
     let joined = tokio::select! {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {
             detect_host_shutdown.await;
             return node_runtime.finish_shutdown(&host_shutdown, &state_dir.join("node")).await;
         }
-        joined = join(&options, server, &name, &state_dir, clock.clone()) => joined?,
+        joined = timeout(patience, join(&options, invitation, &name, state_dir, clock.clone())) => {
+            joined.with_context(|| format!("failed to join {url}"))??
+        }
     };
     // Claim only after joining, so that a rejected node name is not saved for the next start.
-    ownership::claim(&state_dir, &owner)?;
+    ownership::claim(state_dir, &owner)?;
     let (registered, registration_done) = oneshot::channel();
-    let mut node_options = build_node_options(
-        &options,
-        &name,
-        &state_dir,
-        &joined,
-        registered,
-        host_shutdown.clone(),
-    )?;
+    let mut node_options =
+        build_node_options(&options, &name, state_dir, &joined, registered, host_shutdown.clone())?;
+    if options.temporary {
+        node_options.devices = options.node.devices.to_temporary_config(base);
+    }
     node_options.registration.labels.extend(node_runtime.build_labels());
     let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
@@ -112,14 +154,17 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
         if registration_done.await.is_ok() {
             let mut stdout = std::io::stdout().lock();
             // Keep running even if stdout is closed.
-            let _ = writeln!(stdout, "ready: node {name} of {} ({address})", options.server);
+            let _ = writeln!(stdout, "ready: node {name} of {url} ({address})");
             let _ = stdout.flush();
         }
         std::future::pending::<Infallible>().await
     };
+    let unused = (options.temporary)
+        .then(|| temporary::wait_until_unused(&membership.client, &name, options.idle_timeout));
     tokio::select! {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {}
+        Some(()) = OptionFuture::from(unused) => {}
         result = &mut agent => bail!(describe_exit(result)),
         never = membership.renew_certificates() => match never {},
         never = announce_ready => match never {},
@@ -128,7 +173,32 @@ pub async fn execute(options: AgentOptions) -> anyhow::Result<()> {
     let _ = stop.send(true);
     agent.await.context("node agent")??;
     node_runtime.finish_shutdown(&host_shutdown, &state_dir.join("node")).await?;
+    if options.temporary {
+        temporary::announce_departure(&membership.client, &name).await;
+    }
     node_runtime.close().await
+}
+
+/// What an agent needs to join a server.
+struct Invitation {
+    server: Server,
+    token: Option<Token>,
+    trust: Trust,
+}
+
+impl Invitation {
+    /// Reads the flags or, without `--server`, invites itself with the user's kubeconfig.
+    async fn find(options: &AgentOptions, data_dir: &Path) -> anyhow::Result<Self> {
+        let Some(url) = &options.server else { return temporary::invite_self(data_dir).await };
+        Ok(Self {
+            server: Server::parse(url).context("--server")?,
+            token: options.token_file.as_deref().map(read_token).transpose()?.flatten(),
+            trust: Trust {
+                certificate: options.ca_file.as_deref().map(read_file).transpose()?,
+                hashes: options.ca_cert_hash.clone(),
+            },
+        })
+    }
 }
 
 /// The result of joining a server.
@@ -143,7 +213,7 @@ struct JoinedNode {
 /// Joins the server, retrying until it is reachable.
 async fn join(
     options: &AgentOptions,
-    server: Server,
+    Invitation { server, token, trust }: Invitation,
     name: &str,
     state_dir: &Path,
     clock: Arc<dyn Clock>,
@@ -160,11 +230,8 @@ async fn join(
     let address = options.node_ip.map_or_else(|| find_source_address(api.ip()), Ok)?;
     let join_options = piecework_join::Options {
         server,
-        token: options.token_file.as_deref().map(read_token).transpose()?.flatten(),
-        trust: Trust {
-            certificate: options.ca_file.as_deref().map(read_file).transpose()?,
-            hashes: options.ca_cert_hash.clone(),
-        },
+        token,
+        trust,
         directory: state_dir.join("node-identity"),
         node_name: name.to_owned(),
         address,
