@@ -14,7 +14,8 @@ const INPUT_PREFIX: &str = "PIECEWORK_INPUT_";
 
 /// Variables that have the prefix but another purpose.
 const RESERVED: &[&str] = &[
-    // Set in the containers of an array Job.
+    // Set for items.
+    "CACHE",
     "INDEX",
     "INPUT",
     // Set for host processes and their `exec` sessions.

@@ -157,6 +157,27 @@ collect_most_of_budget() {
   cksum <project/large | cmp - checksum
 }
 
+# shellcheck disable=SC2016
+reuse_caches() {
+  for mode in --host --image=busybox; do
+    for count in 1 2; do
+      piecework run --attach "$mode" -- sh -c 'cd "$PIECEWORK_CACHE"; echo >>runs; wc -l <runs' |
+        equals "$count"
+    done
+  done
+}
+
+# shellcheck disable=SC2016
+fill_caches() {
+  for mode in --host --image=busybox; do
+    piecework submit --name greedy "$mode" -- \
+      sh -c 'head -c 40M /dev/zero >"$PIECEWORK_CACHE/large"; sleep 900'
+    fails_once greedy budget
+    delete_jobs
+    piecework run --attach "$mode" -- sh -c 'ls "$PIECEWORK_CACHE"' | equals ''
+  done
+}
+
 # What the messages tell Bob to delete
 
 delete_jobs() {

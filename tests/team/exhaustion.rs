@@ -47,6 +47,14 @@ fn a_member_who_exhausts_storage_stops_nobody_else() {
 }
 
 #[host_test(Root)]
+fn cache_directories_are_private_and_count_towards_the_budget() {
+    let team = Team::start(&[]);
+    team.admin().ok(&["create", "quota", "small", "-n", "piecework-policy", "--hard", SMALL_QUOTA]);
+    team.alice.ok(&format!("{SCRIPT}\nset -x\nreuse_caches"));
+    team.bob.ok(&format!("{SCRIPT}\nset -x\npiecework kubeconfig; reuse_caches; fill_caches"));
+}
+
+#[host_test(Root)]
 fn a_file_to_collect_counts_once() {
     let team = Team::start(&[]);
     team.admin().ok(&["create", "quota", "small", "-n", "piecework-policy", "--hard", SMALL_QUOTA]);

@@ -8,6 +8,10 @@ pub const UPLOAD_DIRECTORY_ANNOTATION: &str = "piecework.dev/upload-directory";
 pub const COLLECT_ANNOTATION: &str = "piecework.dev/collect";
 /// The working directory of an item in an image, if its Job has either annotation.
 pub const WORK_DIRECTORY: &str = "/piecework-item/work";
+/// The variable that names a directory which later items may find as this one leaves it.
+pub const CACHE_VARIABLE: &str = "PIECEWORK_CACHE";
+/// Where that directory is in an image.
+pub const CACHE_DIRECTORY: &str = "/piecework-cache";
 /// An item's time for copying and storing its files, beyond its timeout and grace period.
 pub const TRANSFER_ALLOWANCE_SECONDS: i64 = 600;
 /// The maximum length of [`COLLECT_ANNOTATION`].

@@ -79,6 +79,12 @@ pub(crate) fn find_limit<'a>(container: &'a Container, resource: &str) -> Option
     Some(&container.resources.as_ref()?.limits.as_ref()?.get(resource)?.0)
 }
 
+/// Filters an optional list, and unsets it if nothing is left.
+pub(crate) fn retain<T>(list: &mut Option<Vec<T>>, is_kept: impl Fn(&T) -> bool) {
+    list.iter_mut().for_each(|items| items.retain(&is_kept));
+    list.take_if(|items| items.is_empty());
+}
+
 /// Sets both the request and the limit.
 pub(crate) fn set_resource(container: &mut Container, resource: &str, amount: &str) {
     let resources = container.resources.get_or_insert_default();

@@ -11,7 +11,7 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, Pod};
 use piecework_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
-    files::{COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns},
+    files::{CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns},
     items::{Placeholder, batch::Assignment, raw_bytes},
 };
 use piecework_runner::{
@@ -30,10 +30,10 @@ use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 use crate::{
     batch::{self, control},
     context::Context,
-    files::upload,
+    files::{item_cache::CacheOwner, upload},
     history::job_pod::find_command_container,
     host::disk,
-    images::stop_signal,
+    images::{selection::PodImages, stop_signal},
     limits::{MAX_COMMAND_LOG_BYTES, MIN_GRACE_SECONDS},
     pod::spec::{
         find_annotation, find_runner_timeout, has_work_directory, is_timed_by_runner,
@@ -54,6 +54,7 @@ use crate::{
 pub async fn prepare(
     context: &Context,
     inputs: &ContainerInputs<'_>,
+    images: &PodImages,
     account: Option<&PodAccount>,
     spec: &mut ContainerSpec,
 ) -> Result<(), String> {
@@ -69,6 +70,7 @@ pub async fn prepare(
     if let Some(assignment) = &assignment {
         add_items(&mut plan, inputs, assignment, spec).map_err(|error| error.0)?;
     }
+    Box::pin(add_cache(context, inputs, images, spec)).await?;
     plan.awaits_records = find_command_container(inputs.pod) == Some(&spec.name);
     plan.has_journal = plan.awaits_records || assignment.is_some();
     if plan.has_journal && inputs.attempt > 0 {
@@ -109,6 +111,47 @@ pub async fn prepare(
         add_journal(context, plan, spec).await?;
     }
     Ok(())
+}
+
+/// Gives a command its user's cache directory, unless its container names another one.
+async fn add_cache(
+    context: &Context,
+    inputs: &ContainerInputs<'_>,
+    images: &PodImages,
+    spec: &mut ContainerSpec,
+) -> Result<(), String> {
+    let mut variables = inputs.container.env.iter().flatten();
+    if !spec.is_command || variables.any(|variable| variable.name == CACHE_VARIABLE) {
+        return Ok(());
+    }
+    let namespace_uid = images.fetch_namespace_uid(context, inputs.pod).await;
+    let owner = CacheOwner {
+        namespace: inputs.pod.metadata.namespace.clone().unwrap_or_default(),
+        namespace_uid: namespace_uid.map_err(|error| error.to_string())?.into(),
+        user: spec.user.split(':').next().unwrap_or_default().into(),
+        is_host: spec.host.is_some(),
+    };
+    let caches = context.item_caches.clone();
+    let uid = spec.sandbox.clone();
+    let source = disk::run_blocking(move || caches.acquire(&owner, &uid)).await?;
+    let source =
+        source.map_err(|error| format!("failed to create the cache directory: {error}"))?;
+    let path = match spec.host {
+        Some(_) => source.display().to_string(),
+        None => CACHE_DIRECTORY.into(),
+    };
+    // A --mount can replace it.
+    if spec.host.is_none() && spec.mounts.iter().all(|mount| mount.target != path) {
+        let target = path.clone();
+        spec.mounts.push(Mount { source, target, owner: MountOwner::Pod, ..Mount::default() });
+    }
+    set_variable(spec, CACHE_VARIABLE, path);
+    Ok(())
+}
+
+fn set_variable(spec: &mut ContainerSpec, name: &str, value: String) {
+    spec.env.retain(|(existing, _)| existing != name);
+    spec.env.push((name.into(), value));
 }
 
 async fn add_control(context: &Context, pod: &Pod, spec: &mut ContainerSpec) -> Result<(), String> {
@@ -203,8 +246,7 @@ fn set_work_directory(spec: &mut ContainerSpec, parent: PathBuf) -> Result<PathB
         spec.working_dir = WORK_DIRECTORY.into();
         PathBuf::from(WORK_DIRECTORY)
     };
-    spec.env.retain(|(name, _)| name != "PWD");
-    spec.env.push(("PWD".into(), directory.display().to_string()));
+    set_variable(spec, "PWD", directory.display().to_string());
     Ok(directory)
 }
 

@@ -27,7 +27,7 @@ pub type StorageAmounts = BTreeMap<StorageKind, u64>;
 pub enum StorageKind {
     /// The directories of PersistentVolumeClaims.
     Claims,
-    /// Writable layers, working directories, `emptyDir` volumes and logs.
+    /// Writable layers, working and cache directories, `emptyDir` volumes and logs.
     Pods,
     /// Imported and unpacked images.
     Images,

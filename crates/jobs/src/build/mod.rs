@@ -11,6 +11,7 @@ pub mod host;
 mod interpreters;
 pub mod notice;
 mod options;
+mod pod_cache;
 pub mod portability;
 pub mod preview;
 pub mod references;

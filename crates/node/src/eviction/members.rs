@@ -1,8 +1,8 @@
 //! Adds up what the node holds for each team member, publishes it, and enforces their budgets.
 //!
-//! Logs that the history also has, and images and uploads that none of a member's Pods use, are a
-//! cache. They are not published, and stay only while the budget has room for them. The policy is
-//! in [`crate::pressure::budget`].
+//! Logs that the history also has, and images, uploads and cache directories that none of a
+//! member's Pods use, are not published. They stay only while the budget has room for them. The
+//! policy is in [`crate::pressure::budget`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,6 +29,7 @@ use super::{
 use crate::{
     charges::{self, MemberNotes},
     context::{Context, events},
+    files,
     host::{disk, disk_usage::TreeSize, stats::DiskSpace},
     limits::NODE_WRITE_TIMEOUT,
     pod::{observed::PodEviction, spec},
@@ -49,7 +50,7 @@ pub struct NodeScan<'a> {
 #[derive(Default)]
 struct Holdings {
     amounts: StorageAmounts,
-    /// What can grow: claims by their directory, and Pods by that of their volumes.
+    /// What can grow: claims and caches by their directory, and Pods by that of their volumes.
     sizes: BTreeMap<PathBuf, u64>,
     /// The entries of `sizes` to which each unfinished Pod can write, by UID.
     writers: BTreeMap<String, Vec<PathBuf>>,
@@ -57,7 +58,7 @@ struct Holdings {
     archived_pods: Vec<Arc<Pod>>,
     archived_log_bytes: u64,
     unused_images: Vec<Image>,
-    /// The size of unused images and uploads.
+    /// The size of unused images, uploads and cache directories.
     unused_bytes: u64,
 }
 
@@ -183,6 +184,7 @@ impl BudgetEnforcer {
             held.add(StorageKind::Claims, scan.disk.to_bytes(size));
             held.sizes.insert(claim.clone(), scan.disk.to_bytes(size));
         }
+        self.measure_caches(scan, notes, &mut held).await;
 
         let is_used = |image: &&Image| {
             users.get(&image.id).into_iter().flatten().any(|uid| held.writers.contains_key(uid))
@@ -191,7 +193,7 @@ impl BudgetEnforcer {
             images.iter().filter(|image| notes.image_ids.contains(&image.id)).partition(is_used);
         let mut counted = BTreeSet::new();
         held.add(StorageKind::Images, self.measure_images(scan, &used, &mut counted).await);
-        held.unused_bytes = self.measure_images(scan, &unused, &mut counted).await;
+        held.unused_bytes += self.measure_images(scan, &unused, &mut counted).await;
         held.unused_images = unused.into_iter().cloned().collect();
 
         let uploads = scan.context.uploads.clone();
@@ -202,6 +204,32 @@ impl BudgetEnforcer {
         held.unused_bytes += unused_bytes;
         held.amounts.retain(|_, bytes| *bytes > 0);
         held
+    }
+
+    async fn measure_caches(
+        &mut self,
+        scan: &NodeScan<'_>,
+        notes: &MemberNotes,
+        held: &mut Holdings,
+    ) {
+        for cache in scan.context.item_caches.list(Some(&notes.namespace)) {
+            let contents = cache.contents();
+            if !cache.is_used() {
+                let size = self.measure_settled(contents.clone(), notes.started_at).await;
+                held.unused_bytes += scan.disk.to_bytes(size);
+                // Without a baseline, the next Pod would seem to have written all of it.
+                held.sizes.insert(contents, scan.disk.to_bytes(size));
+                continue;
+            }
+            let bytes = scan.disk.to_bytes(measure_path(contents.clone()).await);
+            held.add(StorageKind::Pods, bytes);
+            for (uid, targets) in &mut held.writers {
+                if cache.is_used_by(&scan.context.paths.volumes(uid)) {
+                    targets.push(contents.clone());
+                }
+            }
+            held.sizes.insert(contents, bytes);
+        }
     }
 
     /// Returns the bytes of the images' archives, and of their layers that are not `counted` yet.
@@ -282,11 +310,9 @@ async fn remove_logs(context: &Context, pods: &[Arc<Pod>], sizes: &mut SettledSi
     }
 }
 
-/// Removes a member's unused uploads and images.
+/// Removes a member's unused uploads, cache directories and images.
 async fn remove_unused(context: &Context, namespace: &str, held: &Holdings, users: &ImageUsers) {
-    let uploads = context.uploads.clone();
-    let owner = namespace.to_owned();
-    let _ = disk::run_blocking(move || uploads.trim(0, Some(&owner))).await;
+    files::remove_unused(context, Some(namespace.to_owned())).await;
     for image in &held.unused_images {
         // A member cannot be held to an image that only others need.
         let must_stay =

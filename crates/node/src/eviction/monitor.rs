@@ -23,6 +23,7 @@ use super::{
 use crate::{
     EvictionOptions,
     context::{Context, events},
+    files,
     history::attempt::is_fully_reported,
     host::{
         disk,
@@ -143,7 +144,7 @@ impl<'a> EvictionMonitor<'a> {
         if self.is_awaiting_cleanup().await {
             return;
         }
-        let Some(shortage) = self.reclaim_uploads(shortage).await else { return };
+        let Some(shortage) = self.reclaim_files(shortage).await else { return };
         let Some(shortage) = self.reclaim_images(shortage).await else { return };
         let Some(shortage) = self.trim_logs(shortage).await else { return };
         self.evict(&shortage).await;
@@ -215,13 +216,13 @@ impl<'a> EvictionMonitor<'a> {
         false
     }
 
-    /// Removes unused uploads if that can help. Returns the remaining shortage, if any.
-    async fn reclaim_uploads(&mut self, shortage: Shortage) -> Option<Shortage> {
-        if !shortage.signal.is_disk() || !self.context.paths.uploads().exists() {
+    /// Removes unused uploads and cache directories if that can help. Returns the remaining
+    /// shortage, if any.
+    async fn reclaim_files(&mut self, shortage: Shortage) -> Option<Shortage> {
+        if !shortage.signal.is_disk() {
             return Some(shortage);
         }
-        let uploads = self.context.uploads.clone();
-        let _ = disk::run_blocking(move || uploads.trim(0, None)).await;
+        files::remove_unused(&self.context, None).await;
         self.update_conditions().await.shortage
     }
 

@@ -2,6 +2,7 @@
 //!
 //! The agent exchanges bundles with the runner. Only [`salvage`] opens an item's own files.
 
+pub mod item_cache;
 pub mod outbox;
 pub mod salvage;
 pub mod upload;
@@ -21,8 +22,20 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     context::{Context, events},
+    host::disk,
     limits::{FULL_STORE_RETRY_CAP, TRANSFER_RETRY_CAP, WRITE_RETRY_BASE},
 };
+
+/// Removes the uploads and cache directories that no Pod uses, of one namespace or of all.
+pub async fn remove_unused(context: &Context, namespace: Option<String>) {
+    let uploads = context.uploads.clone();
+    let caches = context.item_caches.clone();
+    let remove = move || {
+        uploads.trim(0, namespace.as_deref());
+        caches.remove_unused(namespace.as_deref());
+    };
+    let _ = disk::run_blocking(remove).await;
+}
 
 fn open_store(context: &Context, pod: &Pod) -> ApiBlobs {
     ApiBlobs::new(context.client.clone(), pod.metadata.namespace.as_deref().unwrap_or_default())

@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// - `members/<ns>/` and `volumes/<uid>/claims.d/`
 /// - `spool/`
 /// - `runner/` and `volumes/<uid>/batch.d/`
+/// - `caches/<ns>/<owner>/`
 /// - `uploads/`, `volumes/<uid>/upload.bundle` and `volumes/<uid>/work.d/`
 #[derive(Debug, Clone)]
 pub struct Paths {
@@ -70,6 +71,21 @@ impl Paths {
     /// Directory of the cached uploads.
     pub fn uploads(&self) -> PathBuf {
         self.data.join("uploads")
+    }
+
+    /// Parent of all namespaces' cache directories.
+    pub fn item_caches(&self) -> PathBuf {
+        self.data.join("caches")
+    }
+
+    /// Parent of one namespace's cache directories.
+    pub fn namespace_caches(&self, namespace: &str) -> PathBuf {
+        self.item_caches().join(sanitize(namespace))
+    }
+
+    /// The cache directory of one user's items.
+    pub fn item_cache(&self, namespace: &str, owner: &str) -> PathBuf {
+        self.namespace_caches(namespace).join(sanitize(owner))
     }
 
     /// One Pod's hard link to its cached upload.

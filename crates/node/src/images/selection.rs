@@ -36,7 +36,7 @@ pub struct PodImages {
 
 impl PodImages {
     /// Returns the UID of the Pod's namespace, for which it asks the server once.
-    pub(super) async fn fetch_namespace_uid(
+    pub(crate) async fn fetch_namespace_uid(
         &self,
         context: &Context,
         pod: &Pod,

@@ -30,11 +30,24 @@ pub struct DirectoryRecord {
 ///
 /// Fails if it cannot be recorded.
 pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBuf> {
-    if let Some(record) = load(volumes) {
-        return Ok(record.path);
+    match load(volumes) {
+        Some(record) => Ok(record.path),
+        None => reserve_new(volumes, "item", account),
     }
+}
+
+/// Like [`reserve`], but forgets any earlier path. `purpose` becomes part of the name.
+///
+/// # Errors
+///
+/// Fails if it cannot be recorded.
+pub fn reserve_new(
+    volumes: &Path,
+    purpose: &str,
+    account: Option<PodAccount>,
+) -> io::Result<PathBuf> {
     let random = fs::read_to_string("/proc/sys/kernel/random/uuid")?;
-    let path = find_parent().canonicalize()?.join(format!("piecework-item-{}", random.trim()));
+    let path = find_parent().canonicalize()?.join(format!("piecework-{purpose}-{}", random.trim()));
     let record = DirectoryRecord { path, account };
     let json = serde_json::to_vec(&record)?;
     write_atomic(&volumes.join(RECORD_FILE), &json, 0o600, Durability::Synced)?;

@@ -336,7 +336,7 @@ async fn try_start(
         volumes.run_blocking(account.as_ref(), prepare).await.map_err(create_error)?
     }?;
     runtime_spec.host = host;
-    launch::prepare(context, &inputs, account.as_ref(), &mut runtime_spec)
+    launch::prepare(context, &inputs, &images, account.as_ref(), &mut runtime_spec)
         .await
         .map_err(create_error)?;
     if account.is_some() {
