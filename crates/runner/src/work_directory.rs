@@ -6,7 +6,7 @@ use std::{
     collections::BTreeMap,
     fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt},
+    os::unix::fs::{DirBuilderExt, MetadataExt, symlink},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -94,6 +94,7 @@ impl<'a> WorkDirectory<'a> {
                     self.pristine.insert(path.clone(), read_stamp(&path)?);
                 }
             }
+            self.create_links()?;
             if self.pristine.len() > kept {
                 wait_for_next_tick();
             }
@@ -109,6 +110,26 @@ impl<'a> WorkDirectory<'a> {
             outbox.set_pending(PendingItem { number: self.request, pristine_ctime })?;
         }
         std::env::set_current_dir(self.path).map_err(add_path(self.path))
+    }
+
+    /// Describes a link whose target this node lacks. A program could take that for an empty set.
+    pub fn find_broken_link(&self) -> Option<String> {
+        self.relocation.links.iter().find_map(|(link, target)| {
+            let error = target.metadata().err()?;
+            Some(format!("{link:?} is a link to {target:?}, which this node cannot read: {error}"))
+        })
+    }
+
+    /// Creates the links to data that is used in place.
+    fn create_links(&mut self) -> io::Result<()> {
+        for (link, target) in &self.relocation.links {
+            let path = self.path.join(link);
+            if !self.pristine.contains_key(&path) {
+                symlink(target, &path).map_err(add_path(&path))?;
+                self.pristine.insert(path.clone(), read_stamp(&path)?);
+            }
+        }
+        Ok(())
     }
 
     fn remove_changes(&mut self) -> io::Result<()> {

@@ -3,7 +3,10 @@
 //! Only the client can tell which paths lead into its directory, and only the runner knows where
 //! the copy is.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +32,9 @@ pub struct Relocation {
     pub import_roots: BTreeSet<PathBuf>,
     /// The relative directories that exist on the client for collected files.
     pub directories: BTreeSet<PathBuf>,
+    /// The links that leave the directory, and so are not in its snapshot, with absolute targets.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Relocation {

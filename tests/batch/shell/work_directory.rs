@@ -34,6 +34,31 @@ fn every_item_starts_with_the_unchanged_upload() {
 }
 
 #[host_test(Root)]
+fn items_share_a_cache_and_use_linked_data_in_place() {
+    for account in [Account::Root, Account::Rootless] {
+        Shell::with_busybox(account).check(
+            r#"
+            mkdir set source; echo 1 > set/a; ln -s ../set source/data
+            item='echo >> "$PIECEWORK_CACHE/runs"; cat data/a; wc -l < "$PIECEWORK_CACHE/runs"'
+            for mode in {--host,"--image busybox --mount $PWD/set:$PWD/set"}\ {,'--batch 2'}; do
+                exits 0 piecework run $mode --upload source --array 0-1 -j1 -- sh -ec "$item"
+                xargs < out | equals '1 1 1 2'
+                grep 'used in place.*data -> /' err
+            done
+            exits 2 piecework run --image busybox --upload source -- true
+            grep -e --mount err
+            exits 0 piecework run --name linked --host --upload source -- true
+            mv set moved
+            exits 1 piecework rerun linked
+            grep 'which this node cannot read' err
+            ln -sfn .. source/data
+            exits 2 piecework run --host --upload source -- true
+            "#,
+        );
+    }
+}
+
+#[host_test(Root)]
 fn item_fails_unless_all_its_files_are_stored() {
     Shell::with_busybox(Account::Root).check(
         r#"

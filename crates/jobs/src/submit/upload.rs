@@ -1,6 +1,7 @@
 //! `--upload`: chooses the files of a directory, and stores them before their Job is created.
 
 use std::{
+    collections::BTreeMap,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     pin::pin,
@@ -16,7 +17,7 @@ use piecework_content::{Digest, check_root};
 use piecework_explain::text::{count, format_bytes, format_list, neutralize};
 use piecework_snapshot::{
     Entry, Error, IGNORE_FILE, Kind, Scan, SkipReason, Snapshot, is_environment,
-    limits::MAX_SNAPSHOT_BYTES,
+    limits::MAX_SNAPSHOT_BYTES, relocation::Relocation,
 };
 
 use super::{
@@ -38,6 +39,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 pub struct Upload {
     directory: PathBuf,
     scan: Scan,
+    /// See [`Relocation::links`].
+    links: BTreeMap<PathBuf, PathBuf>,
 }
 
 impl Upload {
@@ -58,23 +61,26 @@ impl Upload {
         anchor_program(directory, job);
         let mut references = References::find(directory, job, chunks, caller)?;
         let named = references.find_named_paths()?;
-        let scan = piecework_snapshot::scan(directory, &named).map_err(|error| match &error {
-            Error::TooManyEntries { largest } => {
-                reject(describe_excess(&error, largest, |number| number.to_string()))
-            }
-            _ => reject(error.to_string()),
-        })?;
+        let mut scan =
+            piecework_snapshot::scan(directory, &named).map_err(|error| match &error {
+                Error::TooManyEntries { largest } => {
+                    reject(describe_excess(&error, largest, |number| number.to_string()))
+                }
+                _ => reject(error.to_string()),
+            })?;
+        let links = references.take_links(&mut scan.selection.skipped);
         // A socket or pipe has no contents that an item could miss.
         let lost = scan.selection.skipped.iter().filter(|each| each.reason != SkipReason::Special);
         if let Some(list) = join(lost.map(ToString::to_string)) {
             return Err(reject(format!(
-                "{list}; fix that, or list it in {IGNORE_FILE} and do not name it in the command"
+                "{list}; fix that, or list it in {IGNORE_FILE} and do not name it in the command. \
+                 In an image, a link to input data works if you --mount its target"
             )));
         }
         check_program(directory, job)?;
         let relocation = references.finish(|path| scan.selection.find(path).is_some())?;
-        write_relocation(job, &relocation);
-        let upload = Self { directory: directory.to_owned(), scan };
+        write_relocation(job, &Relocation { links: links.clone(), ..relocation });
+        let upload = Self { directory: directory.to_owned(), scan, links };
         if upload.scan.selection.size() > MAX_SNAPSHOT_BYTES {
             return Err(upload.explain(&Error::TooLarge));
         }
@@ -114,7 +120,9 @@ impl Upload {
                 reporter.inform(&format!("{label}: {list}"));
             }
         }
+        let links = self.links.iter().map(|(link, to)| format!("{} -> {}", show(link), show(to)));
         for (label, list) in [
+            ("  used in place, so changes take effect", join(links)),
             ("Warning: left out", join(selection.skipped.iter().map(ToString::to_string))),
             ("Warning: links whose target is not uploaded", join(broken.map(|e| show(&e.path)))),
         ] {

@@ -17,7 +17,7 @@ use std::{
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_client::untyped::Failure;
-use piecework_snapshot::{IGNORE_FILE, relocation::Relocation};
+use piecework_snapshot::{IGNORE_FILE, SkipReason, Skipped, relocation::Relocation};
 
 use self::paths::PathFinder;
 use crate::{
@@ -261,6 +261,39 @@ impl<'a> References<'a> {
             pending.extend(split(&script).map(String::from).filter(|new| seen.insert(new.clone())));
         }
         Ok(())
+    }
+
+    /// Takes from `skipped` the links whose targets an item can use in place, and returns them with
+    /// absolute targets.
+    pub fn take_links(&self, skipped: &mut Vec<Skipped>) -> BTreeMap<PathBuf, PathBuf> {
+        let mut links = BTreeMap::new();
+        skipped.retain(|Skipped { path, reason }| {
+            let SkipReason::Link(target) = reason else { return true };
+            let Some(target) = self.find_link_target(path, target) else { return true };
+            links.insert(path.clone(), target);
+            false
+        });
+        links
+    }
+
+    fn find_link_target(&self, link: &Path, written: &Path) -> Option<PathBuf> {
+        let PathFinder { directory, mounts, relocation, .. } = &self.finder;
+        let real = directory.join(link).canonicalize().ok();
+        // The first would lead to the original code, and the second hide results from --collect.
+        if real.as_ref().is_some_and(|real| directory.starts_with(real))
+            || relocation.directories.contains(link)
+        {
+            return None;
+        }
+        // A path that only the nodes have can be mounted.
+        let mut targets = written.is_absolute().then(|| written.to_owned()).into_iter().chain(real);
+        targets.find(|target| {
+            let is_reachable = match self.is_host {
+                true => target.exists(),
+                false => mounts.iter().any(|mount| target.starts_with(mount)),
+            };
+            is_reachable && link.to_str().is_some() && target.to_str().is_some()
+        })
     }
 
     /// Returns the instructions for the runner. `is_uploaded` takes a relative path.
