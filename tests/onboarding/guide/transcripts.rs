@@ -191,6 +191,21 @@ fn queue_guide_works_rootless() {
     check_rootless("docs/how-to/queue.md");
 }
 
+fn has_uv() -> bool {
+    repository().join("target/clients/venv/bin/uv").exists()
+}
+
+#[host_test(Root, Program("curl"), Tool("uv (scripts/clients)", has_uv))]
+fn environments_guide_works() {
+    let clients = repository().join("target/clients");
+    let shell = format!(
+        "env PATH=$PATH:{0}/venv/bin UV_NO_INDEX=1 UV_OFFLINE=1 UV_FIND_LINKS={0}/wheels \
+         piecework with --allow-host-processes -- bash",
+        clients.display()
+    );
+    check_as_root("docs/how-to/environments.md", &shell);
+}
+
 #[host_test(Root)]
 fn cron_guide_works() {
     check_as_root("docs/how-to/cron.md", "piecework with --allow-host-processes -- bash");
