@@ -10,15 +10,17 @@ mod registries;
 use std::{
     collections::BTreeSet,
     io::{BufRead, BufReader, Read, Write},
-    process::Stdio,
+    path::Path,
+    process::{Command, Stdio},
 };
 
 use libtest_mimic::{Arguments, Trial};
 use piecework_fixture::{
-    Kubectl, Server, job,
+    Kubectl, Server, binary_path, job,
     network::{self, SWITCH, TestHost, create_token, find_processes_by_argument, wait_for_exit},
     newest_kubectl,
     objects::{get_object, list_attempts, wait_for_attempts},
+    text,
     usage::{poll_output, wait_for_usage},
     webhook,
 };
@@ -111,6 +113,7 @@ fn two_agents() {
         "--ca-cert-hash",
         &hash,
         "--node-labels=disk=ssd",
+        "--allow-host-processes",
     ]);
     node_two.start_agent(&["--token-file", token.to_str().unwrap()]);
     let k = Kubectl::new(&newest_kubectl(), &server, "default");
@@ -120,6 +123,7 @@ fn two_agents() {
     check_registration(&k);
     check_topology_spread(&k);
     check_history(&k);
+    check_added_user(&server, directory.path());
     check_networking(&k, &node_one);
     webhook::check_service_webhook(&k, Some("two"));
     check_drain(&k);
@@ -235,6 +239,27 @@ fn check_history(k: &Kubectl) {
     k.wait("condition=Complete", "job/large");
     let attempts = list_attempts(k, "default", "large");
     assert_eq!(attempts[0]["log"].as_str().map(|log| log.lines().count()), Some(100_000));
+}
+
+/// Runs the guide's commands that add a user and send that user's files to a node.
+fn check_added_user(server: &Server, home: &Path) {
+    let guide = include_str!("../docs/how-to/several-hosts.md");
+    let section = guide.split("\n## ").find(|text| text.starts_with("Adding users")).unwrap();
+    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let script =
+        String::from_iter(blocks).replace("/var/lib/piecework", server.data.to_str().unwrap());
+    let kubectl = newest_kubectl();
+    let programs = [Path::new(binary_path()), &kubectl].map(|path| path.parent().unwrap());
+    let output = Command::new("bash")
+        .args(["-ec", &script])
+        .env("PATH", format!("{}:{}:/usr/bin:/bin", programs[0].display(), programs[1].display()))
+        .env("HOME", home)
+        .env("PIECEWORK_DATA_DIR", &server.data)
+        .current_dir(home)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    assert_eq!(home.join("project/out").read_dir().unwrap().count(), 4);
 }
 
 /// Reaches a Pod through the API server, by node port, and across nodes by Pod IP and Service.
