@@ -4,7 +4,7 @@ use std::process::Command;
 
 use piecework_fixture::{Bucket, binary_path, repository, text};
 
-use super::kubelet::Cluster;
+use super::{kubelet::Cluster, portable_jobs::KEEPS_FINISHED_ITEMS};
 
 const FILES: &str = r#"
 cd "$(mktemp -dp .)"
@@ -34,7 +34,9 @@ for name in PIECEWORK_BUCKET PIECEWORK_TRANSFER_IMAGE; do
 done
 exits 2 env AWS_SECRET_ACCESS_KEY=wrong piecework submit --image busybox --collect a -- true
 
-exits 1 piecework run --attach "${job[@]}"
+exits 1 piecework run --attach --set 'job:spec.template.spec.nodeSelector[kubernetes.io/os]=linux' \
+    "${job[@]}"
+kubectl get job/files -o jsonpath='{..nodeSelector.*}' | equals linux
 grep -qF 'out/*.txt' ../log
 [ "$(cat out/*.txt)" = 'result 1' ]
 codes='{range .items[*]}{.status.containerStatuses[0].state.terminated.exitCode}{"\n"}{end}'
@@ -92,6 +94,7 @@ pub fn check(cluster: &Cluster) {
     let bucket = Bucket::start_garage_at(cluster.address());
     let exports = prepare(cluster, &bucket);
     cluster.check(&format!("{exports}{FILES}"));
+    cluster.check(&format!("{exports}{KEEPS_FINISHED_ITEMS}"));
     let sweep = repository().join("tests/upstream/bucket_sweep.bash");
     cluster.check(&format!("{exports}source '{}'", sweep.display()));
 }

@@ -107,21 +107,24 @@ const REPORTS_CHANGED_OUTPUT: &str = r#"
     grep unverified err
 "#;
 
-const KEEPS_WORK_THROUGH_A_HANGUP_AN_EVICTION_AND_AN_INTERRUPT: &str = r#"
+/// Through a hangup, an eviction and an interrupt. Also runs with a bucket.
+pub const KEEPS_FINISHED_ITEMS: &str = r#"
     context=$(kubectl config current-context)
-    wait_for_item() { eventually "kubectl logs -l job-name=$1 | grep -x up"; }
+    find_item() { kubectl get pods -l job-name=$1,batch.kubernetes.io/job-completion-index=1 -o name; }
+    export -f find_item
+    wait_for_item() { eventually "kubectl exec \$(find_item $1) -- ls /up"; }
     follow() {
         : > out
         env --default-signal piecework $1 --attach --context "$context" "${@:2}" > out 2> err &
     }
     follow run --name away --image busybox --array 0-1 --shell -- \
-        'echo {}; [ {}$T != 1 ] || { echo up; sleep 999; }'
+        'echo {}; [ {}$T != 1 ] || { touch /up; sleep 999; }'
     eventually grep -x 0 out
     wait_for_item away
     kill -HUP $!
     wait $! || [ $? = 3 ]
     grep "piecework results away --context" err
-    pod=$(kubectl get pods -l job-name=away,batch.kubernetes.io/job-completion-index=1 -o name)
+    pod=$(find_item away)
     echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'${pod#*/}'"}}' |
         kubectl create --raw /api/v1/namespaces/default/pods/${pod#*/}/eviction -f -
     kubectl wait --for=delete $pod
@@ -212,7 +215,7 @@ pub fn check(cluster: &Cluster) {
         NAMES_A_MISSING_SHELL,
         REPORTS_A_ROTATED_LOG,
         REPORTS_CHANGED_OUTPUT,
-        KEEPS_WORK_THROUGH_A_HANGUP_AN_EVICTION_AND_AN_INTERRUPT,
+        KEEPS_FINISHED_ITEMS,
         SETS_FIELDS_OF_A_SUBMISSION,
         RUNS_WITHOUT_A_SHELL,
         FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER,

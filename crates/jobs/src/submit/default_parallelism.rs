@@ -74,7 +74,8 @@ mod tests {
             ("piecework", &[], None, FALLBACK),
             ("v1.34.3", &nodes[..], None, FALLBACK),
         ] {
-            let [version, nodes] = [json!({"gitVersion": version}), json!({"items": nodes})]
+            let list = json!({"apiVersion": "v1", "kind": "NodeList", "items": nodes});
+            let [version, nodes] = [json!({"gitVersion": version}), list]
                 .map(|body| get(move || ready(body.to_string())));
             let router: Router =
                 Router::new().route("/version", version).route("/api/v1/nodes", nodes);
