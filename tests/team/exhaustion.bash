@@ -171,7 +171,7 @@ reuse_caches() {
 fill_caches() {
   for mode in --host --image=busybox; do
     piecework submit --name greedy "$mode" -- \
-      sh -c 'head -c 40M /dev/zero >"$PIECEWORK_CACHE/large"; sleep 900'
+      sh -c 'head -c 40000000 /dev/zero >"$PIECEWORK_CACHE/large"; sleep 900'
     fails_once greedy budget
     delete_jobs
     piecework run --attach "$mode" -- sh -c 'ls "$PIECEWORK_CACHE"' | equals ''
