@@ -68,6 +68,8 @@ pub struct Supervisor<'a> {
     signals: SignalFd,
     /// The signal with which the container was told to stop.
     stop_signal: Option<i32>,
+    /// Set by SIGTERM or SIGINT, whatever follows. systemd sends SIGHUP next.
+    is_terminated: bool,
     /// Set between Ctrl-Z and SIGCONT.
     is_paused: bool,
     /// Set by a SIGCONT without a pause, which Slurm sends to all processes before SIGTERM.
@@ -125,6 +127,7 @@ impl<'a> Supervisor<'a> {
             release_at: plan.time_slice.and_then(compute_deadline),
             signals,
             stop_signal: None,
+            is_terminated: false,
             is_paused: false,
             expects_stop: false,
             has_leftovers: false,
@@ -138,7 +141,7 @@ impl<'a> Supervisor<'a> {
 
     /// Returns whether a command has been told to stop by something other than its terminal.
     pub fn is_terminated(&self) -> bool {
-        self.plan.is_command && matches!(self.stop_signal, Some(SIGTERM | SIGINT))
+        self.plan.is_command && self.is_terminated
     }
 
     /// Returns whether the batch has used up its time slice, as it always has after a release.
@@ -184,10 +187,16 @@ impl<'a> Supervisor<'a> {
         if std::mem::replace(&mut self.is_directory_used, true) {
             self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
         }
-        if let Some(message) = self.work_directory.as_ref().and_then(WorkDirectory::find_broken_link)
+        if let Some(message) =
+            self.work_directory.as_ref().and_then(WorkDirectory::find_broken_link)
         {
             let cause = ExitCause::StartError;
-            return Ok(ItemExit { cause, code: ABNORMAL_EXIT_CODE, message, ..ItemExit::default() });
+            return Ok(ItemExit {
+                cause,
+                code: ABNORMAL_EXIT_CODE,
+                message,
+                ..ItemExit::default()
+            });
         }
         let parents = self.plan.caller_directory.as_deref().map(ParentSnapshot::take);
         if let Some(files) = &mut self.caller_files {
@@ -397,6 +406,7 @@ impl<'a> Supervisor<'a> {
                 SIGTSTP if self.plan.is_command => SIGSTOP,
                 signal => signal,
             };
+            self.is_terminated |= matches!(signal, SIGTERM | SIGINT);
             self.expects_stop |= signal == SIGCONT && !self.is_paused;
             self.is_paused = signal == SIGSTOP || (self.is_paused && signal != SIGCONT);
             let stops_command =

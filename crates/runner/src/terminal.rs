@@ -36,5 +36,7 @@ pub fn release(awaits_client: bool) -> io::Result<()> {
     }
     sys::release_terminal();
     hangups.read_signal()?;
+    // The supervisor would take this for the announcement of a stop, and wait for it.
+    watch(&[Signal::SIGCONT])?.read_signal()?;
     Ok(())
 }
