@@ -253,7 +253,9 @@ pub(crate) fn check_write(
             let before = old.and_then(meta::labels).unwrap_or(&empty);
             let after = meta::labels(new).unwrap_or(&empty);
             let changed = before.keys().chain(after.keys()).find(|label| {
-                !node_labels::may_set(label) && before.get(label) != after.get(label)
+                // A temporary node can have its Node deleted, and so shed its taints.
+                let is_fixed = old.is_some() && *label == node_labels::TEMPORARY_LABEL;
+                (is_fixed || !node_labels::may_set(label)) && before.get(label) != after.get(label)
             });
             if let Some(label) = changed {
                 return deny(format!("is not allowed to modify labels: {label}"));
@@ -514,6 +516,7 @@ mod tests {
                 "spec": {"taints": taints},
             })
         };
+        let temporary = || node("me", json!({"piecework.dev/temporary": "true"}), Value::Null);
         let plain = || node("me", json!({"a": "b"}), Value::Null);
         let cases = [
             (nodes, None, plain(), true),
@@ -555,6 +558,9 @@ mod tests {
                 ),
                 true,
             ),
+            (nodes, None, temporary(), true),
+            (nodes, Some(temporary()), temporary(), true),
+            (nodes, Some(plain()), temporary(), false),
             (
                 nodes,
                 Some(plain()),
