@@ -42,12 +42,19 @@ impl CertificatePurpose {
 pub(crate) struct CertificateSpec<'a> {
     pub(crate) purpose: CertificatePurpose,
     pub(crate) node_name: &'a str,
-    pub(crate) address: IpAddr,
+    pub(crate) address: Option<IpAddr>,
 }
 
 /// Returns the node's user name.
 pub(crate) fn format_user_name(node_name: &str) -> String {
     format!("{NODE_USER_PREFIX}{node_name}")
+}
+
+/// Returns the subject alternative names of a serving certificate.
+pub(crate) fn list_serving_names(node_name: &str, address: Option<IpAddr>) -> Vec<String> {
+    let mut names = vec![node_name.to_owned()];
+    names.extend(address.map(|address| address.to_string()));
+    names
 }
 
 /// Requests a certificate and waits without a deadline, since approval may be manual.
@@ -115,7 +122,7 @@ fn build_request(
     let invalid = |error: rcgen::Error| Error::Config(format!("certificate request: {error}"));
     let names = match spec.purpose {
         CertificatePurpose::Client => Vec::new(),
-        CertificatePurpose::Serving => vec![spec.node_name.to_owned(), spec.address.to_string()],
+        CertificatePurpose::Serving => list_serving_names(spec.node_name, spec.address),
     };
     let mut params = CertificateParams::new(names).map_err(invalid)?;
     params.distinguished_name = DistinguishedName::new();

@@ -26,7 +26,7 @@
 //!     trust: Trust::default(),
 //!     directory: "/var/lib/piecework/node-identity".into(),
 //!     node_name: "worker-1".into(),
-//!     address: std::net::Ipv4Addr::new(10, 0, 0, 2).into(),
+//!     address: Some([10, 0, 0, 2].into()),
 //! };
 //! let membership = piecework_join::join(options, std::sync::Arc::new(SystemClock)).await?;
 //! match membership.renew_certificates().await {}
@@ -95,8 +95,8 @@ pub struct Options {
     /// The directory for the CA, certificates and keys (mode 0700).
     pub directory: PathBuf,
     pub node_name: String,
-    /// The address at which the API server reaches this node.
-    pub address: IpAddr,
+    /// The address for the serving certificate. That of a temporary node has only its name.
+    pub address: Option<IpAddr>,
 }
 
 /// The credentials of a node that has joined a cluster.
@@ -113,7 +113,7 @@ pub struct Membership {
     /// The fallback for when the client certificate is no longer valid.
     token: Option<Token>,
     node_name: String,
-    address: IpAddr,
+    address: Option<IpAddr>,
     clock: Arc<dyn Clock>,
 }
 
@@ -184,7 +184,7 @@ async fn try_join(
     }
     let client =
         connection::build_certificate_client(&options.server, &ca_pem, client_identity.clone())?;
-    let names = vec![options.node_name.clone(), options.address.to_string()];
+    let names = csr::list_serving_names(&options.node_name, options.address);
     let serving = Arc::new(
         IdentityResolver::new(CertificatePurpose::Serving.name())
             .with_self_signed(names)
@@ -192,7 +192,7 @@ async fn try_join(
     );
     if let Some(existing) = cert_store.read_certificate(CertificatePurpose::Serving)?
         && existing.is_for(&csr::format_user_name(&options.node_name))
-        && existing.has_address(options.address)
+        && options.address.is_none_or(|address| existing.has_address(address))
         && !existing.is_expired(clock.now())
     {
         serving.set(existing);

@@ -127,7 +127,7 @@ impl TestCluster {
             trust: Trust::default(),
             directory: self.directory.path().join("node"),
             node_name: "n1".into(),
-            address: "127.0.0.1".parse().unwrap(),
+            address: "127.0.0.1".parse().ok(),
         }
     }
 

@@ -122,8 +122,8 @@ fn parse_canonical_ip(text: &str) -> Option<IpAddr> {
 ///
 /// The only allowed DNS name is the node name, which the API server has verified. An IP must be in
 /// the Node's status and belong to no other node, API server or Service. A temporary node has no
-/// claim to its address, because several can share a host. DNS names in the status are not trusted,
-/// because the node writes it.
+/// claim to its address, because it is verified by its name. DNS names in the status are not
+/// trusted, because the node writes it.
 fn names_belong_to_node(names: &SubjectNames, nodes: &[Arc<Node>], reserved: &[String]) -> bool {
     let Some(name) = names.user.strip_prefix(NODE_USER_PREFIX) else { return false };
     let is_requester = |node: &Arc<Node>| node.metadata.name.as_deref() == Some(name);

@@ -234,7 +234,8 @@ async fn join(
         trust,
         directory: state_dir.join("node-identity"),
         node_name: name.to_owned(),
-        address,
+        // Its host may also be that of the server or of other nodes.
+        address: (!options.temporary).then_some(address),
     };
     let membership = piecework_join::join(join_options, clock).await?;
     Ok(JoinedNode { membership, api, address })

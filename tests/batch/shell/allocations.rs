@@ -68,11 +68,27 @@ fn temporary_agents_hand_back_their_items() {
         exits 1 piecework wait b
         piecework why b | grep "working directory $PWD/gone"
 
-        piecework submit --host --shared-dir -- ./fit.sh 5
+        # systemd ends a session with SIGTERM and then SIGHUP.
+        piecework submit --name c --host --shared-dir -- bash -c '
+            [ ! -e term ] || exec echo again
+            trap "touch term" TERM; trap "exit 0" HUP
+            echo $PPID > runner; while :; do sleep 0.05; done'
+        eventually 'test -s runner'
+        kill $(cat runner)
+        eventually 'test -e term'
+        kill -HUP $(cat runner)
+        piecework wait c
+        piecework results c | equals again
+
+        piecework submit --name d --host --shared-dir -- ./fit.sh 5
         await_items 1
+        # The server reaches the agent, whose certificate has only its name.
+        eventually "piecework logs d | grep 'item 5'"
         kill -KILL $agent
         eventually '! ps $(ls ~/waiting)'
-        allow 5
+        # The server's teardown would wait until the node is removed.
+        piecework delete job d
+        piecework delete pods --all --force
         piecework agent --temporary --idle-timeout 1s
         ls ~/data | { ! grep run-; }
     "#;

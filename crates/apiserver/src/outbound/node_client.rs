@@ -9,15 +9,16 @@ use bytes::Bytes;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::{TokioExecutor, TokioIo},
 };
-use piecework_api::{kinds, meta, status::Status};
+use piecework_api::{kinds, meta, node_labels::TEMPORARY_LABEL, status::Status};
 use piecework_json::Value;
 use piecework_streaming::{connect_port, negotiation::build_port_forward_headers};
 use piecework_telemetry::format_error_chain;
+use rustls::{ClientConfig, pki_types::ServerName};
 use tokio::io::DuplexStream;
 
 use crate::{
@@ -41,34 +42,32 @@ const DEFAULT_AGENT_PORT: i64 = 10250;
 /// Node address types in order of preference (spec/api.md 9).
 const ADDRESS_ORDER: &[&str] = &["InternalIP", "Hostname", "ExternalIP"];
 
+type AgentClient = Client<HttpsConnector<HttpConnector>, Empty<Bytes>>;
+
 /// A client for all node agents.
 #[derive(Clone)]
 pub(crate) struct NodeAgents {
-    client: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
+    client: AgentClient,
+    tls: Arc<ClientConfig>,
 }
 
 impl NodeAgents {
-    pub(crate) fn new(tls: rustls::ClientConfig) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.enforce_http(false);
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(NODE_CONNECT_TIMEOUT));
-        connector.set_keepalive(Some(KEEPALIVE_IDLE));
-        connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
-        connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+    pub(crate) fn new(mut tls: ClientConfig) -> Self {
         // The connector sets its own ALPN list and requires this one to be empty.
-        let mut tls = tls;
         tls.alpn_protocols.clear();
-        let https = HttpsConnectorBuilder::new()
-            .with_tls_config(tls)
-            .https_only()
-            .enable_http1()
-            .wrap_connector(connector);
-        NodeAgents {
-            client: Client::builder(TokioExecutor::new())
-                .pool_max_idle_per_host(IDLE_NODE_CONNECTIONS)
-                .build(https),
+        NodeAgents { client: build_client(&tls, None), tls: Arc::new(tls) }
+    }
+
+    /// A temporary node may share its address, so it is verified by its name. It gets a client of
+    /// its own, because connections are pooled by address.
+    fn select_client(&self, node: &Value) -> ApiResult<AgentClient> {
+        if node["metadata"]["labels"][TEMPORARY_LABEL].is_null() {
+            return Ok(self.client.clone());
         }
+        let name = meta::name(node);
+        let server_name = ServerName::try_from(name.to_owned())
+            .map_err(|error| Status::internal(format!("cannot verify node {name:?}: {error}")))?;
+        Ok(build_client(&self.tls, Some(server_name)))
     }
 
     /// Streams `path`, which may include a query, from the node's agent.
@@ -152,7 +151,8 @@ impl NodeAgents {
         *request.method_mut() = method;
         *request.uri_mut() = uri;
         *request.headers_mut() = headers;
-        match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.client.request(request)).await {
+        let response = self.select_client(node)?.request(request);
+        match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, response).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) => {
                 Err(Status::internal(format!("{verb} {url:?}: {}", format_error_chain(&error)))
@@ -165,6 +165,24 @@ impl NodeAgents {
             .into()),
         }
     }
+}
+
+/// Builds a client that expects `name` in an agent's certificate, or else the address in the URL.
+fn build_client(tls: &ClientConfig, name: Option<ServerName<'static>>) -> AgentClient {
+    let mut connector = HttpConnector::new();
+    connector.enforce_http(false);
+    connector.set_nodelay(true);
+    connector.set_connect_timeout(Some(NODE_CONNECT_TIMEOUT));
+    connector.set_keepalive(Some(KEEPALIVE_IDLE));
+    connector.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
+    connector.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
+    let mut https = HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_only();
+    if let Some(name) = name {
+        https = https.with_server_name_resolver(FixedServerNameResolver::new(name));
+    }
+    Client::builder(TokioExecutor::new())
+        .pool_max_idle_per_host(IDLE_NODE_CONNECTIONS)
+        .build(https.enable_http1().wrap_connector(connector))
 }
 
 /// Reads the node agent's explanation of a failed tunnel.
