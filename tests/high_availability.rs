@@ -9,7 +9,7 @@ use std::{
 };
 
 use piecework_fixture::{
-    Kubectl, Server, binary_path, etcd::Etcd, etcd_certificates::write_certificates,
+    Kubectl, Server, binary_path, etcd::Etcd, etcd_certificates::write_certificates, eventually,
     import_busybox, job, newest_kubectl, repository, text,
 };
 use piecework_harness::host_test;
@@ -83,24 +83,35 @@ fn only_one_server_runs_without_a_shared_history() {
     let mut first = start("first");
     let kubectl = Kubectl::new(&newest_kubectl(), &first, "default");
     kubectl.apply(&job("recorded", "  suspend: true\n", "Never", "true"));
-    let refusal = Command::new("timeout")
-        .args(["60", binary_path(), "server", "--no-agent", "--listen=127.0.0.1:0", &store])
-        .args(["--data-dir", &path("second")])
-        .output()
-        .unwrap();
-    assert_eq!(refusal.status.code(), Some(1), "{}", text(&refusal));
-    assert!(text(&refusal).contains("--history-database and --content-store"));
-
     let summary =
         run_piecework(&["store", "backup", &path("backup"), &store, "--data-dir", &path("first")]);
     assert!(summary.contains("1 Job"), "{summary}");
     first.kill();
+    let refusal = expect_refusal(&etcd, &path("second"));
+
     let mut restarted = start("first");
-    assert!(!restarted.log().contains("previous server"), "{}", restarted.log());
+    let id = fs::read_to_string(path("first/instance")).unwrap();
+    assert!(refusal.contains(&id), "{refusal}");
+    fs::write(path("second/instance"), id + "\n").unwrap();
+    let _replacement = start("second");
+    eventually(|| match restarted.log() {
+        log if log.contains("another server has replaced this one") => Ok(()),
+        log => Err(log),
+    });
     restarted.kill();
-    let mut replacement = start("second");
-    assert!(replacement.log().contains("previous server"), "{}", replacement.log());
-    replacement.kill();
+}
+
+/// Returns the error of a server whose data directory lacks the cluster's history.
+fn expect_refusal(etcd: &Etcd, data_dir: &str) -> String {
+    let output = Command::new("timeout")
+        .args(["60", binary_path(), "server", "--no-agent", "--listen=127.0.0.1:0"])
+        .args([&store_flag(etcd), "--data-dir", data_dir])
+        .output()
+        .unwrap();
+    let message = text(&output);
+    assert_eq!(output.status.code(), Some(1), "{message}");
+    assert!(message.contains("--history-database and --content-store"), "{message}");
+    message
 }
 
 fn run_piecework(arguments: &[&str]) -> String {
@@ -160,6 +171,9 @@ fn backup_restore_and_copy_preserve_state() {
         &target,
     ]);
     assert!(message.contains("copied and verified"), "{message}");
+    // The history has stayed in the old directory, whose ID lets a new one do without it.
+    expect_refusal(&etcd, &path("fresh"));
+    fs::copy(path("restored/instance"), path("fresh/instance")).unwrap();
     let mut server =
         Server::start_in(&directory.path().join("fresh"), &["--no-agent", &store_flag(&etcd)]);
     let moved = Kubectl::new(&newest_kubectl(), &server, "default");

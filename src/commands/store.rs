@@ -30,6 +30,7 @@ use crate::{
         store::{build_etcd_options, has_embedded_store, superseded},
     },
     data_dir,
+    host::default_node_name,
 };
 
 /// The CA files in `DIR/pki/pki`. The certificate is written last.
@@ -76,6 +77,14 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
         {
             Pki::open_shared(&pki, &*to).await?;
         }
+    }
+    // The history stays behind, so the cluster must not start without it.
+    if let StoreLocation::Embedded(directory) = &options.from
+        && directory.join(history::DIRECTORY).is_dir()
+    {
+        let id = data_dir::load_or_create_id(directory)?;
+        let server = format!("{} on {}", directory.display(), default_node_name());
+        HistoryClaim::Directory { id, server }.write(&*to, None).await?;
     }
     // Do this last. Without the CA, a server would generate a new one that no client or node
     // trusts.

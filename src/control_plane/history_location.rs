@@ -17,7 +17,6 @@ use crate::{data_dir, host::default_node_name};
 
 /// Where large outputs wait in a data directory until they are in the bucket.
 const SPOOL_DIRECTORY: &str = "history-uploads";
-const SHARE: &str = "start all servers with the same --history-database and --content-store";
 
 /// The URLs of a history that several servers can use.
 #[derive(Clone)]
@@ -81,11 +80,11 @@ async fn read_end(archive: &Archive) -> anyhow::Result<Cursor> {
 }
 
 /// Opens the history of a server on etcd, and claims it for the cluster. With SQLite, the returned
-/// task renews the claim, and ends if another server has taken over.
+/// task ends if a server with a copy of the data directory has taken over.
 ///
 /// # Errors
 ///
-/// Fails if the cluster has another history, or another server that does not share it.
+/// Fails if the cluster has another history.
 pub(super) async fn claim(
     config: &HistoryConfig,
     store: &Arc<dyn Store>,
@@ -95,13 +94,10 @@ pub(super) async fn claim(
     let Some(shared) = &config.shared else {
         let server = format!("process {} on {}", std::process::id(), default_node_name());
         let own = HistoryClaim::Directory { id: id.clone(), server };
-        let archive = config.open_archive();
-        if claim_directory(&**store, &own, &id).await? {
-            tracing::warn!("the results of earlier Jobs stay in the previous server's directory");
-            let _ = archive.record_loss();
-        }
+        claim_directory(&**store, &own, &id).await?;
         let store = store.clone();
-        return Ok((archive, Some(tokio::spawn(async move { own.renew(&*store).await }))));
+        let takeover = tokio::spawn(async move { own.wait_until_replaced(&*store).await });
+        return Ok((config.open_archive(), Some(takeover)));
     };
     let archive = shared.connect(data_dir).await?;
     claim_database(&**store, &archive, &id, &config.directory).await?;
@@ -112,28 +108,31 @@ pub(super) async fn claim(
     Ok((spawn_blocking(move || archive.with_limits(limits)).await??, None))
 }
 
-/// Returns whether the server replaces one with another data directory.
+/// Fails if the history is in another data directory, even if its server has stopped. A server
+/// without those records would lack their results, and remove their files as garbage.
+fn check_directory(claim: Option<&HistoryClaim>, own_id: &str) -> anyhow::Result<()> {
+    let Some(HistoryClaim::Directory { id, server }) = claim else { return Ok(()) };
+    ensure!(
+        id == own_id,
+        "the cluster's history is in the data directory of another server ({server}); stop it, \
+         run `piecework store copy-history` there, and start all servers, that one first, with \
+         the same --history-database and --content-store. If that directory is lost, write {id} \
+         to the file `instance` in this one to continue without its results"
+    );
+    Ok(())
+}
+
 async fn claim_directory(
     store: &dyn Store,
     own: &HistoryClaim,
     own_id: &str,
-) -> anyhow::Result<bool> {
+) -> anyhow::Result<()> {
     loop {
         let (claim, revision) = HistoryClaim::read(store).await?.unzip();
         check_claim(claim.as_ref(), None).await?;
-        let mut is_replacement = false;
-        if let Some((HistoryClaim::Directory { id, server }, revision)) = claim.zip(revision)
-            && id != own_id
-        {
-            ensure!(
-                !HistoryClaim::is_renewed(store, revision).await?,
-                "another server ({server}) keeps the cluster's history in its data directory; \
-                 stop it, run `piecework store copy-history` there, and {SHARE}"
-            );
-            is_replacement = true;
-        }
+        check_directory(claim.as_ref(), own_id)?;
         if own.write(store, revision).await? {
-            return Ok(is_replacement);
+            return Ok(());
         }
     }
 }
@@ -147,17 +146,11 @@ async fn claim_database(
     let own = HistoryClaim::Database { archive: read_end(archive).await?.archive };
     loop {
         let (claim, revision) = HistoryClaim::read(store).await?.unzip();
-        match &claim {
-            Some(HistoryClaim::Database { .. }) => {
-                return check_claim(claim.as_ref(), Some(archive)).await;
-            }
-            Some(HistoryClaim::Directory { id, server }) if id != own_id => bail!(
-                "another server ({server}) keeps the cluster's history in its data directory; \
-                 stop it, run `piecework store copy-history` there, and start it first with \
-                 --history-database"
-            ),
-            _ => check_copied(archive, directory).await?,
+        if matches!(claim, Some(HistoryClaim::Database { .. })) {
+            return check_claim(claim.as_ref(), Some(archive)).await;
         }
+        check_directory(claim.as_ref(), own_id)?;
+        check_copied(archive, directory).await?;
         if own.write(store, revision).await? {
             return Ok(());
         }

@@ -89,7 +89,7 @@ pub struct ControlPlane {
     /// Leader election for the controllers, if the store is shared.
     elector: Option<Arc<Elector>>,
     /// Ends if another server takes over a cluster whose history is not shared.
-    claim_renewal: Option<JoinHandle<()>>,
+    takeover: Option<JoinHandle<()>>,
     api: JoinHandle<std::io::Result<()>>,
 }
 
@@ -127,11 +127,11 @@ impl ControlPlane {
             StoreConfig::Etcd(_) => Pki::open_shared(&directory, &*store).await,
         };
         let pki = pki.context("certificates")?;
-        let (archive, claim_renewal) = match &config.history {
+        let (archive, takeover) = match &config.history {
             Some(history) if is_store_shared => {
-                let (archive, renewal) =
+                let (archive, takeover) =
                     Box::pin(history_location::claim(history, &store, &config.state_dir)).await?;
-                (Some(archive), renewal)
+                (Some(archive), takeover)
             }
             Some(history) => {
                 // The store may be a copy of one whose history is in PostgreSQL.
@@ -255,7 +255,7 @@ impl ControlPlane {
             agent: None,
             controllers,
             elector,
-            claim_renewal,
+            takeover,
             api,
         };
         if config.run_agent {
@@ -376,7 +376,7 @@ impl ControlPlane {
             }
         };
         let takeover = async {
-            match self.claim_renewal.as_mut() {
+            match self.takeover.as_mut() {
                 Some(task) => drop(task.await),
                 None => std::future::pending().await,
             }
@@ -457,7 +457,7 @@ impl ControlPlane {
             }
         };
         let (closed, served, ()) = tokio::join!(close, self.api, self.apiserver.close_history());
-        if let Some(task) = self.claim_renewal {
+        if let Some(task) = self.takeover {
             task.abort();
         }
         closed?;

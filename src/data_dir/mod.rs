@@ -159,7 +159,7 @@ pub fn load_or_create_id(state_dir: &Path) -> anyhow::Result<String> {
     match piecework_fs::private::read(&path)
         .with_context(|| format!("failed to read {}", path.display()))?
     {
-        Some(existing) if !existing.is_empty() => Ok(existing),
+        Some(existing) if !existing.trim().is_empty() => Ok(existing.trim().to_owned()),
         _ => {
             let new = crate::host::generate_process_identity();
             piecework_fs::private::write(&path, &new)

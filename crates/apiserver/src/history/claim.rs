@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 const KEY: &str = "/history-claim/cluster";
-const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// A server that has not renewed its claim for this long can be replaced.
-const SILENCE: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Where a cluster keeps its history.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +23,7 @@ impl HistoryClaim {
     /// Returns the claim in `store` and its revision, if there is one.
     pub async fn read(store: &dyn Store) -> Result<Option<(Self, Revision)>, Error> {
         let Some(entry) = store.get(KEY).await?.0 else { return Ok(None) };
-        let (claim, _): (Self, Option<Revision>) = serde_json::from_slice(&entry.value)
+        let claim = serde_json::from_slice(&entry.value)
             .map_err(|error| Error::Backend(format!("decode {KEY}: {error}")))?;
         Ok(Some((claim, entry.mod_revision)))
     }
@@ -37,8 +35,7 @@ impl HistoryClaim {
         store: &dyn Store,
         revision: Option<Revision>,
     ) -> Result<bool, Error> {
-        // The store would skip a write of the same value.
-        let value = serde_json::json!([self, revision]).to_string().into();
+        let value = serde_json::json!(self).to_string().into();
         let expect = revision.map_or(Expect::Absent, Expect::Revision);
         let ops = vec![Op::Put { key: KEY.into(), expect, value }];
         match store.commit(Transaction { ops, relaxed: false }).await {
@@ -53,27 +50,10 @@ impl HistoryClaim {
         store.commit(Transaction { ops, relaxed: false }).await.map(drop)
     }
 
-    /// Waits a few seconds, and returns whether the claim at `revision` was renewed or replaced.
-    pub async fn is_renewed(store: &dyn Store, revision: Revision) -> Result<bool, Error> {
-        for _ in 0..SILENCE.as_secs() / RENEWAL_INTERVAL.as_secs() {
-            sleep(RENEWAL_INTERVAL).await;
-            if Self::read(store).await?.is_some_and(|(_, current)| current != revision) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Renews this claim until another has replaced it. Outages of the store are waited out.
-    pub async fn renew(&self, store: &dyn Store) {
-        loop {
-            sleep(RENEWAL_INTERVAL).await;
-            let Ok(current) = Self::read(store).await else { continue };
-            let (claim, revision) = current.unzip();
-            if claim.is_some_and(|claim| claim != *self) {
-                return;
-            }
-            let _ = self.write(store, revision).await;
+    /// Resolves when another claim has replaced this one. Outages of the store are waited out.
+    pub async fn wait_until_replaced(&self, store: &dyn Store) {
+        while !matches!(Self::read(store).await, Ok(Some((claim, _))) if claim != *self) {
+            sleep(CHECK_INTERVAL).await;
         }
     }
 }
