@@ -35,20 +35,10 @@ pub(super) fn connect(url: &str, directory: &TempDir) -> Result<Archive> {
     Archive::connect(SharedStorage::new(&url, Some(Postgres::PASSWORD), bucket, spool, runtime)?)
 }
 
-/// The built-in harness cannot skip a test at run time, so this reports that itself.
-fn start_server() -> Option<Postgres> {
-    if Postgres::REQUIREMENT.is_met() {
-        return Some(Postgres::start());
-    }
-    let reason = format!("requires {}", Postgres::REQUIREMENT);
-    assert!(env::var_os("CI").is_none_or(|value| value.is_empty()), "{reason}");
-    writeln!(std::io::stderr(), "skipping a test that {reason}").unwrap();
-    None
-}
-
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn the_other_tests_pass_on_postgresql() {
-    let Some(server) = start_server() else { return };
+    let server = Postgres::start();
     let mut command = Command::new(env::current_exe().unwrap());
     command.arg("tests::").args(SQLITE_ONLY.map(|name| format!("--skip={name}")));
     let output = command.env(URL_VARIABLE, server.url("postgres")).output().unwrap();
@@ -57,8 +47,9 @@ fn the_other_tests_pass_on_postgresql() {
 
 /// One server serves all checks, because creating it takes longer than they do.
 #[test]
+#[ignore = "requires PostgreSQL"]
 fn a_shared_archive_keeps_its_promises() {
-    let Some(mut server) = start_server() else { return };
+    let mut server = Postgres::start();
     let url = server.url("postgres");
     check_copy_and_back(&url);
     check_fence(&url);
