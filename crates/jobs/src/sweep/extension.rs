@@ -160,15 +160,12 @@ impl Sweep {
             failed.extend(share.select(&ItemIndexes::failed(earlier)).iter());
         }
         let newest = &self.newest;
-        if items.number == newest.place.list && newest.place.has_only_successes() {
+        // Results in a bucket expire, and must then be computed again.
+        let can_expire = find_bucket(&newest.job).is_some();
+        if items.number == newest.place.list && newest.place.has_only_successes() && !can_expire {
             // This is known even if their records are gone.
             let own = ItemList::from_job(&newest.job, items.number).indexes;
-            let mut others = items.indexes.difference(&own);
-            // A bucket can lose single results, which then count as failures.
-            for share in shares.iter().filter(|share| find_bucket(&share.execution.job).is_some()) {
-                others = others.difference(&share.indexes);
-            }
-            succeeded.extend(others.iter());
+            succeeded.extend(items.indexes.difference(&own).iter());
         } else if shares.last().is_some_and(|oldest| oldest.execution.place.previous.is_some()) {
             self.reader.client.report(&format!(
                 "Warning: the record of an earlier run of job/{} is gone, so its items count as \

@@ -8,13 +8,14 @@ use parking_lot::Mutex;
 use piecework_api::{
     history::{GROUP, JobOutcome},
     items::{ItemIndexes, Parameters},
+    transfer::BUCKET_ANNOTATION,
 };
 use piecework_client::untyped::{ApiClient, Silent};
 use serde_json::{Value, json};
 
 use super::{ItemList, ItemSelection, Sweep};
 use crate::{
-    access::{find_annotation, job_spec},
+    access::{find_annotation, job_spec, set_annotation},
     batch::decode,
     rerun::{RerunSpec, plan},
 };
@@ -118,6 +119,22 @@ async fn superseded_results_stay_hidden_when_a_job_is_deleted() {
     assert_eq!(server.list_shares().await, [vec![2, 3, 4, 5]]);
     server.jobs.lock().remove(0);
     assert_eq!(server.find().await.status().items, Some(6));
+}
+
+#[tokio::test]
+async fn the_items_of_a_forgotten_job_run_again_only_if_they_were_in_a_bucket() {
+    for (has_bucket, expected) in [(false, 0), (true, 3)] {
+        let server = Server::start_indexed();
+        server.rerun(ItemSelection::Unsuccessful, 3).await;
+        let mut job = decode(&server.jobs.lock().remove(0)).unwrap();
+        let mut sweep = server.find().await;
+        if has_bucket {
+            set_annotation(&mut sweep.newest.job, BUCKET_ANNOTATION, "s3://lab");
+        }
+        let mut items = ItemList::from_job(&job, 0);
+        sweep.select(&mut job, &mut items, &ItemSelection::Unsuccessful).await.unwrap();
+        assert_eq!(job_spec(&job).completions, Some(expected));
+    }
 }
 
 #[tokio::test]
