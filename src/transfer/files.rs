@@ -11,14 +11,17 @@ use std::{
     time::Duration,
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::Time};
 use piecework_api::{
     history::{Attempt, AttemptEntry, MAX_INLINE_OUTPUT_BYTES},
     items::{InputChunk, Inputs},
-    transfer::{DIRECTORY, Transfer, build_chunk_key},
+    transfer::{DIRECTORY, Transfer, build_chunk_key, build_job_key},
 };
+use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::{BlobStore, Bucket, Digest, Hasher, RetryingStore, read_root, stream_file};
+use piecework_jobs::{batch::decode, fields::encode};
 use piecework_runner::{
     handover::{
         OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, lengthen_pause, read_number, write_receipt,
@@ -56,6 +59,26 @@ impl PodStore {
         Ok(Self { bucket, blobs: RetryingStore::new(Arc::new(renewing), MAX_OUTAGE) })
     }
 
+    /// Saves a run of a schedule unless the bucket has it, so that readers find its records after
+    /// Kubernetes has removed its Job. `template` is [`Transfer::run_template`].
+    pub async fn save_run(&self, template: &str, name: &str, uid: &str) -> anyhow::Result<()> {
+        let digest = template.parse()?;
+        // Looking for it also renews it.
+        let missing = self.blobs.find_missing(&[digest]).await?;
+        ensure!(missing.is_empty(), "the objects of the schedule have expired; submit it again");
+        let json = self.blobs.get_bytes(&digest, u64::MAX).await?;
+        let mut job: Job = decode(&serde_json::from_slice(&json)?)?;
+        job.metadata.name = Some(name.into());
+        job.metadata.uid = Some(uid.into());
+        job.metadata.creation_timestamp = Some(Time(SystemClock.now()));
+        let key = build_job_key(&job);
+        if self.blobs.retry(|| self.bucket.find(&key)).await?.is_none() {
+            let json = encode(&job)?.to_string();
+            self.blobs.retry(|| self.bucket.write(&key, json.clone().into())).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the chunk of `inputs` that has the line of item `index`.
     pub async fn fetch_chunk(
         &self,
@@ -68,7 +91,7 @@ impl PodStore {
         let key = build_chunk_key(namespace, &inputs.chunk_name(number));
         let json = self.blobs.retry(|| self.bucket.read(&key)).await?;
         let object = serde_json::from_slice(&json.with_context(|| format!("{key} is missing"))?)?;
-        Ok(inputs.decode_chunk(number, &piecework_jobs::batch::decode(&object)?)?)
+        Ok(inputs.decode_chunk(number, &decode(&object)?)?)
     }
 
     /// Puts the snapshot `root` where the runner expects it.

@@ -75,5 +75,9 @@ grep '2 of 4 succeeded' out
 piecework rerun mixed --failed --attach --shell -- 'echo {}'
 piecework results mixed | diff - <(seq 4)
 
-piecework submit --name hourly --schedule @hourly --batch 2 "${items[@]}"
-kubectl get cronjob/hourly -o jsonpath='{.spec.jobTemplate.spec.completions}' | equals 2
+# A scheduled run outlasts its Job, although no client has seen that.
+piecework submit --name yearly --schedule @yearly --batch 2 --image busybox --array 1-2 -- echo {}
+kubectl create job --from=cronjob/yearly yearly-1
+kubectl wait job/yearly-1 --for=condition=Complete --timeout=120s
+kubectl delete job/yearly-1
+piecework results yearly | diff - <(seq 2)

@@ -12,7 +12,10 @@ use std::{
 use k8s_openapi::api::{batch::v1::Job, core::v1::PodSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::items::{ItemIndexes, PathPart, Placeholder, Position, batch::BatchSize};
+use crate::{
+    items::{ItemIndexes, PathPart, Placeholder, Position, batch::BatchSize},
+    sweep::find_original_uid,
+};
 
 /// On a command: the URL of the bucket that has its records.
 pub const BUCKET_ANNOTATION: &str = "piecework.dev/bucket";
@@ -35,11 +38,12 @@ pub const LOADER_ARGUMENTS: [&str; 3] =
 /// Holds the [`Transfer`] as JSON. Its value comes from a Secret.
 pub const TRANSFER_VARIABLE: &str = "PIECEWORK_ITEM_TRANSFER";
 /// The variables that tell a Pod about itself, and their downward API paths.
-pub const POD_VARIABLES: [(&str, &str); 5] = [
+pub const POD_VARIABLES: [(&str, &str); 6] = [
     ("PIECEWORK_POD_NAME", "metadata.name"),
     ("PIECEWORK_POD_UID", "metadata.uid"),
     ("PIECEWORK_POD_NODE", "spec.nodeName"),
-    ("PIECEWORK_POD_JOB", "metadata.labels['batch.kubernetes.io/controller-uid']"),
+    ("PIECEWORK_POD_JOB_NAME", "metadata.labels['batch.kubernetes.io/job-name']"),
+    ("PIECEWORK_POD_JOB_UID", "metadata.labels['batch.kubernetes.io/controller-uid']"),
     ("PIECEWORK_POD_INDEX", "metadata.annotations['batch.kubernetes.io/job-completion-index']"),
 ];
 /// The `AWS_*` variables that are credentials.
@@ -65,6 +69,9 @@ pub struct Transfer {
     pub indexes: Option<String>,
     /// The Job's [`Inputs`](crate::items::Inputs), whose chunks are at [`build_chunk_key`].
     pub inputs: Option<String>,
+    /// For a schedule, the digest of a Job as JSON. Pods save their run from it, because no client
+    /// creates that.
+    pub run_template: Option<String>,
     /// The numbers of the values that the container refers to.
     pub references: BTreeSet<usize>,
     /// The number of items for each completion index.
@@ -123,6 +130,14 @@ pub fn parse_reference(text: &str) -> Option<(usize, Placeholder)> {
 /// Returns the key of the object that has an input ConfigMap as JSON.
 pub fn build_chunk_key(namespace: &str, name: &str) -> String {
     format!("inputs/{namespace}/{name}")
+}
+
+/// Returns the key of the object that has a Job's last saved state as JSON. One listing finds it
+/// by its name, its UID or that of its original.
+pub fn build_job_key(job: &Job) -> String {
+    let [namespace, name, uid] = [&job.metadata.namespace, &job.metadata.name, &job.metadata.uid]
+        .map(|part| part.as_deref().unwrap_or_default());
+    format!("jobs/{namespace}/{}/{name}/{uid}", find_original_uid(job))
 }
 
 /// Returns the URL of the bucket that has the records of `job`, if there is one.

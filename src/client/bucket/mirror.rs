@@ -1,7 +1,6 @@
 //! Copies Jobs and their records from a cluster and a bucket into an archive in memory.
 //!
-//! A Job's last known state is at `jobs/NAMESPACE/ORIGINAL_UID/NAME/UID`, so one listing finds it
-//! by any of these. Large output and files stay in the bucket.
+//! Large output and files stay in the bucket.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -14,8 +13,7 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use piecework_api::{
     history::{AttemptEntry, JobOutcome},
-    sweep::find_original_uid,
-    transfer::{build_chunk_key, find_bucket},
+    transfer::{build_chunk_key, build_job_key, find_bucket},
 };
 use piecework_client::{
     clock::{Clock, SystemClock},
@@ -76,7 +74,7 @@ impl Mirror {
         reference: &str,
     ) -> anyhow::Result<Option<Job>> {
         if !self.jobs.contains_key(reference) {
-            self.list_jobs(Some(namespace), Some(reference)).await?;
+            self.list_jobs(Some(namespace), Some(reference), None).await?;
         }
         let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
         let Some(record) = self.archive.find_record(&scope, reference)? else { return Ok(None) };
@@ -94,11 +92,13 @@ impl Mirror {
     }
 
     /// Mirrors the Jobs of one or all namespaces, or those with this name, UID or original's UID.
-    /// Attempts are read only if the outcome depends on them.
+    /// Attempts are read only if the outcome depends on them. With `schedule`, deleted Jobs are
+    /// left out unless they are its runs.
     pub async fn list_jobs(
         &mut self,
         namespace: Option<&str>,
         reference: Option<&str>,
+        schedule: Option<&str>,
     ) -> anyhow::Result<()> {
         let is_wanted =
             |key: &str| reference.is_none_or(|one| key.split('/').any(|part| part == one));
@@ -110,7 +110,7 @@ impl Mirror {
             append_query(&path, &[("labelSelector", "app.kubernetes.io/managed-by=piecework")]);
         for manifest in list(&self.cluster, &path).await?.0 {
             let mut job: Job = decode(&manifest)?;
-            if find_bucket(&job) == Some(&self.url) && is_wanted(&build_key(&job)) {
+            if find_bucket(&job) == Some(&self.url) && is_wanted(&build_job_key(&job)) {
                 status::expand_batches(&mut job);
                 self.add(&job, true)?;
             }
@@ -122,7 +122,10 @@ impl Mirror {
         let reads = Vec::from_iter(keys.map(|key| self.read_stored(key)));
         let stored: Vec<Option<Job>> =
             stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
-        for job in stored.into_iter().flatten() {
+        let is_selected = |job: &Job| {
+            schedule.is_none_or(|name| job.owner_references().iter().any(|by| by.name == name))
+        };
+        for job in stored.into_iter().flatten().filter(is_selected) {
             self.add(&job, false)?;
             if determine_outcome(&job).is_none() {
                 self.read_attempts(job, false).await?;
@@ -176,23 +179,28 @@ impl Mirror {
         let is_news = known.is_final && !was_final;
         known.job = job.clone();
         self.record(&job, exists)?;
-        if exists && (is_news || self.bucket.find(&build_key(&job)).await?.is_none()) {
-            self.store(&job).await;
+        if exists && (is_news || self.bucket.find(&build_job_key(&job)).await?.is_none()) {
+            self.save_or_warn(&job).await;
+        } else if is_news {
+            // This only spares later listings from reading its records.
+            let _ = self.save(&job).await;
         }
         Ok(job)
     }
 
-    /// Writes a Job to the bucket. A failure only warns, because a reader may be unable to write.
-    pub async fn store(&self, job: &Job) {
-        let write = async {
-            let key = build_key(job);
-            let stored = self.read_stored(key.clone()).await.ok().flatten();
-            if stored.is_some_and(|stored| determine_outcome(&stored).is_some()) {
-                return Ok(());
-            }
-            anyhow::Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
-        };
-        if let Err(error) = write.await {
+    /// Writes a Job to the bucket, unless that has its outcome.
+    async fn save(&self, job: &Job) -> anyhow::Result<()> {
+        let key = build_job_key(job);
+        let stored = self.read_stored(key.clone()).await.ok().flatten();
+        if stored.is_some_and(|stored| determine_outcome(&stored).is_some()) {
+            return Ok(());
+        }
+        Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
+    }
+
+    /// Saves a Job. A failure only warns, because a reader may be unable to write.
+    pub async fn save_or_warn(&self, job: &Job) {
+        if let Err(error) = self.save(job).await {
             let (name, url) = (job.name_any(), &self.url);
             print_note(&format!("Warning: cannot save job/{name} in {url}: {error:#}"));
         }
@@ -227,11 +235,6 @@ impl Mirror {
     }
 }
 
-fn build_key(job: &Job) -> String {
-    let [namespace, uid] = [job.namespace(), job.uid()].map(Option::unwrap_or_default);
-    format!("jobs/{namespace}/{}/{}/{uid}", find_original_uid(job), job.name_any())
-}
-
 fn find_chunk_key(job: &Job, number: usize) -> Option<String> {
     Some(build_chunk_key(&job.namespace()?, &find_inputs(job)?.chunk_name(number)))
 }
@@ -242,4 +245,102 @@ async fn list_failed_pods(cluster: &ApiClient, job: &Job) -> anyhow::Result<Vec<
     let query = [("labelSelector", &*labels), ("fieldSelector", "status.phase=Failed")];
     let (pods, _) = list(cluster, &append_query(&path, &query)).await?;
     Ok(pods.iter().map(decode).collect::<Result<_, _>>()?)
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod tests {
+    use std::future::ready;
+
+    use axum::{Router, http::StatusCode, routing::get};
+    use piecework_api::{
+        history::Attempt,
+        items::{ItemIndexes, ItemRules},
+    };
+    use piecework_client::untyped::Silent;
+    use serde_json::json;
+
+    use super::*;
+    use crate::transfer::records::Record;
+
+    /// Returns a bucket with a command of one item, as it was saved before it started.
+    async fn save_job() -> Bucket {
+        let annotations =
+            json!({"piecework.dev/command": "true", "piecework.dev/bucket": "s3://b"});
+        let pod = json!({"restartPolicy": "Never", "containers": [{"name": "main"}]});
+        let job = json!({
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"namespace": "lab", "name": "a", "uid": "1", "annotations": annotations},
+            "spec": {"completions": 1, "backoffLimit": 0, "template": {"spec": pod}},
+        });
+        let bucket = Bucket::in_memory();
+        let key = build_job_key(&decode(&job).unwrap());
+        bucket.write(&key, job.to_string().into()).await.unwrap();
+        bucket
+    }
+
+    async fn record_attempt(bucket: &Bucket, pod: &str, exit_code: i32) {
+        let attempt = Attempt {
+            pod_uid: pod.into(),
+            container: "main".into(),
+            exit_code: Some(exit_code),
+            failed: exit_code != 0,
+            ..Attempt::default()
+        };
+        let record = Record { entry: AttemptEntry { attempt, inline_output: None }, blobs: vec![] };
+        RecordLog::new(bucket.clone(), "1", Some(0)).append(&[record]).await.unwrap();
+    }
+
+    /// Returns a new reader, whose cluster has no Jobs.
+    fn connect(bucket: &Bucket) -> Mirror {
+        let list =
+            json!({"apiVersion": "batch/v1", "kind": "JobList", "metadata": {}, "items": []});
+        let missing = json!({"kind": "Status", "reason": "NotFound", "code": 404});
+        let router: Router = Router::new()
+            .route(&jobs_path("lab"), get(move || ready(list.to_string())))
+            .fallback(move || ready((StatusCode::NOT_FOUND, missing.to_string())));
+        Mirror {
+            cluster: ApiClient::new(kube::Client::new(router, "lab"), Silent),
+            url: "s3://b".into(),
+            bucket: bucket.clone(),
+            archive: Arc::new(Archive::in_memory()),
+            jobs: BTreeMap::new(),
+            revision: 0,
+        }
+    }
+
+    /// Returns the Job's outcome, and the Pods whose success counts.
+    async fn read(mirror: &mut Mirror) -> (JobOutcome, Vec<String>) {
+        let job = mirror.read_job("lab", "a").await.unwrap().unwrap();
+        let rules = ItemRules::new(job, false);
+        let row = mirror.archive.list_items("1", &rules, &ItemIndexes::from_count(1)).unwrap();
+        let attempts = row[0].attempts.iter().map(|entry| &entry.attempt);
+        let pods = attempts.filter(|one| one.has_succeeded()).map(|one| one.pod_uid.clone());
+        (mirror.archive.get_summary("1").unwrap().record.outcome, pods.collect())
+    }
+
+    #[tokio::test]
+    async fn an_index_that_runs_several_times_at_once_has_one_result() {
+        let bucket = save_job().await;
+        for (pod, exit_code) in [("a", 0), ("b", 1), ("c", 0)] {
+            record_attempt(&bucket, pod, exit_code).await;
+        }
+        let (outcome, pods) = read(&mut connect(&bucket)).await;
+        assert_eq!((outcome, pods.len()), (JobOutcome::Complete, 1));
+        assert_eq!(read(&mut connect(&bucket)).await, (outcome, pods));
+    }
+
+    #[tokio::test]
+    async fn a_deleted_job_is_complete_only_while_it_has_its_records() {
+        let bucket = save_job().await;
+        let mut follower = connect(&bucket);
+        assert_eq!(read(&mut follower).await, (JobOutcome::Interrupted, vec![]));
+        record_attempt(&bucket, "a", 0).await;
+        assert_eq!(read(&mut follower).await, (JobOutcome::Complete, vec!["a".into()]));
+
+        let record = bucket.list_below("attempts").await.unwrap().remove(0);
+        bucket.delete(&format!("attempts/{}", record.name)).await.unwrap();
+        assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Failed, vec![]));
+    }
 }

@@ -136,7 +136,7 @@ impl Adapter {
         } else if let Some(job) = self.translate(&mut object, true).await
             && parts.status == StatusCode::CREATED
         {
-            self.mirror.lock().await.store(&job).await;
+            self.mirror.lock().await.save_or_warn(&job).await;
         }
         Ok(Response::from_parts(parts, object.to_string().into()))
     }
@@ -190,9 +190,10 @@ impl Adapter {
             }
         } else {
             let fields = query.get("fieldSelector").into_iter().flat_map(|all| all.split(','));
-            let mut terms = fields.filter_map(|term| term.split_once('='));
-            let reference = terms.find(|(field, _)| ["metadata.name", "rerunOf"].contains(field));
-            mirror.list_jobs(namespace, reference.map(|(_, value)| value)).await?;
+            let terms: HashMap<_, _> = fields.filter_map(|term| term.split_once('=')).collect();
+            let find = |field: &str| terms.get(field).copied();
+            let reference = find("metadata.name").or(find("rerunOf"));
+            mirror.list_jobs(namespace, reference, find("cronJob")).await?;
         }
         let archive = mirror.archive.clone();
         let history = self.history.get_or_try_init(|| serve_archive(archive)).await?;

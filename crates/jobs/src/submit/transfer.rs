@@ -5,7 +5,7 @@
 use std::{ffi::OsStr, time::Duration};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::ResourceExt;
 use piecework_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, parse_patterns},
@@ -36,7 +36,9 @@ use crate::{
     },
     caller::Caller,
     content::{BUCKET_VARIABLE, open_bucket, parse_bucket_url},
-    fields::{count_retries, find_inputs, is_single_command, uses_batches, uses_work_directory},
+    fields::{
+        count_retries, encode, find_inputs, is_single_command, uses_batches, uses_work_directory,
+    },
 };
 
 const IMAGE_VARIABLE: &str = "PIECEWORK_TRANSFER_IMAGE";
@@ -60,6 +62,7 @@ pub struct TransferSettings<'a> {
     image: &'a str,
     service_account: Option<&'a str>,
     variables: Vec<(String, String)>,
+    is_scheduled: bool,
 }
 
 impl<'a> TransferSettings<'a> {
@@ -92,7 +95,7 @@ impl<'a> TransferSettings<'a> {
         if !is_possible(job) {
             return Err(Failure::usage(REQUIREMENT));
         }
-        let settings = Self::read(caller)?;
+        let settings = Self { is_scheduled, ..Self::read(caller)? };
         // Otherwise, a Job without an upload would find out only after its work.
         let probe = open_bucket(settings.bucket)?.put_bytes("piecework".into()).await;
         probe.map_err(|error| settings.describe_error(&error))?;
@@ -116,7 +119,7 @@ impl<'a> TransferSettings<'a> {
         let variables = (keys.chain(SETTING_VARIABLES))
             .filter_map(|name| Some((name.to_owned(), find(name)?.to_owned())))
             .collect();
-        Ok(Self { bucket, image, service_account, variables })
+        Ok(Self { bucket, image, service_account, variables, is_scheduled: false })
     }
 
     /// Stores the Job's items, whose ConfigMaps must exist, and makes its Pods use the bucket.
@@ -142,6 +145,7 @@ impl<'a> TransferSettings<'a> {
             container: main_container(job).name.clone(),
             indexes: self.store_items(client, job).await?,
             inputs: find_annotation(job, INPUTS_ANNOTATION).map(String::from),
+            run_template: self.store_run_template(job).await?,
             references: insert_references(job),
             batch_size: find_batch_size(job),
             retries: count_retries(job),
@@ -188,6 +192,24 @@ impl<'a> TransferSettings<'a> {
             written.map_err(|error| self.describe_error(&error))?;
         }
         let digest = bucket.put_bytes(indexes.to_string().into()).await;
+        Ok(Some(digest.map_err(|error| self.describe_error(&error))?.into()))
+    }
+
+    /// Stores what all runs of a schedule have in common, and returns its digest.
+    async fn store_run_template(&self, job: &Job) -> Result<Option<String>, Failure> {
+        if !self.is_scheduled {
+            return Ok(None);
+        }
+        let mut template = job.clone();
+        template.owner_references_mut().push(OwnerReference {
+            api_version: "batch/v1".into(),
+            kind: "CronJob".into(),
+            name: job.name_any(),
+            controller: Some(true),
+            ..OwnerReference::default()
+        });
+        let json = encode(&template)?.to_string();
+        let digest = open_bucket(self.bucket)?.put_bytes(json.into()).await;
         Ok(Some(digest.map_err(|error| self.describe_error(&error))?.into()))
     }
 
