@@ -102,8 +102,6 @@ for pw_rest do
 done
 case $pw_locale in unset) unset LC_ALL ;; *) LC_ALL=$pw_locale ;; esac
 unset PIECEWORK_CHECKSUM_FILE PIECEWORK_POSITION
-# With --upload or --collect, the runner supervises and signals every process itself.
-[ ! -e /dev/piecework/loader ] || exec "$@"
 # A background command ignores SIGINT and SIGQUIT. Bash can undo that, and dash needs GNU env.
 case $1 in *=* | -*) ;; *)
   pw_word=--default-signal=INT,QUIT
