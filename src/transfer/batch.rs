@@ -39,14 +39,12 @@ pub struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Reads what earlier Pods of the same completion index have recorded. Saves a scheduled Job.
+    /// Reads what earlier Pods of the same completion index have recorded. Saves the Job.
     pub async fn load(transfer: &'a Transfer, store: &'a PodStore) -> anyhow::Result<Self> {
         let [pod, pod_uid, node, job_name, job_uid, number] =
             POD_VARIABLES.map(|(name, _)| env::var(name).unwrap_or_default());
         ensure!(!job_uid.is_empty(), "the Pod has no label batch.kubernetes.io/controller-uid");
-        if let Some(template) = &transfer.run_template {
-            store.save_run(template, &job_name, &job_uid).await?;
-        }
+        store.save_job(&transfer.job_template, &job_name, &job_uid).await?;
         let (number, indexes) = match &transfer.indexes {
             Some(digest) => {
                 let text = store.blobs.get_bytes(&digest.parse()?, u64::MAX).await?;

@@ -59,13 +59,13 @@ impl PodStore {
         Ok(Self { bucket, blobs: RetryingStore::new(Arc::new(renewing), MAX_OUTAGE) })
     }
 
-    /// Saves a run of a schedule unless the bucket has it, so that readers find its records after
-    /// Kubernetes has removed its Job. `template` is [`Transfer::run_template`].
-    pub async fn save_run(&self, template: &str, name: &str, uid: &str) -> anyhow::Result<()> {
+    /// Saves the Job unless a client has, so that readers find its records after Kubernetes has
+    /// removed it. `template` is [`Transfer::job_template`].
+    pub async fn save_job(&self, template: &str, name: &str, uid: &str) -> anyhow::Result<()> {
         let digest = template.parse()?;
         // Looking for it also renews it.
         let missing = self.blobs.find_missing(&[digest]).await?;
-        ensure!(missing.is_empty(), "the objects of the schedule have expired; submit it again");
+        ensure!(missing.is_empty(), "the Job's objects have expired; submit it again");
         let json = self.blobs.get_bytes(&digest, u64::MAX).await?;
         let mut job: Job = decode(&serde_json::from_slice(&json)?)?;
         job.metadata.name = Some(name.into());
@@ -102,7 +102,7 @@ impl PodStore {
     }
 
     /// Stores the files of each item when the runner asks for that.
-    pub async fn answer_requests(&self) -> io::Result<Infallible> {
+    pub async fn answer_requests(&self, transfer: &Transfer) -> io::Result<Infallible> {
         let open =
             |name| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
         let requests = open(REQUEST_FILE)?;
@@ -115,7 +115,8 @@ impl PodStore {
             }
             let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
             let stored = store_bundle(bundle, &self.blobs).await;
-            let receipt = stored.map(|stored| stored.root).map_err(|error| error.to_string());
+            let receipt = stored.map(|stored| stored.root);
+            let receipt = receipt.map_err(|error| transfer.redact(error.to_string()));
             write_receipt(&receipts, read_number(&requests)?, receipt)?;
         }
     }

@@ -23,8 +23,8 @@ use piecework_api::{
     files::WORK_DIRECTORY,
     items::{COMPLETION_INDEX_VARIABLE, Placeholder, raw_bytes},
     transfer::{
-        DIRECTORY, INTERRUPTED_EXIT_CODE, KEY_VARIABLES, POD_VARIABLES, REFERENCE_PREFIX,
-        RUN_COMMAND, TRANSFER_VARIABLE, Transfer, format_reference,
+        DIRECTORY, INTERRUPTED_EXIT_CODE, POD_VARIABLES, REFERENCE_PREFIX, RUN_COMMAND,
+        TRANSFER_VARIABLE, Transfer, format_reference,
     },
 };
 use piecework_node::JournalReader;
@@ -73,9 +73,7 @@ pub fn run(command: &[OsString]) -> anyhow::Result<u8> {
     let result = runtime.block_on(run_batch(command, &transfer));
     runtime.shutdown_background();
     result.or_else(|error| {
-        // A service can quote a key in its refusal.
-        let keys = KEY_VARIABLES.iter().filter_map(|name| transfer.variables.get(*name));
-        let message = keys.fold(format!("{error:#}"), |text, key| text.replace(key, "***"));
+        let message = transfer.redact(format!("{error:#}"));
         fs::write(MESSAGE_PATH, message).with_context(|| format!("cannot write {MESSAGE_PATH}"))?;
         Ok(1)
     })
@@ -101,7 +99,7 @@ async fn run_batch(command: &[OsString], transfer: &Transfer) -> anyhow::Result<
         let result = tokio::select! {
             biased;
             result = supervise(command, transfer, &mut stops) => result,
-            Err(error) = store.answer_requests() => Err(error).context("cannot take an item's files"),
+            Err(error) = store.answer_requests(transfer) => Err(error).context("cannot take an item's files"),
         };
         exited.notify_one();
         result

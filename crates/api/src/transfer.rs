@@ -69,9 +69,8 @@ pub struct Transfer {
     pub indexes: Option<String>,
     /// The Job's [`Inputs`](crate::items::Inputs), whose chunks are at [`build_chunk_key`].
     pub inputs: Option<String>,
-    /// For a schedule, the digest of a Job as JSON. Pods save their run from it, because no client
-    /// creates that.
-    pub run_template: Option<String>,
+    /// The digest of the Job as it was submitted, or of what all runs of a schedule have in common.
+    pub job_template: String,
     /// The numbers of the values that the container refers to.
     pub references: BTreeSet<usize>,
     /// The number of items for each completion index.
@@ -90,6 +89,12 @@ impl Transfer {
     /// Returns whether it has credentials. Otherwise, the Pod uses its own identity.
     pub fn has_keys(&self) -> bool {
         KEY_VARIABLES.iter().any(|name| self.variables.contains_key(*name))
+    }
+
+    /// Hides the credentials in `message`. A service can quote one in its refusal.
+    pub fn redact(&self, message: String) -> String {
+        let keys = KEY_VARIABLES.iter().filter_map(|name| self.variables.get(*name));
+        keys.fold(message, |text, key| text.replace(key, "***"))
     }
 
     /// Returns whether each item gets a directory of its own.

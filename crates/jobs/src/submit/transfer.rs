@@ -145,7 +145,7 @@ impl<'a> TransferSettings<'a> {
             container: main_container(job).name.clone(),
             indexes: self.store_items(client, job).await?,
             inputs: find_annotation(job, INPUTS_ANNOTATION).map(String::from),
-            run_template: self.store_run_template(job).await?,
+            job_template: self.store_job_template(job).await?,
             references: insert_references(job),
             batch_size: find_batch_size(job),
             retries: count_retries(job),
@@ -195,22 +195,21 @@ impl<'a> TransferSettings<'a> {
         Ok(Some(digest.map_err(|error| self.describe_error(&error))?.into()))
     }
 
-    /// Stores what all runs of a schedule have in common, and returns its digest.
-    async fn store_run_template(&self, job: &Job) -> Result<Option<String>, Failure> {
-        if !self.is_scheduled {
-            return Ok(None);
-        }
+    /// Stores the Job for its Pods to save, and returns its digest.
+    async fn store_job_template(&self, job: &Job) -> Result<String, Failure> {
         let mut template = job.clone();
-        template.owner_references_mut().push(OwnerReference {
-            api_version: "batch/v1".into(),
-            kind: "CronJob".into(),
-            name: job.name_any(),
-            controller: Some(true),
-            ..OwnerReference::default()
-        });
+        if self.is_scheduled {
+            template.owner_references_mut().push(OwnerReference {
+                api_version: "batch/v1".into(),
+                kind: "CronJob".into(),
+                name: job.name_any(),
+                controller: Some(true),
+                ..OwnerReference::default()
+            });
+        }
         let json = encode(&template)?.to_string();
         let digest = open_bucket(self.bucket)?.put_bytes(json.into()).await;
-        Ok(Some(digest.map_err(|error| self.describe_error(&error))?.into()))
+        Ok(digest.map_err(|error| self.describe_error(&error))?.into())
     }
 
     fn describe_error(&self, error: &piecework_content::Error) -> Failure {
