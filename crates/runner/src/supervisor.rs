@@ -406,7 +406,16 @@ impl<'a> Supervisor<'a> {
                 SIGTSTP if self.plan.is_command => SIGSTOP,
                 signal => signal,
             };
-            self.is_terminated |= matches!(signal, SIGTERM | SIGINT);
+            let terminates = matches!(signal, SIGTERM | SIGINT);
+            let is_sender = |pid: i32| pid.cast_unsigned() == info.ssi_pid;
+            if terminates
+                && self.plan.is_command
+                && list_own_descendants().iter().any(|process| is_sender(process.pid))
+            {
+                // As an interruption, this would start the item again without limit.
+                continue;
+            }
+            self.is_terminated |= terminates;
             self.expects_stop |= signal == SIGCONT && !self.is_paused;
             self.is_paused = signal == SIGSTOP || (self.is_paused && signal != SIGCONT);
             let stops_command =

@@ -45,6 +45,7 @@ fn killed_runner_does_not_fail_its_item() {
             piecework history a -o json | grep RunnerFailed
             rmdir once
         done
+        exits 3 timeout 60 piecework run --host -- sh -c 'kill $PPID; exit 3'
         "#,
     );
 }
