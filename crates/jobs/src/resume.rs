@@ -83,7 +83,9 @@ pub async fn plan(
             }
             break sweep;
         }
-        client.warn_once(&format!("job/{name} is still running; waiting for it to finish"));
+        client.warn_once(&format!(
+            "job/{name} is still running; waiting for it to finish (Ctrl-C leaves it running)"
+        ));
         tokio::time::sleep(RECONNECT_DELAY).await;
     };
     sweep.ensure_finished().await?;
@@ -154,6 +156,8 @@ fn check_same_command(
     let [before, now] = [earlier, job].map(describe_parameters);
     // A rerun cannot match other parameters, remove an option, or collect from finished items.
     let can_adopt = before == now
+        && old.set.is_empty()
+        && options.set.is_empty()
         && old.clone().merge(options)?.list_differences(options).is_empty()
         && options.collect.iter().all(|pattern| old.collect.contains(pattern));
     lines.extend((before != now).then(|| format!("items:  {now} instead of {before}")));

@@ -181,6 +181,15 @@ impl Workload {
         Ok(())
     }
 
+    /// Changes the Job, if it was made from options.
+    pub(crate) fn edit_command(&mut self, edit: impl FnOnce(&mut Job)) -> Result<(), Failure> {
+        let job = self.documents.last_mut().filter(|_| self.is_generated);
+        let Some(Document { object, .. }) = job else { return Ok(()) };
+        let Some(mut job) = read_job(object) else { return Ok(()) };
+        edit(&mut job);
+        write_job(object, &job)
+    }
+
     /// Chooses the default of `-j` for a new command on a running server.
     ///
     /// # Errors

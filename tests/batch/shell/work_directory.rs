@@ -59,6 +59,22 @@ fn items_share_a_cache_and_use_linked_data_in_place() {
 }
 
 #[host_test(Root)]
+fn a_rerun_never_drops_overridden_fields() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        resume='piecework run --name a --resume --image busybox --set job:spec.template.spec'
+        $resume.hostname=kept -- hostname
+        $resume.hostname=kept -- hostname | equals kept
+        exits 2 $resume.hostname=other -- hostname
+        grep -e '--set differs' err
+        piecework rerun a --retries 1 | equals kept
+        exits 2 piecework rerun a -- uname -n
+        grep -e --set err
+        "#,
+    );
+}
+
+#[host_test(Root)]
 fn item_fails_unless_all_its_files_are_stored() {
     Shell::with_busybox(Account::Root).check(
         r#"

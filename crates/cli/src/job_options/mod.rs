@@ -52,24 +52,25 @@ pub struct CommandOptions {
     #[arg(long)]
     pub host: bool,
     /// With --host, run on any node of the server. All must have this directory at the same path.
-    #[arg(long, conflicts_with_all = ["image", "upload"])]
+    #[arg(long, conflicts_with_all = ["image", "upload"], help_heading = "Files")]
     pub shared_dir: bool,
     /// With --image, work in the current directory; files written there belong to you.
-    #[arg(long, conflicts_with = "workdir")]
+    #[arg(long, conflicts_with = "workdir", help_heading = "Files")]
     pub here: bool,
     /// Mount a file or directory of the host; may be repeated.
-    #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount)]
+    #[arg(long, value_name = "SRC:DST[:ro]", value_parser = parse_mount, help_heading = "Files")]
     pub mount: Vec<Mount>,
     /// Give each item its own copy of this directory to work in, without the files that .gitignore
     /// and .pieceworkignore list.
     #[arg(long, value_name = "DIR", value_parser = parse_upload)]
-    #[arg(conflicts_with_all = ["here", "workdir"])]
+    #[arg(conflicts_with_all = ["here", "workdir"], help_heading = "Files")]
     pub upload: Option<PathBuf>,
     /// Bring back the files that an item writes and that match, such as 'out/*'; may be repeated.
     #[arg(long, value_name = "PATTERN", conflicts_with_all = ["here", "workdir"])]
+    #[arg(help_heading = "Files")]
     pub collect: Vec<String>,
     /// Working directory of the command.
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", help_heading = "Files")]
     pub workdir: Option<String>,
     /// Pass on what you type. Piped input reaches a single item without this option.
     #[arg(short, long)]
@@ -268,6 +269,7 @@ impl From<CommandOptions> for CommandSpec {
             interactive: options.interactive,
             tty: options.tty,
             is_queued: options.is_queued,
+            set: Vec::new(),
             execution: options.execution.into(),
             policies: options.policies.into(),
         }

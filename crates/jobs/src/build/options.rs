@@ -35,6 +35,13 @@ impl CommandSpec {
         is_true.then_some(options).ok_or("its manifest has been edited")
     }
 
+    /// Adds the arguments of `--set` to the options of `job`, if it has any.
+    pub fn record_set(job: &mut Job, set: Vec<String>) {
+        if let Ok(options) = Self::from_job(job) {
+            Self { set, ..options }.record(job);
+        }
+    }
+
     pub(super) fn record(&self, job: &mut Job) {
         let text = Value::Object(self.list_given()).to_string();
         if text.len() <= MAX_OPTIONS_BYTES {
@@ -128,6 +135,7 @@ impl CommandSpec {
             ("--host", self.host != other.host),
             ("--here", self.here != other.here),
             ("--workdir", self.workdir != other.workdir),
+            ("--set", self.set != other.set),
             ("--gang", self.gang != other.gang),
             ("--mount", list_unshared(&self.mount, &other.mount).next().is_some()),
             ("--collect", list_unshared(&self.collect, &other.collect).next().is_some()),

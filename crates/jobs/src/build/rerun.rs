@@ -146,6 +146,9 @@ impl Template<'_> {
             ))
         };
         let mut options = CommandSpec::from_job(self.newest).map_err(refuse)?.merge(changes)?;
+        if !options.set.is_empty() {
+            return Err(refuse("the fields from its --set would be lost"));
+        }
         let caller = caller.ok_or_else(|| refuse("it is another user's"))?;
         let directory = find_annotation(self.newest, DIRECTORY_ANNOTATION).map(Into::into);
         let caller = Caller { directory, ..caller.clone() };

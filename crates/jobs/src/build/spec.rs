@@ -38,6 +38,8 @@ pub struct CommandSpec {
     pub tty: bool,
     /// Set by `piecework submit`, whose items share the server with other Jobs.
     pub is_queued: bool,
+    /// `FIELD=VALUE`. These are applied to the built Job, so a rerun cannot repeat them.
+    pub set: Vec<String>,
     #[serde(flatten)]
     pub execution: ExecutionSpec,
     #[serde(flatten)]

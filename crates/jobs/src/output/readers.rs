@@ -418,8 +418,10 @@ impl LogReaders {
                 Some(items) => items.build_attempts(current).pop(),
                 None => Some(found.attempt),
             };
-            // The reader may have ended.
-            let _ = attempt.map(|attempt| reader.send(attempt));
+            if let Some(attempt) = attempt {
+                // The reader may have ended.
+                let _ = reader.send(attempt);
+            }
         }
     }
 

@@ -20,6 +20,13 @@ pub struct FieldOverride {
     text: String,
 }
 
+impl FieldOverride {
+    /// Returns `FIELD=VALUE`.
+    pub(crate) fn format_change(&self) -> String {
+        format!("{}={}", self.field, self.text)
+    }
+}
+
 impl FromStr for FieldOverride {
     type Err = &'static str;
 

@@ -23,10 +23,10 @@ use futures::future::LocalBoxFuture;
 use host::CheckHost;
 use piecework_client::untyped::{ApiClient, Reporter, Silent, discovery::Resources};
 use piecework_explain::{Argument, Blocker, text::neutralize};
-use piecework_jobs::submit::inputs;
+use piecework_jobs::{build::spec::CommandSpec, submit::inputs};
 
 use crate::{
-    adapt::{self, Adaptations},
+    adapt::{self, Adaptations, overrides::FieldOverride},
     definitions::is_custom,
     error::{REJECTED, RunError},
     finding::{Finding, Report},
@@ -68,6 +68,10 @@ impl Check<'_> {
         adapt::overrides::reject_replaced(&workload.cron_jobs, &self.options.overrides)?;
         let all = workload.documents.iter_mut().chain(&mut workload.cron_jobs);
         self.report_notes(&adapt::overrides::apply(all, &self.options.overrides)?);
+        if !self.options.overrides.is_empty() {
+            let set = self.options.overrides.iter().map(FieldOverride::format_change).collect();
+            workload.edit_command(|job| CommandSpec::record_set(job, set))?;
+        }
         self.report_notes(&adapt::supply(&mut workload.documents, self.options, self.namespace)?);
         Ok(())
     }
