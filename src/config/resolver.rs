@@ -182,9 +182,12 @@ fn requires(subcommand: &Command, key: &str, other: &str) -> bool {
     let probe = subcommand.clone().mut_args(|flag| {
         flag.required(false).action(clap::ArgAction::Set).value_parser(ValueParser::os_string())
     });
-    let error = probe.try_get_matches_from(["piecework", &format!("--{key}=value")]).err();
-    let missing = error.and_then(|error| Some(error.get(ContextKind::InvalidArg)?.to_string()));
-    missing.is_some_and(|text| text.split([' ', ',']).any(|word| word == format!("--{other}")))
+    let lacks_other = |arguments: &[&str]| {
+        let error = probe.clone().try_get_matches_from(arguments).err();
+        let missing = error.and_then(|error| Some(error.get(ContextKind::InvalidArg)?.to_string()));
+        missing.is_some_and(|text| text.split([' ', ',']).any(|word| word == format!("--{other}")))
+    };
+    lacks_other(&["piecework", &format!("--{key}=value")]) && !lacks_other(&["piecework"])
 }
 
 fn find_flag<'a>(
