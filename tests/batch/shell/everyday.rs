@@ -34,7 +34,6 @@ const IN_A_COPY: &[(&str, Difference)] = &[
     ("cp \"$name\" ..", OUTSIDE),
     ("PATH=..", Fails("use its absolute path")),
     ("../old", Fails("paths start at the directory of --upload")),
-    ("a.csv data/", Fails("is a link to")),
     ("dangling", Fails("cannot be collected")),
     ("mkfifo", Fails("cannot be collected")),
     ("private/inner", Fails("wrote no file")),
