@@ -45,7 +45,8 @@ fn killed_runner_does_not_fail_its_item() {
             piecework history a -o json | grep RunnerFailed
             rmdir once
         done
-        exits 3 timeout 60 piecework run --host -- sh -c 'kill $PPID; exit 3'
+        exits 1 timeout 60 piecework run --host -- sh -c 'kill $PPID; exit 3'
+        grep '1 attempt failed with exit code 3' err
         "#,
     );
 }
