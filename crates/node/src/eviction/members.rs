@@ -214,7 +214,7 @@ impl BudgetEnforcer {
     ) {
         for cache in scan.context.item_caches.list(Some(&notes.namespace)) {
             let contents = cache.contents();
-            if !cache.is_used() {
+            if !cache.is_used(&scan.context.paths) {
                 let size = self.measure_settled(contents.clone(), notes.started_at).await;
                 held.unused_bytes += scan.disk.to_bytes(size);
                 // Without a baseline, the next Pod would seem to have written all of it.

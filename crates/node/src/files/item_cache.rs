@@ -1,13 +1,13 @@
 //! The directories in which items keep environments and models for later items on this node.
 //!
 //! Each user of a namespace has one for containers and one for host processes. A cache is in use
-//! while a Pod has a hard link to its marker, and is otherwise removed when space is short.
+//! while a Pod's volumes have a link to it, and is otherwise removed when space is short.
 //! The methods block.
 
 use std::{
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, DirBuilder, Permissions},
     io,
-    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown, symlink},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -18,8 +18,8 @@ use piecework_runtime::rootless::read_host_uid;
 
 use crate::{host::paths::Paths, volumes::host_directory};
 
-/// The name of a cache's marker, and of a Pod's link to it. The names of volumes have no dots.
-const MARKER: &str = "cache.marker";
+/// The name of a Pod's link. The names of volumes have no dots.
+const LINK: &str = "cache.link";
 const CONTENTS: &str = "contents";
 
 /// Who shares a cache.
@@ -47,14 +47,13 @@ impl ItemCache {
     }
 
     /// Returns whether any Pod has the cache.
-    pub fn is_used(&self) -> bool {
-        self.directory.join(MARKER).metadata().is_ok_and(|marker| marker.nlink() > 1)
+    pub fn is_used(&self, paths: &Paths) -> bool {
+        list_paths(&paths.all_volumes()).iter().any(|volumes| self.is_used_by(volumes))
     }
 
     /// Returns whether the Pod with the directory `volumes` has the cache.
     pub fn is_used_by(&self, volumes: &Path) -> bool {
-        let read = |parent: &Path| parent.join(MARKER).metadata().map(|marker| marker.ino()).ok();
-        read(volumes).is_some_and(|inode| read(&self.directory) == Some(inode))
+        volumes.join(LINK).read_link().is_ok_and(|target| target == self.directory)
     }
 
     /// Creates the contents where the host processes of `uid`, which cannot enter the data
@@ -94,15 +93,11 @@ impl ItemCaches {
         let kind = if owner.is_host { "host" } else { "image" };
         let name = format!("{}-{kind}-{}", owner.namespace_uid, owner.user);
         let cache = ItemCache { directory: self.paths.item_cache(&owner.namespace, &name) };
-        let marker = cache.directory.join(MARKER);
         let volumes = self.paths.volumes(pod_uid);
         fs::create_dir_all(&volumes)?;
 
         let _lock = self.lock.lock();
-        if !marker.exists() {
-            fs::create_dir_all(&cache.directory)?;
-            File::create(&marker)?;
-        }
+        fs::create_dir_all(&cache.directory)?;
         match owner.user.parse().ok().filter(|uid| owner.is_host && *uid != read_host_uid()) {
             Some(uid) => cache.create_outside(uid)?,
             None if cache.contents().exists() => {}
@@ -111,7 +106,7 @@ impl ItemCaches {
                 fs::set_permissions(cache.contents(), Permissions::from_mode(0o777))?;
             }
         }
-        match fs::hard_link(marker, volumes.join(MARKER)) {
+        match symlink(&cache.directory, volumes.join(LINK)) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => Ok(cache.contents()),
         }
@@ -141,7 +136,7 @@ impl ItemCaches {
         // No item may find half of an environment. After a crash, this is one more unused cache.
         let removed = {
             let _lock = self.lock.lock();
-            if cache.is_used() {
+            if cache.is_used(&self.paths) {
                 return Ok(());
             }
             let inode = cache.directory.metadata()?.ino();
