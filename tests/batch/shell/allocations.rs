@@ -51,7 +51,7 @@ fn temporary_agents_hand_back_their_items() {
         done
         kill -HUP $agent
         wait $agent
-        eventually '[ -z "$(piecework get nodes -o name)" ]'
+        eventually 'nodes=$(piecework get nodes -o name) && [ -z "$nodes" ]'
 
         allow 4
         rm ~/waiting/*
