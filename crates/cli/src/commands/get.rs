@@ -136,7 +136,7 @@ async fn print_tables(
         let mut table = Table::default();
         let mut version = String::new();
         let mut has_rows = false;
-        for response in fetch_tables(context, options, query, &mut failures).await? {
+        let add = |response: Value| {
             if let Some(response_version) = response["metadata"]["resourceVersion"].as_str() {
                 version = response_version.to_string();
             }
@@ -145,7 +145,8 @@ async fn print_tables(
                 table.add(&response, &style);
                 has_rows = true;
             }
-        }
+        };
+        fetch_tables(context, options, query, &mut failures, add).await?;
         if has_rows {
             if printed {
                 context.terminal.write_line("")?;
@@ -182,34 +183,35 @@ async fn print_tables(
     Failure::combine(failures)
 }
 
-/// Fetches one Table per name, or all pages of the list. Per-object errors are added to `failures`.
+/// Passes one Table per name, or each page of the list, to `add`. Per-object errors are added to
+/// `failures`.
 async fn fetch_tables(
     context: &Context,
     options: &GetOptions,
     ResourceQuery { resource, names }: &ResourceQuery<'_>,
     failures: &mut Vec<Failure>,
-) -> Result<Vec<Value>, Failure> {
-    let mut responses = Vec::new();
+    mut add: impl FnMut(Value),
+) -> Result<(), Failure> {
     for name in names {
         match context
             .client
             .get_as(&resource.object_path(resolve_namespace(context, &options.scope), name), TABLE)
             .await
         {
-            Ok(response) => responses.push(response),
+            Ok(response) => add(response),
             Err(failure) if is_ignored(options, &failure) => {}
             Err(failure) => failures.push(failure),
         }
     }
     if !names.is_empty() {
-        return Ok(responses);
+        return Ok(());
     }
     let path = build_collection_path(context, options, resource);
     let mut pages = list_pages::<Value>(&context.client, &path, TABLE);
     while let Some(page) = pages.next().await {
-        responses.extend(defer_forbidden(page, failures)?);
+        defer_forbidden(page, failures)?.into_iter().for_each(&mut add);
     }
-    Ok(responses)
+    Ok(())
 }
 
 /// Converts the response to a Table if the server ignored the `Accept` header.
