@@ -2,7 +2,8 @@
 //! continued in the stream's next line).
 //!
 //! piecework adds the tag `F:lines` for several lines in one record (ADR 0044). They are separated
-//! by the byte 0x1E, and each is one nanosecond later than the one before.
+//! by the byte 0x1E, and each is one nanosecond later than the one before. With `F:escaped`, the
+//! lines can also contain that byte, written as 0x1F `0`, and have 0x1F `1` for 0x1F.
 
 use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
 
@@ -10,6 +11,19 @@ use jiff::{SignedDuration, Timestamp, fmt::temporal::DateTimePrinter};
 pub const MAX_CONTENT_BYTES: usize = 16 << 10;
 /// Stands for a newline in a multiline record. It is ASCII's record separator.
 pub(crate) const LINE_SEPARATOR: u8 = 0x1e;
+/// Starts a pair of bytes that stands for itself or for [`LINE_SEPARATOR`].
+const ESCAPE: u8 = 0x1f;
+
+/// What the content of a record consists of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Layout {
+    /// One line or a part of one, as in the CRI.
+    Line,
+    /// Several lines.
+    Lines,
+    /// Several lines with escapes, so that binary output does not need a record for each newline.
+    EscapedLines,
+}
 
 /// The output stream that a line came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,8 +39,8 @@ pub struct LogLine<'a> {
     pub time: &'a str,
     pub stream: Stream,
     pub partial: bool,
-    /// Whether `content` has several lines. [`Self::write_text`] restores their newlines.
-    pub is_multiline: bool,
+    /// [`Self::write_text`] restores the original bytes of any layout.
+    pub layout: Layout,
     pub content: &'a [u8],
 }
 
@@ -38,27 +52,23 @@ impl LogLine<'_> {
 
     /// Returns the number of lines, which is 1 for a partial record.
     pub fn count_lines(&self) -> usize {
-        if self.is_multiline {
-            memchr::memchr_iter(LINE_SEPARATOR, self.content).count() + 1
-        } else {
-            1
+        match self.layout {
+            Layout::Line => 1,
+            _ => memchr::memchr_iter(LINE_SEPARATOR, self.content).count() + 1,
         }
     }
 
     /// Calls `visit` with a record for each line of a multiline record, after the first `skipped`.
     pub(crate) fn visit_lines(&self, skipped: usize, mut visit: impl FnMut(LogLine<'_>)) {
-        let (first, mut buffer) = (self.timestamp().unwrap_or_default(), String::new());
-        let lines = self.content.split(|byte| *byte == LINE_SEPARATOR);
+        let first = self.timestamp().unwrap_or_default();
+        let mut buffer = String::new();
+        let mut text = Vec::new();
+        LogLine { partial: true, ..*self }.write_text(&mut text);
+        let lines = text.split(|byte| *byte == b'\n');
         for (content, number) in lines.zip(0..).skip(skipped) {
             let time = first.checked_add(SignedDuration::from_nanos(number)).unwrap_or(first);
             let time = format_time(time, &mut buffer);
-            visit(LogLine {
-                time,
-                stream: self.stream,
-                partial: false,
-                is_multiline: false,
-                content,
-            });
+            visit(LogLine { time, layout: Layout::Line, content, ..*self });
         }
     }
 
@@ -67,8 +77,12 @@ impl LogLine<'_> {
         let start = text.len();
         text.reserve(self.content.len() + 1);
         text.extend_from_slice(self.content);
-        if self.is_multiline {
+        if self.layout != Layout::Line {
             replace_byte(&mut text[start..], LINE_SEPARATOR, b'\n');
+        }
+        if self.layout == Layout::EscapedLines {
+            let escaped = text.split_off(start);
+            unescape(&escaped, text);
         }
         if !self.partial {
             text.push(b'\n');
@@ -78,10 +92,11 @@ impl LogLine<'_> {
     /// Appends the record to `log`, with its newline.
     pub fn write_to(&self, log: &mut Vec<u8>) {
         let stream = if self.stream == Stream::Stdout { " stdout" } else { " stderr" };
-        let tag = match (self.partial, self.is_multiline) {
+        let tag = match (self.partial, self.layout) {
             (true, _) => " P ",
-            (false, false) => " F ",
-            (false, true) => " F:lines ",
+            (false, Layout::Line) => " F ",
+            (false, Layout::Lines) => " F:lines ",
+            (false, Layout::EscapedLines) => " F:escaped ",
         };
         for field in [self.time, stream, tag] {
             log.extend_from_slice(field.as_bytes());
@@ -107,6 +122,33 @@ pub(crate) fn replace_byte(bytes: &mut [u8], from: u8, to: u8) {
     }
 }
 
+/// Returns `bytes` without any [`LINE_SEPARATOR`], and at most twice as long.
+pub(crate) fn escape(mut bytes: &[u8]) -> Vec<u8> {
+    let mut escaped = Vec::with_capacity(2 * bytes.len());
+    while let Some(position) = memchr::memchr2(LINE_SEPARATOR, ESCAPE, bytes) {
+        escaped.extend_from_slice(&bytes[..position]);
+        escaped.extend([ESCAPE, if bytes[position] == ESCAPE { b'1' } else { b'0' }]);
+        bytes = &bytes[position + 1..];
+    }
+    escaped.extend_from_slice(bytes);
+    escaped
+}
+
+/// Reverses [`escape`], and appends the result to `bytes`. Keeps a malformed escape as it is.
+fn unescape(mut escaped: &[u8], bytes: &mut Vec<u8>) {
+    while let Some(position) = memchr::memchr(ESCAPE, escaped) {
+        bytes.extend_from_slice(&escaped[..position]);
+        let (byte, length) = match escaped.get(position + 1) {
+            Some(b'0') => (LINE_SEPARATOR, 2),
+            Some(b'1') => (ESCAPE, 2),
+            _ => (ESCAPE, 1),
+        };
+        bytes.push(byte);
+        escaped = &escaped[position + length..];
+    }
+    bytes.extend_from_slice(escaped);
+}
+
 /// Parses one line. Returns `None` if it is malformed.
 pub fn parse(line: &[u8]) -> Option<LogLine<'_>> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
@@ -125,9 +167,14 @@ pub fn parse(line: &[u8]) -> Option<LogLine<'_>> {
         _ => return None,
     };
     let content = parts.next().unwrap_or_default();
-    // An item can forge its own records, so limit what one can expand to.
-    let is_multiline = tags == b"F:lines" && content.len() <= MAX_CONTENT_BYTES;
-    Some(LogLine { time, stream, partial, is_multiline, content })
+    let layout = match tags {
+        // An item can forge its own records, so limit what one can expand to.
+        _ if content.len() > MAX_CONTENT_BYTES => Layout::Line,
+        b"F:lines" => Layout::Lines,
+        b"F:escaped" => Layout::EscapedLines,
+        _ => Layout::Line,
+    };
+    Some(LogLine { time, stream, partial, layout, content })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use crate::{
     LogLine, Stream,
-    cri::{LINE_SEPARATOR, MAX_CONTENT_BYTES, format_time, replace_byte},
+    cri::{LINE_SEPARATOR, Layout, MAX_CONTENT_BYTES, escape, format_time, replace_byte},
 };
 
 /// A larger backward jump is treated as a clock adjustment.
@@ -31,30 +31,50 @@ impl RecordEncoder {
         log: &mut Vec<u8>,
     ) {
         let time = self.reserve_timestamps(now, 1);
-        LogLine { time, stream, partial, is_multiline: false, content }.write_to(log);
+        LogLine { time, stream, partial, layout: Layout::Line, content }.write_to(log);
     }
 
     /// Appends all of `bytes` to `log`, in multiline records wherever possible.
     pub fn encode(&mut self, now: Timestamp, stream: Stream, bytes: &[u8], log: &mut Vec<u8>) {
-        for mut rest in bytes.chunks(MAX_CONTENT_BYTES) {
-            let lines = memchr::memchr_iter(b'\n', rest).count();
-            if lines > 1
-                && memchr::memchr(LINE_SEPARATOR, rest).is_none()
-                && let Some(end) = memchr::memrchr(b'\n', rest)
-            {
-                let (time, content) = (self.reserve_timestamps(now, lines), &rest[..end]);
-                LogLine { time, stream, partial: false, is_multiline: true, content }.write_to(log);
-                let last = log.len() - 1;
-                replace_byte(&mut log[last - end..last], b'\n', LINE_SEPARATOR);
-                rest = &rest[end + 1..];
+        for chunk in bytes.chunks(MAX_CONTENT_BYTES) {
+            if memchr::memchr(LINE_SEPARATOR, chunk).is_none() {
+                self.encode_chunk(now, stream, Layout::Lines, chunk, log);
+                continue;
             }
-            while let Some(end) = memchr::memchr(b'\n', rest) {
-                self.encode_line(now, stream, false, &rest[..end], log);
-                rest = &rest[end + 1..];
+            for half in chunk.chunks(MAX_CONTENT_BYTES / 2) {
+                self.encode_chunk(now, stream, Layout::EscapedLines, half, log);
             }
-            if !rest.is_empty() {
-                self.encode_line(now, stream, true, rest, log);
+        }
+    }
+
+    /// Appends a record for the whole lines of `chunk`, with `layout` if there are several, and one
+    /// for the rest.
+    fn encode_chunk(
+        &mut self,
+        now: Timestamp,
+        stream: Stream,
+        layout: Layout,
+        chunk: &[u8],
+        log: &mut Vec<u8>,
+    ) {
+        let mut rest = chunk;
+        if let Some(end) = memchr::memrchr(b'\n', chunk) {
+            let lines = &chunk[..end];
+            rest = &chunk[end + 1..];
+            match memchr::memchr_iter(b'\n', lines).count() + 1 {
+                1 => self.encode_line(now, stream, false, lines, log),
+                count => {
+                    let escaped = (layout == Layout::EscapedLines).then(|| escape(lines));
+                    let content = escaped.as_deref().unwrap_or(lines);
+                    let time = self.reserve_timestamps(now, count);
+                    LogLine { time, stream, partial: false, layout, content }.write_to(log);
+                    let last = log.len() - 1;
+                    replace_byte(&mut log[last - content.len()..last], b'\n', LINE_SEPARATOR);
+                }
             }
+        }
+        if !rest.is_empty() {
+            self.encode_line(now, stream, true, rest, log);
         }
     }
 
@@ -88,9 +108,9 @@ mod tests {
     #[test]
     fn any_bytes_come_back_unchanged() {
         // Every sequence of six of these bytes.
-        let digit = |number: usize, place| b"a\n\x1e"[number / 3_usize.pow(place) % 3];
+        let digit = |number: usize, place| b"01\n\x1e\x1f"[number / 5_usize.pow(place) % 5];
         let mut bytes = b"\n\n\xff\r\n".repeat(8000);
-        bytes.extend((0..729).flat_map(|number| (0..6).map(move |place| digit(number, place))));
+        bytes.extend((0..15_625).flat_map(|number| (0..6).map(move |place| digit(number, place))));
         for read_bytes in [3, 6, 4096, usize::MAX] {
             let log = encode(&bytes, read_bytes);
             assert!(decode(&log, Format::Text) == bytes, "{read_bytes}");
@@ -105,6 +125,15 @@ mod tests {
         let log = encode(&bytes, usize::MAX);
         assert!(log.len() < bytes.len() * 101 / 100);
         assert!(decode(&log, Format::Cri) == encode(&bytes, 2));
+    }
+
+    #[test]
+    fn binary_output_shares_records_of_limited_size() {
+        let all_bytes = Vec::from_iter(0..=u8::MAX).repeat(1000);
+        let log = encode(&all_bytes, usize::MAX);
+        assert!(log.len() < all_bytes.len() * 103 / 100);
+        let separators = b"\x1e\x1e\x1e\n".repeat(20_000);
+        assert!(decode(&encode(&separators, usize::MAX), Format::Text) == separators);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 
-use crate::{LogLine, RecordSplitter, Stream};
+use crate::{LogLine, RecordSplitter, Stream, cri::Layout};
 
 /// Length in bytes above which a reassembled line is returned in pieces.
 const MAX_LINE_BYTES: usize = 1 << 20;
@@ -110,7 +110,7 @@ impl TextDecoder {
         {
             return;
         }
-        if record.is_multiline && (skipped > 0 || timestamps || format == Format::Cri) {
+        if record.layout != Layout::Line && (skipped > 0 || timestamps || format == Format::Cri) {
             record.visit_lines(skipped, |line| self.write_record(line, text));
         } else {
             self.write_record(record, text);

@@ -255,10 +255,10 @@ fn transform<T: Send + 'static>(
     pieces.map_ok(move |piece| stream::iter(convert(piece)).map(Ok)).try_flatten().boxed()
 }
 
-/// Adds the bytes that `write` appends. Consecutive lines of a stream share a chunk.
+/// Adds the bytes that `write` appends. Consecutive records of a stream share a chunk.
 fn append(chunks: &mut Vec<Chunk>, stream: Stream, write: impl FnOnce(&mut Vec<u8>)) {
     match chunks.last_mut() {
-        Some(Chunk::Data(last, bytes)) if *last == stream && bytes.ends_with(b"\n") => write(bytes),
+        Some(Chunk::Data(last, bytes)) if *last == stream => write(bytes),
         _ => {
             let mut bytes = Vec::new();
             write(&mut bytes);
