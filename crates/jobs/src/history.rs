@@ -292,7 +292,11 @@ impl HistoryClient {
             expected_checksum: attempt.checksum.clone(),
         };
         let chunks = stream::try_unfold(reader, |mut reader| async move {
-            Ok(reader.read_chunk().await?.map(|chunk| (chunk, reader)))
+            let Some(chunk) = reader.read_chunk().await? else {
+                reader.decompressor.recycle();
+                return Ok(None);
+            };
+            Ok(Some((chunk, reader)))
         });
         Ok(chunks.boxed())
     }

@@ -1,6 +1,9 @@
 //! Reads CRI logs that are stored as concatenated zstd frames. Empty input is an empty log.
 
-use std::io::{self, BufRead, BufReader, Cursor, Read};
+use std::{
+    cell::Cell,
+    io::{self, BufRead, BufReader, Cursor, Read},
+};
 
 use zstd::stream::raw::{DParameter, Decoder, InBuffer, Operation, OutBuffer};
 
@@ -12,6 +15,11 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MAX_WINDOW_LOG: u32 = 23;
 /// The bytes at the end of a log in which [`read_last_lines`] looks for lines.
 const MAX_TAIL_BYTES: usize = 16 << 10;
+
+thread_local! {
+    /// Creating a decompressor takes far longer than reading the output of a small item.
+    static SPARE: Cell<Option<Decompressor>> = const { Cell::new(None) };
+}
 
 /// Decompresses zstd frames that arrive in chunks.
 pub struct Decompressor {
@@ -27,9 +35,19 @@ impl Decompressor {
     ///
     /// Fails if zstd cannot be initialized.
     pub fn new() -> io::Result<Self> {
+        if let Some(spare) = SPARE.take() {
+            return Ok(spare);
+        }
         let mut decoder = Decoder::new()?;
         decoder.set_parameter(DParameter::WindowLogMax(MAX_WINDOW_LOG))?;
         Ok(Decompressor { decoder, buffer: Vec::with_capacity(CHUNK_BYTES), is_mid_frame: false })
+    }
+
+    /// Keeps a decompressor that has reached the end of its data for the next [`Self::new`].
+    pub fn recycle(self) {
+        if !self.is_mid_frame {
+            SPARE.set(Some(self));
+        }
     }
 
     /// Returns how many bytes of `input` were consumed, and the output, which may be empty.

@@ -8,6 +8,7 @@ use piecework_api::{
     sweep::SWEEP_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
+use tokio::task::JoinSet;
 
 use super::{Execution, Sweep};
 use crate::{
@@ -179,6 +180,8 @@ pub struct ShareRows {
     /// By the execution's index.
     page: BTreeMap<u32, ItemRow>,
     page_rows: usize,
+    /// The request for the page after `page`.
+    next_page: JoinSet<Result<Vec<ItemRow>, Failure>>,
 }
 
 impl ShareRows {
@@ -189,6 +192,7 @@ impl ShareRows {
             share,
             page: BTreeMap::new(),
             page_rows: ITEM_PAGE_ROWS,
+            next_page: JoinSet::new(),
         }
     }
 
@@ -199,23 +203,45 @@ impl ShareRows {
     ///
     /// Fails if a request fails.
     pub async fn read(&mut self, history: &HistoryClient, index: u32) -> Result<ItemRow, Failure> {
-        let share = &self.share;
+        let own_index = self.share.find_own_index(index);
+        let missing = || Failure::usage(format!("the history has no row for item {index}"));
         loop {
-            if let Some(row) = self.page.remove(&share.find_own_index(index)) {
+            if let Some(row) = self.page.remove(&own_index) {
                 return Ok(ItemRow { index, ..row });
             }
-            let missing = || Failure::usage(format!("the history has no row for item {index}"));
-            let Position(first) = share.indexes.position(index).ok_or_else(missing)?;
-            let next = (first..).map_while(|position| share.indexes.nth(Position(position)));
-            let own = next.take(self.page_rows).map(|index| share.find_own_index(index));
-            let rows = history.list_items(&share.execution.identify_record(), own).await?;
-            self.page = rows.into_iter().map(|row| (row.index, row)).collect();
-            // A full page has only the lowest indexes, which may not be the next if items moved.
-            self.page_rows = match self.page.contains_key(&share.find_own_index(index)) {
-                true => (self.page.len() * 2).min(ITEM_PAGE_ROWS),
-                false if self.page_rows == 1 => return Err(missing()),
-                false => self.page.len().clamp(1, self.page_rows / 2),
+            let Position(first) = self.share.indexes.position(index).ok_or_else(missing)?;
+            let has_item = |rows: &[ItemRow]| rows.iter().any(|row| row.index == own_index);
+            let rows = match self.next_page.join_next().await {
+                Some(Ok(Ok(rows))) if has_item(&rows) => rows,
+                _ => self.request_page(history, first).await?,
             };
+            // A full page has only the lowest indexes, which may not be the next if items moved.
+            self.page_rows = match has_item(&rows) {
+                true => (rows.len() * 2).min(ITEM_PAGE_ROWS),
+                false if self.page_rows == 1 => return Err(missing()),
+                false => rows.len().clamp(1, self.page_rows / 2),
+            };
+            let next = first.saturating_add_unsigned(rows.len() as u32);
+            if has_item(&rows) && self.share.indexes.nth(Position(next)).is_some() {
+                let request = self.request_page(history, next);
+                self.next_page.spawn(request);
+            }
+            self.page = rows.into_iter().map(|row| (row.index, row)).collect();
         }
+    }
+
+    /// Lists the rows from the position `first` of the share.
+    fn request_page(
+        &self,
+        history: &HistoryClient,
+        first: i32,
+    ) -> impl Future<Output = Result<Vec<ItemRow>, Failure>> + use<> {
+        let share = &self.share;
+        let next = (first..).map_while(|position| share.indexes.nth(Position(position)));
+        let own =
+            Vec::from_iter(next.take(self.page_rows).map(|index| share.find_own_index(index)));
+        let history = history.clone();
+        let record = share.execution.identify_record();
+        async move { history.list_items(&record, own.into_iter()).await }
     }
 }

@@ -2,6 +2,7 @@
 
 mod columns;
 mod directory;
+mod printer;
 pub(super) mod table;
 
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use piecework_jobs::{
 use piecework_logs::Stream;
 
 pub use self::table::TableFormat;
-use self::{directory::ItemFiles, table::ResultTable};
+use self::{directory::ItemFiles, printer::Printer, table::ResultTable};
 use super::{
     run::{bar, files::show_progress},
     select::resolve_namespace,
@@ -82,6 +83,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
     let parameters = Parameters::from_job(&reader.job);
     let mut table = format.map(|format| ResultTable::new(format, parameters.names(), sort));
     let prints_bytes = options.dir.is_none() && table.is_none();
+    let mut printer = Printer::new(terminal);
     while let Some(item) = reader.next_item().await? {
         let mut files = match options.dir.as_ref().zip(partial.as_ref()) {
             Some((path, partial)) => ItemFiles::create(path, partial, &item)?,
@@ -93,8 +95,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
             }
             match (stream, &mut table) {
                 (Stream::Stdout, Some(table)) => table.add_output(bytes)?,
-                (Stream::Stdout, _) if prints_bytes => terminal.write(bytes)?,
-                (Stream::Stderr, _) if prints_bytes => terminal.write_stderr(bytes),
+                (_, None) if prints_bytes => printer.write(stream, bytes)?,
                 _ => {}
             }
             Ok(())
@@ -111,6 +112,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
             table.add_row(columns::describe_item(&mut reader, &item).await, is_whole)?;
         }
     }
+    printer.flush()?;
     reader.release().await;
     spinner.iter().for_each(|bar| bar.finish_and_clear());
     if let Some(table) = table {
