@@ -148,12 +148,8 @@ mutants: ## Check that the tests catch mutations of crates/reconcile (select wit
 bench: ## Compare with GNU parallel, Kubernetes and others, or with BASELINE=OLD-BINARY
 	@scripts/setup build run bench
 	$(CARGO) build --release --locked -p piecework -p piecework-bench
-	compare=(target/release/piecework-bench compare $(PROGRAM:%=--program %) $(PAIRS:%=--pairs %))
-	"$${compare[@]}" $(BASELINE:%=--baseline %) $(ONLY:%=--only %)
-	if [ -n "$(PROGRAM)" ] && [ -z "$(BASELINE)$(ONLY)" ]; then
-		"$${compare[@]}" --only control-plane --baseline target/release/piecework \
-			--baseline-name 'release build'
-	fi
+	target/release/piecework-bench compare $(PROGRAM:%=--program %) $(PAIRS:%=--pairs %) \
+		$(BASELINE:%=--baseline %) $(ONLY:%=--only %)
 
 bench-suites: ## Run the long benchmark suites and write JSON to target/bench (takes hours)
 	@scripts/setup build run bench-suites

@@ -42,7 +42,7 @@ async fn container_workload_reports_a_rate_and_cleans_up() {
     }
 }
 
-#[host_test(Root, Program("etcd"), Program("parallel"))]
+#[host_test(Root, Program("etcd"), Program("parallel"), Program("time"))]
 fn comparisons_add_to_one_results_file_and_clean_up() {
     let [directory, results] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let results = results.path().join("results.json");
@@ -53,14 +53,15 @@ fn comparisons_add_to_one_results_file_and_clean_up() {
         let output = command.output().unwrap();
         assert!(output.status.success(), "{}", text(&output));
     };
-    compare(&["--only=items,uneven,output,startup,resume,queue,backlog,nodes,etcd"]);
+    compare(&["--only=items,options,slots,collect,uneven,output,startup,resume"]);
+    compare(&["--only=queue,backlog,nodes,etcd"]);
     let baseline = Path::new(BENCH).with_file_name("piecework");
     compare(&["--only=items", "--baseline", baseline.to_str().unwrap()]);
 
     let results: Vec<serde_json::Value> =
         serde_json::from_slice(&fs::read(&results).unwrap()).unwrap();
-    assert_eq!(results.len(), 10, "{results:?}");
-    assert_eq!(results[9]["rows"][0]["against"], "baseline");
+    assert_eq!(results.len(), 13, "{results:?}");
+    assert_eq!(results[12]["rows"][0]["against"], "baseline");
     for row in results.iter().flat_map(|comparison| comparison["rows"].as_array().unwrap()) {
         let count = |field: &str| row[field].as_array().unwrap().len();
         let has_reference = row["against"] != "";

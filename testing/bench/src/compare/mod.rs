@@ -36,15 +36,21 @@ use crate::{
 pub enum Comparison {
     /// 1,000 tiny host items with no tuning, against GNU parallel and xargs.
     Items,
+    /// The same with `--max-fails`, `--line-buffer`, `--memory` or `--upload`, against no option.
+    Options,
+    /// 1,000 host items of one second, 200 at a time, against xargs and GNU parallel.
+    Slots,
+    /// 60 host items that collect a file, with an upload of 100 MB against one of three files.
+    Collect,
     /// 4,000 tiny and 48 slow host items, against xargs.
     Uneven,
-    /// 119 MB of output into a pipe, against GNU parallel.
+    /// 119 MB of text and 400 MiB of random bytes into a pipe, against GNU parallel.
     Output,
     /// One host command from start to exit, against GNU parallel.
     Startup,
-    /// Resuming 100,000 finished host items with 10 new ones, against their first run.
+    /// Resuming 100,000 finished host items with 10 new ones, and reading their results.
     Resume,
-    /// `why`, `queue`, `history` and the dashboard with 20,000 waiting Jobs, against 200.
+    /// `why`, `queue`, `history`, `get` and the dashboard with 20,000 waiting Jobs, against 200.
     Queue,
     /// 20,000 tiny tasks in batches, against HyperQueue (needs root).
     Tasks,
@@ -83,13 +89,15 @@ impl Comparison {
         ensure!(!needs_root || piecework::data_dir::is_root(), "it needs root");
         let tools: &[Tool] = match self {
             Self::Etcd => &[Tool::Etcd],
+            Self::Queue => &[Tool::Time],
             _ if has_baseline => &[],
-            Self::Items | Self::Uneven => &[Tool::Parallel, Tool::Xargs],
+            Self::Items | Self::Slots | Self::Uneven => &[Tool::Parallel, Tool::Xargs],
             Self::Output | Self::Startup => &[Tool::Parallel],
             Self::Tasks => &[Tool::HyperQueue],
             Self::ControlPlane => &[Tool::Kubernetes, Tool::Etcd],
             Self::Upload => &[Tool::Rsync],
-            Self::Resume | Self::Queue | Self::Pods | Self::Backlog | Self::Nodes => &[],
+            Self::Options | Self::Collect | Self::Resume => &[],
+            Self::Pods | Self::Backlog | Self::Nodes => &[],
         };
         futures::future::try_join_all(tools.iter().map(|tool| tool.read_version())).await
     }
@@ -109,6 +117,9 @@ impl Contender<'_> {
         ensure!(!testbed.is_interrupted(), "interrupted");
         match comparison {
             Comparison::Items => shell::measure_items(testbed, side).await,
+            Comparison::Options => shell::measure_options(testbed, side).await,
+            Comparison::Slots => shell::measure_slots(testbed, side).await,
+            Comparison::Collect => shell::measure_collect(testbed, side).await,
             Comparison::Uneven => shell::measure_uneven(testbed, side).await,
             Comparison::Output => shell::measure_output(testbed, side).await,
             Comparison::Startup => shell::measure_startup(testbed, side).await,

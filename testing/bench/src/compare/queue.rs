@@ -1,6 +1,6 @@
 //! Measures how long a user waits for an answer from a server with many waiting Jobs.
 
-use std::process::Stdio;
+use std::{fs, process::Stdio};
 
 use anyhow::{Context, ensure};
 use http::{Request, header};
@@ -54,13 +54,27 @@ impl Queue {
             self.time_command(testbed, &["queue"], &format!(" {} Job", self.length)).await?;
         let history = self.time_command(testbed, &["history"], "waiting-").await?;
         let dashboard = self.time_dashboard(testbed).await?;
+        let memory = self.measure_listing(testbed).await?;
         let metric = |name| Metric { name, unit: "ms", against: "200 Jobs" };
         Ok(vec![
             (metric("20,000 waiting Jobs: why"), 1000.0 * why),
             (metric("20,000 waiting Jobs: queue"), 1000.0 * queue),
             (metric("20,000 waiting Jobs: history"), 1000.0 * history),
             (metric("20,000 waiting Jobs: dashboard's queue"), 1000.0 * dashboard),
+            (Metric { unit: "MiB", ..metric("20,000 waiting Jobs: memory of get jobs") }, memory),
         ])
+    }
+
+    /// Returns the peak memory of `get jobs` in MiB. A direct child would inherit our own peak.
+    async fn measure_listing(&self, testbed: &Testbed) -> anyhow::Result<f64> {
+        let report = self.server.directory.path().join("peak-kib");
+        let mut command = Command::new("time");
+        command.args(["--format=%M", "--output"]).arg(&report).arg(&testbed.program);
+        command.args(["get", "jobs", "--kubeconfig"]).arg(&self.server.process.kubeconfig);
+        let table = read_stdout(command.env("PIECEWORK_CONFIG", "/dev/null")).await?;
+        let count = table.matches("waiting-").count();
+        ensure!(count == self.length as usize, "`get jobs` listed {count} waiting Jobs");
+        Ok(fs::read_to_string(report)?.trim().parse::<f64>()? / 1024.0)
     }
 
     /// Returns the seconds that a command takes. Its output must contain `expected`.

@@ -35,15 +35,14 @@ pub(super) async fn measure(testbed: &Testbed, side: Side) -> anyhow::Result<Sam
     let (source, scratch) = (testbed.create_dir()?, testbed.create_dir()?);
     let (source, scratch, count) = (source.path(), scratch.path(), testbed.scale(FILES));
     write_files(source, count)?;
-    // Otherwise the first fsync of the trial would wait for them.
-    time_command(Command::new("sync").arg("-f").arg(source), "").await?;
     match side {
         Side::Subject => testbed.supervise(time_uploads(testbed, source, scratch, count)).await,
         Side::Reference => Ok(vec![(FIRST, testbed.supervise(time_rsync(source, scratch)).await?)]),
     }
 }
 
-fn write_files(root: &Path, count: u32) -> anyhow::Result<()> {
+/// Fills `root` with `count` files of 50 kB of random bytes.
+pub(super) fn write_files(root: &Path, count: u32) -> anyhow::Result<()> {
     let (mut random, mut bytes) = (fs::File::open("/dev/urandom")?, vec![0; FILE_BYTES]);
     for number in 0..count {
         let directory = root.join((number / FILES_PER_DIRECTORY).to_string());
@@ -51,6 +50,13 @@ fn write_files(root: &Path, count: u32) -> anyhow::Result<()> {
         random.read_exact(&mut bytes)?;
         fs::write(directory.join(number.to_string()), &bytes)?;
     }
+    flush_filesystem(root)
+}
+
+/// Keeps the first fsync of a trial from waiting for the files that were written for it.
+pub(super) fn flush_filesystem(path: &Path) -> anyhow::Result<()> {
+    let status = std::process::Command::new("sync").arg("-f").arg(path).status()?;
+    ensure!(status.success(), "cannot sync {}: {status}", path.display());
     Ok(())
 }
 

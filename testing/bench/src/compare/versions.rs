@@ -17,6 +17,7 @@ pub(super) enum Tool {
     Kubernetes,
     Etcd,
     Rsync,
+    Time,
 }
 
 impl Tool {
@@ -29,6 +30,7 @@ impl Tool {
             Self::Xargs => "xargs".into(),
             Self::Etcd => "etcd".into(),
             Self::Rsync => "rsync".into(),
+            Self::Time => "time".into(),
         });
         match self {
             Self::HyperQueue => command.args([
