@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
     attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
+    extensions::OOM_MEMORY_CAP_ANNOTATION,
     history::{Attempt, ContainerRole, JobRecord, OutputState},
     items::{ItemIndexes, Parameters},
     pod::has_terminated,
@@ -39,9 +40,11 @@ use super::{
     spool::Spool,
 };
 use crate::{
-    access::{job_spec, job_status, pod_spec},
+    access::{find_annotation, job_spec, job_status, pod_spec},
     build::gang::uses_gang,
-    fields::{has_retries, has_terminal, is_command_job, is_single_command, uses_batches},
+    fields::{
+        has_retries, has_terminal, is_command_job, is_single_command, uses_batches, uses_host,
+    },
     history::{AttemptFilter, HistoryClient, identify_record},
     limits::{LOG_QUEUE_CHUNKS, MAX_LOG_STREAMS, MAX_PENDING_LOGS, SPOOL_MEMORY_BYTES},
     status::is_parallel,
@@ -300,6 +303,11 @@ impl LogReaders {
             queue: self.queue.clone(),
             style: logs.prefix_style(),
             parameters: self.parameters[position].clone(),
+            could_batch: logs.has_journals
+                && !logs.uses_batches
+                && !uses_host(&created.job)
+                && !uses_gang(&created.job)
+                && find_annotation(&created.job, OOM_MEMORY_CAP_ANNOTATION).is_none(),
         };
         let (sender, running) = mpsc::unbounded_channel();
         self.running_attempts.insert(position, sender);

@@ -6,6 +6,7 @@
 mod delivery;
 mod earlier;
 mod early_failures;
+mod startup_cost;
 #[cfg(test)]
 mod tests;
 
@@ -30,6 +31,7 @@ use self::{
     delivery::{Delivery, JournalFollower},
     earlier::EarlierResults,
     early_failures::EarlyFailures,
+    startup_cost::StartupCost,
 };
 use super::{
     line_writer::{LineWriter, LogItem, OutputQueue},
@@ -52,6 +54,8 @@ pub(super) struct RecordReader {
     pub queue: OutputQueue,
     pub style: PrefixStyle,
     pub parameters: Arc<Parameters>,
+    /// Whether each item has its own container, and `--batch auto` could change that.
+    pub could_batch: bool,
 }
 
 /// What a [`RecordReader`] has printed.
@@ -103,6 +107,7 @@ impl RecordReader {
         let mut started = Vec::new();
         let mut is_observing = true;
         let mut failures = EarlyFailures::default();
+        let mut startup = StartupCost::default();
         let mut next_read = Instant::now();
         loop {
             let next = self.items.nth(Position(printout.done.len() as i32));
@@ -130,6 +135,11 @@ impl RecordReader {
             }
             if !changes.has_ended
                 && let Some(notice) = failures.observe(&changes.items, self.items.len())
+            {
+                self.queue.send(LogItem::Notice(notice)).await;
+            }
+            if self.could_batch
+                && let Some(notice) = startup.observe(&changes.items, self.items.len())
             {
                 self.queue.send(LogItem::Notice(notice)).await;
             }

@@ -117,6 +117,7 @@ async fn read(
         queue: OutputQueue::new(sender, [false; 2], order == OutputOrder::Live),
         style: PrefixStyle::None,
         parameters: Arc::default(),
+        could_batch: false,
     };
     let (announcer, attempts) = mpsc::unbounded_channel();
     running.inspect(|row| announcer.send(row.attempts[0].attempt.clone()).unwrap());
