@@ -20,7 +20,7 @@ pub struct Assignment {
     pub inputs: Option<String>,
     /// How long each item may run, in whole seconds.
     pub timeout: Option<Duration>,
-    /// The number of failed items that is certain to fail the Job, so that no more need to start.
+    /// The number of failed items after which no more start.
     pub max_fails: Option<NonZeroU32>,
     /// How long after the first item further ones may start, in whole milliseconds.
     pub time_slice: Option<Duration>,

@@ -14,6 +14,7 @@ use piecework_api::{
         batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
         steering,
     },
+    validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
 
 use super::{
@@ -55,7 +56,7 @@ impl BatchBuilder<'_> {
         let BatchLimits { size, time_slice } = self.choose_limits(ledger, batches, &busy);
         let mut pods = Vec::new();
         for (failures, indexes) in group_waiting(ledger, &busy, count * size).into_iter().rev() {
-            let max_fails = self.count_fatal_failures(ledger, failures);
+            let max_fails = self.limit_failures(ledger, failures);
             let mut rest = &indexes[..];
             while pods.len() < count
                 && let Some(assignment) =
@@ -72,12 +73,19 @@ impl BatchBuilder<'_> {
         pods
     }
 
-    /// Returns how many more items with this many `failures` must fail to exceed
-    /// `maxFailedIndexes`, or `None` if they would be retried.
-    fn count_fatal_failures(&self, ledger: &ItemLedger, failures: i32) -> Option<NonZeroU32> {
+    /// Returns how many items with this many `failures` may fail in one Pod, or `None` if that
+    /// cannot exceed `maxFailedIndexes`.
+    ///
+    /// A Pod knows nothing of the failures in others, so it ends at its first. The exception is the
+    /// limit that the API requires of a very large Job, which would cost thousands of Pods.
+    fn limit_failures(&self, ledger: &ItemLedger, failures: i32) -> Option<NonZeroU32> {
         self.spec.backoff_limit_per_index.filter(|limit| failures >= *limit)?;
-        let left =
-            i64::from(self.spec.max_failed_indexes?) + 1 - ledger.progress.count_own_failures();
+        let limit = i64::from(self.spec.max_failed_indexes?);
+        let items = i64::from(ledger.progress.limit);
+        if items <= MANY_COMPLETIONS || limit < MANY_COMPLETIONS_LIMIT {
+            return (limit < items).then_some(NonZeroU32::MIN);
+        }
+        let left = limit + 1 - ledger.progress.count_own_failures();
         NonZeroU32::new(u32::try_from(left).ok()?)
     }
 

@@ -99,6 +99,21 @@ fn released_items_move_at_once_and_outlive_their_first_pod() {
 }
 
 #[test]
+fn a_limit_on_failures_ends_each_batch_at_its_first() {
+    for (items, limit, expected) in [
+        (20, Some(4), Some(1)),
+        (20, Some(20), None),
+        (20, None, None),
+        (200_000, Some(10_000), Some(10_001)),
+    ] {
+        let mut cluster = create_job("10", items, |spec| spec.max_failed_indexes = limit);
+        for uid in expect_batches(&mut cluster, &["0-9", "10-19"]) {
+            assert_eq!(read_assignment(&cluster, &uid).max_fails.map(u32::from), expected);
+        }
+    }
+}
+
+#[test]
 fn failed_items_are_retried_after_their_delay_while_the_pod_runs() {
     let mut cluster = create_job("10", 6, |spec| spec.backoff_limit_per_index = Some(1));
     let first = &expect_batches(&mut cluster, &["0-5"])[0];
