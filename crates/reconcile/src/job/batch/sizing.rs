@@ -9,8 +9,11 @@ use super::BatchPod;
 /// Long enough to hide the cost of a Pod, and short enough to give other Jobs their turn.
 const TARGET_DURATION: Duration = Duration::from_secs(4);
 /// Batches do not shrink below this at the end of a Job, unless that would leave Pods idle.
-/// Items that take longer get a Pod each.
+/// Items that take more than twice as long get a Pod each.
 const MIN_DURATION: Duration = Duration::from_millis(500);
+/// Raises [`MIN_DURATION`] for a Job with many parallel Pods, so that it starts no more than one in
+/// this time.
+const POD_INTERVAL: Duration = Duration::from_millis(20);
 /// The shortest time slice, so that a brief delay does not cost another Pod.
 const MIN_SLICE: Duration = Duration::from_millis(200);
 /// Nodes report durations in multiples of this.
@@ -58,7 +61,9 @@ impl Sample {
         parallelism: usize,
     ) -> BatchLimits {
         let share = |items: usize| items.div_ceil(parallelism.max(1));
-        let floor = self.count_items_within(MIN_DURATION).min(share(unfinished));
+        let round = POD_INTERVAL.mul_f64(parallelism as f64);
+        let min_duration = round.clamp(MIN_DURATION, TARGET_DURATION);
+        let floor = self.count_items_within(min_duration).min(share(unfinished));
         if floor == 0 {
             return BatchLimits { size: 1, time_slice: None };
         }
@@ -71,8 +76,10 @@ impl Sample {
         BatchLimits { size, time_slice: (size > 1).then_some(slice.max(MIN_SLICE)) }
     }
 
+    /// Rounds to the nearest number.
     fn count_items_within(self, duration: Duration) -> usize {
-        let count = duration.as_millis() * self.items as u128 / self.elapsed.as_millis().max(1);
+        let elapsed = self.elapsed.as_millis().max(1);
+        let count = (duration.as_millis() * self.items as u128 + elapsed / 2) / elapsed;
         usize::try_from(count).unwrap_or(usize::MAX)
     }
 }
@@ -86,7 +93,7 @@ mod tests {
         for (items, millis, unassigned, unfinished, expected) in [
             (0, 0, 100_000, 100_000, (1, None)),
             (1, 0, 100_000, 100_000, (4000, Some(6000))),
-            (1, 600, 100_000, 100_000, (1, None)),
+            (1, 1100, 100_000, 100_000, (1, None)),
             (1, u64::MAX, 100_000, 100_000, (1, None)),
             (500, 2500, 100_000, 100_000, (800, Some(6000))),
             (500, 2500, 1600, 4000, (200, Some(1500))),
@@ -97,6 +104,15 @@ mod tests {
             let sample = Sample { items, elapsed: Duration::from_millis(millis) };
             let BatchLimits { size, time_slice } = sample.choose_limits(unassigned, unfinished, 8);
             assert_eq!((size, time_slice.map(|slice| slice.as_millis())), expected, "{sample:?}");
+        }
+    }
+
+    #[test]
+    fn many_parallel_pods_get_batches_of_longer_items() {
+        let sample = Sample { items: 10, elapsed: Duration::from_millis(10_100) };
+        for (parallelism, unassigned, size) in [(8, 800, 1), (200, 800, 4), (200, 100, 4)] {
+            let limits = sample.choose_limits(unassigned, 800, parallelism);
+            assert_eq!(limits.size, size, "{parallelism} Pods, {unassigned} unassigned");
         }
     }
 }
