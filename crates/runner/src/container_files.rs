@@ -67,7 +67,29 @@ impl OomCounter {
 }
 
 fn read_oom_kills(file: &File) -> Option<u64> {
-    read_start(file).lines().find_map(|line| line.strip_prefix("oom_kill ")?.parse().ok())
+    read_counter(file, "oom_kill ")
+}
+
+fn read_counter(file: &File, prefix: &str) -> Option<u64> {
+    read_start(file).lines().find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+}
+
+/// Finds what host items leave in a tmpfs, which would count against the next item's memory limit.
+pub struct LeftoverMemory(File);
+
+impl LeftoverMemory {
+    /// Less than this is within the error of the kernel's counters.
+    const TOLERANCE_BYTES: u64 = 1 << 20;
+
+    /// Returns `None` unless the runner is on the host and a cgroup limits its memory.
+    pub fn open(files: &PassedFiles) -> Option<Self> {
+        File::open(files.0.get(HostProcess::MEMORY_STAT_FILE)?).ok().map(Self)
+    }
+
+    /// Returns whether the cgroup is charged for shared memory. Call it between items.
+    pub fn is_present(&self) -> bool {
+        read_counter(&self.0, "shmem ").is_some_and(|bytes| bytes > Self::TOLERANCE_BYTES)
+    }
 }
 
 /// The container's termination message file.

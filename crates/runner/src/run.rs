@@ -18,7 +18,7 @@ use piecework_runtime::{full_disk, linux::allocation::SharedOomCounter};
 use piecework_snapshot::relocation;
 
 use crate::{
-    container_files::{OomCounter, PassedFiles, TerminationMessage},
+    container_files::{LeftoverMemory, OomCounter, PassedFiles, TerminationMessage},
     control::{CONTROL_FILE, ControlReader},
     exit::{ExitCause, ItemExit, TIMEOUT_MESSAGE},
     journal::{Frame, JOURNAL_FILE, JournalWriter},
@@ -145,6 +145,7 @@ fn run_items(
     let oom_kills = OomCounter::open(files);
     // The shim does this for a single item.
     let mut shared_oom = (is_batch && oom_kills.is_none()).then(SharedOomCounter::open).flatten();
+    let leftover_memory = LeftoverMemory::open(files);
     let mut failures = 0;
     let mut summary = ItemExit::default();
     for position in 0..plan.items.len().max(1) {
@@ -191,7 +192,10 @@ fn run_items(
         failures += u32::from(!exit.has_succeeded() && !exit.cause.is_cancellation());
         // Clients see this in the Pod's status, and need not wait for every batch to fail.
         summary = if exit.cause == ExitCause::ProgramNotFound { exit } else { ItemExit::default() };
-        if plan.max_fails == Some(failures) || supervisor.is_slice_over() {
+        if plan.max_fails == Some(failures)
+            || supervisor.is_slice_over()
+            || leftover_memory.as_ref().is_some_and(LeftoverMemory::is_present)
+        {
             break;
         }
     }

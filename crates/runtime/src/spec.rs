@@ -169,6 +169,8 @@ impl HostProcess {
     pub const MESSAGE_FILE: &str = "message";
     /// The name of the descriptor with the cgroup's `oom_kill` counter, if there is a cgroup.
     pub const OOM_FILE: &str = "oom";
+    /// The name of the descriptor for the cgroup's `memory.stat`, if it has a memory limit.
+    pub const MEMORY_STAT_FILE: &str = "memory";
     /// Sent when the shim dies. Unlike SIGKILL, it lets the process end its descendants.
     pub const ORPHANED_SIGNAL: nix::sys::signal::Signal = nix::sys::signal::Signal::SIGPWR;
 }

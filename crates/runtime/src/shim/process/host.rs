@@ -91,9 +91,14 @@ impl<'a> HostProgram<'a> {
             let file = File::open(path).context(|| format!("open {}", path.display()))?;
             self.files.push((name, file));
         }
-        let counter =
-            self.layout.oom_file(&self.intent.cgroup).and_then(|path| File::open(path).ok());
-        self.files.extend(counter.map(|file| (HostProcess::OOM_FILE, file)));
+        let counter = self.layout.oom_file(&self.intent.cgroup);
+        let stat = (counter.as_ref().map(|path| path.with_file_name("memory.stat")))
+            .filter(|_| self.spec.resources.memory_limit_bytes.is_some());
+        for (name, path) in
+            [(HostProcess::OOM_FILE, counter), (HostProcess::MEMORY_STAT_FILE, stat)]
+        {
+            self.files.extend(path.and_then(|path| File::open(path).ok()).map(|file| (name, file)));
+        }
         let step = || "create the termination message file".into();
         let message = File::from(memfd_create("message", MemfdFlags::CLOEXEC).context(step)?);
         self.files.push((HostProcess::MESSAGE_FILE, message.try_clone().context(step)?));
