@@ -537,7 +537,6 @@ fn build_request(
             server_arguments: server.to_arguments(None),
             warning_file: None,
             detach: false,
-            has_live_output: output.line_buffer,
             original_uids: Default::default(),
             caller: Some(caller.clone()),
         },

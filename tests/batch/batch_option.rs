@@ -35,12 +35,12 @@ fn each_item_has_its_own_exit_code_output_and_rerun() {
 }
 
 #[host_test(Root)]
-fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
+fn host_items_share_pods_unless_batches_are_off() {
     let workspace = Workspace::new();
     let expected = String::from_iter((1..=12).map(|index| format!("{index}\n")));
     for (command, job, shares_pods) in [
         ("run --name a --host --array 1-12 -j1 -k -- echo {}", "a", true),
-        ("rerun a --line-buffer", "a-rerun-1", false),
+        ("rerun a --line-buffer", "a-rerun-1", true),
         ("rerun a --batch off", "a-rerun-2", false),
     ] {
         assert_eq!(sort_lines(&workspace.expect(0, command).0), sort_lines(&expected));
@@ -49,23 +49,6 @@ fn host_items_share_pods_by_default_and_each_rerun_chooses_anew() {
         let pods = page["items"].as_array().unwrap().iter().map(|item| item["pod"].as_str());
         assert_eq!(BTreeSet::from_iter(pods).len() < 12, shares_pods, "{command}");
     }
-}
-
-#[host_test(Root)]
-fn a_default_memory_limit_gives_each_host_item_a_pod() {
-    let workspace = Workspace::new();
-    let mut server = Server::start_in(&workspace.path("data"), &["--allow-host-processes"]);
-    let k = Kubectl::new(&newest_kubectl(), &server, "default");
-    for (resource, limit, batch) in [("cpu", "1", "auto"), ("memory", "1Gi", "")] {
-        k.apply(&format!(
-            "apiVersion: v1\nkind: LimitRange\nmetadata: {{name: {resource}}}\n\
-             spec: {{limits: [{{type: Container, max: {{{resource}: '{limit}'}}}}]}}"
-        ));
-        workspace.expect(0, &format!("submit --name {resource} --host --array 1-5 -j1 -- true"));
-        let format = r"jsonpath={.metadata.annotations.piecework\.dev/batch}";
-        assert_eq!(k.ok(&["get", "job", resource, "-o", format]), batch);
-    }
-    server.stop();
 }
 
 #[host_test(Root)]
@@ -129,7 +112,7 @@ fn logs_show_only_the_selected_item_while_it_runs() {
 
 #[host_test(Root)]
 fn max_fails_stops_a_sweep_and_a_rerun_runs_the_rest() {
-    for batch in ["", "--batch 10"] {
+    for batch in ["--batch off", "--batch 10"] {
         let workspace = Workspace::new();
         workspace.write("lines", "ant\nbee\ncat\ndog\n");
         workspace.write("task", r#"echo $1; [ $1 = dog ] || { echo "no $1 here" >&2; exit 3; }"#);

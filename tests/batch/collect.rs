@@ -16,7 +16,7 @@ fn read_all(workspace: &Workspace, pattern: &str) -> String {
 
 #[host_test(Root)]
 fn files_return_to_the_uploaded_directory_across_reruns() {
-    for batch in ["", "--batch 2"] {
+    for batch in ["--batch off", "--batch 2"] {
         let workspace = Workspace::new();
         fs::create_dir(workspace.path("work/sim")).unwrap();
         workspace.write("sim/task", "mkdir -p out; echo $1$FIXED > out/$1; [ $1$FIXED != 2 ]");

@@ -10,7 +10,7 @@ use super::run::Workspace;
 
 #[host_test(Root)]
 fn collects_one_result_for_each_item_across_reruns() {
-    for batch in ["", "--batch 2"] {
+    for batch in ["--batch off", "--batch 2"] {
         let workspace = Workspace::new();
         let read = |name: &str| fs::read_to_string(workspace.path("work/out").join(name)).ok();
         workspace.write("lines", "a\nb\nc,\"\n");

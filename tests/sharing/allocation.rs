@@ -225,7 +225,7 @@ fn retries_avoid_the_device_on_which_their_item_failed() {
     fs::copy(vendor_specs().join("nvidia.yaml"), specs.join("nvidia.yaml")).unwrap();
     let (_server, k) = start_server(&data, specs);
     wait_for_allocatable(&k, NVIDIA, "2");
-    for batch in ["", "--batch 2"] {
+    for batch in ["--batch off", "--batch 2"] {
         let options = format!("--image busybox --array 1-2 -j1 --gpus 1 --retries 1 {batch}");
         let mut run = Command::new(binary_path());
         run.args(["run", "--attach", "--data-dir"]).arg(&data).args(options.split_whitespace());

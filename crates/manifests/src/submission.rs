@@ -26,7 +26,7 @@ use piecework_jobs::{
     resume,
     submit::{
         created::{self, CreatedJob, delete},
-        default_batches, dependencies, gang,
+        dependencies, gang,
         inputs::{self, CreatedInput},
         notice, preflight,
         request::SubmitRequest,
@@ -171,7 +171,6 @@ impl<'a> Submission<'a> {
                 notice::check(client, &mut typed, request).await?;
                 preflight::check_history(client, &typed, request).await?;
                 dependencies::remove_expired(client, &mut typed).await;
-                default_batches::apply(client, &mut typed, request).await;
                 match upload.as_ref() {
                     Some(upload) => {
                         upload.send(client, &mut typed, request.caller.as_ref(), reporter).await?

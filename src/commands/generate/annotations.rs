@@ -81,11 +81,6 @@ const JOB: Section = Section {
              `--batch`.",
         ),
         (
-            batch::MAY_BATCH_ANNOTATION,
-            "If `true`, `run`, `submit` and `rerun` choose whether to use batches. Set by `--host` \
-             without `--batch`.",
-        ),
-        (
             extensions::AFTER_SUCCESS_ANNOTATION,
             "Comma-separated Jobs that must complete before this one starts. Flag: `--after`.",
         ),

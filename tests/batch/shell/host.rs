@@ -142,7 +142,7 @@ fn root_server_and_pod_security_refuse_host_processes() {
 fn limits_are_enforced_or_named_once() {
     Shell::new(Account::Root).check(
         r#"
-        for batch in '' '--batch 3'; do
+        for batch in '--batch off' '--batch 3'; do
             exits 1 piecework run --name a --host --array 1,300 -j1 --memory 100Mi $batch \
                 -- dd if=/dev/zero of=/dev/null bs={}M count=1
             piecework history a > attempts
@@ -164,7 +164,7 @@ fn memory_is_sampled_without_a_cgroup() {
     Shell::new(Account::Rootless).check(
         r#"
         hold='vec($x, ($ARGV[0] << 20), 8) = 1; sleep 60 if $ARGV[0] > 1'
-        for batch in '' '--batch 3'; do
+        for batch in '--batch off' '--batch 3'; do
             exits 1 piecework run --name a --host --each size=0,200,1 -j1 --memory 100Mi $batch \
                 -- perl -e "$hold"
             grep 'OOMKilled.*sampled' err
@@ -176,6 +176,58 @@ fn memory_is_sampled_without_a_cgroup() {
         exits 0 piecework run --name b --host --memory 100Mi --max-memory 200Mi -- perl -e '
             vec($x, 130 << 20, 8) = 1; fork; fork; sleep 3; 1 while wait > 0'
         piecework history b | grep -c OOMKilled | equals 1
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn files_in_memory_do_not_count_against_later_items() {
+    Shell::new(Account::Root).check(
+        r#"
+        mkdir shm
+        unshare --mount sh -ec 'mount -t tmpfs none shm
+            piecework run --host --array 1-5 -j1 --batch 5 --memory 100Mi -- \
+                dd if=/dev/zero of=shm/{} bs=1M count=40 status=none
+            ls shm' | xargs | equals '1 2 3 4 5'
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn max_fails_overshoots_by_at_most_the_running_items() {
+    Shell::new(Account::Root).check(
+        r#"
+        exits 1 piecework run --host --array 1-900 -j3 --max-fails 5 --shell -- \
+            '[ {} -le 3 ] || { touch failed.{}; exit 1; }'
+        ls failed.* | wc -l | grep -x '[5-7]'
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn options_keep_the_batches_of_host_items() {
+    Shell::new(Account::Root).check(
+        r#"
+        mkdir project
+        piecework run --host --array 1-40 -j1 --max-fails 1 --memory 256Mi --line-buffer \
+            --upload project -- sh -c 'test ! -e used && touch used && echo $PPID' > runners
+        wc -l < runners | equals 40
+        sort -u runners | wc -l | grep -x '1\?[0-9]'
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn line_buffer_prints_the_running_item_of_a_batch() {
+    Shell::new(Account::Root).check(
+        r#"
+        mkfifo finish
+        piecework run --host --array 1-3 -j1 --batch 3 --line-buffer --shell -- \
+            'echo began {}; [ {} != 2 ] || cat finish' > lines &
+        eventually grep "'began 2'" lines
+        echo seen > finish
+        wait $!
+        xargs < lines | equals 'began 1 began 2 seen began 3'
         "#,
     );
 }

@@ -129,7 +129,7 @@ impl Shell {
     #[track_caller]
     fn check_all_modes(&self, script: &str) {
         for place in ["--host", "--image busybox --here"] {
-            for batch in ["", "--batch 2"] {
+            for batch in ["--batch off", "--batch 2"] {
                 self.check(&format!("cd $(mktemp -d -p .); MODE='{place} {batch}'\n{script}"));
             }
         }

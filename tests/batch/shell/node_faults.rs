@@ -39,7 +39,7 @@ fn output_waits_for_disk_space_without_using_the_timeout() {
 fn killed_runner_does_not_fail_its_item() {
     Shell::new(Account::Root).check(
         r#"
-        for batch in '' '--batch 2'; do
+        for batch in '--batch off' '--batch 2'; do
             piecework run --name a --host --array 0-0 $batch -- \
                 sh -c 'if mkdir once; then kill -KILL $PPID; fi'
             piecework history a -o json | grep RunnerFailed

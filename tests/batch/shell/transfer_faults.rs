@@ -109,7 +109,7 @@ fn full_working_directory_truncates_no_input_or_result() {
             rm disk/filler
             wait $!
 
-            for batch in '' '--batch 2'; do
+            for batch in '--batch off' '--batch 2'; do
                 exits 1 run --array 0-0 $batch --collect copy -- \
                     sh -c 'cat input input > copy; true'
                 grep 'may be cut short' err

@@ -19,7 +19,7 @@ fn every_item_starts_with_the_unchanged_upload() {
                 echo x > data/changed; rm data/removed; ln -sf / link
                 mkdir -p __pycache__/a; touch __pycache__/a/b; chmod 500 __pycache__/a
                 pwd -P > out/$1' > source/item
-            for mode in {--host,'--image busybox'}\ {,'--batch 2'}; do
+            for mode in {--host,'--image busybox'}\ --batch\ {off,2}; do
                 exits 0 env -C source timeout 60 piecework run $mode --upload . --collect 'out/*' \
                     --array 0-1 -j1 -- sh -e item {}
                 [ $(grep -c '"data/changed" was not collected' err) = 1 ]
@@ -40,7 +40,7 @@ fn items_share_a_cache_and_use_linked_data_in_place() {
             r#"
             mkdir set source; echo 1 > set/a; ln -s ../set source/data
             item='echo >> "$PIECEWORK_CACHE/runs"; cat data/a; wc -l < "$PIECEWORK_CACHE/runs"'
-            for mode in {--host,"--image busybox --mount $PWD/set:$PWD/set"}\ {,'--batch 2'}; do
+            for mode in {--host,"--image busybox --mount $PWD/set:$PWD/set"}\ --batch\ {off,2}; do
                 exits 0 piecework run $mode --upload source --array 0-1 -j1 -- sh -ec "$item"
                 xargs < out | equals '1 1 1 2'
                 grep 'used in place.*data -> /' err
@@ -85,7 +85,7 @@ fn item_fails_unless_all_its_files_are_stored() {
             grep $1 attempts
             grep '"files"' attempts
         }
-        for batch in '--batch 2' ''; do
+        for batch in '--batch 2' '--batch off'; do
             fails_as FilesMissing true
             grep -F "'r/*'" err
             fails_as FilesNotStored 'mkfifo r/pipe; ln -s /etc/shadow r/link'
@@ -184,7 +184,7 @@ fn files_of_a_killed_container_are_stored() {
     Shell::with_busybox(Account::Root).check(
         r#"
         mkdir -p source/r; echo old > source/r/old
-        for mode in {--host,'--image busybox'}\ {,'--batch 2'}; do
+        for mode in {--host,'--image busybox'}\ --batch\ {off,2}; do
             exits 1 timeout 60 piecework run --name a $mode --upload source --collect r \
                 --array 0-0 --memory 64Mi -- sh -c \
                 'echo text > r/new; dd if=/dev/zero of=/dev/null bs=200M count=1'

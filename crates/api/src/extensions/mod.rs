@@ -100,7 +100,6 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     items::INPUTS_ANNOTATION,
     items::PARAMETERS_ANNOTATION,
     items::batch::BATCH_ANNOTATION,
-    items::batch::MAY_BATCH_ANNOTATION,
     items::batch::ITEM_TIMEOUT_ANNOTATION,
     items::steering::CANCELLED_ITEMS_ANNOTATION,
     items::RERUN_OF_ANNOTATION,

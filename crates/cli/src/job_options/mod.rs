@@ -101,7 +101,7 @@ pub struct ExecutionOptions {
     #[arg(alias = "jobs")]
     pub parallelism: Option<u32>,
     /// Run up to N items one after the other in each container, which they share; auto chooses N
-    /// from their durations [default: usually auto with --host, otherwise off].
+    /// from their durations [default: auto with --host, otherwise off].
     #[arg(long, value_name = "N|auto|off")]
     pub batch: Option<Batching>,
     /// CPUs for each item, such as 2 or 0.5 [default: `submit` counts 1, but sets no limit].

@@ -13,7 +13,6 @@ use piecework_jobs::{
         spec::CommandSpec,
     },
     caller::Caller,
-    submit::default_batches,
     sweep::ItemList,
 };
 use serde_json::json;
@@ -198,21 +197,22 @@ fn a_rebuilt_job_equals_one_that_was_given_all_options() {
 }
 
 #[test]
-fn host_items_get_batches_unless_an_option_needs_a_pod_for_each() {
+fn host_items_get_batches_unless_their_memory_can_grow() {
     for (options, expected) in [
         ("--host --array 1-99", true),
         ("--host --array 1-200000", true),
         ("--host --array 1-99 --retries 2 --timeout 1m --cpus 1", true),
-        ("--host --array 1-99 -j50", false),
+        ("--host --array 1-99 -j50", true),
         ("--host --array 1-99 --batch off", false),
-        ("--host --array 1-99 --max-fails 1", false),
+        ("--host --array 1-99 --max-fails 1 --memory 1Gi", true),
         ("--host --array 1-99 --memory 1Gi --max-memory 2Gi", false),
-        ("--host --array 1-99 --upload .", false),
-        ("--host --batch off", false),
+        ("--host --array 1-99 --upload .", true),
+        ("--host --array 1", false),
+        ("--host --gang 2", false),
         ("--image i --array 1-99", false),
     ] {
         let job = build_job(&format!("{options} -- a"));
-        assert_eq!(default_batches::is_eligible(&job), expected, "{options}");
+        assert_eq!(piecework_jobs::fields::uses_batches(&job), expected, "{options}");
     }
 }
 

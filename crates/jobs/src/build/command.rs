@@ -15,7 +15,7 @@ use piecework_api::{
     items::{
         COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
         Parameters, Placeholder,
-        batch::{BATCH_ANNOTATION, MAY_BATCH_ANNOTATION},
+        batch::{BATCH_ANNOTATION, BatchSize},
         raw_bytes,
     },
     names,
@@ -104,8 +104,9 @@ pub fn build(
         spec.completion_mode = Some("Indexed".into());
         spec.backoff_limit_per_index = Some(0);
         execution::set_items(&mut job, &items)?;
-        if options.host {
-            set_annotation(&mut job, MAY_BATCH_ANNOTATION, "true");
+        if options.host && items.len() > 1 {
+            // Host items have no container to share (ADR 0072).
+            set_annotation(&mut job, BATCH_ANNOTATION, BatchSize::Auto.to_string());
         }
     }
     if let Some(size) = options.gang {

@@ -12,10 +12,7 @@ use piecework_api::{
         OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
         TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     },
-    items::{
-        INDEXES_ANNOTATION, ItemIndexes,
-        batch::{BATCH_ANNOTATION, MAY_BATCH_ANNOTATION},
-    },
+    items::{INDEXES_ANNOTATION, ItemIndexes, batch::BATCH_ANNOTATION},
     quantity::Quantity,
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
@@ -117,15 +114,13 @@ pub fn set_timeout(job: &mut Job, timeout: Duration) -> Result<(), Failure> {
 
 fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     let Some(batching) = options.batch else {
-        // A rerun chooses the default again. Memory grows for a whole Pod, so each item needs one.
-        if find_annotation(job, MAY_BATCH_ANNOTATION) == Some("true")
-            || options.max_memory.is_some()
-        {
+        // Memory grows for a whole Pod, so each item needs one.
+        if options.max_memory.is_some() {
             remove_annotations(job, &[BATCH_ANNOTATION]);
         }
         return Ok(());
     };
-    remove_annotations(job, &[BATCH_ANNOTATION, MAY_BATCH_ANNOTATION]);
+    remove_annotations(job, &[BATCH_ANNOTATION]);
     let Batching::On(size) = batching else { return Ok(()) };
     if job_spec(job).completion_mode.as_deref() != Some("Indexed") {
         return Err(Failure::usage(

@@ -41,7 +41,9 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 12] = [
+const STALE_ANNOTATIONS: [&str; 13] = [
+    // Records from before ADR 0072 have this.
+    "piecework.dev/may-batch",
     ITEM_TIMEOUT_ANNOTATION,
     steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,

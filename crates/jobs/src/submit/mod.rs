@@ -1,7 +1,6 @@
 //! The steps around the creation of a Job: checks, inputs, TTLs, webhooks and removal.
 
 pub mod created;
-pub mod default_batches;
 pub mod default_parallelism;
 pub mod dependencies;
 pub mod gang;

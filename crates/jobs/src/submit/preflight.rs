@@ -3,18 +3,22 @@
 
 use std::{fs, path::Path};
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{LimitRange, Node},
+};
 use kube::ResourceExt;
 use piecework_api::{items::has_item_records, transfer::find_bucket};
 use piecework_api::{
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
 };
-use piecework_client::untyped::{ApiClient, Failure, watcher::list};
-
-use super::{
-    default_batches::has_default_limit, host_nodes, namespace_policy::NamespacePolicy, shell_probe,
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, watcher::list},
 };
+
+use super::{host_nodes, namespace_policy::NamespacePolicy, shell_probe};
 use crate::{
     access::{main_container, pod_spec},
     batch::{decode, list_typed},
@@ -27,6 +31,15 @@ use crate::{
 
 pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use --image, or start \
     the server with --allow-host-processes";
+
+/// Returns whether a LimitRange has the effect of `--cpus` on the Job's Pods.
+async fn has_default_cpu_limit(client: &ApiClient, job: &Job) -> bool {
+    let namespace = job.namespace().unwrap_or_default();
+    let path = format!("/api/v1/namespaces/{}/limitranges", escape(&namespace));
+    let ranges = list_typed::<LimitRange>(client, &path).await.unwrap_or_default();
+    let limits = ranges.iter().flat_map(|range| &range.spec).flat_map(|spec| &spec.limits);
+    limits.flat_map(|limit| &limit.default).any(|default| default.contains_key("cpu"))
+}
 
 /// Checks `job` against the server, and returns any warning. `caller` is set if the Job is to run
 /// on this machine's node whatever its template says. `is_generated` is set if it comes directly
@@ -70,7 +83,7 @@ pub async fn check(
     policy.apply(job, client.reporter())?;
     // Pods whose request is above the namespace's default limit would be refused.
     if CommandSpec::from_job(job).is_ok_and(|options| options.takes_default_cpu())
-        && has_default_limit(client, job, "cpu").await
+        && has_default_cpu_limit(client, job).await
     {
         default_cpu::remove(job);
     }

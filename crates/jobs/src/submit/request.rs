@@ -23,8 +23,6 @@ pub struct SubmitRequest {
     pub warning_file: Option<PathBuf>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
-    /// Set if lines are printed as they are written, as with `--line-buffer`.
-    pub has_live_output: bool,
     /// Unset in the dashboard and for another user's Job, which this environment must not reach.
     pub caller: Option<Caller>,
     /// Receives the UID of each created Job, or of its original if it is a rerun.

@@ -19,8 +19,6 @@ pub use progress::Progress;
 
 /// On an Indexed Job: its [`BatchSize`].
 pub const BATCH_ANNOTATION: &str = "piecework.dev/batch";
-/// On a host command's Job: if `true`, each submission and rerun chooses [`BATCH_ANNOTATION`].
-pub const MAY_BATCH_ANNOTATION: &str = "piecework.dev/may-batch";
 /// On a Pod: the indexes of its items, such as `0-99`.
 pub const BATCH_INDEXES_ANNOTATION: &str = "piecework.dev/batch-indexes";
 /// On a Pod: the input lines of its items, each followed by a newline.

@@ -113,11 +113,12 @@ pub(super) async fn admit(
 /// Returns whether a member's Pod can have further attempts. Only such a Pod waits for room. The
 /// last result of any other just moves from its node to the history, and frees its capacity.
 fn may_add_results(pod: &Value) -> bool {
-    let is_batch = pod["metadata"]["annotations"][BATCH_INDEXES_ANNOTATION].is_string();
+    let indexes = pod["metadata"]["annotations"][BATCH_INDEXES_ANNOTATION].as_str();
+    let has_several_items = indexes.is_some_and(|indexes| indexes.parse::<u32>().is_err());
     read_annotation(pod).is_some()
         && holds_capacity(pod)
         && !meta::is_deleting(pod)
-        && (is_batch || pod["spec"]["restartPolicy"] != "Never")
+        && (has_several_items || pod["spec"]["restartPolicy"] != "Never")
 }
 
 /// Adds `entries` to the Job's record, which must belong to the request's namespace.
