@@ -16,7 +16,7 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
-use rusqlite::{Transaction, TransactionBehavior, types::FromSql};
+use rusqlite::{Transaction, TransactionBehavior, config::DbConfig, types::FromSql};
 use serde_json::Value;
 
 use crate::{
@@ -93,7 +93,7 @@ impl Connection {
     pub(crate) fn open(root: Option<&Path>) -> Result<Self> {
         let Some(root) = root else {
             let sqlite = rusqlite::Connection::open_in_memory()?;
-            sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+            cache_statements(&sqlite)?;
             create_schema(&sqlite, "'memory'")?;
             return Ok(Self::from_sqlite(sqlite));
         };
@@ -129,7 +129,7 @@ impl Connection {
             // Reads an existing WAL without shared memory, and only if nobody else has it open.
             sqlite.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
         }
-        sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+        cache_statements(&sqlite)?;
         match sqlite.query_row("PRAGMA user_version", [], |row| row.get(0))? {
             SCHEMA_VERSION => {}
             1 => {
@@ -406,6 +406,13 @@ impl Connection {
         self.last_seq.set(Some(last + 1));
         Ok(last + 1)
     }
+}
+
+fn cache_statements(sqlite: &rusqlite::Connection) -> Result<()> {
+    sqlite.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
+    // Otherwise SQLite compiles some statements again whenever their parameters change.
+    sqlite.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+    Ok(())
 }
 
 fn create_schema(sqlite: &rusqlite::Connection, id_expression: &str) -> rusqlite::Result<()> {
