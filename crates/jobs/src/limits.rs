@@ -40,6 +40,8 @@ pub const RECORD_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Items in one request for rows.
 pub const ITEM_PAGE_ROWS: usize = 500;
+/// Such requests that a reader of many items makes in advance.
+pub const ITEM_PAGES_AHEAD: usize = 3;
 
 /// Maximum concurrent log streams of `logs -f` or `run`.
 pub const MAX_LOG_STREAMS: usize = 64;

@@ -14,7 +14,7 @@ use super::{Execution, Sweep};
 use crate::{
     access::{find_annotation, job_spec},
     history::HistoryClient,
-    limits::ITEM_PAGE_ROWS,
+    limits::{ITEM_PAGE_ROWS, ITEM_PAGES_AHEAD},
 };
 
 /// All items of a sweep at one time. A Job that is not Indexed has only the item 0.
@@ -180,8 +180,8 @@ pub struct ShareRows {
     /// By the execution's index.
     page: BTreeMap<u32, ItemRow>,
     page_rows: usize,
-    /// The request for the page after `page`.
-    next_page: JoinSet<Result<Vec<ItemRow>, Failure>>,
+    /// The requests for the pages after `page`, one in each set.
+    next_pages: VecDeque<JoinSet<Result<Vec<ItemRow>, Failure>>>,
 }
 
 impl ShareRows {
@@ -192,7 +192,7 @@ impl ShareRows {
             share,
             page: BTreeMap::new(),
             page_rows: ITEM_PAGE_ROWS,
-            next_page: JoinSet::new(),
+            next_pages: VecDeque::new(),
         }
     }
 
@@ -211,9 +211,12 @@ impl ShareRows {
             }
             let Position(first) = self.share.indexes.position(index).ok_or_else(missing)?;
             let has_item = |rows: &[ItemRow]| rows.iter().any(|row| row.index == own_index);
-            let rows = match self.next_page.join_next().await {
+            let rows = match self.next_pages.pop_front().unwrap_or_default().join_next().await {
                 Some(Ok(Ok(rows))) if has_item(&rows) => rows,
-                _ => self.request_page(history, first).await?,
+                _ => {
+                    self.next_pages.clear();
+                    self.request_page(history, first).await?
+                }
             };
             // A full page has only the lowest indexes, which may not be the next if items moved.
             self.page_rows = match has_item(&rows) {
@@ -221,12 +224,21 @@ impl ShareRows {
                 false if self.page_rows == 1 => return Err(missing()),
                 false => rows.len().clamp(1, self.page_rows / 2),
             };
-            let next = first.saturating_add_unsigned(rows.len() as u32);
-            if has_item(&rows) && self.share.indexes.nth(Position(next)).is_some() {
-                let request = self.request_page(history, next);
-                self.next_page.spawn(request);
+            if rows.len() == ITEM_PAGE_ROWS {
+                self.read_ahead(history, first);
             }
             self.page = rows.into_iter().map(|row| (row.index, row)).collect();
+        }
+    }
+
+    /// Requests the pages that follow a full one at the position `first`.
+    fn read_ahead(&mut self, history: &HistoryClient, first: i32) {
+        for number in self.next_pages.len() + 1..=ITEM_PAGES_AHEAD {
+            let start = first.saturating_add((number * ITEM_PAGE_ROWS) as i32);
+            if self.share.indexes.nth(Position(start)).is_some() {
+                let request = JoinSet::from_iter([self.request_page(history, start)]);
+                self.next_pages.push_back(request);
+            }
         }
     }
 
