@@ -3,7 +3,7 @@
 //! The runner has the item's permissions, so no link can lead it to anything more.
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     fs::{self, DirBuilder, File},
     io,
     os::unix::fs::{DirBuilderExt, MetadataExt, symlink},
@@ -41,7 +41,7 @@ pub struct WorkDirectory<'a> {
     /// The number of the current item's request to store its files.
     request: u32,
     /// The entries as the current item found them, by absolute path.
-    pristine: BTreeMap<PathBuf, Stamp>,
+    pristine: HashMap<PathBuf, Stamp>,
 }
 
 impl<'a> WorkDirectory<'a> {
@@ -71,7 +71,7 @@ impl<'a> WorkDirectory<'a> {
             patterns: Patterns::new(&plan.patterns).map_err(io::Error::other)?,
             outbox: (!plan.patterns.is_empty()).then(|| Outbox::open(files)).transpose()?,
             request: plan.restart,
-            pristine: BTreeMap::new(),
+            pristine: HashMap::new(),
         })
     }
 
