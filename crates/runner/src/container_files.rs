@@ -37,9 +37,14 @@ impl PassedFiles {
         self.0.is_empty()
     }
 
+    /// Returns the path of a file that only a host process can have.
+    pub fn find(&self, name: &str) -> Option<PathBuf> {
+        self.0.get(name).cloned()
+    }
+
     /// Returns the path of a file that is either passed or mounted.
     pub fn locate(&self, name: &str) -> PathBuf {
-        self.0.get(name).cloned().unwrap_or_else(|| Path::new(DIRECTORY).join(name))
+        self.find(name).unwrap_or_else(|| Path::new(DIRECTORY).join(name))
     }
 }
 

@@ -14,7 +14,7 @@ use nix::sys::{
     signal::SigSet,
     stat::{Mode, umask},
 };
-use piecework_runtime::{full_disk, linux::allocation::SharedOomCounter};
+use piecework_runtime::{HostProcess, full_disk, linux::allocation::SharedOomCounter};
 use piecework_snapshot::relocation;
 
 use crate::{
@@ -79,7 +79,8 @@ fn run_plan(
         plan.files.as_ref().map(|planned| WorkDirectory::open(planned, &plan.relocation, files));
     let control = plan.has_control.then(|| ControlReader::open(&files.locate(CONTROL_FILE)));
     let control = control.transpose()?.unwrap_or_default();
-    let mut supervisor = Supervisor::new(plan, command, directory.transpose()?, control)?;
+    let members = files.find(HostProcess::PROCESSES_FILE);
+    let mut supervisor = Supervisor::new(plan, command, directory.transpose()?, control, members)?;
     let journal = plan.has_journal.then(|| JournalWriter::open(&files.locate(JOURNAL_FILE)));
     let mut journal = journal.transpose()?;
     let mut exit = run_items(&mut supervisor, plan, files, message, &mut journal)?;

@@ -6,6 +6,7 @@ use std::{
     ffi::OsString,
     io::{self, Write},
     os::fd::{AsFd, AsRawFd},
+    path::PathBuf,
     time::Duration,
 };
 
@@ -61,6 +62,8 @@ pub struct Supervisor<'a> {
     control: ControlReader,
     caller_files: Option<CallerFiles<'a>>,
     work_directory: Option<WorkDirectory<'a>>,
+    /// The `cgroup.procs` file of a host process that has a cgroup.
+    cgroup_members: Option<PathBuf>,
     /// Whether an item has run since the working directory was reset.
     is_directory_used: bool,
     /// The end of the plan's time slice, until the release has been recorded.
@@ -110,6 +113,7 @@ impl<'a> Supervisor<'a> {
         command: &[OsString],
         mut work_directory: Option<WorkDirectory<'a>>,
         control: ControlReader,
+        cgroup_members: Option<PathBuf>,
     ) -> io::Result<Self> {
         // The first copy of an upload is a cost of the Pod. As part of an item's duration, it would
         // make batches smaller.
@@ -123,6 +127,7 @@ impl<'a> Supervisor<'a> {
             control,
             caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
             work_directory,
+            cgroup_members,
             is_directory_used: false,
             release_at: plan.time_slice.and_then(compute_deadline),
             signals,
@@ -213,7 +218,8 @@ impl<'a> Supervisor<'a> {
                 }
             };
         let timed_since = Some(read_monotonic_clock());
-        let mut tree = ProcessTree { leader, index, timed_since, ..ProcessTree::default() };
+        let memory = MemorySampler::for_descendants(self.cgroup_members.clone());
+        let mut tree = ProcessTree { leader, index, timed_since, memory, ..ProcessTree::default() };
         if self.is_paused {
             self.send_signal(&tree, SIGSTOP);
         }

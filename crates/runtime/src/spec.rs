@@ -171,6 +171,8 @@ impl HostProcess {
     pub const OOM_FILE: &str = "oom";
     /// The name of the descriptor for the cgroup's `memory.stat`, if it has a memory limit.
     pub const MEMORY_STAT_FILE: &str = "memory";
+    /// The name of the descriptor for the cgroup's `cgroup.procs`, if there is a cgroup.
+    pub const PROCESSES_FILE: &str = "processes";
     /// Sent when the shim dies. Unlike SIGKILL, it lets the process end its descendants.
     pub const ORPHANED_SIGNAL: nix::sys::signal::Signal = nix::sys::signal::Signal::SIGPWR;
 }

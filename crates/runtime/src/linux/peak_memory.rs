@@ -4,12 +4,15 @@
 //! that of wait4(2) covers a single process. Periodic samples correct both. Without a memory cgroup,
 //! the samples also decide whether a container exceeds its limit.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use super::{
     cgroup::{CgroupLayout, usage},
     process::read_proc_file,
-    process_tree::{ProcessStat, list_own_descendants},
+    process_tree::{ProcessStat, list_cgroup_peers, list_own_descendants},
 };
 use crate::clock;
 
@@ -26,6 +29,8 @@ const CONFIRMATION_PERIOD: Duration = Duration::from_millis(50);
 /// Samples a cgroup or, by default, the descendants of this process. Sizes are in bytes.
 pub struct MemorySampler {
     cgroup: Option<(&'static CgroupLayout, String)>,
+    /// A `cgroup.procs` file that lists the descendants.
+    members: Option<PathBuf>,
     started_at: Instant,
     due_at: Instant,
     max_needed: Option<u64>,
@@ -41,6 +46,7 @@ impl Default for MemorySampler {
         let due_at = started_at + MIN_PERIOD;
         Self {
             cgroup: None,
+            members: None,
             started_at,
             due_at,
             max_needed: None,
@@ -52,6 +58,12 @@ impl Default for MemorySampler {
 }
 
 impl MemorySampler {
+    /// Samples the descendants of this process, which are in the `cgroup.procs` file `members` if
+    /// there is one.
+    pub fn for_descendants(members: Option<PathBuf>) -> Self {
+        Self { members, ..Self::default() }
+    }
+
     /// Samples the cgroup at `path` if it has memory accounting. Otherwise checks `limit`.
     pub(crate) fn for_cgroup(
         layout: &'static CgroupLayout,
@@ -72,7 +84,11 @@ impl MemorySampler {
         if now >= self.due_at {
             let max_period = match self.sample_cgroup() {
                 Some(()) => MAX_PERIOD,
-                None => self.record(measure_processes(&list_own_descendants())),
+                None => {
+                    let members = self.members.as_deref();
+                    let processes = members.map_or_else(list_own_descendants, list_cgroup_peers);
+                    self.record(measure_processes(&processes))
+                }
             };
             let period = ((now - self.started_at) / 4).max(MIN_PERIOD).min(max_period);
             self.due_at = clock::instant() + period;

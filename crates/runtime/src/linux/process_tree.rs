@@ -1,6 +1,6 @@
 //! Finds and kills the descendants of a process without the help of a cgroup or a PID namespace.
 
-use std::{collections::BTreeMap, fs};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use nix::{
     sys::{
@@ -94,6 +94,15 @@ impl ProcessTable {
 /// Lists the descendants of this process, which include orphans if it is a subreaper.
 pub fn list_own_descendants() -> Vec<ProcessStat> {
     ProcessTable::read().list_descendants(Pid::this().as_raw())
+}
+
+/// Lists the other processes in a `cgroup.procs` file. Unlike [`list_own_descendants`], this takes
+/// no longer on a host with many processes.
+pub(super) fn list_cgroup_peers(path: &Path) -> Vec<ProcessStat> {
+    let members = fs::read_to_string(path).unwrap_or_default();
+    let pids = members.lines().filter_map(|line| line.parse().ok());
+    let peers = pids.filter(|pid| *pid != Pid::this().as_raw());
+    peers.filter_map(|pid| read_stat(pid).ok().map(ProcessStat::from)).collect()
 }
 
 /// Kills and reaps all descendants of this subreaper, and returns whether none remains. One that

@@ -92,11 +92,13 @@ impl<'a> HostProgram<'a> {
             self.files.push((name, file));
         }
         let counter = self.layout.oom_file(&self.intent.cgroup);
-        let stat = (counter.as_ref().map(|path| path.with_file_name("memory.stat")))
-            .filter(|_| self.spec.resources.memory_limit_bytes.is_some());
-        for (name, path) in
-            [(HostProcess::OOM_FILE, counter), (HostProcess::MEMORY_STAT_FILE, stat)]
-        {
+        let find_sibling = |name| counter.as_ref().map(|path| path.with_file_name(name));
+        let has_limit = self.spec.resources.memory_limit_bytes.is_some();
+        for (name, path) in [
+            (HostProcess::MEMORY_STAT_FILE, find_sibling("memory.stat").filter(|_| has_limit)),
+            (HostProcess::PROCESSES_FILE, find_sibling("cgroup.procs")),
+            (HostProcess::OOM_FILE, counter),
+        ] {
             self.files.extend(path.and_then(|path| File::open(path).ok()).map(|file| (name, file)));
         }
         let step = || "create the termination message file".into();
