@@ -17,6 +17,10 @@ use crate::history::output::Output;
 
 /// Longer output is compressed as a stream.
 const MAX_BUFFERED_BYTES: u64 = 256 << 10;
+/// The start of a stream that decides whether it is worth compressing.
+const SAMPLE_BYTES: u64 = 64 << 10;
+/// Leaves bytes that do not repeat as they are, which is several times faster.
+const INCOMPRESSIBLE_LEVEL: i32 = -1;
 
 /// Converts a time of the journal.
 pub(super) fn to_timestamp(nanoseconds: u64) -> Timestamp {
@@ -53,11 +57,16 @@ impl ItemOutput {
     ///
     /// Fails if its frames have become unreadable.
     pub fn open(self) -> io::Result<Output> {
+        let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
         // For small output, zstd allocates much less in a single call.
-        if let Some(bytes) = self.compress_inline(&mut Compressor::new(COMPRESSION_LEVEL)?) {
+        if let Some(bytes) = self.compress_inline(&mut compressor) {
             return Ok(Output::Inline(bytes));
         }
-        let mut encoder = Encoder::new(self.into_records(), COMPRESSION_LEVEL)?;
+        let mut sample = Vec::new();
+        self.clone().into_records().take(SAMPLE_BYTES).read_to_end(&mut sample)?;
+        let shrinks = compressor.compress(&sample)?.len() < sample.len() / 20 * 19;
+        let level = if shrinks { COMPRESSION_LEVEL } else { INCOMPRESSIBLE_LEVEL };
+        let mut encoder = Encoder::new(self.into_records(), level)?;
         encoder.include_checksum(true)?;
         Output::from_reader(encoder)
     }

@@ -158,7 +158,7 @@ fn to_transient(error: kube::Error) -> RequestError {
 async fn build_streaming_body(reader: Box<dyn Read + Send>) -> kube::Result<Body> {
     let chunks = futures::stream::try_unfold(reader, |mut reader| async move {
         let read = move || -> io::Result<_> {
-            let mut chunk = Vec::new();
+            let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
             (&mut reader).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
             Ok((!chunk.is_empty()).then(|| (Frame::data(Bytes::from(chunk)), reader)))
         };
