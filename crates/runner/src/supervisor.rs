@@ -186,11 +186,12 @@ impl<'a> Supervisor<'a> {
         mut pipes: Option<ItemPipes<'_>>,
     ) -> io::Result<ItemExit> {
         let index = item.map(|item| item.index);
-        if self.is_cancelled(index) {
-            return Ok(ItemExit { cause: ExitCause::Skipped, ..ItemExit::default() });
-        }
+        // A skipped item needs this too, because the agent finds stored files by position.
         if std::mem::replace(&mut self.is_directory_used, true) {
             self.work_directory.iter_mut().try_for_each(WorkDirectory::reset)?;
+        }
+        if self.is_cancelled(index) {
+            return Ok(ItemExit { cause: ExitCause::Skipped, ..ItemExit::default() });
         }
         if let Some(message) =
             self.work_directory.as_ref().and_then(WorkDirectory::find_broken_link)

@@ -97,6 +97,26 @@ fn item_fails_unless_all_its_files_are_stored() {
 }
 
 #[host_test(Root)]
+fn a_stopped_item_keeps_its_files_after_a_cancelled_one() {
+    let shell = Shell::new(Account::Root);
+    let _server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+    shell.check(
+        r#"
+        mkdir source; mkfifo finish
+        piecework submit --name a --host --array 0-2 -j1 --batch 3 --upload source --collect log \
+            -- sh -c "touch log $PWD/began.\$0; cat $PWD/finish" {}
+        eventually test -e began.0
+        piecework cancel a --index 1
+        eventually 'grep -F [1] ../data/node/volumes/*/batch.d/control'
+        echo > finish
+        eventually test -e began.2
+        piecework suspend a
+        eventually 'piecework history a -o json | jq -e ".. | select(.index? == 2) | .files"'
+        "#,
+    );
+}
+
+#[host_test(Root)]
 fn transfer_resumes_after_the_server_is_killed() {
     let shell = Shell::new(Account::Root);
     let start = || shell.start_server(Account::Root, &["--allow-host-processes"]);
