@@ -80,7 +80,11 @@ fn read_counter(file: &File, prefix: &str) -> Option<u64> {
 }
 
 /// Finds what host items leave in a tmpfs, which would count against the next item's memory limit.
-pub struct LeftoverMemory(File);
+pub struct LeftoverMemory {
+    file: File,
+    /// In bytes. It includes the copy of an upload, if that is in a tmpfs.
+    initial: u64,
+}
 
 impl LeftoverMemory {
     /// Less than this is within the error of the kernel's counters.
@@ -88,12 +92,13 @@ impl LeftoverMemory {
 
     /// Returns `None` unless the runner is on the host and a cgroup limits its memory.
     pub fn open(files: &PassedFiles) -> Option<Self> {
-        File::open(files.0.get(HostProcess::MEMORY_STAT_FILE)?).ok().map(Self)
+        let file = File::open(files.0.get(HostProcess::MEMORY_STAT_FILE)?).ok()?;
+        Some(Self { initial: read_counter(&file, "shmem ")?, file })
     }
 
-    /// Returns whether the cgroup is charged for shared memory. Call it between items.
+    /// Returns whether the cgroup has gained shared memory. Call it between items.
     pub fn is_present(&self) -> bool {
-        read_counter(&self.0, "shmem ").is_some_and(|bytes| bytes > Self::TOLERANCE_BYTES)
+        read_counter(&self.file, "shmem ") > Some(self.initial + Self::TOLERANCE_BYTES)
     }
 }
 
