@@ -217,6 +217,19 @@ fn host_items_get_batches_unless_their_memory_can_grow() {
 }
 
 #[test]
+fn rerun_of_one_host_item_has_no_batch_and_the_next_has_again() {
+    let first = build_job("--host --array 0-9 -- a");
+    let mut single = first.clone();
+    rerun::narrow(&mut single, &[3].into_iter().collect()).unwrap();
+    assert_eq!(find_annotation(&single, "piecework.dev/batch"), None);
+    let template =
+        Template { newest: &single, first: &first, items: &ItemList::from_job(&first, 0) };
+    let changes = CommandLine::parse_from(["rerun"]).options.into();
+    let (_, next) = template.copy(&changes, [0; 5]).unwrap();
+    assert_eq!(find_annotation(&next, "piecework.dev/batch"), Some("auto"));
+}
+
+#[test]
 fn rerun_keeps_batches_unless_an_option_changes_them() {
     let mut job = build_job("--image i --array 0-9 --memory 1Gi --batch auto -- a");
     job.metadata.uid = Some("11111111-1111-1111-1111-111111111111".into());

@@ -14,9 +14,7 @@ use piecework_api::{
     extensions, host_process,
     items::{
         COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
-        Parameters, Placeholder,
-        batch::{BATCH_ANNOTATION, BatchSize},
-        raw_bytes,
+        Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
     },
     names,
     sweep::DIRECTORY_ANNOTATION,
@@ -104,10 +102,6 @@ pub fn build(
         spec.completion_mode = Some("Indexed".into());
         spec.backoff_limit_per_index = Some(0);
         execution::set_items(&mut job, &items)?;
-        if options.host && items.len() > 1 {
-            // Host items have no container to share (ADR 0072).
-            set_annotation(&mut job, BATCH_ANNOTATION, BatchSize::Auto.to_string());
-        }
     }
     if let Some(size) = options.gang {
         gang::apply(&mut job, size)?;
@@ -119,6 +113,7 @@ pub fn build(
         ..options.execution.clone()
     };
     execution::apply(&mut job, &execution)?;
+    execution::apply_default_batches(&mut job, options);
     default_cpu::apply(&mut job, options);
     if options.interactive || options.tty {
         if !is_single_command(&job) || options.sources.iter().any(Source::reads_stdin) {

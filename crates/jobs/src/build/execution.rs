@@ -12,7 +12,10 @@ use piecework_api::{
         OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
         TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
     },
-    items::{INDEXES_ANNOTATION, ItemIndexes, batch::BATCH_ANNOTATION},
+    items::{
+        INDEXES_ANNOTATION, ItemIndexes,
+        batch::{BATCH_ANNOTATION, BatchSize},
+    },
     quantity::Quantity,
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
@@ -20,7 +23,7 @@ use piecework_client::untyped::Failure;
 
 use super::{
     script,
-    spec::{Batching, ExecutionSpec},
+    spec::{Batching, CommandSpec, ExecutionSpec},
     threads,
 };
 use crate::{
@@ -132,6 +135,16 @@ fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure>
     }
     set_annotation(job, BATCH_ANNOTATION, size.to_string());
     Ok(())
+}
+
+/// Puts the items of a host command into batches, since they have no container to share (ADR 0072).
+pub(super) fn apply_default_batches(job: &mut Job, options: &CommandSpec) {
+    let ExecutionSpec { batch, max_memory, .. } = &options.execution;
+    let has_items = options.gang.is_none() && job_spec(job).completions > Some(1);
+    let is_automatic = matches!(batch, None | Some(Batching::On(BatchSize::Auto)));
+    if options.host && has_items && is_automatic && max_memory.is_none() {
+        set_annotation(job, BATCH_ANNOTATION, BatchSize::Auto.to_string());
+    }
 }
 
 fn set_max_fails(spec: &mut JobSpec, count: u32) -> Result<(), Failure> {

@@ -11,7 +11,11 @@ use piecework_api::{
     files::UPLOAD_ANNOTATION,
     gang::min_count,
     image_pin::IMAGE_ANNOTATION,
-    items::{ItemIndexes, RERUN_OF_ANNOTATION, batch::ITEM_TIMEOUT_ANNOTATION, steering},
+    items::{
+        ItemIndexes, RERUN_OF_ANNOTATION,
+        batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
+        steering,
+    },
     names::MAX_LABEL_BYTES,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
@@ -26,8 +30,8 @@ use super::{
 };
 use crate::{
     access::{
-        find_annotation, job_spec, job_spec_mut, main_container, main_container_mut, remove_keys,
-        set_annotation,
+        find_annotation, job_spec, job_spec_mut, main_container, main_container_mut,
+        remove_annotations, remove_keys, set_annotation,
     },
     caller::Caller,
     fields::{
@@ -122,6 +126,7 @@ impl Template<'_> {
         if let Ok(options) = CommandSpec::from_job(self.newest) {
             let options = options.merge(changes)?;
             default_cpu::apply(&mut job, &options);
+            execution::apply_default_batches(&mut job, &options);
             options.record(&mut job);
         }
         Ok((inputs, job))
@@ -234,6 +239,10 @@ pub fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
     if ItemIndexes::from_job(job).as_ref() != Some(items) {
         // Its rules count and name completions of the whole Job.
         job_spec_mut(job).success_policy = None;
+    }
+    if items.len() == 1 && uses_host(job) && BatchSize::from_job(job) == Some(BatchSize::Auto) {
+        // Only a single command can print more than its disk holds.
+        remove_annotations(job, &[BATCH_ANNOTATION]);
     }
     execution::set_items(job, items)
 }
