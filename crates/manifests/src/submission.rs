@@ -9,7 +9,10 @@ use std::{
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::sweep::find_original_uid;
+use piecework_api::{
+    items::batch::{BATCH_ANNOTATION, find_conflicts},
+    sweep::find_original_uid,
+};
 use piecework_client::untyped::{
     ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
 };
@@ -20,7 +23,7 @@ use piecework_jobs::{
     build::{host, notice::find_own, portability, schedule::Schedule},
     caller::Caller,
     collect::collects_files,
-    fields::{is_command_job, is_job, reads_stdin},
+    fields::{is_command_job, is_job, reads_stdin, uses_host},
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
     resume,
@@ -397,6 +400,8 @@ impl<'a> Submission<'a> {
             let command = format_command(&arguments, &self.request.server_arguments);
             error.message =
                 format!("{}; delete it first with `{command}`, or use another name", error.message);
+        } else if has_batch_conflicts(job) {
+            error.message += "; to give each item its own Pod, add --batch off";
         }
         error
     }
@@ -515,4 +520,11 @@ async fn create_namespaces(
         }
     }
     Ok(())
+}
+
+/// `--host` implies batches, so the user may not know of them.
+fn has_batch_conflicts(job: &Value) -> bool {
+    job["metadata"]["annotations"][BATCH_ANNOTATION].is_string()
+        && decode(job).is_ok_and(|job| uses_host(&job))
+        && !find_conflicts(&job["spec"].clone().into()).is_empty()
 }

@@ -213,6 +213,8 @@ fn options_keep_the_batches_of_host_items() {
             --upload project -- sh -c 'test ! -e used && touch used && echo $PPID' > runners
         wc -l < runners | equals 40
         sort -u runners | wc -l | grep -x '1\?[0-9]'
+        exits 2 piecework run --host --array 1-2 --set job:spec.template.spec.subdomain=a -- true
+        grep 'add --batch off' err
         "#,
     );
 }
