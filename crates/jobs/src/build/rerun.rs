@@ -45,9 +45,7 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 13] = [
-    // Records from before ADR 0072 have this.
-    "piecework.dev/may-batch",
+const STALE_ANNOTATIONS: [&str; 12] = [
     ITEM_TIMEOUT_ANNOTATION,
     steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,
@@ -295,5 +293,11 @@ fn copy_definition(earlier: &Job) -> Job {
     }
     remove_keys(&mut metadata.labels, &[RERUN_OF_LABEL]);
     remove_keys(&mut metadata.annotations, &STALE_ANNOTATIONS);
+    if let Some(annotations) = metadata.annotations.as_mut().filter(|_| uses_host(earlier)) {
+        // The record may have one that only an earlier version accepted.
+        annotations.retain(|key, _| {
+            !key.starts_with(extensions::PREFIX) || extensions::JOB_ANNOTATIONS.contains(&&**key)
+        });
+    }
     Job { metadata, spec: Some(spec), status: None }
 }
