@@ -424,7 +424,7 @@ pub(crate) fn build_record_path(namespace: &str, reference: &str) -> String {
 fn build_subresource_path(record: &JobRecord, subresource: &str, query: &[(&str, &str)]) -> String {
     let path = build_record_path(&record.metadata.namespace, &record.metadata.uid);
     let mut query = query.to_vec();
-    query.extend((subresource == "log").then_some(("multiline", "true")));
+    query.extend((subresource == "log").then_some(("packed", "true")));
     append_query(&format!("{path}/{subresource}"), &query)
 }
 

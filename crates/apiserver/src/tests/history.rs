@@ -304,11 +304,11 @@ async fn nodes_report_only_their_own_pods_and_never_read() {
     let output = vec![7; MAX_BODY_BYTES + 1];
     server.send_as(b, "PUT", &format!("/{uid}/log"), build_upload(&pod, b"x")).await.expect(403);
     server.send_as(a, "PUT", &log, "x").await.expect(503);
-    server.get(&format!("{RECORDS}{log}&multiline=true")).await.expect(404);
+    server.get(&format!("{RECORDS}{log}&packed=true")).await.expect(404);
     server.send_as(a, "PUT", &format!("/{uid}/log"), build_upload(&pod, &output)).await.expect(200);
     server.get(&format!("{RECORDS}{log}")).await.expect(400);
     server.get(&format!("{RECORDS}/{uid}/log")).await.expect(400);
-    assert!(server.get(&format!("{RECORDS}{log}&multiline=true")).await.bytes == output);
+    assert!(server.get(&format!("{RECORDS}{log}&packed=true")).await.bytes == output);
     for path in ["", "/pi", &attempts, &log, "/pi/failures", "/pi/inputs", "/pi/statistics"] {
         server.send_as(a, "GET", path, "").await.expect(403);
     }
@@ -337,8 +337,7 @@ async fn viewers_read_and_editors_purge() {
         .expect(200);
     assert_eq!(server.get(&format!("{log}&format=text")).await.text, "private\n");
 
-    for path in
-        ["", "/pi", "/pi/attempts", "/pi/log?multiline=true", "/pi/failures", "/pi/statistics"]
+    for path in ["", "/pi", "/pi/attempts", "/pi/log?packed=true", "/pi/failures", "/pi/statistics"]
     {
         server.send_as("view", "GET", path, "").await.expect(200);
         server.send_as("nobody", "GET", path, "").await.expect(403);

@@ -100,7 +100,7 @@ async fn prints_logs_of_completed_job() {
     assert_eq!(
         output.out,
         "first line of pi-1\n\
-         query container=pi&follow=true&attempt=0&whole=true&format=cri&multiline=true\n"
+         query container=pi&follow=true&attempt=0&whole=true&format=cri&packed=true\n"
     );
     assert!(
         output.err.contains("job.batch/pi created\n")

@@ -181,7 +181,7 @@ async fn request_bytes(
             ("attempt", &format!("{}{item}", attempt.restart)),
             ("whole", flag(options.retain_rotated)),
             ("format", "cri"),
-            ("multiline", "true"),
+            ("packed", "true"),
             ("consume", flag(options.consume_after.is_some())),
             ("offset", &options.consume_after.map(|bytes| bytes.to_string()).unwrap_or_default()),
             ("sinceTime", &options.since.map(|time| time.to_string()).unwrap_or_default()),

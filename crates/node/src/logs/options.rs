@@ -29,7 +29,7 @@ pub struct LogQuery {
     /// piecework extension: `text` or `cri`.
     pub format: Option<String>,
     /// piecework extension: the client of `format=cri` understands multiline records.
-    pub multiline: Option<String>,
+    pub packed: Option<String>,
 }
 
 /// Validated options for reading a log.
@@ -114,7 +114,7 @@ impl LogQuery {
         };
         let format = match self.format.as_deref().unwrap_or_default() {
             "" | "text" => Format::Text,
-            "cri" if is_true(self.multiline.as_deref()) => Format::Stored,
+            "cri" if is_true(self.packed.as_deref()) => Format::Stored,
             "cri" => Format::Cri,
             other => return Err(format!("format {other:?} is not one of text, cri")),
         };

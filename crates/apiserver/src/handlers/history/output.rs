@@ -32,10 +32,10 @@ const CHUNK_BYTES: usize = 64 << 10;
 
 /// Rejects a client that would take a multiline record for one line, and print wrong bytes.
 pub(super) fn require_multiline(request: &HistoryRequest<'_>) -> ApiResult<()> {
-    if request.exchange.request.query.is_enabled("multiline") {
+    if request.exchange.request.query.is_enabled("packed") {
         return Ok(());
     }
-    let message = "the output may have multiline records; upgrade piecework, or set multiline=true";
+    let message = "the output may have multiline records; upgrade piecework, or set packed=true";
     Err(Status::bad_request(message).into())
 }
 

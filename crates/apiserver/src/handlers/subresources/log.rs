@@ -167,7 +167,7 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
     }
     // piecework extensions (docs/operations.md).
     options.query.extend(
-        ["attempt", "whole", "format", "multiline", "offset"]
+        ["attempt", "whole", "format", "packed", "offset"]
             .into_iter()
             .filter_map(|name| Some((name, query.get_non_empty(name)?.to_owned()))),
     );
