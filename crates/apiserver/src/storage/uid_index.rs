@@ -1,14 +1,14 @@
-//! Finds the Pods of a Job and the Events of an object without scanning their namespace.
+//! Finds a Job's Pods and reruns, and an object's Events, without scanning their namespace.
 //!
 //! The stored bytes are searched instead of parsed. That finds every match and sometimes more, so
 //! the selectors must still be applied.
 
 use memchr::{memchr, memmem};
-use piecework_api::selector::Operator;
+use piecework_api::{selector::Operator, sweep::RERUN_OF_LABEL};
 use piecework_store::{Page, Store};
 
 use super::{
-    keys::{EVENTS, PODS},
+    keys::{EVENTS, JOBS, PODS},
     list_options::ListOptions,
 };
 use crate::error::ApiResult;
@@ -17,6 +17,7 @@ const JOB_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 
 pub(super) fn register(store: &dyn Store) {
     store.add_index(PODS, extract_job_uids);
+    store.add_index(JOBS, extract_original_uids);
     store.add_index(EVENTS, extract_involved_uids);
 }
 
@@ -35,16 +36,28 @@ pub(super) async fn list(
 
 fn find_selected_uid<'a>(prefix: &str, options: &'a ListOptions) -> Option<&'a String> {
     if prefix.starts_with(PODS) {
-        let requirement = options.labels.requirements.iter().find(|label| {
-            label.key == JOB_UID_LABEL && label.operator == Operator::In && label.values.len() == 1
-        });
-        requirement?.values.first()
+        find_label_value(options, JOB_UID_LABEL)
+    } else if prefix.starts_with(JOBS) {
+        find_label_value(options, RERUN_OF_LABEL)
     } else {
         let mut terms = options.fields.terms.iter();
         terms.find_map(|(field, equals, value)| {
             (*equals && field == "involvedObject.uid").then_some(value)
         })
     }
+}
+
+/// Returns the only value that the selector allows for the label `key`.
+fn find_label_value<'a>(options: &'a ListOptions, key: &str) -> Option<&'a String> {
+    let mut requirements = options.labels.requirements.iter();
+    let requirement = requirements.find(|label| {
+        label.key == key && label.operator == Operator::In && label.values.len() == 1
+    });
+    requirement?.values.first()
+}
+
+fn extract_original_uids(job: &[u8]) -> Vec<&[u8]> {
+    find_strings_after(job, br#"/rerun-of":""#)
 }
 
 fn extract_job_uids(pod: &[u8]) -> Vec<&[u8]> {

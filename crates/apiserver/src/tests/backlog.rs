@@ -1,5 +1,7 @@
 //! Tests that the indexes for a long queue follow every write.
 
+use piecework_api::sweep::RERUN_OF_LABEL;
+
 use super::*;
 
 const EVENTS: &str = "/api/v1/namespaces/default/events";
@@ -39,6 +41,22 @@ async fn selects_the_pods_of_a_job_after_relabelling() {
     assert_eq!([list_names(&first), list_names(&second)], [["a"], ["d"]]);
     let other = server.get(&format!("/api/v1/namespaces/a/pods?{query}")).await.expect(200);
     assert!(list_names(&other).is_empty());
+}
+
+#[tokio::test]
+async fn selects_the_reruns_of_a_job() {
+    let server = server().await;
+    let mut rerun = job("rerun");
+    rerun["metadata"]["labels"][RERUN_OF_LABEL] = json!(UID);
+    server.post(JOBS, &rerun).await.expect(201);
+    server.post(JOBS, &job("other")).await.expect(201);
+    let indexed = server.store.list_by_term("/batch/jobs/", UID.as_bytes()).await.unwrap();
+    assert_eq!(indexed.unwrap().entries.len(), 1);
+
+    for (operator, expected) in [("=", "rerun"), ("!=", "other")] {
+        let path = format!("{JOBS}?labelSelector={RERUN_OF_LABEL}{operator}{UID}");
+        assert_eq!(list_names(&server.get(&path).await.expect(200)), [expected]);
+    }
 }
 
 #[tokio::test]
