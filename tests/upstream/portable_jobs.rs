@@ -161,6 +161,7 @@ const RUNS_WITHOUT_A_SHELL: &str = r#"
     attach 0 plain -k --env PATH=/none --array 0-1 -- /bin/echo {}
     [ "$(xargs < out)" = '0 1' ]
     grep unverified err
+    exits 0 piecework wait plain
     exits 0 kubectl get jobs -o name
     [ "$(grep -c probe out)" = 0 ]
 "#;
@@ -172,6 +173,10 @@ const FAILS_A_STOPPED_PROGRAM_WITHOUT_A_LAUNCHER: &str = r#"
     kubectl delete pods -l job-name=stopped
     wait $!
     grep 'stopped before it finished' err
+    exits 1 piecework wait stopped
+    grep 'may have been stopped' err
+    piecework rerun stopped --failed 2> err && exit 1
+    grep 'may have been stopped' err
 "#;
 
 const EXPLAINS_A_PARTLY_PLACED_GANG: &str = r#"

@@ -72,8 +72,13 @@ pub fn is_false_success(job: &Job, pod: &Pod) -> bool {
     // A Pod that has already ended is deleted without a grace period.
     pod.metadata.deletion_grace_period_seconds > Some(0)
         && phase(pod) == "Succeeded"
-        && is_command(&job.metadata)
         && !is_command(&pod.metadata)
+        && lacks_launcher(job)
+}
+
+/// Returns whether `job` is a command whose program a kubelet would start directly.
+pub(crate) fn lacks_launcher(job: &Job) -> bool {
+    is_command(&job.metadata)
         && find_bucket(job).is_none()
         && !reports_checksum(main_container(job))
 }

@@ -22,7 +22,7 @@ use piecework_jobs::{
     history::HistoryClient,
     scheduled_runs::{check_argument, resolve_to_job},
     status::determine_outcome,
-    sweep::{Sweep, is_here},
+    sweep::{Sweep, confirm_successes, is_here},
 };
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
@@ -50,6 +50,7 @@ struct AwaitedJob {
     outcome: JobOutcome,
     /// Unset if only the history has the Job.
     exists: bool,
+    has_history: bool,
     /// Why the state may be out of date.
     problem: Option<String>,
 }
@@ -70,6 +71,9 @@ impl AwaitedJob {
     /// Returns the reason and message of the outcome, which are empty if there is none.
     fn find_cause(&self) -> [&str; 2] {
         match determine_outcome(&self.job) {
+            Some((own, _)) if own != self.outcome => {
+                ["Unconfirmed", "a program may have been stopped before it finished"]
+            }
             Some((own, _)) if own != self.summarize().state => {
                 ["ItemsLeft", "the last rerun left out items that have not succeeded"]
             }
@@ -158,6 +162,13 @@ pub async fn wait(
             result = timeout(left, wait_for_end(context, job)).await.unwrap_or_else(|_| {
                 Err(Failure::usage(format!("timed out waiting for job/{}", object.name)))
             });
+            if job.outcome == JobOutcome::Complete
+                && !job.has_history
+                && let Err(failure) = confirm_successes(&context.client, &job.job).await
+            {
+                job.outcome = JobOutcome::Interrupted;
+                result = Err(failure);
+            }
         }
         (object, found, result)
     });
@@ -262,6 +273,7 @@ async fn find_job(
         reference = job.uid().unwrap_or_default();
     }
     let (sweep, failure) = Sweep::find_available(client, &object.namespace, &reference).await?;
+    let has_history = sweep.reader.history.is_some();
     let newest = if is_named { sweep.newest } else { sweep.advance().await?.newest };
     // Only an unfinished execution is known to have no successor in the history.
     let is_certain = newest.outcome == JobOutcome::Active && is_here(newest.directory());
@@ -272,6 +284,7 @@ async fn find_job(
         job: newest.job,
         outcome: newest.outcome,
         exists: newest.exists,
+        has_history,
         problem: None,
     })
 }

@@ -18,7 +18,7 @@ use piecework_client::{
 use piecework_explain::text::count;
 use serde_json::json;
 
-use super::{Execution, ItemList, Share, Sweep};
+use super::{Execution, ItemList, Share, Sweep, confirm_successes};
 use crate::{
     access::{job_spec, job_spec_mut, job_status, set_annotation},
     batch::get_job,
@@ -95,6 +95,9 @@ impl Sweep {
             check_indexes(job, self.name(), indexes)?;
         }
         let newest = &self.newest;
+        if *selection != ItemSelection::All && self.reader.history.is_none() {
+            confirm_successes(&self.reader.client, &newest.job).await?;
+        }
         let is_alike = runs_items_separately(job) == runs_items_separately(&newest.job);
         let mut remainder = match selection {
             ItemSelection::All => return Ok(Remainder::default()),

@@ -1,5 +1,6 @@
 //! Finds the sweep that a name means, and the executions that hold its results (ADR 0066).
 
+mod confirmation;
 mod execution;
 mod extension;
 mod shares;
@@ -19,6 +20,7 @@ use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list}
 use piecework_explain::text::neutralize;
 
 pub use self::{
+    confirmation::confirm_successes,
     execution::{Execution, ExecutionReader, add_archived_successes, recount_successes},
     extension::{ItemSelection, SweepBase},
     shares::{ItemList, Share, ShareRows},
