@@ -13,7 +13,8 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use piecework_api::{
     history::{AttemptEntry, JobOutcome},
-    transfer::{build_chunk_key, build_job_key, find_bucket},
+    sweep::{Continuation, find_original_uid},
+    transfer::{NEXT_RERUN_ANNOTATION, build_chunk_key, build_job_key, find_bucket},
 };
 use piecework_client::{
     clock::{Clock, SystemClock},
@@ -23,10 +24,12 @@ use piecework_client::{
 use piecework_content::Bucket;
 use piecework_history::{Archive, AttemptSource, JobSnapshot, Origin, Scope};
 use piecework_jobs::{
-    batch::{decode, get_job, jobs_path},
+    access::find_annotation,
+    batch::{decode, get_job, job_path, jobs_path},
     fields::{encode, find_inputs},
     status::determine_outcome,
 };
+use serde_json::json;
 
 use super::status;
 use crate::{
@@ -154,6 +157,7 @@ impl Mirror {
     pub async fn read_attempts(&mut self, mut job: Job, exists: bool) -> anyhow::Result<Job> {
         status::expand_batches(&mut job);
         self.add(&job, exists)?;
+        let is_superseded = self.has_expired_rerun(&job).await?;
         let uid = job.uid().unwrap_or_default();
         let known = self.jobs.get_mut(&uid).context("the Job is not mirrored")?;
         let MirroredJob { log, tallies, is_final, .. } = known;
@@ -163,7 +167,9 @@ impl Mirror {
             anyhow::Ok(())
         };
         if !*is_final {
-            log.read_new(|entries| accept(tallies, entries)).await?;
+            if !is_superseded {
+                log.read_new(|entries| accept(tallies, entries)).await?;
+            }
             let pods = match status::lacks_failures(&job, tallies) {
                 true => list_failed_pods(&self.cluster, &job).await?,
                 false => Vec::new(),
@@ -180,12 +186,63 @@ impl Mirror {
         known.job = job.clone();
         self.record(&job, exists)?;
         if exists && (is_news || self.bucket.find(&build_job_key(&job)).await?.is_none()) {
-            self.save_or_warn(&job).await;
+            self.warn_if_unsaved(&job, self.save(&job).await);
         } else if is_news {
             // This only spares later listings from reading its records.
             let _ = self.save(&job).await;
         }
         Ok(job)
+    }
+
+    /// Returns whether a later execution is gone. Its items are unknown, so no result of `job` can
+    /// count.
+    async fn has_expired_rerun(&self, job: &Job) -> anyhow::Result<bool> {
+        let mut current = job.clone();
+        while let Some(key) = find_annotation(&current, NEXT_RERUN_ANNOTATION) {
+            let next = match key.rsplit('/').next().and_then(|uid| self.jobs.get(uid)) {
+                Some(known) => Some(known.job.clone()),
+                None => self.read_stored(key.into()).await?,
+            };
+            match next {
+                Some(next) if read_number(&next) > read_number(&current) => current = next,
+                _ => return Ok(true),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Saves a new Job, and names it in the execution that it follows.
+    pub async fn save_created(&self, job: &Job) {
+        let saving = async {
+            self.save(job).await?;
+            self.link_previous(job).await
+        };
+        self.warn_if_unsaved(job, saving.await);
+    }
+
+    async fn link_previous(&self, rerun: &Job) -> anyhow::Result<()> {
+        let earlier = self.jobs.values().map(|known| &known.job).filter(|job| {
+            find_original_uid(job) == find_original_uid(rerun)
+                && read_number(job) < read_number(rerun)
+        });
+        let Some(mut previous) = earlier.max_by_key(|job| read_number(job)).cloned() else {
+            return Ok(());
+        };
+        // A link to an expired rerun stays, or the results that it superseded would return.
+        if find_annotation(&previous, NEXT_RERUN_ANNOTATION).is_some() {
+            return Ok(());
+        }
+        let key = build_job_key(rerun);
+        previous.annotations_mut().insert(NEXT_RERUN_ANNOTATION.into(), key.clone());
+        self.bucket.write(&build_job_key(&previous), encode(&previous)?.to_string().into()).await?;
+
+        let path = job_path(&previous.namespace().unwrap_or_default(), &previous.name_any());
+        let metadata = json!({"uid": previous.uid(), "annotations": {NEXT_RERUN_ANNOTATION: key}});
+        match self.cluster.merge_patch(&path, &json!({"metadata": metadata})).await {
+            // These mean that the Job is gone, or that another has its name.
+            Err(failure) if !matches!(failure.code(), 404 | 409 | 422) => Err(failure.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Writes a Job to the bucket, unless that has its outcome.
@@ -198,9 +255,9 @@ impl Mirror {
         Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
     }
 
-    /// Saves a Job. A failure only warns, because a reader may be unable to write.
-    pub async fn save_or_warn(&self, job: &Job) {
-        if let Err(error) = self.save(job).await {
+    /// A failure only warns, because a reader may be unable to write.
+    fn warn_if_unsaved(&self, job: &Job, result: anyhow::Result<()>) {
+        if let Err(error) = result {
             let (name, url) = (job.name_any(), &self.url);
             print_note(&format!("Warning: cannot save job/{name} in {url}: {error:#}"));
         }
@@ -235,6 +292,10 @@ impl Mirror {
     }
 }
 
+fn read_number(job: &Job) -> u32 {
+    Continuation::from_job(job).number
+}
+
 fn find_chunk_key(job: &Job, number: usize) -> Option<String> {
     Some(build_chunk_key(&job.namespace()?, &find_inputs(job)?.chunk_name(number)))
 }
@@ -255,10 +316,9 @@ mod tests {
     use axum::{Router, http::StatusCode, routing::get};
     use piecework_api::{
         history::Attempt,
-        items::{ItemIndexes, ItemRules},
+        items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     };
     use piecework_client::untyped::Silent;
-    use serde_json::json;
 
     use super::*;
     use crate::transfer::records::Record;
@@ -329,6 +389,22 @@ mod tests {
         let (outcome, pods) = read(&mut connect(&bucket)).await;
         assert_eq!((outcome, pods.len()), (JobOutcome::Complete, 1));
         assert_eq!(read(&mut connect(&bucket)).await, (outcome, pods));
+    }
+
+    #[tokio::test]
+    async fn a_result_does_not_return_when_its_rerun_expires_first() {
+        let bucket = save_job().await;
+        record_attempt(&bucket, "a", 0).await;
+        let mut client = connect(&bucket);
+        let mut rerun = client.read_job("lab", "a").await.unwrap().unwrap();
+        rerun.metadata.name = Some("a-rerun-1".into());
+        rerun.metadata.uid = Some("2".into());
+        rerun.annotations_mut().insert(RERUN_OF_ANNOTATION.into(), "1".into());
+        client.save_created(&rerun).await;
+        assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Complete, vec!["a".into()]));
+
+        bucket.delete(&build_job_key(&rerun)).await.unwrap();
+        assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Failed, vec![]));
     }
 
     #[tokio::test]

@@ -136,7 +136,7 @@ impl Adapter {
         } else if let Some(job) = self.translate(&mut object, true).await
             && parts.status == StatusCode::CREATED
         {
-            self.mirror.lock().await.save_or_warn(&job).await;
+            self.mirror.lock().await.save_created(&job).await;
         }
         Ok(Response::from_parts(parts, object.to_string().into()))
     }

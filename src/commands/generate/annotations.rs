@@ -154,6 +154,10 @@ const JOB: Section = Section {
             piecework_api::transfer::BUCKET_ANNOTATION,
             "On Kubernetes, the bucket that has a command's records. From `PIECEWORK_BUCKET`.",
         ),
+        (
+            piecework_api::transfer::NEXT_RERUN_ANNOTATION,
+            "The next rerun in that bucket. Once it has expired, so have this Job's results.",
+        ),
         (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
         (
             extensions::SHARED_DIRECTORY_ANNOTATION,

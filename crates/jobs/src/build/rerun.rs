@@ -19,6 +19,7 @@ use piecework_api::{
     names::MAX_LABEL_BYTES,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
     sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
+    transfer::NEXT_RERUN_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
 
@@ -45,11 +46,12 @@ use crate::{
 const MAX_INDEXES_BYTES: usize = 240 << 10;
 /// Annotations that describe how the earlier Job was created or stopped. Its submitter and account
 /// stay, for the server to check and replace.
-const STALE_ANNOTATIONS: [&str; 12] = [
+const STALE_ANNOTATIONS: [&str; 13] = [
     ITEM_TIMEOUT_ANNOTATION,
     steering::CANCELLED_ITEMS_ANNOTATION,
     RERUN_OF_ANNOTATION,
     SWEEP_ANNOTATION,
+    NEXT_RERUN_ANNOTATION,
     "kubectl.kubernetes.io/last-applied-configuration",
     "batch.kubernetes.io/cronjob-scheduled-timestamp",
     "cronjob.kubernetes.io/instantiate",
