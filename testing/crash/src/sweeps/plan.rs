@@ -125,7 +125,7 @@ impl Plan {
             Entry::Run | Entry::Attach => Retention::Overflow,
         };
         let collects = random.random_bool(0.2);
-        let has_batches = matches!(mode, Mode::Default | Mode::KeepOrder) && !collects;
+        let has_batches = !matches!(mode, Mode::BatchOff | Mode::Single);
         let (items, lines) = match mode {
             _ if retention != Retention::Ample && has_batches => (32, 200),
             _ if retention != Retention::Ample => (13, 500),
