@@ -22,7 +22,10 @@ impl CustomOwner {
     pub fn from_metadata(metadata: &ObjectMeta) -> Option<Self> {
         let mut references = metadata.owner_references.iter().flatten();
         let found = references.find(|reference| reference.controller == Some(true))?.clone();
-        let (api_version, kind, name, uid) = (found.api_version, found.kind, found.name, found.uid);
+        let api_version = found.api_version;
+        let kind = found.kind;
+        let name = found.name;
+        let uid = found.uid;
         Some(Self { api_version, kind, name, uid }).filter(Self::is_custom)
     }
 

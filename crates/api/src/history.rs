@@ -251,12 +251,15 @@ impl Attempt {
     /// Gives the attempt the role [`ContainerRole::Child`], which has no item and never fails.
     pub fn mark_child(&mut self) {
         self.container_role = ContainerRole::Child;
-        (self.index, self.input, self.failed) = (None, None, false);
+        self.index = None;
+        self.input = None;
+        self.failed = false;
     }
 
     /// Makes the attempt count as neither a success nor a failure.
     pub fn mark_interrupted(&mut self) {
-        (self.failed, self.interrupted) = (false, true);
+        self.failed = false;
+        self.interrupted = true;
     }
 
     /// Keeps a success from counting, because another attempt decides its item.

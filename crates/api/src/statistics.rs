@@ -139,7 +139,8 @@ impl<const BASE: u64> Histogram<BASE> {
 
     /// Divides all values by `unit`. Returns `None` if there are none.
     fn summarize(&self, unit: f64) -> Option<Distribution> {
-        let (min, max) = (*self.bins.first_key_value()?.0, self.bins.last_key_value()?.1.max);
+        let min = *self.bins.first_key_value()?.0;
+        let max = self.bins.last_key_value()?.1.max;
         let count: u64 = self.bins.values().map(|bin| bin.count).sum();
         let factors: &[u64] = if BASE == 10 { &[1, 2, 5, 10, 20, 50] } else { &[1, 2, 4, 8] };
         let mut widths = factors.iter().map(|factor| factor * Self::compute_bin_width(max));

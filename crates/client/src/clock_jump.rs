@@ -20,7 +20,8 @@ pub const MAX_CLOCK_DRIFT: Duration = Duration::from_secs(5);
 /// Waits until the wall clock diverges from the monotonic clock and returns the offset, positive
 /// for a forward jump.
 pub async fn wait_for_jump(clock: &dyn Clock) -> SignedDuration {
-    let (wall_start, start) = (clock.now(), Instant::now());
+    let wall_start = clock.now();
+    let start = Instant::now();
     loop {
         sleep(CLOCK_CHECK_INTERVAL).await;
         let elapsed = SignedDuration::try_from(start.elapsed()).unwrap_or(SignedDuration::MAX);

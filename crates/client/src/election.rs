@@ -341,12 +341,15 @@ mod tests {
         fn never_two_leaders(
             steps in prop::collection::vec((0usize..2, 0u64..6, any::<bool>()), 1..200)
         ) {
-            let (mut stored, mut version, mut now) = (None::<LeaseSpec>, 0u64, 0u64);
+            let mut stored = None::<LeaseSpec>;
+            let mut version = 0u64;
+            let mut now = 0u64;
             let mut observations = [LeaseObservation::default(), LeaseObservation::default()];
             let mut renewed_at: [Option<u64>; 2] = [None, None];
             for (candidate, wait, acknowledged) in steps {
                 now += wait;
-                let (identity, elapsed) = (["a", "b"][candidate], Duration::from_secs(now));
+                let identity = ["a", "b"][candidate];
+                let elapsed = Duration::from_secs(now);
                 if let Some(record) = &stored {
                     observations[candidate].observe(record, elapsed);
                 }

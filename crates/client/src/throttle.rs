@@ -28,7 +28,8 @@ pub fn with_limits(client: Client) -> Client {
     let namespace = client.default_namespace().to_owned();
     let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT_REQUESTS));
     let service = tower::service_fn(move |request: Request<Body>| {
-        let (client, permits) = (client.clone(), Arc::clone(&permits));
+        let client = client.clone();
+        let permits = Arc::clone(&permits);
         async move {
             // Watches bypass the limit, or they could repeatedly time out behind thousands of
             // creates.
@@ -103,7 +104,9 @@ mod tests {
         let pod: Pod =
             piecework_codec::from_value(json!({"metadata": {"name": "p", "namespace": "ns"}}))
                 .unwrap();
-        let (api, pod, start) = (&api, &pod, Instant::now());
+        let api = &api;
+        let pod = &pod;
+        let start = Instant::now();
         let requests = (0..=MAX_IN_FLIGHT_REQUESTS).map(|_| async move {
             let response = create(api, "tester", pod).await;
             (response, start.elapsed())

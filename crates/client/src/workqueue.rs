@@ -392,7 +392,8 @@ mod tests {
         let processed: Arc<Mutex<Vec<(usize, u64)>>> = Arc::default();
         let mut workers: JoinSet<()> = JoinSet::new();
         for worker in 0..4 {
-            let (queue, processed) = (queue.clone(), processed.clone());
+            let queue = queue.clone();
+            let processed = processed.clone();
             workers.spawn(async move {
                 loop {
                     let key = queue.get().await;

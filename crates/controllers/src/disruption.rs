@@ -58,7 +58,8 @@ pub(crate) fn start(
     budgets.informer.add_handler(move |delta: &Delta<PodDisruptionBudget>| {
         handler_queue.add(object_key(&delta.object().metadata))
     });
-    let (handler_queue, cache) = (queue.clone(), budgets.cache.clone());
+    let handler_queue = queue.clone();
+    let cache = budgets.cache.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.old_and_new();
         if let (Some(old), Some(new)) = (old, new)
@@ -73,7 +74,8 @@ pub(crate) fn start(
             }
         }
     });
-    let (handler_queue, cache) = (queue.clone(), informers.disruption_budgets.cache.clone());
+    let handler_queue = queue.clone();
+    let cache = informers.disruption_budgets.cache.clone();
     let scales = ScaleFinder::new(informers, move |namespace| {
         for budget in cache.by_index(BY_NAMESPACE, namespace) {
             handler_queue.add(object_key(&budget.metadata));

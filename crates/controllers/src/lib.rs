@@ -302,10 +302,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requeues_delayed_keys_after_clock_jump() {
-        let (queue, mut tasks) = (
-            Workqueue::new(RetryLimits { base: Duration::ZERO, cap: Duration::ZERO }),
-            Tasks::default(),
-        );
+        let queue = Workqueue::new(RetryLimits { base: Duration::ZERO, cap: Duration::ZERO });
+        let mut tasks = Tasks::default();
         tasks.requeue_on_clock_jump(&queue);
         let running = tokio::spawn(tasks.wait(Arc::new(FrozenClock)));
         let start = Instant::now();

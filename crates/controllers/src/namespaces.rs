@@ -66,7 +66,8 @@ pub(crate) fn start(
         }
     });
     // Only Jobs and Pods take time to delete.
-    let (handler_queue, cache) = (queue.clone(), namespaces.clone());
+    let handler_queue = queue.clone();
+    let cache = namespaces.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         enqueue_on_delete(
             &handler_queue,
@@ -75,7 +76,8 @@ pub(crate) fn start(
             delta.object().metadata.namespace.as_deref(),
         )
     });
-    let (handler_queue, cache) = (queue.clone(), namespaces.clone());
+    let handler_queue = queue.clone();
+    let cache = namespaces.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         enqueue_on_delete(
             &handler_queue,

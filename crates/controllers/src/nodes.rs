@@ -233,7 +233,8 @@ impl NodeController {
                     });
                     // The Pods keep the status that the node last reported.
                     for object in observed.pods.iter().map(|pod| object_reference(&**pod)) {
-                        let (reason, message) = ("NodeNotReady".into(), "Node is not ready".into());
+                        let reason = "NodeNotReady".into();
+                        let message = "Node is not ready".into();
                         self.node_recorder.publish(EventNote {
                             object,
                             event_type: EventType::Warning,

@@ -47,7 +47,8 @@ pub(crate) fn start(
         nodes: informers.nodes.cache.clone(),
     };
     let burst = Arc::new(Notify::new());
-    let (wake, mut added) = (burst.clone(), 0);
+    let wake = burst.clone();
+    let mut added = 0;
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         added += usize::from(matches!(delta, Delta::Added(_)));
         if added == limits::POD_GC_NEW_PODS {

@@ -62,7 +62,8 @@ pub(crate) fn start(
             handler_queue.add(object_key(&delta.object().metadata));
         }
     });
-    let (handler_queue, quotas) = (queue.clone(), informers.quotas.cache.clone());
+    let handler_queue = queue.clone();
+    let quotas = informers.quotas.cache.clone();
     informers.definitions.informer.add_handler(move |delta: &Delta<CustomResourceDefinition>| {
         let name = format!("count/{}", object_key(&delta.object().metadata));
         for quota in quotas.list() {

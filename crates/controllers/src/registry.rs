@@ -115,7 +115,8 @@ impl ServedKind {
     ) -> Result<(Vec<ObjectMeta>, Option<u64>), Error> {
         let api = self.api(client, namespace);
         let limit = self.is_custom.then_some(CUSTOM_LIST_PAGE);
-        let (mut params, mut objects) = (ListParams { limit, ..ListParams::default() }, Vec::new());
+        let mut params = ListParams { limit, ..ListParams::default() };
+        let mut objects = Vec::new();
         loop {
             let page = self.read(api.list_metadata(&params)).await?;
             for mut object in page.items {
@@ -134,7 +135,9 @@ impl ServedKind {
 /// Drops the large fields, which play no part in deletion.
 pub fn strip_metadata(object: &mut OnlyMetadata) {
     let metadata = &mut object.metadata;
-    (metadata.annotations, metadata.labels, metadata.managed_fields) = (None, None, None);
+    metadata.annotations = None;
+    metadata.labels = None;
+    metadata.managed_fields = None;
 }
 
 /// Returns the built-in kinds that the garbage collector watches. Events are numerous, expire on

@@ -102,7 +102,8 @@ pub async fn run_workers<E, F>(
             Some(outcome) = running.join_next() => propagate_panic(outcome),
             key = next_key, if has_room => {
                 stalled_at = tokio::time::Instant::now() + limits::SPARE_SYNC_INTERVAL;
-                let (queue, syncing) = (queue.clone(), sync(key.clone()));
+                let queue = queue.clone();
+                let syncing = sync(key.clone());
                 running.spawn(async move { process(&queue, controller, key, syncing).await });
             }
         }

@@ -80,7 +80,8 @@ impl<T: Send + 'static> WritePool<T> {
         self.lanes.remove_unused();
         let mut waiting =
             Vec::from_iter(writes.into_iter().map(|write| self.enqueue(write))).into_iter();
-        let (concurrency, wake) = (self.concurrency, self.wake.clone());
+        let concurrency = self.concurrency;
+        let wake = self.wake.clone();
         let (caller, released) = oneshot::channel::<()>();
         self.batches.spawn(async move {
             let mut caller = Some(caller);

@@ -24,7 +24,8 @@ fn main() {
     let mut rows = Vec::new();
     for (name, indexed) in [("fixed completions", false), ("Indexed", true)] {
         for pods in SIZES {
-            let (job, job_pods) = (job(pods, indexed), shuffled_pods(pods, indexed));
+            let job = job(pods, indexed);
+            let job_pods = shuffled_pods(pods, indexed);
             let state = TrackedState::default();
             let now = Timestamp::from_second(1_800_000_000).unwrap();
             let plan = reconcile(&job, &job_pods, &state, now);
@@ -46,7 +47,8 @@ fn main() {
     }
     println!("| job::reconcile | median | min | p99 | per Pod |\n|---|---|---|---|---|");
     for (name, pods, times) in &rows {
-        let (median, p99) = (times[times.len() / 2], times[(times.len() - 1) * 99 / 100]);
+        let median = times[times.len() / 2];
+        let p99 = times[(times.len() - 1) * 99 / 100];
         println!(
             "| {name} | {median:.2} ms | {:.2} | {p99:.2} | {:.0} ns |",
             times[0],

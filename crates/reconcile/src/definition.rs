@@ -90,7 +90,8 @@ pub fn compute_conditions(
     if terminating.reason.as_deref() == Some(reason) {
         return None;
     }
-    (terminating.reason, terminating.message) = (Some(reason.to_owned()), Some(message));
+    terminating.reason = Some(reason.to_owned());
+    terminating.message = Some(message);
     Some(conditions)
 }
 

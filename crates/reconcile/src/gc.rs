@@ -158,8 +158,8 @@ pub fn find_waiting_owners(
     object: &ObjectMeta,
     owner: impl Fn(&OwnerReference, Option<&str>) -> Option<ObjectMeta>,
 ) -> BTreeSet<String> {
-    let (mut visited, mut pending) =
-        (BTreeSet::from([ownership::uid(object).to_owned()]), vec![object.clone()]);
+    let mut visited = BTreeSet::from([ownership::uid(object).to_owned()]);
+    let mut pending = vec![object.clone()];
     while let Some(object) = pending.pop() {
         let owners = object
             .owner_references

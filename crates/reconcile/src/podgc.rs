@@ -83,7 +83,8 @@ pub fn collect(
     threshold: usize,
     now: Timestamp,
 ) -> Vec<PodRemoval> {
-    let (mut removals, mut uids) = (Vec::new(), BTreeSet::new());
+    let mut removals = Vec::new();
+    let mut uids = BTreeSet::new();
     let mut add = |pod: &Pod, cause| {
         let removal = PodRemoval {
             pod: ObjectRef::from_meta(&pod.metadata),
@@ -242,8 +243,9 @@ mod tests {
             ("Running", false, "TerminationByKubelet", 120, false),
         ] {
             let mut pod = Arc::unwrap_or_clone(pod("p", "n", phase, deleting, 0, ""));
-            let (type_, status, reason) =
-                ("DisruptionTarget".into(), "True".into(), Some(reason.into()));
+            let type_ = "DisruptionTarget".into();
+            let status = "True".into();
+            let reason = Some(reason.into());
             let target = PodCondition {
                 type_,
                 status,

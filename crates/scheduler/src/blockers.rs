@@ -42,7 +42,8 @@ pub fn find<'a>(
         return None;
     }
     candidates.sort_by(|first, other| rank(first).cmp(&rank(other)));
-    let (name, mut trial) = (filter::name(&node.node), nodes.clone());
+    let name = filter::name(&node.node);
+    let mut trial = nodes.clone();
     let mut fits_without = |evicted: &[&'a Arc<Pod>]| {
         let Some(reduced) = trial.get_mut(name) else { return false };
         reduced.clone_from(node);

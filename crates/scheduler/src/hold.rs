@@ -110,8 +110,10 @@ impl<'a> Hold<'a> {
         placer: &Placer<'a>,
         ledger: &Ledger<'_>,
     ) -> Self {
-        let (namespace, node_infos) = (unit::namespace(holder), &placer.node_infos);
-        let (mut cleared, mut backfilled) = (node_infos.clone(), Vec::new());
+        let namespace = unit::namespace(holder);
+        let node_infos = &placer.node_infos;
+        let mut cleared = node_infos.clone();
+        let mut backfilled = Vec::new();
         for (_, node_info) in locate(needs, node_infos) {
             for pod in node_info.placed.iter().filter(|pod| backfill.contains(pod)) {
                 if let Some(cleared) = cleared.get_mut(filter::name(&node_info.node)) {
@@ -222,7 +224,8 @@ struct Drain<'a> {
 impl<'a> Drain<'a> {
     fn new(need: &Amounts, node_info: &'a NodeInfo) -> Self {
         let missing = find_missing(need, node_info);
-        let (mut pods, mut total) = (Vec::new(), Amounts::new());
+        let mut pods = Vec::new();
+        let mut total = Amounts::new();
         for pod in node_info.placed_and_nominated().filter(|pod| !lifetime::is_service(pod)) {
             let mut usage = Amounts::new();
             Demand::from_pod(pod).add_to(&mut usage);

@@ -163,7 +163,8 @@ impl<'a> Placer<'a> {
                 .or_else(|| spread.check_node(node_info))
                 .or_else(|| affinity.check_node(node_info))
         };
-        let (mut rejections, mut resolvable) = (RejectionCounts::default(), BTreeSet::new());
+        let mut rejections = RejectionCounts::default();
+        let mut resolvable = BTreeSet::new();
         let mut obstacles = Vec::new();
         let mut best: Option<(score::Score, Reverse<&str>)> = None;
         let is_exhaustive =
@@ -214,7 +215,8 @@ impl<'a> Placer<'a> {
             reserved_volumes.extend(
                 choices.iter().filter_map(|(_, volume)| volume.as_ref()?.metadata.name.clone()),
             );
-            let (pod, node) = (pod.clone(), name.to_owned());
+            let pod = pod.clone();
+            let node = name.to_owned();
             return Some(if choices.is_empty() {
                 SchedulingDecision::Bind { pod, node }
             } else {

@@ -126,7 +126,8 @@ mod tests {
         for (state, expected) in states() {
             let mut pods = PodIndex::default();
             let pod = pod(0, &state, 1);
-            let (changed, changed_again) = (pods.update(&pod), pods.update(&pod));
+            let changed = pods.update(&pod);
+            let changed_again = pods.update(&pod);
             let actual = match (pods.queue.len(), pods.placed.len()) {
                 (1, 0) => "pending",
                 (0, 1) => "placed",
@@ -188,7 +189,8 @@ mod tests {
                 0..60
             )
         ) {
-            let (mut incremental, mut live) = (PodIndex::default(), BTreeMap::new());
+            let mut incremental = PodIndex::default();
+            let mut live = BTreeMap::new();
             let mut mirror = BTreeMap::new();
             for (uid, state) in changes {
                 match state {

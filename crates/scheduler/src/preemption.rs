@@ -126,7 +126,8 @@ impl<'a> VictimSearch<'a> {
         if let Some(node_reasons) = check_eligibility(pod, node_infos, resolvable) {
             return Err(NoVictims { reason: node_reasons.to_owned(), keeps_nomination: true });
         }
-        let (mut reasons, mut candidates) = (RejectionCounts::default(), Vec::new());
+        let mut reasons = RejectionCounts::default();
+        let mut candidates = Vec::new();
         for (name, node_info) in node_infos.iter() {
             if !resolvable.contains(name) {
                 reasons.add(Rejection::PreemptionUnhelpful);

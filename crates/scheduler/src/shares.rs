@@ -31,7 +31,8 @@ pub fn compute(
     pods: &[impl Borrow<Pod>],
     namespaces: &[impl Borrow<Namespace>],
 ) -> BTreeMap<String, NamespaceShare> {
-    let (capacity, weights) = (sum_capacity(nodes), collect_weights(namespaces));
+    let capacity = sum_capacity(nodes);
+    let weights = collect_weights(namespaces);
     let mut usages: BTreeMap<&str, Amounts> = BTreeMap::new();
     for pod in pods.iter().map(Borrow::<Pod>::borrow).filter(|pod| !has_terminated(pod)) {
         let usage = usages.entry(unit::namespace(pod)).or_default();

@@ -266,7 +266,8 @@ impl Cache {
         count: usize,
     ) -> Result<(Vec<Change>, Revision), Error> {
         self.check_available(after)?;
-        let (mut batch, mut last) = (ReplayBatch::default(), after);
+        let mut batch = ReplayBatch::default();
+        let mut last = after;
         for (index, change) in self
             .history
             .changes_after(after)
@@ -355,7 +356,8 @@ fn merge<'a>(
     left: impl Iterator<Item = &'a Entry>,
     right: impl Iterator<Item = &'a Entry>,
 ) -> impl Iterator<Item = &'a Entry> {
-    let (mut left, mut right) = (left.peekable(), right.peekable());
+    let mut left = left.peekable();
+    let mut right = right.peekable();
     std::iter::from_fn(move || match (left.peek(), right.peek()) {
         (Some(from_left), Some(from_right)) if from_right.key < from_left.key => right.next(),
         (Some(_), _) => left.next(),

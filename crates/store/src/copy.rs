@@ -61,7 +61,8 @@ pub async fn copy_snapshot(from: &dyn Store, to: &dyn Store) -> Result<CopySumma
         Op::Put { key: INCOMPLETE_MARKER_KEY.into(), expect: Expect::Absent, value: "yes".into() },
     )
     .await?;
-    let (mut entries, mut start) = (0, None);
+    let mut entries = 0;
+    let mut start = None;
     loop {
         let page = from.list("", start.as_deref(), PAGE_SIZE, Some(revision)).await?;
         for batch in split_batches(&page.entries) {
@@ -137,10 +138,8 @@ async fn verify(from: &dyn Store, revision: Revision, to: &dyn Store) -> Result<
     let target_revision = to.revision().await?;
     let mut start = None;
     loop {
-        let (source, target) = (
-            from.list("", start.as_deref(), PAGE_SIZE, Some(revision)).await?,
-            to.list("", start.as_deref(), PAGE_SIZE, Some(target_revision)).await?,
-        );
+        let source = from.list("", start.as_deref(), PAGE_SIZE, Some(revision)).await?;
+        let target = to.list("", start.as_deref(), PAGE_SIZE, Some(target_revision)).await?;
         let key_values = |entries: &[Entry]| {
             let copied = entries.iter().filter(|entry| &*entry.key != INCOMPLETE_MARKER_KEY);
             copied.map(|entry| (entry.key.clone(), entry.value.clone())).collect::<Vec<_>>()
@@ -205,8 +204,10 @@ mod tests {
 
     #[tokio::test]
     async fn detects_interrupted_copy() {
-        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (from, to) = (open(source_dir.path(), 0), open(target_dir.path(), 0));
+        let source_dir = tempfile::tempdir().unwrap();
+        let target_dir = tempfile::tempdir().unwrap();
+        let from = open(source_dir.path(), 0);
+        let to = open(target_dir.path(), 0);
         for number in 0..3 * MAX_COPY_BATCH_ENTRIES {
             set(&*from, &format!("/k/{number}"), "v").await;
         }
@@ -222,7 +223,8 @@ mod tests {
 
     #[tokio::test]
     async fn copies_all_entries_at_higher_revisions() {
-        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source_dir = tempfile::tempdir().unwrap();
+        let target_dir = tempfile::tempdir().unwrap();
         let from = open(source_dir.path(), 0);
         for number in 0..2000 {
             set(&*from, &format!("/k/{number:04}"), &number.to_string()).await;

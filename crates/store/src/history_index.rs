@@ -105,7 +105,8 @@ impl PackedBlock {
     fn unpack(&self) -> impl Iterator<Item = ChangeLocation> + use<> {
         let deltas =
             zstd::decode_all(&self.deltas[..]).expect("the block was compressed by `pack`");
-        let (mut rest, mut locations) = (&deltas[..], vec![[0_i64; FIELD_COUNT]; BLOCK_LEN]);
+        let mut rest = &deltas[..];
+        let mut locations = vec![[0_i64; FIELD_COUNT]; BLOCK_LEN];
         for column in 0..FIELD_COUNT {
             let mut number = 0_i64;
             for location in &mut locations {
@@ -136,13 +137,14 @@ mod tests {
                 1..6
             )
         ) {
-            let (mut locations, mut model, mut rows) =
-                (HistoryIndex::default(), VecDeque::new(), 1_i64..);
+            let mut locations = HistoryIndex::default();
+            let mut model = VecDeque::new();
+            let mut rows = 1_i64..;
             for (added, pruned, any) in steps {
                 for row in rows.by_ref().take(added) {
                     // Use three changes per transaction, so that some span two blocks.
-                    let (previous, published_at) =
-                        ((row % 5 > 0).then_some(any / row), Duration::from_secs(row as u64 / 100));
+                    let previous = (row % 5 > 0).then_some(any / row);
+                    let published_at = Duration::from_secs(row as u64 / 100);
                     let location = ChangeLocation::new(
                         row as u64 / 3,
                         row,

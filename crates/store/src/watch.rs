@@ -148,7 +148,8 @@ impl Watch {
     /// Ends the watch if the history read failed.
     fn close_on_error(&mut self, history: Result<Vec<Change>, Error>) -> WatchBatch {
         if history.is_err() {
-            (self.history, self.live) = (None, None);
+            self.history = None;
+            self.live = None;
         }
         history.map(Into::into)
     }

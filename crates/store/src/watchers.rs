@@ -49,7 +49,8 @@ impl SharedBatch {
 }
 
 fn split_replay(changes: Vec<Change>) -> Vec<SharedBatch> {
-    let (mut batches, mut batch) = (Vec::new(), ReplayBatch::default());
+    let mut batches = Vec::new();
+    let mut batch = ReplayBatch::default();
     for change in changes {
         if batch.is_full_before(change.revision) {
             batches.extend(SharedBatch::new(std::mem::take(&mut batch).changes));
@@ -201,7 +202,8 @@ impl Default for Watchers {
 
 impl Watchers {
     pub(super) fn set_buffer(&mut self, batches: usize, bytes: usize) {
-        (self.max_batches, self.max_bytes) = (batches.max(1), bytes);
+        self.max_batches = batches.max(1);
+        self.max_bytes = bytes;
     }
 
     pub(super) fn register(
@@ -321,8 +323,8 @@ mod tests {
     #[test]
     fn watchers_of_a_prefix_share_their_batches() {
         let mut watchers = Watchers::default();
-        let (mut left, mut right) =
-            (watchers.register("/", None, Vec::new()), watchers.register("/", None, Vec::new()));
+        let mut left = watchers.register("/", None, Vec::new());
+        let mut right = watchers.register("/", None, Vec::new());
         watchers.publish(&[write(2, 1)], 2);
         assert!(Arc::ptr_eq(
             &left.try_recv().unwrap().unwrap(),

@@ -121,7 +121,8 @@ pub async fn connect_port(socket: impl Socket, port: u16) -> (DuplexStream, Inco
     tokio::spawn(async move {
         let _connection = connection;
         let (mut read, mut write) = split(remote);
-        let (outgoing, mut incoming) = (data.outgoing, data.incoming);
+        let outgoing = data.outgoing;
+        let mut incoming = data.incoming;
         let upload = async {
             let mut buffer = BytesMut::new();
             buffer.reserve(READ_BYTES);
@@ -200,7 +201,8 @@ mod tests {
                     assert_eq!(resize.next().await, Some(TerminalSize { width: 100, height: 30 }));
                 }
                 let mut stdin = command.stdin.take().unwrap();
-                let (stdout, stderr) = (command.stdout.take().unwrap(), command.stderr.take());
+                let stdout = command.stdout.take().unwrap();
+                let stderr = command.stderr.take();
                 assert_eq!(stderr.is_none(), tty);
                 while let Some(bytes) = stdin.recv().await {
                     stdout.send(bytes).await.unwrap();
@@ -217,7 +219,8 @@ mod tests {
             if let Some(resize) = &client.resize {
                 resize.send(TerminalSize { width: 100, height: 30 }).await.unwrap();
             }
-            let (stdin, mut stdout) = (client.stdin.take().unwrap(), client.stdout.take().unwrap());
+            let stdin = client.stdin.take().unwrap();
+            let mut stdout = client.stdout.take().unwrap();
             stdin.send("words ".into()).await.unwrap();
             stdin.end().await;
             let mut output = Vec::new();

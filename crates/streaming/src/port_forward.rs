@@ -73,10 +73,8 @@ impl PortForward {
         let mut channels = websocket::serve(socket, &data_channels, format, None);
         let (sender, connections) = mpsc::channel(ports.len());
         for (channel, port) in data_channels.into_iter().zip(ports) {
-            let (outgoing, error) = (
-                Outgoing::new(u32::from(channel), channels.write_queue.clone()),
-                Outgoing::new(u32::from(channel) + 1, channels.write_queue.clone()),
-            );
+            let outgoing = Outgoing::new(u32::from(channel), channels.write_queue.clone());
+            let error = Outgoing::new(u32::from(channel) + 1, channels.write_queue.clone());
             // Every channel begins with its port.
             let port_prefix = Bytes::copy_from_slice(&port.to_le_bytes());
             let _ = outgoing.send(port_prefix.clone()).await;

@@ -234,7 +234,8 @@ impl SpdyClient {
     /// frames.
     async fn read(&mut self, streams: &[u32]) -> (Vec<Vec<u8>>, usize) {
         let mut data = vec![Vec::new(); streams.len()];
-        let (mut replies, mut open) = (0, streams.len());
+        let mut replies = 0;
+        let mut open = streams.len();
         while open > 0 {
             match self.next().await.unwrap() {
                 Frame::Data { stream, bytes, last } => {
@@ -263,7 +264,9 @@ async fn exec_over_spdy() {
     client.send_data(7, b"{\"Width\":100,\"Height\":30}\n", false).await;
     client.send_data(3, b"in", true).await;
     let mut output = Vec::new();
-    let (mut status, mut replies, mut pinged) = (Vec::new(), 0, false);
+    let mut status = Vec::new();
+    let mut replies = 0;
+    let mut pinged = false;
     while let Some(frame) = client.next().await {
         match frame {
             Frame::Data { stream: 5, bytes, .. } => output.extend_from_slice(&bytes),
@@ -391,7 +394,8 @@ async fn detects_disconnect_while_stdin_is_blocked() {
     for protocol in [Protocol::SpdyCommand, Protocol::WebSocketCommand(MessageFormat::default())] {
         let (mut client_socket, server_socket) = tokio::io::duplex(4 << 20);
         if matches!(protocol, Protocol::SpdyCommand) {
-            let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
+            let mut encoder = Encoder::default();
+            let mut sent = BytesMut::new();
             for (stream, kind) in [(1, "error"), (3, "stdin")] {
                 encoder.write(
                     &Frame::SynStream {

@@ -37,7 +37,8 @@ pub fn sum_containers(spec: &Value, list: &str) -> Amounts {
     for container in containers("containers") {
         add(&mut running, &parse_amounts(&container["resources"][list]));
     }
-    let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
+    let mut sidecars = Amounts::new();
+    let mut peak = Amounts::new();
     for container in containers("initContainers") {
         // Only resources this container lists can raise the peak. The sidecars' other resources are
         // already part of the running total.

@@ -83,11 +83,9 @@ mod tests {
                 },
             })
         };
-        let (old, new, non_default) = (
-            class("old", "true", "2026-01-01T00:00:00Z"),
-            class("new", "true", "2026-02-01T00:00:00Z"),
-            class("no", "false", ""),
-        );
+        let old = class("old", "true", "2026-01-01T00:00:00Z");
+        let new = class("new", "true", "2026-02-01T00:00:00Z");
+        let non_default = class("no", "false", "");
         // (classes, class in the claim, expected class)
         let cases = [
             (vec![&old, &new, &non_default], Value::Null, json!("new")),

@@ -201,7 +201,9 @@ mod tests {
 
     #[test]
     fn numbers_restarts() {
-        let (none, running, waiting) = (json!({}), json!({"running": {}}), json!({"waiting": {}}));
+        let none = json!({});
+        let running = json!({"running": {}});
+        let waiting = json!({"waiting": {}});
         let exit =
             |code: i32, id: &str| json!({"terminated": {"exitCode": code, "containerID": id}});
         let lost = json!({"terminated": {"exitCode": 137, "reason": "ContainerStatusUnknown"}});

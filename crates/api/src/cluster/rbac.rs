@@ -12,7 +12,8 @@ use crate::{meta, selector::LabelSelector};
 /// Selected roles that are themselves aggregated are expanded recursively. Using their current
 /// rules would keep stale rules alive in a cycle.
 pub fn aggregate_rules(role: &Value, roles: &[&Value]) -> Option<Vec<Value>> {
-    let (mut stack, mut seen) = (select_roles(role, roles)?, BTreeSet::from([meta::name(role)]));
+    let mut stack = select_roles(role, roles)?;
+    let mut seen = BTreeSet::from([meta::name(role)]);
     let mut rules: Vec<Value> = Vec::new();
     while let Some(member) = stack.pop() {
         if !seen.insert(meta::name(member)) {
@@ -67,12 +68,10 @@ mod tests {
                 ],
             },
         });
-        let (b, a, c, other) = (
-            role("b", "sum", json!(["2", "1"])),
-            role("a", "sum", json!(["1"])),
-            role("c", "also", json!(["3"])),
-            role("d", "no", json!(["4"])),
-        );
+        let b = role("b", "sum", json!(["2", "1"]));
+        let a = role("a", "sum", json!(["1"]));
+        let c = role("c", "also", json!(["3"]));
+        let other = role("d", "no", json!(["4"]));
         assert_eq!(
             aggregate_rules(&aggregate, &[&aggregate, &b, &c, &other, &a]),
             Some(vec![json!("1"), json!("2"), json!("3")])

@@ -17,7 +17,8 @@ pub(super) fn parse(
 ) -> Vec<(String, String)> {
     let mut fields: Vec<(String, String)> = Vec::new();
     for (index, entry) in entries.iter().enumerate() {
-        let (source, path) = (text(entry, "jsonPath"), format!("{path}[{index}].jsonPath"));
+        let source = text(entry, "jsonPath");
+        let path = format!("{path}[{index}].jsonPath");
         match parse_label(source, schema) {
             Err(_) if source.is_empty() => errors.push(FieldError::required(path, "")),
             Err(detail) => errors.push(FieldError::invalid(path, source, detail)),

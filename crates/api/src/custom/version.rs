@@ -103,7 +103,8 @@ fn parse(
     parser: &mut SchemaParser,
     errors: &mut Vec<FieldError>,
 ) -> Option<CustomVersion> {
-    let (source, path) = (&spec["versions"][index], format!("spec.versions[{index}]"));
+    let source = &spec["versions"][index];
+    let path = format!("spec.versions[{index}]");
     // Upstream reports a field that is the same in all versions directly under `spec`.
     let locate = |field: &str| {
         let is_shared = list(spec, "versions").iter().all(|other| other[field] == source[field]);
@@ -186,7 +187,8 @@ fn format_deprecation_warning(spec: &Value, version: &Value) -> String {
     if let Some(warning) = version["deprecationWarning"].as_str() {
         return warning.to_owned();
     }
-    let (group, kind) = (text(spec, "group"), text(&spec["names"], "kind"));
+    let group = text(spec, "group");
+    let kind = text(&spec["names"], "kind");
     let name = text(version, "name");
     let advice = list(spec, "versions")
         .iter()

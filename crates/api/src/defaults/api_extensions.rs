@@ -10,7 +10,8 @@ pub(crate) fn apply_to_definition(crd: &mut Value) {
     if let Some(names) = spec.get_mut("names")
         && let Some(kind) = names["kind"].as_str().filter(|kind| !kind.is_empty())
     {
-        let (singular, list_kind) = (kind.to_lowercase(), format!("{kind}List"));
+        let singular = kind.to_lowercase();
+        let list_kind = format!("{kind}List");
         set_default_string(names, "singular", &singular);
         set_default_string(names, "listKind", &list_kind);
     }

@@ -46,7 +46,8 @@ pub(super) fn build_context<'v>(
 ) -> Result<Context<'v, 'v>> {
     let mut context = Context::with_env(Arc::clone(environment()));
     for style in [CHARGE, FUNCTION, METHOD] {
-        let (meter, patterns) = (Arc::clone(meter), Arc::clone(patterns));
+        let meter = Arc::clone(meter);
+        let patterns = Arc::clone(patterns);
         let callback: Callback = Box::new(move |invocation| {
             let mut args = std::mem::take(&mut invocation.args);
             let mut value = args.pop().ok_or_else(build_type_error)?;
@@ -192,7 +193,9 @@ fn search<'b, 'v>(
         "matches" => wrap_bool(find(0)?.is_some()),
         "find" => wrap_string(find(0)?.map_or("", |range| &text[range])),
         _ => {
-            let (mut found, mut start, mut last_end) = (Vec::new(), 0, None);
+            let mut found = Vec::new();
+            let mut start = 0;
+            let mut last_end = None;
             while limit != Some(found.len() as i64)
                 && let Some(range) = find(start)?
             {

@@ -245,7 +245,8 @@ impl<'a> Checker<'a> {
     }
 
     fn check_comprehension(&mut self, fold: &ComprehensionExpr) -> Result<StaticType<'a>, Mistake> {
-        let (range, accumulator) = (self.check(&fold.iter_range)?, self.check(&fold.accu_init)?);
+        let range = self.check(&fold.iter_range)?;
+        let accumulator = self.check(&fold.accu_init)?;
         let first = match (&range, &fold.iter_var2) {
             (List(_), None) => range.element(),
             (List(_) | Map(_) | Dynamic, _) => Dynamic,

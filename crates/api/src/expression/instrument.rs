@@ -62,7 +62,8 @@ pub(super) fn rewrite(node: &mut IdedExpr, sum_types: &SumTypes) {
 
 fn rewrite_call(mut call: CallExpr, sum_types: &SumTypes) -> IdedExpr {
     if let Some(name) = find_qualified_function(&call) {
-        (call.func_name, call.target) = (name, None);
+        call.func_name = name;
+        call.target = None;
     }
     let style = if call.target.is_some() { METHOD } else { FUNCTION };
     let mut arguments: Vec<_> =

@@ -47,7 +47,8 @@ fn object() -> Value {
 
 /// Returns the error of compiling or checking a rule, or an empty string.
 fn check(entry: Value, old: Option<&Value>) -> String {
-    let (schema, mut budget) = (schema(), Budget::default());
+    let schema = schema();
+    let mut budget = Budget::default();
     let error = match Rule::compile(&entry, &schema, "", &mut budget) {
         Ok(rule) => rule.check(&schema, "spec", &object(), old, &mut budget),
         Err(mut errors) => errors.pop(),

@@ -180,7 +180,8 @@ impl JobExtensions {
             let detail = format!("requires completionMode: Indexed and completions: {count}");
             return error(annotation, detail);
         }
-        let (last, lines) = (self.indexes.as_ref()?.last()?, self.inputs.as_ref()?.line_count());
+        let last = self.indexes.as_ref()?.last()?;
+        let lines = self.inputs.as_ref()?.line_count();
         if last >= lines {
             return error(
                 annotation,

@@ -78,7 +78,8 @@ fn updates_are_rejected_only_for_new_errors() {
         assert_error(validate(kind, &job("zzz=1 cancle=true"), &job("zzz=1")), "cancel?");
         assert_error(validate(kind, &job("indexes=1,3"), &job("indexes=1,2")), "immutable");
         assert_error(validate(kind, &job(""), &job("after-any=a")), "immutable");
-        let (command, directory) = ("mail".into(), "/".into());
+        let command = "mail".into();
+        let directory = "/".into();
         let notice = super::Notice { command, directory, ..Default::default() }.encode();
         assert_error(validate(kind, &job(&format!("on-failure={notice}")), &job("")), "immutable");
     }

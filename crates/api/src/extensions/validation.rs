@@ -92,7 +92,8 @@ fn read_immutable_options(job: &Value) -> Option<serde_json::Map<String, serde_j
 /// Validates the extensions of a CronJob and its Job template. `old` is set on update.
 pub fn validate_cron_job(cron_job: &Value, old: Option<&Value>) -> Vec<FieldError> {
     find_new_errors(cron_job, old, |cron_job| {
-        let (template, root) = (&cron_job["spec"]["jobTemplate"], "spec.jobTemplate.");
+        let template = &cron_job["spec"]["jobTemplate"];
+        let root = "spec.jobTemplate.";
         let mut errors = check_names(cron_job, "", CRON_JOB_ANNOTATIONS, root);
         // The shortest suffix of a Job name has eight characters (spec/jobs.md 7.6).
         errors.extend(check_job(template, root, &format!("{}-12345678", meta::name(cron_job))));

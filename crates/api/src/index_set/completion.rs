@@ -100,9 +100,11 @@ impl CompletionIndexes {
 
     /// Returns the indexes that are in both sets.
     pub fn intersection(&self, other: &Self) -> Self {
-        let (mut left, mut right) = (self.iter_ranges().peekable(), other.iter_ranges().peekable());
+        let mut left = self.iter_ranges().peekable();
+        let mut right = other.iter_ranges().peekable();
         Self::from_ranges(std::iter::from_fn(|| {
-            let (one, other) = (*left.peek()?, *right.peek()?);
+            let one = *left.peek()?;
+            let other = *right.peek()?;
             let high = one.1.min(other.1);
             left.next_if(|range| range.1 == high);
             right.next_if(|range| range.1 == high);
@@ -121,7 +123,8 @@ impl CompletionIndexes {
         ranges.sort_unstable();
         let mut set = IndexSet::default();
         for (low, high) in ranges {
-            let (first, last) = (low.cast_unsigned(), high.cast_unsigned());
+            let first = low.cast_unsigned();
+            let last = high.cast_unsigned();
             match set.ranges.last_mut() {
                 Some((_, range)) if first <= range.last + 1 => range.last = range.last.max(last),
                 _ => set.ranges.push((set.len(), StepRange { first, last, step: 1 })),

@@ -33,7 +33,8 @@ fn parses_and_formats() {
 fn naive_text(set: &BTreeSet<i32>) -> String {
     let mut text = String::new();
     for index in set.iter().copied() {
-        let (before, after) = (set.contains(&(index - 1)), set.contains(&(index + 1)));
+        let before = set.contains(&(index - 1));
+        let after = set.contains(&(index + 1));
         if before && after {
             continue;
         }

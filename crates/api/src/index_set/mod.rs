@@ -165,7 +165,8 @@ impl IndexSet {
                 if [first.len(), second.len(), new.len()] == [1; 3]
                     && second.first - first.first == new.first - second.first =>
             {
-                (first.last, first.step) = (new.last, new.first - second.first);
+                first.last = new.last;
+                first.step = new.first - second.first;
                 self.ranges.pop();
             }
             _ => self.ranges.push((self.len(), new)),
@@ -224,7 +225,9 @@ impl StepRange {
             return parse_number(term).map(Self::single);
         };
         let (last, step) = rest.split_once(':').unwrap_or((rest, "1"));
-        let (first, last, step) = (parse_number(first)?, parse_number(last)?, parse_number(step)?);
+        let first = parse_number(first)?;
+        let last = parse_number(last)?;
+        let step = parse_number(step)?;
         if last < first {
             return Err(IndexesError::Backwards { first, last });
         }

@@ -60,7 +60,9 @@ impl Inputs {
     ) -> Result<(Self, Vec<ConfigMap>), InputsError> {
         let mut inputs = Self::new(name)?;
         let mut chunks = Vec::new();
-        let (mut text, mut size, mut count) = (String::new(), 0, 0);
+        let mut text = String::new();
+        let mut size = 0;
+        let mut count = 0;
         for line in lines {
             let line = line.as_ref();
             check_line(line, count as usize + 1)?;
@@ -156,14 +158,16 @@ impl Inputs {
         }
         let text = object.data.as_ref().and_then(|data| data.get(LINES_KEY));
         let text = text.cloned().unwrap_or_default();
-        let (mut starts, mut offset) = (Vec::new(), 0);
+        let mut starts = Vec::new();
+        let mut offset = 0;
         for line in text.split_terminator('\n') {
             starts.push(offset);
             check_line(line, starts.len()).map_err(|error| malformed(error.to_string()))?;
             offset += line.len() as u32 + 1;
         }
         let indexes = self.chunk_indexes(chunk).unwrap_or_default();
-        let (actual, expected) = (starts.len(), indexes.len());
+        let actual = starts.len();
+        let expected = indexes.len();
         if actual != expected {
             return Err(malformed(format!(
                 "{LINES_KEY:?} has {actual} lines instead of {expected}"

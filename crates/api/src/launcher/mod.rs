@@ -72,7 +72,8 @@ impl Launcher {
         let Some(command) = container.command.take() else { return };
         let layout = self.inputs.as_ref().map(Inputs::to_string).unwrap_or_default();
         let counts = layout.split_once(':').unwrap_or_default().1;
-        let (indexes, variables) = (self.indexes.to_string(), format_variables(container));
+        let indexes = self.indexes.to_string();
+        let variables = format_variables(container);
         let words: [&str; WORDS] = ["sh", "-c", SCRIPT, NAME, &indexes, counts, &variables];
         container.command = Some(words.map(String::from).into_iter().chain(command).collect());
         // The script expands references, because the kubelet does not have the item's values.
@@ -115,7 +116,8 @@ fn build_volume(inputs: &Inputs, chunks: Vec<usize>) -> Volume {
     let project = |chunk: usize| {
         let file =
             KeyToPath { key: LINES_KEY.into(), path: chunk.to_string(), ..KeyToPath::default() };
-        let (name, items) = (inputs.chunk_name(chunk), Some(vec![file]));
+        let name = inputs.chunk_name(chunk);
+        let items = Some(vec![file]);
         let config_map = Some(ConfigMapProjection { name, items, optional: None });
         VolumeProjection { config_map, ..VolumeProjection::default() }
     };

@@ -320,7 +320,8 @@ fn find_client_side_fields(kind: &Kind, live: &Value, shape: MergeShape<'_>) -> 
 /// Builds the status for a configuration that does not fit the schema: 400, or for a custom kind
 /// 500, as upstream.
 pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Status {
-    let (namespace, name) = (meta::namespace(config), meta::name(config));
+    let namespace = meta::namespace(config);
+    let name = meta::name(config);
     let object_name =
         if namespace.is_empty() { format!("/{name}") } else { format!("{namespace}/{name}") };
     let errors = match errors {
@@ -330,7 +331,8 @@ pub fn typed_patch_error(kind: &Kind, config: &Value, errors: &[String]) -> Stat
             many.iter().map(|error| format!("  {error}")).collect::<Vec<_>>().join("\n")
         ),
     };
-    let (group, version) = (&*kind.group, &*kind.version);
+    let group = &*kind.group;
+    let version = &*kind.version;
     let message = format!(
         "failed to create typed patch object ({object_name}; {group}/{version}, Kind={}): {errors}",
         kind.kind

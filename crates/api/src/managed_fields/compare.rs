@@ -74,7 +74,8 @@ fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape<'_
                 compare_lists(old, new, shape, &mut difference)
             }
             (MergeShape::Set, Value::Array(old), Value::Array(new)) => {
-                let (old, new) = (to_path_elements(old), to_path_elements(new));
+                let old = to_path_elements(old);
+                let new = to_path_elements(new);
                 for element in old.difference(&new) {
                     difference.removed.children.attach(element.clone(), FieldNode::member());
                 }
@@ -88,7 +89,8 @@ fn compare_values(old: Option<&Value>, new: Option<&Value>, shape: MergeShape<'_
                 let added = owned::collect_all_paths(new, shape).children;
                 let is_leaf = removed.is_empty() && added.is_empty();
                 difference.modified.member = is_leaf || !(old.is_null() || new.is_null());
-                (difference.removed.children, difference.added.children) = (removed, added);
+                difference.removed.children = removed;
+                difference.added.children = added;
             }
         },
     }
@@ -103,7 +105,8 @@ fn compare_maps(old: &Map, new: &Map, shape: MergeShape<'_>, difference: &mut Di
     let removed = old.keys().filter(|name| !new.contains_key(name));
     for name in new.keys().chain(removed) {
         let Some(inner) = shape.member(name) else { continue };
-        let (old, new) = (old.get(name), new.get(name));
+        let old = old.get(name);
+        let new = new.get(name);
         if old != new {
             difference.insert(PathElement::field(name), compare_values(old, new, inner));
         }
@@ -111,7 +114,8 @@ fn compare_maps(old: &Map, new: &Map, shape: MergeShape<'_>, difference: &mut Di
 }
 
 fn compare_lists(old: &[Value], new: &[Value], shape: MergeShape<'_>, difference: &mut Difference) {
-    let (old, new) = (group_by_key(old, shape), group_by_key(new, shape));
+    let old = group_by_key(old, shape);
+    let new = group_by_key(new, shape);
     let removed = old.keys().filter(|key| !new.contains_key(*key));
     for key in new.keys().chain(removed) {
         let inner = shape.child(key);

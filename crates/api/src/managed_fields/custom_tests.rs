@@ -169,7 +169,8 @@ fn several_managers_share_the_status() {
 
 #[test]
 fn owners_of_items_own_a_list_that_becomes_atomic() {
-    let (before, after) = (define("set", &json!({})), define("atomic", &json!({})));
+    let before = define("set", &json!({}));
+    let after = define("atomic", &json!({}));
     let live = apply_as(&before, None, "a", &json!({"tags": ["a"]}), false).unwrap();
     let conflict = apply_as(&after, Some(&live), "b", &json!({"tags": ["b"]}), false).unwrap_err();
     assert!(conflict.message.ends_with("conflict with \"a\": .tags"));

@@ -190,7 +190,8 @@ fn merge_oldest(entries: &mut Vec<ManagedFieldsEntry>) {
                 let mut set = bucket.decode_fields();
                 set.extend(&entry.decode_fields());
                 bucket.fields = fields_v1::encode(&set);
-                (bucket.manager, bucket.subresource) = (ANCIENT_CHANGES.into(), Text::default());
+                bucket.manager = ANCIENT_CHANGES.into();
+                bucket.subresource = Text::default();
             }
             _ => retained.push(entry),
         }

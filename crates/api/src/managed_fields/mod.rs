@@ -116,7 +116,8 @@ pub fn record_update(
     for set in [&mut comparison.added, &mut comparison.modified, &mut comparison.removed] {
         strip_unowned(kind, set, author.subresource);
     }
-    let (changed, removed) = (comparison.changed(), comparison.removed);
+    let changed = comparison.changed();
+    let removed = comparison.removed;
     if keeps_stored && changed.is_empty() && removed.is_empty() {
         return set_managed_fields(new, stored.cloned().unwrap_or_else(empty_list));
     }

@@ -808,7 +808,8 @@ fn caps_update_entries() {
     for number in 1..=14 {
         let mut new = live.clone();
         new["data"][format!("k{number}")] = json!("v");
-        let (manager, time) = (format!("m{number:02}"), format!("2026-11-25T09:00:{number:02}Z"));
+        let manager = format!("m{number:02}");
+        let time = format!("2026-11-25T09:00:{number:02}Z");
         record_update(
             map,
             &mut new,

@@ -192,7 +192,8 @@ fn swagger_matches_v3() {
 /// Parses a message into its length-delimited fields as `(number, bytes)`, skipping varints.
 fn parse_message(mut bytes: &[u8]) -> Vec<(u64, &[u8])> {
     fn read_varint(bytes: &mut &[u8]) -> u64 {
-        let (mut value, mut shift) = (0, 0);
+        let mut value = 0;
+        let mut shift = 0;
         loop {
             let byte = bytes[0];
             *bytes = &bytes[1..];

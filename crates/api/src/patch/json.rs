@@ -49,7 +49,8 @@ pub(super) fn apply(
     let Patch(operations) = piecework_json::from_value(&patch)
         .map_err(|error| Status::patch_rejected(error.to_string()))?;
     let mut result = Value::from(object);
-    let (mut copied, mut shifted) = (0, 0_usize);
+    let mut copied = 0;
+    let mut shifted = 0_usize;
     for operation in operations {
         let operation = negative_index::resolve(operation, &result);
         let (source, literal) = match &operation {
@@ -114,10 +115,8 @@ fn apply_operation(document: &mut Value, operation: PatchOperation) -> Result<()
         && negative_index::is_used_in(&moved.path)
         && let Ok(value) = moved.from.resolve(document).cloned()
     {
-        let (removal, addition) = (
-            RemoveOperation { path: moved.from.clone() },
-            AddOperation { path: moved.path.clone(), value },
-        );
+        let removal = RemoveOperation { path: moved.from.clone() };
+        let addition = AddOperation { path: moved.path.clone(), value };
         json_patch::patch_unsafe(document, &[PatchOperation::Remove(removal)])?;
         return apply_operation(
             document,

@@ -50,7 +50,8 @@ fn to_absolute(path: &Pointer, document: &Value, extra_slots: usize) -> PointerB
         return path.to_buf();
     }
     let last = path.count().saturating_sub(1);
-    let (mut current, mut tokens) = (Some(document), Vec::new());
+    let mut current = Some(document);
+    let mut tokens = Vec::new();
     for (depth, token) in path.tokens().enumerate() {
         let length = current
             .and_then(Value::as_array)

@@ -48,8 +48,8 @@ pub(super) fn arrange(
     server_order: &[Option<Text>],
     merge_key: Option<&str>,
 ) -> Vec<Value> {
-    let (patch_positions, server_positions) =
-        (index_positions(patch_order), index_positions(server_order));
+    let patch_positions = index_positions(patch_order);
+    let server_positions = index_positions(server_order);
     let mut from_patch = Vec::new();
     let mut server_only = Vec::new();
     for element in elements {

@@ -95,8 +95,8 @@ proptest! {
         server in prop::collection::vec((0..10u8).prop_map(|n| json!({"name": n})), 0..6),
     ) {
         let key = Some("name");
-        let (patch, server) =
-            (order::collect_identities(&patch, key), order::collect_identities(&server, key));
+        let patch = order::collect_identities(&patch, key);
+        let server = order::collect_identities(&server, key);
         let arranged = order::arrange(elements.clone(), &patch, &server, key);
         let sorted = |list: &[Value]| {
             let mut texts: Vec<String> = list.iter().map(Value::to_string).collect();

@@ -259,7 +259,8 @@ fn format_decimal(nano: i128, suffix: impl Fn(i32) -> String) -> String {
     if nano == 0 {
         return "0".into();
     }
-    let (mut mantissa, mut exponent) = (nano, -9);
+    let mut mantissa = nano;
+    let mut exponent = -9;
     while mantissa % 1000 == 0 && exponent < 18 {
         mantissa /= 1000;
         exponent += 3;
@@ -268,7 +269,8 @@ fn format_decimal(nano: i128, suffix: impl Fn(i32) -> String) -> String {
 }
 
 fn format_binary(value: i128) -> String {
-    let (mut mantissa, mut step) = (value, 0);
+    let mut mantissa = value;
+    let mut step = 0;
     while mantissa % 1024 == 0 && step < BINARY.len() {
         mantissa /= 1024;
         step += 1;

@@ -33,7 +33,8 @@ pub fn encode(object: &Value) -> Option<Vec<u8>> {
 /// Encodes the start of a list. It must be followed by `items_len` bytes written with
 /// [`write_list_item`].
 pub fn encode_list_head(list: &Value, items_len: usize) -> Option<Vec<u8>> {
-    let (api_version, kind) = (list["apiVersion"].as_str()?, list["kind"].as_str()?);
+    let api_version = list["apiVersion"].as_str()?;
+    let kind = list["kind"].as_str()?;
     let raw = encode_body(list)?;
     let mut type_meta = Vec::with_capacity(api_version.len() + kind.len() + 4);
     write_delimited(&mut type_meta, 1, api_version.as_bytes());

@@ -148,7 +148,8 @@ fn decode_map_entry(
     depth: usize,
 ) -> Result<(String, Value), DecodeError> {
     let mut reader = WireReader::new(bytes);
-    let (mut key, mut decoded) = (String::new(), None);
+    let mut key = String::new();
+    let mut decoded = None;
     while let Some((inner, value)) = reader.read_field()? {
         match inner {
             1 => key = value.into_str(number)?.to_owned(),
@@ -262,7 +263,8 @@ fn decode_time(time_type: &Type, number: u32, bytes: &[u8]) -> Result<Option<Val
     if bytes.is_empty() {
         return Ok(None);
     }
-    let (mut seconds, mut nanoseconds) = (0, 0);
+    let mut seconds = 0;
+    let mut nanoseconds = 0;
     let mut reader = WireReader::new(bytes);
     while let Some((inner, value)) = reader.read_field()? {
         match inner {
@@ -302,7 +304,8 @@ fn find_bytes(bytes: &[u8], field_number: u32) -> Result<&[u8], DecodeError> {
 
 /// Decodes `IntOrString {1: type, 2: int, 3: string}`, where type 1 means string.
 fn decode_int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
-    let (mut kind, mut int) = (0, 0);
+    let mut kind = 0;
+    let mut int = 0;
     let mut reader = WireReader::new(bytes);
     while let Some((number, value)) = reader.read_field()? {
         match number {

@@ -74,7 +74,9 @@ fn find_definition(api_version: &str, kind: &str) -> Option<&'static schema::Def
 
 fn decode_envelope(bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
     let mut reader = wire::WireReader::new(bytes.strip_prefix(MAGIC).ok_or(DecodeError::NoMagic)?);
-    let (mut api_version, mut kind, mut raw) = (String::new(), String::new(), &[][..]);
+    let mut api_version = String::new();
+    let mut kind = String::new();
+    let mut raw = &[][..];
     while let Some((number, value)) = reader.read_field()? {
         match number {
             1 => {

@@ -47,7 +47,8 @@ impl QualityOfService {
     }
 
     fn classify(resources: impl IntoIterator<Item = RequestAndLimit>) -> Self {
-        let (mut has_resources, mut guaranteed) = (false, true);
+        let mut has_resources = false;
+        let mut guaranteed = true;
         for RequestAndLimit { request, limit } in resources {
             // A missing request defaults to the limit. Zero counts as unset.
             let [request, limit] =

@@ -26,7 +26,8 @@ pub fn pressure_taints(node: &Node) -> impl Iterator<Item = &'static str> {
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let non_empty =
         |text: &Option<String>| text.as_deref().filter(|text| !text.is_empty()).map(str::to_owned);
-    let (key, effect) = (non_empty(&toleration.key), non_empty(&toleration.effect));
+    let key = non_empty(&toleration.key);
+    let effect = non_empty(&toleration.effect);
     if effect.is_some_and(|effect| effect != taint.effect)
         || key.as_ref().is_some_and(|key| *key != taint.key)
     {

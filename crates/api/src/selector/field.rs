@@ -130,7 +130,9 @@ fn default_value(label: &str) -> &'static str {
 
 /// Splits at unescaped commas.
 fn split_unescaped(text: &str) -> Vec<&str> {
-    let (mut pieces, mut start, mut escaped) = (vec![], 0, false);
+    let mut pieces = vec![];
+    let mut start = 0;
+    let mut escaped = false;
     for (index, byte) in text.bytes().enumerate() {
         match byte {
             b',' if !escaped => {

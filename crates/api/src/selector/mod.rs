@@ -139,7 +139,8 @@ impl fmt::Display for LabelSelector {
             if index > 0 {
                 formatter.write_str(",")?;
             }
-            let (key, values) = (&requirement.key, requirement.values.join(","));
+            let key = &requirement.key;
+            let values = requirement.values.join(",");
             match (requirement.operator, requirement.values.len()) {
                 (Operator::In, 1) => write!(formatter, "{key}={values}"),
                 (Operator::NotIn, 1) => write!(formatter, "{key}!={values}"),

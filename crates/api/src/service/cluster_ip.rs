@@ -52,7 +52,8 @@ pub fn needs_allocation(service: &Value) -> bool {
 /// Finds an unused address, starting at a `random` offset and trying the static band last. Returns
 /// `None` if the range is full.
 pub fn find_free(used: &BTreeSet<Ipv4Addr>, random: u32) -> Option<Ipv4Addr> {
-    let (first, last) = (STATIC_ADDRESSES, size() - 1);
+    let first = STATIC_ADDRESSES;
+    let last = size() - 1;
     let dynamic =
         (0..last - first).map(|step| first + (random.wrapping_add(step)) % (last - first));
     dynamic

@@ -137,7 +137,8 @@ fn allocate_for_ports(service: &mut Value, used: &mut BTreeSet<i64>, random: u32
 }
 
 fn find_free(used: &BTreeSet<i64>, random: u32) -> Option<i64> {
-    let (first, end) = (RANGE.start() + STATIC_NODE_PORTS, RANGE.end() + 1);
+    let first = RANGE.start() + STATIC_NODE_PORTS;
+    let end = RANGE.end() + 1;
     let dynamic = (0..end - first).map(|step| first + (i64::from(random) + step) % (end - first));
     dynamic.chain(*RANGE.start()..first).find(|number| !used.contains(number))
 }

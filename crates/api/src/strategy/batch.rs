@@ -33,7 +33,8 @@ pub(crate) fn prepare_job_status(new: &mut Value, _old: &Value) {
 /// Generates the template labels and selector of a Job without a manual selector
 /// (spec/jobs.md 2.4).
 fn generate_selector(job: &mut Value) {
-    let (name, uid) = (meta::name(job).to_owned(), meta::uid(job).to_owned());
+    let name = meta::name(job).to_owned();
+    let uid = meta::uid(job).to_owned();
     let Some(spec) = job.get_mut("spec").filter(|s| s.is_object()) else { return };
     if !spec["template"].is_object() {
         spec["template"] = json!({});

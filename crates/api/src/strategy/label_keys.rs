@@ -71,10 +71,8 @@ mod tests {
                 "labelSelector": selector,
             })
         };
-        let (first, second) = (
-            json!({"key": "a", "operator": "In", "values": ["1"]}),
-            json!({"key": "b", "operator": "NotIn", "values": ["2"]}),
-        );
+        let first = json!({"key": "a", "operator": "In", "values": ["1"]});
+        let second = json!({"key": "b", "operator": "NotIn", "values": ["2"]});
         let existing = json!({"key": "c", "operator": "Exists"});
         let rows = [
             (json!({}), json!({"matchExpressions": [first, second]})),

@@ -39,7 +39,8 @@ pub(super) fn fill_missing(status: &mut Value) {
 
 /// Keeps `podIP` equal to the first of `podIPs`. On a mismatch the older `podIP` wins.
 fn sync_pod_ips(status: &mut Value) {
-    let (single, first) = (&status["podIP"], &status["podIPs"][0]["ip"]);
+    let single = &status["podIP"];
+    let first = &status["podIPs"][0]["ip"];
     if single.is_string() && single != first {
         status["podIPs"] = json!([{"ip": single.clone()}]);
     } else if single.is_null() && first.is_string() {

@@ -19,7 +19,8 @@ pub(crate) fn record_phase_transition(new: &mut Value, old: &Value, now: Timesta
     if !new["status"].is_object() {
         return;
     }
-    let (before, provided) = (&old["status"][TIME], &new["status"][TIME]);
+    let before = &old["status"][TIME];
+    let provided = &new["status"][TIME];
     let same_phase = new["status"]["phase"] == old["status"]["phase"];
     if same_phase && provided.is_null() && !before.is_null() {
         new["status"][TIME] = before.clone();

@@ -23,7 +23,8 @@ pub(super) const COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn build_cells(cron_job: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&cron_job["spec"], &cron_job["status"]);
+    let spec = &cron_job["spec"];
+    let status = &cron_job["status"];
     let job = &spec["jobTemplate"]["spec"];
     let (names, images) = format_containers(&job["template"]["spec"]);
     let selector = LabelSelector::from_object(&job["selector"])

@@ -25,7 +25,8 @@ pub(super) const COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn build_cells(pod: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     let summary = PodSummary::from_pod(pod);
     let gates = spec["readinessGates"].as_array().filter(|gates| !gates.is_empty());
     vec![
@@ -103,7 +104,8 @@ impl Restarts {
 
 impl PodSummary {
     fn from_pod(pod: &Value) -> Self {
-        let (spec, status) = (&pod["spec"], &pod["status"]);
+        let spec = &pod["spec"];
+        let status = &pod["status"];
         let mut summary = PodSummary {
             reason: text_or(&status["reason"], text_or(&status["phase"], "")).to_owned(),
             ready: 0,

@@ -89,7 +89,8 @@ fn join_host_port(address: &str, port: &Value) -> String {
 
 pub(super) fn format_endpoints(object: &Value, now: Timestamp) -> Vec<Value> {
     // There can be hundreds of millions of address and port pairs, so only count them.
-    let (mut first, mut count) = (Vec::new(), 0);
+    let mut first = Vec::new();
+    let mut count = 0;
     for subset in object["subsets"].as_array().into_iter().flatten() {
         let [addresses, ports] = ["addresses", "ports"]
             .map(|field| subset[field].as_array().map_or(&[][..], Vec::as_slice));

@@ -54,7 +54,8 @@ pub(super) const CLASS_COLUMNS: &[Column] = &[
 ];
 
 pub(super) fn format_claim(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let phase =
         if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
     let volume = text_or(&spec["volumeName"], "");
@@ -80,7 +81,8 @@ pub(super) fn format_claim(object: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 pub(super) fn format_volume(object: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&object["spec"], &object["status"]);
+    let spec = &object["spec"];
+    let status = &object["status"];
     let phase =
         if meta::is_deleting(object) { "Terminating" } else { text_or(&status["phase"], "") };
     let claim = match &spec["claimRef"] {

@@ -113,8 +113,8 @@ fn format_stateful_set(object: &Value, now: Timestamp) -> Vec<Value> {
 
 fn format_revision(object: &Value, now: Timestamp) -> Vec<Value> {
     let controller = meta::controller(object).map(|owner| {
-        let (kind, name) =
-            (text_or(&owner["kind"], "").to_lowercase(), text_or(&owner["name"], ""));
+        let kind = text_or(&owner["kind"], "").to_lowercase();
+        let name = text_or(&owner["name"], "");
         match text_or(&owner["apiVersion"], "").split_once('/') {
             Some((group, _)) => format!("{kind}.{group}/{name}"),
             None => format!("{kind}/{name}"),

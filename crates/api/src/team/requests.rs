@@ -20,7 +20,8 @@ pub fn raise_requests(spec: &mut Value) {
             {
                 limits.remove(name);
             }
-            let (limit, minimum) = (resources["limits"][name].clone(), Value::from(minimum));
+            let limit = resources["limits"][name].clone();
+            let minimum = Value::from(minimum);
             let is_below = |left: &Value, right: &Value| {
                 parse(left).is_some_and(|left| !left.is_negative() && Some(left) < parse(right))
             };

@@ -37,7 +37,8 @@ impl UsageRow {
     }
 
     fn clip(&self, from: Timestamp, to: Timestamp) -> Option<UsageRow> {
-        let (start, end) = (self.start.max(from), self.end.min(to));
+        let start = self.start.max(from);
+        let end = self.end.min(to);
         if end <= start {
             return None;
         }

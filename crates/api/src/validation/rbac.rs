@@ -41,12 +41,10 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str, errors: &mut Vec<Fi
             "verbs must contain at least one value",
         ));
     }
-    let (groups, resources, names, urls) = (
-        list(rule, "apiGroups"),
-        list(rule, "resources"),
-        list(rule, "resourceNames"),
-        list(rule, "nonResourceURLs"),
-    );
+    let groups = list(rule, "apiGroups");
+    let resources = list(rule, "resources");
+    let names = list(rule, "resourceNames");
+    let urls = list(rule, "nonResourceURLs");
     if !urls.is_empty() {
         let urls = rule["nonResourceURLs"].clone();
         if namespaced {
@@ -123,7 +121,8 @@ pub fn validate_binding(
 }
 
 fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut Vec<FieldError>) {
-    let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
+    let name = text(subject, "name");
+    let group = text(subject, "apiGroup");
     if name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     }

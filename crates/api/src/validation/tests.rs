@@ -99,10 +99,8 @@ fn metadata_on_create() {
     let kind = by_kind("v1", "ConfigMap").unwrap();
     for (pointer, value, expected) in rows {
         let object = with_changes(config_map(), &[(pointer, value)]);
-        let (created, updated) = (
-            error_strings(validate_create(kind, &object)),
-            error_strings(validate_update(kind, &object, &config_map())),
-        );
+        let created = error_strings(validate_create(kind, &object));
+        let updated = error_strings(validate_update(kind, &object, &config_map()));
         assert!(
             created.iter().all(|error| updated.contains(error)),
             "update skipped a create rule for {pointer}: {updated:?}"

@@ -68,7 +68,8 @@ pub fn validate_mode(object: &Value, path: &str, field: &str, errors: &mut Vec<F
 
 /// Validates the path of a file within a volume.
 pub fn validate_file_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (target, path) = (text(item, "path"), format!("{path}.path"));
+    let target = text(item, "path");
+    let path = format!("{path}.path");
     if target.is_empty() {
         errors.push(FieldError::required(&path, ""));
     }

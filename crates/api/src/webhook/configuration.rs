@@ -81,7 +81,8 @@ fn validate_named_items(
 ) {
     let mut seen = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
-        let (path, name) = (format!("{path}[{index}]"), text(item, "name"));
+        let path = format!("{path}[{index}]");
+        let name = text(item, "name");
         check_required(item, &path, &["name"], errors);
         validate_item(item, &path, budget, errors);
         if !name.is_empty() && !seen.insert(name) {
@@ -126,8 +127,8 @@ fn validate_webhook(
     }
     check_one_of_strict(webhook, path, "reinvocationPolicy", &["IfNeeded", "Never"], errors);
     ClientConfig::parse(&webhook["clientConfig"], &format!("{path}.clientConfig"), errors);
-    let (conditions, list_path) =
-        (list(webhook, "matchConditions"), format!("{path}.matchConditions"));
+    let conditions = list(webhook, "matchConditions");
+    let list_path = format!("{path}.matchConditions");
     if conditions.len() > MAX_MATCH_CONDITIONS {
         errors.push(FieldError::too_many(list_path, conditions.len(), MAX_MATCH_CONDITIONS));
     } else {

@@ -151,7 +151,8 @@ impl Webhook {
     pub fn check_conditions(&self, review: &Value) -> Result<bool, String> {
         let request = &review["request"];
         let [object, old] = ["object", "oldObject"].map(|name| (name, &request[name]));
-        let (mut budget, mut outcome) = (Budget::default(), Ok(true));
+        let mut budget = Budget::default();
+        let mut outcome = Ok(true);
         for (source, expression) in &self.conditions {
             let result = expression.as_ref().map_err(String::clone).and_then(|expression| {
                 let result = expression.evaluate(&[object, old, ("request", request)], &mut budget);

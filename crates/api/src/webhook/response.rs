@@ -134,7 +134,8 @@ fn decode(webhook: &Webhook, uid: &str, body: &[u8]) -> Result<WireResponse, Str
     if actual_uid != uid {
         return Err(format!("expected response.uid={uid:?}, got {actual_uid:?}"));
     }
-    let (version, kind) = (review.api_version.unwrap_or_default(), review.kind.unwrap_or_default());
+    let version = review.api_version.unwrap_or_default();
+    let kind = review.kind.unwrap_or_default();
     if version != *expected || kind != "AdmissionReview" {
         return Err(format!(
             "expected webhook response of {expected}, Kind=AdmissionReview, got {version}, \

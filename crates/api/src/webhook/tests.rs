@@ -91,7 +91,9 @@ fn rules_match_subresources_and_equivalent_versions() {
     ] {
         let mut fields = build_rules(version, &[resource]);
         fields["matchPolicy"] = json!(policy);
-        let (operation, namespace, name) = (Operation::Update, "n", "a");
+        let operation = Operation::Update;
+        let namespace = "n";
+        let name = "a";
         let request =
             AdmissionRequest { operation, kind, subresource, namespace, name, dry_run: false };
         let matched = build_webhook(fields).match_rules(&request, &versions);

@@ -29,7 +29,8 @@ impl EventRateLimit {
         if node_name(requester).is_none() || !is_routine_event(reason, message) {
             return Ok(());
         }
-        let (mut full_at, now) = (self.0.lock(), Instant::now());
+        let mut full_at = self.0.lock();
+        let now = Instant::now();
         let from = full_at.map_or(now, |time| time.max(now));
         if from - now >= Duration::from_secs(BURST_SECONDS.into()) {
             let message = format!(

@@ -20,7 +20,8 @@ const MAX_OWNER_DEPTH: usize = 8;
 const MAX_LABEL_BYTES: usize = 63;
 
 pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) {
-    let (mut object, mut has_passed_pod) = (pod.clone(), false);
+    let mut object = pod.clone();
+    let mut has_passed_pod = false;
     for _ in 0..MAX_OWNER_DEPTH {
         let first = || object["metadata"]["ownerReferences"].as_array()?.first();
         let Some(reference) = meta::controller(&object).or_else(first) else { break };

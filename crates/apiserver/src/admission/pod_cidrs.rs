@@ -64,7 +64,8 @@ pub(super) async fn check(review: &AdmissionReview<'_>, object: &Value) -> ApiRe
         .iter()
         .filter(|other| meta::name(&other.object) != meta::name(object))
     {
-        let (other_ranges, name) = (parse_pod_cidrs(&other.object), meta::name(&other.object));
+        let other_ranges = parse_pod_cidrs(&other.object);
+        let name = meta::name(&other.object);
         if any_overlap(&new_ranges, &other_ranges) {
             return reject("spec", "podCIDRs", format!("overlaps the Pod CIDR of node {name:?}"));
         }

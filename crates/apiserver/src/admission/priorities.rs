@@ -40,7 +40,8 @@ pub(super) async fn find_raised_class<'a>(
     review: &AdmissionReview<'_>,
     pod: &'a Value,
 ) -> ApiResult<Option<&'a str>> {
-    let (mut resolved, mut default) = (pod.clone(), json!({"spec": {}}));
+    let mut resolved = pod.clone();
+    let mut default = json!({"spec": {}});
     mutate(review, &mut resolved).await?;
     let Some(class) = pod["spec"]["priorityClassName"].as_str() else { return Ok(None) };
     mutate(review, &mut default).await?;
@@ -82,7 +83,8 @@ pub(super) async fn check_single_default(
     review: &AdmissionReview<'_>,
     object: &Value,
 ) -> ApiResult<()> {
-    let (kind, admission) = (review.kind, review.admission);
+    let kind = review.kind;
+    let admission = review.admission;
     if object["globalDefault"] != true {
         return Ok(());
     }

@@ -30,8 +30,8 @@ pub(super) fn mutate(review: &AdmissionReview<'_>, object: &mut Value) {
         let string_field =
             |toleration: &Value, field: &str| toleration[field].as_str().unwrap_or("").to_owned();
         let is_tolerated = tolerations.iter().any(|toleration| {
-            let (toleration_key, effect) =
-                (string_field(toleration, "key"), string_field(toleration, "effect"));
+            let toleration_key = string_field(toleration, "key");
+            let effect = string_field(toleration, "effect");
             (toleration_key == key || toleration_key.is_empty())
                 && (effect.is_empty() || effect == "NoExecute")
         });

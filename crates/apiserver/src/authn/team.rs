@@ -104,7 +104,8 @@ impl Team {
             return Err(format!("{pending} earlier lookups have not finished"));
         }
         let (sender, lookup) = watch::channel(None);
-        let (name_service, group) = (self.name_service.clone(), self.group.clone());
+        let name_service = self.name_service.clone();
+        let group = self.group.clone();
         let ask = move || {
             let member_name = name_service(&group, uid);
             sender.send_replace(Some(Answer { member_name, received_at: Instant::now() }));

@@ -340,7 +340,8 @@ fn build_endpoint_grants() -> Vec<Grant> {
 }
 
 fn build_volume_grants() -> Vec<Grant> {
-    let (claims, volumes) = (&["persistentvolumeclaims"], &["persistentvolumes"]);
+    let claims = &["persistentvolumeclaims"];
+    let volumes = &["persistentvolumes"];
     let read_pods = || Rule::new(READ, CORE, &["pods"]);
     let binder = vec![
         allow_read_and(&["create", "delete", "update"], CORE, volumes),

@@ -214,7 +214,8 @@ mod tests {
             );
         }
         // Coverage can come from several rules combined.
-        let (get, list) = (rule(&["get"], &[""], &["pods"]), rule(&["list"], &[""], &["pods"]));
+        let get = rule(&["get"], &[""], &["pods"]);
+        let list = rule(&["list"], &[""], &["pods"]);
         assert_eq!(describe_missing(&[get, list], &[rule(&["get", "list"], &[""], &["pods"])]), "");
     }
 

@@ -76,10 +76,8 @@ pub(crate) async fn check(
             if !(has_changed("subjects") || has_changed("roleRef")) {
                 return Ok(());
             }
-            let (role_kind, name) = (
-                new["roleRef"]["kind"].as_str().unwrap_or(""),
-                new["roleRef"]["name"].as_str().unwrap_or(""),
-            );
+            let role_kind = new["roleRef"]["kind"].as_str().unwrap_or("");
+            let name = new["roleRef"]["name"].as_str().unwrap_or("");
             let plural = if role_kind == "ClusterRole" { "clusterroles" } else { "roles" };
             if is_allowed(authorizer, caller, "bind", plural, namespace, name).await? {
                 return Ok(());

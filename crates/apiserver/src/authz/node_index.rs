@@ -132,8 +132,8 @@ fn collect_references(pod: &Value) -> BTreeSet<(ReferenceKind, String)> {
         add(ReferenceKind::Secret, &volume["secret"]["secretName"]);
         add(ReferenceKind::Claim, &volume["persistentVolumeClaim"]["claimName"]);
         if !volume["ephemeral"].is_null() {
-            let (pod, volume) =
-                (piecework_api::meta::name(pod), volume["name"].as_str().unwrap_or_default());
+            let pod = piecework_api::meta::name(pod);
+            let volume = volume["name"].as_str().unwrap_or_default();
             add(
                 ReferenceKind::Claim,
                 &piecework_api::volume_binding::ephemeral_claim_name(pod, volume).into(),

@@ -109,7 +109,8 @@ enum NodeDecision {
 fn decide(node: &str, attributes: &ResourceAttributes) -> NodeDecision {
     let allow_if =
         |condition: bool| if condition { NodeDecision::Allow } else { NodeDecision::NoOpinion };
-    let (verb, is_own) = (attributes.verb.as_str(), attributes.name == node);
+    let verb = attributes.verb.as_str();
+    let is_own = attributes.name == node;
     let is_read = matches!(verb, "get" | "list" | "watch");
     match (attributes.group.as_str(), attributes.resource.as_str(), attributes.subresource.as_str())
     {
@@ -461,8 +462,8 @@ mod tests {
                 },
             })
         };
-        let (agent, ann) =
-            (Identity::new("system:node:me", &[NODES_GROUP]), Identity::new("ann", &[]));
+        let agent = Identity::new("system:node:me", &[NODES_GROUP]);
+        let ann = Identity::new("ann", &[]);
         let both = pod(&[Value::Null, json!("vault")]);
         let cases = [
             (&both, Value::Null, true),

@@ -182,7 +182,8 @@ fn strip_empty_document(bytes: &[u8]) -> &[u8] {
     let Some(end) = bytes.windows(4).rposition(|window| window == b"\n---") else { return bytes };
     let is_blank =
         |line: &[u8]| line.trim_ascii().is_empty() || line.trim_ascii().starts_with(b"#");
-    let (document, rest) = (&bytes[..=end], &bytes[end + 4..]);
+    let document = &bytes[..=end];
+    let rest = &bytes[end + 4..];
     if rest.split(|byte| *byte == b'\n').all(is_blank)
         && !document.split(|byte| *byte == b'\n').all(is_blank)
     {

@@ -41,7 +41,8 @@ pub(crate) async fn compress<S: Default + Send + 'static>(
     let Ok(plain) = body.collect().await.map(http_body_util::Collected::to_bytes) else {
         return Response::from_parts(parts, Body::empty());
     };
-    let (source, held_seat) = (plain.clone(), std::mem::take(seat));
+    let source = plain.clone();
+    let held_seat = std::mem::take(seat);
     let compressed = tokio::task::spawn_blocking(move || {
         let mut encoder = GzEncoder::new(Vec::with_capacity(source.len() / 8), Compression::fast());
         (encoder.write_all(&source).and_then(|()| encoder.finish()).ok(), held_seat)

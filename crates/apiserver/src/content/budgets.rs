@@ -151,7 +151,8 @@ impl Content {
         namespace: &Value,
         results: Option<&BTreeMap<String, u64>>,
     ) -> ApiResult<MemberStorage> {
-        let (name, uid) = (meta::name(namespace), meta::uid(namespace));
+        let name = meta::name(namespace);
+        let uid = meta::uid(namespace);
         let mut server: StorageAmounts = self.reports.find(name).unwrap_or_default().server;
         if let Some(results) = results {
             server.insert(StorageKind::Results, results.get(uid).copied().unwrap_or_default());

@@ -37,7 +37,8 @@ const REFERENCES_MAX_AGE: SignedDuration = SignedDuration::from_hours(30 * 24);
 impl Content {
     /// Collects garbage in the background until `self` is dropped.
     pub(crate) fn spawn_collector(self: &Arc<Self>) {
-        let (content, requests) = (Arc::downgrade(self), self.collection_requests.clone());
+        let content = Arc::downgrade(self);
+        let requests = self.collection_requests.clone();
         tokio::spawn(async move {
             let _ = timeout(FIRST_COLLECTION_DELAY, requests.notified()).await;
             while let Some(content) = content.upgrade() {
@@ -240,7 +241,8 @@ impl Content {
             .chain([keys::CUSTOM_PREFIX.to_owned()])
             .collect();
         // At one revision, because references pass from owners to the objects that they create.
-        let (store, mut revision) = (&self.storage.store, None);
+        let store = &self.storage.store;
+        let mut revision = None;
         for prefix in prefixes {
             let mut start: Option<Arc<str>> = None;
             loop {
@@ -251,7 +253,8 @@ impl Content {
                         visit(&entry.value);
                     }
                 }
-                (start, revision) = (page.next, Some(page.revision));
+                start = page.next;
+                revision = Some(page.revision);
                 if start.is_none() {
                     break;
                 }

@@ -107,8 +107,8 @@ mod tests {
 
     #[tokio::test]
     async fn closes_connection_that_floods_full_queue() {
-        let (intake, headers) =
-            (Intake { permits: Seats::new(0), max_queued: 2 }, HeaderMap::new());
+        let intake = Intake { permits: Seats::new(0), max_queued: 2 };
+        let headers = HeaderMap::new();
         let connections: [Connection; 2] = Default::default();
         let mut waiting = Vec::new();
         // (sending connection, whether it is closed)
@@ -133,7 +133,8 @@ mod tests {
 
     #[tokio::test]
     async fn admits_large_in_process_creates_fairly_by_namespace() {
-        let (intake, order) = (InProcessIntake::new(), parking_lot::Mutex::new(Vec::new()));
+        let intake = InProcessIntake::new();
+        let order = parking_lot::Mutex::new(Vec::new());
         let create = async |(namespace, bytes)| {
             intake.admit_create(Some(namespace), bytes).await;
             order.lock().push(namespace);

@@ -198,10 +198,8 @@ mod tests {
     async fn rejects_at_limit_until_one_closes() {
         let server = server().await;
         server.post(PODS, &pod("p")).await.expect(201);
-        let (flow_control, user) = (
-            &server.api.pipeline.flow_control,
-            Arc::new(Identity::new("admin", &["system:masters"])),
-        );
+        let flow_control = &server.api.pipeline.flow_control;
+        let user = Arc::new(Identity::new("admin", &["system:masters"]));
         let (_stop, stopping) = tokio::sync::watch::channel(false);
         let origin = RequestOrigin {
             caller: Some(Arc::clone(&user)),

@@ -175,7 +175,8 @@ mod tests {
             (CHUNK_BYTES * 100, false, true, false),
         ];
         for (bytes, is_read, has_waiter, is_closed) in rows {
-            let (budget, connection) = (ResponseBudget::default(), Connection::default());
+            let budget = ResponseBudget::default();
+            let connection = Connection::default();
             let _other =
                 budget.hold(2, response(RESPONSE_BUDGET_BYTES / 4 * 3), Connection::default());
             let mut chunks = budget.hold(1, response(bytes), connection.clone());

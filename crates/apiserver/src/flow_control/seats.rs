@@ -397,7 +397,8 @@ mod tests {
         let mut taken = take_all(&fairness.writes);
         let order = Mutex::new(Vec::new());
         let acquire = |(user, user_agent, port): (&'static str, &'static str, u16)| {
-            let (fairness, order) = (&fairness, &order);
+            let fairness = &fairness;
+            let order = &order;
             async move {
                 let headers = HeaderMap::from_iter([(USER_AGENT, user_agent.parse().unwrap())]);
                 let _seat = fairness
@@ -427,10 +428,8 @@ mod tests {
     async fn rejects_when_queue_is_full() {
         let fairness = Fairness::default();
         let _taken = take_all(&fairness.reads);
-        let (admin, node) = (
-            Identity::new("admin", &["system:masters"]),
-            Identity::new("system:node:n", &["system:nodes"]),
-        );
+        let admin = Identity::new("admin", &["system:masters"]);
+        let node = Identity::new("system:node:n", &["system:nodes"]);
         let headers = HeaderMap::new();
         let acquire = |peer, caller, work| fairness.acquire(peer, caller, &headers, work).boxed();
         let mut waiting: Vec<_> = (0..MAX_QUEUED_REQUESTS)
@@ -466,8 +465,9 @@ mod tests {
                 .as_str()
                 .unwrap()
                 .to_owned();
-        let (large, small, other_namespace) =
-            (large.to_string(), small.to_string(), "/api/v1/namespaces/kube-system/configmaps");
+        let large = large.to_string();
+        let small = small.to_string();
+        let other_namespace = "/api/v1/namespaces/kube-system/configmaps";
         tokio::time::pause();
         // (method, path, body, required pool)
         let rows = [
@@ -522,7 +522,8 @@ mod tests {
                 .into_body()
                 .into_data_stream()
         };
-        let (mut behind, mut up_to_date) = (watch(version - 1).await, watch(version).await);
+        let mut behind = watch(version - 1).await;
+        let mut up_to_date = watch(version).await;
         server.post(CONFIGMAPS, &large("present")).await.expect(201);
         assert!(up_to_date.next().await.is_some());
         tokio::time::pause();

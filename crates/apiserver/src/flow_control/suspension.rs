@@ -38,7 +38,8 @@ pub(super) struct RequestSeat {
 impl RequestSeat {
     /// Makes `seat`, which `flow` got from `pool`, that of the current request.
     pub(super) fn register(seat: Seat, pool: &Seats, flow: Flow) -> Arc<Self> {
-        let (seat, waits) = (Mutex::new(Some(seat)), AtomicUsize::new(0));
+        let seat = Mutex::new(Some(seat));
+        let waits = AtomicUsize::new(0);
         let seat = Arc::new(RequestSeat {
             seat,
             pool: pool.clone(),
@@ -111,7 +112,9 @@ mod tests {
 
     #[tokio::test]
     async fn the_seat_is_free_only_during_a_wait_within_the_budget() {
-        let (pool, budget, flow) = (Seats::new(1), BodyBudget::default(), Flow::default());
+        let pool = Seats::new(1);
+        let budget = BodyBudget::default();
+        let flow = Flow::default();
         let is_free = || pool.acquire(&flow).now_or_never().is_some();
         allow(0, async {
             let _seat = RequestSeat::register(pool.acquire(&flow).await, &pool, flow);

@@ -57,7 +57,8 @@ pub(crate) async fn delete(
         if let Some(removed_at) = deleted.removed_at {
             deletion::mark_removed(kind, &mut object, removed_at);
         }
-        let (clock, query) = (&exchange.state.storage.clock, &exchange.request.query);
+        let clock = &exchange.state.storage.clock;
+        let query = &exchange.request.query;
         ApiResponse::ok(render::convert(clock, kind, object, representation, query)?)
     };
     let pending = deleted.removed_at.is_none() && options.orphan_dependents == Some(false);
@@ -80,7 +81,8 @@ pub(crate) async fn delete_collection(
     let options =
         delete_options::parse(&exchange.request.headers, &exchange.request.query, &bytes)?;
     let list_options = list_options::parse(&exchange.request.query, kind, ListMode::List)?;
-    let (namespace, mut names) = (path.namespace.as_deref(), Vec::new());
+    let namespace = path.namespace.as_deref();
+    let mut names = Vec::new();
     let list_meta =
         scan::visit(&exchange.state.storage, kind, namespace, &list_options, &mut |item| {
             names.push(keys::parse_name(&item.entry.key).to_owned());

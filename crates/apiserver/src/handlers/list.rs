@@ -33,8 +33,9 @@ pub(crate) async fn visit_throttled(
     options: &ListOptions,
     visitor: Visitor<'_>,
 ) -> ApiResult<ScanResult> {
-    let (storage, kind, namespace) =
-        (&exchange.state.storage, &path.kind, path.namespace.as_deref());
+    let storage = &exchange.state.storage;
+    let kind = &path.kind;
+    let namespace = path.namespace.as_deref();
     // Wait for a future revision before taking a seat.
     let revision = resolve_revision(storage, options).await?;
     let scan_bytes = match find_single_name(kind, namespace, options, revision) {

@@ -28,7 +28,8 @@ pub(super) fn render(
     stored: &Arc<DecodedObject>,
     representation: Representation,
 ) -> ApiResult<ResponseBody> {
-    let (clock, query) = (&exchange.state.storage.clock, &exchange.request.query);
+    let clock = &exchange.state.storage.clock;
+    let query = &exchange.request.query;
     if part != ObjectPart::Scale {
         return render::convert_stored(clock, kind, stored, representation, query);
     }

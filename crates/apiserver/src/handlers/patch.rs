@@ -229,8 +229,8 @@ fn decode_apply_config(
         Err(_) => body::parse_yaml_body(bytes)?,
     };
     decode::normalize_integers(&mut value);
-    let (version, kind_name) =
-        (value["apiVersion"].as_str().unwrap_or(""), value["kind"].as_str().unwrap_or(""));
+    let version = value["apiVersion"].as_str().unwrap_or("");
+    let kind_name = value["kind"].as_str().unwrap_or("");
     if version.is_empty() || kind_name.is_empty() {
         let slash = if version.contains('/') { "" } else { "/" };
         return Err(Status::bad_request(format!(

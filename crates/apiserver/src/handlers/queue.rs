@@ -36,7 +36,8 @@ const DEFAULT_LISTED_JOBS: i64 = 100;
 const LISTED_JOB_BYTES: usize = 256;
 
 pub(super) async fn serve(exchange: &Exchange<'_>) -> ApiResult<Response<Body>> {
-    let (storage, query) = (&exchange.state.storage, &exchange.request.query);
+    let storage = &exchange.state.storage;
+    let query = &exchange.request.query;
     let limit = usize::try_from(query.parse_integer("limit")?.unwrap_or(DEFAULT_LISTED_JOBS))
         .map_err(|_| Status::bad_request("limit must not be negative"))?;
     let sources = [find_kind::<Job>()?, find_kind::<Pod>()?, find_kind::<Event>()?];
@@ -68,7 +69,8 @@ async fn build_view(
     if let Some(name) = namespace {
         lookup::get_object(storage, find_kind::<Namespace>()?, None, name).await?;
     }
-    let (nodes, namespaces) = (list::<Node>(storage).await?, list::<Namespace>(storage).await?);
+    let nodes = list::<Node>(storage).await?;
+    let namespaces = list::<Namespace>(storage).await?;
     let index = queue_index::read(storage).await?;
     let placed = index.decode_placed();
     let cluster = ClusterObjects { placed: &placed, nodes: &nodes, namespaces: &namespaces };
@@ -81,7 +83,8 @@ async fn build_view(
 
 /// Returns whether the caller may list each of `sources` in a namespace.
 async fn may_list(exchange: &Exchange<'_>, sources: &[&Kind], namespace: &str) -> ApiResult<bool> {
-    let (authorizer, caller) = (&exchange.state.authorizer, &exchange.request.caller);
+    let authorizer = &exchange.state.authorizer;
+    let caller = &exchange.request.caller;
     for kind in sources {
         let attributes = Attributes::Resource(ResourceAttributes {
             verb: "list".into(),
@@ -102,7 +105,9 @@ fn find_kind<T: Resource>() -> ApiResult<&'static Kind> {
 }
 
 async fn list<T: Codec + Resource + Send + Sync>(storage: &Storage) -> ApiResult<Vec<Arc<T>>> {
-    let (kind, mut objects, mut text) = (find_kind::<T>()?, Vec::new(), Vec::new());
+    let kind = find_kind::<T>()?;
+    let mut objects = Vec::new();
+    let mut text = Vec::new();
     scan::visit(storage, kind, None, &ListOptions::default(), &mut |item| {
         text.clear();
         item.write_json(&mut text, TypeMeta::Include)?;

@@ -34,7 +34,8 @@ pub(crate) async fn route(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let Route { method, uri, target, verb } = route;
-    let (path, verb) = (uri.path(), *verb);
+    let path = uri.path();
+    let verb = *verb;
     if let Some(resource) = route.proxy_target() {
         return proxy::proxy(exchange, resource, (method, uri), body).await;
     }
@@ -64,7 +65,8 @@ pub(crate) async fn route(
     if matches!(target, RequestTarget::OpenApiV2 | RequestTarget::OpenApiV3(_)) {
         exchange.throttle.acquire_read_seat().await?;
     }
-    let (headers, state) = (&exchange.request.headers, exchange.state);
+    let headers = &exchange.request.headers;
+    let state = exchange.state;
     let catalog = || state.documents.catalog(state.storage.kinds.current());
     match target {
         RequestTarget::Root => {

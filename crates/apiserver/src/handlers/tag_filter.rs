@@ -59,11 +59,14 @@ pub(super) async fn find_tag(
 /// Records that the namespace may have this tag.
 pub(super) async fn insert(exchange: &Exchange<'_>, name: &str, id: &Digest) -> ApiResult<()> {
     let kind = kinds::by_kind("v1", "Namespace").ok_or(ApiError::PageNotFound)?;
-    let (caller, part, entry) = (&Identity::server(), ObjectPart::Main, shorten(id));
+    let caller = &Identity::server();
+    let part = ObjectPart::Main;
+    let entry = shorten(id);
     let write =
         WriteRequest { kind, namespace: None, name, part, dry_run: false, origin: None, caller };
     let extend = |old: &Value| -> ApiResult<(Value, Vec<String>)> {
-        let (mut new, filter) = (old.clone(), read_filter(old));
+        let mut new = old.clone();
+        let filter = read_filter(old);
         if !filter.contains(&entry) {
             let filter = format!("{filter} {entry}").trim_start().to_owned();
             new["metadata"]["annotations"][ANNOTATION] = Value::from(filter);

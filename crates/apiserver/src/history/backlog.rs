@@ -194,7 +194,8 @@ impl History {
                 self.record_removal(job, *revision, *time).await
             }
             Recording::Attempts { namespace, job_name, job_uid, entries } => {
-                let (entries, source) = (entries.clone(), AttemptSource::PodStatus);
+                let entries = entries.clone();
+                let source = AttemptSource::PodStatus;
                 let fence = Fence::default();
                 self.record_attempts(namespace, job_uid, entries, source, Some(job_name), fence)
                     .await
@@ -210,7 +211,8 @@ mod tests {
 
     #[test]
     fn backlog_is_bounded_by_size() {
-        let (backlog, large) = (Backlog::default(), Value::from("x".repeat(MAX_BACKLOG_BYTES / 2)));
+        let backlog = Backlog::default();
+        let large = Value::from("x".repeat(MAX_BACKLOG_BYTES / 2));
         let push = || backlog.push(Recording::Input(large.clone()), Origin::Local(String::new()));
         assert_eq!([push(), push()], [true, false]);
         backlog.remove(0);

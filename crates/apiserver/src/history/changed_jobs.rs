@@ -114,7 +114,8 @@ impl History {
         if jobs.is_empty() {
             return Ok(());
         }
-        let (kind, storage) = (find_kind("batch/v1", "Job")?, self.storage.clone());
+        let kind = find_kind("batch/v1", "Job")?;
+        let storage = self.storage.clone();
         let select = move |archive: &Archive| {
             jobs.retain(|job| match storage.cache.peek(kind, &job.entry) {
                 Ok(object) => is_current(archive, job, build_summary(&object)),

@@ -28,7 +28,8 @@ impl History {
         let mut chunks = Vec::new();
         let annotation = job["metadata"]["annotations"][INPUTS_ANNOTATION].as_str();
         let Some(Ok(inputs)) = annotation.map(Inputs::parse) else { return Ok(chunks) };
-        let (kind, namespace) = (find_kind("v1", "ConfigMap")?, Some(meta::namespace(job)));
+        let kind = find_kind("v1", "ConfigMap")?;
+        let namespace = Some(meta::namespace(job));
         for chunk in self.list_missing_chunks(meta::uid(job), &inputs).await? {
             let name = inputs.chunk_name(chunk);
             if let Some(stored) = lookup::find(&self.storage, kind, namespace, &name).await?

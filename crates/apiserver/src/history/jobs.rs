@@ -116,7 +116,8 @@ impl History {
         scope: &Scope,
         reference: &str,
     ) -> ApiResult<Option<JobRecord>> {
-        let (scope, reference) = (scope.clone(), reference.to_owned());
+        let scope = scope.clone();
+        let reference = reference.to_owned();
         self.executor.run(Pool::Read, move |archive| archive.find_record(&scope, &reference)).await
     }
 
@@ -211,7 +212,8 @@ impl History {
             HistoryMode::Server => self.storage.store.watch(keys::JOBS, jobs.revision).await.ok(),
             _ => None,
         };
-        let (mut unchanged_keys, mut changed_uids) = (BTreeSet::new(), BTreeSet::new());
+        let mut unchanged_keys = BTreeSet::new();
+        let mut changed_uids = BTreeSet::new();
         for entry in jobs.entries.iter() {
             if entry.mod_revision <= since {
                 unchanged_keys.insert(&*entry.key);

@@ -28,7 +28,8 @@ impl History {
                 unreported::derive(pod, PodEvent::Removed, job.as_ref(), now)?
             }
             (None, Some(first)) => {
-                let (job, pod) = (job_uid.to_owned(), first.attempt.pod_uid.clone());
+                let job = job_uid.to_owned();
+                let pod = first.attempt.pod_uid.clone();
                 let list = move |archive: &Archive| match archive.list_pod_attempts(&job, &pod) {
                     Err(Error::NotFound(_)) => Ok(Vec::new()),
                     result => result,
@@ -51,7 +52,8 @@ impl History {
                     && (loss.restart, loss.index) <= (attempt.restart, attempt.index)
             });
             if let Some(loss) = loss {
-                (attempt.failed, attempt.interrupted) = (loss.failed, !loss.failed);
+                attempt.failed = loss.failed;
+                attempt.interrupted = !loss.failed;
                 attempt.reason = NODE_LOST_REASON.to_owned();
             } else if is_reassigned && attempt.container_role == ContainerRole::Main {
                 attempt.mark_superseded();

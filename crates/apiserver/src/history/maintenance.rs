@@ -61,7 +61,8 @@ impl History {
             let _ = self.executor.save_loss().await;
             if self.mode == HistoryMode::Temporary {
                 let _ = self.interrupt_unfinished_jobs().await;
-                let (run, now) = (self.run_id.clone(), self.storage.now());
+                let run = self.run_id.clone();
+                let now = self.storage.now();
                 let interrupt = move |archive: &Archive| archive.interrupt_run(&run, now);
                 let _ = self.executor.run(Pool::Write, interrupt).await;
                 let _ = self.apply_retention().await;

@@ -17,7 +17,8 @@ impl History {
     /// Erases the records of a namespace that is about to be removed, now or later.
     pub(super) async fn request_erasure(self: &Arc<Self>, uid: &str) {
         self.removed_namespaces.lock().await.insert(uid.to_owned());
-        let (history, owned_uid) = (self.clone(), uid.to_owned());
+        let history = self.clone();
+        let owned_uid = uid.to_owned();
         self.executor.record(async move { history.erase_namespace(owned_uid).await }).await;
         if !self.removed_namespaces.lock().await.contains(uid) {
             return;

@@ -189,7 +189,8 @@ impl History {
         entries.iter_mut().for_each(|entry| self.normalize(&mut entry.attempt));
         let entries = Arc::new(entries);
         let write = |entries: Arc<Vec<AttemptEntry>>| {
-            let (origin, uid) = (origin.clone(), job_uid.to_owned());
+            let origin = origin.clone();
+            let uid = job_uid.to_owned();
             let namespace = namespace.to_owned();
             self.executor.run(Pool::Write, move |archive| {
                 // The author of a Pod can name a Job of another namespace as its owner.

@@ -35,7 +35,8 @@ pub(super) fn derive(
 ) -> ApiResult<Vec<Attempt>> {
     let pod: Pod = piecework_codec::from_value(stored)
         .map_err(|error| Status::internal(format!("failed to decode a Pod: {error}")))?;
-    let (mut started, mut unstarted) = (Vec::<Attempt>::new(), Vec::new());
+    let mut started = Vec::<Attempt>::new();
+    let mut unstarted = Vec::new();
     for mut found in derive_attempts(&pod) {
         found.attempt.output = OutputState::Unreported;
         if found.attempt.finished_at == Timestamp::UNIX_EPOCH {

@@ -104,7 +104,8 @@ impl History {
         until: Timestamp,
         with_local: bool,
     ) -> ApiResult<UsageReport> {
-        let (now, mut running) = (self.storage.now(), Vec::<PodCharge>::new());
+        let now = self.storage.now();
+        let mut running = Vec::<PodCharge>::new();
         // In this order, a Pod that ends meanwhile is not missed. The archive drops the duplicate.
         self.visit_pods(HOLDING, |pod| running.extend(build_charge(&pod, now))).await?;
         // A full disk must not prevent reading. The executor has a warning for the reader.
@@ -117,7 +118,8 @@ impl History {
 
     /// Charges the Pods that are about to disappear with a temporary store.
     pub(super) async fn charge_remaining_pods(&self) -> ApiResult<()> {
-        let (mut pods, mut charges) = (Vec::new(), Vec::<PodCharge>::new());
+        let mut pods = Vec::new();
+        let mut charges = Vec::<PodCharge>::new();
         self.visit_pods(HOLDING, |pod| pods.push(pod)).await?;
         for pod in pods {
             let created = parse_time(&pod["metadata"]["creationTimestamp"]).unwrap_or_default();
@@ -133,7 +135,8 @@ impl History {
     }
 
     async fn find_last_exit(&self, pod: &Value) -> Option<Timestamp> {
-        let (job, pod) = (pods::find_owner(pod)?.uid.to_owned(), meta::uid(pod).to_owned());
+        let job = pods::find_owner(pod)?.uid.to_owned();
+        let pod = meta::uid(pod).to_owned();
         let list = move |archive: &Archive| archive.list_pod_attempts(&job, &pod);
         let attempts = self.executor.run(Pool::Read, list).await.ok()?;
         let started = attempts.iter().filter(|attempt| attempt.started_at.is_some());

@@ -41,7 +41,8 @@ pub(crate) async fn pick(
     port: Option<&str>,
     is_usable: fn(&Endpoint) -> bool,
 ) -> ApiResult<Endpoint> {
-    let (name, port) = (meta::name(service), resolve_port_name(service, port)?);
+    let name = meta::name(service);
+    let port = resolve_port_name(service, port)?;
     let namespace = meta::namespace(service);
     let endpoints = get_core_object(storage, "Endpoints", namespace, name).await.ok();
     let mut ready: Vec<Endpoint> = match endpoints {

@@ -112,7 +112,9 @@ impl NodeAgents {
         pod: &Value,
         port: u16,
     ) -> ApiResult<(DuplexStream, piecework_streaming::Incoming)> {
-        let (namespace, name, uid) = (meta::namespace(pod), meta::name(pod), meta::uid(pod));
+        let namespace = meta::namespace(pod);
+        let name = meta::name(pod);
+        let uid = meta::uid(pod);
         let node = find_pod_node(storage, pod).await?.ok_or_else(|| {
             Status::bad_request(format!("pod {name} does not have a host assigned"))
         })?;

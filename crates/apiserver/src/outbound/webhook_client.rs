@@ -111,7 +111,8 @@ impl WebhookClient {
         timeout: Duration,
         max_response_bytes: usize,
     ) -> Result<Bytes, CallError> {
-        let (query, bytes) = (format!("?timeout={}s", timeout.as_secs()), body.len());
+        let query = format!("?timeout={}s", timeout.as_secs());
+        let bytes = body.len();
         let fail = |reason: String| CallError::Failed { url: format!("{config}{query}"), reason };
         let request = Request::post(format!("{}{query}", config.path))
             .header(header::HOST, format!("{}:{}", config.host, config.port))

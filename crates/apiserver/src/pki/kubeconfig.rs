@@ -47,8 +47,11 @@ impl Pki {
         let encode = |pem: &str| STANDARD.encode(pem);
         // JSON strings are valid YAML, so JSON escaping is enough.
         let quote = |text: &str| piecework_json::Value::from(text).to_string();
-        let (server, user) = (quote(&server), quote(user));
-        let (ca, certificate, key) = (encode(&self.ca_pem), encode(&certificate), encode(&key));
+        let server = quote(&server);
+        let user = quote(user);
+        let ca = encode(&self.ca_pem);
+        let certificate = encode(&certificate);
+        let key = encode(&key);
         let text = format!(
             r"apiVersion: v1
 kind: Config

@@ -77,7 +77,8 @@ impl Pki {
     fn open_with(dir: &Path, durability: Durability) -> Result<Self, Error> {
         let directory = dir.join("pki");
         files::create_private_directory(&directory, durability)?;
-        let (certificate, key) = (directory.join("ca.crt"), directory.join("ca.key"));
+        let certificate = directory.join("ca.crt");
+        let key = directory.join("ca.key");
         // The certificate is written last: without it, the key was never used.
         let (ca_pem, ca_key_pem) = match files::read(&certificate)? {
             Some(ca_pem) => {
@@ -258,7 +259,8 @@ impl Pki {
         user: &str,
         groups: &[&str],
     ) -> Result<Arc<RenewingCertificate>, Error> {
-        let (pki, user) = (self.clone(), user.to_owned());
+        let pki = self.clone();
+        let user = user.to_owned();
         let groups: Vec<String> = groups.iter().map(|group| (*group).to_owned()).collect();
         let sign = move |now: Timestamp| {
             let groups: Vec<&str> = groups.iter().map(String::as_str).collect();

@@ -149,7 +149,8 @@ pub(crate) async fn insert_as(
     let generate = meta::name(&object).is_empty() && !base.is_empty();
     let max_attempts = if generate { MAX_NAME_GENERATION_ATTEMPTS } else { 1 };
     let mut name = meta::name(&object).to_owned();
-    let (mut name_conflicts, mut allocation_conflicts) = (0, 0);
+    let mut name_conflicts = 0;
+    let mut allocation_conflicts = 0;
     let is_definition = KindStrategy::for_kind(kind).is_definition;
     while name_conflicts < max_attempts {
         let mut allocation =

@@ -179,8 +179,8 @@ pub(crate) async fn write(
             }
             (None, Some(manager)) => {
                 // The writer does not own what webhooks have changed.
-                let (written, author) =
-                    (unmutated.as_mut().unwrap_or(&mut new), write.author(manager, &time));
+                let written = unmutated.as_mut().unwrap_or(&mut new);
+                let author = write.author(manager, &time);
                 managed_fields::record_update(
                     write.kind,
                     written,
@@ -492,7 +492,8 @@ fn admit(
 /// Fails with 400 if the object's name or namespace differs from the URL's.
 pub(crate) fn check_names(write: &WriteRequest<'_>, object: &Value) -> ApiResult<()> {
     create::check_namespace(write.kind, write.namespace, object)?;
-    let (body_name, name) = (meta::name(object), write.name);
+    let body_name = meta::name(object);
+    let name = write.name;
     if body_name.is_empty() {
         let message = format!(
             "the name of the object ({name} based on URL) was undeterminable: name must be provided"
@@ -503,7 +504,8 @@ pub(crate) fn check_names(write: &WriteRequest<'_>, object: &Value) -> ApiResult
 }
 
 fn check_identity(write: &WriteRequest<'_>, old: &Value, new: &Value) -> ApiResult<()> {
-    let (kind, name) = (write.kind, write.name);
+    let kind = write.kind;
+    let name = write.name;
     check_names(write, new)?;
     check_uid(kind, name, meta::uid(new), meta::uid(old))?;
     // Version 0 means unset.

@@ -328,7 +328,8 @@ fn spawn_cache_eviction(
     authorizer: &Arc<Authorizer>,
     webhook_client: Arc<WebhookClient>,
 ) {
-    let (storage, authorizer) = (Arc::downgrade(storage), Arc::downgrade(authorizer));
+    let storage = Arc::downgrade(storage);
+    let authorizer = Arc::downgrade(authorizer);
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(cache::CACHE_EVICTION_INTERVAL).await;

@@ -167,7 +167,8 @@ fn build_network_policy(namespace: &str) -> Value {
 async fn get_or_create(registry: &Registry, object: Value) -> ApiResult<Arc<DecodedObject>> {
     let read = |field: &str| object[field].as_str().unwrap_or_default();
     let kind = kinds::by_kind(read("apiVersion"), read("kind")).ok_or(ApiError::PageNotFound)?;
-    let (namespace, name) = (object["metadata"]["namespace"].as_str(), meta::name(&object));
+    let namespace = object["metadata"]["namespace"].as_str();
+    let name = meta::name(&object);
     if let Some(stored) = lookup::find(&registry.storage, kind, namespace, name).await? {
         return Ok(stored);
     }

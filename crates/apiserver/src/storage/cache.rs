@@ -525,7 +525,8 @@ mod tests {
     fn caches_last_state_only_for_deletions() {
         let kind = kinds::by_resource("", "v1", "configmaps").unwrap();
         let cache = DecodeCache::default();
-        let (before, after) = (entry(1, 10), entry(2, 20));
+        let before = entry(1, 10);
+        let after = entry(2, 20);
         let mut change = Change {
             revision: 2,
             key: before.key.clone(),
@@ -563,11 +564,9 @@ mod tests {
     #[test]
     fn caches_new_objects_only_if_they_have_a_status() {
         for (plural, is_cached) in [("configmaps", false), ("events", false), ("pods", true)] {
-            let (kind, cache, new_entry) = (
-                kinds::by_resource("", "v1", plural).unwrap(),
-                DecodeCache::default(),
-                entry(7, 10),
-            );
+            let kind = kinds::by_resource("", "v1", plural).unwrap();
+            let cache = DecodeCache::default();
+            let new_entry = entry(7, 10);
             let decoded = cache
                 .begin_write(kind, &new_entry.value, json!({"metadata": {"name": "a"}}))
                 .confirm(&new_entry.key, 7);

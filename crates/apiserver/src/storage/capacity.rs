@@ -62,8 +62,8 @@ pub(crate) fn check(
     key: &str,
     growth: Growth,
 ) -> ApiResult<()> {
-    let (usage, limit) =
-        (storage.store.usage(key.trim_end_matches(|c| c != '/')), store_limit(storage));
+    let usage = storage.store.usage(key.trim_end_matches(|c| c != '/'));
+    let limit = store_limit(storage);
     let hint = "delete unused objects or start the server with a higher";
     let reject =
         |message: String| Err(Status::too_many_requests(message, OVERLOAD_RETRY_SECONDS).into());
@@ -75,7 +75,8 @@ pub(crate) fn check(
         ));
     }
     let Some(memory) = storage.memory_limit.get() else { return Ok(()) };
-    let (total, limit) = ((memory.usage)(), memory.bytes);
+    let total = (memory.usage)();
+    let limit = memory.bytes;
     if allows(
         StoreUsage { total, in_directory: usage.in_directory.saturating_mul(DECODED_SIZE_FACTOR) },
         limit,
@@ -222,7 +223,8 @@ mod tests {
     #[tokio::test]
     async fn full_store_rejects_creates_until_space_is_freed() {
         let server = server().await;
-        let (large, small) = (format!("{CONFIGMAPS}/large"), format!("{CONFIGMAPS}/small"));
+        let large = format!("{CONFIGMAPS}/large");
+        let small = format!("{CONFIGMAPS}/small");
         let limit = server.api.storage.store.usage("").total + 10_000;
         let data = |bytes: usize| json!({"data": {"a": "x".repeat(bytes)}});
         server.api.limit_store(limit);
@@ -276,7 +278,8 @@ mod tests {
     #[tokio::test]
     async fn full_memory_rejects_creates() {
         const LIMIT: usize = 1 << 20;
-        let (server, usage) = (server().await, Arc::new(AtomicUsize::new(0)));
+        let server = server().await;
+        let usage = Arc::new(AtomicUsize::new(0));
         server.post(CONFIGMAPS, &configmap("old", json!({}))).await.expect(201);
         let shared = Arc::clone(&usage);
         server.api.limit_memory(MemoryLimit {

@@ -67,7 +67,8 @@ async fn open_watches(
     prefixes: &'static [&'static str],
 ) -> Result<Vec<Watch>, StoreError> {
     let storage = storage.upgrade().ok_or(StoreError::Closed)?;
-    let (revision, mut watches) = (storage.store.revision().await?, Vec::new());
+    let revision = storage.store.revision().await?;
+    let mut watches = Vec::new();
     for prefix in prefixes {
         watches.push(storage.store.watch(prefix, revision).await?);
     }

@@ -160,7 +160,8 @@ pub(crate) async fn encode(
         && let Some(version) = definition.version(&definition.storage_version)
         && let Err(reason) = version.schema.prune(&mut stored)
     {
-        let (kind, name) = (&kind.kind, meta::name(object));
+        let kind = &kind.kind;
+        let name = meta::name(object);
         let message = format!("cannot store {kind} {name:?} as {}: {reason}", version.name);
         return Err(Status::bad_request(message).into());
     }
@@ -190,7 +191,8 @@ pub(crate) async fn convert(
     let mut converted: Vec<Value> = pending.iter().map(|&index| objects[index].take()).collect();
     if let Conversion::Webhook { client_config, review_version } = &definition.conversion {
         let client = storage.conversion_client.get().expect("set when the server is built");
-        let (uid, desired) = (client.generate_uid(), format!("{}/{version}", kind.group));
+        let uid = client.generate_uid();
+        let desired = format!("{}/{version}", kind.group);
         let review = ConversionReview {
             review_version,
             uid: &uid,

@@ -92,7 +92,8 @@ pub(crate) async fn expire(storage: &Storage, now: Timestamp) -> ApiResult<Sweep
     let (overflow, rest) = split_surplus(events, &prefix, MAX_EVENTS);
     surplus.extend(overflow);
     let surplus_count = surplus.len();
-    let (mut deletions, mut unexpired) = (Vec::new(), 0);
+    let mut deletions = Vec::new();
+    let mut unexpired = 0;
     for (index, entry) in surplus.into_iter().chain(rest).enumerate() {
         if let Some(expiry) = (index >= surplus_count)
             .then(|| compute_expiry(&entry.value))
@@ -230,7 +231,8 @@ mod tests {
     #[tokio::test]
     async fn sweep_is_current_until_expiry_or_store_change() {
         let server = server().await;
-        let (storage, created_at) = (&server.api.storage, server.api.storage.now());
+        let storage = &server.api.storage;
+        let created_at = server.api.storage.now();
         let sweep = async || {
             expire(storage, created_at + EVENT_TIME_TO_LIVE / 2).await.expect("sweep events")
         };
@@ -243,7 +245,8 @@ mod tests {
             .await
             .expect(201);
         assert!(!first.is_current(storage, created_at));
-        let (second, end) = (sweep().await, created_at + EVENT_TIME_TO_LIVE);
+        let second = sweep().await;
+        let end = created_at + EVENT_TIME_TO_LIVE;
         assert!(
             second.is_current(storage, end - EVENT_EXPIRY_INTERVAL)
                 && !second.is_current(storage, end + EVENT_EXPIRY_INTERVAL)
@@ -304,7 +307,8 @@ mod tests {
 
     #[test]
     fn expiry_uses_latest_timestamp() {
-        let (old, new) = (r#""2026-01-01T00:00:00Z""#, r#""2026-01-01T01:00:00.000000Z""#);
+        let old = r#""2026-01-01T00:00:00Z""#;
+        let new = r#""2026-01-01T01:00:00.000000Z""#;
         let rows = [
             (String::new(), true),
             (format!(r#","lastTimestamp":{old},"eventTime":null,"series":null"#), true),

@@ -93,7 +93,9 @@ impl<'a> ListItem<'a> {
 
     /// Appends the object as compact JSON without a newline.
     pub(crate) fn write_json(self, out: &mut Vec<u8>, type_meta: TypeMeta) -> ApiResult<()> {
-        let (kind, entry, start) = (self.kind, self.entry, out.len());
+        let kind = self.kind;
+        let entry = self.entry;
+        let start = out.len();
         if self.is_current()
             && keys::write_versioned(out, &entry.value, entry.mod_revision, type_meta).is_some()
         {

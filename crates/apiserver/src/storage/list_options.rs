@@ -56,7 +56,8 @@ impl ListOptions {
     pub(crate) fn matches_raw(&self, kind: &Kind, text: &[u8]) -> Option<bool> {
         let labels = Some("/metadata/labels").filter(|_| !self.labels.requirements.is_empty());
         let pointers: BTreeSet<&str> = self.fields.pointers(kind).chain(labels).collect();
-        let (text, mut parts) = (str::from_utf8(text).ok()?, Value::Null);
+        let text = str::from_utf8(text).ok()?;
+        let mut parts = Value::Null;
         for pointer in pointers {
             let names = || pointer.split('/').skip(1);
             let field = |object, name| {

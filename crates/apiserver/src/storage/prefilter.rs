@@ -64,7 +64,8 @@ impl Prefilter {
             .map(|requirement| &requirement.values[..]);
         let equal =
             fields.terms.iter().filter(|(field, equals, value)| *equals && is_stored(field, value));
-        let (mut lists, mut searches) = (Vec::new(), 0);
+        let mut lists = Vec::new();
+        let mut searches = 0;
         for values in label_values.chain(equal.map(|(_, _, value)| std::slice::from_ref(value))) {
             if searches + values.len() <= MAX_SEARCHES
                 && values.iter().all(|value| is_searchable(value))

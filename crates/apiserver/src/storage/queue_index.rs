@@ -67,7 +67,8 @@ impl QueueIndex {
             return Ok(());
         }
         *self = QueueIndex::default();
-        let (mut entries, mut watches) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut watches = Vec::new();
         for prefix in PREFIXES {
             let page = store.list(prefix, None, 0, None).await?;
             watches.push(store.watch(prefix, page.revision).await?);

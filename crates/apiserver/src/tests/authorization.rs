@@ -342,7 +342,8 @@ async fn rules_apply_immediately_and_only_in_their_namespace() {
     let robot = issue_token(&server, TOKENS, json!({})).await;
     let other_robot = issue_token(&server, &TOKENS.replace("default", "other"), json!({})).await;
     let fetch_code = |method: &'static str, path: &'static str, token: &str| {
-        let (server, token) = (&server, token.to_owned());
+        let server = &server;
+        let token = token.to_owned();
         async move { send_with_token(server, method, path, &token, "{}").await.code }
     };
     assert_eq!(fetch_code("GET", JOBS, &robot).await, 403);
@@ -598,8 +599,8 @@ async fn aggregation_labels_are_checked_for_escalation() {
         ("own", label.clone(), 200),
     ];
     for (role, metadata, code) in cases {
-        let (path, patch) =
-            (format!("{RBAC}/clusterroles/{role}"), json!({"metadata": metadata}).to_string());
+        let path = format!("{RBAC}/clusterroles/{role}");
+        let patch = json!({"metadata": metadata}).to_string();
         let reply = call(
             &mallory,
             request(
@@ -613,10 +614,8 @@ async fn aggregation_labels_are_checked_for_escalation() {
         assert_eq!(reply.code, code, "{role} {patch}: {}", reply.text);
     }
     for role in ["admin", "cluster-admin"] {
-        let (path, emptied) = (
-            format!("{RBAC}/clusterroles/{role}"),
-            json!({"metadata": label, "rules": []}).to_string(),
-        );
+        let path = format!("{RBAC}/clusterroles/{role}");
+        let emptied = json!({"metadata": label, "rules": []}).to_string();
         let reply = call(
             &mallory,
             request("PATCH", &path, &[("content-type", "application/merge-patch+json")], emptied),
@@ -1020,7 +1019,9 @@ async fn the_audit_log_has_a_line_per_request() {
     let text = std::fs::read_to_string(&path).unwrap();
     let events: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     assert_eq!(events.len(), 3, "earlier requests are not logged");
-    let (created, denied, impersonated) = (&events[0], &events[1], &events[2]);
+    let created = &events[0];
+    let denied = &events[1];
+    let impersonated = &events[2];
     assert_eq!(
         (created["verb"].as_str(), created["objectRef"]["resource"].as_str()),
         (Some("create"), Some("jobs"))

@@ -15,7 +15,8 @@ async fn writers_without_a_version_all_succeed() {
     server.post(CONFIGMAPS, &config_map("c")).await.expect(201);
     let path = format!("{CONFIGMAPS}/c");
     let writes = (0..100).map(|number| {
-        let (server, path) = (&server, &path);
+        let server = &server;
+        let path = &path;
         async move {
             server.merge(path, &json!({"data": {(format!("k{number}")): "x"}})).await.code
         }

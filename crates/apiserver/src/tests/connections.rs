@@ -30,7 +30,8 @@ async fn start_with_connection_limit(max_connections: usize) -> TlsTestServer {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, shutdown) = watch::channel(false);
-    let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
+    let api = server.api.clone();
+    let tls = server.pki.build_server_config(&[]).unwrap();
     tokio::spawn(serve(api.pipeline, listener, tls, shutdown, max_connections));
     TlsTestServer { server, address, _stop: stop }
 }
@@ -143,7 +144,8 @@ async fn paces_rejections_of_immediate_retries() {
         "POST {CONFIGMAPS} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n",
         body.len()
     );
-    let (mut client, start) = (tls_server.connect().await, tokio::time::Instant::now());
+    let mut client = tls_server.connect().await;
+    let start = tokio::time::Instant::now();
     client
         .write_all(format!("{head}\r\n{body}{head}Connection: close\r\n\r\n{body}").as_bytes())
         .await

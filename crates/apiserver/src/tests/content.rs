@@ -55,7 +55,8 @@ fn build_job(root: Digest) -> Value {
 #[tokio::test]
 async fn blobs_may_exceed_the_body_limit_but_not_the_quota() {
     let server = start().await;
-    let (blobs, large) = (connect(&server, "default"), vec![1_u8; MAX_BODY_BYTES + 1]);
+    let blobs = connect(&server, "default");
+    let large = vec![1_u8; MAX_BODY_BYTES + 1];
     let digest = blobs.put_bytes(large.clone().into()).await.unwrap();
     let forged = blobs.put(&digest, 1, stream_bytes("x".into())).await;
     assert!(matches!(forged, Err(Error::Mismatch(_))), "{forged:?}");
@@ -67,7 +68,8 @@ async fn blobs_may_exceed_the_body_limit_but_not_the_quota() {
 #[tokio::test]
 async fn other_and_later_namespaces_see_nothing() {
     let server = start().await;
-    let (namespace, path) = (json!({"metadata": {"name": "n"}}), "/api/v1/namespaces/n");
+    let namespace = json!({"metadata": {"name": "n"}});
+    let path = "/api/v1/namespaces/n";
     server.post("/api/v1/namespaces", &namespace).await.expect(201);
     let blobs = connect(&server, "n");
     blobs.put_bytes("a".into()).await.unwrap();
@@ -217,7 +219,8 @@ async fn a_shared_image_stays_while_it_has_a_tag_or_a_user_in_any_namespace() {
     }
     blobs.set_tag("sim:1", &images[0][0]).await.unwrap();
     let name = |index: usize| format!("piecework.dev/imported/kube-public@{}", images[index][0]);
-    let (mut pod, mut job) = (pod("p"), job("a"));
+    let mut pod = pod("p");
+    let mut job = job("a");
     pod["spec"]["containers"][0]["image"] = json!(name(1));
     job["spec"]["template"]["spec"]["containers"][0]["image"] = json!(name(2));
     server.post(PODS, &pod).await.expect(201);
@@ -232,7 +235,8 @@ async fn the_upload_of_a_bare_pod_survives_other_runs_until_its_own_ends() {
     let directory = Bucket::in_memory();
     let run = start_with(build_options(&directory, HistoryMode::Temporary)).await;
     let other = start_with(build_options(&directory, HistoryMode::Temporary)).await;
-    let (blobs, mut pod) = (connect(&run, "default"), pod("p"));
+    let blobs = connect(&run, "default");
+    let mut pod = pod("p");
     let root = put_root(&blobs, "a").await;
     pod["metadata"]["annotations"] = json!({(UPLOAD_ANNOTATION): root.to_string()});
     run.post(PODS, &pod).await.expect(403);

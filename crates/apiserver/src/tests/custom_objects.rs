@@ -131,7 +131,8 @@ async fn answer_review(request: Request<Incoming>) -> Result<Response<Body>, Inf
 #[tokio::test]
 async fn custom_job_gets_no_built_in_behaviour() {
     let server = start_server().await;
-    let (path, object) = (format!("{V1}/a"), build_object("v1", "a", json!({"size": 1, "x": 2})));
+    let path = format!("{V1}/a");
+    let object = build_object("v1", "a", json!({"size": 1, "x": 2}));
     server.post(&format!("{V1}?fieldValidation=Strict"), &object).await.expect(400);
     let created = server.post(V1, &object).await;
     assert_eq!(created.expect(201)["spec"], json!({"size": 1}));
@@ -212,7 +213,8 @@ async fn reads_follow_the_current_schema() {
 async fn empty_patch_migrates_to_the_storage_version() {
     let server = start_server().await;
     server.post(V1, &build_object("v1", "a", json!({"size": 1}))).await.expect(201);
-    let (mut old, mut new) = (build_version("v1", "size"), build_version("v2", "size"));
+    let mut old = build_version("v1", "size");
+    let mut new = build_version("v2", "size");
     old["storage"] = json!(false);
     old["deprecated"] = json!(true);
     new["storage"] = json!(true);
@@ -228,7 +230,8 @@ async fn empty_patch_migrates_to_the_storage_version() {
 #[tokio::test]
 async fn watch_ends_after_the_last_event_of_its_definition() {
     let server = start_server().await;
-    let (watch, start) = (format!("{V1}?watch=true&timeoutSeconds=30"), Instant::now());
+    let watch = format!("{V1}?watch=true&timeoutSeconds=30");
+    let start = Instant::now();
     let mut before_change = server.watch(&watch).await;
     set_versions(&server, vec![build_version("v1", "size")]).await;
     let mut before_removal = server.watch(&watch).await;
@@ -256,7 +259,8 @@ async fn slow_write_does_not_prune_by_an_outdated_schema() {
         other.post(V1, &build_object("v1", "a", json!({"added": 1}))).await.expect(201);
         Ok::<_, Infallible>("{}")
     }));
-    let (path, headers) = (format!("{V1}/a"), [("content-type", "application/merge-patch+json")]);
+    let path = format!("{V1}/a");
+    let headers = [("content-type", "application/merge-patch+json")];
     server.send("PATCH", &path, &headers, body).await.expect(429);
     assert_eq!(server.get(&path).await.expect(200)["spec"], json!({"added": 1}));
 }

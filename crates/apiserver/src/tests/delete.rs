@@ -221,7 +221,8 @@ async fn no_create_commits_after_namespace_deletion() {
     let server = server().await;
     for name in (0..10).map(|number| format!("n{number}")) {
         let path = format!("/api/v1/namespaces/{name}");
-        let (collection, object) = (format!("{path}/configmaps"), configmap("a", json!({})));
+        let collection = format!("{path}/configmaps");
+        let object = configmap("a", json!({}));
         server.post("/api/v1/namespaces", &json!({"metadata": {"name": name}})).await.expect(201);
         // An unrelated update to the namespace does not block creates.
         let label = json!({"metadata": {"labels": {"a": "b"}}});

@@ -22,7 +22,8 @@ fn get_uid(object: &Value) -> String {
 }
 
 fn build_owners(job: &Value) -> Value {
-    let (name, uid) = (&job["metadata"]["name"], get_uid(job));
+    let name = &job["metadata"]["name"];
+    let uid = get_uid(job);
     json!([{"apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": uid, "controller": true}])
 }
 
@@ -125,7 +126,8 @@ async fn attaching_an_archive_publishes_it_and_records_existing_jobs() {
 
 #[tokio::test]
 async fn pods_owned_by_a_pod_count_towards_its_job_only_in_its_namespace() {
-    let (server, archive) = (server().await, Arc::new(Archive::in_memory()));
+    let server = server().await;
+    let archive = Arc::new(Archive::in_memory());
     // All namespaces of a temporary server share one origin.
     server.api.set_history(archive.clone(), HistoryMode::Temporary).await;
     let job = server.post(JOBS, &job("spark")).await.expect(201);
@@ -136,7 +138,8 @@ async fn pods_owned_by_a_pod_count_towards_its_job_only_in_its_namespace() {
         child["metadata"]["ownerReferences"][0]["kind"] = json!("Pod");
         owner = server.post(PODS, &child).await.expect(201);
     }
-    let (mut forged, elsewhere) = (pod("forged"), "/api/v1/namespaces/kube-system/pods");
+    let mut forged = pod("forged");
+    let elsewhere = "/api/v1/namespaces/kube-system/pods";
     for field in ["labels", "ownerReferences"] {
         forged["metadata"][field] = owner["metadata"][field].clone();
     }
@@ -287,7 +290,9 @@ async fn nodes_report_only_their_own_pods_and_never_read() {
     let other = get_uid(&server.post(JOBS, &job("other")).await.expect(201));
     let job = server.post(JOBS, &job("pi")).await.expect(201);
     let pod = server.post(PODS, &build_pod("p", &job, Some("a"))).await.expect(201);
-    let (a, b, uid) = ("system:node:a", "system:node:b", get_uid(&job));
+    let a = "system:node:a";
+    let b = "system:node:b";
+    let uid = get_uid(&job);
     let attempts = format!("/{uid}/attempts");
     for is_removed in [false, true] {
         if is_removed {
@@ -326,7 +331,8 @@ async fn viewers_read_and_editors_purge() {
     }
     let job = server.post(JOBS, &job("pi")).await.expect(201);
     let pod = server.post(PODS, &build_pod("p", &job, Some("a"))).await.expect(201);
-    let (attempts, report) = (format!("/{}/attempts", get_uid(&job)), build_report(&pod, "a"));
+    let attempts = format!("/{}/attempts", get_uid(&job));
+    let report = build_report(&pod, "a");
     server.send_as("edit", "POST", &attempts, report.clone()).await.expect(403);
     server.send_as("system:node:a", "POST", &attempts, report.clone()).await.expect(200);
     let log = format!("{RECORDS}/{}/log?attempt={}.c.0", get_uid(&job), get_uid(&pod));
@@ -369,7 +375,8 @@ async fn viewers_read_and_editors_purge() {
 async fn failure_after_deletion_began_is_an_interruption() {
     let (server, _) = server_with_archive().await;
     for (name, outcome) in [("deleted-first", "Interrupted"), ("failed-first", "Failed")] {
-        let (path, mut job) = (format!("{JOBS}/{name}"), job(name));
+        let path = format!("{JOBS}/{name}");
+        let mut job = job(name);
         job["metadata"]["finalizers"] = json!(["example.com/hold"]);
         let now =
             server.post(JOBS, &job).await.expect(201)["metadata"]["creationTimestamp"].clone();
@@ -390,8 +397,10 @@ async fn failure_after_deletion_began_is_an_interruption() {
 #[tokio::test]
 async fn records_belong_to_one_namespace_uid() {
     let (server, archive) = server_with_archive().await;
-    let (namespaces, team) = ("/api/v1/namespaces", json!({"metadata": {"name": "team"}}));
-    let (jobs, records) = (JOBS.replace("default", "team"), RECORDS.replace("default", "team"));
+    let namespaces = "/api/v1/namespaces";
+    let team = json!({"metadata": {"name": "team"}});
+    let jobs = JOBS.replace("default", "team");
+    let records = RECORDS.replace("default", "team");
     server.post(namespaces, &team).await.expect(201);
     let job = server.post(&jobs, &job("pi")).await.expect(201);
     server.get(&format!("{RECORDS}/{}", get_uid(&job))).await.expect(404);
@@ -651,7 +660,8 @@ async fn a_list_records_only_the_changes_that_it_shows() {
     assert_eq!(list["items"][0]["totals"]["succeededItems"], json!(1));
 
     // Another server removes the Job, and stops before it has recorded that.
-    let (key, expect) = ("/batch/jobs/default/j".into(), piecework_store::Expect::Anything);
+    let key = "/batch/jobs/default/j".into();
+    let expect = piecework_store::Expect::Anything;
     let ops = vec![piecework_store::Op::Delete { key, expect }];
     server.store.commit(piecework_store::Transaction { ops, relaxed: false }).await.unwrap();
     assert_eq!(server.get(RECORDS).await.expect(200)["items"][0]["outcome"], "Interrupted");
@@ -666,8 +676,10 @@ async fn an_undecodable_record_does_not_pass_for_a_purged_one() {
     let sql = "UPDATE jobs SET snapshot = json_set(snapshot, '$.record.outcome', 'Newer')";
     assert_eq!(database.unwrap().execute(sql, []).unwrap(), 1);
 
-    let (node, uid) = ("system:node:a", get_uid(&job));
-    let (report, upload) = (build_report(&pod, "a"), build_upload(&pod, b""));
+    let node = "system:node:a";
+    let uid = get_uid(&job);
+    let report = build_report(&pod, "a");
+    let upload = build_upload(&pod, b"");
     server.send_as(node, "POST", &format!("/{uid}/attempts"), report).await.expect(422);
     server.send_as(node, "PUT", &format!("/{uid}/log"), upload).await.expect(422);
     server.get(RECORDS).await.expect(200);

@@ -224,8 +224,8 @@ async fn slow_node_request_cannot_modify_another_nodes_pod() {
     ];
     for (number, (method, subresource, body)) in rows.into_iter().enumerate() {
         let name = format!("p{number}");
-        let (admin, victim) =
-            (server.admin.clone(), modify(pod(&name), |pod| pod["spec"]["nodeName"] = json!("b")));
+        let admin = server.admin.clone();
+        let victim = modify(pod(&name), |pod| pod["spec"]["nodeName"] = json!("b"));
         let delayed_body = futures::stream::once(async move {
             call(
                 &admin,

@@ -145,8 +145,9 @@ async fn stalled_readers_are_closed_to_free_budget() {
         assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
         connection
     };
-    let (list, watch, reading) =
-        (start_request("").await, start_request("?watch=true").await, start_request("").await);
+    let list = start_request("").await;
+    let watch = start_request("?watch=true").await;
+    let reading = start_request("").await;
     for (mut connection, is_complete) in [(list, false), (watch, false), (reading, true)] {
         let mut rest = Vec::new();
         let _ = connection.read_to_end(&mut rest).await;

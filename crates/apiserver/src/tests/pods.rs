@@ -63,7 +63,8 @@ async fn binding_happens_once() {
 #[tokio::test]
 async fn copies_topology_labels_from_node() {
     let server = server().await;
-    let (region, zone) = ("topology.kubernetes.io/region", "topology.kubernetes.io/zone");
+    let region = "topology.kubernetes.io/region";
+    let zone = "topology.kubernetes.io/zone";
     let node =
         json!({"metadata": {"name": "n1", "labels": {region: "here", zone: "a", "rack": "7"}}});
     server.post("/api/v1/nodes", &node).await.expect(201);
@@ -282,8 +283,8 @@ async fn defaults_node_loss_tolerations() {
             })
             .collect()
     };
-    let (not_ready, unreachable) =
-        ("node.kubernetes.io/not-ready".to_owned(), "node.kubernetes.io/unreachable".to_owned());
+    let not_ready = "node.kubernetes.io/not-ready".to_owned();
+    let unreachable = "node.kubernetes.io/unreachable".to_owned();
     let defaulted = server.post(PODS, &pod("usual")).await.expect(201);
     assert_eq!(seconds(&defaulted), [(not_ready.clone(), 300), (unreachable.clone(), 300)]);
     server.api.tolerate_lost_nodes(crate::NodeLossTolerations { not_ready: 5, unreachable: 7 });

@@ -108,10 +108,8 @@ async fn serves_protobuf_when_preferred() {
     let server = server().await;
     server.post(CONFIGMAPS, &configmap("a", json!({}))).await.expect(201);
     for accept in ACCEPTS {
-        let (object, list) = (
-            server.get(&format!("{CONFIGMAPS}/a")).await.json(),
-            server.get(CONFIGMAPS).await.json(),
-        );
+        let object = server.get(&format!("{CONFIGMAPS}/a")).await.json();
+        let list = server.get(CONFIGMAPS).await.json();
         let reply = server.get_as(&format!("{CONFIGMAPS}/a"), accept).await;
         assert_eq!(
             (reply.headers["content-type"].to_str().unwrap(), reply.json()),

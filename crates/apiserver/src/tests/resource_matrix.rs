@@ -220,7 +220,8 @@ impl ResourceClient<'_> {
         }
         // Without the trailing slash, `proxy` redirects.
         let slash = if name == "proxy" { "/" } else { "" };
-        let (present, absent) = (format!("/{name}/{name}"), format!("/absent/{name}{slash}"));
+        let present = format!("/{name}/{name}");
+        let absent = format!("/absent/{name}{slash}");
         for verb in elements(&entry["verbs"]).map(string) {
             let method = match verb.as_str() {
                 "create" => "POST".to_owned(),
@@ -514,7 +515,8 @@ async fn next_event(events: &mut WatchStream) -> (String, ResponseSummary) {
         if let Some((length, rest)) = events.buffer.split_first_chunk::<4>()
             && let Some(frame) = rest.get(..u32::from_be_bytes(*length) as usize)
         {
-            let (event, consumed) = (WatchEvent::decode(frame).unwrap(), 4 + frame.len());
+            let event = WatchEvent::decode(frame).unwrap();
+            let consumed = 4 + frame.len();
             events.buffer.drain(..consumed);
             return (event.event_type, ResponseSummary::from_protobuf(&event.object.unwrap().raw));
         }

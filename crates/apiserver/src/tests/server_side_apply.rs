@@ -323,7 +323,8 @@ async fn dropping_a_condition_preserves_untracked_status() {
         "controller": true,
     }]);
     server.post(PODS, &owned).await.expect(201);
-    let (path, status) = (format!("{PODS}/p"), format!("{PODS}/p/status"));
+    let path = format!("{PODS}/p");
+    let status = format!("{PODS}/p/status");
     let mut config = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}});
     server.apply(&path, "fieldManager=first", &config).await.expect(200);
     config["status"] = json!({"conditions": [{"type": "example.com/gate", "status": "True"}]});

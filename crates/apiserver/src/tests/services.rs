@@ -279,7 +279,8 @@ async fn allocates_health_check_node_port() {
 
 #[tokio::test]
 async fn switches_to_external_name_and_back() {
-    let (server, services) = (server().await, "/api/v1/namespaces/default/services");
+    let server = server().await;
+    let services = "/api/v1/namespaces/default/services";
     server
         .post(services, &json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 80}]}}))
         .await

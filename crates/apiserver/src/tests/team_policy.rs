@@ -218,7 +218,8 @@ async fn jobs_whose_pods_would_break_a_limit_range_are_rejected() {
         "maxLimitRequestRatio": {"memory": "1"},
     }]);
     let server = start_with_range(json!({}), limits).await;
-    let (small, large) = (json!({"memory": "64Mi"}), json!({"memory": "2Gi"}));
+    let small = json!({"memory": "64Mi"});
+    let large = json!({"memory": "2Gi"});
     for (of_container, of_pod, expected) in [
         (json!({"limits": {"memory": "8Gi"}}), json!({}), "maximum memory usage per Container"),
         (json!({"requests": large}), json!({}), "with the default limits"),

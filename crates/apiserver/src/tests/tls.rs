@@ -112,7 +112,8 @@ async fn certificate_expires_on_open_connection() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let jobs = format!("https://{}{JOBS}", listener.local_addr().unwrap());
     let (_stop, shutdown) = watch::channel(false);
-    let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
+    let api = server.api.clone();
+    let tls = server.pki.build_server_config(&[]).unwrap();
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
     let admin = client(server.pki.build_client_config("admin", &["system:masters"]).unwrap());
     for (now, code) in [("2026-01-01T00:00:00Z", 200), ("2200-01-01T00:00:00Z", 401)] {
@@ -131,7 +132,8 @@ async fn acknowledges_final_handshake_message_immediately() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (_stop, shutdown) = watch::channel(false);
-    let (api, tls) = (server.api.clone(), server.pki.build_server_config(&[]).unwrap());
+    let api = server.api.clone();
+    let tls = server.pki.build_server_config(&[]).unwrap();
     tokio::spawn(async move { api.serve(listener, tls, shutdown).await });
     let connector =
         tokio_rustls::TlsConnector::from(Arc::new(anonymous_client_config(&server.pki)));

@@ -60,8 +60,8 @@ impl TestWebhook {
             );
         let acceptor = TlsAcceptor::from(Arc::new(config.unwrap()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (port, requests) =
-            (listener.local_addr().unwrap().port(), watch::Sender::new(Vec::new()));
+        let port = listener.local_addr().unwrap().port();
+        let requests = watch::Sender::new(Vec::new());
         let recorder = requests.clone();
         tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
@@ -125,8 +125,8 @@ async fn only_validating_webhooks_see_generated_fields() {
     job["metadata"] = json!({"generateName": "a-"});
     let stored = server.post(&format!("{JOBS}?dryRun=All"), &job).await.expect(201);
     assert_eq!(stored["spec"]["suspend"], true);
-    let (before, after) =
-        (mutating.take_requests().remove(0), validating.take_requests().remove(0));
+    let before = mutating.take_requests().remove(0);
+    let after = validating.take_requests().remove(0);
     assert_eq!(before["dryRun"], true);
     for pointer in ["/metadata/name", "/metadata/uid", "/spec/selector"] {
         assert_eq!(before["object"].pointer(pointer), None);
@@ -217,8 +217,8 @@ async fn every_operation_can_be_denied_except_on_configurations() {
 #[tokio::test]
 async fn selectors_conditions_and_policies_decide_the_outcome() {
     let server = server().await;
-    let (hanging, other) =
-        (TestWebhook::start(|_| Value::Null).await, TestWebhook::start(allow).await);
+    let hanging = TestWebhook::start(|_| Value::Null).await;
+    let other = TestWebhook::start(allow).await;
     let spec = json!({"type": "ExternalName", "externalName": "localhost"});
     server.post(SERVICES, &json!({"metadata": {"name": "hook"}, "spec": spec})).await.expect(201);
     let service = json!({"namespace": "default", "name": "hook", "port": other.port});

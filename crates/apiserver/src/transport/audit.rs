@@ -237,7 +237,8 @@ mod tests {
     #[test]
     fn reopens_log_after_rotation() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, old) = (directory.path().join("audit"), directory.path().join("audit.1"));
+        let path = directory.path().join("audit");
+        let old = directory.path().join("audit.1");
         let log = AuditLog::open(&path).unwrap();
         fs::rename(&path, &old).unwrap();
         log.queue.as_ref().unwrap().try_send(json!({"n": 1})).unwrap();

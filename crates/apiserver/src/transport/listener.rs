@@ -77,13 +77,14 @@ pub(crate) async fn serve(
     tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     // Disable resumption: a resumed session keeps its original certificate, which may have expired
     // and been renewed since.
-    (tls.session_storage, tls.send_tls13_tickets) =
-        (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
+    tls.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    tls.send_tls13_tickets = 0;
     let acceptor = TlsAcceptor::from(Arc::new(tls));
     let (stop, stopping) = watch::channel(false);
-    let (intake, max_draining) =
-        (Intake::new(), MAX_DRAINING_CONNECTIONS.min(max_connections.div_ceil(2)));
-    let (mut tasks, mut connections) = (JoinSet::new(), Connections::default());
+    let intake = Intake::new();
+    let max_draining = MAX_DRAINING_CONNECTIONS.min(max_connections.div_ceil(2));
+    let mut tasks = JoinSet::new();
+    let mut connections = Connections::default();
     loop {
         tokio::select! {
             biased;

@@ -142,7 +142,8 @@ pub(crate) async fn handle(
         body,
     )
     .await;
-    let (request, route) = (&audit_guard.request, &audit_guard.route);
+    let request = &audit_guard.request;
+    let route = &audit_guard.route;
     // A proxy target reads the body itself, possibly after its response has started.
     if let Some(unread) = unread.filter(|_| result.is_err() || route.proxy_target().is_none()) {
         unread.discard(body::expects_continue(&request.headers));

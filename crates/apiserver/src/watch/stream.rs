@@ -133,10 +133,12 @@ impl EventStream {
                         }
                         self.catch_up().await;
                     }
-                    (self.changes, self.lag_error) = (None, None);
+                    self.changes = None;
+                    self.lag_error = None;
                 }
                 revision = wait_until_outdated(&mut self.definition) => {
-                    (self.definition, self.outdated_at) = (None, Some(revision));
+                    self.definition = None;
+                    self.outdated_at = Some(revision);
                     // Wait until the store has delivered all earlier changes.
                     self.writer.store().revision().await.ok()?;
                 }

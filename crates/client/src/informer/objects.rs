@@ -106,7 +106,8 @@ impl<K> ObjectMap<K> {
         let slot = self.slots.get_mut(key)?;
         slot.dequeue(&mut self.packing);
         if slot.packed.is_some() {
-            (slot.decoded, slot.packed) = (Some(slot.load(&mut self.packing)), None);
+            slot.decoded = Some(slot.load(&mut self.packing));
+            slot.packed = None;
         }
         slot.decoded.clone()
     }
@@ -130,7 +131,8 @@ impl<K> ObjectMap<K> {
         let key = Arc::clone(entry.key());
         let slot = entry.or_insert(Slot { decoded: None, packed: None, position: None });
         slot.dequeue(&mut self.packing);
-        (slot.decoded, slot.packed) = (Some(object), None);
+        slot.decoded = Some(object);
+        slot.packed = None;
         slot.enqueue(&key, &mut self.packing);
         self.pack_oldest();
         key

@@ -19,7 +19,8 @@ const POLICY: PackingPolicy<Pod> = PackingPolicy {
 
 /// Group 0 is not packable.
 fn build_pod(name: usize, group: usize, version: usize) -> Arc<Pod> {
-    let (name, version) = (name.to_string(), version.to_string());
+    let name = name.to_string();
+    let version = version.to_string();
     let metadata = json!({"name": name, "generation": group, "resourceVersion": version});
     Arc::new(piecework_codec::from_value(json!({"metadata": metadata})).unwrap())
 }
@@ -46,10 +47,12 @@ proptest! {
     fn packing_changes_no_read_or_delta(
         steps in prop::collection::vec((0..10, 0..9_usize, 0..4_usize), 0..60),
     ) {
-        let (plain, packed) = (build_cache(None), build_cache(Some(POLICY)));
+        let plain = build_cache(None);
+        let packed = build_cache(Some(POLICY));
         for (version, (operation, name, group)) in steps.into_iter().enumerate() {
             let pod = build_pod(name, group, version);
-            let (key, group) = (name.to_string(), group.to_string());
+            let key = name.to_string();
+            let group = group.to_string();
             let relisted: Vec<_> = plain.list().into_iter().skip(1).chain([pod.clone()]).collect();
             let [expected, actual] = [&plain, &packed].map(|cache| {
                 let deltas = match operation {
@@ -104,7 +107,8 @@ async fn initial_list_is_never_decoded_all_at_once() {
     let (mut informer, cache) =
         Informer::new(Api::<Pod>::all(server.client()), ListParams::default());
     informer.set_packing(POLICY);
-    let (mut delivered, counts) = (Vec::new(), Arc::new(Mutex::new(Vec::new())));
+    let mut delivered = Vec::new();
+    let counts = Arc::new(Mutex::new(Vec::new()));
     let handler_counts = Arc::clone(&counts);
     informer.add_handler(move |delta| {
         delivered.push(Arc::downgrade(delta.object()));

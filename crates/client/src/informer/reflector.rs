@@ -53,7 +53,8 @@ async fn run(mut source: ListWatch, mut sink: Box<dyn Sink>, resource: String) -
     // Whether a watch has failed since the last list.
     let mut was_disconnected = false;
     loop {
-        let (was_watching, start) = (source.version.is_some(), Instant::now());
+        let was_watching = source.version.is_some();
+        let start = Instant::now();
         was_disconnected &= was_watching;
         let result = source.step(&mut *sink).await;
         let has_lasted = was_watching && start.elapsed() >= MIN_WATCH_DURATION;

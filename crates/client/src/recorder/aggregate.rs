@@ -46,7 +46,8 @@ impl Aggregator {
 
     /// Returns the key of the Event to write, and prefixes the note's message if it is aggregated.
     pub(super) fn combine(&mut self, note: &mut EventNote, now: Timestamp) -> EventKey {
-        let (key, group) = (EventKey::for_note(note), EventKey::for_group(note));
+        let key = EventKey::for_note(note);
+        let group = EventKey::for_group(note);
         let is_recent = |last: &Timestamp| {
             now.duration_since(*last) <= SignedDuration::from_secs(SIMILAR_EVENT_SECONDS)
         };

@@ -172,8 +172,8 @@ mod tests {
         let mut limiter = RateLimiter::default();
         let mut acquire =
             |time: i64| limiter.try_acquire(&note("a", EventType::Normal), timestamp(time));
-        let (hour, empty) =
-            (3600 * 1000, i64::from(OBJECT_EVENT_BURST) * OBJECT_EVENT_SECONDS * 1000);
+        let hour = 3600 * 1000;
+        let empty = i64::from(OBJECT_EVENT_BURST) * OBJECT_EVENT_SECONDS * 1000;
         assert!((0..OBJECT_EVENT_BURST).all(|_| acquire(3 * hour)) && !acquire(3 * hour));
         assert!(acquire(0), "set back by three hours");
         assert!(

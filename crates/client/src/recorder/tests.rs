@@ -124,15 +124,14 @@ async fn deduplicates_only_identical_events() {
 
 #[tokio::test(start_paused = true)]
 async fn full_recorder_shrinks_sooner() {
-    let (soon, late) = (
-        FULL_RECORDER_IDLE_TIMEOUT + Duration::from_secs(1),
-        RECORDER_IDLE_TIMEOUT + Duration::from_secs(1),
-    );
+    let soon = FULL_RECORDER_IDLE_TIMEOUT + Duration::from_secs(1);
+    let late = RECORDER_IDLE_TIMEOUT + Duration::from_secs(1);
     let few = 2 * IDLE_CACHE_ENTRIES;
     for (events, idle, is_deduplicated) in
         [(few, soon, true), (few, late, false), (MAX_DEDUP_ENTRIES, soon, false)]
     {
-        let (server, clock) = (FakeServer::default(), ManualClock::new());
+        let server = FakeServer::default();
+        let clock = ManualClock::new();
         let recorder = Recorder::new(server.client(), "c", clock.clone());
         for number in 0..events {
             clock.advance(1);
@@ -227,7 +226,8 @@ async fn a_full_queue_drops_and_counts() {
 #[tokio::test(start_paused = true)]
 async fn reserves_queue_capacity_for_warnings() {
     for seconds_between in [0, 1] {
-        let (server, clock) = (FakeServer::default(), ManualClock::new());
+        let server = FakeServer::default();
+        let clock = ManualClock::new();
         let recorder = Recorder::new(server.client(), "c", clock.clone());
         for number in 0..=MAX_QUEUED_EVENTS {
             clock.advance(seconds_between);
@@ -336,7 +336,8 @@ async fn drops_routine_events_while_the_server_asks_for_a_pause() {
         "details": {"retryAfterSeconds": 20},
     }));
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
-        let (client, rejection) = (client.clone(), rejection.take());
+        let client = client.clone();
+        let rejection = rejection.take();
         async move {
             let Some(status) = rejection else { return client.send(request).await };
             let body = kube::client::Body::from(status.to_string().into_bytes());

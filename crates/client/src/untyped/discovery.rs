@@ -173,10 +173,8 @@ impl Resources {
     ///
     /// Fails if the server does not serve that kind.
     pub fn find_for_object(&self, object: &Value) -> Result<&Resource, Failure> {
-        let (api_version, kind) = (
-            object["apiVersion"].as_str().unwrap_or_default(),
-            object["kind"].as_str().unwrap_or_default(),
-        );
+        let api_version = object["apiVersion"].as_str().unwrap_or_default();
+        let kind = object["kind"].as_str().unwrap_or_default();
         self.0.iter().find(|r| r.api_version() == api_version && r.kind == kind).ok_or_else(|| {
             let reason = self
                 .explain_unserved_version(object)

@@ -36,7 +36,8 @@ pub enum Change {
 ///
 /// Fails if a page request fails.
 pub async fn list(client: &ApiClient, path: &str) -> Result<(Vec<Value>, String), Failure> {
-    let (mut items, mut version) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut version = None;
     let mut pages = list_pages::<ListPage>(client, path, JSON);
     while let Some(page) = pages.try_next().await? {
         items.extend(decode_items(&page).map_err(Failure::invalid_object)?);
@@ -100,7 +101,8 @@ pub fn resume(
     accept: &'static str,
 ) -> BoxStream<'static, Result<Change, Failure>> {
     let mut source = ListWatch::new(client.clone(), path.to_owned());
-    (source.version, source.accept) = (Some(version.to_owned()), (accept, accept));
+    source.version = Some(version.to_owned());
+    source.accept = (accept, accept);
     stream_changes(source, |_| false)
 }
 

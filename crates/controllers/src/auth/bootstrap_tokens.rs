@@ -59,7 +59,8 @@ pub(crate) fn start(
     let config_maps = &mut informers.config_maps;
     config_maps.informer.set_transform(|map| {
         if !is_cluster_info(map) {
-            (map.data, map.binary_data) = (None, None);
+            map.data = None;
+            map.binary_data = None;
         }
     });
     let handler_queue = queue.clone();

@@ -83,7 +83,8 @@ pub(crate) fn start(
         }
     });
     // A serving certificate may be requested before the Node reports its addresses.
-    let (handler_queue, cached_requests) = (queue.clone(), requests.clone());
+    let handler_queue = queue.clone();
+    let cached_requests = requests.clone();
     informers.nodes.informer.add_handler(move |delta: &Delta<Node>| {
         let addresses =
             |node: &Node| node.status.as_ref().and_then(|status| status.addresses.clone());

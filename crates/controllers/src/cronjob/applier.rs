@@ -68,7 +68,8 @@ impl CronJobApplier {
     /// Publishes an Event for `cron_job`.
     pub fn publish_event(&self, cron_job: &CronJob, event: Event) {
         let event_type = if event.warning { EventType::Warning } else { EventType::Normal };
-        let (object, reason) = (object_reference(cron_job), event.reason.to_owned());
+        let object = object_reference(cron_job);
+        let reason = event.reason.to_owned();
         self.recorder.publish(EventNote { object, event_type, reason, message: event.message });
     }
 

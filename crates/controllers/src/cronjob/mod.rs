@@ -180,7 +180,8 @@ impl CronJobController {
         );
         let mut missing = BTreeSet::new();
         for entry in cron::find_uncached_active_jobs(cron_job, jobs) {
-            let (name, uid) = (entry.name.unwrap_or_default(), entry.uid.unwrap_or_default());
+            let name = entry.name.unwrap_or_default();
+            let uid = entry.uid.unwrap_or_default();
             let found = find(&api, &name).await;
             let found = found.inspect_err(|error| {
                 self.applier.publish_event(
@@ -206,7 +207,8 @@ fn watch_cron_jobs(
     queue: &Workqueue<String>,
     controller: &Arc<CronJobController>,
 ) {
-    let (queue, controller) = (queue.clone(), controller.clone());
+    let queue = queue.clone();
+    let controller = controller.clone();
     informers.cron_jobs.informer.add_handler(move |delta: &Delta<CronJob>| match delta {
         Delta::Added(cron_job) => queue.add(object_key(&cron_job.metadata)),
         Delta::Updated { old, new } => match edit::warn_if_unparseable(old, new) {
@@ -221,7 +223,8 @@ fn watch_cron_jobs(
 }
 
 fn watch_jobs(informers: &mut Informers, queue: &Workqueue<String>) {
-    let (queue, cron_jobs) = (queue.clone(), informers.cron_jobs.cache.clone());
+    let queue = queue.clone();
+    let cron_jobs = informers.cron_jobs.cache.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
         let (old, new) = delta.old_and_new();
         for job in [old, new].into_iter().flatten() {

@@ -62,7 +62,8 @@ fn fail_first_status_write(
 > + Clone {
     let has_failed = Arc::new(AtomicBool::new(false));
     tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (router, has_failed) = (router.clone(), has_failed.clone());
+        let router = router.clone();
+        let has_failed = has_failed.clone();
         async move {
             if request.method() == Method::PUT
                 && request.uri().path().ends_with("/status")
@@ -132,8 +133,8 @@ async fn failed_history_deletion_does_not_block_run() {
     controller.sync("default/tick".into()).await.unwrap();
     let jobs: Api<Job> = Api::default_namespaced(client.clone());
     let mut first = jobs.list(&ListParams::default()).await.unwrap().items.remove(0);
-    let (now, name) =
-        (first.metadata.creation_timestamp.clone(), first.metadata.name.clone().unwrap());
+    let now = first.metadata.creation_timestamp.clone();
+    let name = first.metadata.name.clone().unwrap();
     let conditions = ["SuccessCriteriaMet", "Complete"]
         .map(|condition| json!({"type": condition, "status": "True"}));
     first.status = serde_json::from_value(

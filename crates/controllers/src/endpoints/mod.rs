@@ -69,7 +69,8 @@ pub(crate) fn start(informers: &mut Informers, client: &Client, tasks: &mut Task
     };
     informers.pods.informer.add_index(REACHABLE, reachable);
     service_index::add_indexes(&mut informers.services.informer);
-    let (handler_queue, services) = (queue.clone(), informers.services.cache.clone());
+    let handler_queue = queue.clone();
+    let services = informers.services.cache.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {
         let (old, new) = delta.old_and_new();
         if let (Some(old), Some(new)) = (old, new)

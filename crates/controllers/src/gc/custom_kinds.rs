@@ -67,7 +67,8 @@ fn watch_kind(
     let mut watched = Watched::metadata_only(&collector.client, kind);
     watched.informer.set_transform(strip_metadata);
     let registered = super::register(&collector.kinds, &mut watched);
-    let (cache, informer) = (registered.clone(), watched.informer);
+    let cache = registered.clone();
+    let informer = watched.informer;
     let collect = async move {
         cache.objects.synced().await;
         // Until now, owners of this kind counted as present.

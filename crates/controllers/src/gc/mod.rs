@@ -82,7 +82,8 @@ impl Visitor for Arc<KindCaches> {
 /// Adds the objects of an informer to the dependency graph.
 fn register<K: Watchable>(kinds: &Arc<KindCaches>, watched: &mut Watched<K>) -> Arc<KindCache> {
     let registered = kinds.add(watched);
-    let (cache, kinds) = (registered.clone(), kinds.clone());
+    let cache = registered.clone();
+    let kinds = kinds.clone();
     watched.informer.add_handler(move |delta: &Delta<K>| enqueue_affected(delta, &cache, &kinds));
     registered
 }
@@ -172,7 +173,8 @@ impl GarbageCollector {
         self.kinds.synced().await;
         let queue = cache.queue.clone();
         let sync = move |key: String| {
-            let (collector, cache) = (self.clone(), cache.clone());
+            let collector = self.clone();
+            let cache = cache.clone();
             async move { collector.sync(&cache, key).await }
         };
         run_workers(queue, "garbage", limits::GC_WORKERS, sync).await;
@@ -195,7 +197,8 @@ impl GarbageCollector {
             }
             None => self.kinds.list_dependents(&object),
         };
-        let (mut owners, mut requeue) = (Vec::new(), Requeue::No);
+        let mut owners = Vec::new();
+        let mut requeue = Requeue::No;
         if object.deletion_timestamp.is_none() {
             for owner in object.owner_references.iter().flatten() {
                 let state =

@@ -53,8 +53,11 @@ pub fn strip(pod: &mut Pod) {
         spec.volumes = retain_claim_volumes(spec.volumes.take());
         for container in spec.containers.iter_mut().chain(spec.init_containers.iter_mut().flatten())
         {
-            (container.command, container.args) = (None, None);
-            (container.env, container.env_from, container.volume_mounts) = (None, None, None);
+            container.command = None;
+            container.args = None;
+            container.env = None;
+            container.env_from = None;
+            container.volume_mounts = None;
         }
     }
     if !is_settled(pod) {
@@ -90,8 +93,10 @@ pub fn strip_for_jobs(pod: &mut Pod) {
     if !has_other_controller || ownership::has_finalizer(&pod.metadata, TRACKING_FINALIZER) {
         return strip(pod);
     }
-    (pod.metadata.annotations, pod.metadata.labels, pod.spec, pod.status) =
-        (None, None, None, None);
+    pod.metadata.annotations = None;
+    pod.metadata.labels = None;
+    pod.spec = None;
+    pod.status = None;
 }
 
 /// Returns `true` for a Job's Pod that only waits for a node. The cache packs such Pods, and the

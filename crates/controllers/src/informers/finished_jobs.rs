@@ -29,7 +29,8 @@ mod tests {
 
     #[test]
     fn strips_template_only_when_finished() {
-        let (full, empty) = (json!({"spec": {"containers": [{"name": "main"}]}}), json!({}));
+        let full = json!({"spec": {"containers": [{"name": "main"}]}});
+        let empty = json!({});
         for (condition, expected) in [
             ("Complete", &empty),
             ("Failed", &empty),

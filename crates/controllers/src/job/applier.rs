@@ -301,7 +301,8 @@ impl PlanRun<'_> {
                     "finalizers": [TRACKING_FINALIZER],
                 },
             });
-            let (api, name) = (self.pods.clone(), pod.name.clone());
+            let api = self.pods.clone();
+            let name = pod.name.clone();
             async move { patch::<Pod>(&api, &name, FIELD_MANAGER, &Patch::Strategic(document)).await }
         };
         run_all(pods.iter().map(adopt).collect()).await.map_err(request_error("adopt a Pod"))
@@ -477,7 +478,8 @@ impl PlanRun<'_> {
         } else {
             usize::try_from(initial_batch).unwrap_or(0).saturating_add(uncounted).max(1)
         };
-        let (mut remaining, mut created) = (bodies.into_iter(), 0);
+        let mut remaining = bodies.into_iter();
+        let mut created = 0;
         while remaining.len() > 0 {
             let batch_size = initial_batch.saturating_add(created).clamp(1, remaining.len());
             let requests = remaining

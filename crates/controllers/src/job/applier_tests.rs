@@ -77,8 +77,8 @@ async fn create_job(client: &Client) -> Job {
 
 fn applier(client: &Client, pods: Cache<Pod>) -> (JobApplier, Recorder, JobStates) {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (states, recorder) =
-        (JobStates::new(Settings::default()), Recorder::new(client.clone(), "test", clock.clone()));
+    let states = JobStates::new(Settings::default());
+    let recorder = Recorder::new(client.clone(), "test", clock.clone());
     (
         JobApplier::new(
             client.clone(),
@@ -288,8 +288,8 @@ async fn denied_finalizer_removal_blocks_status_but_not_creation() {
         let client = rejecting_client(router, rejection, |parts, _| {
             parts.method == Method::PATCH && parts.uri.path().contains("/pods/")
         });
-        let (job, pods) =
-            (create_job(&client).await, Api::<Pod>::default_namespaced(client.clone()));
+        let job = create_job(&client).await;
+        let pods = Api::<Pod>::default_namespaced(client.clone());
         let finished =
             pods.create(&PostParams::default(), &template::build_pod(&job).unwrap()).await.unwrap();
         let (applier, recorder, _) = applier(&client, frozen_cache(&client).await);
@@ -496,7 +496,8 @@ fn rejecting_client(
     should_reject: fn(&Parts, &str) -> bool,
 ) -> Client {
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (router, rejection) = (router.clone(), rejection.clone());
+        let router = router.clone();
+        let rejection = rejection.clone();
         async move {
             let (parts, body) = request.into_parts();
             let body = to_bytes(Body::new(body), usize::MAX).await.unwrap();

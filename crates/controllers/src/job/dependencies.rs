@@ -42,7 +42,8 @@ struct Execution {
 
 impl Execution {
     fn from_job(job: &Job) -> Self {
-        let (number, state) = (Continuation::from_job(job).number, DependencyState::from_job(job));
+        let number = Continuation::from_job(job).number;
+        let state = DependencyState::from_job(job);
         Self { original_uid: find_original_uid(job).to_owned(), number, state }
     }
 
@@ -70,7 +71,8 @@ impl DependencyResolver {
         informers.jobs.informer.add_index(BY_SWEEP, |job: &Job| {
             find_sweep_name(job).iter().map(|name| format_key(job, name)).collect()
         });
-        let (jobs, dependents) = (informers.jobs.cache.clone(), queue.clone());
+        let jobs = informers.jobs.cache.clone();
+        let dependents = queue.clone();
         informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
             if let Delta::Updated { old, new } = delta
                 && DependencyState::from_job(old) == DependencyState::from_job(new)
@@ -148,7 +150,8 @@ impl DependencyResolver {
         let records =
             Request::new(format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}"));
         let key = format_key(dependent, name);
-        let (cached, reruns) = (self.jobs.get(&key), self.jobs.by_index(BY_SWEEP, &key));
+        let cached = self.jobs.get(&key);
+        let reruns = self.jobs.by_index(BY_SWEEP, &key);
         let existing = match cached {
             None => path::find(&jobs, name).await?.map(Arc::new),
             cached => cached,
@@ -261,7 +264,8 @@ mod tests {
             let body = Body::from(body.to_string().into_bytes());
             std::future::ready(http::Response::builder().status(code).body(body))
         });
-        let (client, queue) = (Client::new(service, "n"), Workqueue::new(crate::worker::RETRY));
+        let client = Client::new(service, "n");
+        let queue = Workqueue::new(crate::worker::RETRY);
         let resolver = DependencyResolver::new(&mut Informers::new(&client), &client, &queue);
         let dependent: Job = piecework_codec::from_value(build_job(0, "Suspended")).unwrap();
         resolver.fetch(&dependent, name).await.ok()

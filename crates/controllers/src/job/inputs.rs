@@ -69,7 +69,8 @@ impl InputLoader {
             Plan { needed_chunk: Some(number), .. } => number,
             plan => return plan,
         };
-        let (mut delay, mut warning) = (limits::REFERENCE_RETRY_PERIOD, None);
+        let mut delay = limits::REFERENCE_RETRY_PERIOD;
+        let mut warning = None;
         match self.fetch(job, number).await {
             Ok(chunk) => {
                 self.cache.insert(uid, number, chunk.clone());
@@ -126,7 +127,8 @@ impl ChunkCache {
         let mut entries = self.0.lock();
         entries.push_front(CachedChunk { job_uid: job_uid.into(), number, chunk });
         entries.truncate(limits::INPUT_CACHE_CHUNKS);
-        let (mut of_job, mut bytes) = (0, 0);
+        let mut of_job = 0;
+        let mut bytes = 0;
         entries.retain(|entry| {
             if entry.job_uid == job_uid {
                 of_job += 1;

@@ -109,8 +109,8 @@ pub fn classify_creation(job: &Job, status: Option<&JobStatus>, retried: bool) -
 
 /// Records when a finished Pod gains or loses tracking.
 pub fn record_pod_change(metrics: &Metrics, old: Option<&Pod>, new: Option<&Pod>) {
-    let (was_tracked, is_tracked) =
-        (old.is_some_and(is_finished_and_tracked), new.is_some_and(is_finished_and_tracked));
+    let was_tracked = old.is_some_and(is_finished_and_tracked);
+    let is_tracked = new.is_some_and(is_finished_and_tracked);
     if was_tracked != is_tracked {
         metrics.record_pod_tracking(is_tracked);
     }
@@ -244,10 +244,8 @@ mod tests {
             let metrics = Metrics::default();
             let mut spec = spec(overrides);
             spec["completionMode"] = json!("Indexed");
-            let (before, after) = (
-                json!({"completedIndexes": "0,2"}),
-                json!({"completedIndexes": "0-3", "failedIndexes": "7"}),
-            );
+            let before = json!({"completedIndexes": "0,2"});
+            let after = json!({"completedIndexes": "0-3", "failedIndexes": "7"});
             let [before, after] = [before, after].map(|status| job(spec.clone(), status));
             record_status_write(
                 &metrics,
@@ -306,8 +304,9 @@ mod tests {
             )
             .unwrap()
         };
-        let (running, finished, counted) =
-            (pod("Running", true), pod("Failed", true), pod("Failed", false));
+        let running = pod("Running", true);
+        let finished = pod("Failed", true);
+        let counted = pod("Failed", false);
         // (before, after, event)
         let rows = [
             (None, Some(&running), None),
@@ -372,8 +371,10 @@ mod tests {
             (json!({}), 1, None),
         ];
         for (overrides, code, action) in rows {
-            let (metrics, job) = (Metrics::default(), job(spec(overrides), json!({})));
-            let (tracked, counted) = (pod(code, json!([TRACKING_FINALIZER])), pod(code, json!([])));
+            let metrics = Metrics::default();
+            let job = job(spec(overrides), json!({}));
+            let tracked = pod(code, json!([TRACKING_FINALIZER]));
+            let counted = pod(code, json!([]));
             record_policy_match(&metrics, &job, None, Some(&tracked));
             record_policy_match(&metrics, &job, Some(&tracked), Some(&tracked));
             record_policy_match(&metrics, &job, Some(&tracked), Some(&counted));

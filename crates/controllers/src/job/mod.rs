@@ -96,11 +96,13 @@ pub(crate) fn start(
     let orphan_queue: Workqueue<String> = Workqueue::new(RETRY);
     // Reset the expectation timers first, so that requeued Jobs still wait for their new Pods.
     tasks.on_clock_jump({
-        let (states, clock) = (states.clone(), clock.clone());
+        let states = states.clone();
+        let clock = clock.clone();
         move || states.reset_timers(clock.now())
     });
     tasks.requeue_on_clock_jump(&queue);
-    let (jobs, pods) = (informers.jobs.cache.clone(), informers.pods.cache.clone());
+    let jobs = informers.jobs.cache.clone();
+    let pods = informers.pods.cache.clone();
     let metrics = options.metrics.clone();
     let quota_waiters = QuotaWaiters::new(&queue);
     adoption::add_indexes(informers);
@@ -222,8 +224,8 @@ impl JobController {
         }
         let action =
             instrumentation::classify_sync(&plan, state.postponed_until(&job, now).is_some());
-        let (requeue, min_duration) =
-            (Requeue::deadline(plan.requeue_at, now), pacing::min_sync_duration(pods.len()));
+        let requeue = Requeue::deadline(plan.requeue_at, now);
+        let min_duration = pacing::min_sync_duration(pods.len());
         drop(pods);
         let outcome = self.applier.apply(&job, plan).await;
         if let Err(ApplyError::QuotaExceeded { shortage, made_progress }) = &outcome {
@@ -280,8 +282,10 @@ fn watch_jobs(
     quota_waiters: &QuotaWaiters,
     metrics: &Arc<Metrics>,
 ) {
-    let (queue, orphan_queue, states, metrics) =
-        (queue.clone(), orphan_queue.clone(), states.clone(), metrics.clone());
+    let queue = queue.clone();
+    let orphan_queue = orphan_queue.clone();
+    let states = states.clone();
+    let metrics = metrics.clone();
     let quota_waiters = quota_waiters.clone();
     let pods = informers.pods.cache.clone();
     informers.jobs.informer.add_handler(move |delta: &Delta<Job>| {
@@ -331,8 +335,10 @@ fn watch_pods(
     clock: &Arc<dyn Clock>,
     metrics: &Arc<Metrics>,
 ) {
-    let (queue, orphan_queue, states, clock) =
-        (queue.clone(), orphan_queue.clone(), states.clone(), clock.clone());
+    let queue = queue.clone();
+    let orphan_queue = orphan_queue.clone();
+    let states = states.clone();
+    let clock = clock.clone();
     let metrics = metrics.clone();
     let jobs = informers.jobs.cache.clone();
     informers.pods.informer.add_handler(move |delta: &Delta<Pod>| {

@@ -129,7 +129,8 @@ fn rejections_are_linear_in_jobs() {
     let now = Instant::now();
     let names: Vec<String> = (0..JOBS).map(|number| format!("n/{number:03}")).collect();
     let mut list = wait_list(&names.iter().map(String::as_str).collect::<Vec<_>>(), now);
-    let (mut done, mut rejections) = (Vec::new(), JOBS);
+    let mut done = Vec::new();
+    let mut rejections = JOBS;
     while done.len() < JOBS {
         let mut capacity = 1;
         let mut woken = list.handle_freed_quota("n");

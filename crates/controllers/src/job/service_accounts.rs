@@ -19,7 +19,8 @@ pub fn watch(informers: &mut Informers, queue: &Workqueue<String>) {
     informers.jobs.informer.add_index(BY_ACCOUNT, |job: &Job| {
         if conditions::is_finished(job) { Vec::new() } else { vec![account_key(job)] }
     });
-    let (queue, jobs) = (queue.clone(), informers.jobs.cache.clone());
+    let queue = queue.clone();
+    let jobs = informers.jobs.cache.clone();
     informers.service_accounts.informer.add_handler(move |delta: &Delta<ServiceAccount>| {
         let Delta::Added(account) = delta else { return };
         for key in jobs.keys_by_index(BY_ACCOUNT, &object_key(&account.metadata)) {
@@ -72,10 +73,11 @@ mod tests {
             base: Duration::from_secs(1),
             cap: Duration::from_secs(1),
         });
-        let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
+        let mut informers = Informers::new(&client);
+        let mut tasks = Tasks::default();
         watch(&mut informers, &queue);
-        let (cached, accounts) =
-            (informers.jobs.cache.clone(), informers.service_accounts.cache.clone());
+        let cached = informers.jobs.cache.clone();
+        let accounts = informers.service_accounts.cache.clone();
         informers.run(&mut tasks);
         cached.synced().await;
         accounts.synced().await;

@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn waiting_job_is_stored_compactly_without_loss() {
-        let (states, at) = (JobStates::new(Settings::default()), Timestamp::UNIX_EPOCH);
+        let states = JobStates::new(Settings::default());
+        let at = Timestamp::UNIX_EPOCH;
         let mut expected = states.get_or_insert("uid");
         let written = Observation::StatusWritten {
             job_uid: "uid".into(),

@@ -44,7 +44,9 @@ impl DeferredReports {
         is_reported: impl Fn(&str, &str) -> bool,
         is_pending: impl Fn(&str) -> bool,
     ) -> Vec<SchedulingDecision> {
-        let (mut placements, mut reports, mut budget) = (Vec::new(), Vec::new(), REPORTS_PER_ROUND);
+        let mut placements = Vec::new();
+        let mut reports = Vec::new();
+        let mut budget = REPORTS_PER_ROUND;
         for decision in decisions {
             let uid = uid(&decision.pod().metadata);
             self.0.remove(uid);
@@ -122,8 +124,8 @@ mod tests {
 
     #[test]
     fn defers_only_new_reports_and_binds_first() {
-        let (mut deferred, mut decisions) =
-            (DeferredReports::default(), full_round_then(&["new", "known"]));
+        let mut deferred = DeferredReports::default();
+        let mut decisions = full_round_then(&["new", "known"]);
         decisions.push(bind("fits"));
         let first = deferred.next_batch(decisions, |uid, _| uid == "known", |_| true);
         assert_eq!(

@@ -113,7 +113,8 @@ impl SchedulerMetrics {
     /// Tracks a Pod's time in the queue.
     pub(super) fn observe_pod(&self, delta: &Delta<Pod>) {
         let mut waiting = self.waiting.lock();
-        let (pod, uid) = (delta.object(), ownership::uid(&delta.object().metadata));
+        let pod = delta.object();
+        let uid = ownership::uid(&delta.object().metadata);
         if needs_scheduling(pod) && !matches!(delta, Delta::Deleted(_)) {
             let since =
                 waiting.get(uid).map_or_else(|| self.estimate_queue_entry(delta), |pod| pod.since);

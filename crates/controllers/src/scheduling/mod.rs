@@ -75,7 +75,9 @@ pub(crate) fn start(
     let metrics =
         Arc::new(SchedulerMetrics::new(pods.clone(), informers.nodes.cache.clone(), clock.clone()));
     all_metrics.attach_scheduler(&metrics);
-    let (wake, handler_pods, handler_metrics) = (changed.clone(), pods.clone(), metrics.clone());
+    let wake = changed.clone();
+    let handler_pods = pods.clone();
+    let handler_metrics = metrics.clone();
     informers.pods.informer.add_batch_handler(move |deltas: &[Delta<Pod>]| {
         let mut pods = handler_pods.lock();
         let mut is_relevant = false;
@@ -208,11 +210,9 @@ impl Scheduler {
         self.verify_unconfirmed_bindings(cluster).await;
         let Some(round) = self.prepare_round(cluster) else { return limits::UNSCHEDULABLE_RETRY };
         let started_at = Instant::now();
-        let (namespaces, claims, budgets) = (
-            self.namespaces.list(),
-            self.writer.storage.snapshot(&round.pods),
-            self.budgets.list(),
-        );
+        let namespaces = self.namespaces.list();
+        let claims = self.writer.storage.snapshot(&round.pods);
+        let budgets = self.budgets.list();
         let snapshot = Snapshot {
             now: self.clock.now(),
             order: self.order,
@@ -420,7 +420,8 @@ impl Scheduler {
         error: &kube::Error,
         cluster: &mut ClusterTracker,
     ) -> bool {
-        let (uid, now) = (ownership::uid(&pod.metadata), Instant::now());
+        let uid = ownership::uid(&pod.metadata);
+        let now = Instant::now();
         // The Pod was deleted or bound by another client, and the watch will report it.
         let is_obsolete = is_not_found(error) || is_conflict(error);
         if !is_obsolete {

@@ -51,7 +51,8 @@ impl Pacing {
         if self.is_reviewing {
             queue.request_reviews(REPORTS_PER_ROUND);
             self.reviews += REPORTS_PER_ROUND;
-            (self.reviewed_at, self.bindings) = (now, 0);
+            self.reviewed_at = now;
+            self.bindings = 0;
         }
         Scope::AllGroups { reviews: if has_unwritten_reports { 0 } else { REPORTS_PER_ROUND } }
     }

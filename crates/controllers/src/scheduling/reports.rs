@@ -33,7 +33,8 @@ impl Scheduler {
         let pod_uid = ownership::uid(&pod.metadata).to_owned();
         let nominated =
             nominated.filter(|node| preemption::nominated_node(pod).unwrap_or_default() != *node);
-        let (previous, now) = (self.reported.get(&pod_uid), self.clock.now());
+        let previous = self.reported.get(&pod_uid);
+        let now = self.clock.now();
         let duplicate =
             previous.filter(|reported| reported.has_message(&message) && nominated.is_none());
         if let Some(reported) = duplicate {

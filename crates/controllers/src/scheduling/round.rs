@@ -65,7 +65,8 @@ impl Round {
 impl Scheduler {
     /// Charges the placed Pods for the time until now. Call it before any of them is removed.
     pub(super) fn record_usage(&mut self, cluster: &ClusterTracker) {
-        let (now, policy) = (self.clock.now(), self.policy);
+        let now = self.clock.now();
+        let policy = self.policy;
         let before = Snapshot { now, policy, cluster: &cluster.state, ..Snapshot::default() };
         self.memory.record_usage(&before);
     }
@@ -73,7 +74,8 @@ impl Scheduler {
     /// Updates `cluster` and selects Pods from the same state of the watch. Returns `None` if there
     /// is nothing to do until the next change.
     pub(super) fn prepare_round(&mut self, cluster: &mut ClusterTracker) -> Option<Round> {
-        let (now, order) = (self.clock.now(), self.order);
+        let now = self.clock.now();
+        let order = self.order;
         self.record_usage(cluster);
         // A round that starts for another reason also retries the failed writes.
         self.record_outcomes(cluster);

@@ -55,7 +55,8 @@ impl PodWriter {
         // A queue of reports would hold up the bindings of their Pods. Reviews plan them again.
         let is_optional = matches!(action, PodAction::Report(_));
         let lane = format!("{}/{resource}", pod.metadata.namespace.as_deref().unwrap_or_default());
-        let (key, writer) = (ownership::uid(&pod.metadata).to_owned(), self.clone());
+        let key = ownership::uid(&pod.metadata).to_owned();
+        let writer = self.clone();
         let requests = async move {
             // Boxing keeps the writes that have not started small.
             let result = Box::pin(writer.apply(&pod, &action)).await;
@@ -142,7 +143,8 @@ impl PodWriter {
     pub async fn evict(&self, pod: &Pod, reason: &str, message: &str) -> Result<bool, kube::Error> {
         let reference = ObjectRef::from_meta(&pod.metadata);
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &reference.namespace);
-        let (generation, now) = (pod.metadata.generation, self.clock.now());
+        let generation = pod.metadata.generation;
+        let now = self.clock.now();
         let target = writes::build_disruption_target(generation, reason, message, now);
         match writes::mark_disrupted(&api, &reference, target).await {
             Ok(true) => {}

@@ -79,7 +79,8 @@ async fn fixture(seconds: i64) -> Fixture {
     let clock = ManualClock::new(seconds);
     let metrics = Arc::new(Metrics::default());
     let options = Options { metrics: metrics.clone(), ..Options::default() };
-    let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
+    let mut informers = Informers::new(&client);
+    let mut tasks = Tasks::default();
     let shared: Arc<dyn Clock> = Arc::new(clock.clone());
     start(&mut informers, &client, &shared, &options, &mut tasks);
     crate::gc::start(&mut informers, &client, &shared, &mut tasks);
@@ -105,7 +106,8 @@ fn record_deletes(
     Future: Send,
 > + Clone {
     tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (router, deletes) = (router.clone(), deletes.clone());
+        let router = router.clone();
+        let deletes = deletes.clone();
         async move {
             if request.method() != Method::DELETE {
                 return router.oneshot(request.map(axum::body::Body::new)).await;
@@ -319,10 +321,12 @@ async fn concurrent_ttl_removal_prevents_deletion() {
     let fixture = fixture(1000).await;
     fixture.create("late", json!(5000)).await;
     fixture.finish("late").await;
-    let (inner, jobs) = (fixture.client.clone(), fixture.jobs.clone());
+    let inner = fixture.client.clone();
+    let jobs = fixture.jobs.clone();
     let client = Client::new(
         tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (inner, jobs) = (inner.clone(), jobs.clone());
+            let inner = inner.clone();
+            let jobs = jobs.clone();
             async move {
                 if request.method() == Method::DELETE {
                     let document = json!({"spec": {"ttlSecondsAfterFinished": null}});

@@ -130,8 +130,9 @@ impl StorageCaches {
         if keys.contains(&DirtyKey::Everything) {
             return RelatedObjects { claims: self.claims.list(), volumes: self.volumes.list() };
         }
-        let (mut claims, mut volumes, mut seen) =
-            (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let mut claims = BTreeMap::new();
+        let mut volumes = BTreeMap::new();
+        let mut seen = BTreeSet::new();
         let claims_of = |volume: &str| {
             self.claims
                 .by_index(BY_VOLUME, volume)

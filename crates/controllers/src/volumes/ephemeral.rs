@@ -49,7 +49,8 @@ pub(crate) fn start(
         }
     });
     // This also unblocks a Pod whose claim name was held by an earlier Pod of the same name.
-    let (handler_queue, pods) = (queue.clone(), informers.pods.cache.clone());
+    let handler_queue = queue.clone();
+    let pods = informers.pods.cache.clone();
     informers.claims.informer.add_handler(move |delta: &Delta<PersistentVolumeClaim>| {
         if let Delta::Deleted(claim) = delta {
             pods.by_index(BY_EPHEMERAL_CLAIM, &object_key(&claim.metadata))
@@ -115,7 +116,8 @@ impl EphemeralVolumeController {
     }
 
     fn publish_warning(&self, pod: &Pod, cause: String) {
-        let (object, message) = (object_reference(pod), format!("ephemeral volume: {cause}"));
+        let object = object_reference(pod);
+        let message = format!("ephemeral volume: {cause}");
         self.recorder.publish(EventNote {
             object,
             event_type: EventType::Warning,

@@ -222,7 +222,8 @@ fn build_node_affinity(node: &str) -> VolumeNodeAffinity {
 /// Removes a volume's directory. A missing directory is not an error.
 async fn erase_directory(host: &HostVolumes, path: &Path) -> Result<(), StepError> {
     let remove = {
-        let (directory, path) = (host.directory.clone(), path.to_owned());
+        let directory = host.directory.clone();
+        let path = path.to_owned();
         move || {
             if !is_direct_child(&directory, &path) {
                 // The path may belong to a former data directory that no longer exists.
@@ -331,7 +332,8 @@ impl VolumeController {
     }
 
     async fn sync(self: &Arc<Self>, pool: &StepPool) -> Result<Requeue, StepError> {
-        let (planned, mut steps) = (self.plan(self.dirty.take()), Vec::new());
+        let planned = self.plan(self.dirty.take());
+        let mut steps = Vec::new();
         let in_use = in_use::fetch_used_keys(&self.client, &planned).await;
         let may_be_used =
             |claim: &ObjectRef| match (&in_use, self.storage.claims.get(&claim_key(claim))) {
@@ -379,7 +381,8 @@ impl VolumeController {
         pool: &StepPool,
     ) -> Result<(), StepError> {
         let mut pool = pool.lock().await;
-        let (earlier, mut batch) = (pool.take_outcomes(), Vec::new());
+        let earlier = pool.take_outcomes();
+        let mut batch = Vec::new();
         for step in steps {
             let ObjectRef { uid: key, namespace: lane, .. } = get_target(&step).clone();
             if pool.is_busy(&key) {
@@ -387,7 +390,8 @@ impl VolumeController {
                 retry_set.defer(collect_dirty_keys(&step));
                 continue;
             }
-            let (controller, retry_set) = (self.clone(), retry_set.clone());
+            let controller = self.clone();
+            let retry_set = retry_set.clone();
             let requests = async move { controller.apply_or_requeue(step, &retry_set).await };
             batch.push(PlannedWrite { key, lane, is_optional: false, requests: requests.boxed() });
         }
@@ -616,7 +620,8 @@ impl VolumeController {
     }
 
     fn publish_event(&self, claim: &ObjectRef, warning: bool, reason: &str, message: String) {
-        let (key, text) = (claim_key(claim), format!("{} {reason}: {message}", claim.uid));
+        let key = claim_key(claim);
+        let text = format!("{} {reason}: {message}", claim.uid);
         let Some(object) = self.storage.claims.get(&key) else { return };
         if self.last_events.lock().insert(key, text.clone()).as_ref() == Some(&text) {
             return;

@@ -42,7 +42,8 @@ async fn does_not_erase_volume_switched_to_retain() {
     }
     let host = HostVolumes { directory: root.path().to_owned(), node: "n".into() };
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
+    let mut informers = Informers::new(&client);
+    let mut tasks = Tasks::default();
     let controller = Arc::new(VolumeController::new(&mut informers, &client, &clock, Some(host)));
     informers.run(&mut tasks);
     controller.wait_for_cache_sync().await;
@@ -95,8 +96,9 @@ fn pod_completion_and_deletion_affect_claim_usage() {
         )
     };
     let claims = || json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
-    let (running, finished, other) =
-        (pod("Running", claims()), pod("Succeeded", claims()), pod("Running", json!([])));
+    let running = pod("Running", claims());
+    let finished = pod("Succeeded", claims());
+    let other = pod("Running", json!([]));
     assert!(affects_claim_usage(&Delta::Updated { old: running.clone(), new: finished.clone() }));
     assert!(
         affects_claim_usage(&Delta::Deleted(running.clone()))
@@ -116,10 +118,8 @@ fn pod_completion_and_deletion_affect_claim_usage() {
 async fn expands_dirty_keys_to_related_objects() {
     let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
-    let (claims, volumes) = (
-        Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
-        Api::<PersistentVolume>::all(client.clone()),
-    );
+    let claims = Api::<PersistentVolumeClaim>::default_namespaced(client.clone());
+    let volumes = Api::<PersistentVolume>::all(client.clone());
     // (claim, the volume that it names)
     for (name, volume) in [
         ("a", Some("va")),
@@ -161,7 +161,8 @@ async fn expands_dirty_keys_to_related_objects() {
             .unwrap();
     }
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let (mut informers, mut tasks) = (Informers::new(&client), Tasks::default());
+    let mut informers = Informers::new(&client);
+    let mut tasks = Tasks::default();
     let controller = Arc::new(VolumeController::new(&mut informers, &client, &clock, None));
     informers.run(&mut tasks);
     controller.wait_for_cache_sync().await;
@@ -197,10 +198,8 @@ async fn expands_dirty_keys_to_related_objects() {
 async fn releases_volume_of_uncached_claim() {
     let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
-    let (claims, volumes) = (
-        Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
-        Api::<PersistentVolume>::all(client.clone()),
-    );
+    let claims = Api::<PersistentVolumeClaim>::default_namespaced(client.clone());
+    let volumes = Api::<PersistentVolume>::all(client.clone());
     let claim = json!({
         "metadata": {"name": "c"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}},
@@ -244,10 +243,8 @@ async fn releases_volume_of_uncached_claim() {
 async fn protects_claim_used_by_uncached_pod() {
     let (router, _directory) = start_api_server().await;
     let client = Client::new(router, "default");
-    let (claims, pods) = (
-        Api::<PersistentVolumeClaim>::default_namespaced(client.clone()),
-        Api::<Pod>::default_namespaced(client.clone()),
-    );
+    let claims = Api::<PersistentVolumeClaim>::default_namespaced(client.clone());
+    let pods = Api::<Pod>::default_namespaced(client.clone());
     for name in ["used", "unused"] {
         let spec =
             json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}});

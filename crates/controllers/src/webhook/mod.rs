@@ -128,7 +128,8 @@ pub(crate) fn start(
                 run_worker(deliveries, "webhook delivery", |key| controller.deliver(key)).await;
             });
         }
-        let (controller, queue) = (controller.clone(), queue.clone());
+        let controller = controller.clone();
+        let queue = queue.clone();
         tasks.spawn(async move { run_worker(queue, "webhook", |key| controller.sync(key)).await });
     }
     tasks.spawn(run_workers(notices, "notice", WEBHOOK_WORKERS, move |key| {
@@ -243,7 +244,8 @@ impl WebhookController {
             Some(_) => (self.options.read_failure)(self.client.clone(), job.clone()).await,
             None => FailureReport::default(),
         };
-        let (id, timestamp) = (webhook::format_id(job), self.clock.now().as_second());
+        let id = webhook::format_id(job);
+        let timestamp = self.clock.now().as_second();
         let body = webhook::format_payload(job, &report.groups).unwrap_or_default();
         let signature = key.sign(&id, timestamp, &body);
         let request = WebhookRequest { url: destination.url, id, timestamp, signature, body };

@@ -113,7 +113,8 @@ impl<K: Namespaced + ReplicaOwner> ReplicaController<K> {
     }
 
     async fn apply(&self, owner: &K, set: &ReplicaSet, mut plan: Plan) -> Result<(), Error> {
-        let (pods, reference) = (self.context.api::<Pod>(owner), build_controller_reference(owner));
+        let pods = self.context.api::<Pod>(owner);
+        let reference = build_controller_reference(owner);
         dependents::update_ownership(&pods, &reference, &plan.adopt, &plan.release).await?;
         let (reason, verb, outcome) = if plan.create > 0 {
             ("FailedCreate", "creating", self.create_pods(owner, set, plan.create).await)

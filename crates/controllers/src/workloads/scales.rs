@@ -108,7 +108,8 @@ impl ScaleFinder {
         let kind = self.find_scalable_kind(owner)?;
         let missing = format!("{} {:?} no longer exists", owner.kind, owner.name);
         let Some(name) = escape_name(&owner.name) else { return Err(missing) };
-        let (api, path) = (kind.api(client, Some(namespace)), format!("{name}/scale"));
+        let api = kind.api(client, Some(namespace));
+        let path = format!("{name}/scale");
         match kind.read(api.get_opt(&path)).await {
             Ok(Some(scale)) if ownership::uid(&scale.metadata) == owner.uid => {
                 let replicas = scale.data["spec"]["replicas"].as_i64().unwrap_or(0);

@@ -100,7 +100,8 @@ fn watch<K: Namespaced>(
     sets: &Cache<StatefulSet>,
     queue: &Workqueue<String>,
 ) {
-    let (sets, queue) = (sets.clone(), queue.clone());
+    let sets = sets.clone();
+    let queue = queue.clone();
     watched.informer.add_handler(move |delta: &Delta<K>| {
         if !sets.is_empty()
             && let Some(value) = compute_value(delta.object())
@@ -166,7 +167,8 @@ impl StatefulSetController {
         set: &StatefulSet,
         cached: Snapshot,
     ) -> Result<Option<(StatefulSet, Snapshot)>, Error> {
-        let (context, selector) = (&self.context, &set.spec.selector);
+        let context = &self.context;
+        let selector = &set.spec.selector;
         let pods = dependents::refresh(context, set, selector, cached.pods).await?;
         let claims = dependents::refresh(context, set, selector, cached.claims).await?;
         let revisions = dependents::refresh(context, set, selector, cached.revisions).await?;

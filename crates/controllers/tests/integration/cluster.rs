@@ -134,7 +134,8 @@ impl TestCluster {
     pub fn inject_timeouts(&mut self, path: &'static str) -> mpsc::UnboundedReceiver<()> {
         let (router, (sender, receiver)) = (self.router.clone(), mpsc::unbounded_channel());
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (router, sender) = (router.clone(), sender.clone());
+            let router = router.clone();
+            let sender = sender.clone();
             async move {
                 if request.uri().path() != path {
                     return router.oneshot(request.map(axum::body::Body::new)).await;
@@ -152,7 +153,8 @@ impl TestCluster {
     pub fn inject_hangs(&mut self, matches: fn(&str) -> bool) {
         let router = self.router.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (router, hangs) = (router.clone(), matches(&request.uri().to_string()));
+            let router = router.clone();
+            let hangs = matches(&request.uri().to_string());
             async move {
                 if hangs {
                     std::future::pending::<()>().await;
@@ -414,7 +416,8 @@ fn inject_faults(
 > + Clone {
     let writes = Arc::new(AtomicUsize::new(0));
     tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (router, writes) = (router.clone(), writes.clone());
+        let router = router.clone();
+        let writes = writes.clone();
         async move {
             let event = request.uri().path().ends_with("/events");
             let number = if request.method() == Method::GET || event {

@@ -352,9 +352,11 @@ async fn deletes_ownership_cycle() {
         let object = piecework_codec::from_value(json!({"metadata": {"name": name}})).unwrap();
         api.create(&PostParams::default(), &object).await.unwrap()
     };
-    let (first, second) = (create("one").await, create("other").await);
+    let first = create("one").await;
+    let second = create("other").await;
     for (mut owned, owner) in [(first.clone(), &second), (second.clone(), &first)] {
-        let (name, uid) = (&owner.metadata.name, &owner.metadata.uid);
+        let name = &owner.metadata.name;
+        let uid = &owner.metadata.uid;
         let reference = json!({
             "apiVersion": "v1",
             "kind": "ConfigMap",

@@ -68,7 +68,8 @@ async fn a_hanging_claim_does_not_block_other_claims() {
     cluster.inject_hangs(|uri| uri.contains("/persistentvolumeclaims/hanging"));
     let volumes: Api<PersistentVolume> = Api::all(cluster.client.clone());
     for name in ["hanging", "other"] {
-        let (modes, size) = (json!(["ReadWriteOnce"]), json!({"storage": "1Gi"}));
+        let modes = json!(["ReadWriteOnce"]);
+        let size = json!({"storage": "1Gi"});
         let spec = json!({"accessModes": modes, "capacity": size, "hostPath": {"path": "/v"}});
         let volume = json!({"metadata": {"name": name}, "spec": spec});
         create(&cluster, "/api/v1/persistentvolumes", volume).await;

@@ -41,8 +41,8 @@ pub fn build_name(cron_job: &CronJob, times: &RunTimes, scheduled: Timestamp) ->
 }
 
 fn build_candidate_names(cron_job: &CronJob, scheduled: Timestamp) -> [String; 3] {
-    let (prefix, seconds) =
-        (cron_job.metadata.name.as_deref().unwrap_or_default(), scheduled.as_second());
+    let prefix = cron_job.metadata.name.as_deref().unwrap_or_default();
+    let seconds = scheduled.as_second();
     [
         format!("{prefix}-{}", seconds.div_euclid(MINUTE)),
         format!("{prefix}-{seconds}"),

@@ -21,7 +21,8 @@ pub const ADJUSTED: &str = "DaylightSavingAdjusted";
 pub(super) fn parse_policy(cron_job: &CronJob) -> Result<DaylightSaving, Event> {
     let value = annotation(cron_job, DAYLIGHT_SAVING);
     DaylightSaving::parse(value).ok_or_else(|| {
-        let (value, valid) = (value.unwrap_or_default(), DaylightSaving::VALUES.join(" or "));
+        let value = value.unwrap_or_default();
+        let valid = DaylightSaving::VALUES.join(" or ");
         Event::warning(
             "InvalidDaylightSaving",
             format!("Ignoring annotation {DAYLIGHT_SAVING}={value:?}: set it to {valid}"),

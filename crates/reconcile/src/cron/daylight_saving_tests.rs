@@ -16,7 +16,8 @@ fn follow(schedule: &str, zone: &str, policy: &str, from: &str) -> Vec<String> {
     let end = now + SignedDuration::from_hours(24);
     let mut cron = cron_job(schedule, json!({"timeZone": zone}), json!({"lastScheduleTime": now}));
     cron.metadata.annotations = Some([(DAYLIGHT_SAVING.to_owned(), policy.to_owned())].into());
-    let (mut log, mut published) = (Vec::new(), BTreeSet::new());
+    let mut log = Vec::new();
+    let mut published = BTreeSet::new();
     while now < end {
         let plan = reconcile(&cron, &[], &BTreeSet::new(), &settings(), now);
         for event in plan.events.iter().filter(|event| published.insert(event.message.clone())) {
@@ -37,7 +38,9 @@ fn follow(schedule: &str, zone: &str, policy: &str, from: &str) -> Vec<String> {
 
 #[test]
 fn fixed_hours_around_a_clock_change() {
-    let (berlin, spring, autumn) = ("Europe/Berlin", "03-28T12:00", "10-24T12:00");
+    let berlin = "Europe/Berlin";
+    let spring = "03-28T12:00";
+    let autumn = "10-24T12:00";
     for (schedule, zone, from, wall_clock, once_a_day) in [
         ("30 2 * * *", berlin, spring, "01:00 Skipped", "01:00 Adjusted, 01:00 run"),
         ("*/15 2 * * *", berlin, spring, "01:00 Skipped", "01:00 Adjusted, 01:00 run"),

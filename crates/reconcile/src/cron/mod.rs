@@ -132,7 +132,8 @@ pub fn reconcile(
 ///
 /// Returns the warnings about an invalid schedule, or none if the CronJob is being deleted.
 pub fn resolve_run_times(cron_job: &CronJob, settings: &Settings) -> Result<RunTimes, Vec<Event>> {
-    let (mut resumed, mut events) = (cron_job.clone(), Vec::new());
+    let mut resumed = cron_job.clone();
+    let mut events = Vec::new();
     resumed.spec.suspend = None;
     let anchor = compute_schedule_anchor(cron_job, &resumed.status.take().unwrap_or_default());
     resolve_schedule(&resumed, anchor, settings, &mut events).ok_or(events)
@@ -176,10 +177,10 @@ fn observe_jobs(
     let listed = collect_active_uids(Some(status));
     let mut finished_uids = BTreeSet::new();
     for job in children {
-        let (name, uid) =
-            (job.metadata.name.as_deref().unwrap_or_default(), ownership::uid(&job.metadata));
-        let (outcome, planned) =
-            (history::has_succeeded(job), child::parse_scheduled_time(cron_job, job));
+        let name = job.metadata.name.as_deref().unwrap_or_default();
+        let uid = ownership::uid(&job.metadata);
+        let outcome = history::has_succeeded(job);
+        let planned = child::parse_scheduled_time(cron_job, job);
         // A replaced Job was removed from `status.active` on purpose, but a finalizer may delay its
         // deletion.
         let replaced = cron_job.spec.concurrency_policy.as_deref() == Some("Replace")
@@ -372,7 +373,8 @@ fn select_run(
 /// Warns about a Job that holds up the next run although none of its Pods is ready or has
 /// succeeded.
 fn warn_if_stalled(job: &Job) -> Option<Event> {
-    let (status, name) = (job.status.as_ref()?, job.metadata.name.as_deref()?);
+    let status = job.status.as_ref()?;
+    let name = job.metadata.name.as_deref()?;
     let mut uncounted = status.uncounted_terminated_pods.iter().flat_map(|pods| &pods.succeeded);
     let has_success = status.succeeded > Some(0) || uncounted.any(|uids| !uids.is_empty());
     (status.ready == Some(0) && !has_success).then(|| {

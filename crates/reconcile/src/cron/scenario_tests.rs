@@ -685,7 +685,8 @@ fn warns_if_a_job_without_progress_holds_up_a_run() {
     for (ready, succeeded, warns) in [(0, None, true), (1, None, false), (0, Some(1), false)] {
         let mut active = job("hello-1", Some("12:00:00"), None);
         let status = Arc::make_mut(&mut active).status.as_mut().unwrap();
-        (status.ready, status.succeeded) = (Some(ready), succeeded);
+        status.ready = Some(ready);
+        status.succeeded = succeeded;
         let reasons = collect_reasons(&plan(&cron, &[active], "12:06:00"));
         assert_eq!(reasons.contains(&"BlockedByUnreadyJob"), warns);
     }

@@ -98,7 +98,8 @@ impl RunTimes {
             _ => return None,
         };
         let offset = |at| i64::from(self.zone.to_offset(at).seconds());
-        let (old, new) = (offset(change.checked_sub(1.second()).ok()?), offset(change));
+        let old = offset(change.checked_sub(1.second()).ok()?);
+        let new = offset(change);
         // The first match in a range of local seconds since 1970.
         let first_match = |from: i64, before: i64| {
             let round_up = |second: i64| (second + MINUTE - 1).div_euclid(MINUTE);
@@ -177,7 +178,8 @@ fn find_next_match(fields: &Fields, zone: &TimeZone, after: Timestamp) -> Option
 /// `before`.
 fn find_next_local_minute(fields: &Fields, from: i64, before: i64) -> Option<i64> {
     let epoch = date(1970, 1, 1);
-    let (mut number, mut minute) = (from.div_euclid(DAY_MINUTES), from.rem_euclid(DAY_MINUTES));
+    let mut number = from.div_euclid(DAY_MINUTES);
+    let mut minute = from.rem_euclid(DAY_MINUTES);
     let mut day = epoch.checked_add(number.days()).ok()?;
     while number * DAY_MINUTES < before {
         let next_day = if fields.months >> day.month() & 1 == 0 {
@@ -191,14 +193,17 @@ fn find_next_local_minute(fields: &Fields, from: i64, before: i64) -> Option<i64
             }
             day.tomorrow().ok()?
         };
-        (day, number, minute) = (next_day, to_day_number(next_day), 0);
+        day = next_day;
+        number = to_day_number(next_day);
+        minute = 0;
     }
     None
 }
 
 /// The first matching minute of a day, at or after `from`.
 fn find_next_in_day(fields: &Fields, from: i64) -> Option<i64> {
-    let (mut hour, minute) = ((from / 60) as u32, (from % 60) as u32);
+    let mut hour = (from / 60) as u32;
+    let minute = (from % 60) as u32;
     if fields.hours >> hour & 1 == 1
         && let Some(minute) = find_next_set_bit(fields.minutes, minute)
     {

@@ -376,7 +376,8 @@ impl ReferenceSchedule {
         let local = zone.to_datetime(at);
         let has =
             |field: usize, value: i8| self.fields[field].0.contains(&u32::try_from(value).unwrap());
-        let (day, weekday) = (has(2, local.day()), has(4, local.weekday().to_sunday_zero_offset()));
+        let day = has(2, local.day());
+        let weekday = has(4, local.weekday().to_sunday_zero_offset());
         let days =
             if self.fields[2].1 || self.fields[4].1 { day && weekday } else { day || weekday };
         local.second() == 0

@@ -43,7 +43,8 @@ impl Cluster {
 
     /// Applies plans until one is empty. Returns the most Pods and the fewest available ones.
     fn settle(&mut self) -> (i64, i64) {
-        let (mut most, mut fewest) = (0, i64::MAX);
+        let mut most = 0;
+        let mut fewest = i64::MAX;
         for _ in 0..100 {
             let now = Timestamp::from_second(self.second).unwrap();
             let plan = reconcile(&self.deployment, &self.sets, now);

@@ -49,7 +49,9 @@ pub fn claim_pods<'a>(
     let job_uid = ownership::uid(&job.metadata);
     let deleting = job.metadata.deletion_timestamp.is_some();
     let mut owned = Vec::with_capacity(pods.len());
-    let (mut adopted, mut released, mut untracked) = (Vec::new(), Vec::new(), Vec::new());
+    let mut adopted = Vec::new();
+    let mut released = Vec::new();
+    let mut untracked = Vec::new();
     for pod in
         pods.iter().map(Arc::as_ref).filter(|pod| pod.metadata.namespace == job.metadata.namespace)
     {

@@ -78,8 +78,9 @@ mod tests {
     /// Builds a Job with 1000 completions whose first success has just been counted.
     fn running_job(mode: &str, parallelism: i32) -> TestCluster {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completions, spec.parallelism, spec.completion_mode) =
-                (Some(1000), Some(parallelism), Some(mode.into()));
+            spec.completions = Some(1000);
+            spec.parallelism = Some(parallelism);
+            spec.completion_mode = Some(mode.into());
         });
         cluster.coalesces = true;
         cluster.settle();

@@ -109,7 +109,8 @@ pub fn record_pods(
     let mut completed = BTreeSet::new();
     let mut recorded = RecordedPods::default();
     for summary in candidates {
-        let (uid, pod) = (summary.uid, summary.pod);
+        let uid = summary.uid;
+        let pod = summary.pod;
         let full = tally.uncounted_len() + completed.len() >= UNCOUNTED_LIMIT;
         let entry = if uncounted_uids.contains(uid) {
             None

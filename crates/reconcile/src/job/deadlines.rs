@@ -51,7 +51,8 @@ pub(super) fn update(sync: &mut JobSync<'_>) -> Option<Deadline> {
         stop_timer(sync, CREATION_BLOCKED, "JobSuspended");
         return None;
     }
-    let (start, run) = (sync.extensions.start_deadline, sync.extensions.run_deadline);
+    let start = sync.extensions.start_deadline;
+    let run = sync.extensions.run_deadline;
     let deadlines = [
         start.and_then(|limit| find_pending_deadline(sync.owned, limit)),
         start.and_then(|limit| update_creation_timer(sync, limit)),
@@ -101,7 +102,8 @@ fn update_run_timer(sync: &mut JobSync<'_>, limit: SignedDuration) -> Option<Dea
         };
         let recent = sync.owned.iter().filter(|summary| is_recent(summary, resumed));
         let first = recent.filter_map(|summary| find_first_start(summary.pod)).min()?;
-        let (at, message) = (first.max(resumed).min(sync.now), "The first container started");
+        let at = first.max(resumed).min(sync.now);
+        let message = "The first container started";
         conditions::set(&mut sync.status, STARTED, "True", "ContainerStarted", message, at);
     }
     let message = format!("Job ran longer than its run deadline of {limit:#}");

@@ -97,7 +97,9 @@ pub(super) fn update(
     if pending.is_empty() {
         return Readiness::Ready;
     }
-    let (mut waiting, mut failed, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+    let mut waiting = Vec::new();
+    let mut failed = Vec::new();
+    let mut missing = Vec::new();
     let mut waiting_reason = "WaitingForDependencies";
     for Dependency { name, kind } in &pending {
         let describe = |problem: &str| (name.as_str(), problem.to_owned());

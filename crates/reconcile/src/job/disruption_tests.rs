@@ -9,8 +9,9 @@ use super::test_cluster::TestCluster;
 fn start_jobs(rule: &Value) -> [TestCluster; 3] {
     [("NonIndexed", None), ("Indexed", None), ("Indexed", Some(2))].map(|(mode, per_index)| {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completion_mode, spec.backoff_limit, spec.backoff_limit_per_index) =
-                (Some(mode.into()), Some(2), per_index);
+            spec.completion_mode = Some(mode.into());
+            spec.backoff_limit = Some(2);
+            spec.backoff_limit_per_index = per_index;
             spec.pod_failure_policy = serde_json::from_value(json!({"rules": [rule]})).unwrap();
         });
         cluster.settle();

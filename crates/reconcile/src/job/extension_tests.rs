@@ -105,7 +105,8 @@ fn invalid_annotation_fails_a_new_job() {
 #[test]
 fn pods_wait_for_their_input_chunk() {
     let mut cluster = TestCluster::with_job(|spec| {
-        (spec.completions, spec.parallelism) = (Some(2), Some(2));
+        spec.completions = Some(2);
+        spec.parallelism = Some(2);
         spec.completion_mode = Some("Indexed".into());
     });
     annotate(&mut cluster, "indexes", "1,4");
@@ -131,7 +132,8 @@ fn a_rerun_without_items_completes_without_reading_its_inputs() {
     for is_batched in [false, true] {
         let mut cluster = TestCluster::with_job(|spec| {
             spec.completion_mode = Some("Indexed".into());
-            (spec.completions, spec.backoff_limit_per_index) = (Some(0), Some(0));
+            spec.completions = Some(0);
+            spec.backoff_limit_per_index = Some(0);
         });
         annotate(&mut cluster, "rerun-of", "original");
         annotate(&mut cluster, "inputs", "lines:2");

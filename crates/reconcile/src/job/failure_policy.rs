@@ -91,10 +91,8 @@ fn format_fail_job_message(
     exit: Option<(&str, i32)>,
     condition: Option<&str>,
 ) -> String {
-    let (namespace, name) = (
-        pod.metadata.namespace.as_deref().unwrap_or_default(),
-        pod.metadata.name.as_deref().unwrap_or_default(),
-    );
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
     match exit {
         Some((container, code)) => {
             format!(

@@ -12,7 +12,8 @@ fn create_gang(retries: i32) -> TestCluster {
         spec.scheduling = from_value(scheduling).unwrap();
         spec.completion_mode = Some("Indexed".into());
         spec.pod_replacement_policy = Some("Failed".into());
-        (spec.completions, spec.parallelism) = (Some(3), Some(3));
+        spec.completions = Some(3);
+        spec.parallelism = Some(3);
         spec.backoff_limit = Some(retries);
     })
 }

@@ -39,14 +39,10 @@ pub fn check_status_write(job: &Job, pods: &BTreeMap<String, Pod>, new: &JobStat
     let in_range = |indexes: BTreeSet<i32>| -> BTreeSet<i32> {
         indexes.into_iter().filter(|index| *index < completions).collect()
     };
-    let (before, after) = (
-        in_range(parse_indexes(old.completed_indexes.as_deref())),
-        parse_indexes(new.completed_indexes.as_deref()),
-    );
-    let (failed_before, failed) = (
-        in_range(parse_indexes(old.failed_indexes.as_deref())),
-        parse_indexes(new.failed_indexes.as_deref()),
-    );
+    let before = in_range(parse_indexes(old.completed_indexes.as_deref()));
+    let after = parse_indexes(new.completed_indexes.as_deref());
+    let failed_before = in_range(parse_indexes(old.failed_indexes.as_deref()));
+    let failed = parse_indexes(new.failed_indexes.as_deref());
     assert_eq!(
         new.succeeded.unwrap_or(0),
         after.len() as i32,

@@ -360,8 +360,8 @@ fn failure_takes_precedence_over_success_policy() {
             serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
     });
     cluster.settle();
-    let (first, second) =
-        (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
+    let first = cluster.active_with_index(0).pop().unwrap();
+    let second = cluster.active_with_index(1).pop().unwrap();
     cluster.finish_pod(&first, 0);
     cluster.finish_pod(&second, 1);
     cluster.settle();
@@ -422,8 +422,8 @@ fn scales_down_below_succeeded_count() {
 fn indexes_survive_suspension() {
     let mut cluster = indexed_job(4, 2, |spec| spec.backoff_limit_per_index = Some(0));
     cluster.settle();
-    let (done, failed) =
-        (cluster.active_with_index(0).pop().unwrap(), cluster.active_with_index(1).pop().unwrap());
+    let done = cluster.active_with_index(0).pop().unwrap();
+    let failed = cluster.active_with_index(1).pop().unwrap();
     cluster.finish_pod(&done, 0);
     cluster.finish_pod(&failed, 1);
     cluster.settle();

@@ -13,8 +13,10 @@ pub(super) fn create_job(items: Option<i32>) -> TestCluster {
         spec.backoff_limit = Some(0);
         if items.is_some() {
             spec.completion_mode = Some("Indexed".into());
-            (spec.completions, spec.parallelism) = (items, items);
-            (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(0));
+            spec.completions = items;
+            spec.parallelism = items;
+            spec.backoff_limit = None;
+            spec.backoff_limit_per_index = Some(0);
         }
     });
     for (name, value) in [("command", "true"), ("backoff-base", "1s"), ("backoff-cap", "30s")] {
@@ -116,7 +118,8 @@ fn repeated_node_faults_back_off_and_then_fail_the_job() {
     for mut cluster in create_one_item_jobs() {
         cluster.settle();
         let delays = [(); 7].map(|()| {
-            let (uid, failed_at) = (cluster.active().remove(0), cluster.now);
+            let uid = cluster.active().remove(0);
+            let failed_at = cluster.now;
             fail_pod(&mut cluster, &uid, "True");
             cluster.now = cluster.settle().unwrap_or(failed_at);
             cluster.settle();

@@ -163,7 +163,8 @@ fn build_cluster(config: &JobConfig) -> TestCluster {
             }
         }
     });
-    (cluster.coalesces, cluster.state.is_under_load) = (config.coalesces, config.coalesces);
+    cluster.coalesces = config.coalesces;
+    cluster.state.is_under_load = config.coalesces;
     cluster
 }
 

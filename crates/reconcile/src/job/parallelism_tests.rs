@@ -123,8 +123,9 @@ fn large_pods_are_created_a_few_at_a_time() {
     // (mode, N such that the template just exceeds 1/N of the byte limit, Pods in the first sync)
     for (mode, parts, first) in [("NonIndexed", 4, 3), ("Indexed", 4, 3), ("Indexed", 1, 1)] {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completions, spec.parallelism, spec.completion_mode) =
-                (Some(5), Some(5), Some(mode.into()));
+            spec.completions = Some(5);
+            spec.parallelism = Some(5);
+            spec.completion_mode = Some(mode.into());
             spec.template.spec.as_mut().unwrap().hostname =
                 Some("x".repeat(scaling::MAX_TEMPLATE_BYTES_PER_SYNC / parts));
         });

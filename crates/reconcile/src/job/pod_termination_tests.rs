@@ -41,7 +41,8 @@ fn compute_expected_counts(
     policy: bool,
     only_terminal: bool,
 ) -> (i32, i32) {
-    let (mut succeeded, mut failed) = (0, 0);
+    let mut succeeded = 0;
+    let mut failed = 0;
     for target in targets {
         match target {
             TargetState::Pending | TargetState::Running => {}
@@ -67,8 +68,9 @@ proptest! {
         let count = i32::try_from(targets.len()).unwrap();
         let mut cluster = TestCluster::with_job(|spec| {
             // One extra completion keeps the Job from finishing.
-            (spec.parallelism, spec.completions, spec.backoff_limit) =
-                (Some(count), Some(count + 1), Some(i32::MAX));
+            spec.parallelism = Some(count);
+            spec.completions = Some(count + 1);
+            spec.backoff_limit = Some(i32::MAX);
             spec.completion_mode = indexed.then(|| "Indexed".into());
             spec.pod_replacement_policy =
                 Some(if only_terminal { "Failed" } else { "TerminatingOrFailed" }.into());
@@ -144,7 +146,8 @@ fn no_deadline_while_suspended() {
 fn an_ignored_disruption_is_not_counted_when_its_job_fails() {
     for (disrupted, failed) in [(false, 2), (true, 1)] {
         let mut cluster = TestCluster::with_job(|spec| {
-            (spec.completions, spec.parallelism) = (Some(2), Some(2));
+            spec.completions = Some(2);
+            spec.parallelism = Some(2);
             let rules = json!({
                 "rules": [
                     {
@@ -256,8 +259,9 @@ fn outcome_is_stable_across_crashes() {
         let mut outcomes = BTreeSet::new();
         for stages in [0, 1, 2, 3, 4, 5, usize::MAX] {
             let mut cluster = TestCluster::with_job(|spec| {
-                (spec.completion_mode, spec.completions, spec.parallelism) =
-                    (Some("Indexed".into()), Some(10), Some(10));
+                spec.completion_mode = Some("Indexed".into());
+                spec.completions = Some(10);
+                spec.parallelism = Some(10);
                 change(spec);
             });
             cluster.settle();
@@ -299,8 +303,9 @@ fn outcome_is_stable_across_crashes() {
 #[test]
 fn suspension_does_not_reset_index_retries() {
     let mut cluster = TestCluster::with_job(|spec| {
-        (spec.completion_mode, spec.backoff_limit_per_index, spec.backoff_limit) =
-            (Some("Indexed".into()), Some(1), Some(i32::MAX));
+        spec.completion_mode = Some("Indexed".into());
+        spec.backoff_limit_per_index = Some(1);
+        spec.backoff_limit = Some(i32::MAX);
     });
     let fail = |cluster: &mut TestCluster| {
         let pod = cluster.active().pop().unwrap();
@@ -336,7 +341,8 @@ fn a_failed_pod_that_is_orphaned_during_a_sync_counts_once() {
     cluster.observe_all();
     let delayed = cluster.plan();
     let mut pod = cluster.pods[&uid].clone();
-    (pod.metadata.owner_references, pod.metadata.finalizers) = (None, None);
+    pod.metadata.owner_references = None;
+    pod.metadata.finalizers = None;
     cluster.put(&uid, pod);
     assert!(cluster.pods.is_empty() && cluster.apply(&delayed, usize::MAX));
     cluster.settle();

@@ -167,8 +167,10 @@ fn memory_grows_to_the_tightest_bound_and_then_the_failure_counts() {
 #[test]
 fn an_index_keeps_its_memory_without_any_pod() {
     let mut cluster = build_cluster("oom-memory-cap", "1Gi", |spec| {
-        (spec.completions, spec.parallelism) = (Some(2), Some(2));
-        (spec.completion_mode, spec.backoff_limit_per_index) = (Some("Indexed".into()), Some(0));
+        spec.completions = Some(2);
+        spec.parallelism = Some(2);
+        spec.completion_mode = Some("Indexed".into());
+        spec.backoff_limit_per_index = Some(0);
     });
     cluster.settle();
     let killed = cluster.active_with_index(1).remove(0);

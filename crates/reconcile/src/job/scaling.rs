@@ -281,7 +281,8 @@ mod tests {
             pod("unbound", "", "Pending", 0),
             pod("half removed", "n", "Running", 0),
         ];
-        let (spec, state) = (JobSpec::default(), TrackedState::default());
+        let spec = JobSpec::default();
+        let state = TrackedState::default();
         let summaries: Vec<PodSummary<'_>> =
             pods.iter().map(|pod| PodSummary::new(pod, false, &spec, &state)).collect();
         let order: Vec<&str> = select_deletions(&summaries, None, 5)

@@ -44,7 +44,8 @@ impl<'a> JobSnapshot<'a> {
         let in_state = |state| -> Vec<PodSummary<'a>> {
             sync.owned.iter().copied().filter(|summary| summary.state == state).collect()
         };
-        let (active, terminating) = (in_state(PodState::Active), in_state(PodState::Terminating));
+        let active = in_state(PodState::Active);
+        let terminating = in_state(PodState::Terminating);
         let recorded_uids = tally.uncounted_uids();
         let uncounted = pod_summary::collect_sorted(
             sync.owned.iter().copied().filter(PodSummary::is_uncounted),

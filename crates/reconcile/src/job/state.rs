@@ -214,7 +214,8 @@ impl TrackedState {
                 self.finalizers_removed.remove(&pod_uid);
             }
             Observation::StatusWritten { job_uid, resource_version, backoff, terminal, at } => {
-                (self.written_at, self.status_deferred_since) = (Some(at), None);
+                self.written_at = Some(at);
+                self.status_deferred_since = None;
                 self.backoff = if terminal { BackoffRecord::default() } else { backoff };
                 self.written_revision = resource_version.parse().ok().or(self.written_revision);
                 if terminal {

@@ -354,7 +354,8 @@ impl TestCluster {
             let lists = status.uncounted_terminated_pods.clone().unwrap_or_default();
             (lists.succeeded.unwrap_or_default(), lists.failed.unwrap_or_default())
         };
-        let (before, after) = (lists(&old), lists(new));
+        let before = lists(&old);
+        let after = lists(new);
         for (counter, before, after, old, new) in [
             ("succeeded", before.0, after.0.clone(), old.succeeded, new.succeeded),
             ("failed", before.1, after.1.clone(), old.failed, new.failed),

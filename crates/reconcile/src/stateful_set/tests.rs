@@ -235,7 +235,8 @@ fn only_pods_with_the_sets_names_are_adopted() {
     for (name, is_adopted) in [("db-7", true), ("db-07", false), ("db-a-0", false), ("db", false)] {
         let mut cluster = Cluster::start(json!({}));
         let mut pod = cluster.pod("db-0").clone();
-        (pod.metadata.name, pod.metadata.owner_references) = (Some(name.into()), None);
+        pod.metadata.name = Some(name.into());
+        pod.metadata.owner_references = None;
         let expected = is_adopted.then(|| Action::AdoptPod(ObjectRef::from_meta(&pod.metadata)));
         cluster.snapshot.pods.push(pod.into());
         assert_eq!(cluster.plan().actions, expected.as_slice(), "{name}");

@@ -375,10 +375,8 @@ fn erases_directory_when_volume_is_deleted_first() {
 
 /// Returns a cluster with a claim `a` bound to a provisioned volume.
 fn provisioned_cluster() -> Cluster {
-    let (claims, classes) = (
-        vec![claim("a", json!({"storageClassName": "local"}))],
-        vec![class("local", PROVISIONER, "Immediate")],
-    );
+    let claims = vec![claim("a", json!({"storageClassName": "local"}))];
+    let classes = vec![class("local", PROVISIONER, "Immediate")];
     let mut cluster = Cluster { claims, classes, ..Cluster::default() };
     cluster.settle();
     cluster
@@ -464,8 +462,8 @@ fn binds_volumes_reserved_by_scheduler() {
         ..Cluster::default()
     };
     for (claim, volume) in [(0, 1), (1, 0)] {
-        let (claim_json, volume_json) =
-            (cluster.claims[claim].clone(), cluster.volumes[volume].clone());
+        let claim_json = cluster.claims[claim].clone();
+        let volume_json = cluster.volumes[volume].clone();
         let patch = build_reservation_patch(
             &piecework_codec::from_value(claim_json).unwrap(),
             &piecework_codec::from_value(volume_json).unwrap(),

@@ -23,7 +23,9 @@ fn build_finished_job() -> Job {
 #[test]
 fn every_response_eventually_releases_the_job() {
     for (code, attempts, seconds) in [(204, 1, 0), (410, 1, 0), (302, 10, 1022), (500, 10, 1022)] {
-        let (mut job, mut now, mut sent) = (build_finished_job(), START, 0);
+        let mut job = build_finished_job();
+        let mut now = START;
+        let mut sent = 0;
         loop {
             match decide(&job, &build_policy(), now).unwrap() {
                 WebhookAction::RequeueAt(at) => now = at,
@@ -66,10 +68,13 @@ fn refuses_disallowed_and_unsigned_webhooks() {
 #[test]
 fn payload_of_a_failure_has_its_causes_but_no_output() {
     let mut group = FailureGroup { attempts: 2, items: 1, indexes: vec![3], ..Default::default() };
-    (group.example.reason, group.example.exit_code) = ("Error".into(), Some(7));
-    (group.example.message, group.example.input) = ("private".into(), Some("private".into()));
+    group.example.reason = "Error".into();
+    group.example.exit_code = Some(7);
+    group.example.message = "private".into();
+    group.example.input = Some("private".into());
     group.last_lines = vec!["private".into()];
-    let (mut job, groups) = (build_finished_job(), vec![group; MAX_FAILURES + 1]);
+    let mut job = build_finished_job();
+    let groups = vec![group; MAX_FAILURES + 1];
     assert!(!format_payload(&job, &groups).unwrap().contains("failures"));
     job.status.as_mut().unwrap().conditions.as_mut().unwrap()[0].type_ = FAILED.into();
     let text = format_payload(&job, &groups).unwrap();

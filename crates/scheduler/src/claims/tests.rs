@@ -59,7 +59,8 @@ fn pods_wait_for_their_storage() {
         Arc::new(piecework_codec::from_value(node).unwrap()),
         Arc::new(piecework_codec::from_value(bare).unwrap()),
     ];
-    let (node, bare) = (&both[..1], &both[1..]);
+    let node = &both[..1];
+    let bare = &both[1..];
     let pending = json!({"phase": "Pending"});
     let exclusive = json!({"accessModes": ["ReadWriteOncePod"], "volumeName": "v"});
     // (claim overrides, claim name in the Pod, claim already in use, nodes, outcome)

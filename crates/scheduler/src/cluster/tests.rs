@@ -36,7 +36,8 @@ proptest! {
         changes in prop::collection::vec((0u8..6, 0u8..3, 0u8..60), 0..40)
     ) {
         let mut cluster = ClusterState::default();
-        let (mut nodes, mut pods) = (BTreeMap::new(), Vec::new());
+        let mut nodes = BTreeMap::new();
+        let mut pods = Vec::new();
         for (action, host, shape) in changes {
             let name = host.to_string();
             match action {

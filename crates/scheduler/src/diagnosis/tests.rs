@@ -8,7 +8,8 @@ fn generate_fit_error() -> impl Strategy<Value = FitError> {
     let shortages = ["cpu", "a.io/gpu"].map(|name| Rejection::Insufficient(name.into()));
     let rejected =
         vec(select([&Rejection::FIXED[..], &shortages].concat()), 1..30).prop_map(|all| {
-            let (nodes, mut reasons) = (all.len(), RejectionCounts::default());
+            let nodes = all.len();
+            let mut reasons = RejectionCounts::default();
             all.into_iter().for_each(|reason| reasons.add(reason));
             FitError::Rejected { nodes, reasons }
         });

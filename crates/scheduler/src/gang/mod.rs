@@ -62,7 +62,8 @@ pub(crate) fn form_units<'a>(snapshot: &Snapshot<'a>, queue: Vec<&'a Arc<Pod>>) 
     let bound = group_bound(snapshot);
     let preemptors = queue.iter().filter(|pod| nominated_node(pod).is_some());
     let preemptor_priority = preemptors.map(|pod| priority(pod)).max();
-    let (mut units, mut positions) = (Vec::new(), BTreeMap::new());
+    let mut units = Vec::new();
+    let mut positions = BTreeMap::new();
     for pod in queue {
         let Some(quorum) = snapshot.quorums.get(job_key(pod)) else {
             units.extend(job_uid(pod).is_none().then(|| Unit::single(pod)));
@@ -141,7 +142,8 @@ fn place_or_preempt<'a>(
     placer: &mut Placer<'a>,
     quorum: usize,
 ) -> Result<Vec<SchedulingDecision>, Diagnosis> {
-    let (snapshot, first) = (placer.snapshot, pods[0]);
+    let snapshot = placer.snapshot;
+    let first = pods[0];
     let reason = match trial::place_all(pods, placer, Preemption::Forbidden) {
         Ok(decisions) => return Ok(wait_for_volumes(decisions, pods.len())),
         Err(reason) => reason,

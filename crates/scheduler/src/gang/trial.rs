@@ -80,7 +80,8 @@ fn place_in_order<'a>(
     preemption: Preemption,
     mut first_node: Option<&'a str>,
 ) -> Result<Vec<SchedulingDecision>, Diagnosis> {
-    let (mut decisions, mut selections) = (Vec::new(), Selections::new());
+    let mut decisions = Vec::new();
+    let mut selections = Selections::new();
     for pod in pods.iter().copied() {
         if claims::names(pod).any(|name| selections.contains_key(&name)) {
             place_near_volumes(pod, placer, &selections)?;
@@ -122,7 +123,8 @@ fn place_near_volumes<'a>(
             None => true,
         })
     };
-    let (demand, mut reasons) = (Demand::from_pod(pod), RejectionCounts::default());
+    let demand = Demand::from_pod(pod);
+    let mut reasons = RejectionCounts::default();
     let host = placer.node_infos.iter().find_map(|(name, node_info)| {
         if !reaches_volumes(&node_info.node) {
             reasons.add(Rejection::VolumeAffinity);

@@ -131,9 +131,11 @@ impl Model {
     fn refill_backlog(&mut self, index: usize, now: Timestamp) {
         let StreamState { stream, pending, started, .. } = &mut self.streams[index];
         while pending.len() < stream.backlog * stream.gang_size {
-            let (number, is_gang) = (*started + pending.len(), stream.gang_size > 1);
+            let number = *started + pending.len();
+            let is_gang = stream.gang_size > 1;
             let job = if is_gang || stream.has_many_jobs { number / stream.gang_size } else { 0 };
-            let (job, name) = (format!("job-{index}-{job}"), format!("pod-{index}-{number:05}"));
+            let job = format!("job-{index}-{job}");
+            let name = format!("pod-{index}-{number:05}");
             let mut metadata = json!({
                 "namespace": stream.namespace.to_string(),
                 "uid": name,

@@ -133,8 +133,12 @@ fn simulate(seed: u64, scenario: Scenario) -> Outcome {
         (0..BACKLOG * WEIGHTS.len()).map(|index| sources[index % WEIGHTS.len()].create(0)),
     );
     let mut running: Vec<(i64, Job, Arc<PlacedPod>)> = Vec::new();
-    let (mut cluster, mut memory) = (ClusterState::new(&nodes, &[]), Memory::default());
-    let (mut second, mut idle, mut longest_wait, mut used) = (0, 0, 0, [0; WEIGHTS.len()]);
+    let mut cluster = ClusterState::new(&nodes, &[]);
+    let mut memory = Memory::default();
+    let mut second = 0;
+    let mut idle = 0;
+    let mut longest_wait = 0;
+    let mut used = [0; WEIGHTS.len()];
     let mut next_squat = 0;
     while second < WEEK {
         let now = Timestamp::from_second(second).unwrap();

@@ -176,7 +176,8 @@ impl<'a> Head<'a> {
         ledger: &Ledger<'_>,
         memory: &Memory,
     ) {
-        let (mut candidates, mut unserved) = (Vec::new(), 0);
+        let mut candidates = Vec::new();
+        let mut unserved = 0;
         for (_, pods) in jobs.iter() {
             let Some(first) = pods.iter().find(|pod| (self.is_pending)(pod.uid())) else {
                 continue;

@@ -25,7 +25,8 @@ pub(crate) struct TestRound {
 
 impl TestQueue {
     pub fn insert(&mut self, pod: &Pod) {
-        let (key, mut pod) = (QueuedPod::new(pod).format_key(), pod.clone());
+        let key = QueuedPod::new(pod).format_key();
+        let mut pod = pod.clone();
         pod.metadata.uid = Some(key.clone());
         self.queue.insert(&pod);
         self.pods.insert(key, Arc::new(pod));
@@ -161,7 +162,8 @@ proptest! {
         let mut queue = queue(&pods_requesting(cpus));
         let mut bits = (0..).map(|bit| (due >> bit) & 1 == 1);
         queue.queue.unreviewed.retain(|_| bits.next() == Some(true));
-        let (snapshot, memory) = (Snapshot { order, ..Snapshot::default() }, Memory::default());
+        let snapshot = Snapshot { order, ..Snapshot::default() };
+        let memory = Memory::default();
         let [some, all] = [2, usize::MAX].map(|size| {
             let scope = Scope::AllGroups { reviews: 8 };
             bindings(&queue.select(size, scope, &snapshot, &memory, |_| true), capacity)
@@ -176,10 +178,8 @@ proptest! {
     ) {
         let queue = queue(&pods_requesting(cpus));
         let head = queue.select_head(size, |_| true);
-        let (head, all) = (
-            bindings(&head, capacity),
-            bindings(&queue.select_head(usize::MAX, |_| true), capacity),
-        );
+        let head = bindings(&head, capacity);
+        let all = bindings(&queue.select_head(usize::MAX, |_| true), capacity);
         prop_assert!(all.starts_with(&head), "{head:?} {all:?}");
         if size >= MIN_PODS_PER_GROUP * queue.queue.groups.len() {
             prop_assert_eq!(head.is_empty(), all.is_empty());

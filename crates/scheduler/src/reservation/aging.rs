@@ -40,7 +40,8 @@ pub(super) struct Waiter<'a> {
 impl<'a> Waiter<'a> {
     /// Describes a unit of `count` Pods like `pod`.
     pub fn new(pod: &'a Arc<Pod>, count: usize, placer: &Placer<'a>) -> Self {
-        let (demand, mut need) = (Demand::from_pod(pod), Amounts::new());
+        let demand = Demand::from_pod(pod);
+        let mut need = Amounts::new();
         (0..count).for_each(|_| demand.add_to(&mut need));
         let needs = (placer.node_infos.values())
             .filter(|node| need.keys().all(|name| node.allocatable.contains_key(name)))

@@ -48,7 +48,8 @@ pub(crate) struct Reservation {
 
 impl Reservation {
     fn belongs_to(&self, unit: &Unit<'_>) -> bool {
-        let (holder, first) = (&self.holder, unit.first());
+        let holder = &self.holder;
+        let first = unit.first();
         (unit.kind != UnitKind::Pod || holder.metadata.name == first.metadata.name)
             && (namespace(holder), job_key(holder)) == (namespace(first), job_key(first))
     }
@@ -145,7 +146,8 @@ impl<'a> Planner<'a> {
         placer: &Placer<'a>,
     ) -> Option<(Vec<&'a str>, Needs<'a>)> {
         let mut drained = Placer::new(&placer.snapshot, placer.snapshot.cluster.view_drained());
-        let (mut nodes, mut needs) = (Vec::new(), Needs::new());
+        let mut nodes = Vec::new();
+        let mut needs = Needs::new();
         for (index, pod) in pods.iter().copied().enumerate() {
             let demand = Demand::from_pod(pod);
             let previous_node = previous.and_then(|previous| previous.nodes.get(index));
@@ -224,7 +226,8 @@ impl<'a> Planner<'a> {
         };
         let promoted =
             memory.aging.record_round(&self.waiters, decisions, cluster, rank, is_complete);
-        let (mut reservations, mut reserved_nodes) = (Vec::new(), BTreeMap::new());
+        let mut reservations = Vec::new();
+        let mut reserved_nodes = BTreeMap::new();
         for Grant { unit, nodes, hold, is_firm } in self.grants {
             let backfill = placer.holds.collect_backfill(&hold);
             let is_firm = is_firm || hold.has_refused() || !backfill.is_empty();

@@ -233,7 +233,8 @@ impl<'a> Round<'a, '_> {
             }
             UnitKind::Gang | UnitKind::PartialGang => gang::schedule(unit, &mut self.placer),
         };
-        let (mut has_started, mut flow) = (false, ControlFlow::Continue(()));
+        let mut has_started = false;
+        let mut flow = ControlFlow::Continue(());
         let mut is_blocked = !decisions.is_empty();
         for decision in &decisions {
             match decision {

@@ -235,11 +235,9 @@ mod tests {
     #[tokio::test]
     async fn restores_online_backup_above_issued_revisions() {
         let directory = tempfile::tempdir().unwrap();
-        let (store_dir, file, restore_dir) = (
-            directory.path().join("a"),
-            directory.path().join("backup"),
-            directory.path().join("b"),
-        );
+        let store_dir = directory.path().join("a");
+        let file = directory.path().join("backup");
+        let restore_dir = directory.path().join("b");
         let store = EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap();
         let backed_up = set(&*store, "/k", "kept").await;
         let attachments = vec![("ca.crt".to_owned(), "text".to_owned())];
@@ -301,7 +299,8 @@ mod tests {
     #[test]
     fn rejects_invalid_backups() {
         let directory = tempfile::tempdir().unwrap();
-        let (file, store_dir) = (directory.path().join("file"), directory.path().join("new"));
+        let file = directory.path().join("file");
+        let store_dir = directory.path().join("new");
         std::fs::write(&file, vec![b'x'; 8192]).unwrap();
         assert!(restore(&file, &store_dir, 0, |_| Ok(())).is_err());
         let foreign = directory.path().join("foreign");
@@ -324,7 +323,8 @@ mod tests {
     #[test]
     fn failed_backup_leaves_no_file() {
         let directory = tempfile::tempdir().unwrap();
-        let (store_dir, backups) = (directory.path().join("a"), directory.path().join("backups"));
+        let store_dir = directory.path().join("a");
+        let backups = directory.path().join("backups");
         std::fs::create_dir(&backups).unwrap();
         drop(EmbeddedStore::open(&store_dir, EmbeddedOptions::default()).unwrap());
         // Duplicate attachments fail after the database has been copied.

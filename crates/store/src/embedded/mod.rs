@@ -76,7 +76,8 @@ impl EmbeddedStore {
         let file = directory.join(DATABASE_FILE);
         let (database, loaded) =
             Database::open(&file, options.first_revision, (options.clock)(), options.synced)?;
-        let (reserved, next_row) = (loaded.reserved, loaded.next_row);
+        let reserved = loaded.reserved;
+        let next_row = loaded.next_row;
         let cache = SharedCache::new(loaded.into_cache());
         let mode = options.commit_mode;
         // Do not reserve space for simulations, which keep many stores in memory, or for unsynced
@@ -134,8 +135,8 @@ impl Store for EmbeddedStore {
         limit: usize,
         revision: Option<Revision>,
     ) -> Result<Page, Error> {
-        let (mut snapshot, mut read_through) =
-            (PageSnapshot::new(start, limit), revision.unwrap_or(Revision::MAX));
+        let mut snapshot = PageSnapshot::new(start, limit);
+        let mut read_through = revision.unwrap_or(Revision::MAX);
         loop {
             let through = {
                 let cache = self.cache.read();

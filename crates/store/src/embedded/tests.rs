@@ -169,8 +169,8 @@ async fn watch_reads_old_history_from_disk() {
         set(&store, if number % 2 == 0 { "/even" } else { "/odd" }, &number.to_string()).await;
     }
     assert!(store.cache.read().spilled_through() > 490);
-    let (mut active, mut idle) =
-        (store.watch("/even", 1).await.unwrap(), store.watch("", 1).await.unwrap());
+    let mut active = store.watch("/even", 1).await.unwrap();
+    let mut idle = store.watch("", 1).await.unwrap();
     let mut seen = Vec::new();
     while seen.len() < 250 {
         seen.extend_from_slice(&active.recv().await.unwrap().unwrap());
@@ -425,7 +425,8 @@ async fn discards_torn_last_write() {
         ]))
         .await
         .unwrap();
-    let (file, log) = (read(DATABASE_FILE), read(&log_name));
+    let file = read(DATABASE_FILE);
+    let log = read(&log_name);
     for offset in
         (committed_len..log.len() - SECTOR).step_by(9 * SECTOR).chain([log.len() - SECTOR])
     {
@@ -458,7 +459,8 @@ async fn read_checkpointed_keys(directory: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn restarts_wal_after_crash_and_failed_write() {
-    let (directory, crashed) = (tmpfs_dir(), tmpfs_dir());
+    let directory = tmpfs_dir();
+    let crashed = tmpfs_dir();
     let store = open(directory.path());
     set(&store, "a", "1").await;
     let external = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();

@@ -68,10 +68,8 @@ fn parse_endpoint(url: &str, options: &EtcdOptions) -> Result<Endpoint, Error> {
     let invalid = |reason: &str| Error::InvalidOptions(format!("etcd endpoint {url:?}: {reason}"));
     let endpoint = Endpoint::from_shared(url.to_owned())
         .map_err(|_| invalid("is not a URL like https://10.0.0.1:2379"))?;
-    let (scheme, host) = (
-        endpoint.uri().scheme_str().unwrap_or_default().to_owned(),
-        endpoint.uri().host().unwrap_or_default().to_owned(),
-    );
+    let scheme = endpoint.uri().scheme_str().unwrap_or_default().to_owned();
+    let host = endpoint.uri().host().unwrap_or_default().to_owned();
     let endpoint = endpoint
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
@@ -180,8 +178,8 @@ impl Endpoints {
             .iter()
             .map(|url| Ok(parse_endpoint(url, options)?.connect_lazy()))
             .collect::<Result<Vec<_>, Error>>()?;
-        let (joined_urls, has_certificate) =
-            (options.endpoints.join(","), options.tls.client.is_some());
+        let joined_urls = options.endpoints.join(",");
+        let has_certificate = options.tls.client.is_some();
         let max_watch_bytes = options.history_bytes.clamp(PAGE_BYTES, MAX_MESSAGE_BYTES);
         Ok(Endpoints {
             channels,

@@ -134,7 +134,9 @@ async fn read_snapshot(
     revision: i64,
 ) -> Result<Option<(Vec<Entry>, Bytes)>, Error> {
     let (mut key, range_end) = shared.layout.key_range();
-    let (mut entries, mut transaction_id, mut limit) = (Vec::new(), Bytes::new(), MAX_PAGE_ENTRIES);
+    let mut entries = Vec::new();
+    let mut transaction_id = Bytes::new();
+    let mut limit = MAX_PAGE_ENTRIES;
     loop {
         let request =
             RangeRequest { key: key.clone(), range_end: range_end.clone(), limit, revision };
@@ -171,7 +173,8 @@ fn next_page_entries(entries: usize, bytes: usize) -> i64 {
 
 /// Watches etcd until cancelled, or until the store in etcd is replaced.
 pub(super) async fn follow(shared: Arc<EtcdState>, mut position: FollowerPosition) {
-    let (mut backoff, mut stall_timeout) = (Backoff::new(), STALL_TIMEOUT);
+    let mut backoff = Backoff::new();
+    let mut stall_timeout = STALL_TIMEOUT;
     loop {
         let before = position.next_revision;
         let end = watch(&shared, &mut position, stall_timeout).await;
@@ -388,7 +391,8 @@ fn publish(shared: &EtcdState, events: &[Event], position: &mut FollowerPosition
             });
         }
     }
-    let (now, newest) = (shared.now(), layout.to_store_revision(last));
+    let now = shared.now();
+    let newest = layout.to_store_revision(last);
     cache.publish(staged, newest, now);
     cache.evict(&shared.history_limits, now, 0);
     drop(cache);

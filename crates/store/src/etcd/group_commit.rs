@@ -66,7 +66,8 @@ impl GroupCommitter {
 }
 
 async fn serve(shared: Arc<EtcdState>, mut writes: mpsc::Receiver<QueuedWrite>) {
-    let (mut queue, mut recoveries) = (VecDeque::new(), JoinSet::new());
+    let mut queue = VecDeque::new();
+    let mut recoveries = JoinSet::new();
     loop {
         if queue.is_empty() {
             let Some(first) = writes.recv().await else { return };
@@ -137,7 +138,8 @@ impl Group {
     fn take(shared: &EtcdState, queue: &mut VecDeque<QueuedWrite>) -> Self {
         let cache = shared.cache.read();
         let mut group = Group { revision: cache.latest_revision(), ..Group::default() };
-        let (mut written, mut bytes) = (BTreeSet::new(), 0);
+        let mut written = BTreeSet::new();
+        let mut bytes = 0;
         for write in std::mem::take(queue).into_iter().filter(|write| !write.reply.is_closed()) {
             let fits = group.writes.len() < usize::from(REVISION_STEP)
                 && group.states.len() + write.ops.len() <= MAX_GROUP_KEYS
@@ -162,7 +164,9 @@ impl Group {
 
     fn build_request(&self, shared: &EtcdState) -> (TxnRequest, TrackedTransaction) {
         let layout = &shared.layout;
-        let (mut success, mut distances, mut values) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut success = Vec::new();
+        let mut distances = Vec::new();
+        let mut values = BTreeMap::new();
         let mut distance = u8::try_from(self.writes.len()).expect("the layout limits a group");
         for write in &self.writes {
             distance -= 1;

@@ -228,7 +228,8 @@ async fn write(
         ops.iter().all(|op| expected_revision(op) == 0 || matches!(op, Op::Check { .. }));
     let mut sent_after = layout.to_etcd_revision(*newest);
     let mut backoff = Backoff::new();
-    let (mut attempts, mut maybe_applied) = (0, false);
+    let mut attempts = 0;
+    let mut maybe_applied = false;
     loop {
         // The caller may be a controller of a former leader, whose successor has already done the
         // same work.

@@ -302,8 +302,8 @@ async fn filtered_watch_sees_entries_enter_and_leave(backend: &impl TestBackend)
 }
 
 pub(crate) async fn replays_large_history_in_batches(store: &dyn Store) {
-    let (initial, large) =
-        (store.revision().await.unwrap(), "x".repeat(crate::watch::BYTES_PER_READ));
+    let initial = store.revision().await.unwrap();
+    let large = "x".repeat(crate::watch::BYTES_PER_READ);
     let mut revisions = Vec::new();
     for name in ["a", "b", "c"] {
         let ops =

@@ -110,7 +110,8 @@ impl Model {
                 None => after.remove(op.key()),
             };
             if previous.is_some() || entry.is_some() {
-                let (key, previous) = (op.key().clone(), previous.cloned());
+                let key = op.key().clone();
+                let previous = previous.cloned();
                 changes.push(Change { key, revision, entry, previous });
             }
         }

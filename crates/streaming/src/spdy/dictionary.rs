@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn matches_specified_checksum() {
-        let (mut a, mut b) = (1u32, 0u32);
+        let mut a = 1u32;
+        let mut b = 0u32;
         for byte in dictionary() {
             a = (a + u32::from(*byte)) % 65521;
             b = (b + a) % 65521;

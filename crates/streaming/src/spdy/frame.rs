@@ -289,7 +289,8 @@ mod tests {
     }
 
     fn encode(frames: &[Frame]) -> Vec<u8> {
-        let (mut encoder, mut out) = (Encoder::default(), BytesMut::new());
+        let mut encoder = Encoder::default();
+        let mut out = BytesMut::new();
         for frame in frames {
             encoder.write(frame, &mut out);
         }

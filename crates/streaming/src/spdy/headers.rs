@@ -85,7 +85,8 @@ impl Inflater {
                 return Err(FrameError::TooLarge("header block"));
             }
             block.reserve(STEP_BYTES);
-            let (read, written) = (self.0.total_in(), self.0.total_out());
+            let read = self.0.total_in();
+            let written = self.0.total_out();
             let result = self.0.decompress_vec(input, &mut block, FlushDecompress::Sync);
             input = &input[(self.0.total_in() - read) as usize..];
             match result {

@@ -228,8 +228,8 @@ mod tests {
             ChannelMessage::Data(channel, Bytes::from_static(bytes))
         };
         let v4 = MessageFormat::default();
-        let (v5, base64) =
-            (MessageFormat { close_channels: true, ..v4 }, MessageFormat { base64: true, ..v4 });
+        let v5 = MessageFormat { close_channels: true, ..v4 };
+        let base64 = MessageFormat { base64: true, ..v4 };
         let cases: [(&'static [u8], MessageFormat, ChannelMessage); 12] = [
             (b"\x00abc", v5, data(0, b"abc")),
             (b"\x04{}", v4, data(4, b"{}")),

@@ -22,7 +22,8 @@ fn iter_limits<'a>(ranges: &'a [&Value], limit_type: &'a str) -> impl Iterator<I
 
 /// Fills in the default requests and limits of the Pod's containers.
 pub fn apply_defaults(ranges: &[&Value], pod: &mut Value) {
-    let (mut limits, mut requests) = (Vec::new(), Vec::new());
+    let mut limits = Vec::new();
+    let mut requests = Vec::new();
     for item in iter_limits(ranges, "Container") {
         for (list, field) in [(&mut limits, "default"), (&mut requests, "defaultRequest")] {
             list.extend(
@@ -287,7 +288,8 @@ fn check_constraints(
 /// Evaluates `limit > request * ratio` in integer arithmetic.
 fn exceeds_ratio(limit: Quantity, request: Quantity, ratio: Quantity) -> bool {
     const NANO: i128 = 1_000_000_000;
-    let (whole, rest) = (ratio.nano / NANO, ratio.nano % NANO);
+    let whole = ratio.nano / NANO;
+    let rest = ratio.nano % NANO;
     let allowed =
         request.nano.saturating_mul(whole).saturating_add(request.nano.saturating_mul(rest) / NANO);
     limit.nano > allowed

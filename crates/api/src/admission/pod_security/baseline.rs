@@ -114,7 +114,8 @@ pub(super) fn find_forbidden_capabilities<'a>(
     spec: &'a Value,
     allowed: &[&str],
 ) -> (Vec<&'a str>, Vec<&'a str>) {
-    let (mut names, mut capabilities) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut capabilities = Vec::new();
     for (name, container) in containers(spec) {
         let forbidden: Vec<&str> = container["securityContext"]["capabilities"]["add"]
             .as_array()

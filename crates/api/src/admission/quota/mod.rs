@@ -331,11 +331,12 @@ pub fn charge(
     old: Option<&Value>,
     new: Option<&Value>,
 ) -> Result<Option<Amounts>, QuotaError> {
-    let (before, after) =
-        (compute_charged_usage(quota, kind, old), compute_charged_usage(quota, kind, new));
+    let before = compute_charged_usage(quota, kind, old);
+    let after = compute_charged_usage(quota, kind, new);
     let mut used = pod_resources::parse_amounts(&quota["status"]["used"]);
     let hard = parse_hard_limits(quota);
-    let (mut changed, mut exceeded) = (false, Vec::new());
+    let mut changed = false;
+    let mut exceeded = Vec::new();
     for name in hard.keys() {
         let amount = |amounts: &Amounts| amounts.get(name).copied().unwrap_or_default();
         let delta = Quantity { nano: amount(&after).nano - amount(&before).nano };
@@ -358,8 +359,9 @@ pub fn charge(
                 .collect::<Vec<_>>()
                 .join(",")
         };
-        let (requested, in_use, limited) =
-            (format_column(|row| row.1), format_column(|row| row.2), format_column(|row| row.3));
+        let requested = format_column(|row| row.1);
+        let in_use = format_column(|row| row.2);
+        let limited = format_column(|row| row.3);
         return Err(QuotaError::Exceeded {
             quota: meta::name(quota).to_owned(),
             requested,

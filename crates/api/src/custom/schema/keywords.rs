@@ -227,7 +227,8 @@ impl KeywordChecker<'_> {
 
     fn check_list_keys(&mut self) {
         let source = self.source;
-        let (items, keys) = (&source["items"], list(source, LIST_MAP_KEYS));
+        let items = &source["items"];
+        let keys = list(source, LIST_MAP_KEYS);
         let condition = format!("if parent array's {LIST_TYPE} is map");
         if keys.is_empty() {
             self.require(LIST_MAP_KEYS, &format!("must not be empty if {LIST_TYPE} is map"));
@@ -369,7 +370,8 @@ fn check_declared(
     check_declared_alternatives(nested, path, structural, structural_path, report);
     let (items, structural_items) = (path.field("items"), structural_path.field("items"));
     check_declared(&nested["items"], items, &structural["items"], structural_items, report);
-    let (path, structural_path) = (path.field("properties"), structural_path.field("properties"));
+    let path = path.field("properties");
+    let structural_path = structural_path.field("properties");
     for (name, property) in entries(&nested["properties"]) {
         let declared =
             structural["properties"].get(name).unwrap_or(&structural["additionalProperties"]);

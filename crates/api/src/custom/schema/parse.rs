@@ -286,7 +286,8 @@ impl SchemaParser {
                 *alternatives == json!([{"type": "integer"}, {"type": "string"}])
             });
         let role = if is_int_or_string { NodeRole::IntOrString } else { NodeRole::Alternative };
-        let (path, position) = (path.field(keyword), position.descend(role));
+        let path = path.field(keyword);
+        let position = position.descend(role);
         let mut schemas = Vec::new();
         for (index, alternative) in list(source, keyword).iter().enumerate() {
             if !self.has_stopped() {

@@ -69,7 +69,9 @@ struct Translator<'a> {
 impl<'a> Translator<'a> {
     fn translate(&mut self) -> Result<(), String> {
         let source = self.rest;
-        let (mut depth, mut has_operand, mut last_repetition) = (0_usize, false, None);
+        let mut depth = 0_usize;
+        let mut has_operand = false;
+        let mut last_repetition = None;
         while !self.rest.is_empty() {
             let start = self.rest;
             if self.skip_repetition()? {
@@ -81,7 +83,8 @@ impl<'a> Translator<'a> {
                 self.copy_from(start);
                 continue;
             }
-            (has_operand, last_repetition) = (!start.starts_with(['(', '|']), None);
+            has_operand = !start.starts_with(['(', '|']);
+            last_repetition = None;
             if self.skip(&["("]) {
                 depth += usize::from(self.translate_group(start)?);
             } else if self.skip(&[")"]) {

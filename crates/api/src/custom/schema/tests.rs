@@ -209,7 +209,8 @@ fn keywords_are_checked_with_upstreams_messages() {
 fn updates_may_leave_invalid_values_unchanged() {
     let positive = || json!({"type": "integer", "minimum": 1});
     let required = with(object(json!({"b": positive()})), json!({"required": ["c"]}));
-    let (x, y) = (json!({"k": "x", "v": 0}), json!({"k": "y", "v": 0}));
+    let x = json!({"k": "x", "v": 0});
+    let y = json!({"k": "y", "v": 0});
     let growing = map_list(with_rule(typed("integer"), "self > oldSelf"));
     for (node, old, new, paths) in [
         (required.clone(), json!({"b": 1}), json!({"b": 1}), ""),

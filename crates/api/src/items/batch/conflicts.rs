@@ -22,7 +22,8 @@ pub struct Conflict {
 /// Checks the spec of a Job that has [`BATCH_ANNOTATION`]. It need not be defaulted.
 pub fn find_conflicts(spec: &Value) -> Vec<Conflict> {
     let pod = &spec["template"]["spec"];
-    let (main, main_path) = (&pod["containers"][0], &*format!("{POD}.containers[0]"));
+    let main = &pod["containers"][0];
+    let main_path = &*format!("{POD}.containers[0]");
     let has_restart_policy =
         |object: &Value| object["restartPolicy"].as_str().is_some_and(|policy| policy != "Never");
     let no_restarts = "failed items are retried in later Pods, so use restartPolicy: Never";

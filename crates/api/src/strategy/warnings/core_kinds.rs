@@ -62,7 +62,8 @@ fn check_key_pair(data: &Value) -> Option<String> {
             &BASE64.decode(data[key].as_str().unwrap_or_default()).unwrap_or_default(),
         )
     };
-    let (certificate, key) = (types("tls.crt"), types("tls.key"));
+    let certificate = types("tls.crt");
+    let key = types("tls.key");
     let is_key = |name: &String| name.ends_with("PRIVATE KEY");
     let message = if !certificate.iter().any(|name| name == "CERTIFICATE") {
         match certificate.as_slice() {

@@ -50,8 +50,9 @@ fn named_origin<'a>(kind: &'static str, source: &'a Value, field: &str) -> Origi
 }
 
 fn collect_projected_files(source: &Value) -> Vec<VolumeFile<'_>> {
-    let (config, secret, token) =
-        (&source["configMap"], &source["secret"], &source["serviceAccountToken"]);
+    let config = &source["configMap"];
+    let secret = &source["secret"];
+    let token = &source["serviceAccountToken"];
     let mut files = collect_files(config, Some(named_origin("ConfigMap", config, "name")));
     files.extend(collect_files(secret, Some(named_origin("Secret", secret, "name"))));
     files.extend(collect_files(&source["downwardAPI"], Some(("DownwardAPI", None))));
@@ -91,7 +92,8 @@ pub fn check_volumes(spec: &Value) -> Vec<String> {
             break;
         }
         let name = abbreviate(volume["name"].as_str().unwrap_or_default());
-        let (config, secret) = (&volume["configMap"], &volume["secret"]);
+        let config = &volume["configMap"];
+        let secret = &volume["secret"];
         let sources = volume["projected"]["sources"].as_array();
         if sources
             .into_iter()

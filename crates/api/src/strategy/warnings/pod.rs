@@ -71,9 +71,10 @@ pub fn check_pod(pod: &Value) -> Vec<String> {
 
 /// Returns the warnings for a template. `prefix` is its path with a trailing dot.
 pub fn check_template(template: &Value, prefix: &str) -> Vec<String> {
-    let (annotations, spec) = (&template["metadata"]["annotations"], &template["spec"]);
-    let (annotations_path, path) =
-        (format!("{prefix}metadata.annotations"), format!("{prefix}spec"));
+    let annotations = &template["metadata"]["annotations"];
+    let spec = &template["spec"];
+    let annotations_path = format!("{prefix}metadata.annotations");
+    let path = format!("{prefix}spec");
     let mut warnings = vec![];
     check_node_selection(spec, &path, &mut warnings);
     if spec["resourceClaims"].as_array().is_some_and(|claims| !claims.is_empty()) {
@@ -134,8 +135,8 @@ fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
     // In required terms, validation already rejects invalid label values.
     let mut term = |term: &Value, is_required: bool, path: &str| {
         for (index, expression) in list(term, "matchExpressions").iter().enumerate() {
-            let (key, path) =
-                (text(expression, "key"), format!("{path}.matchExpressions[{index}]"));
+            let key = text(expression, "key");
+            let path = format!("{path}.matchExpressions[{index}]");
             warnings.extend(
                 find_label_deprecation(key)
                     .map(|message| format!("{path}.key: {key} is {message}")),
@@ -175,8 +176,8 @@ fn check_node_selection(spec: &Value, path: &str, warnings: &mut Vec<String>) {
         );
     }
     for (index, constraint) in list(spec, "topologySpreadConstraints").iter().enumerate() {
-        let (key, path) =
-            (text(constraint, "topologyKey"), format!("{path}.topologySpreadConstraints[{index}]"));
+        let key = text(constraint, "topologyKey");
+        let path = format!("{path}.topologySpreadConstraints[{index}]");
         warnings.extend(
             find_label_deprecation(key)
                 .map(|message| format!("{path}.topologyKey: {key} is {message}")),
@@ -228,7 +229,8 @@ fn check_fractional_bytes(container: &Value, path: &str, warnings: &mut Vec<Stri
 fn check_env(container: &Value, path: &str, warnings: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (index, variable) in list(container, "env").iter().enumerate() {
-        let (name, value) = (text(variable, "name"), text(variable, "value"));
+        let name = text(variable, "name");
+        let value = text(variable, "value");
         let reference = format!("$({name})");
         let extends_previous =
             variable["valueFrom"].is_null() && value != reference && value.contains(&reference);

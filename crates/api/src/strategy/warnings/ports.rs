@@ -20,10 +20,12 @@ pub(super) fn check_ports(containers: &[(&Value, String)], warnings: &mut Vec<St
             if warnings.len() >= MAX_COMPARED_PORTS {
                 return;
             }
-            let (path, address) = (format!("{path}.ports[{index}]"), text(port, "hostIP"));
+            let path = format!("{path}.ports[{index}]");
+            let address = text(port, "hostIP");
             if !address.is_empty() && host_port(port) == 0 {
-                let (name, number, protocol) =
-                    (text(port, "name"), &port["containerPort"], text(port, "protocol"));
+                let name = text(port, "name");
+                let number = &port["containerPort"];
+                let protocol = text(port, "protocol");
                 let formatted = format!(
                     "{{Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} \
                      HostIP:{address}}}"
@@ -66,7 +68,8 @@ fn check_names(containers: &[(&Value, String)], warnings: &mut Vec<String>) {
             .enumerate()
             .filter(|(_, port)| !text(port, "name").is_empty())
         {
-            let (name, path) = (text(port, "name"), format!("{path}.ports[{index}]"));
+            let name = text(port, "name");
+            let path = format!("{path}.ports[{index}]");
             match seen.get(name) {
                 Some(_) if warnings.len() >= MAX_COMPARED_PORTS => return,
                 Some(first) => warnings.push(format!(

@@ -338,7 +338,8 @@ fn the_daylight_saving_annotation_is_validated() {
 #[test]
 fn only_schedule_edits_update_change_time() {
     use crate::cron::annotations::{DAYLIGHT_SAVING, SCHEDULE_CHANGED_AT};
-    let (earlier, now) = ("2026-01-01T00:00:00Z", "2026-02-01T00:00:00Z");
+    let earlier = "2026-01-01T00:00:00Z";
+    let now = "2026-02-01T00:00:00Z";
     let mut stored = with_changes(
         cron_job(),
         &[("/metadata/annotations", json!({SCHEDULE_CHANGED_AT: earlier}))],

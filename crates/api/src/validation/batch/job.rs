@@ -80,7 +80,8 @@ fn validate_generated_selector(job: &Value, old: Option<&Value>, errors: &mut Ve
     if !is_present(&job["spec"], "selector") {
         return;
     }
-    let (name, uid) = (meta::name(job), meta::uid(job));
+    let name = meta::name(job);
+    let uid = meta::uid(job);
     if uid.is_empty() {
         errors.push(FieldError::required("metadata.uid", ""));
     }
@@ -98,8 +99,8 @@ fn validate_generated_selector(job: &Value, old: Option<&Value>, errors: &mut Ve
         required.extend(label_pair(1));
     }
     for (key, value) in &required {
-        let (path, detail) =
-            (format!("spec.template.metadata.labels[{key}]"), format!("must be '{value}'"));
+        let path = format!("spec.template.metadata.labels[{key}]");
+        let detail = format!("must be '{value}'");
         match labels[*key].as_str() {
             None => errors.push(FieldError::required(path, detail)),
             Some(actual) if actual != *value => {

@@ -68,8 +68,8 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     validate_completion(&change, errors);
     validate_finished(&change, errors);
     validate_indexes(&change, errors);
-    let (status, finishes) =
-        (change.status, is_finished(change.status) != is_finished(change.old_status));
+    let status = change.status;
+    let finishes = is_finished(change.status) != is_finished(change.old_status);
     if is_finished(status)
         && (finishes || change.has_changed("terminating"))
         && number(status, "terminating") > 0
@@ -132,7 +132,8 @@ fn validate_counters(status: &Value, errors: &mut Vec<FieldError>) {
 
 /// Validates the terminal conditions and the completion time.
 fn validate_completion(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
-    let (status, complete) = (change.status, change.has_condition("Complete"));
+    let status = change.status;
+    let complete = change.has_condition("Complete");
     for other in ["Failed", "FailureTarget"] {
         if (change.has_condition_changed("Complete") || change.has_condition_changed(other))
             && complete
@@ -217,8 +218,10 @@ fn validate_finished(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
-    let (spec, status) = (change.spec, change.status);
-    let (completed, failed) = (text(status, "completedIndexes"), text(status, "failedIndexes"));
+    let spec = change.spec;
+    let status = change.status;
+    let completed = text(status, "completedIndexes");
+    let failed = text(status, "failedIndexes");
     let per_index = is_present(spec, "backoffLimitPerIndex");
     let completions = int(spec, "completions");
     for (field, text, applies) in
@@ -257,7 +260,9 @@ fn validate_indexes(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
 
 /// Rejects changes that undo terminal conditions, counters or timestamps.
 fn validate_transitions(change: &StatusUpdate, errors: &mut Vec<FieldError>) {
-    let (spec, status, old_status) = (change.spec, change.status, change.old_status);
+    let spec = change.spec;
+    let status = change.status;
+    let old_status = change.old_status;
     let check_not_disabled = |kind: &str, qualifier: &str| {
         let cleared = change.had_condition(kind) && !change.has_condition(kind);
         cleared.then(|| {

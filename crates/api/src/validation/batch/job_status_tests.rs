@@ -236,10 +236,8 @@ fn status_writes() {
         ),
     ];
     for (case, before, after, expected) in rows {
-        let (old, new) = (
-            with_changes(job(), &[("/status", before)]),
-            with_changes(job(), &[("/status", after)]),
-        );
+        let old = with_changes(job(), &[("/status", before)]);
+        let new = with_changes(job(), &[("/status", after)]);
         assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
     }
     /// (case, completions, parallelism, old status, new status, expected error prefixes)
@@ -306,10 +304,8 @@ fn status_writes() {
             ("/spec/backoffLimitPerIndex", json!(1)),
         ];
         let indexed = with_changes(job(), &spec);
-        let (old, new) = (
-            with_changes(indexed.clone(), &[("/status", before)]),
-            with_changes(indexed, &[("/status", after)]),
-        );
+        let old = with_changes(indexed.clone(), &[("/status", before)]);
+        let new = with_changes(indexed, &[("/status", after)]);
         assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
     }
     let suspended = with_changes(

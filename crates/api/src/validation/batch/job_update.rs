@@ -91,7 +91,8 @@ fn apply_suspended_changes(new: &Value, old: &Value) -> Value {
             .as_object()
             .is_none_or(|map| map.iter().all(|(k, v)| k == "nodeAffinity" || v.is_null()))
     };
-    let (new_affinity, old_affinity) = (&new["spec"]["affinity"], &old["spec"]["affinity"]);
+    let new_affinity = &new["spec"]["affinity"];
+    let old_affinity = &old["spec"]["affinity"];
     if new_affinity.is_null() != old_affinity.is_null() {
         if only_node_affinity(new_affinity) && only_node_affinity(old_affinity) {
             copy_field(&mut result, new, "/spec", "affinity");

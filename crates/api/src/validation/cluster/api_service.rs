@@ -11,7 +11,8 @@ use crate::{
 /// Validates an APIService in upstream's order.
 pub fn validate(object: &Value, errors: &mut Vec<FieldError>) {
     let spec = &object["spec"];
-    let (group, version) = (text(spec, "group"), text(spec, "version"));
+    let group = text(spec, "group");
+    let version = text(spec, "version");
     let expected = format!("{version}.{group}");
     if meta::name(object) != expected {
         let detail = format!("must be `spec.version+\".\"+spec.group`: {expected:?}");

@@ -134,7 +134,8 @@ fn validate_conditions(request: &Value, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, condition) in list.iter().enumerate() {
         let path = format!("status.conditions[{index}]");
-        let (kind, value) = (text(condition, "type"), text(condition, "status"));
+        let kind = text(condition, "type");
+        let value = text(condition, "status");
         if kind.is_empty() {
             errors.push(FieldError::required(format!("{path}.type"), ""));
         }
@@ -211,7 +212,8 @@ pub fn validate_status(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
     let certificate =
         |request: &Value| decode_string(&request["status"]["certificate"]).unwrap_or_default();
-    let (before, after) = (certificate(old), certificate(new));
+    let before = certificate(old);
+    let after = certificate(new);
     if !before.is_empty() && before != after {
         errors.push(FieldError::forbidden(
             "status.certificate",
@@ -304,8 +306,10 @@ mod tests {
             (vec!["Approved"], vec!["Approved"], "", "x", 0, 1),
         ];
         for (before, after, old, new, approval, status) in rows {
-            let (old, new) = (request_with(&before, old), request_with(&after, new));
-            let (mut by_approver, mut by_signer) = (vec![], vec![]);
+            let old = request_with(&before, old);
+            let new = request_with(&after, new);
+            let mut by_approver = vec![];
+            let mut by_signer = vec![];
             validate_approval(&new, &old, &mut by_approver);
             validate_status(&new, &old, &mut by_signer);
             assert_eq!(

@@ -66,8 +66,9 @@ fn validate_taints(node: &Value, errors: &mut Vec<FieldError>) {
     for (index, taint) in list(&node["spec"], "taints").iter().enumerate() {
         // Upstream reports taints under `metadata`, where they used to be stored.
         let path = format!("metadata.taints[{index}]");
-        let (key, value, effect) =
-            (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
+        let key = text(taint, "key");
+        let value = text(taint, "value");
+        let effect = text(taint, "effect");
         errors.extend(
             names::validate_qualified_name(key)
                 .into_iter()

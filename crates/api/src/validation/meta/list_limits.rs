@@ -64,8 +64,8 @@ pub fn check_list_limits(kind: &Kind, new: &Value, old: Option<&Value>) -> Optio
     };
     let current = types(new);
     LIMITS.iter().filter(|(_, _, max)| current.len() > *max).find_map(|(name, field, max)| {
-        let (current, before) =
-            (count(&current, name), old.map_or(0, |old| count(&types(old), name)));
+        let current = count(&current, name);
+        let before = old.map_or(0, |old| count(&types(old), name));
         (current > before.max(*max)).then(|| FieldError::too_many(*field, current, *max))
     })
 }
@@ -130,7 +130,8 @@ mod tests {
                 },
             })
         };
-        let (kind, max) = (crate::kinds::by_kind("batch/v1", "Job").unwrap(), MAX_CONTAINERS);
+        let kind = crate::kinds::by_kind("batch/v1", "Job").unwrap();
+        let max = MAX_CONTAINERS;
         for (current, before, rejected) in [
             (max, None, false),
             (max + 1, None, true),

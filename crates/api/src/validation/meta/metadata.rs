@@ -42,7 +42,8 @@ pub fn validate(kind: &Kind, object: &Value, old: Option<&Value>, errors: &mut V
 
 fn validate_identity(kind: &Kind, object: &Value, errors: &mut Vec<FieldError>) {
     let name_rule = kind.strategy.validate_name;
-    let (name, base) = (meta::name(object), text(&object["metadata"], "generateName"));
+    let name = meta::name(object);
+    let base = text(&object["metadata"], "generateName");
     if !base.is_empty() {
         errors.extend(
             names::validate_prefix(base, name_rule)
@@ -223,7 +224,8 @@ fn needs_domain(finalizer: &str) -> bool {
 
 /// Validates metadata changes on update.
 pub fn validate_update(kind: &Kind, new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let (new_metadata, old_metadata) = (&new["metadata"], &old["metadata"]);
+    let new_metadata = &new["metadata"];
+    let old_metadata = &old["metadata"];
     if !kind.unconditional_update && meta::resource_version(new).is_empty() {
         // Upstream prints the missing version as a number (spec/api.md 6.2).
         let kind = crate::status::FieldErrorKind::Invalid;

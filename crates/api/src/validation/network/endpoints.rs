@@ -122,8 +122,8 @@ pub fn validate_slice(slice: &Value, old: Option<&Value>, errors: &mut Vec<Field
             ));
         }
         for (index, address) in addresses.iter().enumerate() {
-            let (address, path) =
-                (address.as_str().unwrap_or_default(), format!("{path}.addresses[{index}]"));
+            let address = address.as_str().unwrap_or_default();
+            let path = format!("{path}.addresses[{index}]");
             match address_type {
                 "IPv4" | "IPv6" => {
                     if !address

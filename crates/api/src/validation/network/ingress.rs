@@ -93,7 +93,8 @@ pub fn validate_class(class: &Value, old: Option<&Value>, errors: &mut Vec<Field
         metadata::check_immutable(spec, &old["spec"], "spec", "controller", errors);
     }
     if is_present(spec, "parameters") {
-        let (parameters, path) = (&spec["parameters"], "spec.parameters");
+        let parameters = &spec["parameters"];
+        let path = "spec.parameters";
         check_required(parameters, path, &["kind", "name"], errors);
         check_one_of(parameters, path, "scope", &["Cluster", "Namespace"], errors);
         if parameters["scope"] == "Namespace" {

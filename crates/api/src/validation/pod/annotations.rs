@@ -43,7 +43,8 @@ pub fn validate(
     for (key, value) in entries(annotations)
         .filter(|(key, _)| *key == POD_SECCOMP || key.starts_with(CONTAINER_SECCOMP_PREFIX))
     {
-        let (profile, path) = (value.as_str().unwrap_or_default(), format!("{path}.{key}"));
+        let profile = value.as_str().unwrap_or_default();
+        let path = format!("{path}.{key}");
         match profile.strip_prefix("localhost/") {
             Some(file) => errors.extend(validate_relative_path(file, &path)),
             None if matches!(profile, "runtime/default" | "docker/default" | "unconfined") => {}
@@ -82,7 +83,8 @@ pub fn validate_update(new: &Value, old: &Value, path: &str, errors: &mut Vec<Fi
 /// Validates annotation changes made through `/status` or a Binding. An invalid value would block
 /// all later updates, including finalizer removal.
 pub fn validate_subresource_update(pod: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let (after, before) = (&pod["metadata"]["annotations"], &old["metadata"]["annotations"]);
+    let after = &pod["metadata"]["annotations"];
+    let before = &old["metadata"]["annotations"];
     if after != before {
         validate(after, before, &pod["spec"], "metadata.annotations", errors);
         validate_update(after, before, "metadata.annotations", errors);

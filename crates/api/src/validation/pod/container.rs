@@ -126,7 +126,8 @@ fn validate_mounts(
     let mut paths = BTreeSet::new();
     for (index, mount) in list(container, "volumeMounts").iter().enumerate() {
         let path = format!("{list_path}[{index}]");
-        let (name, target) = (text(mount, "name"), text(mount, "mountPath"));
+        let name = text(mount, "name");
+        let target = text(mount, "mountPath");
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         }
@@ -139,7 +140,8 @@ fn validate_mounts(
         if !paths.insert(target) {
             errors.push(FieldError::invalid(format!("{path}.mountPath"), target, "must be unique"));
         }
-        let (sub_path, sub_path_expr) = (text(mount, "subPath"), text(mount, "subPathExpr"));
+        let sub_path = text(mount, "subPath");
+        let sub_path_expr = text(mount, "subPathExpr");
         if !sub_path.is_empty() {
             errors.extend(validate_relative_path(sub_path, &format!("{list_path}.subPath")));
         }

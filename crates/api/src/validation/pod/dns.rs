@@ -39,7 +39,8 @@ pub fn validate_hostname_override(spec: &Value, path: &str, errors: &mut Vec<Fie
     if !is_present(spec, "hostnameOverride") {
         return;
     }
-    let (name, path) = (text(spec, "hostnameOverride"), format!("{path}.hostnameOverride"));
+    let name = text(spec, "hostnameOverride");
+    let path = format!("{path}.hostnameOverride");
     for field in ["setHostnameAsFQDN", "hostNetwork"] {
         if spec[field] == true {
             errors.push(FieldError::forbidden(
@@ -60,7 +61,8 @@ pub fn validate_hostname_override(spec: &Value, path: &str, errors: &mut Vec<Fie
 
 /// Validates `dnsConfig`, which is required with `dnsPolicy: None`.
 pub fn validate_dns_config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (config, config_path) = (&spec["dnsConfig"], format!("{path}.dnsConfig"));
+    let config = &spec["dnsConfig"];
+    let config_path = format!("{path}.dnsConfig");
     let servers = list(config, "nameservers");
     if spec["dnsPolicy"] == "None" && !is_present(spec, "dnsConfig") {
         errors.push(FieldError::required(

@@ -114,7 +114,8 @@ fn validate_value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError
     let sources: Vec<&str> =
         SOURCES.iter().copied().filter(|field| is_present(from, field)).collect();
     for field in &sources {
-        let (reference, path) = (&from[*field], format!("{path}.{field}"));
+        let reference = &from[*field];
+        let path = format!("{path}.{field}");
         match *field {
             "fieldRef" => validate_field_ref(reference, POD_FIELDS, &path, errors),
             "resourceFieldRef" => validate_resource_ref(reference, false, &path, errors),
@@ -192,7 +193,8 @@ fn validate_file_reference(
 }
 
 fn validate_key_ref(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (name, key) = (text(reference, "name"), text(reference, "key"));
+    let name = text(reference, "name");
+    let key = text(reference, "key");
     errors.extend(
         names::validate_dns_subdomain(name)
             .into_iter()
@@ -216,8 +218,9 @@ pub(super) fn validate_field_ref(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (version, field, field_path) =
-        (text(reference, "apiVersion"), text(reference, "fieldPath"), format!("{path}.fieldPath"));
+    let version = text(reference, "apiVersion");
+    let field = text(reference, "fieldPath");
+    let field_path = format!("{path}.fieldPath");
     if field.is_empty() {
         errors.push(FieldError::required(field_path, ""));
         return;

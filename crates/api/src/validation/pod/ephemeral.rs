@@ -152,7 +152,8 @@ mod tests {
                     "ephemeralContainers": list,
                 })
             };
-            let (new, old) = (spec(&containers), spec(&json!([existing])));
+            let new = spec(&containers);
+            let old = spec(&json!([existing]));
             let mut errors = vec![];
             validate(&new, "spec.ephemeralContainers", &BTreeSet::new(), &mut errors);
             validate_update(&new, &old, &mut errors);

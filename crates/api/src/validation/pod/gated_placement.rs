@@ -21,7 +21,8 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         let message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.push(FieldError::invalid("spec.nodeSelector", new["nodeSelector"].clone(), message));
     }
-    let (after, before) = (required_terms(new), required_terms(old));
+    let after = required_terms(new);
+    let before = required_terms(old);
     if before.is_empty() {
         return;
     }

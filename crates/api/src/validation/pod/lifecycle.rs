@@ -241,7 +241,8 @@ pub fn validate_restart_policy(container: &Value, path: &str, errors: &mut Vec<F
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}[{index}]");
         require_one_of(rule, "action", &["Restart", "RestartAllContainers"], &path, errors);
-        let (codes, path) = (&rule["exitCodes"], format!("{path}.exitCodes"));
+        let codes = &rule["exitCodes"];
+        let path = format!("{path}.exitCodes");
         if codes.is_null() {
             errors.push(FieldError::required(path, "must be specified"));
             continue;

@@ -131,8 +131,8 @@ pub fn validate_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     placement::validate_affinity(spec, path, errors);
     dns::validate_dns_config(spec, path, errors);
     for (index, gate) in list(spec, "readinessGates").iter().enumerate() {
-        let (kind, path) =
-            (text(gate, "conditionType"), format!("{path}.readinessGates[{index}].conditionType"));
+        let kind = text(gate, "conditionType");
+        let path = format!("{path}.readinessGates[{index}].conditionType");
         errors.extend(
             names::validate_qualified_name(kind)
                 .into_iter()

@@ -28,8 +28,9 @@ pub fn validate_tolerations(spec: &Value, path: &str, errors: &mut Vec<FieldErro
 
 /// Validates one toleration. As upstream, value errors are reported at `operator`.
 fn validate_toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (key, operator, value) =
-        (text(toleration, "key"), text(toleration, "operator"), text(toleration, "value"));
+    let key = text(toleration, "key");
+    let operator = text(toleration, "operator");
+    let value = text(toleration, "value");
     let operator_path = format!("{path}.operator");
     if !key.is_empty() {
         errors.extend(
@@ -104,7 +105,8 @@ pub fn validate_node_term(
 ) {
     for (index, expression) in list(term, "matchExpressions").iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
-        let (key, values) = (text(expression, "key"), list(expression, "values"));
+        let key = text(expression, "key");
+        let values = list(expression, "values");
         let values_path = format!("{path}.values");
         match (text(expression, "operator"), values.len()) {
             ("In" | "NotIn", 0) => errors.push(FieldError::required(
@@ -141,7 +143,8 @@ pub fn validate_node_term(
     }
     for (index, field) in list(term, "matchFields").iter().enumerate() {
         let path = format!("{path}.matchFields[{index}]");
-        let (key, values) = (text(field, "key"), list(field, "values"));
+        let key = text(field, "key");
+        let values = list(field, "values");
         match text(field, "operator") {
             "In" | "NotIn" if values.len() == 1 => {}
             "In" | "NotIn" => {

@@ -16,7 +16,8 @@ use crate::{
 /// Validates Pod affinity and anti-affinity.
 pub fn validate_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let (affinity, base) = (&affinity[kind], format!("{path}.{kind}"));
+        let affinity = &affinity[kind];
+        let base = format!("{path}.{kind}");
         for (index, required) in
             list(affinity, "requiredDuringSchedulingIgnoredDuringExecution").iter().enumerate()
         {
@@ -86,7 +87,8 @@ fn validate_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
             "exists in both matchLabelKeys and mismatchLabelKeys",
         ));
     }
-    let (key, path) = (text(term, "topologyKey"), format!("{path}.topologyKey"));
+    let key = text(term, "topologyKey");
+    let path = format!("{path}.topologyKey");
     if key.is_empty() {
         errors.push(FieldError::required(&path, "can not be empty"));
     }
@@ -94,7 +96,8 @@ fn validate_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_label_keys(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let (keys, path) = (list(object, field), format!("{path}.{field}"));
+    let keys = list(object, field);
+    let path = format!("{path}.{field}");
     if !keys.is_empty() && !is_present(object, "labelSelector") {
         errors.push(FieldError::forbidden(
             path,
@@ -212,7 +215,8 @@ pub fn validate_spread_constraints(spec: &Value, path: &str, errors: &mut Vec<Fi
 pub fn validate_scheduling_gates(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let mut seen = BTreeSet::new();
     for (index, gate) in list(spec, "schedulingGates").iter().enumerate() {
-        let (name, path) = (text(gate, "name"), format!("{path}[{index}]"));
+        let name = text(gate, "name");
+        let path = format!("{path}[{index}]");
         validate_qualified_name(name, &path, errors);
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path, name));

@@ -60,7 +60,8 @@ pub fn validate(projected: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let specified: Vec<&str> =
             SOURCES.iter().copied().filter(|field| is_present(source, field)).collect();
         for field in &specified {
-            let (part, source_path) = (&source[*field], format!("{source_path}.{field}"));
+            let part = &source[*field];
+            let source_path = format!("{source_path}.{field}");
             match *field {
                 "secret" | "configMap" => {
                     let name = text(part, "name");

@@ -16,7 +16,8 @@ const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 pub fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let mut declared = BTreeSet::new();
     for (index, claim) in list(spec, "resourceClaims").iter().enumerate() {
-        let (name, path) = (text(claim, "name"), format!("{path}.resourceClaims[{index}]"));
+        let name = text(claim, "name");
+        let path = format!("{path}.resourceClaims[{index}]");
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if !declared.insert(name) {

@@ -128,7 +128,8 @@ pub fn validate_resize_policy(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (policies, path) = (list(container, "resizePolicy"), format!("{path}.resizePolicy"));
+    let policies = list(container, "resizePolicy");
+    let path = format!("{path}.resizePolicy");
     let mut seen = BTreeSet::new();
     for (index, policy) in policies.iter().enumerate() {
         if !seen.insert(text(policy, "resourceName")) {

@@ -20,7 +20,8 @@ const MAX_SYSCTL_BYTES: usize = 253;
 
 /// Validates the Pod-level security context.
 pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (context, context_path) = (&spec["securityContext"], format!("{path}.securityContext"));
+    let context = &spec["securityContext"];
+    let context_path = format!("{path}.securityContext");
     for field in ["fsGroup", "runAsUser", "runAsGroup"] {
         check_in_range(context, &context_path, field, 0, MAX_ID, errors);
     }
@@ -76,7 +77,9 @@ pub fn validate_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 /// Validates `windowsOptions.hostProcess`, which has no effect on Linux.
 pub fn validate_windows_host_process(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let read = |owner: &Value| owner["securityContext"]["windowsOptions"]["hostProcess"].as_bool();
-    let (default, mut any, mut all) = (read(spec), false, true);
+    let default = read(spec);
+    let mut any = false;
+    let mut all = true;
     for field in ["initContainers", "containers", "ephemeralContainers"] {
         for (index, container) in list(spec, field).iter().enumerate() {
             let is_set = read(container).or(default).unwrap_or(false);

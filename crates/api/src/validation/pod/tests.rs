@@ -468,10 +468,8 @@ fn terminated_container_restarts_only_if_policy_allows() {
         ("Never", status(json!({"running": {}})), terminated(1), false),
     ] {
         let base = with_changes(pod(), &[("/spec/restartPolicy", json!(policy))]);
-        let (old, new) = (
-            with_changes(base.clone(), &[("/status", before)]),
-            with_changes(base, &[("/status", after)]),
-        );
+        let old = with_changes(base.clone(), &[("/status", before)]);
+        let new = with_changes(base, &[("/status", after)]);
         assert_eq!(!validate_status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
     }
     // A container's own rules and policy take precedence.
@@ -492,10 +490,8 @@ fn terminated_container_restarts_only_if_policy_allows() {
             })
         };
         let terminated = status(json!({"terminated": {"exitCode": code}}));
-        let (old, new) = (
-            with_changes(base.clone(), &[("/status", terminated)]),
-            with_changes(base, &[("/status", status(json!({"running": {}})))]),
-        );
+        let old = with_changes(base.clone(), &[("/status", terminated)]);
+        let new = with_changes(base, &[("/status", status(json!({"running": {}})))]);
         assert_eq!(
             !validate_status_update(kind(), &new, &old).is_empty(),
             rejected,

@@ -25,7 +25,8 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
         "metadata.annotations",
         errors,
     );
-    let (new, old) = (&new["spec"], &old["spec"]);
+    let new = &new["spec"];
+    let old = &old["spec"];
     if new == old {
         return;
     }

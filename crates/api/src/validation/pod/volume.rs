@@ -91,7 +91,8 @@ fn validate_source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required(path, "must specify a volume type"));
         return;
     };
-    let (source, source_path) = (&volume[first], format!("{path}.{first}"));
+    let source = &volume[first];
+    let source_path = format!("{path}.{first}");
     match first {
         "emptyDir"
             if Quantity::parse(text(source, "sizeLimit"))

@@ -15,7 +15,8 @@ use crate::{
 /// Validates a PriorityClass. System names and values are reserved, and the value and preemption
 /// policy are immutable.
 pub fn validate(class: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    let (name, value) = (meta::name(class), int(class, "value").unwrap_or(0));
+    let name = meta::name(class);
+    let value = int(class, "value").unwrap_or(0);
     if name.starts_with(SYSTEM_PREFIX) {
         let problem = match SYSTEM_CLASSES.iter().find(|(system, _, _)| *system == name) {
             None => Some(format!("{name} is not a known system priority class")),

@@ -43,7 +43,8 @@ fn validate_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
 }
 
 fn validate_rolling_update(limits: &Value, errors: &mut Vec<FieldError>) {
-    let (unavailable, surge) = (&limits["maxUnavailable"], &limits["maxSurge"]);
+    let unavailable = &limits["maxUnavailable"];
+    let surge = &limits["maxSurge"];
     let path = "spec.strategy.rollingUpdate.maxUnavailable";
     counts::validate_share(unavailable, path, errors);
     counts::validate(surge, "spec.strategy.rollingUpdate.maxSurge", errors);

@@ -21,7 +21,8 @@ pub fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) 
 
 /// Validates a ReplicationController, whose selector is a mutable map of labels.
 pub fn validate_replication_controller(new: &Value, errors: &mut Vec<FieldError>) {
-    let (selector, template) = (&new["spec"]["selector"], &new["spec"]["template"]);
+    let selector = &new["spec"]["selector"];
+    let template = &new["spec"]["template"];
     validate_replicas(&new["spec"], errors);
     if entries(selector).next().is_none() {
         errors.push(FieldError::required("spec.selector", ""));

@@ -53,12 +53,13 @@ pub fn validate(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) 
 }
 
 fn validate_update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
-    let (rolling_update, path) = (&strategy["rollingUpdate"], "spec.updateStrategy.rollingUpdate");
+    let rolling_update = &strategy["rollingUpdate"];
+    let path = "spec.updateStrategy.rollingUpdate";
     match text(strategy, "type") {
         "RollingUpdate" => {
             check_non_negative(rolling_update, path, "partition", errors);
-            let (limit, path) =
-                (&rolling_update["maxUnavailable"], format!("{path}.maxUnavailable"));
+            let limit = &rolling_update["maxUnavailable"];
+            let path = format!("{path}.maxUnavailable");
             counts::validate_share(limit, &path, errors);
             if counts::is_zero(limit) {
                 errors.push(FieldError::invalid(path, limit.clone(), "must be positive"));
@@ -78,7 +79,8 @@ fn validate_update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
 
 fn validate_claim_templates(spec: &Value, errors: &mut Vec<FieldError>) {
     for (index, claim) in list(spec, "volumeClaimTemplates").iter().enumerate() {
-        let (name, mut claim_errors) = (meta::name(claim), Vec::new());
+        let name = meta::name(claim);
+        let mut claim_errors = Vec::new();
         // The name becomes a volume name.
         for detail in names::validate_dns_label(name) {
             claim_errors.push(FieldError::invalid("metadata.name", name, detail));

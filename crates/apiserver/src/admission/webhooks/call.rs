@@ -29,7 +29,8 @@ impl WebhookChain<'_> {
         if !self.is_selected(webhook, object, old) {
             return Ok(None);
         }
-        let (storage, mut request) = (&self.admission.storage, self.request);
+        let storage = &self.admission.storage;
+        let mut request = self.request;
         if request.name.is_empty() {
             request.name = meta::name(object);
         }
@@ -38,8 +39,8 @@ impl WebhookChain<'_> {
         }
         let sent = versions::convert(storage, &request, object.clone(), version).await?;
         let old = versions::convert(storage, &request, old.clone(), version).await?;
-        let (uid, user) =
-            (self.admission.identifiers.generate_uid(), self.origin.caller.to_user_info());
+        let uid = self.admission.identifiers.generate_uid();
+        let user = self.origin.caller.to_user_info();
         let review =
             request.build_review(webhook, version, &uid, &user, &self.options, [&sent, &old]);
         // A condition can be costly even on a small object.
@@ -74,8 +75,11 @@ impl WebhookChain<'_> {
         uid: &str,
         review: &Value,
     ) -> ApiResult<Option<AdmissionResponse>> {
-        let (storage, webhooks) = (&self.admission.storage, &self.admission.webhooks);
-        let (config, body, start) = (&webhook.client_config, review.to_string(), Instant::now());
+        let storage = &self.admission.storage;
+        let webhooks = &self.admission.webhooks;
+        let config = &webhook.client_config;
+        let body = review.to_string();
+        let start = Instant::now();
         let call =
             webhooks.client.post(storage, config, body.into(), webhook.timeout, MAX_RESPONSE_BYTES);
         let response = match call.await {
@@ -98,7 +102,8 @@ impl WebhookChain<'_> {
             response.as_ref().ok(),
             start.elapsed(),
         );
-        let (name, mut notes) = (&webhook.name, self.origin.notes.lock());
+        let name = &webhook.name;
+        let mut notes = self.origin.notes.lock();
         match response {
             Ok(mut response) => {
                 response.warnings.iter().for_each(|warning| notes.warn(warning));

@@ -82,7 +82,9 @@ async fn build_chain<'a>(
     let storage = &admission.storage;
     let webhooks = admission.webhooks.configurations.list(storage).await?;
     let versions = versions::list(request.kind);
-    let (mut mutating, mut validating, mut namespace) = (Vec::new(), Vec::new(), None);
+    let mut mutating = Vec::new();
+    let mut validating = Vec::new();
+    let mut namespace = None;
     for webhook in webhooks.iter() {
         let Some(version) = webhook.match_rules(&request, &versions) else { continue };
         if request.kind.is_namespaced() && !webhook.namespace_selector.is_empty() {

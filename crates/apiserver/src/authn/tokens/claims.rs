@@ -54,7 +54,8 @@ impl Claims {
         let matching: Vec<String> =
             self.aud.iter().filter(|audience| targets.contains(audience)).cloned().collect();
         if matching.is_empty() {
-            let (actual, expected) = (quote_list(&self.aud), quote_list(audiences));
+            let actual = quote_list(&self.aud);
+            let expected = quote_list(audiences);
             return Err(format!(
                 "token audiences {actual} is invalid for the target audiences {expected}"
             ));

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn rejects_forged_tokens() {
-        let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let other_dir = tempfile::tempdir().unwrap();
         let key = Pki::open(dir.path()).unwrap().load_token_key().unwrap();
         let other = Pki::open(other_dir.path()).unwrap().load_token_key().unwrap();
         let claims = Claims {

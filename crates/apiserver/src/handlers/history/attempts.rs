@@ -76,7 +76,8 @@ pub(super) async fn list_failures(
     uid: String,
     reference: &str,
 ) -> ApiResult<Response<Body>> {
-    let (page, exchange) = (request.parse_page()?, request.exchange);
+    let page = request.parse_page()?;
+    let exchange = request.exchange;
     let list = move |archive: &Archive| archive.list_failures(&uid, &page);
     let mut groups = request.history.executor.run(Pool::Scan, list).await?;
     let log = ResourcePath {
@@ -86,11 +87,13 @@ pub(super) async fn list_failures(
         subresource: Some("log".to_owned()),
     };
     let read_log = Attributes::Resource(ResourceAttributes::new("get", &log, None));
-    let (authorizer, caller) = (&exchange.state.authorizer, &exchange.request.caller);
+    let authorizer = &exchange.state.authorizer;
+    let caller = &exchange.request.caller;
     let mut warnings = Vec::new();
     if authz::check_access(authorizer, caller, &read_log).await?.is_none() {
         for group in &mut groups.items {
-            (group.last_lines, group.error_line) = (Vec::new(), None);
+            group.last_lines = Vec::new();
+            group.error_line = None;
         }
         warnings.push("output is omitted, because you cannot get jobrecords/log".to_owned());
     }

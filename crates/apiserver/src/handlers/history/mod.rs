@@ -107,7 +107,8 @@ async fn get(
         }
         (Some(_), _) => attempts::list(request, uid, false).await?,
     };
-    let (executor, created) = (&request.history.executor, record.metadata.creation_timestamp);
+    let executor = &request.history.executor;
+    let created = record.metadata.creation_timestamp;
     let uid = record.metadata.uid.clone();
     let (loss, skipped) = executor
         .run(Pool::Read, move |archive| {
@@ -193,7 +194,8 @@ impl HistoryRequest<'_> {
         scope: &Scope,
         reference: Option<&str>,
     ) -> ApiResult<Vec<String>> {
-        let (scope, reference) = (scope.clone(), reference.map(str::to_owned));
+        let scope = scope.clone();
+        let reference = reference.map(str::to_owned);
         let executor = &self.history.executor;
         let (dropped, skipped, damage, loss) = executor
             .run(Pool::Read, move |archive| {

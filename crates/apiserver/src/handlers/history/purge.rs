@@ -57,8 +57,10 @@ pub(super) async fn delete_collection(
     body: Body,
 ) -> ApiResult<Response<Body>> {
     let options = read_options(request, body).await?;
-    let (selector, scope) = (RecordSelector::parse(request)?, request.resolve_scope().await?);
-    let (mut purged, mut warnings) = (Page::<JobRecord>::default(), Vec::new());
+    let selector = RecordSelector::parse(request)?;
+    let scope = request.resolve_scope().await?;
+    let mut purged = Page::<JobRecord>::default();
+    let mut warnings = Vec::new();
     let mut page = request.parse_page()?;
     let mut reruns = Vec::new();
     loop {
@@ -137,8 +139,8 @@ async fn describe_damaged_copy(request: &HistoryRequest<'_>) -> ApiResult<Option
 }
 
 async fn read_options(request: &HistoryRequest<'_>, body: Body) -> ApiResult<DeleteOptions> {
-    let (bytes, head) =
-        (request.exchange.throttle.read_body(body).await?, request.exchange.request);
+    let bytes = request.exchange.throttle.read_body(body).await?;
+    let head = request.exchange.request;
     delete_options::parse(&head.headers, &head.query, &bytes)
 }
 

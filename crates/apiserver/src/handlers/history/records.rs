@@ -92,7 +92,8 @@ impl RecordSelector {
                 .map_err(|error| Status::bad_request(format!("invalid outcome: {error}")))?,
             page,
         };
-        let (selector, scope) = (self.clone(), scope.clone());
+        let selector = self.clone();
+        let scope = scope.clone();
         let list = move |archive: &Archive| {
             archive.list_records(&scope, &query, |record| selector.matches(record))
         };
@@ -102,7 +103,8 @@ impl RecordSelector {
 
 pub(super) async fn list(request: &HistoryRequest<'_>) -> ApiResult<Response<Body>> {
     request.exchange.throttle.acquire_read_seat().await?;
-    let (selector, scope) = (RecordSelector::parse(request)?, request.resolve_scope().await?);
+    let selector = RecordSelector::parse(request)?;
+    let scope = request.resolve_scope().await?;
     let page = selector.list(request, &scope, request.parse_page()?).await?;
     let reference = selector.find_required("metadata.name").or(selector.find_required("rerunOf"));
     let warnings = if request.get_parameter("continue").is_none() {
@@ -119,7 +121,8 @@ pub(super) fn render_list(
     page: &Page<JobRecord>,
     warnings: Vec<String>,
 ) -> ApiResult<Response<Body>> {
-    let (headers, objects) = (&request.exchange.request.headers, page.items.iter().map(to_object));
+    let headers = &request.exchange.request.headers;
+    let objects = page.items.iter().map(to_object);
     let mut list = match negotiation::select_representation(headers, ResponseShape::List)? {
         Representation::Object => {
             let items: Value = objects.collect();

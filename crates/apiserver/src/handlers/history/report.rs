@@ -59,8 +59,11 @@ pub(super) async fn admit(
     uid: &str,
     reported: Vec<AttemptEntry>,
 ) -> ApiResult<AdmittedReport> {
-    let (history, namespace) = (request.history, request.namespace.unwrap_or_default());
-    let (mut entries, mut warnings, mut any_pod) = (Vec::new(), Vec::new(), None);
+    let history = request.history;
+    let namespace = request.namespace.unwrap_or_default();
+    let mut entries = Vec::new();
+    let mut warnings = Vec::new();
+    let mut any_pod = None;
     if history.backlog.contains_job(namespace, uid) {
         return Err(Status::unavailable(BUSY).into());
     }
@@ -154,7 +157,8 @@ pub(super) async fn acknowledge(
 
 /// Compares every field that [`verify_reporter`] depends on.
 fn has_same_origin(left: &AttemptEntry, right: &AttemptEntry) -> bool {
-    let (left, right) = (&left.attempt, &right.attempt);
+    let left = &left.attempt;
+    let right = &right.attempt;
     left.pod == right.pod && left.pod_uid == right.pod_uid && left.node == right.node
 }
 
@@ -175,7 +179,8 @@ async fn verify_reporter(
             Some(pod["spec"]["nodeName"].as_str().unwrap_or_default().to_owned())
         }
         _ => {
-            let (job, pod) = (job_uid.to_owned(), attempt.pod_uid.clone());
+            let job = job_uid.to_owned();
+            let pod = attempt.pod_uid.clone();
             let find = move |archive: &Archive| match archive.find_pod_node(&job, &pod) {
                 Err(Error::NotFound(_)) => Ok(None),
                 other => other,

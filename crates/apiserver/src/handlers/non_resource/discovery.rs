@@ -155,7 +155,8 @@ pub(crate) fn serve_groups(catalog: &Catalog, headers: &HeaderMap) -> ApiResult<
 
 impl DocumentVariants {
     fn for_groups(catalog: &Catalog) -> Self {
-        let (kinds, names) = (&catalog.kinds, list_groups(catalog));
+        let kinds = &catalog.kinds;
+        let names = list_groups(catalog);
         let groups: Vec<Value> =
             names.iter().map(|group| build_group(kinds, group, false)).collect();
         Self::new(

@@ -63,7 +63,8 @@ pub(super) async fn review_subject(
         &mut errors,
     );
     if let Some(namespace) = namespace {
-        let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+        let resource = &spec["resourceAttributes"];
+        let path = &spec["nonResourceAttributes"];
         let requested_namespace = resource["namespace"].as_str().unwrap_or("");
         if resource.is_object() && requested_namespace != namespace {
             errors.push(FieldError::invalid(
@@ -122,7 +123,8 @@ async fn evaluate(
 
 fn parse_attributes(spec: &Value, errors: &mut Vec<FieldError>) -> Option<Attributes> {
     let text = |value: &Value| value.as_str().unwrap_or("").to_owned();
-    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let path = &spec["nonResourceAttributes"];
     match (resource.is_object(), path.is_object()) {
         (true, false) => Some(Attributes::Resource(ResourceAttributes {
             verb: text(&resource["verb"]),

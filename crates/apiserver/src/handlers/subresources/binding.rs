@@ -98,7 +98,8 @@ async fn assign(
         state.storage.store.get(&key),
         topology_labels::read_from_node(&state.storage, node)
     );
-    let (mut entry, labels) = (read_result?.0, labels?);
+    let mut entry = read_result?.0;
+    let labels = labels?;
     for _ in 0..=MAX_WRITE_RETRIES {
         let Some(current) = entry else { return Err(Status::not_found(kind, name).into()) };
         let stored = state.storage.cache.get(kind, &current)?;

@@ -139,12 +139,11 @@ impl Eviction<'_> {
     /// Runs in its own task, because a marked and charged Pod must be deleted even if the request
     /// is cancelled.
     async fn mark_and_delete(&self, ops: Vec<Op>, options: DeleteOptions) -> ApiResult<bool> {
-        let (registry, caller, kind) = (
-            Arc::clone(&self.state().registry),
-            Arc::clone(&self.exchange.request.caller),
-            self.kind,
-        );
-        let (namespace, name) = (self.namespace.to_owned(), self.name.to_owned());
+        let registry = Arc::clone(&self.state().registry);
+        let caller = Arc::clone(&self.exchange.request.caller);
+        let kind = self.kind;
+        let namespace = self.namespace.to_owned();
+        let name = self.name.to_owned();
         let task = tokio::spawn(async move {
             match registry.storage.store.commit(Transaction { ops, relaxed: false }).await {
                 Err(StoreError::Conflict { .. }) => return Ok(false),
@@ -272,7 +271,8 @@ fn is_observed(budget: &Value) -> bool {
 fn explain_blocked_eviction(budget: &Value) -> String {
     let name = meta::name(budget);
     let number = |field: &str| budget["status"][field].as_i64().unwrap_or(0);
-    let (desired, healthy) = (number("desiredHealthy"), number("currentHealthy"));
+    let desired = number("desiredHealthy");
+    let healthy = number("currentHealthy");
     let mut conditions = budget["status"]["conditions"].as_array().into_iter().flatten();
     let blocker = conditions.find(|condition| {
         condition["type"] == "DisruptionAllowed" && condition["status"] == "False"

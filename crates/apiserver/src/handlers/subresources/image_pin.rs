@@ -33,7 +33,8 @@ pub(crate) async fn propose(
     let bytes = exchange.throttle.read_body(body).await?;
     let PinProposal { reference, exact } = serde_json::from_slice(&bytes)
         .map_err(|error| Status::bad_request(format!("invalid image pin: {error}")))?;
-    let (storage, namespace) = (&exchange.state.storage, path.namespace.as_deref());
+    let storage = &exchange.state.storage;
+    let namespace = path.namespace.as_deref();
     let pod = lookup::get_object(storage, &path.kind, namespace, pod).await?;
     check_pod_ownership(&exchange.request.caller, &path.kind, &pod.object)?;
     let kind = kinds::by_kind("batch/v1", "Job").ok_or(ApiError::PageNotFound)?;
@@ -52,7 +53,8 @@ pub(crate) async fn propose(
     let mut job = lookup::get_object(storage, kind, namespace, name).await?;
     if let (Some(exact), None) = (&exact, find_pin(&job.object)) {
         let pin = ImagePin { reference: &reference, exact }.to_string();
-        let (caller, part) = (&Identity::server(), ObjectPart::Main);
+        let caller = &Identity::server();
+        let part = ObjectPart::Main;
         let write =
             WriteRequest { kind, namespace, name, part, dry_run: false, origin: None, caller };
         let set_pin = |old: &Value| -> ApiResult<(Value, Vec<String>)> {

@@ -113,7 +113,8 @@ pub(crate) async fn proxy(
     let destination = Destination::parse(&path.kind, path.name.as_deref().unwrap_or_default())?;
     let path_and_query = format!("{}{query}", if suffix.is_empty() { "/" } else { suffix });
     admission::admit_proxy(exchange, path, suffix).await?;
-    let (state, stream) = (exchange.state, exchange.throttle.open_stream()?);
+    let state = exchange.state;
+    let stream = exchange.throttle.open_stream()?;
     let namespace = path.namespace.as_deref().unwrap_or_default();
     let (pod, port) = match KindStrategy::for_kind(&path.kind)
         .proxy_target

@@ -84,7 +84,8 @@ impl LinkRewriter {
         self,
         body: Body,
     ) -> Result<impl Stream<Item = Result<Bytes, axum::Error>>, axum::Error> {
-        let (mut page, mut rest) = (Vec::new(), body.into_data_stream().fuse());
+        let mut page = Vec::new();
+        let mut rest = body.into_data_stream().fuse();
         let deadline = Instant::now() + MAX_REWRITE_DELAY;
         while page.len() < MAX_REWRITTEN_BYTES
             && let Ok(Some(chunk)) = timeout_at(deadline, rest.next()).await
@@ -92,7 +93,9 @@ impl LinkRewriter {
             page.extend_from_slice(&chunk?);
         }
         let origins = offload::compute(page.len(), || self.find_origins(&page));
-        let (page, prefix, mut sent) = (Bytes::from(page), self.prefix, 0);
+        let page = Bytes::from(page);
+        let prefix = self.prefix;
+        let mut sent = 0;
         let tail = page.slice(origins.last().map_or(0, |origin| origin.end)..);
         // Built on demand, because a page that consists of links grows many times over.
         let pieces = origins.into_iter().flat_map(move |origin| {
@@ -106,7 +109,8 @@ impl LinkRewriter {
 
     /// Returns the ascending ranges of `page` to replace with the prefix. Most are empty.
     fn find_origins(&self, page: &[u8]) -> Vec<Range<usize>> {
-        let (mut is_url, mut end) = (false, 0);
+        let mut is_url = false;
+        let mut end = 0;
         let visit = |event: CallbackEvent<'_>, span: Span<usize>| match event {
             CallbackEvent::AttributeName { name } => {
                 is_url = URL_ATTRIBUTES.iter().any(|known| known.as_bytes() == name);

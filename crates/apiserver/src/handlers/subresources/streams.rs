@@ -110,7 +110,8 @@ pub(crate) async fn bridge(
         Ok(both) => both,
         Err(error) => return tracing::debug!(%error, "failed to upgrade the connection"),
     };
-    let (mut client, mut agent) = (TokioIo::new(client), TokioIo::new(agent));
+    let mut client = TokioIo::new(client);
+    let mut agent = TokioIo::new(agent);
     let copied = async {
         if is_websocket {
             return bridge_websocket(client, agent).await;

@@ -161,10 +161,13 @@ async fn bind(
     spec: &Value,
     claims: &mut PrivateClaims,
 ) -> ApiResult<()> {
-    let (state, reference) = (exchange.state, &spec["boundObjectRef"]);
+    let state = exchange.state;
+    let reference = &spec["boundObjectRef"];
     let namespace = claims.namespace.clone();
     let text = |field: &str| reference[field].as_str().unwrap_or("");
-    let (kind, name, uid) = (text("kind"), text("name"), text("uid"));
+    let kind = text("kind");
+    let name = text("name");
+    let uid = text("uid");
     let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
     let bound_kind = match (group, kind) {
         ("", "Node") => BoundKind::Node,

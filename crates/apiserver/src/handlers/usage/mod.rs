@@ -65,7 +65,8 @@ pub(super) async fn serve(
     drop(stream);
     throttle.acquire_read_seat().await?;
 
-    let (mut items, mut warnings) = (Vec::new(), Vec::new());
+    let mut items = Vec::new();
+    let mut warnings = Vec::new();
     for (node, report) in reports {
         let name = meta::name(&node.object);
         match report {
@@ -103,7 +104,8 @@ struct UsageQuery<'a> {
 impl UsageQuery<'_> {
     /// Returns the nodes whose reports can contribute to the response.
     async fn select_nodes(&self) -> ApiResult<Vec<Arc<DecodedObject>>> {
-        let (storage, namespace) = (&self.exchange.state.storage, self.path.namespace.as_deref());
+        let storage = &self.exchange.state.storage;
+        let namespace = self.path.namespace.as_deref();
         let mut nodes = lookup::list_objects(storage, "v1", "Node", None).await?;
         if !self.subject.is_namespaced() {
             nodes.retain(|node| self.options.matches(self.subject, &node.object));
@@ -122,7 +124,8 @@ impl UsageQuery<'_> {
             self.path.namespace.as_ref().is_none_or(|namespace| *namespace == usage.namespace)
                 && self.options.fields.name().is_none_or(|name| name == usage.name)
         });
-        let (storage, mut items) = (&self.exchange.state.storage, Vec::new());
+        let storage = &self.exchange.state.storage;
+        let mut items = Vec::new();
         for chunk in requested.chunks(CONCURRENT_LOOKUPS) {
             let lookups = try_join_all(chunk.iter().map(|usage| {
                 lookup::find(storage, self.subject, Some(&usage.namespace), &usage.name)

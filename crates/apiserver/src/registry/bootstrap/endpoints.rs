@@ -56,7 +56,8 @@ async fn sync(registry: &Registry, address: SocketAddr, is_store_shared: bool) -
 
 /// Announces this server, removes expired announcements and returns the remaining addresses.
 async fn exchange_addresses(storage: &Storage, own: SocketAddr) -> ApiResult<Vec<SocketAddr>> {
-    let (now, key) = (storage.now(), format!("{PREFIX}{own}").into());
+    let now = storage.now();
+    let key = format!("{PREFIX}{own}").into();
     let put =
         Op::Put { key, expect: Expect::Anything, value: json!(now.to_string()).to_string().into() };
     storage.store.commit(Transaction { ops: vec![put], relaxed: true }).await?;

@@ -164,8 +164,8 @@ clusters:
 "#,
         registry.cluster.advertise
     );
-    let (name, namespace) =
-        (bootstrap_token::CLUSTER_INFO, bootstrap_token::CLUSTER_INFO_NAMESPACE);
+    let name = bootstrap_token::CLUSTER_INFO;
+    let namespace = bootstrap_token::CLUSTER_INFO_NAMESPACE;
     let object = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": namespace},
         "data": {(bootstrap_token::KUBECONFIG): kubeconfig},

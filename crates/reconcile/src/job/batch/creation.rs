@@ -115,7 +115,9 @@ impl BatchBuilder<'_> {
         max_fails: Option<NonZeroU32>,
         time_slice: Option<Duration>,
     ) -> Option<Assignment> {
-        let (mut items, mut text, mut bytes) = (Vec::<u32>::new(), String::new(), 0);
+        let mut items = Vec::<u32>::new();
+        let mut text = String::new();
+        let mut bytes = 0;
         for position in candidates.iter().copied().map(Position) {
             let item = self.extensions.find_item(position)?;
             let mut line = None;

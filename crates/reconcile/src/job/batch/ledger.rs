@@ -61,7 +61,8 @@ impl ItemLedger {
         let succeeded = batches.iter().flat_map(|batch| batch.succeeded.iter().copied());
         self.progress.completed =
             self.progress.completed.union(succeeded.filter(|index| self.is_open(*index)));
-        let (mut new_failures, mut exhausted) = (0, Vec::new());
+        let mut new_failures = 0;
+        let mut exhausted = Vec::new();
         for batch in batches {
             let failures = IndexFailures::from_pod(batch.summary.pod).counted.saturating_add(1);
             for &index in &batch.failed {

@@ -17,8 +17,10 @@ use crate::job::{conditions, extension_tests::annotate, pods, test_cluster::Test
 fn create_job(size: &str, items: i32, change: impl FnOnce(&mut JobSpec)) -> TestCluster {
     let mut cluster = TestCluster::with_job(|spec| {
         spec.completion_mode = Some("Indexed".into());
-        (spec.completions, spec.parallelism) = (Some(items), Some(2));
-        (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(0));
+        spec.completions = Some(items);
+        spec.parallelism = Some(2);
+        spec.backoff_limit = None;
+        spec.backoff_limit_per_index = Some(0);
         change(spec);
     });
     annotate(&mut cluster, "batch", size);

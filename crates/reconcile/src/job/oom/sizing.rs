@@ -92,7 +92,8 @@ fn choose_limits(
     let grow = |limits: &ContainerLimits, container: &str, target: i64| {
         let current = *limits.get(container)?;
         let largest = find_largest(current, target.min(policy.cap.value()), |bytes| {
-            let (mut pod, mut limits) = (template.clone(), limits.clone());
+            let mut pod = template.clone();
+            let mut limits = limits.clone();
             limits.insert(container.to_owned(), bytes);
             apply_limits(&mut pod, &limits);
             bounds.admits(&pod)

@@ -86,7 +86,8 @@ impl<'a> JobSync<'a> {
         ledger: &ItemLedger,
         batches: &[BatchPod<'a>],
     ) -> Option<JobOutcome> {
-        let (failed, progress) = (self.tally.failed, Some(&ledger.progress));
+        let failed = self.tally.failed;
+        let progress = Some(&ledger.progress);
         let is_complete = self.readiness == Readiness::Ready
             && snapshot.succeeded >= i64::from(ledger.progress.limit);
         outcome::from_conditions(&self.status)

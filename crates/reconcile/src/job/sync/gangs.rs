@@ -78,7 +78,8 @@ impl<'a> JobSync<'a> {
             self.stop_members(&snapshot, &members);
         } else {
             if snapshot.succeeded > 0 {
-                let (status, now) = (&mut self.status, self.now);
+                let status = &mut self.status;
+                let now = self.now;
                 let message = "Successes are counted once the whole gang has succeeded";
                 conditions::set(
                     status,

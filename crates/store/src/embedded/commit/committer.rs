@@ -328,8 +328,8 @@ impl Committer {
     }
 
     fn evict(&mut self) {
-        let (now, synced) =
-            (self.now(), self.unsynced.first().map_or(self.next_row, |recorded| recorded.row));
+        let now = self.now();
+        let synced = self.unsynced.first().map_or(self.next_row, |recorded| recorded.row);
         let obsolete = self.cache.write().evict(&self.options.history_limits(), now, synced);
         self.obsolete_rows.extend(obsolete);
     }

@@ -140,7 +140,8 @@ mod tests {
     #[test]
     fn requests_restart_only_for_large_wal() {
         // (WAL bytes, restart already pending, (checkpointed, restart needed afterwards))
-        let (short, long) = (WAL_RESTART_BYTES / 2, WAL_RESTART_BYTES);
+        let short = WAL_RESTART_BYTES / 2;
+        let long = WAL_RESTART_BYTES;
         for (bytes, restart_pending, expected) in [
             (short, false, (true, false)),
             (long, false, (true, true)),

@@ -162,7 +162,8 @@ impl Database {
         let sqlite_error =
             |cause: rusqlite::Error| Error::backend(&format!("prepare {}", file.display()), cause);
         let read_pragma = |name| read_pragma(&self.connection, name).map_err(sqlite_error);
-        let (version, application) = (read_pragma("user_version")?, read_pragma("application_id")?);
+        let version = read_pragma("user_version")?;
+        let application = read_pragma("application_id")?;
         if version > SCHEMA_VERSION {
             return Err(Error::InvalidFormat(format!(
                 "{} has schema version {version} and was written by a newer piecework; \
@@ -208,7 +209,8 @@ impl Database {
                 .optional()?;
             Ok(value.map_or(FIRST_REVISION, i64::cast_unsigned))
         };
-        let (compacted, reserved) = (read_counter("compacted")?, read_counter("reserved")?);
+        let compacted = read_counter("compacted")?;
+        let reserved = read_counter("reserved")?;
         let ReplayState { current, history, newest, last_row } =
             replay::replay_changes(&self.connection, compacted, now)?;
         let gaps = self.read_gaps()?;
@@ -307,11 +309,9 @@ impl Database {
     pub(crate) fn vacuum(&self, retained: u64) -> Result<bool, Error> {
         let vacuum = || -> rusqlite::Result<bool> {
             let read_pragma = |name| read_pragma(&self.connection, name).map(i64::cast_unsigned);
-            let (page_bytes, pages, unused) = (
-                read_pragma("page_size")?,
-                read_pragma("page_count")?,
-                read_pragma("freelist_count")?,
-            );
+            let page_bytes = read_pragma("page_size")?;
+            let pages = read_pragma("page_count")?;
+            let unused = read_pragma("freelist_count")?;
             if unused <= (MAX_UNUSED_BYTES / page_bytes).max(pages / 4) {
                 return Ok(false);
             }

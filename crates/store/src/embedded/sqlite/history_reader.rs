@@ -82,7 +82,8 @@ impl HistoryReader {
         connection: &Connection,
         locations: &[ChangeLocation],
     ) -> rusqlite::Result<(Vec<Change>, Revision)> {
-        let (mut batch, mut last) = (ReplayBatch::default(), self.through);
+        let mut batch = ReplayBatch::default();
+        let mut last = self.through;
         for location in locations.iter().take_while(|location| location.revision <= self.through) {
             if location.revision != last && batch.is_full_before(location.revision) {
                 break;

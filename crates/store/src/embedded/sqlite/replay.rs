@@ -121,7 +121,8 @@ impl ChangeRow {
 
 impl ReplayState {
     fn add(&mut self, change: ChangeRow, values: &[u8], compacted: Revision, now: Duration) {
-        let (bytes, is_delete) = (change.bytes(), change.value.is_none());
+        let bytes = change.bytes();
+        let is_delete = change.value.is_none();
         let ChangeRow { row, revision, key, create_revision, value } = change;
         let value = value.map(|range| Bytes::copy_from_slice(&values[range]));
         let slot = self.current.entry(key);
@@ -143,7 +144,8 @@ impl ReplayState {
         if revision > compacted {
             self.history.push(ChangeLocation::new(revision, row, previous, is_delete, bytes, now));
         }
-        (self.newest, self.last_row) = (revision, row);
+        self.newest = revision;
+        self.last_row = row;
     }
 }
 

@@ -43,7 +43,8 @@ async fn writes_and_reads_version_2() {
     };
     let store = EtcdStore::open(sample).await.unwrap();
     commit_together(&store, ["/a", "/b"].map(create)).await;
-    let (update, removal) = (put("/a", Expect::Anything, "y"), delete("/b", Expect::Anything));
+    let update = put("/a", Expect::Anything, "y");
+    let removal = delete("/b", Expect::Anything);
     commit_together(&store, [vec![update], create("/c"), vec![removal]]).await;
 
     let request = proto::RangeRequest { range_end: "/p0".into(), ..layout::get("/p/".into()) };

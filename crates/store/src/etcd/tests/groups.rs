@@ -31,7 +31,8 @@ pub(super) fn create(key: &str) -> Vec<Op> {
 #[ignore = "requires etcd"]
 async fn members_have_their_own_revisions_on_every_server() {
     let etcd = Etcd::start(1, None);
-    let (store, other) = (open(&etcd, "/p/").await, open(&etcd, "/p/").await);
+    let store = open(&etcd, "/p/").await;
+    let other = open(&etcd, "/p/").await;
     commit_together(&store, ["/updated", "/deleted", "/guard"].map(create)).await;
     let start = store.revision().await.unwrap();
     let guard = || Op::Check { key: "/guard".into(), expect: Expect::Revision(start) };
@@ -71,7 +72,8 @@ async fn groups_stay_within_the_limits_of_etcd() {
     let store = open(&etcd, "/p/").await;
     // (transactions, keys in each, bytes per value, etcd transactions)
     for (count, keys, bytes, expected) in [(130, 1, 1, 3), (84, 3, 2, 2), (6, 1, 100 << 10, 3)] {
-        let (start, value) = (store.revision().await.unwrap(), "x".repeat(bytes));
+        let start = store.revision().await.unwrap();
+        let value = "x".repeat(bytes);
         let write = |number, key| put(&format!("/{bytes}/{number}/{key}"), Expect::Absent, &value);
         let transactions =
             (0..count).map(|number| (0..keys).map(|key| write(number, key)).collect());
@@ -99,7 +101,8 @@ async fn group_without_response_is_applied_once() {
         let keys = ["/a", "/lost"];
         let (outcomes, ()) = tokio::join!(commit_together(&store, keys.map(create)), hang_up);
         for (key, outcome) in keys.into_iter().zip(outcomes) {
-            let (entry, revision) = (other.get(key).await.unwrap().0.unwrap(), outcome.unwrap());
+            let entry = other.get(key).await.unwrap().0.unwrap();
+            let revision = outcome.unwrap();
             assert_eq!((entry.create_revision, entry.mod_revision), (revision, revision));
         }
     }
@@ -125,13 +128,15 @@ async fn conflict_with_another_server_fails_only_one_member() {
 #[ignore = "requires etcd"]
 async fn read_scope_sees_earlier_and_local_writes() {
     let etcd = Etcd::start(1, None);
-    let (store, other) = (open(&etcd, "/p/").await, open(&etcd, "/p/").await);
+    let store = open(&etcd, "/p/").await;
+    let other = open(&etcd, "/p/").await;
     for _ in 0..5 {
         let earlier = set(&*other, "/k", "remote").await;
         with_read_scope(async {
             assert_eq!(store.revision().await.unwrap(), earlier);
             // This is too large for a group, so its commit does not wait for the cache.
-            let (writer, large) = (store.clone(), "x".repeat(options::MAX_GROUP_BYTES));
+            let writer = store.clone();
+            let large = "x".repeat(options::MAX_GROUP_BYTES);
             let local = tokio::spawn(async move { set(&*writer, "/k", &large).await }).await;
             assert_eq!(store.revision().await.unwrap(), local.unwrap());
         })

@@ -96,7 +96,8 @@ async fn passes_conformance_suite() {
 #[ignore = "requires etcd"]
 async fn reads_are_never_stale() {
     let etcd = Etcd::start(1, None);
-    let (left, right) = (open(&etcd, "/p/").await, open(&etcd, "/p/").await);
+    let left = open(&etcd, "/p/").await;
+    let right = open(&etcd, "/p/").await;
     let mut watch = right.watch("/k", right.revision().await.unwrap()).await.unwrap();
     for number in 0..200u32 {
         let (writer, reader) = if number % 2 == 0 { (&left, &right) } else { (&right, &left) };
@@ -235,8 +236,8 @@ async fn replays_history_in_batches() {
     for number in 0..300 {
         set(&*store, "/k", &number.to_string()).await;
     }
-    let (mut active, mut idle) =
-        (store.watch("/k", start).await.unwrap(), store.watch("/k", start).await.unwrap());
+    let mut active = store.watch("/k", start).await.unwrap();
+    let mut idle = store.watch("/k", start).await.unwrap();
     let mut seen = start;
     while seen < start + 300 * STEP {
         let batch = active.recv().await.unwrap().unwrap();
@@ -321,7 +322,8 @@ async fn intercept(
     member: String,
     mut sender: Option<oneshot::Sender<InterceptedRequest>>,
 ) {
-    let (mut requests, mut responses) = (vec![0; 1 << 16], vec![0; 1 << 16]);
+    let mut requests = vec![0; 1 << 16];
+    let mut responses = vec![0; 1 << 16];
     while let Ok((mut client, _)) = listener.accept().await {
         let mut member = TcpStream::connect(&member).await.unwrap();
         loop {
@@ -430,10 +432,8 @@ async fn large_updates_and_deletions_trigger_early_compaction() {
         EtcdStore::open(EtcdOptions { history_bytes: 4 << 20, ..options(&etcd.urls(), "/p/") })
             .await
             .unwrap();
-    let (start, keys) = (
-        store.revision().await.unwrap(),
-        Vec::from_iter((0..=options::COMPACT_BYTES >> 20).map(|key| format!("/{key}"))),
-    );
+    let start = store.revision().await.unwrap();
+    let keys = Vec::from_iter((0..=options::COMPACT_BYTES >> 20).map(|key| format!("/{key}")));
     for key in &keys {
         set(&*store, key, &"x".repeat(1 << 20)).await;
     }

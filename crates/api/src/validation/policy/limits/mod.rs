@@ -80,8 +80,9 @@ fn validate_scope_selector(spec: &Value, errors: &mut Vec<FieldError>) {
         ));
     }
     for term in terms {
-        let (scope, operator, values) =
-            (text(term, "scopeName"), text(term, "operator"), list(term, "values").len());
+        let scope = text(term, "scopeName");
+        let operator = text(term, "operator");
+        let values = list(term, "values").len();
         if !SCOPES.contains(&scope) {
             errors.push(FieldError::invalid(
                 format!("{PATH}.scopeName"),
@@ -351,8 +352,8 @@ fn validate_order(
 fn validate_ratio(item: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
     let Some(ratio) = parse_amount(item, "maxLimitRequestRatio", name) else { return };
     let value = &item["maxLimitRequestRatio"][name];
-    let (path, formatted) =
-        (format!("{path}.maxLimitRequestRatio[{name}]"), value.as_str().unwrap_or_default());
+    let path = format!("{path}.maxLimitRequestRatio[{name}]");
+    let formatted = value.as_str().unwrap_or_default();
     if ratio < Quantity::from_value(1) {
         errors.push(FieldError::invalid(
             &path,

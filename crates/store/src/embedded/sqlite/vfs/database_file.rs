@@ -81,7 +81,8 @@ unsafe fn finish_checkpoint(database: *mut sqlite3_file) {
     // SAFETY: `database` is open and wrapped. `nBackfill` is an aligned `u32` inside the mapped
     // region, and the checkpoint still holds the lock that guards writes to it.
     unsafe {
-        let (code, mut index) = (sync(database, ffi::SQLITE_SYNC_NORMAL), null_mut());
+        let code = sync(database, ffi::SQLITE_SYNC_NORMAL);
+        let mut index = null_mut();
         if code != SQLITE_OK
             && unix!(xShmMap(database, 0, INDEX_REGION_BYTES, 0, &raw mut index)) == SQLITE_OK
             && !index.is_null()

@@ -60,8 +60,8 @@ fn with_disk_fault(
             ),
             SQLITE_OK
         );
-        let (original, mut faulty) =
-            (((*state(file)).unix, (*state(file)).methods), *(*state(file)).unix);
+        let original = ((*state(file)).unix, (*state(file)).methods);
+        let mut faulty = *(*state(file)).unix;
         inject_fault(&mut faulty);
         let override_methods = if file_control == ffi::SQLITE_FCNTL_FILE_POINTER {
             database_file::override_methods
@@ -255,13 +255,14 @@ proptest! {
         steps in prop::collection::vec((0usize..2, step()), 1..16)
     ) {
         let directory = tempfile::tempdir().unwrap();
-        let (mut connections, mut expected) = (open_connections(&directory), BTreeMap::new());
+        let mut connections = open_connections(&directory);
+        let mut expected = BTreeMap::new();
         connections[0].pragma_update(None, "cache_size", 4).unwrap();
         for (number, (connection_index, step)) in (1u8..).zip(steps) {
             match step {
                 SqlStep::Write(writes, commits) => {
-                    let (transaction, mut pending) =
-                        (connections[connection_index].transaction().unwrap(), expected.clone());
+                    let transaction = connections[connection_index].transaction().unwrap();
+                    let mut pending = expected.clone();
                     for (key, bytes) in writes {
                         pending.insert(key, vec![number; bytes]);
                         transaction
