@@ -68,7 +68,8 @@ impl Inventory {
                     }
                     Some(origin) if origin.priority == file.priority => {
                         devices.retain(|device| device.id.name != name);
-                        let (first, second) = (origin.path.clone(), file.path.clone());
+                        let first = origin.path.clone();
+                        let second = file.path.clone();
                         errors.push(SpecError::Conflict { name, first, second });
                     }
                     Some(_overriding) => {}
@@ -106,7 +107,8 @@ impl Inventory {
         for device in self.kinds.values_mut().flatten() {
             let partition = device.id.name.strip_prefix(name);
             if entry.overlaps(&device.id) || partition.is_some_and(|rest| rest.starts_with(':')) {
-                (device.is_offered, found) = (false, true);
+                device.is_offered = false;
+                found = true;
             }
         }
         found

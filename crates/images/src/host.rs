@@ -214,7 +214,8 @@ fn hide(mask: &Path, path: &Path) -> io::Result<()> {
 /// Creates `path` and its ancestors in the mask layer. Copies the host's attributes, since
 /// overlayfs shows those of the topmost directory.
 fn create_mask_directory(mask: &Path, path: &Path) -> io::Result<PathBuf> {
-    let (mut mask_path, mut host_path) = (mask.to_owned(), PathBuf::from("/"));
+    let mut mask_path = mask.to_owned();
+    let mut host_path = PathBuf::from("/");
     for component in path.components() {
         let Component::Normal(name) = component else { continue };
         mask_path.push(name);

@@ -182,7 +182,8 @@ impl NamespaceImages {
         let directory =
             tempfile::tempdir().map_err(|e| Error::io("create a temporary directory", e))?;
         let content = ContentStore::open(directory.path(), UnpackLimits::default())?;
-        let (staging, path) = (content.clone(), path.to_owned());
+        let staging = content.clone();
+        let path = path.to_owned();
         let stage = move || {
             import(&staging, &path, &naming, UnpackLimits::default(), &|_, manifest, _, names| {
                 Ok((manifest.to_owned(), names.to_vec()))
@@ -209,7 +210,8 @@ impl NamespaceImages {
         name: &str,
         progress: &Progress,
     ) -> Result<(), Error> {
-        let (content, name) = (store.content.clone(), name.to_owned());
+        let content = store.content.clone();
+        let name = name.to_owned();
         let entry = content.read_references()?.references.remove(&name);
         let manifest = entry.ok_or_else(|| Error::NotFound(name.clone()))?.manifest;
         let image = self.send(&content, &manifest, &name, progress).await?;
@@ -271,7 +273,9 @@ pub(crate) async fn send_blobs(
     for (digest, size) in sizes {
         let file = File::open(content.blob_path(&digest.to_string())?)
             .map_err(|e| Error::io(format!("open the blob {digest} of {name}"), e))?;
-        let (progress, name, mut sent) = (progress.clone(), name.to_owned(), finished);
+        let progress = progress.clone();
+        let name = name.to_owned();
+        let mut sent = finished;
         let stream = stream_file(file)
             .map_ok(move |chunk| {
                 sent += chunk.len() as u64;

@@ -109,7 +109,8 @@ impl Identity {
 
     /// Returns the time `percent` of the way through the validity period.
     pub fn compute_renewal_time(&self, percent: i64) -> Timestamp {
-        let (from, to) = (self.not_before.as_second(), self.not_after.as_second());
+        let from = self.not_before.as_second();
+        let to = self.not_after.as_second();
         Timestamp::from_second(from + (to - from) / 100 * percent).unwrap_or(self.not_after)
     }
 }

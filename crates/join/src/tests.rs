@@ -383,7 +383,8 @@ async fn only_pinned_cas_of_a_bundle_are_trusted() {
 
 #[test]
 fn a_ca_file_replaces_a_stored_bundle_that_it_overlaps() {
-    let (old, new) = (generate_ca(), generate_ca());
+    let old = generate_ca();
+    let new = generate_ca();
     let both = format!("{new}{old}");
     let restart = |file: &str, stored: &str| {
         Trust { certificate: Some(file.into()), hashes: Vec::new() }.revalidate(stored)

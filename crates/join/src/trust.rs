@@ -92,7 +92,8 @@ impl Trust {
         const SOURCE: &str =
             "the data directory's `node-identity` (remove it to join another cluster)";
         let Some(file) = &self.certificate else { return self.select(stored, SOURCE) };
-        let (old, new) = (parse_bundle(stored, SOURCE)?, parse_bundle(file, "--ca-file")?);
+        let old = parse_bundle(stored, SOURCE)?;
+        let new = parse_bundle(file, "--ca-file")?;
         if !old.iter().any(|old| new.iter().any(|new| new.hash == old.hash)) {
             return Err(Error::Untrusted(format!("no CA in {SOURCE} matches --ca-file")));
         }

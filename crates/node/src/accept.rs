@@ -39,7 +39,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn sleeps_after_each_failure() {
-        let (start, attempts) = (Instant::now(), Cell::new(0));
+        let start = Instant::now();
+        let attempts = Cell::new(0);
         let accept = || {
             attempts.set(attempts.get() + 1);
             std::future::ready(if attempts.get() < 3 {

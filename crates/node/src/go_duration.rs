@@ -6,7 +6,8 @@ pub fn format_millis(millis: i64) -> String {
         0 => "0s".to_owned(),
         1..1000 => format!("{millis}ms"),
         _ => {
-            let (minutes, rest) = (millis / 60_000, millis % 60_000);
+            let minutes = millis / 60_000;
+            let rest = millis % 60_000;
             let fraction = format!(".{:03}", rest % 1000);
             let seconds =
                 format!("{}{}s", rest / 1000, fraction.trim_end_matches('0').trim_end_matches('.'));

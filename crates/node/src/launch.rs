@@ -155,7 +155,8 @@ fn set_variable(spec: &mut ContainerSpec, name: &str, value: String) {
 }
 
 async fn add_control(context: &Context, pod: &Pod, spec: &mut ContainerSpec) -> Result<(), String> {
-    let (directory, initial) = (context.paths.batch(&spec.sandbox), control::read(pod));
+    let directory = context.paths.batch(&spec.sandbox);
+    let initial = control::read(pod);
     pass_file(spec, directory.join(CONTROL_FILE), CONTROL_FILE, true);
     let create = move || {
         control::create(&directory, &initial)
@@ -190,8 +191,10 @@ async fn add_item_files(
 ) -> Result<PlannedFiles, String> {
     let patterns = find_annotation(pod, COLLECT_ANNOTATION).map(parse_patterns).transpose();
     let patterns = patterns.map_err(|error| format!("{COLLECT_ANNOTATION} {error}"))?;
-    let (paths, uid) = (context.paths.clone(), spec.sandbox.clone());
-    let (account, is_host) = (account.cloned(), spec.host.is_some());
+    let paths = context.paths.clone();
+    let uid = spec.sandbox.clone();
+    let account = account.cloned();
+    let is_host = spec.host.is_some();
     let create = move || -> io::Result<PathBuf> {
         handover::create_files(&paths.batch(&uid))?;
         if is_host {
@@ -205,7 +208,8 @@ async fn add_item_files(
     let parent =
         parent.map_err(|error| format!("failed to create the working directory: {error}"))?;
     let directory = set_work_directory(spec, parent)?;
-    let (link, shared) = (context.paths.upload(&spec.sandbox), context.paths.batch(&spec.sandbox));
+    let link = context.paths.upload(&spec.sandbox);
+    let shared = context.paths.batch(&spec.sandbox);
     let has_upload = upload::link(context, pod, link.clone()).await?;
     if has_upload {
         pass_file(spec, link, UPLOAD_FILE, true);
@@ -320,7 +324,8 @@ fn add_items(
         let values = placeholders.iter().filter_map(evaluate).collect();
         PlannedItem { index: item.index, input: item.input.map(str::to_owned), values }
     });
-    (plan.items, plan.timeout) = (items.collect(), assignment.timeout);
+    plan.items = items.collect();
+    plan.timeout = assignment.timeout;
     plan.reference_prefix = reference_prefix;
     plan.time_slice = assignment.time_slice;
     plan.max_fails = assignment.max_fails.map(u32::from);
@@ -343,7 +348,8 @@ fn insert_references(
                 used.push(found);
                 used.len() - 1
             });
-            (variable.value, variable.value_from) = (Some(format!("{prefix}{number};")), None);
+            variable.value = Some(format!("{prefix}{number};"));
+            variable.value_from = None;
         }
     }
     used
@@ -361,7 +367,8 @@ fn withhold_loader_variables(mut variables: Vec<(String, String)>) -> Vec<(Strin
 }
 
 fn build_mount(source: &Path, name: &str, read_only: bool) -> Mount {
-    let (source, target) = (source.to_owned(), format!("{DIRECTORY}/{name}"));
+    let source = source.to_owned();
+    let target = format!("{DIRECTORY}/{name}");
     Mount { source, target, read_only, owner: MountOwner::Node, no_suid: true, ..Mount::default() }
 }
 
@@ -382,7 +389,8 @@ pub(super) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
     if plan.items.is_empty() {
         return Ok(());
     }
-    let (mut file, json) = (create(PLAN_FILE, 0o644)?, serde_json::to_vec(plan)?);
+    let mut file = create(PLAN_FILE, 0o644)?;
+    let json = serde_json::to_vec(plan)?;
     file.write_all(&json)?;
     file.set_len(json.len() as u64)
 }

@@ -205,8 +205,8 @@ async fn run_agent(
         usage: Arc::default(),
     });
 
-    let (housekeeping_enabled, housekeeping) =
-        (options.housekeeping.is_some(), options.housekeeping.unwrap_or_default());
+    let housekeeping_enabled = options.housekeeping.is_some();
+    let housekeeping = options.housekeeping.unwrap_or_default();
     let image_collector = eviction::image_gc::ImageGc::default();
     let disk_scanner = eviction::usage::DiskScanner::new(Arc::clone(&context), cache.clone());
     let mut eviction_monitor = eviction::monitor::EvictionMonitor::new(

@@ -85,8 +85,8 @@ impl Default for EvictionOptions {
 
 impl Default for Housekeeping {
     fn default() -> Self {
-        let (image_high_percent, image_low_percent) =
-            (limits::IMAGE_HIGH_PERCENT, limits::IMAGE_LOW_PERCENT);
+        let image_high_percent = limits::IMAGE_HIGH_PERCENT;
+        let image_low_percent = limits::IMAGE_LOW_PERCENT;
         Housekeeping {
             image_high_percent,
             image_low_percent,

@@ -61,7 +61,9 @@ pub fn build_node(
 ) -> Node {
     let existing = data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     let Registration { address, port, taints, identity, .. } = Registration::default();
-    let (host, max_pods, runtime) = (HostInfo::read(existing), DEFAULT_MAX_PODS, String::new());
+    let host = HostInfo::read(existing);
+    let max_pods = DEFAULT_MAX_PODS;
+    let runtime = String::new();
     let policy_unsupported = SetOnce::new_with(find_unsupported_reason(false).map(String::from));
     let info = NodeInfo {
         name,

@@ -38,7 +38,9 @@ async fn main() {
     let started_at = Instant::now();
     let mut tasks = Vec::new();
     for number in 0..count {
-        let (runtime, permits, root) = (runtime.clone(), permits.clone(), root.clone());
+        let runtime = runtime.clone();
+        let permits = permits.clone();
+        let root = root.clone();
         tasks.push(tokio::spawn(async move {
             let _permit = permits.acquire().await.unwrap();
             run_container(&runtime, &root, number, own_network).await

@@ -35,7 +35,8 @@ impl PodAccount {
     ///
     /// Fails if the IDs cannot be changed.
     pub fn impersonate<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
-        let (groups, capabilities) = (getgroups()?, thread::capabilities(None)?);
+        let groups = getgroups()?;
+        let capabilities = thread::capabilities(None)?;
         thread::set_thread_groups(&Vec::from_iter(self.groups.iter().copied().map(Gid::from_raw)))?;
         let _saved = SavedCredentials { uid: geteuid(), gid: getegid(), groups, capabilities };
         // The filesystem IDs would not be enough, because FUSE and `/proc/sys` ignore them.

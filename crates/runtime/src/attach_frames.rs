@@ -124,7 +124,8 @@ mod tests {
             (FrameKind::Exited, vec![]),
         ];
         for step in [1, 2, 3, 7, 1000, wire.len()] {
-            let (mut pending, mut decoded) = (Vec::new(), Vec::new());
+            let mut pending = Vec::new();
+            let mut decoded = Vec::new();
             for chunk in wire.chunks(step) {
                 pending.extend_from_slice(chunk);
                 while let Some(frame) = decode(&mut pending).unwrap() {

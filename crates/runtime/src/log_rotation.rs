@@ -84,7 +84,9 @@ fn compress(path: &Path, number: u64, temporary: &Path) -> io::Result<()> {
 /// Fails if the files cannot be listed or deleted.
 pub fn trim(path: &Path, max_bytes: u64) -> io::Result<u64> {
     let max_files = max_bytes.div_ceil(1 << 30) * MAX_FILES_PER_GIB;
-    let (mut total, mut freed, mut excess) = (0, 0, Vec::new());
+    let mut total = 0;
+    let mut freed = 0;
+    let mut excess = Vec::new();
     for (number, count) in list_rotated(path)?.into_iter().rev().skip(1).zip(1..) {
         let names = [compressed_path(path, number), rotated_path(path, number)];
         let size = names.iter().find_map(|name| fs::metadata(name).ok()).map_or(0, |m| m.len());

@@ -102,7 +102,8 @@ pub fn parse(mountinfo: &str) -> impl Iterator<Item = MountEntry> {
 
 /// Decodes the octal escapes for spaces, tabs, newlines and backslashes.
 fn unescape(path: &str) -> PathBuf {
-    let (mut bytes, mut rest) = (Vec::new(), path.as_bytes());
+    let mut bytes = Vec::new();
+    let mut rest = path.as_bytes();
     while let Some((first, after)) = rest.split_first() {
         let digits = after
             .get(..3)

@@ -355,8 +355,9 @@ async fn memory_and_process_limits() {
 async fn pod_oom_kills_only_the_victim_container() {
     let node = TestNode::new("oom-group");
     let mut pod = sandbox("p", false);
-    (pod.resources.memory_limit_bytes, pod.share_memory, pod.share_processes) =
-        (Some(64 << 20), true, true);
+    pod.resources.memory_limit_bytes = Some(64 << 20);
+    pod.share_memory = true;
+    pod.share_processes = true;
     node.runtime.create_sandbox(&pod).await.unwrap();
     // With this much charged to the Pod, no container is evidently the cause.
     node.run_script(
@@ -482,8 +483,8 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
         record.pointer("/init/pid").or(record.pointer("/Shim/pid")).unwrap().as_i64().unwrap()
     };
     let read_cgroups = |pid: i64| fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
-    let (inside, shim) =
-        (read_cgroups(read_pid("running.json")), read_cgroups(read_pid("shim.json")));
+    let inside = read_cgroups(read_pid("running.json"));
+    let shim = read_cgroups(read_pid("shim.json"));
     assert_eq!(
         shim,
         fs::read_to_string("/proc/self/cgroup").unwrap(),

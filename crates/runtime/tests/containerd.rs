@@ -169,14 +169,16 @@ async fn confinement_matches_containerd() {
         SCRIPT,
     );
     drop(containerd);
-    let (actual, reference) = (parse_facts(&actual), parse_facts(&reference));
+    let actual = parse_facts(&actual);
+    let reference = parse_facts(&reference);
     for (key, value) in EXPECTED {
         assert_eq!(actual.get(*key).map(String::as_str), Some(*value), "{key}");
     }
     let keys: BTreeSet<&String> = actual.keys().chain(reference.keys()).collect();
     let mut unexplained = Vec::new();
     for key in keys {
-        let (actual_value, reference_value) = (actual.get(key), reference.get(key));
+        let actual_value = actual.get(key);
+        let reference_value = reference.get(key);
         // Namespace inode numbers always differ, so only require that both are present.
         let is_private_namespace = key.starts_with("namespace ")
             && key != "namespace user"

@@ -180,7 +180,8 @@ async fn a_terminal_has_a_size_and_hangs_up() {
         )
         .await
         .unwrap();
-    let (mut stdin, mut stdout) = (process.stdin.unwrap(), process.stdout.unwrap());
+    let mut stdin = process.stdin.unwrap();
+    let mut stdout = process.stdout.unwrap();
     assert!(process.stderr.is_none());
     let terminal = process.terminal.unwrap();
     terminal.resize(101, 37).unwrap();

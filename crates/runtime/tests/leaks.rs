@@ -47,7 +47,8 @@ async fn pod_churn_leaks_nothing() {
     let permits = Arc::new(tokio::sync::Semaphore::new(CONCURRENCY));
     let mut tasks = Vec::new();
     for pod in 0..pods {
-        let (node, permits) = (node.clone(), permits.clone());
+        let node = node.clone();
+        let permits = permits.clone();
         tasks.push(tokio::spawn(async move {
             let _permit = permits.acquire().await.unwrap();
             let id = format!("p{pod}");
@@ -110,7 +111,8 @@ pub async fn run_agent(root: PathBuf) {
         if index % 4 == 0 {
             runtime.create_sandbox(&sandbox(&pod_id(index), true)).await.unwrap();
         }
-        let (runtime, root) = (runtime.clone(), root.clone());
+        let runtime = runtime.clone();
+        let root = root.clone();
         tasks.push(tokio::spawn(async move {
             runtime.start_container(&blocking_container(&root, index)).await.unwrap()
         }));
@@ -182,10 +184,8 @@ fn concurrent_removals_do_not_starve_cleanup() {
         .build()
         .unwrap()
         .block_on(async {
-            let (node, ids) = (
-                TestNode::new("burst"),
-                Vec::from_iter((0..260).map(|number| format!("p{number}"))),
-            );
+            let node = TestNode::new("burst");
+            let ids = Vec::from_iter((0..260).map(|number| format!("p{number}")));
             for id in &ids {
                 node.create_sandbox(id, false).await;
             }
@@ -194,7 +194,8 @@ fn concurrent_removals_do_not_starve_cleanup() {
             let (mut removals, (started_sender, mut started_receiver)) =
                 (tokio::task::JoinSet::new(), tokio::sync::mpsc::unbounded_channel());
             for id in ids.clone() {
-                let (runtime, started_sender) = (node.runtime.clone(), started_sender.clone());
+                let runtime = node.runtime.clone();
+                let started_sender = started_sender.clone();
                 removals.spawn(async move {
                     started_sender.send(()).unwrap();
                     runtime.remove_sandbox(&id).await.unwrap();

@@ -283,7 +283,8 @@ async fn container_id_runs_only_once() {
     let runtime: Arc<dyn Runtime> = node.runtime.clone();
     let starts: Vec<_> = (0..4)
         .map(|_| {
-            let (runtime, spec) = (runtime.clone(), spec.clone());
+            let runtime = runtime.clone();
+            let spec = spec.clone();
             tokio::spawn(async move { runtime.start_container(&spec).await.unwrap() })
         })
         .collect();
@@ -434,7 +435,8 @@ async fn removal_kills_containers_and_notifies_waiters() {
     let status = node.runtime.start_container(&spec).await.unwrap();
     assert!(matches!(status.state, ContainerState::Running { .. }));
     let waiter = tokio::spawn({
-        let (runtime, id) = (node.runtime.clone(), spec.id.clone());
+        let runtime = node.runtime.clone();
+        let id = spec.id.clone();
         async move { runtime.wait_container(&id).await.unwrap() }
     });
     tokio::task::yield_now().await;

@@ -145,7 +145,8 @@ async fn pending_data_is_sent_until_the_address_is_reused() {
     const BYTES: usize = 8_000;
     let node = TestNode::new("last");
     // A subnet with a single Pod address.
-    let (range, services) = ("10.251.7.0/30".parse().unwrap(), "10.96.0.0/12".parse().unwrap());
+    let range = "10.251.7.0/30".parse().unwrap();
+    let services = "10.96.0.0/12".parse().unwrap();
     node.runtime.choose_network(Some(range), 0, services, &[]).await.unwrap();
     let gateway = node.runtime.ensure_pod_network(services).await.unwrap().unwrap().gateway;
     let socket = tokio::net::TcpSocket::new_v4().unwrap();

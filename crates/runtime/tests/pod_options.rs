@@ -236,7 +236,8 @@ async fn an_image_volume_is_an_exact_private_copy() {
         node.create_sandbox(pod, true).await;
         let mut spec = node.container(pod, "c", &["sh", "-ec", script]);
         spec.layers.push(layer.clone());
-        (spec.user, spec.image_volumes) = ("app".into(), volumes);
+        spec.user = "app".into();
+        spec.image_volumes = volumes;
         let (exit, log) = node.run(&spec).await;
         assert_eq!(exit.exit_code, 0, "{pod}: {exit:?} {log}");
         logs.push(log);
@@ -400,7 +401,8 @@ async fn mounts() {
     ];
     for (number, (mounts, message, reason)) in rows.into_iter().enumerate() {
         inside_proc.id = format!("p-proc-{number}");
-        (inside_proc.mounts, inside_proc.termination_message_path) = (mounts, message);
+        inside_proc.mounts = mounts;
+        inside_proc.termination_message_path = message;
         let status = node.runtime.start_container(&inside_proc).await.unwrap();
         let result = support::expect_exit(&status).start_error.clone().unwrap();
         assert!(result.contains(reason), "{result}");

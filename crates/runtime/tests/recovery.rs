@@ -99,7 +99,8 @@ async fn a_container_survives_its_agent() {
     assert!(matches!(status.state, ContainerState::Running { .. }), "{status:?}");
     assert_eq!(&node.runtime.start_container(&spec).await.unwrap(), status, "not started again");
     let waiter = tokio::spawn({
-        let (runtime, id) = (node.runtime.clone(), spec.id.clone());
+        let runtime = node.runtime.clone();
+        let id = spec.id.clone();
         async move { runtime.wait_container(&id).await.unwrap() }
     });
     tokio::task::yield_now().await;
@@ -137,7 +138,8 @@ async fn a_killed_shim_is_a_lost_container() {
     let running: serde_json::Value =
         serde_json::from_slice(&fs::read(directory.join("running.json")).unwrap()).unwrap();
     let waiter = tokio::spawn({
-        let (runtime, id) = (node.runtime.clone(), spec.id.clone());
+        let runtime = node.runtime.clone();
+        let id = spec.id.clone();
         async move { runtime.wait_container(&id).await.unwrap() }
     });
     tokio::task::yield_now().await;
@@ -165,7 +167,8 @@ async fn unkillable_orphan_does_not_block_listing() {
         PathBuf::from(format!("/sys/fs/cgroup/freezer/unkillable-{}", std::process::id()));
     fs::create_dir(&freezer).unwrap();
     let root = prepare_root("unkillable");
-    let (node, spec) = (reopen(&root).await, blocking_container(&root));
+    let node = reopen(&root).await;
+    let spec = blocking_container(&root);
     node.create_sandbox("p", false).await;
     let running = node.runtime.start_container(&spec).await.unwrap();
     let directory = root.join("runtime/live/sandboxes/p/containers").join(&spec.id);
@@ -223,7 +226,8 @@ async fn container_dies_with_its_shim_without_an_agent() {
         serde_json::from_slice(&fs::read(directory.join(name)).unwrap()).unwrap()
     };
     let pid = |value: &serde_json::Value| value["pid"].as_i64().unwrap() as i32;
-    let (shim, init) = (pid(&read("shim.json")["Shim"]), pid(&read("running.json")["init"]));
+    let shim = pid(&read("shim.json")["Shim"]);
+    let init = pid(&read("running.json")["init"]);
     let pidfd = piecework_runtime::linux::process::pidfd_open(init).unwrap();
     // SAFETY: `kill` takes no pointers, and the PID is that of a live shim started by this test.
     assert_eq!(unsafe { libc::kill(shim, libc::SIGKILL) }, 0);
@@ -542,10 +546,8 @@ async fn empties_trash_at_startup() {
 async fn retried_cleanup_spares_sandbox_with_same_id() {
     let node = TestNode::new("retry");
     create_finished_sandbox(&node, "p").await;
-    let (path, trash) = (
-        node.root.join("runtime/live/sandboxes/p/containers/p-c-0/obstacle"),
-        node.root.join("runtime/live/trash"),
-    );
+    let path = node.root.join("runtime/live/sandboxes/p/containers/p-c-0/obstacle");
+    let trash = node.root.join("runtime/live/trash");
     fs::create_dir(&path).unwrap();
     mount("tmpfs", &path, "tmpfs", MountFlags::empty(), None).unwrap();
     node.runtime.remove_sandbox("p").await.unwrap();

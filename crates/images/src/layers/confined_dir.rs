@@ -100,7 +100,8 @@ impl ConfinedDir {
             path: PathBuf::new(),
             created: 0,
         };
-        let (mut rest, mut links) = (to_component_stack(path), 0);
+        let mut rest = to_component_stack(path);
+        let mut links = 0;
         while let Some(part) = rest.pop() {
             if part.as_os_str() == ".." {
                 resolved.path.pop();

@@ -81,7 +81,8 @@ impl LowerLayers {
 }
 
 fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno> {
-    let (source_stat, target_stat) = (fs::fstat(from)?, fs::fstat(to)?);
+    let source_stat = fs::fstat(from)?;
+    let target_stat = fs::fstat(to)?;
     // Skip a redundant chown. For unprivileged users the owners always match.
     if (source_stat.st_uid, source_stat.st_gid) != (target_stat.st_uid, target_stat.st_gid) {
         ignore_unmapped_id(fs::fchown(

@@ -71,7 +71,8 @@ impl SparseFile {
     /// Fails if the map is malformed or too long, or an extent is out of order or out of bounds.
     pub fn read_extents<R: Read>(&self, source: &mut R) -> io::Result<Vec<(u64, u64)>> {
         let invalid = || io::Error::new(io::ErrorKind::InvalidData, "invalid sparse file map");
-        let (mut block, mut position) = ([0u8; BLOCK_SIZE], BLOCK_SIZE);
+        let mut block = [0u8; BLOCK_SIZE];
+        let mut position = BLOCK_SIZE;
         let mut from_header = self
             .map
             .as_ref()
@@ -105,9 +106,11 @@ impl SparseFile {
         if count > MAX_SPARSE_PARTS {
             return Err(invalid());
         }
-        let (mut extents, mut end) = (Vec::new(), 0);
+        let mut extents = Vec::new();
+        let mut end = 0;
         for _ in 0..count {
-            let (offset, length) = (number()?, number()?);
+            let offset = number()?;
+            let length = number()?;
             if offset < end {
                 return Err(invalid());
             }

@@ -111,7 +111,8 @@ pub fn unpack(
         buffer: vec![0; COPY_BUFFER_BYTES],
         pax: PaxRecords::default(),
     };
-    let (part, pax) = (Cell::new(ArchivePart::headers(0)), Cell::default());
+    let part = Cell::new(ArchivePart::headers(0));
+    let pax = Cell::default();
     let mut archive = tar::Archive::new(HeaderNormalizer::new(
         MeteredReader::new(source, limits.bytes),
         &part,
@@ -470,7 +471,8 @@ impl Unpacker<'_> {
         path: &Path,
     ) -> Result<u64, Error> {
         let write_error = |e: io::Error| Error::io(format!("write {}", path.display()), e);
-        let (mut total, mut hole) = (0, false);
+        let mut total = 0;
+        let mut hole = false;
         loop {
             let count = source.read(&mut self.buffer).map_err(to_archive_error)?;
             if count == 0 {

@@ -346,10 +346,8 @@ impl RepositoryClient {
             RegistryError::Other("the registry's Bearer challenge has no realm".into())
         })?;
         // A registry-wide challenge has a placeholder scope or none.
-        let (pull_scope, requested_scopes) = (
-            name.map(|name| format!("repository:{name}:pull")),
-            parameter("scope").unwrap_or_default(),
-        );
+        let pull_scope = name.map(|name| format!("repository:{name}:pull"));
+        let requested_scopes = parameter("scope").unwrap_or_default();
         let scopes: Vec<&str> = requested_scopes
             .split_whitespace()
             .filter(|scope| Some(*scope) != pull_scope.as_deref())

@@ -176,10 +176,8 @@ impl RegistryConfig {
         role: EndpointRole,
         mut settings: HostSettings,
     ) -> Result<Endpoint, Error> {
-        let (http, https) = (
-            address.to_root("http", settings.override_path)?,
-            address.to_root("https", settings.override_path)?,
-        );
+        let http = address.to_root("http", settings.override_path)?;
+        let https = address.to_root("https", settings.override_path)?;
         let host = canonicalize_registry(address.host).to_owned();
         let has_tls_settings = settings.tls != TlsSettings::default();
         let is_insecure = self.insecure.iter().any(|insecure| insecure.matches(&host, &https));

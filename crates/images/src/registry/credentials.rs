@@ -273,7 +273,8 @@ mod tests {
 
     #[test]
     fn wildcards_match_any_text() {
-        let (stars, almost) = ("*".repeat(500_000), "a*".repeat(40) + "b*");
+        let stars = "*".repeat(500_000);
+        let almost = "a*".repeat(40) + "b*";
         for (pattern, text, expected) in [
             ("*", "", true),
             ("eu-*", "eu-west", true),

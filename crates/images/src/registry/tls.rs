@@ -153,8 +153,8 @@ struct RegistryCertVerifier {
 impl RegistryCertVerifier {
     /// CAs with name constraints do not count, because only webpki evaluates those.
     fn is_issued_by(&self, leaf: &X509Certificate<'_>, ca: &X509Certificate<'_>) -> bool {
-        let (key, signature) =
-            (&ca.public_key().subject_public_key.data, &leaf.signature_value.data);
+        let key = &ca.public_key().subject_public_key.data;
+        let signature = &leaf.signature_value.data;
         ca.subject().as_raw() == leaf.issuer().as_raw()
             && matches!(ca.name_constraints(), Ok(None))
             && self.algorithms.all.iter().any(|algorithm| {

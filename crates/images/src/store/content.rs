@@ -366,7 +366,8 @@ impl ContentStore {
     /// those are used as they are.
     fn compute_layer_paths(&self, diff_ids: &[String]) -> Result<Vec<[PathBuf; 2]>, Error> {
         let layers = self.root.join("layers");
-        let (mut chain, mut candidates) = (Sha256::new(), Vec::new());
+        let mut chain = Sha256::new();
+        let mut candidates = Vec::new();
         for diff_id in diff_ids {
             chain.update(diff_id);
             candidates.push([

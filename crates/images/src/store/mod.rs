@@ -154,8 +154,9 @@ impl ImageStore {
     /// Fails if the archive is corrupt or has no image for this host, or if `naming` leaves an
     /// image unnamed.
     pub async fn import_as(&self, path: &Path, naming: Naming) -> Result<Vec<Image>, Error> {
-        let (content, limits, path) =
-            (self.content.clone(), self.unpack_limits, path.to_path_buf());
+        let content = self.content.clone();
+        let limits = self.unpack_limits;
+        let path = path.to_path_buf();
         pull::run_blocking(move || {
             import::import(&content, &path, &naming, limits, &|guard, manifest, digest, names| {
                 content.commit_image(guard, manifest, digest, names, false)
@@ -234,7 +235,8 @@ impl ImageStore {
         {
             return Ok(Some(image));
         }
-        let (content, query) = (self.content.clone(), reference.to_string());
+        let content = self.content.clone();
+        let query = reference.to_string();
         let found = pull::run_read(move || {
             let index = content.read_references()?;
             let Some(manifest) = find_manifests(&content, &index, &query)?.into_iter().next()
@@ -286,7 +288,8 @@ impl ImageStore {
         reference: &str,
         is_pinned: PinCheck,
     ) -> Result<Removal, Error> {
-        let (content, query) = (self.content.clone(), reference.to_string());
+        let content = self.content.clone();
+        let query = reference.to_string();
         pull::run_blocking(move || {
             let keeps = |digest: &str| !query.contains('@') && is_pinned(digest);
             let removal = remove_references(&content, &query, &keeps)?;
@@ -301,7 +304,8 @@ impl ImageStore {
     ///
     /// Fails like [`Self::remove`].
     pub async fn remove_if_idle(&self, reference: &str) -> Result<bool, Error> {
-        let (content, query) = (self.content.clone(), reference.to_string());
+        let content = self.content.clone();
+        let query = reference.to_string();
         // Use a single blocking task, since pulls waiting for the lock may occupy all other
         // threads.
         pull::run_blocking(move || {
@@ -369,7 +373,8 @@ impl ImageStore {
             match pulls.get(&key).and_then(WeakShared::upgrade) {
                 Some(running) => running,
                 None => {
-                    let (content, registries) = (self.content.clone(), self.registries.clone());
+                    let content = self.content.clone();
+                    let registries = self.registries.clone();
                     let started = async move {
                         pull::pull(&content, &reference, &source, registries)
                             .await
@@ -461,7 +466,8 @@ fn find_manifests(
     }
     let digits = digest::strip_algorithm(query);
     if digits.len() >= 12 && digits.bytes().all(|b| b.is_ascii_hexdigit()) {
-        let (mut ids, mut manifests) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut manifests = BTreeSet::new();
         for entry in index.references.values() {
             if let Ok((manifest, _)) = content.read_manifest(&entry.manifest)
                 && digest::strip_algorithm(&manifest.config.digest).starts_with(digits)

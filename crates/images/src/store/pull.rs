@@ -80,7 +80,8 @@ pub async fn pull(
 ///
 /// Fails if no endpoint serves the image.
 pub async fn resolve_digest(reference: &Reference) -> Result<String, Error> {
-    let (name, keyring) = (reference.registry.clone(), Keyring::default());
+    let name = reference.registry.clone();
+    let keyring = Keyring::default();
     let endpoints = run_read(move || RegistryConfig::default().find_endpoints(&name)).await?;
     let endpoints = Failover::new(reference, &keyring, endpoints);
     let puller = ImagePuller { endpoints, reference, usable_blobs: None };
@@ -127,7 +128,8 @@ async fn copy_blob(
         writer.write_all(&chunk).await.map_err(to_write_error)?;
     }
     writer.flush().await.map_err(to_write_error)?;
-    let (content, digest) = (content.clone(), digest.to_owned());
+    let content = content.clone();
+    let digest = digest.to_owned();
     run_blocking(move || content.commit_blob(file, &digest)).await
 }
 
@@ -156,7 +158,8 @@ async fn pull_from_registry(
     }
     let guard = lock(content).await?;
     if let Some(ids) = usable_images {
-        let (content, mut blobs) = (content.clone(), BTreeSet::new());
+        let content = content.clone();
+        let mut blobs = BTreeSet::new();
         for (manifest, _) in run_read(move || content.list_manifests()).await? {
             if ids.contains(&manifest.config.digest) {
                 blobs.extend(manifest.iter_blobs().map(|blob| blob.digest.clone()));
@@ -255,7 +258,8 @@ fn split_version(version: &Version) -> (&str, Capability) {
 
 impl ImagePuller<'_> {
     fn to_pull_error(&self, repository: &RepositoryClient, failure: &RegistryError) -> Error {
-        let (reference, message) = (self.reference.to_string(), repository.explain(failure));
+        let reference = self.reference.to_string();
+        let message = repository.explain(failure);
         if failure.is_denied() {
             Error::Denied { reference, message }
         } else {
@@ -265,7 +269,8 @@ impl ImagePuller<'_> {
 
     /// Returns the image that was last pulled by this reference, with its digest in the registry.
     async fn find_stored(&self, content: &ContentStore) -> Result<Option<(String, Image)>, Error> {
-        let (content, name) = (content.clone(), self.reference.to_string());
+        let content = content.clone();
+        let name = self.reference.to_string();
         let stored = run_read(move || {
             let index = content.read_references()?;
             let entry = index.references.get(&name).filter(|entry| entry.pulled);
@@ -417,7 +422,8 @@ impl ImagePuller<'_> {
             tokio::fs::File::from_std(clone),
         );
         let mut digest = Hasher::new(Some(&descriptor.digest));
-        let (mut total, mut retries) = (0u64, DownloadRetries::default());
+        let mut total = 0u64;
+        let mut retries = DownloadRetries::default();
         // Resume interrupted downloads if the registry supports range requests.
         loop {
             let mut source = match repository.fetch_blob(&descriptor.digest, url, total).await {
@@ -444,7 +450,8 @@ impl ImagePuller<'_> {
                         .await
                         .map_err(|e| Error::io("write a blob", e))?;
                     file.as_file().set_len(0).map_err(|e| Error::io("write a blob", e))?;
-                    (digest, total) = (Hasher::new(Some(&descriptor.digest)), 0);
+                    digest = Hasher::new(Some(&descriptor.digest));
+                    total = 0;
                     full
                 }
             };
@@ -495,7 +502,8 @@ impl ImagePuller<'_> {
         if actual != descriptor.digest || total != descriptor.size {
             return Err(self.build_mismatch_error(&descriptor.digest, &actual));
         }
-        let (content, digest) = (content.clone(), descriptor.digest.clone());
+        let content = content.clone();
+        let digest = descriptor.digest.clone();
         run_blocking(move || content.commit_blob(file, &digest)).await
     }
 }

@@ -93,10 +93,8 @@ async fn fetches_token_for_real_registry() {
     let manifest =
         write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     push(&registry.address, "team/app", "1", &source, &manifest);
-    let (store, reference) = (
-        ImageStore::open(&temp_dir.path().join("store")).unwrap(),
-        format!("{}/team/app:1", registry.address),
-    );
+    let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
+    let reference = format!("{}/team/app:1", registry.address);
     store.pull_with(&reference, keyring(&registry.address, ROBOT)).await.unwrap();
     assert_eq!(
         requests.try_iter().collect::<Vec<_>>(),
@@ -123,7 +121,8 @@ async fn renews_tokens_and_omits_them_on_redirect() {
         None => reply(stream, &format!("302 Found\r\nLocation: /again{path}"), b""),
     });
     let valid: Arc<Mutex<Option<String>>> = Arc::default();
-    let (issued, mut number) = (valid.clone(), 0);
+    let issued = valid.clone();
+    let mut number = 0;
     let tokens = serve(move |path, _, stream| {
         number += 1;
         *issued.lock() =
@@ -168,7 +167,8 @@ async fn authenticates_despite_misleading_status() {
         ("401 Unauthorized\r\nWWW-Authenticate: Basic realm=\"r\"".to_owned(), true),
         (challenge(&tokens), false),
     ] {
-        let (source, manifest) = (source.clone(), manifest.clone());
+        let source = source.clone();
+        let manifest = manifest.clone();
         let registry = serve(move |path, authorization, stream| match authorization {
             None if hides && path != "/v2/" => reply(stream, "404 Not Found", b""),
             None => reply(stream, &challenge, b""),

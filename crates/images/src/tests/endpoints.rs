@@ -111,7 +111,8 @@ fn only_listed_registries_are_insecure() {
 async fn mirrors_are_limited_by_capabilities_and_content() {
     let temp_dir = tempfile::tempdir().unwrap();
     let [mirror, server] = ["stale", "current"].map(|version| {
-        let (registry, source) = (start_with(""), temp_dir.path().join(version));
+        let registry = start_with("");
+        let source = temp_dir.path().join(version);
         let manifest =
             write_layout(&source, None, &[layer(&[file("version", version)])], Compression::Gzip);
         push(&registry.address, "a", "1", &source, &manifest);

@@ -95,7 +95,8 @@ fn serve_image(
 ) -> (String, Arc<Mutex<Vec<u64>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let (ranges, blobs) = (Arc::new(Mutex::new(Vec::new())), source.join("blobs/sha256"));
+    let ranges = Arc::new(Mutex::new(Vec::new()));
+    let blobs = source.join("blobs/sha256");
     let seen = ranges.clone();
     std::thread::spawn(move || {
         for stream in listener.incoming() {
@@ -114,10 +115,8 @@ fn serve_image(
             let (mut status, mut body, mut sent) = responder(&path, range);
             if status.is_empty() {
                 let start = range.unwrap_or(0) as usize;
-                (status, body) = (
-                    if range.is_some() { "206 Partial Content" } else { "200 OK" },
-                    content[start.min(content.len())..].to_vec(),
-                );
+                status = if range.is_some() { "206 Partial Content" } else { "200 OK" };
+                body = content[start.min(content.len())..].to_vec();
                 sent = sent.min(body.len());
             }
             let media = if path.contains("/manifests/") {
@@ -177,7 +176,8 @@ async fn resumes_interrupted_download() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_pull_does_not_block_other_pulls() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (slow, quick) = (temp_dir.path().join("slow"), temp_dir.path().join("quick"));
+    let slow = temp_dir.path().join("slow");
+    let quick = temp_dir.path().join("quick");
     let layers = [layer(&[file("big", &"y".repeat(400_000))])];
     let manifest = write_layout(&slow, None, &layers, Compression::Plain);
     let layer_digest = digest(&layers[0]);
@@ -196,7 +196,8 @@ async fn stalled_pull_does_not_block_other_pulls() {
     let (address, _) = serve_image(&slow, manifest, Box::new(stalls));
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let pulls = tokio::spawn({
-        let (store, reference) = (store.clone(), format!("{address}/a:1"));
+        let store = store.clone();
+        let reference = format!("{address}/a:1");
         async move { store.pull(&reference).await }
     });
     requested.recv().await.unwrap();
@@ -218,7 +219,8 @@ async fn retries_transient_errors() {
     let source = temp_dir.path().join("l");
     let layers = [layer(&[file("etc/one", "1")])];
     let manifest = write_layout(&source, None, &layers, Compression::Gzip);
-    let (config, requested) = (digest(&configuration(&layers)), Mutex::new(BTreeSet::new()));
+    let config = digest(&configuration(&layers));
+    let requested = Mutex::new(BTreeSet::new());
     let reject = move |path: &str, _| {
         let is_retry = !requested.lock().insert(path.to_owned());
         let status =
@@ -278,12 +280,14 @@ async fn collects_garbage_after_tag_moves() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corrupt_image_is_absent_until_pulled_again() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (source, root) = (temp_dir.path().join("l"), temp_dir.path().join("store"));
+    let source = temp_dir.path().join("l");
+    let root = temp_dir.path().join("store");
     let manifest =
         write_layout(&source, None, &[layer(&[file("etc/one", "1")])], Compression::Gzip);
     let (address, _) =
         serve_image(&source, manifest, Box::new(|_: &str, _| ("", Vec::new(), UNLIMITED)));
-    let (store, reference) = (ImageStore::open(&root).unwrap(), format!("{address}/a:1"));
+    let store = ImageStore::open(&root).unwrap();
+    let reference = format!("{address}/a:1");
     let image = store.pull(&reference).await.unwrap();
     assert!(store.get(&reference).await.unwrap().is_some());
     std::fs::remove_dir_all(&image.layers[0]).unwrap();
@@ -336,7 +340,8 @@ async fn a_registry_must_send_the_blobs_of_an_unusable_image() {
     let store = ImageStore::open(&temp_dir.path().join("store")).unwrap();
     let id = store.import(&source, Some("private")).await.unwrap().remove(0).id;
     for (usable, succeeds) in [("other".to_owned(), false), (id, true)] {
-        let (keyring, usable_images) = (Default::default(), Some([usable].into()));
+        let keyring = Default::default();
+        let usable_images = Some([usable].into());
         let source = crate::PullSource::Registry { keyring, usable_images };
         assert_eq!(store.pull_from(&format!("{address}/a:1"), source).await.is_ok(), succeeds);
     }

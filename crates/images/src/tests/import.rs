@@ -269,7 +269,8 @@ fn corrupt_blob(directory: &Path, matches: fn(&[u8]) -> bool, edit: fn(&mut Vec<
 #[tokio::test]
 async fn rejects_diff_id_mismatch() {
     let temp_dir = tempfile::tempdir().unwrap();
-    let (layers, others) = (two_layers(), vec![layer(&[file("x", "y")]), layer(&[])]);
+    let layers = two_layers();
+    let others = vec![layer(&[file("x", "y")]), layer(&[])];
     // The blob digests match the manifest, but the configuration has different diff IDs.
     let source = temp_dir.path().join("l");
     write_layout(&source, Some("perl:x"), &layers, Compression::Gzip);

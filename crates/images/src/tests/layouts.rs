@@ -128,10 +128,8 @@ async fn the_last_entry_of_a_name_wins() {
 #[tokio::test]
 async fn children_of_an_index_and_untagged_leftovers_are_not_images() {
     let layout = TestLayout::new();
-    let (native, foreign) = (
-        with_platform(layout.add_image("native"), architecture()),
-        with_platform(layout.add_image("foreign"), "mips"),
-    );
+    let native = with_platform(layout.add_image("native"), architecture());
+    let foreign = with_platform(layout.add_image("foreign"), "mips");
     let index = layout.add_index(&[&foreign, &native]);
     let entries = [&layout.add_image("leftover"), &with_name(&index, "v1"), &native, &foreign];
     assert_eq!(layout.import(&entries, Naming::FromArchive).await, "tool:v1=native");
@@ -186,8 +184,9 @@ async fn artifacts_are_skipped() {
 #[tokio::test]
 async fn a_base_name_completes_tags_and_names_unnamed_images() {
     let layout = TestLayout::new();
-    let (a, b, base) =
-        (layout.add_image("a"), layout.add_image("b"), Naming::BaseName("app".into()));
+    let a = layout.add_image("a");
+    let b = layout.add_image("b");
+    let base = Naming::BaseName("app".into());
     let entries = [&with_name(&a, "v1"), &with_name(&b, "v2"), &with_name(&b, "full:3")];
     assert_eq!(layout.import(&entries, base.clone()).await, "app:v1=a app:v2=b full:3=b");
     assert!(layout.import(&entries, rename()).await.contains("holds 2 images"));

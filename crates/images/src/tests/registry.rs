@@ -212,10 +212,8 @@ fn serve_static(responses: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc
             while reader.read_line(&mut line).is_ok_and(|n| n > 2) {
                 line.clear();
             }
-            let (path, only_head) = (
-                first.split(' ').nth(1).unwrap_or_default().to_string(),
-                first.starts_with("HEAD"),
-            );
+            let path = first.split(' ').nth(1).unwrap_or_default().to_string();
+            let only_head = first.starts_with("HEAD");
             if path.contains("/manifests/") && !only_head {
                 counter.fetch_add(1, Ordering::SeqCst);
             }
@@ -223,7 +221,8 @@ fn serve_static(responses: Vec<(String, &'static str, Vec<u8>)>) -> (String, Arc
                 Some((_, media, body)) => ("200 OK", *media, body.clone()),
                 None => ("404 Not Found", "text/plain", vec![]),
             };
-            let (length, digest) = (body.len(), digest(&body));
+            let length = body.len();
+            let digest = digest(&body);
             let head = format!(
                 "HTTP/1.1 {status}\r\nContent-Type: {media}\r\nContent-Length: {length}\r\n\
                  Docker-Content-Digest: {digest}"
@@ -244,10 +243,8 @@ async fn deduplicates_concurrent_pulls() {
     let mut responses: Vec<(String, &'static str, Vec<u8>)> = vec![];
     for entry in std::fs::read_dir(source.join("blobs/sha256")).unwrap() {
         let entry = entry.unwrap();
-        let (hex, bytes) = (
-            entry.file_name().to_string_lossy().into_owned(),
-            std::fs::read(entry.path()).unwrap(),
-        );
+        let hex = entry.file_name().to_string_lossy().into_owned();
+        let bytes = std::fs::read(entry.path()).unwrap();
         if manifest.ends_with(&hex) {
             responses.push((
                 "/v2/a/manifests/1".into(),

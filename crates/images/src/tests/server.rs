@@ -42,7 +42,8 @@ async fn pull(store: &ImageStore, bucket: &Bucket, root: Digest) -> Result<Image
 
 #[tokio::test]
 async fn only_missing_blobs_are_sent() {
-    let (bucket, directory) = (Bucket::in_memory(), tempfile::tempdir().unwrap());
+    let bucket = Bucket::in_memory();
+    let directory = tempfile::tempdir().unwrap();
     let layers = [layer(&[file("base", "1")]), layer(&[file("top", "2")])];
     send(&bucket, &layers[..1]).await;
     let (root, sent) = send(&bucket, &layers).await;
@@ -80,10 +81,12 @@ async fn a_meter_limits_blobs_and_layers_together() {
 
 #[tokio::test]
 async fn digests_do_not_give_access_to_a_cached_layer() {
-    let (owner, other) = (Bucket::in_memory(), Bucket::in_memory());
+    let owner = Bucket::in_memory();
+    let other = Bucket::in_memory();
     let directory = tempfile::tempdir().unwrap();
     let store = ImageStore::open(directory.path()).unwrap();
-    let (secret, decoy) = ([layer(&[file("secret", "1")])], layer(&[file("decoy", "2")]));
+    let secret = [layer(&[file("secret", "1")])];
+    let decoy = layer(&[file("decoy", "2")]);
     pull(&store, &owner, send(&owner, &secret).await.0).await.unwrap();
     let config = configuration(&secret);
     other.put_bytes(config.clone().into()).await.unwrap();

@@ -118,7 +118,8 @@ impl Transport {
         pool: &Pool,
         request: Request<Body>,
     ) -> Result<Response<ResponseBody>, BoxError> {
-        let (is_streaming, size) = (is_watch(&request), request.body().size_hint().exact());
+        let is_streaming = is_watch(&request);
+        let size = request.body().size_hint().exact();
         let stream = size
             .filter(|size| *size <= limits::MAX_MULTIPLEXED_BODY_BYTES)
             .and_then(|_| pool.streams.try_acquire().ok());

@@ -67,7 +67,8 @@ impl Fixture {
             stalled: watch::Sender::new(0),
             _directory: directory,
         };
-        let (connections, stalled) = (fixture.connections.clone(), fixture.stalled.clone());
+        let connections = fixture.connections.clone();
+        let stalled = fixture.stalled.clone();
         tokio::spawn(async move {
             for number in 0.. {
                 let handshake = acceptor.accept(listener.accept().await.unwrap().0);

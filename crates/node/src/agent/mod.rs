@@ -94,8 +94,11 @@ pub async fn run(
     let admission = Admission::new(capacity, context.max_pods)
         .with_huge_pages(context.huge_pages.clone())
         .with_devices(context.devices.watch_capacity());
-    let (workers, updates, stop) = (JoinSet::new(), BTreeMap::new(), shutdown.clone());
-    let (finished_pods, log_removal) = (BTreeMap::new(), LogRemovalQueue::default());
+    let workers = JoinSet::new();
+    let updates = BTreeMap::new();
+    let stop = shutdown.clone();
+    let finished_pods = BTreeMap::new();
+    let log_removal = LogRemovalQueue::default();
     let mut agent = Agent {
         context,
         recovered_sandboxes,
@@ -250,8 +253,8 @@ impl Agent {
         let rejection =
             pod.as_ref().and_then(|pod| self.admission.admit(&uid, pod, started, &pressures));
         let (sender, updates) = watch::channel(pod);
-        let (sandbox, has_files) =
-            (self.recovered_sandboxes.remove(&uid), self.pods_with_files.remove(&uid));
+        let sandbox = self.recovered_sandboxes.remove(&uid);
+        let has_files = self.pods_with_files.remove(&uid);
         let leftovers =
             Leftovers { sandbox, has_files, record: self.records.remove(&uid).unwrap_or_default() };
         let worker =

@@ -52,7 +52,8 @@ pub async fn forward(directory: PathBuf, mut updates: watch::Receiver<Option<Arc
     loop {
         let Some(wanted) = updates.borrow_and_update().as_deref().map(read) else { return };
         if written.as_ref() != Some(&wanted) {
-            let (path, bytes) = (directory.join(CONTROL_FILE), wanted.encode());
+            let path = directory.join(CONTROL_FILE);
+            let bytes = wanted.encode();
             let append = move || File::options().append(true).open(path)?.write_all(&bytes);
             match disk::run_blocking(append).await.map_err(io::Error::other).flatten() {
                 Ok(()) => written = Some(wanted),

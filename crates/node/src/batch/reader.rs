@@ -101,7 +101,8 @@ impl JournalReader {
                 attempt.started_at = None;
             }
             if exit.cause == ExitCause::Skipped {
-                (attempt.started_at, attempt.exit_code) = (None, None);
+                attempt.started_at = None;
+                attempt.exit_code = None;
             }
             if exit.cause.is_cancellation() {
                 attempt.mark_interrupted();
@@ -230,7 +231,8 @@ impl JournalReader {
             attempt.finished_at = attempt.finished_at.max(running.started_at);
         }
         if !self.results.is_empty() {
-            (attempt.pull_started_at, attempt.pull_finished_at) = (None, None);
+            attempt.pull_started_at = None;
+            attempt.pull_finished_at = None;
         }
         attempt.checksum = Some(running.checksum.to_string());
         let mut frames = running.frames.clone();

@@ -268,7 +268,8 @@ async fn report_alone(
 fn read_page(reader: &mut JournalReader, identity: &Attempt) -> io::Result<ItemPage> {
     let mut compressor = Compressor::new(COMPRESSION_LEVEL)?;
     compressor.include_checksum(true)?;
-    let (mut page, mut bytes) = (ItemPage::default(), 0);
+    let mut page = ItemPage::default();
+    let mut bytes = 0;
     while !page.has_more
         && let Some((attempt, output)) = reader.read_finished(identity)
     {

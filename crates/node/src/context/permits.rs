@@ -131,8 +131,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn hung_starts_release_their_permits() {
-        let (permits, pod, started) =
-            (Permits::default(), Pod::default(), tokio::time::Instant::now());
+        let permits = Permits::default();
+        let pod = Pod::default();
+        let started = tokio::time::Instant::now();
         let hung = (0..CONCURRENT_STARTS)
             .map(|_| permits.run_start(&pod, StartKind::Container, future::pending::<()>()));
         tokio::select! {
@@ -148,11 +149,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn start_cancelled_while_queued_does_not_run() {
-        let (permits, pod, cancellation) = (
-            Permits::default(),
-            Pod::default(),
-            crate::worker::cancellation::Cancellation::default(),
-        );
+        let permits = Permits::default();
+        let pod = Pod::default();
+        let cancellation = crate::worker::cancellation::Cancellation::default();
         let slow = (0..CONCURRENT_STARTS).map(|_| {
             permits.run_start(
                 &pod,
@@ -182,7 +181,8 @@ mod tests {
 
     #[test]
     fn limits_pulls_per_image_and_registry() {
-        let (permits, mut held) = (Permits::default(), Vec::new());
+        let permits = Permits::default();
+        let mut held = Vec::new();
         // (image, how many of 100 pulls start while all earlier pulls are still running)
         let rows = [
             ("dead.example/a", 4),

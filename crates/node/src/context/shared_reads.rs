@@ -100,8 +100,10 @@ mod tests {
 
     #[tokio::test]
     async fn requests_during_a_read_share_the_next_read() {
-        let (reads, version, started, gate) =
-            (SharedReads::default(), Cell::new(0), Cell::new(0), Semaphore::new(0));
+        let reads = SharedReads::default();
+        let version = Cell::new(0);
+        let started = Cell::new(0);
+        let gate = Semaphore::new(0);
         let request = || {
             reads.get("n/a", async {
                 started.set(started.get() + 1);

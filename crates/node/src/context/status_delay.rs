@@ -86,7 +86,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn delay_is_longer_during_a_burst() {
-        let (new_pods, latency) = (NewPods::default(), ServerLatency::default());
+        let new_pods = NewPods::default();
+        let latency = ServerLatency::default();
         let mut first = StatusDelay::begin(&new_pods);
         assert_eq!(first.deadline(&latency), Some(Instant::now() + FIRST_STATUS_DELAY));
         let others: Vec<StatusDelay> =

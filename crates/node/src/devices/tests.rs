@@ -112,8 +112,8 @@ async fn an_allocation_survives_a_restart_and_a_regenerated_spec() {
 async fn agents_with_one_lock_directory_take_different_devices_or_wait() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path();
-    let (server, run) =
-        (open_agent(path, "server", true).await, open_agent(path, "run", true).await);
+    let server = open_agent(path, "server", true).await;
+    let run = open_agent(path, "run", true).await;
     install(&server, path, &[("0", "/a"), ("1", "/b")]).await;
     install(&run, path, &[("GPU-a", "/a"), ("GPU-b", "/b")]).await;
     assert_eq!(acquire(&server, "first", "1").await.unwrap(), "/a");

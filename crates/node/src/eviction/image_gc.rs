@@ -223,7 +223,8 @@ async fn read_disk_usage_percent(context: &Context) -> Result<u64, String> {
     let stats = disk::run_blocking(move || rustix::fs::statvfs(&root))
         .await?
         .map_err(|error| error.to_string())?;
-    let (total, free) = (stats.f_blocks.max(1), stats.f_bavail);
+    let total = stats.f_blocks.max(1);
+    let free = stats.f_bavail;
     Ok(100 - (free.min(total) * 100).div_ceil(total))
 }
 

@@ -176,8 +176,8 @@ impl<'a> EvictionMonitor<'a> {
     }
 
     async fn observe(&self) -> Observations {
-        let (node, images) =
-            (self.context.paths.data().to_owned(), self.image_directory().to_owned());
+        let node = self.context.paths.data().to_owned();
+        let images = self.image_directory().to_owned();
         disk::run_blocking(move || stats::observe(&node, &images)).await.unwrap_or_default()
     }
 
@@ -228,7 +228,8 @@ impl<'a> EvictionMonitor<'a> {
 
     /// Removes unused images if that can help. Returns the remaining shortage, if any.
     async fn reclaim_images(&mut self, shortage: Shortage) -> Option<Shortage> {
-        let (node, images) = (self.context.paths.data(), self.image_directory());
+        let node = self.context.paths.data();
+        let images = self.image_directory();
         let helps = match shortage.signal {
             Signal::ImageDiskAvailable | Signal::ImageInodesFree => true,
             signal => signal.is_disk() && stats::share_filesystem(node, images),
@@ -244,7 +245,8 @@ impl<'a> EvictionMonitor<'a> {
 
     /// Shortens long logs if that can help. Returns the remaining shortage, if any.
     async fn trim_logs(&mut self, shortage: Shortage) -> Option<Shortage> {
-        let (node, images) = (self.context.paths.data(), self.image_directory());
+        let node = self.context.paths.data();
+        let images = self.image_directory();
         let helps = match shortage.signal {
             Signal::ImageDiskAvailable => stats::share_filesystem(node, images),
             signal => signal == Signal::NodeDiskAvailable,
@@ -327,7 +329,8 @@ impl<'a> EvictionMonitor<'a> {
         // A repetition would fill the disk again. A manifest has its own failure policy.
         let is_at_fault = is_command(&pod_usage.pod.metadata) && candidates[0].has_caused(shortage);
         self.context.evict(&uid, PodEviction { message, by_pressure: !is_at_fault });
-        (self.terminating, self.has_waited) = (Some((uid, self.context.clock.now())), false);
+        self.terminating = Some((uid, self.context.clock.now()));
+        self.has_waited = false;
     }
 
     /// Removes logs of finished Pods and returns `true` if any were removed. `largest` is the

@@ -44,9 +44,12 @@ pub async fn serve(context: &Context, pod: &Pod) -> Infallible {
 }
 
 async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Result<()> {
-    let (requests, receipts) = (open(directory, REQUEST_FILE)?, open(directory, RECEIPT_FILE)?);
-    let (requests, answered) = (Arc::new(requests), read_number(&receipts)?);
-    let (mut number, mut pause) = (answered, Duration::ZERO);
+    let requests = open(directory, REQUEST_FILE)?;
+    let receipts = open(directory, RECEIPT_FILE)?;
+    let requests = Arc::new(requests);
+    let answered = read_number(&receipts)?;
+    let mut number = answered;
+    let mut pause = Duration::ZERO;
     while number == answered {
         pause = lengthen_pause(pause);
         tokio::time::sleep(pause).await;

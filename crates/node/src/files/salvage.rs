@@ -59,7 +59,8 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         result => result?,
     };
-    let (item, receipts) = (PendingItem::read(&requests)?, open(&directory, RECEIPT_FILE)?);
+    let item = PendingItem::read(&requests)?;
+    let receipts = open(&directory, RECEIPT_FILE)?;
     if item.number <= read_number(&receipts)? {
         return Ok(());
     }
@@ -82,7 +83,8 @@ async fn build_bundle(context: &Context, pod: &Pod, item: PendingItem) -> io::Re
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let texts = parse_patterns(spec::find_annotation(pod, COLLECT_ANNOTATION).unwrap_or_default());
     let patterns = Patterns::new(&texts.map_err(io::Error::other)?).map_err(io::Error::other)?;
-    let (shared, work) = (context.paths.batch(uid), context.paths.work(uid));
+    let shared = context.paths.batch(uid);
+    let work = context.paths.work(uid);
     let on_host = host_directory::load(&context.paths.volumes(uid));
     let member = on_host.as_ref().and_then(|record| record.account.clone());
     let build = move || -> io::Result<Option<File>> {

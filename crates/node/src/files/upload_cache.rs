@@ -69,7 +69,8 @@ impl UploadCache {
             return Ok(upload);
         }
         let snapshot = Snapshot::load(store, root).await?;
-        let (cache, size) = (self.clone(), snapshot.size());
+        let cache = self.clone();
+        let size = snapshot.size();
         let create = move || -> io::Result<_> {
             let incomplete = cache.directory.join(INCOMPLETE);
             fs::create_dir_all(&incomplete)?;
@@ -182,7 +183,8 @@ mod tests {
     async fn fetches_once_per_namespace_and_keeps_what_is_in_use() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("file"), "text").unwrap();
-        let (full, empty) = (Bucket::in_memory(), Bucket::in_memory());
+        let full = Bucket::in_memory();
+        let empty = Bucket::in_memory();
         let files = Selection::all(directory.path()).unwrap();
         let root = store(&files, &full, &|_, _| {}).await.unwrap().root;
         let cache = UploadCache::open(directory.path().join("cache"));

@@ -108,7 +108,8 @@ pub async fn deliver_inline(
 }
 
 fn build_record_path(report: &Report) -> String {
-    let (namespace, job) = (escape(&report.namespace), escape(&report.job_uid));
+    let namespace = escape(&report.namespace);
+    let job = escape(&report.job_uid);
     format!("/apis/{GROUP}/{VERSION}/namespaces/{namespace}/{RESOURCE}/{job}")
 }
 

@@ -88,7 +88,8 @@ pub fn find_command_container(pod: &Pod) -> Option<&str> {
 impl JobPod {
     /// Returns `None` unless the Pod belongs to a Job.
     pub fn from_pod(pod: &Pod, paths: &Paths) -> Option<Self> {
-        let (metadata, pod_spec) = (&pod.metadata, pod.spec.as_ref()?);
+        let metadata = &pod.metadata;
+        let pod_spec = pod.spec.as_ref()?;
         // A child runs no item, even if it has copied the annotations of its owner.
         let is_child = find_controller_uid(pod).is_none();
         let annotation = |key: &str| metadata.annotations.as_ref()?.get(key).filter(|_| !is_child);

@@ -68,7 +68,8 @@ impl StoppedNode<'_> {
         let Some(job_pod) = job_pod.or_else(|| JobPod::load(&log_directory)) else { return };
         let reported = pod.as_ref().map(attempt::count_published).unwrap_or_default();
         for status in sandbox.containers.values() {
-            let (name, restart) = (&status.name, status.attempt);
+            let name = &status.name;
+            let restart = status.attempt;
             let Some(container) = job_pod.containers.get(name) else { continue };
             if reported.get(name).is_some_and(|count| restart < *count) {
                 continue;
@@ -103,7 +104,9 @@ impl StoppedNode<'_> {
     /// Reads the Pod of a log directory, whose name is `NAMESPACE_NAME_UID`.
     async fn find_pod(&self, log_directory: &Path) -> Option<Pod> {
         let mut parts = log_directory.file_name()?.to_str()?.split('_');
-        let (namespace, name, uid) = (parts.next()?, parts.next()?, parts.next()?);
+        let namespace = parts.next()?;
+        let name = parts.next()?;
+        let uid = parts.next()?;
         let pod = Api::<Pod>::namespaced(self.client.clone(), namespace).get(name).await.ok()?;
         (pod.metadata.uid.as_deref() == Some(uid)).then_some(pod)
     }

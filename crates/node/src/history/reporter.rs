@@ -103,7 +103,8 @@ impl Reporter {
             return;
         }
         let attempts = Arc::new(attempts);
-        let (spooled_job, spooled) = (job.clone(), Arc::clone(&attempts));
+        let spooled_job = job.clone();
+        let spooled = Arc::clone(&attempts);
         let delivery = async {
             let result =
                 api::deliver_inline(&self.client, job, &attempts, HISTORY_REQUEST_TIMEOUT).await;
@@ -216,7 +217,8 @@ impl Reporter {
     /// Delivers the spool, passing over up to `max_failures` reports that fail. A timeout ends the
     /// pass, because every other report would probably wait as long.
     async fn drain_spool(&self, max_failures: usize) -> Result<(), RequestError> {
-        let (mut failures, mut result) = (0, Ok(()));
+        let mut failures = 0;
+        let mut result = Ok(());
         while failures < self.spool.count().min(max_failures) {
             let spool = Arc::clone(&self.spool);
             if let Ok(Some((report, output))) = disk::run_blocking(move || spool.open_first()).await
@@ -228,7 +230,8 @@ impl Reporter {
                     RequestError::NoRoom(_) => self.end_outage(),
                     _ => {}
                 }
-                (failures, result) = (failures + 1, Err(error));
+                failures += 1;
+                result = Err(error);
                 continue;
             }
             self.end_outage();

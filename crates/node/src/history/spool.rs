@@ -122,7 +122,8 @@ impl Spool {
         let mut file = File::create(self.output_path(number))?;
         let mut reader = BufReader::new(output.into_reader());
         while let chunk @ [_, ..] = reader.fill_buf()? {
-            let (count, bytes) = (chunk.len(), chunk.len() as u64);
+            let count = chunk.len();
+            let bytes = chunk.len() as u64;
             *reserved += bytes;
             if self.output_bytes.fetch_add(bytes, Relaxed) + bytes > max_bytes {
                 return Err(io::Error::other("the spool is full"));

@@ -106,7 +106,8 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn waits_once_for_a_hung_server_and_retries_later() {
     let fixture = Fixture::new();
-    let (reporter, start) = (fixture.open_reporter(u64::MAX), Instant::now());
+    let reporter = fixture.open_reporter(u64::MAX);
+    let start = Instant::now();
     fixture.report(&reporter).await;
     fixture.report(&reporter).await;
     assert_eq!(start.elapsed(), HISTORY_REQUEST_TIMEOUT);

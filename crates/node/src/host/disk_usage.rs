@@ -59,7 +59,8 @@ struct WalkFrame {
 /// Fails if `statx` on `path` itself fails.
 pub fn measure(path: &Path) -> io::Result<TreeSize> {
     let Some(top) = stat_unless_mount(CWD, path)? else { return Ok(TreeSize::default()) };
-    let (mut sum, mut hard_links) = (TreeSize::default(), BTreeSet::new());
+    let mut sum = TreeSize::default();
+    let mut hard_links = BTreeSet::new();
     sum.add(&top);
     let mut enter = |directory: File, inode: u64| {
         let mut pending = Vec::new();
@@ -149,7 +150,8 @@ mod tests {
     #[test]
     fn measures_trees_deeper_than_path_max() {
         let root = tempfile::tempdir().unwrap();
-        let (name, mut directory) = ("d".repeat(200), open(root.path()).unwrap());
+        let name = "d".repeat(200);
+        let mut directory = open(root.path()).unwrap();
         for _ in 0..2 * MAX_OPEN_LEVELS {
             for child in ["a", &name, "z"] {
                 std::fs::create_dir(fd_path(&directory, child)).unwrap();
@@ -167,7 +169,8 @@ mod tests {
         let device = OpenOptions::new().read(true).write(true).open("/dev/fuse").unwrap();
         let root = tempfile::tempdir().unwrap();
         let volumes = root.path().join("volumes");
-        let (outer, dead) = (volumes.join("v"), volumes.join("v/dead"));
+        let outer = volumes.join("v");
+        let dead = volumes.join("v/dead");
         std::fs::create_dir_all(&dead).unwrap();
         // The FUSE device is never read, so every request hangs.
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());

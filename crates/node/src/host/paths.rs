@@ -228,9 +228,11 @@ mod tests {
 
     #[test]
     fn log_directory_name_fits_name_max() {
-        let (mut pod, uid) = (Pod::default(), "u".repeat(36));
-        (pod.metadata.namespace, pod.metadata.name, pod.metadata.uid) =
-            (Some("n".repeat(63)), Some("p".repeat(253)), Some(uid.clone()));
+        let mut pod = Pod::default();
+        let uid = "u".repeat(36);
+        pod.metadata.namespace = Some("n".repeat(63));
+        pod.metadata.name = Some("p".repeat(253));
+        pod.metadata.uid = Some(uid.clone());
         let logs = Paths::new(PathBuf::from("/d")).pod_logs(&pod);
         let name = logs.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         assert_eq!((name.len(), parse_log_directory_uid(name)), (255, Some(uid.as_str())));

@@ -114,7 +114,8 @@ pub fn read_memory() -> Option<Measurement> {
 }
 
 fn read_pids() -> Option<Measurement> {
-    let (capacity, threads) = (pids::read_capacity()?, LoadAverage::current().ok()?.max);
+    let capacity = pids::read_capacity()?;
+    let threads = LoadAverage::current().ok()?.max;
     Some(Measurement { available: capacity - i64::from(threads), capacity })
 }
 

@@ -116,14 +116,16 @@ mod tests {
         for (pause, expected) in
             [(LOG_POLL_PERIOD, [false, true]), (LOG_STALL_TIMEOUT, [true, false])]
         {
-            let (budget, mut followers) = (Arc::new(RetentionBudget::new(1)), Vec::new());
+            let budget = Arc::new(RetentionBudget::new(1));
+            let mut followers = Vec::new();
             for pause in [pause, LOG_POLL_PERIOD] {
                 let directory = tempfile::tempdir().unwrap();
                 let path = directory.path().join("0.log");
                 write(&path, LOG);
                 let (sender, receiver) = mpsc::channel(1);
                 sender.try_send(Ok(Bytes::new())).unwrap();
-                let (followed, budget) = (path.clone(), Arc::clone(&budget));
+                let followed = path.clone();
+                let budget = Arc::clone(&budget);
                 let options = LogOptions { follow: true, whole: true, ..LogOptions::default() };
                 tokio::spawn(async move {
                     // Polls, because the paused clock does not wait for inotify.

@@ -48,7 +48,8 @@ pub(super) async fn send_watched(
     exited: impl Future<Output = ()> + Send,
     output: &mpsc::Sender<io::Result<Bytes>>,
 ) -> io::Result<()> {
-    let (owned_path, owned_options) = (path.to_owned(), options.clone());
+    let owned_path = path.to_owned();
+    let owned_options = options.clone();
     let start =
         tokio::task::spawn_blocking(move || find_start(&owned_path, &owned_options)).await??;
     let mut segment = SegmentReader::new(start.segment, start.position.offset).await?;
@@ -65,7 +66,8 @@ pub(super) async fn send_watched(
     // A header for each line can make a multiline record 40 times as large.
     let adds_headers = options.timestamps || options.format == Format::Cri;
     let step = if adds_headers { MAX_CONTENT_BYTES } else { usize::MAX };
-    let (mut has_gap, mut has_exited) = (start.is_truncated, false);
+    let mut has_gap = start.is_truncated;
+    let mut has_exited = false;
     if segment.id.number < start.last_number {
         reader.backlog.refill().await?;
     }

@@ -98,10 +98,12 @@ fn scan_forwards(segment: &Segment, counter: &mut LineCounter) -> io::Result<Opt
         counter.current_stream = first_stream.or(counter.current_stream);
         return Ok(None);
     }
-    let (mut surplus, mut start) = (counter.found - counter.target, Position::at(0));
+    let mut surplus = counter.found - counter.target;
+    let mut start = Position::at(0);
     visit_line_ends(segment, counter, |end| {
         if surplus > 0 {
-            (surplus, start) = (surplus - 1, end);
+            surplus -= 1;
+            start = end;
         }
     })?;
     Ok(Some(start))
@@ -115,7 +117,9 @@ fn visit_line_ends(
     mut visit: impl FnMut(Position),
 ) -> io::Result<Option<Stream>> {
     let mut source = BufReader::with_capacity(LOG_READ_BYTES, segment.read_from(0)?);
-    let (mut line, mut offset, mut first_stream) = (Vec::new(), 0, None);
+    let mut line = Vec::new();
+    let mut offset = 0;
+    let mut first_stream = None;
     // The stream and end offset of the previous record, if that was partial.
     let mut unfinished: Option<(Stream, u64)> = None;
     while source.read_until(b'\n', &mut line)? > 0 {

@@ -349,7 +349,8 @@ async fn marks_missing_segments() {
 async fn retains_deleted_segments_within_budget() {
     for (files, expected) in [(9, vec![2, 3, 4, 5, 6]), (2, vec![2, 3, 5, 6]), (0, vec![5, 6])] {
         let directory = tempfile::tempdir().unwrap();
-        let (path, budget) = (directory.path().join("0.log"), RetentionBudget::new(files));
+        let path = directory.path().join("0.log");
+        let budget = RetentionBudget::new(files);
         write(&path, LOG);
         let mut read = vec![segments::open_newest(&path).unwrap()];
         let mut backlog = Backlog::new(&path, read[0].id);

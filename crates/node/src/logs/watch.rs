@@ -28,7 +28,8 @@ pub(crate) struct LogWatch {
 
 impl LogWatch {
     pub(crate) fn new(log: &Path) -> Self {
-        let (directory, now) = (log.parent().unwrap_or(Path::new(".")).to_owned(), Instant::now());
+        let directory = log.parent().unwrap_or(Path::new(".")).to_owned();
+        let now = Instant::now();
         Self { directory, inotify: None, started: now, next_poll: now }
     }
 

@@ -45,7 +45,8 @@ impl ServiceBacklog {
 
     /// Waits until the changes so far are applied, for at most [`SERVICE_RULES_WAIT`].
     pub async fn flush(&self) {
-        let (seen, mut applied) = (self.seen.load(Ordering::SeqCst), self.applied.subscribe());
+        let seen = self.seen.load(Ordering::SeqCst);
+        let mut applied = self.applied.subscribe();
         if *applied.borrow() < seen {
             self.awaited.notify_one();
             let _ = timeout(SERVICE_RULES_WAIT, applied.wait_for(|count| *count >= seen)).await;

@@ -46,7 +46,8 @@ pub fn build_slices(
 }
 
 fn build_slice(service: &Service, pod: &Pod, bridge: Ipv4Addr) -> Option<EndpointSlice> {
-    let (spec, pod_spec) = (service.spec.as_ref()?, pod.spec.as_ref()?);
+    let spec = service.spec.as_ref()?;
+    let pod_spec = pod.spec.as_ref()?;
     let selector = spec.selector.as_ref().filter(|selector| !selector.is_empty())?;
     if service.metadata.namespace != pod.metadata.namespace
         || selector.iter().any(|(key, value)| pod.labels().get(key) != Some(value))

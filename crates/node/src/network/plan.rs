@@ -37,7 +37,8 @@ pub fn add_services(services: &Services, forwarding: &mut Forwarding) {
 
 /// Returns the node-local endpoints if either traffic policy is `Local`.
 fn build_local_traffic(service: &Service, port: &Port) -> Option<LocalTraffic> {
-    let (from_pods, from_outside) = (service.internal_local, service.external_local);
+    let from_pods = service.internal_local;
+    let from_outside = service.external_local;
     (from_pods || from_outside).then(|| LocalTraffic {
         endpoints: select_endpoints(service, port, true),
         from_pods,

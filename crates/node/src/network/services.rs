@@ -165,7 +165,8 @@ fn convert_endpoints(slice: &EndpointSlice, node: &str) -> impl Iterator<Item = 
             .as_ref()
             .is_some_and(|state| state.terminating == Some(true) && state.serving != Some(false));
         let is_local = endpoint.node_name.as_deref() == Some(node);
-        let (hostname, ports) = (endpoint.hostname.clone(), ports.clone());
+        let hostname = endpoint.hostname.clone();
+        let ports = ports.clone();
         addresses.into_iter().map(move |address| Endpoint {
             address,
             hostname: hostname.clone(),

@@ -388,7 +388,8 @@ impl Network {
         for port in on_loopback {
             if let Entry::Vacant(vacant) = relays.entry(port) {
                 // Bind immediately if possible, since the Pod may be about to use the port.
-                let (first, pods) = (listener::bind(port.0), active.pods.range);
+                let first = listener::bind(port.0);
+                let pods = active.pods.range;
                 vacant.insert(self.spawn(async move {
                     relay::run(listen_when_free(port.0, first).await, port.1.into(), pods).await
                 }));
@@ -419,7 +420,8 @@ async fn listen_when_free(
 ) -> TcpListener {
     let mut backoff =
         Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
-    let (mut result, mut failures) = (first, 0_u64);
+    let mut result = first;
+    let mut failures = 0_u64;
     loop {
         match result {
             Ok(listener) => return listener,

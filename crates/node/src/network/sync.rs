@@ -160,7 +160,8 @@ async fn sync_services(
         Informer::new(Api::<Service>::all(client.clone()), ListParams::default());
     let (mut slices, all_slices) =
         Informer::new(Api::<EndpointSlice>::all(client), ListParams::default());
-    let (backlog, notify) = (Arc::clone(&network.backlog), Arc::clone(&changed));
+    let backlog = Arc::clone(&network.backlog);
+    let notify = Arc::clone(&changed);
     let on_service = move || {
         backlog.record_change();
         notify.notify_one();
@@ -184,7 +185,8 @@ async fn sync_services(
 }
 
 fn publish_services(network: &Network, services: &Cache<Service>, slices: &Cache<EndpointSlice>) {
-    let (services, mut slices) = (services.list(), slices.list());
+    let services = services.list();
+    let mut slices = slices.list();
     if let Some(gateway) = network.gateway() {
         slices.extend(host_pods::build_slices(&services, &network.pods.list(), gateway));
     }

@@ -83,7 +83,8 @@ impl Heartbeat {
         let mut uid = node_uid(registered).to_owned();
         let mut backoff = Backoff::new(RetryLimits { base: NODE_RETRY_BASE, cap: NODE_RETRY_CAP });
         // Assume that no pressure was reported at registration.
-        let (mut last_write, mut reported) = (Instant::now(), Pressures::new());
+        let mut last_write = Instant::now();
+        let mut reported = Pressures::new();
         let period =
             Duration::from_secs(self.lease_seconds.max(1).unsigned_abs().into()) / LEASE_RENEWALS;
         let mut pressures = self.pressures.clone();

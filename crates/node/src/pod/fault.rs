@@ -137,7 +137,8 @@ mod tests {
     fn only_node_faults_of_commands_are_disruptions() {
         let report =
             |cause: ExitCause| Exit { termination_message: cause.encode(""), ..exit(1, 0, 1) };
-        let (lost, unstarted) = (Exit::lost(None, at(1)), Exit::start_error("x".into(), at(1)));
+        let lost = Exit::lost(None, at(1));
+        let unstarted = Exit::start_error("x".into(), at(1));
         for (ended, expected) in [
             (exit(137, 0, 1), None),
             (Exit { signal: Some(9), ..exit(137, 0, 1) }, Some("RunnerFailed")),

@@ -268,13 +268,15 @@ fn hung_start_does_not_block_stopping_other_containers() {
 fn every_container_has_two_seconds_after_its_stop_signal() {
     let live = with_images(&["a"], vec![running("a", 0, 0)]);
     for grace in [0, 1] {
-        let (pod, mut state) = (deleted(grace, grace), live.clone());
+        let pod = deleted(grace, grace);
+        let mut state = live.clone();
         assert_eq!(
             [5, 6, 7].map(|now| advance(Some(&pod), &mut state, now).join(" ")),
             ["term a", "wake 7", "kill a"]
         );
     }
-    let (with_finalizer, mut state) = (deleted(30, 0), live.clone());
+    let with_finalizer = deleted(30, 0);
+    let mut state = live.clone();
     assert_eq!(advance(Some(&with_finalizer), &mut state, 5), ["term a"]);
     assert_eq!(advance(Some(&with_finalizer), &mut state, 6), ["wake 7"]);
     assert_eq!(
@@ -495,7 +497,8 @@ fn post_start_hook_blocks_probes_and_later_containers() {
     let mut state = with_images(&["a", "b"], vec![]);
     assert_eq!(plan(&pod, &state, 1), ["start a"], "the next container waits for the hook");
     let mut start_failed = state.clone();
-    let (reason, message) = ("CreateContainerConfigError", String::new());
+    let reason = "CreateContainerConfigError";
+    let message = String::new();
     start_failed.apply(Observation::Starting {
         container: "a".into(),
         attempt: 0,

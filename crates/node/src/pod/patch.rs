@@ -84,7 +84,8 @@ fn build_element_order(current: Option<&Value>, desired: &Value) -> Option<Value
             .map(|condition| condition["type"].clone())
             .collect()
     };
-    let (mut merged, desired) = (types(current), types(Some(desired)));
+    let mut merged = types(current);
+    let desired = types(Some(desired));
     let new: Vec<Value> = desired.iter().filter(|type_| !merged.contains(type_)).cloned().collect();
     merged.extend(new);
     (merged != desired).then(|| desired.into_iter().map(|type_| json!({"type": type_})).collect())

@@ -204,8 +204,9 @@ impl World {
                     continue;
                 }
                 PodAction::BeginTermination { container, attempt, own_grace_seconds, .. } => {
-                    let (container, attempt, own_grace_seconds) =
-                        (container.clone(), *attempt, *own_grace_seconds);
+                    let container = container.clone();
+                    let attempt = *attempt;
+                    let own_grace_seconds = *own_grace_seconds;
                     self.observed.apply(Observation::TerminationBegan {
                         container,
                         attempt,
@@ -230,7 +231,9 @@ impl World {
                     });
                 }
                 PodAction::Probe { container, attempt, kind, .. } => {
-                    let (container, attempt, kind) = (container.clone(), *attempt, *kind);
+                    let container = container.clone();
+                    let attempt = *attempt;
+                    let kind = *kind;
                     self.observed.apply(Observation::ProbeBegan {
                         container,
                         attempt,
@@ -533,7 +536,8 @@ impl World {
                 .iter()
                 .map(|((name, attempt), state)| {
                     let id = format!("{name}_{attempt}");
-                    let (image, image_id) = ("i".into(), "sha256:1".into());
+                    let image = "i".into();
+                    let image_id = "sha256:1".into();
                     (
                         id.clone(),
                         ContainerStatus {

@@ -82,7 +82,8 @@ fn exit_code_and_restart_policy_decide_the_outcome() {
             false,
         ),
     ] {
-        let (pod, before) = (pod(policy, &["a"], json!({})), observed(events));
+        let pod = pod(policy, &["a"], json!({}));
+        let before = observed(events);
         let after = restart_agent(&pod, &before);
         assert!(plan_next_starts(&pod, &before).is_empty(), "{before:?}");
         assert_eq!(
@@ -223,7 +224,8 @@ fn restarting_all_containers_reruns_init_even_if_a_start_in_flight_fails() {
             cause: ForcedRestart::AllContainers,
         });
     }
-    let (reason, message) = ("CreateContainerError", String::new());
+    let reason = "CreateContainerError";
+    let message = String::new();
     state.apply(Observation::StartFailed {
         container: "a".into(),
         attempt: 1,

@@ -207,8 +207,8 @@ impl Requests {
 
 /// Returns the Pod-level requests, falling back to the total of its containers, plus overhead.
 pub fn compute_pod_requests(spec: &PodSpec) -> Requests {
-    let (pod_level, total) =
-        (|name| get_request(spec.resources.as_ref(), name), sum_container_requests(spec));
+    let pod_level = |name| get_request(spec.resources.as_ref(), name);
+    let total = sum_container_requests(spec);
     let overhead = |name| get_quantity(spec.overhead.as_ref(), name).unwrap_or_default();
     let requests = Requests {
         cpu_millis: pod_level("cpu").map_or(total.cpu_millis, |quantity| quantity.milli()),
@@ -233,7 +233,8 @@ fn sum_container_requests(spec: &PodSpec) -> Requests {
             storage_bytes: requested("ephemeral-storage").value(),
         }
     };
-    let (mut sidecars, mut peak) = (Requests::default(), Requests::default());
+    let mut sidecars = Requests::default();
+    let mut peak = Requests::default();
     for container in init_containers(spec) {
         let with_sidecars = sidecars.plus(value_of(container));
         peak = peak.max(with_sidecars);

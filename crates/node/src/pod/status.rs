@@ -140,7 +140,8 @@ pub fn compute_status(pod: &Pod, observed: &ObservedPod, now: Timestamp) -> PodS
         && updates.iter().all(|update| update.type_ != "DisruptionTarget")
         && let Some(fault) = fault::find_in_pod(pod, observed)
     {
-        let (reason, message) = (Some(fault.reason), Some(fault.message));
+        let reason = Some(fault.reason);
+        let message = Some(fault.message);
         updates.push(ConditionUpdate {
             reason,
             message,
@@ -299,7 +300,8 @@ fn build_condition_updates(
         .as_ref()
         .filter(|rejection| rejection.reason == "Evicted" && observed.evicted.is_none())
     {
-        let (reason, message) = (Some("TerminationByKubelet"), Some(rejection.message.clone()));
+        let reason = Some("TerminationByKubelet");
+        let message = Some(rejection.message.clone());
         updates.push(ConditionUpdate {
             reason,
             message,
@@ -309,7 +311,8 @@ fn build_condition_updates(
     // Exceeding its own limit is not a disruption: a Job that ignores disruptions would retry the
     // Pod forever.
     if let Some(evicted) = observed.evicted.as_ref().filter(|evicted| evicted.by_pressure) {
-        let (reason, message) = (Some("TerminationByKubelet"), Some(evicted.message.clone()));
+        let reason = Some("TerminationByKubelet");
+        let message = Some(evicted.message.clone());
         updates.push(ConditionUpdate {
             reason,
             message,

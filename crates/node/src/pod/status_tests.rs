@@ -59,7 +59,8 @@ pub(super) fn exit(code: i32, started: i64, finished: i64) -> Exit {
 }
 
 pub(super) fn run(container: &str, attempt: u32, state: AttemptState) -> Observation {
-    let (image, image_id) = ("docker.io/library/busybox:latest".into(), "sha256:1".into());
+    let image = "docker.io/library/busybox:latest".into();
+    let image_id = "sha256:1".into();
     Observation::State {
         container: container.into(),
         attempt,
@@ -492,8 +493,8 @@ fn missing_dependencies_are_retried_without_backoff() {
 /// Correcting an image name skips the old image's backoff.
 #[test]
 fn changed_image_is_pulled_immediately() {
-    let (before, mut updated) =
-        (pod("Never", &["a", "b"], json!({})), pod("Never", &["a", "b"], json!({})));
+    let before = pod("Never", &["a", "b"], json!({}));
+    let mut updated = pod("Never", &["a", "b"], json!({}));
     updated.spec.as_mut().unwrap().containers[0].image = Some("busybox:2".into());
     assert_eq!(find_changed_images(&before, &updated), ["a"]);
     let pull = PodAction::PullImage { container: "a".into() };
@@ -539,8 +540,9 @@ fn succeeded_container_does_not_rerun_after_reboot() {
         at(2),
     ));
     let lost = |name: &str| {
-        let (id, image, image_id) =
-            (format!("u_{name}_0"), "busybox".to_owned(), "sha256:1".to_owned());
+        let id = format!("u_{name}_0");
+        let image = "busybox".to_owned();
+        let image_id = "sha256:1".to_owned();
         let state = ContainerState::Exited(Exit { lost: true, ..exit(137, 0, 9) });
         (
             id.clone(),

@@ -92,7 +92,8 @@ pub fn has_grown(baseline: Option<u64>, size: u64) -> bool {
 /// Returns whether the server should learn that a member's storage on `node` has changed.
 pub fn is_noticeable(old: &MemberStorage, new: &MemberStorage, node: &str) -> bool {
     let is_over = |member: &MemberStorage| member.used_bytes() > old.budget_bytes;
-    let (before, after) = (sum_on_node(old, node), sum_on_node(new, node));
+    let before = sum_on_node(old, node);
+    let after = sum_on_node(new, node);
     before.abs_diff(after) > NEGLIGIBLE_BYTES.max(before / CHANGE_DIVISOR)
         || (before > 0 && after == 0)
         || is_over(old) != is_over(new)
@@ -177,7 +178,8 @@ mod tests {
             (999, 1001, true),
             (1001, 1000, true),
         ] {
-            let (old, new) = (member(1000, before, 0), member(1000, after, 0));
+            let old = member(1000, before, 0);
+            let new = member(1000, after, 0);
             assert_eq!(is_noticeable(&old, &new, "here"), expected, "{before} to {after}");
         }
     }

@@ -108,7 +108,8 @@ mod tests {
         ] {
             let observations =
                 [(Signal::NodeDiskAvailable, Measurement { available, capacity: 1000 })].into();
-            let (transition, now) = (SignedDuration::from_secs(300), Timestamp::UNIX_EPOCH);
+            let transition = SignedDuration::from_secs(300);
+            let now = Timestamp::UNIX_EPOCH;
             let Evaluation { pressures, shortage } =
                 state.evaluate(&thresholds, &observations, excess_share, transition, now);
             assert_eq!(

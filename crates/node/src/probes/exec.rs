@@ -33,8 +33,11 @@ pub async fn run(
     let spec = ExecSpec { args, kill_on_drop: true, ..ExecSpec::default() };
     let internal = |error: piecework_runtime::Error| HandlerError::Internal(error.to_string());
     let process = context.runtime.exec(endpoint.id, &spec).await.map_err(internal)?;
-    let (mut stdout_bytes, mut stderr_bytes, mut exit) = (Vec::new(), Vec::new(), process.exit);
-    let (mut stdout, mut stderr) = (process.stdout, process.stderr);
+    let mut stdout_bytes = Vec::new();
+    let mut stderr_bytes = Vec::new();
+    let mut exit = process.exit;
+    let mut stdout = process.stdout;
+    let mut stderr = process.stderr;
     let code = {
         let mut output = pin!(join(
             capture_prefix(&mut stdout, &mut stdout_bytes),

@@ -190,10 +190,8 @@ fn build_request(
     headers.insert(ACCEPT, HeaderValue::from_static("*/*"));
     let mut overridden = std::collections::HashSet::new();
     for header in action.http_headers.iter().flatten() {
-        let (name, value) = (
-            HeaderName::try_from(header.name.as_str())?,
-            HeaderValue::try_from(header.value.as_str())?,
-        );
+        let name = HeaderName::try_from(header.name.as_str())?;
+        let value = HeaderValue::try_from(header.value.as_str())?;
         // The Pod's headers override the defaults and may repeat.
         if overridden.contains(&name) {
             headers.try_append(name, value)?;

@@ -103,7 +103,8 @@ impl ResolvConf {
         self.servers.extend(config.nameservers.iter().flatten().cloned());
         self.searches.extend(config.searches.iter().flatten().cloned());
         // An option replaces earlier ones with the same name.
-        let (mut named, mut overrides) = (std::collections::BTreeSet::new(), Vec::new());
+        let mut named = std::collections::BTreeSet::new();
+        let mut overrides = Vec::new();
         for option in config.options.iter().flatten().rev() {
             let name = option.name.as_deref().unwrap_or_default();
             if named.insert(name) {

@@ -21,7 +21,8 @@ pub fn resolve_directory(
     let template = mappings
         .get(driver)
         .ok_or_else(|| format!("this node has no driver {driver}; {}", volume.suggest_mapping()))?;
-    let (mut root, mut path) = (None, PathBuf::from("/"));
+    let mut root = None;
+    let mut path = PathBuf::from("/");
     for part in template.split('/').filter(|part| !part.is_empty()) {
         let name = match part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')) {
             None => part,

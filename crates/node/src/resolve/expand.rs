@@ -11,7 +11,8 @@ use crate::limits::{MAX_ARGUMENTS_BYTES, MAX_EXPANDED_BYTES};
 /// container fails to start anyway.
 pub fn expand(text: &str, variables: &BTreeMap<String, String>) -> String {
     let mut expanded = String::with_capacity(text.len());
-    let (mut rest, unclosed) = (text, unclosed_len(text));
+    let mut rest = text;
+    let unclosed = unclosed_len(text);
     while expanded.len() < MAX_EXPANDED_BYTES
         && let Some(dollar) = rest.find('$')
     {
@@ -64,7 +65,8 @@ pub fn expand_args(args: &[String], variables: &BTreeMap<String, String>) -> Vec
 /// Returns the referenced names that are unset or empty.
 pub fn find_unset_references(text: &str, variables: &BTreeMap<String, String>) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    let (mut rest, unclosed) = (text, unclosed_len(text));
+    let mut rest = text;
+    let unclosed = unclosed_len(text);
     while let Some(dollar) = rest.find('$') {
         let after = &rest[dollar + 1..];
         if let Some(tail) = after.strip_prefix('$') {

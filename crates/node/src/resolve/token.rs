@@ -32,7 +32,8 @@ pub fn compute_renewal_time(token: &[u8], now: Timestamp) -> Option<Timestamp> {
 /// tight loop, and one behind it would let the token expire.
 pub fn compute_renewal_time_since(token: &[u8], since: Timestamp) -> Option<Timestamp> {
     let (issued, age) = parse_times(token)?;
-    let (due, latest) = (issued.checked_add(age).ok()?, since.checked_add(age).ok()?);
+    let due = issued.checked_add(age).ok()?;
+    let latest = since.checked_add(age).ok()?;
     Some(if due > since { due.min(latest) } else { latest })
 }
 

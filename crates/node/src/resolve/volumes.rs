@@ -330,8 +330,8 @@ fn prepare_inline(
     }
     if let Some(source) = &volume.nfs {
         let export = NfsExport::new(spec, source, &[])?;
-        let (path, read_only) =
-            (nfs::build_mount_point(&dirs.volumes, &volume.name), export.read_only);
+        let path = nfs::build_mount_point(&dirs.volumes, &volume.name);
+        let read_only = export.read_only;
         return Ok((VolumePreparation::Nfs { path: path.clone(), export }, path, read_only));
     }
     if let Some(source) = &volume.host_path {

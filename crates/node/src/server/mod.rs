@@ -81,8 +81,9 @@ pub async fn serve(
                 let (slot, mut evicted) = oneshot::channel();
                 handshakes.push_back(slot);
                 configure_socket(&socket);
-                let (acceptor, router, context) =
-                    (acceptor.clone(), router.clone(), Arc::clone(context));
+                let acceptor = acceptor.clone();
+                let router = router.clone();
+                let context = Arc::clone(context);
                 connections.spawn(async move {
                     let accepted = tokio::select! {
                         biased;

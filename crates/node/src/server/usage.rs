@@ -134,7 +134,8 @@ fn read_node() -> UsageResult<NodeCounters> {
 }
 
 async fn take_reading(context: &Context) -> UsageResult<Reading> {
-    let (at, node) = (Instant::now(), read_node()?);
+    let at = Instant::now();
+    let node = read_node()?;
     let stats = context.runtime.list_stats().await.map_err(|error| {
         (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to read container usage: {error}"))
     })?;
@@ -165,7 +166,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waits_only_without_a_recent_reading_of_each_container() {
         let mut sampler = UsageSampler::default();
-        let (pause, cold) = (PREFERRED_USAGE_WINDOW, (MIN_USAGE_WINDOW, MIN_USAGE_WINDOW));
+        let pause = PREFERRED_USAGE_WINDOW;
+        let cold = (MIN_USAGE_WINDOW, MIN_USAGE_WINDOW);
         for (pause, container, expected) in [
             (pause, "a", cold),
             (pause, "a", (Duration::ZERO, pause)),

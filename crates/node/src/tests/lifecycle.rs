@@ -31,7 +31,8 @@ impl TestHttpServer {
             status: Arc::new(Mutex::new(status)),
             requests: Arc::default(),
         };
-        let (status, requests) = (Arc::clone(&server.status), Arc::clone(&server.requests));
+        let status = Arc::clone(&server.status);
+        let requests = Arc::clone(&server.requests);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = vec![0; 4096];
@@ -161,7 +162,8 @@ async fn probes_control_readiness_and_restarts() {
     let mut cluster = TestCluster::new().await;
     cluster.runtime.script_default(Behaviour::run_forever());
     cluster.start_agent();
-    let (ready, alive) = (TestHttpServer::new(503).await, TestHttpServer::new(200).await);
+    let ready = TestHttpServer::new(503).await;
+    let alive = TestHttpServer::new(200).await;
     let probes = json!({
         "readinessProbe": ready.probe(json!({})),
         "livenessProbe": alive.probe(json!({"failureThreshold": 1})),
@@ -281,10 +283,8 @@ async fn record_written_after_pod_removal_is_cleaned_up() {
     cluster.start_agent();
     let pod = cluster.create("p", json!({"restartPolicy": "Never"})).await;
     cluster.wait_for("p", has_phase("Running")).await;
-    let (record, logs) = (
-        cluster.paths().record(pod.metadata.uid.as_ref().unwrap()),
-        cluster.paths().pod_logs(&pod),
-    );
+    let record = cluster.paths().record(pod.metadata.uid.as_ref().unwrap());
+    let logs = cluster.paths().pod_logs(&pod);
     std::fs::create_dir_all(&logs).unwrap();
     // Simulate a slow disk: writing to the FIFO blocks until the test reads it.
     let fifo = record.with_extension("fifo");

@@ -727,7 +727,8 @@ async fn claim_mounts_only_its_bound_volume() {
     let mut reasons = cluster.watch_event_reasons();
     let volumes = Api::<PersistentVolume>::all(cluster.client.clone());
     let claims = Api::<PersistentVolumeClaim>::namespaced(cluster.client.clone(), NAMESPACE);
-    let (size, modes) = (json!({"storage": "1Gi"}), json!(["ReadWriteOnce"]));
+    let size = json!({"storage": "1Gi"});
+    let modes = json!(["ReadWriteOnce"]);
     let volume = json!({
         "metadata": {"name": "payroll"},
         "spec": {

@@ -44,7 +44,8 @@ fn read_selected(
     for selector in selectors {
         files.entry((&selector.volume_name, &selector.path)).or_default().push(selector);
     }
-    let (mut values, mut budget) = (BTreeMap::new(), MAX_ARGUMENTS_BYTES);
+    let mut values = BTreeMap::new();
+    let mut budget = MAX_ARGUMENTS_BYTES;
     for ((volume, path), selectors) in files {
         let describe = |reason: String| {
             format!("failed to read env file {path:?} of volume {volume:?}: {reason}")
@@ -147,7 +148,8 @@ mod tests {
     #[test]
     fn only_bounded_regular_files_inside_the_volume_are_read() {
         let host = tempfile::tempdir().unwrap();
-        let (volume, secret) = (host.path().join("volume"), host.path().join("secret"));
+        let volume = host.path().join("volume");
+        let secret = host.path().join("secret");
         std::fs::create_dir(&volume).unwrap();
         std::fs::write(&secret, "A=1").unwrap();
         std::fs::write(volume.join("small"), "A=2").unwrap();

@@ -56,7 +56,8 @@ pub fn reserve_new(
 
 /// Returns the owner of a file, unless that is the agent's user.
 pub fn find_owner(file: &fs::Metadata) -> Option<PodAccount> {
-    let (uid, gid) = (file.uid(), file.gid());
+    let uid = file.uid();
+    let gid = file.gid();
     (uid != geteuid().as_raw()).then(|| PodAccount { uid, gid, ..PodAccount::default() })
 }
 

@@ -49,7 +49,8 @@ pub async fn run_blocking<T: Send + 'static>(
 }
 
 async fn check_as_account(path: &Path, account: &PodAccount) -> Result<(), String> {
-    let (owned_path, owner) = (path.to_owned(), account.clone());
+    let owned_path = path.to_owned();
+    let owner = account.clone();
     let probe = move || drop(setup::read_file_type(&owned_path, Some(&owner)));
     let result = tokio::time::timeout(HOST_PATH_TIMEOUT, run_blocking(Some(account), probe)).await;
     result.unwrap_or_else(|_| Err(describe_timeout(path)))
@@ -123,7 +124,8 @@ impl HostPathChecker {
                 path.display()
             ));
         }
-        let (shared, owned_path) = (self.clone(), path.to_owned());
+        let shared = self.clone();
+        let owned_path = path.to_owned();
         let work = move || {
             probe(&owned_path);
             let done = shared.0.lock().remove(&owned_path);
@@ -146,7 +148,8 @@ mod tests {
     async fn hung_account_has_bounded_threads_and_blocks_no_other() {
         static SERVER: RwLock<()> = RwLock::const_new(());
         let [alice, bob] = [1, 2].map(|uid| PodAccount { uid, gid: uid, ..PodAccount::default() });
-        let (outage, threads) = (SERVER.write().await, Arc::new(()));
+        let outage = SERVER.write().await;
+        let threads = Arc::new(());
         for _ in 0..2 * MAX_THREADS_PER_ACCOUNT {
             let held = Arc::clone(&threads);
             let hang = move || drop((SERVER.blocking_read(), held));
@@ -160,7 +163,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn hung_paths_use_one_thread_each_up_to_limit() {
         static SERVER: RwLock<()> = RwLock::const_new(());
-        let (paths, dead) = (HostPathChecker::default(), Path::new("/dead"));
+        let paths = HostPathChecker::default();
+        let dead = Path::new("/dead");
         let hang = |_: &Path| drop(SERVER.blocking_read());
         let outage = SERVER.write().await;
         assert_eq!(

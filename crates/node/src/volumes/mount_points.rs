@@ -50,7 +50,8 @@ fn create_mount_point(
     inner: &Mount,
     account: Option<&PodAccount>,
 ) -> io::Result<()> {
-    let (mut current, end) = (volume.to_owned(), volume.join(relative));
+    let mut current = volume.to_owned();
+    let end = volume.join(relative);
     for part in relative {
         current.push(part);
         match fs::symlink_metadata(&current) {
@@ -98,8 +99,10 @@ mod tests {
     #[test]
     fn mount_points_in_api_volumes_survive_refresh() {
         let top = tempfile::tempdir().unwrap();
-        let (files, scratch) = (top.path().join("files"), top.path().join("scratch"));
-        let (config, secret) = (files.join("config"), files.join("secret"));
+        let files = top.path().join("files");
+        let scratch = top.path().join("scratch");
+        let config = files.join("config");
+        let secret = files.join("secret");
         let write = |volume: &Path, content: &str| {
             atomic_writer::write(
                 volume,

@@ -331,7 +331,8 @@ mod tests {
     #[ignore = "requires root"]
     fn removal_unmounts_leftover_mounts() {
         let root = tempfile::tempdir().unwrap();
-        let (pod, bucket) = (root.path().join("u"), root.path().join("bucket"));
+        let pod = root.path().join("u");
+        let bucket = root.path().join("bucket");
         let volume = pod.join("v");
         prepare(&VolumePreparation::EmptyDir {
             path: volume.clone(),

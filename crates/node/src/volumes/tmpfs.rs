@@ -133,7 +133,8 @@ mod tests {
     fn mounts_for_first_pod_and_unmounts_after_last() {
         let root = tempfile::tempdir().unwrap();
         let tmpfs = Tmpfs::new(root.path().join("memory"), true);
-        let (one, two) = (root.path().join("memory/one"), root.path().join("memory/two"));
+        let one = root.path().join("memory/one");
+        let two = root.path().join("memory/two");
         tmpfs.unmount_if_empty().unwrap();
         tmpfs.create_pod_dir(&one).unwrap();
         tmpfs.create_pod_dir(&two).unwrap();

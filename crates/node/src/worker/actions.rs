@@ -85,7 +85,8 @@ impl Worker {
                 else {
                     return;
                 };
-                let (times, images) = (self.track_pull(&container), Arc::clone(&self.images));
+                let times = self.track_pull(&container);
+                let images = Arc::clone(&self.images);
                 self.observed.apply(Observation::ImagePulling { container });
                 spawn_unless_ready(
                     async move {
@@ -106,8 +107,8 @@ impl Worker {
                 };
                 let id = build_container_id(&uid, &container, attempt);
                 self.observed.apply(Observation::Starting { container, attempt, id });
-                let (volumes, cancellation) =
-                    (Arc::clone(&self.volumes), self.cancellation.clone());
+                let volumes = Arc::clone(&self.volumes);
+                let cancellation = self.cancellation.clone();
                 let params = StartParams {
                     pod_ip: Some(self.address()),
                     target,
@@ -321,7 +322,8 @@ impl Worker {
         }
         self.status_delay.end();
         self.status_gate.begin();
-        let (context, mut updates) = (Arc::clone(&self.context), self.subscribe());
+        let context = Arc::clone(&self.context);
+        let mut updates = self.subscribe();
         self.abortable.spawn(async move {
             let written = api_writes::write_status(&context, &pod, &status).await;
             if written.is_ok() && matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
@@ -364,7 +366,9 @@ impl Worker {
         let requested = self.desired.last_seen().and_then(|pod| stop_signal::find_requested(pod));
         let kill = signal == SignalKind::Kill;
         if let Some(pod) = self.desired.last_seen().filter(|_| kill).cloned() {
-            let (context, container, id) = (Arc::clone(&context), container.clone(), id.clone());
+            let context = Arc::clone(&context);
+            let container = container.clone();
+            let id = id.clone();
             self.abortable.spawn(async move {
                 exit::warn_if_unkillable(&context, &pod, &container, &id).await;
                 Completion::Nothing
@@ -421,7 +425,8 @@ impl Worker {
             return;
         }
         self.save_gate.begin();
-        let (context, uid) = (Arc::clone(&self.context), self.uid.clone());
+        let context = Arc::clone(&self.context);
+        let uid = self.uid.clone();
         self.critical.spawn(async move {
             Completion::Saved(records::save(&context.paths, &uid, &record).await.then_some(record))
         });
@@ -494,8 +499,9 @@ impl Worker {
             && self.refreshing.is_empty()
             && pod.is_some_and(|pod| volume_refresh::is_needed(pod))
         {
-            let (context, updates, volumes) =
-                (Arc::clone(&self.context), self.subscribe(), Arc::clone(&self.volumes));
+            let context = Arc::clone(&self.context);
+            let updates = self.subscribe();
+            let volumes = Arc::clone(&self.volumes);
             self.refreshing.spawn(async move {
                 volume_refresh::run(context, updates, volumes).await;
                 Completion::Nothing

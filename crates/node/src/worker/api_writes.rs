@@ -47,7 +47,8 @@ pub async fn final_delete(context: &Context, pod: &Pod) -> Result<(), kube::Erro
         }),
         ..DeleteParams::default()
     };
-    let (api, name) = (api(context, pod), pod.metadata.name.as_deref().unwrap_or_default());
+    let api = api(context, pod);
+    let name = pod.metadata.name.as_deref().unwrap_or_default();
     match metadata_only::delete(&api, name, &parameters).await {
         Ok(()) => Ok(()),
         Err(error) => {

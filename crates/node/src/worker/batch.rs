@@ -186,7 +186,8 @@ impl Worker {
         let has_succeeded =
             pod.and_then(|pod| decide_last_result(&pod, &self.observed, &container));
         if has_succeeded == Some(true) && container.reason == STOPPED_REASON {
-            (container.failed, container.reason) = (false, "Completed".to_owned());
+            container.failed = false;
+            container.reason = "Completed".to_owned();
         }
         Some(BatchRead {
             tracker: self.batch.tracker.take().unwrap_or_else(open),

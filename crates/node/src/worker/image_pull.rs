@@ -314,7 +314,8 @@ async fn load_keyring(context: &Context, pod: &Pod) -> Keyring {
         context.client.clone(),
         pod.metadata.namespace.as_deref().unwrap_or_default(),
     );
-    let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut missing = BTreeSet::new();
     for name in names
         .iter()
         .map(|reference| reference.name.as_str())

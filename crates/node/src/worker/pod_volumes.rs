@@ -141,7 +141,8 @@ impl PodVolumes {
         account: Option<&PodAccount>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, String> {
-        let (volumes, _guard) = (Arc::clone(self), self.queue.lock().await);
+        let volumes = Arc::clone(self);
+        let _guard = self.queue.lock().await;
         host_paths::run_blocking(account, move || work(&volumes)).await
     }
 
@@ -314,7 +315,8 @@ impl PodVolumes {
             let preparations = plan_preparations(spec, &group, &inputs, &dirs)?;
             self.charge_files(pod, &preparations)?;
             self.ensure_reachable(context, &preparations, account).await?;
-            let (tmpfs, owner) = (context.tmpfs.clone(), account.cloned());
+            let tmpfs = context.tmpfs.clone();
+            let owner = account.cloned();
             let result = self.run_blocking(account, move |volumes| {
                 volumes.set_up(&tmpfs, &dirs.files, &preparations, owner.as_ref())
             });

@@ -60,7 +60,8 @@ impl PodReports {
         if find_job_uid(pod) != self.job_pod.as_ref().map(|known| &*known.job_uid)
             && let Some(job_pod) = JobPod::from_pod(pod, paths)
         {
-            (self.job_pod, self.is_saved) = (Some(Arc::new(job_pod)), false);
+            self.job_pod = Some(Arc::new(job_pod));
+            self.is_saved = false;
         }
     }
 
@@ -137,7 +138,8 @@ impl Worker {
             return;
         }
         let pod = self.desired.newest();
-        let (pod, observed) = (pod.as_deref(), &self.observed);
+        let pod = pod.as_deref();
+        let observed = &self.observed;
         let mut attempts =
             attempt::build_unreported(&job_pod, pod, observed, &reports.reported, now);
         for attempt in &mut attempts {

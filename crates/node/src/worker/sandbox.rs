@@ -128,8 +128,9 @@ pub async fn remove_volumes(context: &Context, uid: &str) -> Observation {
 
 /// Removes the Pod's volumes and record.
 async fn remove_files(context: &Context, uid: &str) -> io::Result<()> {
-    let (volumes, files, record) =
-        (context.paths.volumes(uid), context.paths.tmpfs_volumes(uid), context.paths.record(uid));
+    let volumes = context.paths.volumes(uid);
+    let files = context.paths.tmpfs_volumes(uid);
+    let record = context.paths.record(uid);
     let tmpfs = context.tmpfs.clone();
     let was_last = tmpfs.remove(&files)?;
     // The tmpfs files are small enough to remove inline. The disk is only checked here, because

@@ -183,7 +183,9 @@ async fn find_unusable_source(
 ) -> Option<String> {
     for (_, preparation) in preparations {
         let VolumePreparation::HostPath { path, kind } = preparation else { continue };
-        let (path, kind, owner) = (path.clone(), *kind, account.cloned());
+        let path = path.clone();
+        let kind = *kind;
+        let owner = account.cloned();
         let node = context.facts.node_name.clone();
         let check = move || {
             let is_missing = match setup::read_file_type(&path, owner.as_ref()) {
@@ -309,7 +311,8 @@ async fn try_start(
         };
         disk::run_blocking(prune).await.flatten().map_err(create_error)?;
     }
-    let (tmpfs, files) = (context.tmpfs.clone(), context.paths.tmpfs_volumes(uid));
+    let tmpfs = context.tmpfs.clone();
+    let files = context.paths.tmpfs_volumes(uid);
     let inline = can_run_inline(pod_spec, &plan.preparations) && tmpfs.is_ready();
     if account.is_some() {
         // An account cannot shield its processes from the OOM killer.

@@ -291,7 +291,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pod_update_does_not_mask_backward_clock_jump() {
-        let (clock, mut pod) = (ManualClock(AtomicI64::new(20_000)), Arc::<Pod>::default());
+        let clock = ManualClock(AtomicI64::new(20_000));
+        let mut pod = Arc::<Pod>::default();
         let (versions, mut updates) = watch::channel(Some(pod.clone()));
         let mut waiting =
             Box::pin(wait(&clock, Timestamp::from_second(23_000).ok(), &mut updates, &mut pod));

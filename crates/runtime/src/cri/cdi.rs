@@ -7,7 +7,8 @@ use super::proto::{StatusResponse, VersionResponse};
 
 /// Returns why the runtime cannot inject devices. `status` must be verbose.
 pub fn unsupported_reason(version: &VersionResponse, status: &StatusResponse) -> Option<String> {
-    let (name, release) = (version.runtime_name.as_str(), &version.runtime_version);
+    let name = version.runtime_name.as_str();
+    let release = &version.runtime_version;
     let numbers: Vec<u32> =
         release.trim_start_matches('v').split('.').map_while(|part| part.parse().ok()).collect();
     let is_at_least = |minimum: &[u32]| numbers.as_slice() >= minimum;

@@ -61,7 +61,8 @@ fn build_namespace_options(spec: &SandboxSpec) -> proto::NamespaceOption {
 pub fn join_pid_namespace(config: &mut proto::ContainerConfig, target: String) {
     let security = config.linux.as_mut().and_then(|linux| linux.security_context.as_mut());
     if let Some(namespaces) = security.and_then(|security| security.namespace_options.as_mut()) {
-        (namespaces.pid, namespaces.target_id) = (proto::NamespaceMode::Target as i32, target);
+        namespaces.pid = proto::NamespaceMode::Target as i32;
+        namespaces.target_id = target;
     }
 }
 
@@ -353,7 +354,8 @@ mod tests {
         );
         assert_eq!((config.mounts[0].host_path.as_str(), config.mounts[0].readonly), ("/v", true));
         let linux = config.linux.unwrap();
-        let (resources, security) = (linux.resources.unwrap(), linux.security_context.unwrap());
+        let resources = linux.resources.unwrap();
+        let security = linux.security_context.unwrap();
         assert_eq!(
             (resources.cpu_period, resources.cpu_quota, resources.memory_limit_in_bytes),
             (100_000, 50_000, 1 << 20)

@@ -60,7 +60,8 @@ async fn rotate(
             })
         }
     };
-    let (path, was_reopened) = (log.path.clone(), std::mem::take(&mut log.is_reopened));
+    let path = log.path.clone();
+    let was_reopened = std::mem::take(&mut log.is_reopened);
     if run_blocking(move || {
         rotate_if_full(&path, was_reopened).context(|| format!("rotate {}", path.display()))
     })
@@ -72,7 +73,8 @@ async fn rotate(
                 proto::ContainerId { container_id: id.to_owned() },
             )
             .await?;
-        let (path, max_bytes) = (log.path.clone(), log.max_bytes);
+        let path = log.path.clone();
+        let max_bytes = log.max_bytes;
         run_blocking(move || {
             log_rotation::compact(&path, max_bytes)
                 .context(|| format!("compress {}", path.display()))

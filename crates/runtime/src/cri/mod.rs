@@ -107,8 +107,8 @@ impl CriRuntime {
         let version = format!("{}://{}", version.runtime_name, version.runtime_version);
         let existing = list_sandboxes(&client, &root, None).await?;
         let addresses = service_network::collect_addresses(&existing);
-        let (used, network_directories) =
-            (addresses.values().copied().collect(), directories.clone());
+        let used = addresses.values().copied().collect();
+        let network_directories = directories.clone();
         let network = run_blocking(move || {
             let network = Network::new(network_directories, used)?;
             network.remove_leaked_veths([])?;
@@ -182,8 +182,9 @@ impl CriRuntime {
     /// Removes a Pod's address, cgroup and files. Its sandboxes must already be removed.
     async fn remove_host_resources(&self, uid: &str) -> Result<(), Error> {
         self.release_address(uid).await;
-        let (files, layout, cgroup) =
-            (self.files(uid)?, self.layout.clone(), self.directories.cgroup_sandbox(uid));
+        let files = self.files(uid)?;
+        let layout = self.layout.clone();
+        let cgroup = self.directories.cgroup_sandbox(uid);
         run_blocking(move || {
             hierarchy::kill(&layout, &cgroup)?;
             hierarchy::remove(&layout, &cgroup)?;
@@ -306,11 +307,9 @@ impl CriRuntime {
                 "hostUsers: false requires the built-in runtime".into(),
             ));
         }
-        let (layout, cgroup, resources) = (
-            self.layout.clone(),
-            self.directories.cgroup_sandbox(&spec.id),
-            spec.resources.clone(),
-        );
+        let layout = self.layout.clone();
+        let cgroup = self.directories.cgroup_sandbox(&spec.id);
+        let resources = spec.resources.clone();
         let top = self.directories.cgroup_root();
         let (cgroup_path, PodFiles(directory)) = (cgroup.clone(), self.files(&spec.id)?);
         run_blocking(move || {
@@ -329,7 +328,8 @@ impl CriRuntime {
                 (service_network::ADDRESS_ANNOTATION.to_owned(), address.to_string())
             }),
         );
-        let (metadata, annotations) = (config.metadata.clone(), config.annotations.clone());
+        let metadata = config.metadata.clone();
+        let annotations = config.annotations.clone();
         let started: proto::PodSandboxId = self
             .client
             .call_runtime(
@@ -527,7 +527,8 @@ impl Runtime for CriRuntime {
             status.ip = None;
         }
         let address = status.ip.as_deref().and_then(|ip| ip.parse::<Ipv4Addr>().ok());
-        let (files, spec) = (self.files(&spec.id)?, spec.clone());
+        let files = self.files(&spec.id)?;
+        let spec = spec.clone();
         run_blocking(move || files.write_etc(&spec, address)).await?;
         Ok(status)
     }
@@ -629,7 +630,8 @@ impl Runtime for CriRuntime {
             return Ok(());
         }
         // The runtime sends the image's stop signal and responds only after the container exits.
-        let (client, request) = (self.client.without_timeout(), request(STOP_TIMEOUT_SECONDS));
+        let client = self.client.without_timeout();
+        let request = request(STOP_TIMEOUT_SECONDS);
         tokio::spawn(async move {
             if let Err(error) =
                 client.call_runtime::<_, proto::Empty>("StopContainer", request).await
@@ -728,7 +730,8 @@ impl Runtime for CriRuntime {
     }
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
-        let (layout, cgroup) = (self.layout.clone(), self.directories.cgroup_sandbox(sandbox));
+        let layout = self.layout.clone();
+        let cgroup = self.directories.cgroup_sandbox(sandbox);
         run_blocking(move || usage::read_cgroup(&layout, &cgroup)).await
     }
 

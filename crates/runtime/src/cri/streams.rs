@@ -45,8 +45,8 @@ pub async fn connect(url: &str, streams: StreamOptions) -> Result<Process, Error
 /// Runs a command with `ExecSync`, which returns the output on exit. Probes and hooks use this to
 /// avoid a connection per run.
 pub fn exec_sync(client: &Client, container_id: String, cmd: Vec<String>) -> Process {
-    let (client, request) =
-        (client.without_timeout(), proto::ExecSyncRequest { container_id, cmd });
+    let client = client.without_timeout();
+    let request = proto::ExecSyncRequest { container_id, cmd };
     let (mut stdout_writer, stdout) = duplex(PIPE_BYTES);
     let (mut stderr_writer, stderr) = duplex(PIPE_BYTES);
     let (mut exit_sender, exit) = oneshot::channel();

@@ -281,7 +281,8 @@ impl Runtime for LinuxRuntime {
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error> {
         let lock = self.shared.locks.sandbox(&spec.id);
         let _guard = lock.write().await;
-        let (shared, spec) = (self.shared.clone(), spec.clone());
+        let shared = self.shared.clone();
+        let spec = spec.clone();
         let record = run_blocking(move || {
             shared.trash.wait_for_id(&spec.id);
             sandbox::create(shared.host(), &spec)
@@ -311,7 +312,8 @@ impl Runtime for LinuxRuntime {
     }
 
     async fn writable_layer(&self, id: &str) -> Result<Option<PathBuf>, Error> {
-        let (shared, id) = (self.shared.clone(), id.to_owned());
+        let shared = self.shared.clone();
+        let id = id.to_owned();
         run_blocking(move || match shared.find_container(&id) {
             Ok(container) if container.intent.spec.host.is_some() => Ok(None),
             Ok(container) => Ok(Some(container.intent.root.join(containers::overlay::UPPER))),
@@ -333,7 +335,8 @@ impl Runtime for LinuxRuntime {
     }
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
-        let (shared, sandbox) = (self.shared.clone(), sandbox.to_owned());
+        let shared = self.shared.clone();
+        let sandbox = sandbox.to_owned();
         run_blocking(move || cgroup::usage::read_sandbox(&shared, &sandbox)).await
     }
 
@@ -362,14 +365,16 @@ impl Runtime for LinuxRuntime {
         reserved: AddressRange,
         taken: &[AddressRange],
     ) -> Result<Option<AddressRange>, Error> {
-        let (shared, taken) = (self.shared.clone(), taken.to_vec());
+        let shared = self.shared.clone();
+        let taken = taken.to_vec();
         run_blocking(move || shared.network.choose(requested, salt, reserved, &taken))
             .await
             .map(Some)
     }
 
     async fn set_routes(&self, routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
-        let (shared, routes) = (self.shared.clone(), routes.to_vec());
+        let shared = self.shared.clone();
+        let routes = routes.to_vec();
         run_blocking(move || shared.network.set_routes(&routes)).await
     }
 
@@ -382,7 +387,8 @@ impl Runtime for LinuxRuntime {
     }
 
     async fn set_forwarding(&self, forwarding: &Forwarding) -> Result<(), Error> {
-        let (shared, forwarding) = (self.shared.clone(), forwarding.clone());
+        let shared = self.shared.clone();
+        let forwarding = forwarding.clone();
         run_blocking(move || shared.network.set_forwarding(&forwarding)).await
     }
 
@@ -403,8 +409,9 @@ impl Runtime for LinuxRuntime {
         filter: &PacketFilter,
         reassigned: &BTreeSet<Ipv4Addr>,
     ) -> Result<(), Error> {
-        let (shared, filter, reassigned) =
-            (self.shared.clone(), filter.clone(), reassigned.clone());
+        let shared = self.shared.clone();
+        let filter = filter.clone();
+        let reassigned = reassigned.clone();
         run_blocking(move || shared.network.set_filter(&filter, &reassigned)).await
     }
 

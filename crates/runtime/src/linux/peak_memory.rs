@@ -132,7 +132,8 @@ impl MemorySampler {
 
 /// Returns the anonymous and shared memory of `processes`, counting each page at most once.
 fn measure_processes(processes: &[ProcessStat]) -> u64 {
-    let (mut shares, mut largest_hidden) = (0, 0);
+    let mut shares = 0;
+    let mut largest_hidden = 0;
     for process in processes {
         // Between vfork(2) and exec, a child reports the memory of its parent.
         let is_alias = |parent: &ProcessStat| {

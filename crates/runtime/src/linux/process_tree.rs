@@ -80,7 +80,8 @@ impl ProcessTable {
         for stat in self.0.values() {
             children.entry(stat.parent).or_default().push(*stat);
         }
-        let (mut descendants, mut parents) = (Vec::new(), vec![root]);
+        let mut descendants = Vec::new();
+        let mut parents = vec![root];
         while let Some(parent) = parents.pop() {
             for stat in children.remove(&parent).unwrap_or_default() {
                 descendants.push(stat);

@@ -34,7 +34,8 @@ pub(super) fn list(shared: &RuntimeState) -> Result<Vec<ContainerStats>, Error> 
                 .map(i64::unsigned_abs)
                 .or_else(|| tree.map(|tree| tree.resident_bytes));
             if let (Some(cpu_microseconds), Some(memory_bytes)) = (cpu, memory) {
-                let (sandbox, name) = (sandbox.clone(), container.intent.spec.name);
+                let sandbox = sandbox.clone();
+                let name = container.intent.spec.name;
                 stats.push(ContainerStats { id, sandbox, name, cpu_microseconds, memory_bytes });
             }
         }

@@ -79,7 +79,8 @@ fn drop_privileges() -> Result<(), String> {
     sys::process::join_new_session_keyring().map_err(failed("create a session keyring"))?;
     capabilities::limit_bounding_set(0)?;
     nix::unistd::setgroups(&[]).map_err(step("set groups"))?;
-    let (uid, gid) = (Uid::from_raw(PAUSE_UID), Gid::from_raw(PAUSE_UID));
+    let uid = Uid::from_raw(PAUSE_UID);
+    let gid = Gid::from_raw(PAUSE_UID);
     nix::unistd::setresgid(gid, gid, gid).map_err(step("set the group"))?;
     nix::unistd::setresuid(uid, uid, uid).map_err(step("set the user"))?;
     nix::sys::prctl::set_no_new_privs().map_err(step("set no_new_privs"))?;

@@ -363,7 +363,8 @@ fn start(
         Some(host) => start_on_host(intent, host, layout, child_ends)?,
         None => start_in_container(directory, intent, layout, hooks, child_ends)?,
     };
-    let (pid, started_at) = (child.pid, clock::now());
+    let pid = child.pid;
+    let started_at = clock::now();
     let streams = shim_ends.connect().inspect_err(|_| child.kill())?;
     if let Some(hooks) = hooks {
         hooks.run(HookStage::Poststart, pid).inspect_err(|_| child.kill())?;
@@ -410,7 +411,8 @@ fn start_in_container(
     hooks: Option<&ContainerHooks<'_>>,
     child_ends: ChildStdio,
 ) -> Result<StartedProcess, Error> {
-    let (spec, sandbox) = (&intent.spec, &intent.sandbox.spec);
+    let spec = &intent.spec;
+    let sandbox = &intent.sandbox.spec;
     let privileged = spec.security.privileged;
     let device_nodes: Vec<_> =
         spec.devices.nodes.iter().map(ResolvedNode::resolve).collect::<Result<_, _>>()?;
@@ -431,7 +433,8 @@ fn start_in_container(
     if prepared.is_none() {
         overlay::create_directories(&intent.root)?;
     }
-    let (upper, work) = (intent.root.join(overlay::UPPER), intent.root.join(overlay::WORK));
+    let upper = intent.root.join(overlay::UPPER);
+    let work = intent.root.join(overlay::WORK);
     let overlay_dirs = prepared.is_none().then_some([upper.as_path(), work.as_path()]);
     let (etc, private_etc) = bind_mounts::open_etc_files(intent)?;
     let writable_layer = caller_directory::expose_writable_layer(spec, &upper);

@@ -184,7 +184,8 @@ pub fn run_until_exit(
             let _ = process::send_signal(container.child.pidfd.as_fd(), libc::SIGKILL);
         }
         container.child.serve_listener(ready.listener);
-        let (mut copied, mut closed) = (0, Vec::new());
+        let mut copied = 0;
+        let mut closed = Vec::new();
         // Read stdout first, so that errors appear after the output that led to them.
         for index in ready.outputs {
             match container.copy(index, &mut buffer) {

@@ -117,7 +117,8 @@ impl UserNamespace {
             self.map_mount(&tree, layer)?;
             mount::attach(tree.as_fd(), layer).context(step)?;
         }
-        let (uid, gid) = (self.uids.root(), self.gids.root());
+        let uid = self.uids.root();
+        let gid = self.gids.root();
         // The scratch cannot be idmapped, because the shim has a file in it open for writing.
         for (name, target) in &root.scratch.files {
             let scratch = Some(root.scratch.tree.as_raw_fd());

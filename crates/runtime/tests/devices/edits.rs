@@ -62,7 +62,8 @@ async fn the_v2_filter_grants_only_allocated_access() {
     let node = TestNode::new("device-filter");
     create_device(&node, 0);
     create_device(&node, 1);
-    let (root, name) = (find_unified_root().unwrap(), format!("filter-{}", std::process::id()));
+    let root = find_unified_root().unwrap();
+    let name = format!("filter-{}", std::process::id());
     let procs = root.join(&name).join("cgroup.procs");
     let layout = CgroupLayout::V2 { root };
     hierarchy::create(&layout, &name).unwrap();

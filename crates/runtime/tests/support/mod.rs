@@ -156,7 +156,8 @@ impl Drop for TestNode {
         if !self.root.exists() {
             return;
         }
-        let (runtime, root) = (self.runtime.clone(), self.root.clone());
+        let runtime = self.runtime.clone();
+        let root = self.root.clone();
         let cleanup = std::thread::spawn(move || {
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(
                 async {

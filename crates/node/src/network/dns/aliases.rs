@@ -21,7 +21,8 @@ pub struct AliasChain {
 impl AliasChain {
     /// Follows aliases within the zone. A cycle yields an empty answer.
     pub fn follow(zone: &Zone, services: &Services, name: &Name, kind: RecordType) -> Self {
-        let (mut aliases, mut canonical_name) = (Vec::new(), name.clone());
+        let mut aliases = Vec::new();
+        let mut canonical_name = name.clone();
         while aliases.len() < MAX_DNS_ALIASES {
             let answer = lookup(zone, services, &canonical_name, kind);
             let first = if let Answer::Records(records) = &answer { records.first() } else { None };
@@ -88,7 +89,8 @@ mod tests {
             alias("self", "self.n.svc.cluster.local"),
             alias("db", "db.example.com."),
         ];
-        let (services, pods) = ("10.96.0.0/12".parse().unwrap(), "10.4.0.0/22".parse().unwrap());
+        let services = "10.96.0.0/12".parse().unwrap();
+        let pods = "10.4.0.0/22".parse().unwrap();
         let zone = Zone {
             domain: "cluster.local".into(),
             services,

@@ -133,8 +133,9 @@ impl Server {
                 RequestAction::Respond(bytes) => respond(&socket, &bytes, peer).await,
                 RequestAction::Forward(request, chain) => match limiter.try_acquire(peer.ip()) {
                     Some(permit) => {
-                        let (socket, bytes, zone) =
-                            (Arc::clone(&socket), buffer[..length].to_vec(), self.zone.clone());
+                        let socket = Arc::clone(&socket);
+                        let bytes = buffer[..length].to_vec();
+                        let zone = self.zone.clone();
                         forwarded.spawn(async move {
                             respond(
                                 &socket,
@@ -279,7 +280,8 @@ mod tests {
             udp: UdpSocket::bind("127.0.0.1:0").await.unwrap(),
             tcp: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         };
-        let (udp, tcp) = (bound.udp.local_addr().unwrap(), bound.tcp.local_addr().unwrap());
+        let udp = bound.udp.local_addr().unwrap();
+        let tcp = bound.tcp.local_addr().unwrap();
         tokio::spawn(Server::new(zone, services).run(bound));
         let mut request = Message::query();
         request.add_query(Query::query(

@@ -88,10 +88,8 @@ impl Zone {
     /// Returns the zone's SOA record, which sets the negative caching TTL.
     pub fn build_soa(&self) -> Option<Record> {
         let zone = parse_fqdn(&self.domain)?;
-        let (server, mailbox) = (
-            parse_fqdn(&format!("ns.dns.{}", self.domain))?,
-            parse_fqdn(&format!("hostmaster.{}", self.domain))?,
-        );
+        let server = parse_fqdn(&format!("ns.dns.{}", self.domain))?;
+        let mailbox = parse_fqdn(&format!("hostmaster.{}", self.domain))?;
         let soa = SOA::new(server, mailbox, 1, SOA_REFRESH, SOA_RETRY, SOA_EXPIRE, TTL_SECONDS);
         Some(Record::from_rdata(zone, TTL_SECONDS, RData::SOA(soa)))
     }

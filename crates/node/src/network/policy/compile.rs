@@ -262,7 +262,8 @@ impl Snapshot<'_> {
                 }
             }
         }
-        let (address, protocol) = (self.cluster.api_service(), Protocol::Tcp);
+        let address = self.cluster.api_service();
+        let protocol = Protocol::Tcp;
         // A loopback address does not count: a block that excepts private ranges contains it.
         let allows_server = matches!(
             self.cluster.api_on_host().ip(),

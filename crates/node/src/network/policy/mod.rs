@@ -85,7 +85,8 @@ impl PolicyEnforcer {
         {
             let mut state = self.state.lock();
             if let Some(address) = parse_address(sandbox) {
-                let (uid, identity) = (sandbox.id.clone(), Some(Arc::clone(&pod)));
+                let uid = sandbox.id.clone();
+                let identity = Some(Arc::clone(&pod));
                 state.local.retain(|_, endpoint| endpoint.uid != uid);
                 state.local.insert(address, Endpoint { uid, identity });
                 let mut states = sandbox.containers.values().map(|container| &container.state);

@@ -248,7 +248,8 @@ mod tests {
 
     async fn send_input(last: bool) -> (tokio::io::DuplexStream, RemoteCommand) {
         let (mut client, server) = tokio::io::duplex(1 << 20);
-        let (mut encoder, mut sent) = (Encoder::default(), BytesMut::new());
+        let mut encoder = Encoder::default();
+        let mut sent = BytesMut::new();
         for (stream, kind) in [(1, "error"), (3, "stdin")] {
             let headers = Headers(vec![("streamtype".into(), kind.into())]);
             encoder.write(&Frame::SynStream { stream, headers, last: false }, &mut sent);

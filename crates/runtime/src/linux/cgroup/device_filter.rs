@@ -131,12 +131,15 @@ mod tests {
 
     /// Interprets `program` for a `struct bpf_cgroup_dev_ctx`.
     fn evaluate(program: &[u64], context: [u32; 3]) -> u64 {
-        let (mut registers, mut pc) = ([0u64; 6], 0);
+        let mut registers = [0u64; 6];
+        let mut pc = 0;
         loop {
             let instruction = program[pc];
             let [code, operands, ..] = instruction.to_le_bytes();
-            let (dst, src) = (usize::from(operands & 15), usize::from(operands >> 4));
-            let (offset, value) = (usize::from((instruction >> 16) as u16), instruction >> 32);
+            let dst = usize::from(operands & 15);
+            let src = usize::from(operands >> 4);
+            let offset = usize::from((instruction >> 16) as u16);
+            let value = instruction >> 32;
             pc += 1;
             match code {
                 LOAD_WORD => registers[dst] = context[offset / 4].into(),

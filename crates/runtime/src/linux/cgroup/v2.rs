@@ -172,7 +172,8 @@ mod tests {
     #[test]
     fn enables_controllers_in_ancestors_on_failure() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, pod) = (dir.path(), dir.path().join("top/pod"));
+        let root = dir.path();
+        let pod = dir.path().join("top/pod");
         // Make the write fail.
         fs::create_dir_all(pod.join(SUBTREE_CONTROL)).unwrap();
         enable_controllers(root, &pod).unwrap();

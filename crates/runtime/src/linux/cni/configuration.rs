@@ -57,7 +57,8 @@ pub fn load_first(directory: &Path) -> Result<NetworkConfigList, Error> {
 fn parse(text: &[u8]) -> Result<NetworkConfigList, String> {
     let mut document: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     if document.get("plugins").is_none() {
-        let (version, name) = (document.get("cniVersion").cloned(), document["name"].clone());
+        let version = document.get("cniVersion").cloned();
+        let name = document["name"].clone();
         document = json!({"name": name, "plugins": [document]});
         if let Some(version) = version {
             document["cniVersion"] = version;

@@ -84,7 +84,8 @@ impl Invocation<'_> {
             .process_group(0)
             .spawn()
             .context(step)?;
-        let (group, input) = (Pid::from_raw(child.id() as i32), child.stdin.take());
+        let group = Pid::from_raw(child.id() as i32);
+        let input = child.stdin.take();
         let (done, done_receiver) = mpsc::channel::<()>();
         let output = std::thread::scope(|scope| {
             // A write error means that the plugin has exited, and its output explains why.

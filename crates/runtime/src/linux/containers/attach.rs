@@ -149,7 +149,8 @@ async fn receive(
     stderr: DuplexStream,
 ) -> io::Result<()> {
     // Output is discarded once its reader is gone.
-    let (mut stdout, mut stderr) = (Some(stdout), Some(stderr));
+    let mut stdout = Some(stdout);
+    let mut stderr = Some(stderr);
     let mut pending = Vec::new();
     loop {
         while let Some((kind, bytes)) =

@@ -180,8 +180,9 @@ impl ContainerHandle {
                 ObservedState::Unclaimed => return Ok(None),
                 ObservedState::Orphaned => {
                     self.kill_all(layout).await?;
-                    let (layout, intent, directory) =
-                        (layout.clone(), self.intent.clone(), self.directory.clone());
+                    let layout = layout.clone();
+                    let intent = self.intent.clone();
+                    let directory = self.directory.clone();
                     return crate::linux::run_blocking(move || {
                         mark_lost(&directory, &intent, &layout)
                     })
@@ -196,7 +197,8 @@ impl ContainerHandle {
     /// Kills the cgroup and waits asynchronously. Hundreds of processes may be stuck on an
     /// unresponsive filesystem, so they must not tie up threads.
     async fn kill_all(&self, layout: &CgroupLayout) -> Result<(), Error> {
-        let (layout, cgroup) = (layout.clone(), self.intent.cgroup.clone());
+        let layout = layout.clone();
+        let cgroup = self.intent.cgroup.clone();
         let dying =
             crate::linux::run_blocking(move || hierarchy::send_sigkill(&layout, &cgroup)).await?;
         for process in dying.into_iter().flatten() {

@@ -83,7 +83,8 @@ impl RuntimeState {
                 (handle, state, None, None)
             }
             None => {
-                let (shared, spec) = (self.clone(), spec.clone());
+                let shared = self.clone();
+                let spec = spec.clone();
                 let pending_launch = super::run_blocking(move || {
                     // Held until the shim has its own locks. It also reports a missing layer.
                     let layers = overlay::lock_layers(&spec.layers).ok();
@@ -158,7 +159,8 @@ impl RuntimeState {
             let report_socket = match pending_launch.take() {
                 Some(report_socket) => report_socket?,
                 None => {
-                    let (shared, handle) = (self.clone(), handle.clone());
+                    let shared = self.clone();
+                    let handle = handle.clone();
                     super::run_blocking(move || shared.spawn_shim(&handle)).await?
                 }
             };
@@ -340,7 +342,8 @@ impl RuntimeState {
 
     /// Lists all sandboxes and their containers.
     pub(super) async fn list_sandboxes(&self) -> Result<Vec<SandboxStatus>, Error> {
-        let (mut sandboxes, started_at) = (Vec::new(), Instant::now());
+        let mut sandboxes = Vec::new();
+        let started_at = Instant::now();
         for id in list_names(&self.directories.sandboxes())? {
             let lock = self.locks.sandbox(&id);
             let _guard = lock.read().await;
@@ -399,7 +402,8 @@ impl RuntimeState {
     /// and address are released in the background.
     pub(super) async fn remove_sandbox(self: &Arc<Self>, id: &str) -> Result<(), Error> {
         let remove_or_kill = |kill_first| {
-            let (shared, id) = (Arc::clone(self), id.to_owned());
+            let shared = Arc::clone(self);
+            let id = id.to_owned();
             super::run_blocking(move || shared.remove_or_kill(&id, kill_first))
         };
         let dying = remove_or_kill(true).await?;
@@ -473,7 +477,8 @@ type Exits = Vec<(String, Exit)>;
 /// Splits a sandbox's containers into recorded exits and containers that have none yet.
 fn partition_exited(sandbox: &Path) -> Result<(Exits, Vec<ContainerHandle>), Error> {
     let directory = sandbox.join(directories::CONTAINERS);
-    let (mut exited, mut live) = (Vec::new(), Vec::new());
+    let mut exited = Vec::new();
+    let mut live = Vec::new();
     for id in list_names(&directory)? {
         let container = directory.join(&id);
         match handle::read_exit_record(&container)? {

@@ -96,7 +96,8 @@ fn try_mount(directory: &Path, base: &Path, layers: &[PathBuf]) -> Result<bool, 
     }
     lower.push(base);
     let lower: Vec<String> = lower.iter().map(|path| path.display().to_string()).collect();
-    let (upper, work) = (directory.join(UPPER), directory.join(WORK));
+    let upper = directory.join(UPPER);
+    let work = directory.join(WORK);
     let options = format!(
         "lowerdir={},upperdir={},workdir={},volatile{}",
         lower.join(":"),
@@ -157,8 +158,8 @@ pub fn lock_layers(layers: &[PathBuf]) -> Result<Vec<File>, Error> {
         let file = File::open(layer).context(|| format!("find image layer {}", layer.display()))?;
         file.lock_shared().context(step)?;
         // The previous lock holder may have renamed the layer to delete it.
-        let (locked, current) =
-            (file.metadata().context(step)?, fs::metadata(layer).context(step)?);
+        let locked = file.metadata().context(step)?;
+        let current = fs::metadata(layer).context(step)?;
         if (locked.dev(), locked.ino()) == (current.dev(), current.ino()) {
             Ok(file)
         } else {

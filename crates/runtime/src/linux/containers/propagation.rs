@@ -36,7 +36,8 @@ fn explain_rejection(
     if host_mount.shared {
         return None;
     }
-    let (source, mount_point) = (mount.source.display(), host_mount.mount_point.display());
+    let source = mount.source.display();
+    let mount_point = host_mount.mount_point.display();
     let advice = if rootless {
         "run piecework as root to share mounts with the host".to_owned()
     } else {

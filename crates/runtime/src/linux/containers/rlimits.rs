@@ -45,7 +45,8 @@ impl FromStr for Rlimit {
             _ => value.parse().map_err(|_| ParseRlimitError::InvalidValue(value.into())),
         };
         let (soft, hard) = values.split_once(':').unwrap_or((values, values));
-        let (soft, hard) = (parse(soft)?, parse(hard)?);
+        let soft = parse(soft)?;
+        let hard = parse(hard)?;
         if soft > hard {
             return Err(ParseRlimitError::SoftExceedsHard);
         }

@@ -266,7 +266,8 @@ impl Network {
         let previous =
             (applied.bridge == Some(bridge)).then(|| std::mem::take(&mut applied.forwarding));
         applied.bridge = None;
-        let (table, name) = (self.directories.nft_table(), self.directories.bridge());
+        let table = self.directories.nft_table();
+        let name = self.directories.bridge();
         let target = rules::RuleTarget { table: &table, bridge: &name, subnet };
         let changes = match &previous {
             Some(previous) => rules::build_update_script(target, previous, desired),
@@ -325,7 +326,8 @@ impl Network {
         let Some(subnet) = subnet.filter(|_| bridge.is_some() && applied.bridge.is_some()) else {
             return Ok(());
         };
-        let (table, name) = (self.directories.nft_table(), self.directories.bridge());
+        let table = self.directories.nft_table();
+        let name = self.directories.bridge();
         // Docker may have started since the last check.
         docker_firewall::allow(&name, &applied.forwarding.pod_networks);
         // A recreated bridge may have only the default rules.

@@ -30,7 +30,8 @@ pub const LAST_CHAIN: &str = "redirects";
 /// Returns a script that creates or replaces the table.
 pub fn build_install_script(target: RuleTarget<'_>, forwarding: &Forwarding) -> String {
     let RuleTarget { table, bridge, subnet } = target;
-    let (network, gateway) = (format!("{}/{}", subnet.network, subnet.prefix), subnet.gateway());
+    let network = format!("{}/{}", subnet.network, subnet.prefix);
+    let gateway = subnet.gateway();
     // Notes on the rules:
     //
     // - The table is added first so that the deletion always succeeds.
@@ -104,9 +105,11 @@ pub fn build_update_script(target: RuleTarget<'_>, old: &Forwarding, new: &Forwa
         }
     }
     // Delete verdicts before their target chains, and add them after.
-    let (old_verdicts, new_verdicts) = (build_verdicts(old), build_verdicts(new));
+    let old_verdicts = build_verdicts(old);
+    let new_verdicts = build_verdicts(new);
     script.change_verdicts("delete", &old_verdicts, &new_verdicts);
-    let (before, after) = (build_endpoint_chains(old), build_endpoint_chains(new));
+    let before = build_endpoint_chains(old);
+    let after = build_endpoint_chains(new);
     for (chain, spec) in before.iter().filter(|(chain, _)| !after.contains_key(*chain)) {
         script.remove_chain(chain, spec);
     }
@@ -283,7 +286,8 @@ impl NftScript<'_> {
         before: Option<&EndpointChain<'_>>,
         spec: &EndpointChain<'_>,
     ) {
-        let (table, protocol) = (self.table, spec.protocol.name());
+        let table = self.table;
+        let protocol = spec.protocol.name();
         self.push_line(format_args!("add chain ip {table} {chain}"));
         self.push_line(format_args!("flush chain ip {table} {chain}"));
         let kept = if spec.affinity_seconds.is_some() { spec.endpoints } else { &[] };
@@ -351,7 +355,8 @@ impl NftScript<'_> {
             return;
         }
         for endpoint in spec.endpoints.iter().filter(|endpoint| !kept.contains(endpoint)) {
-            let (table, affinity) = (self.table, affinity_name(chain, *endpoint));
+            let table = self.table;
+            let affinity = affinity_name(chain, *endpoint);
             self.push_line(format_args!("flush chain ip {table} {affinity}"));
             self.push_line(format_args!("delete chain ip {table} {affinity}"));
             self.push_line(format_args!("delete set ip {table} {affinity}"));
@@ -755,7 +760,8 @@ mod tests {
             );
         }
         // Losing the last local endpoint switches to dropping in one transaction.
-        let (one, none) = (&rows[1].0, &rows[3].0);
+        let one = &rows[1].0;
+        let none = &rows[3].0;
         let text = build_update_script(TARGET, one, none).replace(" ip piecework_a", "");
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(

@@ -62,7 +62,8 @@ pub fn has_subordinate_ids() -> bool {
 pub fn parse_max_mapped_id(map: &str) -> u32 {
     let ends = map.lines().filter_map(|line| {
         let mut numbers = line.split_whitespace().map(|number| number.parse::<u32>().ok());
-        let (inside, count) = (numbers.next()??, numbers.nth(1)??);
+        let inside = numbers.next()??;
+        let count = numbers.nth(1)??;
         inside.checked_add(count)?.checked_sub(1)
     });
     ends.max().unwrap_or(0)
@@ -83,7 +84,8 @@ impl IdMapper {
     ///
     /// Fails if the child cannot be forked.
     pub fn start() -> Result<Self, Error> {
-        let (uid, gid) = (nix::unistd::geteuid(), nix::unistd::getegid());
+        let uid = nix::unistd::geteuid();
+        let gid = nix::unistd::getegid();
         let Some((uids, gids)) = read_ranges(uid) else {
             return Ok(IdMapper { helper: None, uid, gid });
         };

@@ -265,11 +265,9 @@ fn userns_denied_error(source: io::Error) -> Error {
 
 fn join(holder: &ProcessIdentity) -> Result<(), Error> {
     let step = || "join the existing rootless namespaces".into();
-    let (user, mounts, network) = (
-        open_namespace(holder, "user")?,
-        open_namespace(holder, "mnt")?,
-        open_namespace(holder, "net")?,
-    );
+    let user = open_namespace(holder, "user")?;
+    let mounts = open_namespace(holder, "mnt")?;
+    let network = open_namespace(holder, "net")?;
     let cwd = std::env::current_dir();
     setns(user.as_fd(), CloneFlags::CLONE_NEWUSER).context(step)?;
     setns(mounts.as_fd(), CloneFlags::CLONE_NEWNS).context(step)?;

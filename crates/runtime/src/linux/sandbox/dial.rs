@@ -32,7 +32,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// Fails if the sandbox does not exist or no address accepts the connection.
 pub async fn connect(directory: &Path, id: &str, port: u16) -> Result<Box<dyn Duplex>, Error> {
-    let (directory, id) = (directory.to_owned(), id.to_owned());
+    let directory = directory.to_owned();
+    let id = id.to_owned();
     let lookup = crate::linux::run_blocking(move || {
         let record = sandbox::read_record(&directory)?.ok_or(Error::NotFound(id))?;
         Ok((
@@ -65,7 +66,8 @@ pub async fn connect_in(
         .chain(pod_ip.map(IpAddr::V4));
     let mut first_error = None;
     for address in addresses {
-        let (netns_path, account) = (netns_path.clone(), account.clone());
+        let netns_path = netns_path.clone();
+        let account = account.clone();
         // Use a dedicated thread, because a pool thread would stay in the namespace.
         let create = move || {
             crate::namespace_scope::run_in_thread(|| create_socket(netns_path, address, account))

@@ -86,7 +86,8 @@ mod tests {
     fn accounts_keep_distinct_ranges_that_hosts_agree_on() {
         let [host, other_host] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let claim = |uid| claim_for_account(host.path(), uid).unwrap();
-        let (first, colliding) = (claim(1000), claim(1000 + ACCOUNT_RANGES));
+        let first = claim(1000);
+        let colliding = claim(1000 + ACCOUNT_RANGES);
         assert_ne!(first, colliding);
         assert_eq!((claim(1000 + ACCOUNT_RANGES), claim(1000)), (colliding, first));
         assert_eq!(claim(2000), claim_for_account(other_host.path(), 2000).unwrap());

@@ -129,8 +129,9 @@ impl RuntimeState {
     fn schedule_retry(self: &Arc<Self>, mut entry: TrashEntry) {
         // If the record is gone, the address was released and may belong to another Pod.
         entry.address = entry.address.filter(|_| entry.directory.join(records::SANDBOX).exists());
-        let (shared, directory, delay) =
-            (Arc::downgrade(self), entry.directory.clone(), RETRY_DELAY * (1 << entry.retries));
+        let shared = Arc::downgrade(self);
+        let directory = entry.directory.clone();
+        let delay = RETRY_DELAY * (1 << entry.retries);
         entry.retries += 1;
         self.trash.state.lock().deferred.push(entry);
         let retry_at = tokio::time::Instant::now() + delay;

@@ -200,7 +200,8 @@ impl Spawner {
         report: BorrowedFd<'_>,
         stdin: Option<BorrowedFd<'_>>,
     ) -> Result<(), Error> {
-        let (path, is_host) = (&container.directory, container.intent.spec.host.is_some());
+        let path = &container.directory;
+        let is_host = container.intent.spec.host.is_some();
         let directory = is_host
             .then(|| File::open(path))
             .transpose()

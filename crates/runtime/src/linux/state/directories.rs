@@ -229,7 +229,8 @@ mod tests {
             !a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())),
             "earlier versions kill unknown child cgroups"
         );
-        let (first, second) = (a.namespace_veth(0xf000_0000), a.namespace_veth(0xf0ff_ffff));
+        let first = a.namespace_veth(0xf000_0000);
+        let second = a.namespace_veth(0xf0ff_ffff);
         assert_ne!(first, second);
         for veth in [a.veth(std::net::Ipv4Addr::new(10, 1, 2, 254)), first, second] {
             assert!(veth.len() <= 15 && a.bridge().len() <= 15, "{veth}");

@@ -69,7 +69,8 @@ impl IntentFiles {
     ///
     /// Fails if a file cannot be read, parsed or deleted.
     pub fn adopt(&self) -> Result<Vec<StartIntent>, Error> {
-        let (mut lost, mut files) = (Vec::new(), self.files.lock());
+        let mut lost = Vec::new();
+        let mut files = self.files.lock();
         for name in list_names(&self.directory)? {
             let path = self.directory.join(&name);
             match fs::read(&path)

@@ -215,8 +215,10 @@ impl<'a> HostProgram<'a> {
 
     /// As in rootless containers, user 0 stands for the user of an unprivileged node.
     fn switch_user(&self, user: ResolvedUser, streams: &InstalledStdio) -> Result<(), Error> {
-        let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
-        let (own_uid, own_gid) = (Uid::effective(), Gid::effective());
+        let uid = Uid::from_raw(user.uid);
+        let gid = Gid::from_raw(user.gid);
+        let own_uid = Uid::effective();
+        let own_gid = Gid::effective();
         if !own_uid.is_root() {
             if uid.is_root() || (uid, gid) == (own_uid, own_gid) {
                 return Ok(());

@@ -115,7 +115,8 @@ impl InitProcess<'_> {
     ///
     /// Fails if the clone, the container's setup or a hook fails.
     pub fn start(&self) -> Result<Child, Error> {
-        let (intent, layout) = (self.intent, self.layout);
+        let intent = self.intent;
+        let layout = self.layout;
         let cgroup = hierarchy::open_clone_target(layout, |controller| {
             Some(intent.cgroup_for(layout, controller))
         })?;

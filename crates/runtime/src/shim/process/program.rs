@@ -209,7 +209,8 @@ impl Program {
             Err(nix::errno::Errno::EPERM) if rootless::is_active() => {}
             result => result.map_err(step("set groups"))?,
         }
-        let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
+        let uid = Uid::from_raw(user.uid);
+        let gid = Gid::from_raw(user.gid);
         nix::unistd::setresgid(gid, gid, gid).map_err(step("set the group"))?;
         capabilities::keep_across_setuid()?;
         nix::unistd::setresuid(uid, uid, uid).map_err(step("set the user"))?;

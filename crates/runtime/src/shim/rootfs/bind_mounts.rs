@@ -115,7 +115,8 @@ fn open_volume(mount: &Mount, account: Option<&PodAccount>) -> Result<BindMount,
 ///
 /// Fails if a shared file cannot be mounted.
 pub fn open_etc_files(intent: &StartIntent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Error> {
-    let (mut shared, mut private) = (Vec::new(), Vec::new());
+    let mut shared = Vec::new();
+    let mut private = Vec::new();
     for file in intent.etc() {
         let Some(path) = intent
             .shared_etc

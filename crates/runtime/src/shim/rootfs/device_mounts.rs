@@ -33,7 +33,8 @@ struct MountOptions<'a> {
 ///
 /// Fails if an option is unsupported, the source is missing or the target is inside `/proc`.
 pub fn open(spec: &DeviceMount) -> Result<BindMount, Error> {
-    let (source, target) = (spec.host_path.to_string_lossy(), &spec.container_path);
+    let source = spec.host_path.to_string_lossy();
+    let target = &spec.container_path;
     let step = || format!("mount {source} at {target} for a CDI device");
     bind_mounts::check_proc_mount(target)?;
     let mut options = parse_options(spec).context(step)?;

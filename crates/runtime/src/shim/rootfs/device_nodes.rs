@@ -73,7 +73,8 @@ impl ResolvedNode {
             None | Some("") => "rwm",
             Some(access) => access,
         };
-        let (major, minor) = (Some(self.major), Some(self.minor));
+        let major = Some(self.major);
+        let minor = Some(self.minor);
         Some(DeviceRule { kind, major, minor, access: access.into() })
     }
 
@@ -156,7 +157,8 @@ mod tests {
     #[test]
     fn builds_rules_from_the_spec_and_the_host() {
         let node = |path: &str| DeviceNode { path: path.into(), ..DeviceNode::default() };
-        let (null, block) = (node("/dev/null"), Some(DeviceKind::Block));
+        let null = node("/dev/null");
+        let block = Some(DeviceKind::Block);
         for (spec, expected) in [
             (null.clone(), "c 1:3 rwm"),
             (DeviceNode { host_path: Some("/dev/zero".into()), ..null.clone() }, "c 1:5 rwm"),

@@ -71,7 +71,8 @@ impl ImageVolume {
     /// Fails if the content cannot be copied.
     pub fn populate(&self) -> Result<bool, Error> {
         let populate = || -> io::Result<bool> {
-            let (root, target) = (Path::new("/"), Path::new(&self.target));
+            let root = Path::new("/");
+            let target = Path::new(&self.target);
             safe_path::create_dir_all(root, target)?;
             let Some(source) = locate_in_image(&safe_path::open_path(root, target)?)? else {
                 return Ok(false);
@@ -104,7 +105,8 @@ fn copy_tree(source: &Path, destination: &Path) -> io::Result<()> {
     // A directory's times and default ACL must be set after its entries exist.
     for entry in WalkDir::new(source).contents_first(true) {
         let entry = entry?;
-        let (from, metadata) = (entry.path(), entry.metadata()?);
+        let from = entry.path();
+        let metadata = entry.metadata()?;
         let to = destination.join(from.strip_prefix(source).map_err(io::Error::other)?);
         if metadata.is_dir() {
             fs::create_dir_all(&to)?;
@@ -139,7 +141,8 @@ fn copy_content(from: &Path, to: &Path, metadata: &Metadata) -> io::Result<()> {
             metadata.rdev(),
         )?);
     }
-    let (mut from, mut to) = (File::open(from)?, File::create_new(to)?);
+    let mut from = File::open(from)?;
+    let mut to = File::create_new(to)?;
     // Holes stay holes: a small layer can hold a sparse file of many GiB.
     let mut end = 0;
     loop {

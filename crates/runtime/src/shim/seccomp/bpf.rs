@@ -157,7 +157,8 @@ pub fn evaluate(program: &[sock_filter], abi: Abi, number: u32, argument: u64) -
     const AND: u16 = 0x54;
     let mut data = vec![number, abi.audit_arch(), 0, 0];
     data.extend((0..6).flat_map(|_| [argument as u32, (argument >> 32) as u32]));
-    let (mut accumulator, mut pc) = (0, 0);
+    let mut accumulator = 0;
+    let mut pc = 0;
     loop {
         let sock_filter { code, jt, jf, k } = program[pc];
         let jump = |condition: bool| usize::from(if condition { jt } else { jf });

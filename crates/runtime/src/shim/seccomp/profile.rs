@@ -246,7 +246,8 @@ fn applies(
             .as_deref()
             .map(|minimum| kernel >= kernel_release::parse(minimum).unwrap_or_default())
     };
-    let (includes, excludes) = (&rule.includes, &rule.excludes);
+    let includes = &rule.includes;
+    let excludes = &rule.excludes;
     if excludes.min_kernel.is_some() {
         return Err("excludes.minKernel is not supported".into());
     }

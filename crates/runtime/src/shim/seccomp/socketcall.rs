@@ -46,7 +46,9 @@ fn run_socket(tracee: &mut Tracee) -> nix::Result<()> {
     let (Ok(first), Ok(second)) = (tracee.peek(address), tracee.peek(address + 4)) else {
         return tracee.set_registers(user_regs_struct { rax: -libc::EFAULT as u64, ..original });
     };
-    let (family, kind, protocol) = (first & 0xffff_ffff, first >> 32, second >> 32);
+    let family = first & 0xffff_ffff;
+    let kind = first >> 32;
+    let protocol = second >> 32;
     // No signal handler may see the substituted registers.
     let mask = tracee.replace_signal_mask(u64::MAX)?;
     tracee.set_registers(user_regs_struct {

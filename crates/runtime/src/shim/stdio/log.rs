@@ -102,7 +102,9 @@ impl LogFile {
         {
             match rotate(&self.path) {
                 Ok(file) => {
-                    (self.file, self.size, self.retry_rotation_at) = (file, 0, 0);
+                    self.file = file;
+                    self.size = 0;
+                    self.retry_rotation_at = 0;
                 }
                 // An oversized file is better than lost output.
                 Err(error) => {
@@ -266,7 +268,8 @@ mod tests {
         [&disk, &content].into_iter().for_each(|end| end.set_nonblocking(true).unwrap());
         let mut log = LogFile::open(&directory.path().join("0.log"), None).unwrap();
         log.file = OwnedFd::from(disk).into();
-        let (line, mut text) = ("x".repeat(1000), Vec::new());
+        let line = "x".repeat(1000);
+        let mut text = Vec::new();
         for _ in 0..2 {
             (0..4000).for_each(|_| {
                 log.push_record(Timestamp::UNIX_EPOCH, Stream::Stdout, true, line.as_bytes())
