@@ -115,7 +115,8 @@ impl NodeOptions {
     ///
     /// Fails if the low image GC threshold is above the high one, or volume drivers conflict.
     pub fn to_housekeeping(&self, has_team: bool) -> anyhow::Result<Housekeeping> {
-        let (high, low) = (self.image_gc_high_threshold, self.image_gc_low_threshold);
+        let high = self.image_gc_high_threshold;
+        let low = self.image_gc_low_threshold;
         if low > high {
             bail!(
                 "--image-gc-low-threshold ({low}) must not be above --image-gc-high-threshold \

@@ -21,10 +21,12 @@ const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_s
 /// Fails if the configuration is invalid.
 pub fn connect(config: kube::Config) -> anyhow::Result<kube::Client> {
     let [initial, max] = BUSY_BACKOFF;
-    let (url, namespace) = (config.cluster_url.clone(), config.default_namespace.clone());
+    let url = config.cluster_url.clone();
+    let namespace = config.default_namespace.clone();
     let client = retry::build_client(config, RetryPolicy::new(initial, max, BUSY_RETRIES, true)?)?;
     let service = tower::service_fn(move |request| {
-        let (client, url) = (client.clone(), url.clone());
+        let client = client.clone();
+        let url = url.clone();
         async move {
             client.send(request).await.map_err(|error| {
                 let cause = std::error::Error::source(&error).unwrap_or(&error);

@@ -93,7 +93,8 @@ impl Locator {
         if self.is_only_place() || self.source != Source::Default {
             return Ok(false);
         }
-        let (there, here) = (self.describe_server(), self.describe_history());
+        let there = self.describe_server();
+        let here = self.describe_history();
         ensure!(
             self.access != JobAccess::Purge,
             "--purge could erase the Jobs {there} or those {here}; {}",
@@ -139,8 +140,10 @@ impl Locator {
     }
 
     async fn are_local(&self, jobs: &[JobReference]) -> anyhow::Result<bool> {
-        let (there, here) = (self.describe_server(), self.describe_history());
-        let (mut local_name, mut server_name) = (None, None);
+        let there = self.describe_server();
+        let here = self.describe_history();
+        let mut local_name = None;
+        let mut server_name = None;
         for reference in jobs {
             let name = &reference.name;
             let local = self.find_last_if_local(reference).await;
@@ -333,7 +336,8 @@ pub(super) async fn request_job(
             schedule.metadata.uid.zip(schedule.metadata.creation_timestamp)
         && last.as_ref().is_none_or(|(_, job_created)| *job_created < created.0)
     {
-        (last, precise) = (Some((uid, created.0)), None);
+        last = Some((uid, created.0));
+        precise = None;
     }
     let Some((uid, created)) = last else { return Ok(None) };
     let offset = measure_clock_offset(&connection.client).await?;

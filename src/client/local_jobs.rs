@@ -119,7 +119,9 @@ impl LocalHistory {
     pub fn track_submissions(self, client: kube::Client, server_url: String) -> kube::Client {
         let namespace = client.default_namespace().to_owned();
         let service = tower::service_fn(move |request| {
-            let (history, client, server_url) = (self.clone(), client.clone(), server_url.clone());
+            let history = self.clone();
+            let client = client.clone();
+            let server_url = server_url.clone();
             async move {
                 let is_submission = creates_job(&request);
                 let response = client.send(request).await.map_err(|error| {
@@ -147,7 +149,8 @@ impl LocalHistory {
         default_namespace: &str,
     ) -> anyhow::Result<()> {
         let job: Job = decode(&serde_json::from_slice(job)?)?;
-        let (namespace, uid) = (job.namespace().unwrap_or_default(), job.uid().unwrap_or_default());
+        let namespace = job.namespace().unwrap_or_default();
+        let uid = job.uid().unwrap_or_default();
         let submission = Submission { server_url, uid, time: SystemClock.now() };
         // Without --namespace, a name also refers to the local namespace `default`.
         let alias = (namespace == default_namespace && namespace != "default").then_some("default");

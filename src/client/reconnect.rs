@@ -27,7 +27,8 @@ impl LocalServer {
         let namespace = client.default_namespace().to_owned();
         let current = Arc::new(Mutex::new(client));
         let service = tower::service_fn(move |request: Request<Body>| {
-            let (current, server) = (current.clone(), self.clone());
+            let current = current.clone();
+            let server = self.clone();
             async move {
                 let (head, body) = request.into_parts();
                 let copy = body.try_clone().map(|body| Request::from_parts(head.clone(), body));

@@ -349,7 +349,8 @@ fn describe_recent_exit(flags: &ServerFlags, connection: &Connection) -> Option<
     let is_fallback = Source::detect(flags) == Source::Default && connection.data_dir.is_none();
     let directory = personal::locate(find_data_dir(flags).filter(|_| is_fallback)?);
     let record = ServerRecord::read(&directory)?;
-    let (directory, url) = (directory.display(), connection.url.as_deref()?);
+    let directory = directory.display();
+    let url = connection.url.as_deref()?;
     (record.state == ServerState::Idle && record.measure_age() < RECENT_EXIT)
         .then(|| format!("the personal server of {directory} has just exited, so {url} is used"))
 }
@@ -357,7 +358,8 @@ fn describe_recent_exit(flags: &ServerFlags, connection: &Connection) -> Option<
 fn describe_override(flags: &ServerFlags) -> Option<String> {
     let directory = flags.data_dir.as_ref()?;
     let file = flags.kubeconfig.as_ref().filter(|file| !belongs_to(file, directory))?;
-    let (directory, file) = (directory.display(), file.display());
+    let directory = directory.display();
+    let file = file.display();
     Some(format!("--data-dir {directory} is not used, because --kubeconfig {file} overrides it"))
 }
 

@@ -145,7 +145,8 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
         };
         // A directory's administrator is refused only by a server on etcd that has no bucket.
         let stores_images = options.is_remote || images.namespace == SHARED_NAMESPACE;
-        let (url, scope) = (url.unwrap_or_default(), describe_scope(&images.namespace));
+        let url = url.unwrap_or_default();
+        let scope = describe_scope(&images.namespace);
         if !stores_images {
             print_note(&format!(
                 "Warning: using only this host's images: {url} has no --content-store"

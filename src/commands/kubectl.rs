@@ -157,7 +157,8 @@ fn mark_stranded_jobs(verb: &mut Verb, directory: &Path) {
 }
 
 async fn select(verb: &Verb) -> anyhow::Result<Selection> {
-    let (flags, query) = (verb.server(), verb.build_job_query());
+    let flags = verb.server();
+    let query = verb.build_job_query();
     let selection = locate(flags, &query).await?;
     // `locate` has checked that the Jobs to cancel are not those of a stopped server.
     let is_located = matches!(verb, Verb::Cancel(_))

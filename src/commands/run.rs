@@ -314,7 +314,8 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         workload.connect_caller(&caller, true, &Terminal::standard())?;
     }
     request.submit.detach &= !workload.reads_stdin();
-    let (gpus, local) = (workload.gpus.take(), Some(&temporary));
+    let gpus = workload.gpus.take();
+    let local = Some(&temporary);
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
     unless_interrupted(requesting, &mut interrupts).await?;

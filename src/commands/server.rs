@@ -103,7 +103,8 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     }
     let thresholds = &config.housekeeping.eviction.thresholds;
     config.content.thresholds = config.run_agent.then(|| thresholds.clone());
-    let (image_dir, directory) = (config.image_dir.clone(), config.state_dir.clone());
+    let image_dir = config.image_dir.clone();
+    let directory = config.state_dir.clone();
     let mut control_plane = ControlPlane::start(config).await?;
     let client = control_plane.admin_client();
     super::image::publish_imports(client.clone(), image_dir).await;

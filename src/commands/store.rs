@@ -131,7 +131,8 @@ async fn open(
     flags: &EtcdFlags,
     create_above: Option<u64>,
 ) -> anyhow::Result<Arc<dyn Store>> {
-    let (create_if_missing, first_revision) = (create_above.is_some(), create_above.unwrap_or(0));
+    let create_if_missing = create_above.is_some();
+    let first_revision = create_above.unwrap_or(0);
     Ok(match location {
         StoreLocation::Embedded(directory) => {
             let directory = data_dir::prepare(Some(directory.clone()))?;
@@ -214,7 +215,8 @@ fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> 
     if !has_embedded_store(state) {
         // Only `piecework run` leaves a history without a CA. A server on etcd has both.
         if history.is_dir() && !directory.join("pki").exists() {
-            let (from, to) = (directory.display(), file.display());
+            let from = directory.display();
+            let to = file.display();
             piecework_history::backup_standalone(history, &content, file)
                 .with_context(|| format!("failed to back up {from} to {to}"))?;
             print_summary(&format!("backed up the history of {from}, which has no store, to {to}"));
@@ -236,7 +238,8 @@ fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> 
                 .with_context(|| format!("failed to read {}", path.display()))?,
         ));
     }
-    let (mut records, mut bucket) = (Ok(None), Ok(()));
+    let mut records = Ok(None);
+    let mut bucket = Ok(());
     // The history is copied later, so it has the result of every item that the store counts.
     embedded::backup(&state.join("store"), file, &attachments, |file| {
         records = piecework_history::backup(history, file);
@@ -255,7 +258,8 @@ fn write_backup(directory: &Path, state: &Path, history: &Path, file: &Path) -> 
         None => "which has no history".to_owned(),
         Some(count) => format!("with the history and output of {}", count_jobs(count)),
     };
-    let (from, to) = (directory.display(), file.display());
+    let from = directory.display();
+    let to = file.display();
     print_summary(&format!("backed up {from}, {history}, to {to}"));
     Ok(())
 }
@@ -267,7 +271,8 @@ fn restore(options: RestoreOptions) -> anyhow::Result<()> {
             .context("failed to restore the files and images")
     };
     if piecework_history::is_standalone_backup(&options.file) {
-        let (from, to) = (options.file.display(), directory.display());
+        let from = options.file.display();
+        let to = directory.display();
         // First, because a directory with a history cannot be restored into again.
         restore_content()?;
         let outcome = piecework_history::restore(&options.file, &directory.join("history"))

@@ -170,7 +170,8 @@ mod tests {
                 generate_random_string(SECRET_LENGTH).unwrap()
             )
         };
-        let (first, second) = (generate(), generate());
+        let first = generate();
+        let second = generate();
         assert!(
             Token::parse(&first).is_some() && Token::parse(&second).is_some() && first != second,
             "{first} {second}"

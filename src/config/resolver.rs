@@ -144,7 +144,8 @@ impl<'a> Resolver<'a> {
                     continue;
                 }
                 if let Some(winner) = higher.iter().find(|other| conflicts(flag, other)) {
-                    let (key, winner) = (&setting.key, winner.get_long().unwrap_or_default());
+                    let key = &setting.key;
+                    let winner = winner.get_long().unwrap_or_default();
                     self.warnings.push(format!("{setting}: --{key} has no effect with --{winner}"));
                     continue;
                 }

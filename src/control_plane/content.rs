@@ -100,7 +100,8 @@ async fn adopt_bucket(
     url: &str,
     cluster: &str,
 ) -> anyhow::Result<()> {
-    let (own, marker) = (bucket.child(cluster), data_dir.join(RESTORED_FILE));
+    let own = bucket.child(cluster);
+    let marker = data_dir.join(RESTORED_FILE);
     if marker.try_exists()? {
         anyhow::ensure!(
             own.list_children().await?.is_empty(),
@@ -111,8 +112,8 @@ async fn adopt_bucket(
         );
         fs::remove_file(marker)?;
     }
-    let (file, location) =
-        (data_dir.join(BUCKET_FILE), format!("{}/{cluster}", url.trim_end_matches('/')));
+    let file = data_dir.join(BUCKET_FILE);
+    let location = format!("{}/{cluster}", url.trim_end_matches('/'));
     // A server must be able to restart on a full disk.
     if private::read(&file)?.as_ref() != Some(&location) {
         private::write(&file, &location)?;
@@ -159,8 +160,8 @@ pub fn backup_bucket(data_dir: &Path, file: &Path) -> anyhow::Result<()> {
     let staging = tempfile::tempdir_in(std::path::absolute(file)?.with_file_name(""))?;
     // The bucket creates this for its owner only.
     let copy = staging.path().join(DIRECTORY);
-    let (from, to) =
-        (Bucket::open(&url)?.child(&cluster), Bucket::directory(&copy).child(&cluster));
+    let from = Bucket::open(&url)?.child(&cluster);
+    let to = Bucket::directory(&copy).child(&cluster);
     tokio::runtime::Handle::current().block_on(copy_repositories(&from, &to)).with_context(
         || format!("failed to copy {url}, which needs the server's AWS_* variables"),
     )?;

@@ -203,7 +203,8 @@ impl ControlPlane {
         let (stop_agent, agent_stopped) = watch::channel(false);
         let api = {
             let apiserver = apiserver.clone();
-            let (url, ca_pem) = (format!("https://{address}"), pki.ca_pem.clone());
+            let url = format!("https://{address}");
+            let ca_pem = pki.ca_pem.clone();
             tokio::spawn(async move {
                 let sign_ins = async {
                     match team_listener {
@@ -315,7 +316,8 @@ impl ControlPlane {
             housekeeping: Some(config.housekeeping),
             host_shutdown: self.host_shutdown.clone(),
         };
-        let (runtime, images) = (node_runtime.runtime.clone(), node_runtime.images.clone());
+        let runtime = node_runtime.runtime.clone();
+        let images = node_runtime.images.clone();
         self.agent = Some(tokio::spawn(piecework_node::run(
             options, client, runtime, images, clock, stopped,
         )));

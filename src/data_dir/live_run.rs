@@ -95,7 +95,8 @@ impl LiveRun {
 
     /// Says how to make a stopped run answer again.
     pub fn describe_stop(&self) -> String {
-        let (run, pid) = (self.describe(), self.info.pid);
+        let run = self.describe();
+        let pid = self.info.pid;
         format!("{run} is stopped; continue it with `fg` or `kill -CONT {pid}`")
     }
 

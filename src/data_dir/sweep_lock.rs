@@ -31,7 +31,8 @@ pub async fn acquire(
     request: &SubmitRequest,
 ) -> Result<Option<File>, RunError> {
     let Some((name, directory)) = workload.find_continued_sweep() else { return Ok(None) };
-    let (namespace, is_detached) = (&request.namespace, request.detach);
+    let namespace = &request.namespace;
+    let is_detached = request.detach;
     let locks = data_dir.join(DIRECTORY);
     let path = locks.join(hex::encode(Sha256::digest(format!("{namespace}/{name}/{directory}"))));
     let describe = |error: io::Error| {

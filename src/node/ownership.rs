@@ -89,10 +89,9 @@ pub fn check(state_dir: &Path, owner: &DataDirOwner<'_>) -> anyhow::Result<()> {
 /// Fails if [`check`] does.
 pub fn claim(state_dir: &Path, owner: &DataDirOwner<'_>) -> anyhow::Result<()> {
     check(state_dir, owner)?;
-    let (path, text) = (
-        state_dir.join(OWNER_FILE),
-        format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.describe_runtime(state_dir)),
-    );
+    let path = state_dir.join(OWNER_FILE);
+    let text =
+        format!("{}\n{}\n{}\n", owner.node, owner.cluster, owner.describe_runtime(state_dir));
     // Skip the sync to keep `piecework run` fast. Losing the file only skips this check at the next
     // start.
     if read_owner_file(state_dir)? != text
@@ -175,8 +174,9 @@ mod tests {
     #[test]
     fn owner_changes_only_without_pods() {
         let directory = tempfile::tempdir().unwrap();
-        let (state_dir, embedded, cri) =
-            (directory.path(), RuntimeChoice::Embedded, RuntimeChoice::Cri("/s".into()));
+        let state_dir = directory.path();
+        let embedded = RuntimeChoice::Embedded;
+        let cri = RuntimeChoice::Cri("/s".into());
         let try_claim = |node, cluster, runtime| {
             claim(state_dir, &DataDirOwner { node, cluster, runtime })
                 .map_err(|error| error.to_string())

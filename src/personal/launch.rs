@@ -175,7 +175,8 @@ async fn spawn(data_dir: &Path) -> anyhow::Result<()> {
 }
 
 fn read_from(path: &Path, offset: u64) -> io::Result<String> {
-    let (mut file, mut text) = (File::open(path)?, String::new());
+    let mut file = File::open(path)?;
+    let mut text = String::new();
     file.seek(SeekFrom::Start(offset))?;
     file.read_to_string(&mut text).map(|_| text)
 }

@@ -35,7 +35,8 @@ pub fn install(data_dir: &Path) -> anyhow::Result<()> {
             },
         )?;
     }
-    let (directory, name) = (find_unit_directory()?, format_name(data_dir));
+    let directory = find_unit_directory()?;
+    let name = format_name(data_dir);
     let text = render(&env::current_exe()?, data_dir)?;
     fs::create_dir_all(&directory)
         .and_then(|()| fs::write(directory.join(&name), text))

@@ -38,8 +38,8 @@ static HAS_RECEIVED_SIGINT: AtomicBool = AtomicBool::new(false);
 ///
 /// Fails if a signal handler cannot be installed.
 pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = Signal>> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup =
         if is_ignored(Signal::SIGHUP) { None } else { Some(signal(SignalKind::hangup())?) };
     Ok(stream::poll_fn(move |context| {
@@ -117,8 +117,8 @@ pub fn is_ignored(signal: Signal) -> bool {
 ///
 /// Fails if a signal handler cannot be installed.
 pub fn listen_for_shutdown() -> std::io::Result<watch::Receiver<bool>> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
     let signals = stream::poll_fn(move |context| {
         let received =
             interrupt.poll_recv(context).is_ready() | terminate.poll_recv(context).is_ready();

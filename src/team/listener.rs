@@ -79,7 +79,9 @@ impl TeamListener {
             if callers.values().filter(|caller| **caller == uid).count() >= MAX_SIGN_INS_PER_UID {
                 continue;
             }
-            let (apiserver, url, ca_pem) = (apiserver.clone(), url.clone(), ca_pem.clone());
+            let apiserver = apiserver.clone();
+            let url = url.clone();
+            let ca_pem = ca_pem.clone();
             let task = tasks.spawn(async move {
                 let credentials = apiserver.sign_in(uid).await;
                 let reply: Reply =

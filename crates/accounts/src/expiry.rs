@@ -25,7 +25,8 @@ fn read_expiry_day(name: &str) -> Option<u64> {
     // SAFETY: Every pointer is valid for the call, and the length is the buffer's. Afterwards
     // `found` is null, or points to `entry`, which is then initialized.
     let day = unsafe {
-        let (entry, length) = (entry.as_mut_ptr(), buffer.len());
+        let entry = entry.as_mut_ptr();
+        let length = buffer.len();
         libc::getspnam_r(name.as_ptr(), entry, buffer.as_mut_ptr(), length, &mut found);
         found.as_ref()?.sp_expire
     };

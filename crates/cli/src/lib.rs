@@ -111,7 +111,8 @@ pub(crate) async fn run_with_context(
     verb: Verb,
     not_found_hint: Option<String>,
 ) -> u8 {
-    let (error_code, reads_history) = (verb.error_code(), verb.works_offline());
+    let error_code = verb.error_code();
+    let reads_history = verb.works_offline();
     match Box::pin(verb.execute(context)).await {
         Ok(code) => code,
         // Exit quietly on a broken pipe.

@@ -113,8 +113,8 @@ impl ApiBlobs {
     /// Keeps a root that was just stored until the record of a Job names it or is gone. Fails with
     /// [`Error::Unavailable`] if the root has to be stored again.
     pub async fn hold(&self, job_uid: &str, root: &Digest) -> Result<()> {
-        let (path, body) =
-            (format!("blobs?holdFor={job_uid}"), encode(&List { items: vec![*root] })?);
+        let path = format!("blobs?holdFor={job_uid}");
+        let body = encode(&List { items: vec![*root] })?;
         let response = self.send(Method::POST, &path, body).await??;
         if !decode::<List<Digest>>(response).await?.items.is_empty() {
             return Err(Error::Unavailable(format!("{root} has expired; store it again")));
@@ -184,7 +184,8 @@ impl BlobStore for ApiBlobs {
         let progress = Arc::new(Notify::new());
         // The transport would report a failure of the source as one of the server.
         let source_error = Arc::new(Mutex::new(None::<io::Error>));
-        let (notifier, slot) = (progress.clone(), source_error.clone());
+        let notifier = progress.clone();
+        let slot = source_error.clone();
         let stream: BlobStream = Box::pin(stream.map(move |chunk| {
             notifier.notify_one();
             chunk.map_err(|error| io::Error::from(slot.lock().insert(error).kind()))

@@ -421,7 +421,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let bucket = Bucket::directory(directory.path());
         let digest = bucket.put_bytes("text".into()).await.unwrap();
-        let (key, written) = (build_blob_key(&digest), Timestamp::UNIX_EPOCH);
+        let key = build_blob_key(&digest);
+        let written = Timestamp::UNIX_EPOCH;
         fs::File::open(directory.path().join(&key)).unwrap().set_modified(written.into()).unwrap();
         for (age, is_renewed) in [(RENEWAL_AGE / 2, false), (RENEWAL_AGE * 2, true)] {
             let bucket = bucket.clone().with_renewal(written + age);

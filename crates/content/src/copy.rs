@@ -18,7 +18,8 @@ pub async fn copy_repositories(from: &Bucket, to: &Bucket) -> Result<()> {
     for name in from.list_children().await? {
         let [from, to] = [from, to].map(|parent| Repository::new(parent.child(&name), None));
         // References are read first and written last, so that none lacks its blobs.
-        let (tags, holds) = (from.list_tags().await?, from.bucket.list(HOLDS).await?);
+        let tags = from.list_tags().await?;
+        let holds = from.bucket.list(HOLDS).await?;
         let blobs = from.bucket.list(BLOBS).await?;
         let digests: Vec<Digest> =
             blobs.iter().filter_map(|blob| Digest::from_hex(&blob.name)).collect();

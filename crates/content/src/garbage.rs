@@ -171,7 +171,8 @@ impl Collection {
         }
         self.apply_roots(held.into_iter().collect()).await?;
         while !self.garbage.is_empty() {
-            let (count, deadline) = (self.garbage.len(), Instant::now() + SWEEP_DURATION);
+            let count = self.garbage.len();
+            let deadline = Instant::now() + SWEEP_DURATION;
             // Even a full disk usually accepts an empty file.
             let marker = format!("{SWEEPS}/{}", Uuid::new_v4());
             self.repository.bucket.write(&marker, Bytes::new()).await?;
@@ -231,7 +232,8 @@ impl Collection {
     }
 
     async fn delete_blob(&self, digest: Digest, deadline: Instant) -> Result<()> {
-        let (bucket, key) = (&self.repository.bucket, build_blob_key(&digest));
+        let bucket = &self.repository.bucket;
+        let key = build_blob_key(&digest);
         let is_old = bucket.find(&key).await?.is_some_and(|blob| blob.modified < self.cutoff);
         if is_old && Instant::now() < deadline {
             bucket.delete(&key).await?;

@@ -74,7 +74,8 @@ impl Holds {
 
     /// Removes the holds that have ended, and returns the roots of the others.
     pub(crate) async fn release(self, bucket: &Bucket) -> Result<Vec<Digest>> {
-        let (mut held, mut ended) = (Vec::new(), Vec::new());
+        let mut held = Vec::new();
+        let mut ended = Vec::new();
         for (job_uid, job) in self.by_job {
             for (root, is_reported) in job.roots {
                 if job.is_alive && !is_reported {

@@ -40,7 +40,8 @@ impl Authenticator {
 
     /// Returns a new code.
     pub fn issue_code(&self, audience: Audience) -> String {
-        let (secret, expires_at) = (generate_secret(), Instant::now() + CODE_LIFETIME);
+        let secret = generate_secret();
+        let expires_at = Instant::now() + CODE_LIFETIME;
         let mut codes = self.codes.lock();
         codes.push_front(Code { secret: secret.clone(), audience, expires_at });
         codes.truncate(MAX_CODES);

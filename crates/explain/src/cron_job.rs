@@ -144,7 +144,8 @@ impl CronJobSnapshot {
     }
 
     fn explain_schedule(&self, settings: &Settings, explanation: &mut CronJobExplanation) {
-        let (spec, now) = (&self.cron_job.spec, self.now);
+        let spec = &self.cron_job.spec;
+        let now = self.now;
         let times = match cron::resolve_run_times(&self.cron_job, settings) {
             Ok(times) => times,
             Err(events) => {

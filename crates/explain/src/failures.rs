@@ -117,8 +117,8 @@ fn describe_common_value(snapshot: &JobSnapshot) -> Option<String> {
             (parameters.decode(line).get(column) == values.get(column)) == indexes.contains(*index)
         })
     })?;
-    let (name, value) =
-        (parameters.names().get(column)?, shorten(&values[column], MAX_INPUT_BYTES));
+    let name = parameters.names().get(column)?;
+    let value = shorten(&values[column], MAX_INPUT_BYTES);
     Some(format!("All {failed} failed items have {name}={value}, and no other item does."))
 }
 
@@ -126,7 +126,8 @@ fn explain_lost_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if snapshot.lost_items.is_empty() {
         return;
     }
-    let (name, indexes) = (snapshot.name(), snapshot.lost_items.to_string());
+    let name = snapshot.name();
+    let indexes = snapshot.lost_items.to_string();
     let items = count(snapshot.lost_items.len().into(), "successful item");
     let list = shorten(&indexes, MAX_LINE_BYTES);
     explanation.add_cause("OutputLost", format!("the output of {items} is gone: {list}"));

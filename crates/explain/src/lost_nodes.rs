@@ -23,7 +23,8 @@ const OVERDUE_SECONDS: i64 = 30;
 const MAX_NAMED_NODES: usize = 5;
 
 pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
-    let (mut held, mut has_other_pods) = (BTreeMap::<&str, Vec<&Pod>>::new(), false);
+    let mut held = BTreeMap::<&str, Vec<&Pod>>::new();
+    let mut has_other_pods = false;
     for pod in snapshot.pods.iter().filter(|pod| !has_terminated(pod)) {
         match node(pod) {
             Some(name) if is_lost(snapshot, name, pod) => held.entry(name).or_default().push(pod),

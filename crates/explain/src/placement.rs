@@ -140,7 +140,8 @@ impl Placement<'_> {
     fn check_capacity(&self) -> Vec<Blocker> {
         let mut before = NodeInfo::new(self.node.clone());
         self.residents.iter().for_each(|pod| before.reserve(&Demand::from_pod(pod)));
-        let (demand, mut info) = (Demand::from_pod(self.pod), before.clone());
+        let demand = Demand::from_pod(self.pod);
+        let mut info = before.clone();
         (1..self.replicas).for_each(|_| info.reserve(&demand));
         self.partners.iter().for_each(|pod| info.reserve(&Demand::from_pod(pod)));
         let ports = Demand { ports: demand.ports, ..Demand::default() };
@@ -166,7 +167,8 @@ impl Placement<'_> {
     /// Returns `None` if the Pod is within an equal share, so that its partners are to blame.
     fn describe_shortage(&self, resource: &str, milli: i64, info: &NodeInfo) -> Option<Blocker> {
         let read = |amounts: &Amounts| amounts.get(resource).map_or(0, Quantity::milli);
-        let (size, used) = (read(&info.allocatable), read(&info.used));
+        let size = read(&info.allocatable);
+        let used = read(&info.used);
         let format =
             |milli| if milli == 0 { "none".into() } else { format_amount(resource, milli) };
         let subject = match self.replicas {

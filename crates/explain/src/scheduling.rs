@@ -218,7 +218,8 @@ fn describe_shortage(resource: &str, request: Quantity, nodes: &[NodeInfo]) -> O
     let read = |amounts: &Amounts| amounts.get(resource).map_or(0, Quantity::milli);
     let size = |info: &&NodeInfo| read(&info.allocatable);
     let free = |info: &&NodeInfo| size(info).saturating_sub(read(&info.used)).max(0);
-    let (largest, emptiest) = (nodes.iter().max_by_key(size)?, nodes.iter().max_by_key(free)?);
+    let largest = nodes.iter().max_by_key(size)?;
+    let emptiest = nodes.iter().max_by_key(free)?;
     let supply = if request.milli() <= free(&emptiest) {
         return None;
     } else if size(&largest) == 0 {

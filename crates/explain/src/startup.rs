@@ -130,7 +130,8 @@ fn find_sidecar_blocker(pod: &Pod) -> Option<Blocker> {
 
 fn find_container_blocker(pod: &Pod, status: &ContainerStatus) -> Option<Blocker> {
     let waiting = status.state.as_ref()?.waiting.as_ref()?;
-    let (reason, spec) = (waiting.reason.as_deref()?, pod.spec.as_ref()?);
+    let reason = waiting.reason.as_deref()?;
+    let spec = pod.spec.as_ref()?;
     let field = match spec.containers.iter().position(|found| found.name == status.name) {
         Some(index) => format!("spec.containers[{index}]"),
         None => {
@@ -151,7 +152,8 @@ fn find_container_blocker(pod: &Pod, status: &ContainerStatus) -> Option<Blocker
 /// Interprets the latest Event of a Pod that has not started, or of a controller that lacks Pods.
 /// The field is relative to the Pod.
 pub fn find_event_blocker(event: &Event) -> Option<Blocker> {
-    let (reason, message) = (event.reason.as_deref()?, event.message.as_deref()?);
+    let reason = event.reason.as_deref()?;
+    let message = event.message.as_deref()?;
     let (cause, field) = match reason {
         "FailedCreate" => (Cause::Rejected, "spec"),
         "FailedMount" => match parse_failed_volume(message) {

@@ -21,7 +21,8 @@ fn decode_list<T: Codec>(list: &Value) -> Option<Vec<T>> {
 fn build_snapshot(input: &Value) -> JobSnapshot {
     let metadata = json!({"name": "j", "uid": "j", "creationTimestamp": EARLIER});
     let job = json!({"metadata": metadata, "spec": input["spec"], "status": input["status"]});
-    let (job, pods) = (from_value(job).unwrap(), decode_list(&input["pods"]).unwrap_or_default());
+    let job = from_value(job).unwrap();
+    let pods = decode_list(&input["pods"]).unwrap_or_default();
     let failures: Option<_> = serde_json::from_value(input["failures"].clone()).unwrap();
     JobSnapshot {
         failures: failures.unwrap_or_else(|| group_pod_failures(&job, &pods)),
@@ -142,7 +143,8 @@ fn explains_unschedulable_pods() {
 
 #[test]
 fn computes_next_retry() {
-    let (failure, success) = (pod("Failed", exited(1)), pod("Succeeded", exited(0)));
+    let failure = pod("Failed", exited(1));
+    let success = pod("Succeeded", exited(0));
     let indexed = |limit: i32| {
         json!({
             "completionMode": "Indexed",
@@ -212,7 +214,8 @@ fn renders_failures_safely_with_commands() {
 
 #[test]
 fn summary_agrees_with_the_history_after_a_resume() {
-    let (mut status, resumed) = (failed("Cancelled"), json!("2026-01-01T00:00:08Z"));
+    let mut status = failed("Cancelled");
+    let resumed = json!("2026-01-01T00:00:08Z");
     status["conditions"][0]["lastTransitionTime"] = resumed.clone();
     (status["startTime"], status["failed"]) = (resumed, json!(1));
     let totals = |n: u32| json!({"failedAttempts": n, "startedAt": "2026-01-01T00:00:03Z"});

@@ -212,7 +212,8 @@ fn explain_idle(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     if let Some(pod) = unfinished {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
         let reason = if pods::is_deleting(pod) { "Terminating" } else { "Starting" };
-        let (verb, node) = (reason.to_lowercase(), node(pod).unwrap_or("<none>"));
+        let verb = reason.to_lowercase();
+        let node = node(pod).unwrap_or("<none>");
         explanation.add_cause(reason, format!("pod/{name} is {verb} on node {node}"));
     } else if job.spec.as_ref().is_some_and(|spec| spec.parallelism == Some(0)) {
         explanation.add_cause("ZeroParallelism", "no Pods run while spec.parallelism is 0");

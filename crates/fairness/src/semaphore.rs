@@ -103,8 +103,8 @@ mod tests {
     fn cancelled_waiter_does_not_leak_seat() {
         let seats = Seats::new(1);
         let seat = seats.acquire(&[1]).now_or_never().expect("a seat is free");
-        let (mut cancelled, mut granted) =
-            (Box::pin(seats.acquire(&[2])), Box::pin(seats.acquire(&[3])));
+        let mut cancelled = Box::pin(seats.acquire(&[2]));
+        let mut granted = Box::pin(seats.acquire(&[3]));
         assert!(
             (&mut cancelled).now_or_never().is_none() && (&mut granted).now_or_never().is_none()
         );

@@ -85,7 +85,8 @@ mod tests {
     #[test]
     fn does_not_follow_symlinks() {
         let directory = tempfile::tempdir().unwrap();
-        let (link, target) = (directory.path().join("link"), directory.path().join("target"));
+        let link = directory.path().join("link");
+        let target = directory.path().join("target");
         fs::write(&target, "old").unwrap();
         symlink(&target, &link).unwrap();
         write_atomic(&link, b"new", 0o600, Durability::Unsynced).unwrap();

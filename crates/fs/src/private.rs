@@ -61,7 +61,8 @@ mod tests {
         assert_eq!(mode(&directory), 0o700);
 
         // The names differ only in their extension.
-        let (key, certificate) = (directory.join("node.key"), directory.join("node.crt"));
+        let key = directory.join("node.key");
+        let certificate = directory.join("node.crt");
         assert_eq!(read(&key).unwrap(), None);
         for text in ["old and long", "new"] {
             write(&key, text).unwrap();

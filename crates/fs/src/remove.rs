@@ -157,14 +157,17 @@ fn clear_iteratively(mut directory: OwnedFd, listing: &mut [MaybeUninit<u8>]) ->
     let read_file_id =
         |directory: &OwnedFd| fstat(directory).map(|stat| (stat.st_dev, stat.st_ino));
     let modified_error = || io::Error::other("the directory tree was modified during removal");
-    let (mut ancestors, mut emptied, mut is_resumed) = (Vec::new(), None, false);
+    let mut ancestors = Vec::new();
+    let mut emptied = None;
+    let mut is_resumed = false;
     loop {
         if let Some((inner, offset)) = clear_until_nonempty(&directory, listing)? {
             if emptied.take() == Some(read_file_id(&inner)?) {
                 return Err(modified_error());
             }
             ancestors.push((read_file_id(&directory)?, offset));
-            (directory, is_resumed) = (inner, false);
+            directory = inner;
+            is_resumed = false;
         } else if take(&mut is_resumed) {
             // Rescan, because offsets shift on some filesystems when entries are removed.
             seek(&directory, SeekFrom::Start(0))?;

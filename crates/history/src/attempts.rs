@@ -290,7 +290,8 @@ fn read_page(
     params: &[&dyn ToSql],
     query: &AttemptQuery,
 ) -> Result<Page<AttemptEntry>> {
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     let next = db.find_map(sql, params, |row| {
         if query.page.is_full(items.len(), bytes) {
             return Ok(Some([row.get(3)?, row.get(4)?, row.get(0)?]));

@@ -123,7 +123,8 @@ pub fn restore_content(file: &Path, root: &Path) -> Result<()> {
     private::make_directory(root)?;
     for name in list_names(&source, CONTENT)? {
         // The store ignores files with such a suffix, and removes them in time.
-        let (path, partial) = (root.join(&name), root.join(format!("{name}#0")));
+        let path = root.join(&name);
+        let partial = root.join(format!("{name}#0"));
         if !path.try_exists()? {
             std::fs::create_dir_all(path.with_file_name(""))?;
             extract_file(&source, CONTENT, &name, &partial)?;

@@ -47,7 +47,8 @@ fn strip_escapes(line: &str) -> String {
 
 /// Removes `value` wherever it is not part of a longer word.
 fn remove_value(line: String, value: &str) -> String {
-    let (mut kept, mut position) = (String::new(), 0);
+    let mut kept = String::new();
+    let mut position = 0;
     for (start, _) in line.match_indices(value) {
         let end = start + value.len();
         if !line[..start].ends_with(char::is_alphanumeric)
@@ -63,14 +64,17 @@ fn remove_value(line: String, value: &str) -> String {
 /// An apostrophe within a word neither opens nor closes a string. A line with all its words in
 /// quotes, such as a JSON log record, stays whole.
 fn remove_quoted(line: &str) -> String {
-    let (mut kept, mut position, mut opening) = (String::new(), 0, None);
+    let mut kept = String::new();
+    let mut position = 0;
+    let mut opening = None;
     for (start, quote) in line.match_indices(QUOTES) {
         let end = start + quote.len();
         match opening {
             None if !line[..start].ends_with(char::is_alphanumeric) => opening = Some(start),
             Some(opened_at) if !line[end..].starts_with(char::is_alphanumeric) => {
                 kept.push_str(&line[position..opened_at]);
-                (position, opening) = (end, None);
+                position = end;
+                opening = None;
             }
             _ => {}
         }

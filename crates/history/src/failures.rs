@@ -102,7 +102,8 @@ pub(crate) fn list(
     let groups = archive.database.read(|db| collect_groups(db, job_uid, &parameters))?;
     let next = (groups.len() > end).then_some([end as i64, 0, 0]);
     let mut groups: Vec<_> = groups.into_iter().take(end).skip(start).collect();
-    let (mut budget, mut text_budget) = (MAX_SCANNED_BYTES, MAX_DECOMPRESSED_BYTES);
+    let mut budget = MAX_SCANNED_BYTES;
+    let mut text_budget = MAX_DECOMPRESSED_BYTES;
     // Smallest first, so that one large output does not use up the budgets of the others.
     let mut by_size: Vec<_> = groups.iter_mut().collect();
     by_size.sort_by_key(|group| group.example.output_bytes);
@@ -206,7 +207,8 @@ fn merge(group: &mut FailureGroup, other: FailureGroup) {
     }
     group.devices.retain(|device| other.devices.contains(device));
     if other.example.finished_at >= group.example.finished_at {
-        (group.example, group.error_line) = (other.example, other.error_line);
+        group.example = other.example;
+        group.error_line = other.error_line;
     }
 }
 
@@ -215,7 +217,9 @@ fn merge_rare_lines(
 ) -> Vec<FailureGroup> {
     let mut by_size = Vec::from_iter(groups);
     by_size.sort_by_key(|(_, group)| Reverse(group.attempts));
-    let (mut kept, mut remainders, mut lines) = (Vec::new(), BTreeMap::<_, FailureGroup>::new(), 0);
+    let mut kept = Vec::new();
+    let mut remainders = BTreeMap::<_, FailureGroup>::new();
+    let mut lines = 0;
     for ((reason, exit_code, cause), group) in by_size {
         match cause {
             Cause::Reason => kept.push(group),
@@ -247,7 +251,8 @@ fn find_working_places(db: &Connection, job: i64) -> Result<BTreeSet<(String, Ve
 /// Clears the common node and devices, unless several items failed there and others succeeded
 /// elsewhere.
 fn keep_suspect_place(group: &mut FailureGroup, working: &BTreeSet<(String, Vec<String>)>) {
-    let (node, mut devices) = (group.node.take(), std::mem::take(&mut group.devices));
+    let node = group.node.take();
+    let mut devices = std::mem::take(&mut group.devices);
     let Some(node) = node.filter(|_| group.attempts > 1 && group.items != 1) else { return };
     devices.retain(|device| {
         working
@@ -255,6 +260,7 @@ fn keep_suspect_place(group: &mut FailureGroup, working: &BTreeSet<(String, Vec<
             .any(|(other, used)| *other == node && !used.is_empty() && !used.contains(device))
     });
     if !devices.is_empty() || working.iter().any(|(other, _)| *other != node) {
-        (group.node, group.devices) = (Some(node), devices);
+        group.node = Some(node);
+        group.devices = devices;
     }
 }

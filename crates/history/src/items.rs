@@ -137,7 +137,8 @@ impl Archive {
 
 /// `damaged` has the positions of the attempts whose output is missing.
 pub(crate) fn summarize(db: &Connection, job: i64, damaged: &BTreeSet<i64>) -> Result<ItemSummary> {
-    let (mut succeeded, mut whole) = (Vec::new(), Vec::new());
+    let mut succeeded = Vec::new();
+    let mut whole = Vec::new();
     db.for_each("SELECT attempt, seq FROM attempts WHERE job = ? AND failed = 0", [job], |row| {
         if let Ok(Json::<Attempt>(attempt)) = row.get(0)
             && attempt.container_role == ContainerRole::Main
@@ -162,7 +163,8 @@ pub(crate) fn count_successes(db: &Connection, row: &mut JobRow) -> Result<()> {
     let stored = records::read_manifest(db, row.id)?.unwrap_or_default();
     let Ok(mut manifest) = records::decode_manifest(&stored) else { return Ok(()) };
     let Ok(job) = piecework_codec::from_value::<Job>(&manifest) else { return Ok(()) };
-    let (status, mut count) = (&mut manifest["status"], 1);
+    let status = &mut manifest["status"];
+    let mut count = 1;
     if let Some(items) = ItemIndexes::from_job(&job) {
         let positions = successes.into_iter().filter_map(|index| Some(items.position(index)?.0));
         let counted = status["completedIndexes"].as_str().unwrap_or_default();

@@ -39,7 +39,8 @@ impl JobRow {
     fn decode(row: &Row) -> rusqlite::Result<Self> {
         let Json(snapshot) = row.get(2)?;
         let recorded_at = Timestamp::from_microsecond(row.get(4)?).unwrap_or_default();
-        let (id, attempt_bytes) = (row.get(0)?, row.get(1)?);
+        let id = row.get(0)?;
+        let attempt_bytes = row.get(1)?;
         Ok(JobRow { id, attempt_bytes, snapshot, recorded_at, new_successes: Vec::new() })
     }
 
@@ -271,7 +272,8 @@ pub(crate) fn list(
         id,
         query.cron_job
     ];
-    let (mut items, mut bytes) = (Vec::new(), 0);
+    let mut items = Vec::new();
+    let mut bytes = 0;
     let next = db.find_map(&format_list_sql(scope, query), params, |row| {
         let job = match query.rerun_of {
             // Without it, the results that it has superseded would pass for the newest.

@@ -85,7 +85,8 @@ fn copy_generation(damaged: &Generation, next: &Generation) -> Result<()> {
         target.execute_batch(RESTORE_CONSISTENCY)
     })?;
     for name in outputs::list_files(&target)? {
-        let (from, to) = (damaged.outputs().join(&name), next.outputs().join(&name));
+        let from = damaged.outputs().join(&name);
+        let to = next.outputs().join(&name);
         ignore_missing(fs::hard_link(from, to))?;
     }
     if is_whole { Ok(()) } else { target.record_loss() }
@@ -105,7 +106,8 @@ fn copy_table(
     let Some(mut select) = skip_damage(source.prepare(&sql))? else { return Ok(false) };
     let insert = format!("INSERT OR IGNORE INTO {table} VALUES ({})", vec!["?"; columns].join(","));
     let mut insert = target.sqlite()?.prepare(&insert)?;
-    let (mut position, mut is_whole) = (0_i64, true);
+    let mut position = 0_i64;
+    let mut is_whole = true;
     for _ in 0..=last_key.unwrap_or(MAX_BLIND_SEEKS) {
         let mut rows = select.query([position])?;
         loop {
@@ -124,7 +126,8 @@ fn copy_table(
                 _ => is_whole = false,
             }
         }
-        (position, is_whole) = (position.saturating_add(1), false);
+        position = position.saturating_add(1);
+        is_whole = false;
     }
     Ok(false)
 }
@@ -153,7 +156,8 @@ fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result
         let sql = "SELECT namespace_uid FROM jobs INDEXED BY jobs_by_namespace WHERE +id = ?";
         let origin = skip_damage(source.query_row(sql, [id], |row| row.get::<_, String>(0)))?
             .map_or_else(|| Origin::Local("salvaged".to_owned()), Origin::Namespace);
-        let (uid, created) = (record.metadata.uid.clone(), record.metadata.creation_timestamp);
+        let uid = record.metadata.uid.clone();
+        let created = record.metadata.creation_timestamp;
         match records::merge(
             target,
             &JobSnapshot { record, origin, revision: 0, ends_with_job: false },

@@ -21,7 +21,8 @@ pub(crate) fn list_skipped(
          AND jobs.id IN (SELECT CAST(value AS BIGINT) FROM json_each(?5)) AND removed = 0 LIMIT 5",
         Scope::SQL
     );
-    let (uids, jobs) = (scope.encode_uids(), Json(jobs));
+    let uids = scope.encode_uids();
+    let jobs = Json(jobs);
     let params = rusqlite::params![scope.namespace, uids, scope.local, reference, jobs];
     database.read(|db| db.query_all(&sql, params, |row| row.get(0)))
 }

@@ -96,7 +96,8 @@ pub fn open_stdin(job: &mut Job, tty: bool) {
     // A batch has no standard input, and a single item needs no batch.
     remove_annotations(job, &[BATCH_ANNOTATION]);
     let container = main_container_mut(job);
-    (container.stdin, container.stdin_once) = (Some(true), Some(true));
+    container.stdin = Some(true);
+    container.stdin_once = Some(true);
     if tty {
         container.tty = Some(true);
     }

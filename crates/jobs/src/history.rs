@@ -46,7 +46,8 @@ pub fn parse_job(argument: &str) -> Result<String, String> {
 /// Returns a record that has just enough to request a Job's attempts, output and inputs.
 pub fn identify_record(namespace: &str, job_uid: &str) -> JobRecord {
     let mut record = JobRecord::default();
-    (record.metadata.namespace, record.metadata.uid) = (namespace.into(), job_uid.into());
+    record.metadata.namespace = namespace.into();
+    record.metadata.uid = job_uid.into();
     record
 }
 

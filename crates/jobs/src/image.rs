@@ -111,7 +111,8 @@ impl ImageVersions {
 
     /// Returns a warning that lists the items by version, if there are several.
     pub fn describe_mixture(&self, job: &Job) -> Option<String> {
-        let (name, tag) = (job.name_any(), find_unpinned_tag(job)?);
+        let name = job.name_any();
+        let tag = find_unpinned_tag(job)?;
         let mut versions = BTreeMap::<&str, Vec<u32>>::new();
         for (index, version) in &self.0 {
             versions.entry(version.as_str()).or_default().push(*index);
@@ -132,7 +133,8 @@ impl ImageVersions {
 /// Says how the image of `job` differs from that of `earlier`. A node looks up a tag only if the
 /// Job `has_items`.
 pub(crate) fn describe_change(earlier: &Job, job: &Job, has_items: bool) -> Option<String> {
-    let (old, new) = (find_reference(earlier)?, find_reference(job)?);
+    let old = find_reference(earlier)?;
+    let new = find_reference(job)?;
     if old != new {
         return Some(format!("the image has changed from {old} to {new}"));
     }
@@ -210,10 +212,12 @@ mod tests {
 
     #[test]
     fn names_the_items_of_each_version() {
-        let (job, mut versions) = (build_job("sim:1"), ImageVersions::default());
+        let job = build_job("sim:1");
+        let mut versions = ImageVersions::default();
         for (index, image) in [(1, "sim@sha256:a"), (3, "alias@sha256:a"), (2, "sim@sha256:b")] {
             assert_eq!(versions.describe_mixture(&job), None);
-            let (index, image) = (Some(index), Some(image.to_owned()));
+            let index = Some(index);
+            let image = Some(image.to_owned());
             versions.add(&job, &Attempt { index, image, exit_code: Some(0), ..Attempt::default() });
         }
         let warning = versions.describe_mixture(&job).unwrap();

@@ -15,7 +15,8 @@ use crate::limits::MAX_OWNER_DEPTH;
 /// Returns `None` if neither the Job nor an owner is known to have a Workload or to name a queue.
 pub async fn find_entry(client: &ApiClient, job: &Job) -> Option<QueueEntry> {
     let namespace = job.namespace().unwrap_or_default();
-    let (mut queue, mut uids) = (job.labels().get(QUEUE_LABEL).cloned(), vec![job.uid()?]);
+    let mut queue = job.labels().get(QUEUE_LABEL).cloned();
+    let mut uids = vec![job.uid()?];
     // Kueue queues the outermost object, such as the TrainJob of a JobSet.
     let mut next = CustomOwner::from_metadata(&job.metadata);
     while let Some(owner) = next.take().filter(|_| uids.len() <= MAX_OWNER_DEPTH) {

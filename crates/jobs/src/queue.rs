@@ -110,7 +110,8 @@ async fn read_scope(
     let events = events.await;
     visit(client, &format!("/apis/batch/v1{scope}/jobs"), "", |job| builder.add_job(&job)).await?;
 
-    let (mut nodes, mut namespaces) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut namespaces = Vec::new();
     let capacity = visit(client, "/api/v1/nodes", "", |node| nodes.push(Arc::new(node))).await;
     let mut add_namespace = |object| namespaces.push(Arc::new(object));
     let (weights, other_pods) = match namespace {

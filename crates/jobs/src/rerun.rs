@@ -55,7 +55,9 @@ pub async fn plan(
 ) -> Result<Option<Rerun>, Failure> {
     check(sweep, spec)?;
     sweep.ensure_finished().await?;
-    let (client, changes, newest) = (&sweep.reader.client, &spec.changes, &sweep.newest);
+    let client = &sweep.reader.client;
+    let changes = &spec.changes;
+    let newest = &sweep.newest;
     let mut items = sweep.read_list(newest).await?;
     let first = sweep.read_chain().await?.pop().unwrap_or_else(|| newest.clone());
     let template = Template { newest: &newest.job, first: &first.job, items: &items };

@@ -91,7 +91,8 @@ pub async fn plan(
     sweep.ensure_finished().await?;
     let remainder = sweep.select(job, &mut items, &ItemSelection::WithoutResult).await?;
 
-    let (done, total) = (remainder.place.succeeded, items.indexes.len());
+    let done = remainder.place.succeeded;
+    let total = items.indexes.len();
     sweep.link(job, items.number, remainder.place).await?;
     client.inform(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
     let base = SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares };
@@ -173,8 +174,10 @@ fn check_same_command(
     if lines.is_empty() {
         return Ok(());
     }
-    let (name, lines) = (job.name_any(), Vec::from_iter(lines.iter().map(|line| neutralize(line))));
-    let (shell, command) = (if options.shell { " --shell" } else { "" }, options.quote_command());
+    let name = job.name_any();
+    let lines = Vec::from_iter(lines.iter().map(|line| neutralize(line)));
+    let shell = if options.shell { " --shell" } else { "" };
+    let command = options.quote_command();
     let advice = match can_adopt {
         true => format!(
             "To keep the finished items, run this with any changed options, and then resume:\n  \

@@ -56,7 +56,8 @@ pub async fn gather(
     name: &str,
 ) -> Result<JobSnapshot, Failure> {
     let (sweep, failure) = Sweep::find_available(client, namespace, name).await?;
-    let (history, newest) = (sweep.reader.history, sweep.newest);
+    let history = sweep.reader.history;
+    let newest = sweep.newest;
     let record = match &history {
         Some(history) => history.find(namespace, newest.uid()).await,
         None => failure.map_or(Ok(None), Err),
@@ -78,7 +79,8 @@ pub async fn gather_for_owner(client: &ApiClient, clock: &dyn Clock, job: Job) -
     let mut reader = SnapshotReader { client, namespace: &namespace, snapshot };
     reader.snapshot.record = reader.note_failure("the history", record).flatten();
     let snapshot = Box::pin(read_details(client, clock, Some(history), reader.snapshot)).await;
-    let (namespaces, webhooks) = (Vec::new(), Vec::new());
+    let namespaces = Vec::new();
+    let webhooks = Vec::new();
     JobSnapshot { nodes: None, holdings: None, namespaces, webhooks, ..snapshot }
 }
 
@@ -161,7 +163,8 @@ fn select_failures(share: &Share, mut group: FailureGroup) -> Option<FailureGrou
     let example = share.select(&ItemIndexes::from_iter(group.example.index)).last();
     if example.is_none() {
         // The output is that of an item that has been run again.
-        (group.last_lines, group.error_line) = (Vec::new(), None);
+        group.last_lines = Vec::new();
+        group.error_line = None;
     }
     let items = u64::from(indexes.len());
     (items > 0).then_some(FailureGroup {
@@ -239,7 +242,8 @@ impl SnapshotReader<'_> {
         }
         let record = identify_record(self.namespace, ownership::uid(&job.metadata));
         let summary = history.summarize_items(&record).await?;
-        let (recorded, counted) = (summary.list_succeeded(), ItemIndexes::completed(job));
+        let recorded = summary.list_succeeded();
+        let counted = ItemIndexes::completed(job);
         let succeeded: ItemIndexes = recorded.iter().chain(counted.iter()).collect();
         Ok(succeeded.difference(&summary.list_whole()))
     }
@@ -249,8 +253,8 @@ impl SnapshotReader<'_> {
         if self.snapshot.record.is_none() {
             return Ok(());
         }
-        let (history, uid) =
-            (HistoryClient::new(self.client), ownership::uid(&self.snapshot.job.metadata));
+        let history = HistoryClient::new(self.client);
+        let uid = ownership::uid(&self.snapshot.job.metadata);
         let sweep = Sweep::find(self.client, self.namespace, uid).await?;
         let (mut unrecorded, shares) = sweep.read_shares().await?;
         let mut failures = Vec::new();

@@ -28,7 +28,8 @@ pub fn determine_outcome(job: &Job) -> Option<(JobOutcome, &JobCondition)> {
 
 /// Formats the Job's counters, such as `1 active, 0/1 succeeded, 0 failed`.
 pub fn format_summary(job: &Job) -> String {
-    let (spec, status) = (job_spec(job), job_status(job));
+    let spec = job_spec(job);
+    let status = job_status(job);
     let [active, succeeded, failed] =
         [status.active, status.succeeded, status.failed].map(to_count);
     let total = spec.completions.map(|total| format!("/{total}")).unwrap_or_default();
@@ -280,8 +281,8 @@ mod tests {
                 },
             })
         };
-        let (first, second) =
-            (find_problems(&pod("ErrImagePull")), find_problems(&pod("ImagePullBackOff")));
+        let first = find_problems(&pod("ErrImagePull"));
+        let second = find_problems(&pod("ImagePullBackOff"));
         assert_eq!(first[0].0, second[0].0);
         assert_eq!(first[0].1, "pod/p: container c cannot start yet: ErrImagePull: no");
         let pending = json!({

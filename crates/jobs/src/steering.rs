@@ -141,7 +141,8 @@ pub async fn cancel_items(
     history: Option<&HistoryClient>,
     items: &ItemIndexes,
 ) -> Result<String, Failure> {
-    let (name, title) = (Continuation::from_job(&job).name, format_title(&job));
+    let name = Continuation::from_job(&job).name;
+    let title = format_title(&job);
     let refuse =
         |reason: String| Failure::usage(format!("cannot cancel items of job/{name}: {reason}"));
     check_indexes(&job, &name, items)?;

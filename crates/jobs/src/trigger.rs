@@ -68,7 +68,8 @@ impl ManualRun<'_> {
     }
 
     async fn start(&self) -> Result<Value, Failure> {
-        let (client, path) = (self.client, batch::jobs_path(self.namespace));
+        let client = self.client;
+        let path = batch::jobs_path(self.namespace);
         let jobs = self.list_jobs().await?;
         self.check_forbidden(&jobs)?;
         let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs, self.last_number))

@@ -63,7 +63,8 @@ impl FieldList {
     }
 
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut Field) -> bool) {
-        let (fields, mut kept) = (self.make_mut(), 0);
+        let fields = self.make_mut();
+        let mut kept = 0;
         for index in 0..fields.len() {
             if keep(&mut fields[index]) {
                 fields.swap(usize::from(kept), index);

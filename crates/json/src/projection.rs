@@ -156,7 +156,8 @@ impl<'de> Visitor<'de> for Projector<'_> {
 /// whitespace around a field, or a name with escapes, so callers can derive byte offsets from the
 /// lengths of the items.
 pub fn iter_raw_fields(object: &str) -> impl Iterator<Item = (&str, &str)> {
-    let (mut rest, mut separator) = (object, '{');
+    let mut rest = object;
+    let mut separator = '{';
     iter::from_fn(move || {
         let name = take_raw_value(&mut rest, mem::replace(&mut separator, ','))?;
         Some((serde_json::from_str(name).ok()?, take_raw_value(&mut rest, ':')?))

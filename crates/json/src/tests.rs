@@ -49,7 +49,8 @@ fn damaged() -> impl Strategy<Value = String> {
 proptest! {
     #[test]
     fn compact_text_round_trips(model in model()) {
-        let (text, mut written) = (model.to_string(), Vec::new());
+        let text = model.to_string();
+        let mut written = Vec::new();
         from_slice_strict(text.as_bytes()).unwrap().write(&mut written);
         prop_assert_eq!(written, text.as_bytes());
         let fields = model
@@ -86,10 +87,12 @@ proptest! {
     fn mutations_match_serde_json_and_preserve_clones(
         changes in prop::collection::vec((0..8, name(), 0..3_i32), 0..150)
     ) {
-        let (mut map, mut model) = (Map::new(), serde_json::Map::new());
+        let mut map = Map::new();
+        let mut model = serde_json::Map::new();
         let mut copies = Vec::new();
         for (change, name, number) in changes {
-            let (before, model_before) = (map.clone(), model.clone());
+            let before = map.clone();
+            let model_before = model.clone();
             match change {
                 0 => prop_assert_eq!(map.remove(&name), model.remove(&name).map(Value::from)),
                 1 => {
@@ -143,7 +146,8 @@ fn clone_shares_unchanged_subtrees() {
 
 #[test]
 fn literals_and_pointers() {
-    let (name, none) = ("a/~", None::<i32>);
+    let name = "a/~";
+    let none = None::<i32>;
     let value = json!({
         name: [null, -1, 1 + 1, {"b": none}, [],],
         (name.repeat(2)): name.len() > 1,

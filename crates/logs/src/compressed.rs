@@ -131,7 +131,8 @@ pub fn read_last_lines(
     count: usize,
     budget: &mut usize,
 ) -> io::Result<Option<Vec<String>>> {
-    let (mut source, mut decompressor) = (BufReader::new(compressed), Decompressor::new()?);
+    let mut source = BufReader::new(compressed);
+    let mut decompressor = Decompressor::new()?;
     let mut decoder = TextDecoder::new(TextOptions { stream, ..TextOptions::default() });
     let mut tail = Vec::new();
     let mut append = |text: Vec<u8>| {

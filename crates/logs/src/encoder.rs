@@ -93,7 +93,8 @@ mod tests {
     use crate::{Format, TextDecoder, TextOptions};
 
     fn encode(bytes: &[u8], read_bytes: usize) -> Vec<u8> {
-        let (mut encoder, mut log) = (RecordEncoder::default(), Vec::new());
+        let mut encoder = RecordEncoder::default();
+        let mut log = Vec::new();
         for chunk in bytes.chunks(read_bytes) {
             encoder.encode(Timestamp::UNIX_EPOCH, Stream::Stdout, chunk, &mut log);
         }

@@ -47,7 +47,9 @@ mod tests {
     #[test]
     fn splits_oversized_records() {
         let log = format!("T stderr F {}\n", "x".repeat(3 * MAX_PENDING_BYTES));
-        let (mut splitter, mut bytes, mut lines) = (RecordSplitter::default(), 0, 0);
+        let mut splitter = RecordSplitter::default();
+        let mut bytes = 0;
+        let mut lines = 0;
         for chunk in log.as_bytes().chunks(50_000) {
             splitter.push(chunk, |record| {
                 bytes += record.content.len();

@@ -13,7 +13,8 @@ use crate::{
 /// Returns whether a stored object is a Pod that is meant to end. One that has a port or a Service
 /// is a server, whatever its restart policy.
 pub fn is_work(object: &Value, documents: &[Document]) -> bool {
-    let (spec, labels) = (&object["spec"], &object["metadata"]["labels"]);
+    let spec = &object["spec"];
+    let labels = &object["metadata"]["labels"];
     let mut services = documents.iter().filter(|document| document.kind() == "Service");
     object["kind"] == "Pod"
         && matches!(spec["restartPolicy"].as_str(), Some("Never" | "OnFailure"))
@@ -31,9 +32,11 @@ pub async fn wait(
     pods: &[SelectedObject],
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
-    let (started, mut failures) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut failures = Vec::new();
     for pod in pods {
-        let (name, seconds) = (pod.qualified_name(), BARE_POD_TIMEOUT.as_secs());
+        let name = pod.qualified_name();
+        let seconds = BARE_POD_TIMEOUT.as_secs();
         reporter.inform(&format!("waiting up to {seconds} seconds for {name} to end"));
         let problem = loop {
             let live = match client.get(&pod.path()).await {

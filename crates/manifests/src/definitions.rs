@@ -94,7 +94,9 @@ pub async fn register(
     if !is_definition(stored) {
         return Ok(());
     }
-    let (name, started, mut latest) = (get_name(stored), Instant::now(), None);
+    let name = get_name(stored);
+    let started = Instant::now();
+    let mut latest = None;
     let problem = loop {
         let current = latest.as_ref().unwrap_or(stored);
         if !current["metadata"]["deletionTimestamp"].is_null() {

@@ -45,7 +45,8 @@ impl Report {
         findings.sort_by_cached_key(|Finding { document, blocker }| {
             (*document, documents[*document].origin.locate(&blocker.field))
         });
-        let (earlier, mut seen) = (self.entries.len(), BTreeSet::new());
+        let earlier = self.entries.len();
+        let mut seen = BTreeSet::new();
         for Finding { document: index, blocker } in findings {
             let (document, Blocker { field, message, .. }) = (&documents[*index], blocker);
             // The replicas of a StatefulSet have claims of the same template.

@@ -57,7 +57,8 @@ pub async fn prepare(
         }
         request.caller = None;
     }
-    let (caller, sources) = (request.caller.as_ref(), spec.changes.sources.clone());
+    let caller = request.caller.as_ref();
+    let sources = spec.changes.sources.clone();
     let grid = read_on_thread(move || Grid::load(&sources, &read_file)).await?;
     let Some(rerun) = plan(&sweep, spec, grid, caller).await? else { return Ok(None) };
     let Rerun { manifest: mut job, inputs, options } = rerun;

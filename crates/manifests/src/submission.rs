@@ -322,7 +322,8 @@ impl<'a> Submission<'a> {
                 transfer.apply(client, &mut typed, &mut self.inputs, reporter).await?;
             }
             if let Some(times) = &self.schedule {
-                let (cron_job, inputs) = (times.wrap(&typed)?, &mut self.inputs);
+                let cron_job = times.wrap(&typed)?;
+                let inputs = &mut self.inputs;
                 let storing = schedule::store(client, self.request, cron_job, inputs, reporter);
                 self.cron_job = Some(Box::pin(storing).await?);
                 return Ok(());

@@ -35,7 +35,8 @@ impl ItemExit {
     /// Adds an incident. If the item has already failed, that remains the cause.
     pub(crate) fn add(&mut self, incident: &Incident) {
         if self.has_succeeded() {
-            (self.cause, self.code) = (incident.cause, incident.fails_item.into());
+            self.cause = incident.cause;
+            self.code = incident.fails_item.into();
         }
         self.append_message(&incident.message);
     }

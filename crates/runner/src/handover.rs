@@ -63,7 +63,8 @@ impl PendingItem {
     ///
     /// Fails if the file is too short or unreadable.
     pub fn read(file: &File) -> io::Result<Self> {
-        let (mut number, mut ctime) = ([0; NUMBER_BYTES], [0; size_of::<i64>()]);
+        let mut number = [0; NUMBER_BYTES];
+        let mut ctime = [0; size_of::<i64>()];
         file.read_exact_at(&mut number, NUMBER_BYTES as u64)?;
         file.read_exact_at(&mut ctime, 2 * NUMBER_BYTES as u64)?;
         Ok(Self { number: u32::from_le_bytes(number), pristine_ctime: i64::from_le_bytes(ctime) })

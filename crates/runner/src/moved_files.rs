@@ -50,7 +50,8 @@ impl<'a> CallerFiles<'a> {
         {
             return;
         }
-        let (mut queue, mut budget) = (VecDeque::from([root.to_owned()]), MAX_RECORDED_ENTRIES);
+        let mut queue = VecDeque::from([root.to_owned()]);
+        let mut budget = MAX_RECORDED_ENTRIES;
         while let Some(path) = queue.pop_front() {
             let Ok(metadata) = path.symlink_metadata() else { continue };
             if let Some(fingerprint) = compute_fingerprint(&metadata) {

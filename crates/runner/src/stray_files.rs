@@ -41,8 +41,9 @@ impl<'a> ParentSnapshot<'a> {
 
     /// Saves the `moved` files, and the new entries that may be results, in the caller's directory.
     pub fn rescue(&self, moved: &[PathBuf]) -> Option<Incident> {
-        let (current, mut strays, mut fails_item) =
-            (list_entries(self.directory), Vec::new(), !moved.is_empty());
+        let current = list_entries(self.directory);
+        let mut strays = Vec::new();
+        let mut fails_item = !moved.is_empty();
         for path in current.difference(&self.entries) {
             // Hidden entries are usually caches and settings.
             let is_hidden = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b"."));

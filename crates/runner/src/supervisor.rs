@@ -320,7 +320,8 @@ impl<'a> Supervisor<'a> {
         self.control.refresh()?;
         if let Some(cause) = self.find_stop_cause(tree) {
             tree.timed_since = None;
-            (tree.cause, tree.kill_at) = (cause, compute_deadline(grace_period));
+            tree.cause = cause;
+            tree.kill_at = compute_deadline(grace_period);
             self.send_signal(tree, self.plan.stop_signal);
         }
         if take_if_due(&mut tree.stop_leftovers_at) {

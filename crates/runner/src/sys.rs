@@ -35,12 +35,15 @@ pub fn spawn(
     let to_pointers = |texts: &[CString]| -> Vec<*mut c_char> {
         texts.iter().map(|text| text.as_ptr().cast_mut()).chain([null_mut()]).collect()
     };
-    let (argv, envp, mut pid) = (to_pointers(arguments), to_pointers(variables), 0);
+    let argv = to_pointers(arguments);
+    let envp = to_pointers(variables);
+    let mut pid = 0;
     let [stdout, stderr] = outputs.map_or([1, 2], |outputs| outputs.map(|fd| fd.as_raw_fd()));
     // SAFETY: both structures are initialized before use and destroyed once. The pointer arrays end
     // in null, and their strings outlive the call.
     let error = unsafe {
-        let (mut actions, mut attributes) = (zeroed(), zeroed());
+        let mut actions = zeroed();
+        let mut attributes = zeroed();
         let errors = [
             libc::posix_spawn_file_actions_init(&mut actions),
             libc::posix_spawn_file_actions_adddup2(&mut actions, stdout, 1),
@@ -62,7 +65,9 @@ pub fn spawn(
             libc::posix_spawnattr_setflags(&mut attributes, FLAGS),
         ];
         let error = errors.into_iter().find(|error| *error != 0).unwrap_or_else(|| {
-            let (program, argv, envp) = (program.as_ptr(), argv.as_ptr(), envp.as_ptr());
+            let program = program.as_ptr();
+            let argv = argv.as_ptr();
+            let envp = envp.as_ptr();
             libc::posix_spawn(&mut pid, program, &actions, &attributes, argv, envp)
         });
         libc::posix_spawnattr_destroy(&mut attributes);

@@ -123,7 +123,8 @@ impl Snapshot {
     /// Fails like [`Self::restore`].
     pub async fn write_bundle(&self, store: &dyn BlobStore, bundle: File) -> Result<()> {
         let bundle = Arc::new(bundle);
-        let (snapshot, file) = (self.clone(), bundle.clone());
+        let snapshot = self.clone();
+        let file = bundle.clone();
         let offsets = run_blocking(move || {
             write_index(&file, snapshot.entries()).map_err(|error| Error::Write(".".into(), error))
         })
@@ -160,7 +161,8 @@ fn compute_offsets(entries: &[Entry], index_bytes: u64) -> io::Result<Vec<u64>> 
 
 /// Returns how many of the first `size` bytes are in holes or missing. Moves the file's position.
 fn measure_holes(file: &File, size: u64) -> u64 {
-    let (mut position, mut holes) = (0, 0);
+    let mut position = 0;
+    let mut holes = 0;
     while position < size {
         let data = match seek(file, Data(position)) {
             Ok(data) => data.clamp(position, size),

@@ -64,7 +64,8 @@ pub(crate) struct Extent {
 impl Content {
     /// Divides the file into one extent for each blob.
     pub(crate) fn split(&self) -> impl Iterator<Item = Extent> + use<> {
-        let (size, blob_offset) = (self.size, self.offset);
+        let size = self.size;
+        let blob_offset = self.offset;
         (0..size).step_by(BLOB_BYTES as usize).map(move |file_offset| Extent {
             file_offset,
             blob_offset,

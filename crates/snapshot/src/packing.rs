@@ -64,7 +64,8 @@ pub async fn upload(
     let cache = cache_file.map(Cache::read).unwrap_or_default();
     let known = Vec::from_iter(cache.sizes.keys().copied());
     let missing = store.find_missing(&known).await?;
-    let (mut entries, mut sizes) = (selection.entries.clone(), BTreeMap::new());
+    let mut entries = selection.entries.clone();
+    let mut sizes = BTreeMap::new();
     for (index, content) in cache.find_reusable(selection, missing) {
         sizes.extend(content.blobs.iter().map(|digest| (*digest, cache.sizes[digest])));
         entries[index].kind = Kind::File(content);
@@ -141,7 +142,8 @@ impl Plan {
 
     /// Assigns the files that have no blobs yet to packs.
     fn assign_packs(source: Source, mut entries: Vec<Entry>) -> Self {
-        let (mut packs, mut shared) = (Vec::new(), Pack::default());
+        let mut packs = Vec::new();
+        let mut shared = Pack::default();
         for (index, entry) in entries.iter_mut().enumerate() {
             let content = match &mut entry.kind {
                 Kind::File(content) if content.blobs.is_empty() => content,
@@ -176,7 +178,8 @@ impl Plan {
             return Ok(());
         }
         // They may still fit, if the store has some of them.
-        let (mut seen, mut needed) = (BTreeSet::new(), 0);
+        let mut seen = BTreeSet::new();
+        let mut needed = 0;
         for pack in &self.packs {
             let (digest, _) = read_pack(self.source.clone(), pack.clone()).await?;
             if seen.insert(digest) && !store.find_missing(&[digest]).await?.is_empty() {
@@ -202,7 +205,8 @@ impl Plan {
             .map(move |pack| send_pack(store, source.clone(), pack))
             .buffered(CONCURRENT_BLOBS)
             .boxed();
-        let (mut done, mut sent_bytes) = (0, 0);
+        let mut done = 0;
+        let mut sent_bytes = 0;
         while let Some((pack, digest, sent)) = transfers.try_next().await? {
             for piece in &pack.pieces {
                 if let Kind::File(content) = &mut self.entries[piece.index].kind {
@@ -266,8 +270,8 @@ fn append(source: &Source, piece: &Piece, bytes: &mut Vec<u8>) -> std::io::Resul
     let (root, stamp) = match source {
         Source::Directory(root, stamps) => (root, stamps[piece.index]),
         Source::Bundle(bundle) => {
-            let (start, offset) =
-                (bytes.len(), bundle.offsets[piece.index] + piece.extent.file_offset);
+            let start = bytes.len();
+            let offset = bundle.offsets[piece.index] + piece.extent.file_offset;
             bytes.resize(start + piece.extent.length as usize, 0);
             return bundle.file.read_exact_at(&mut bytes[start..], offset).map(|()| true);
         }

@@ -52,7 +52,8 @@ impl Patterns {
     ///
     /// Fails with [`Error::Pattern`] if one is malformed or leaves the directory.
     pub fn new(texts: &[String]) -> Result<Self> {
-        let (mut globs, mut patterns) = (GlobSetBuilder::new(), Vec::new());
+        let mut globs = GlobSetBuilder::new();
+        let mut patterns = Vec::new();
         for text in texts {
             let reject = |reason: String| Error::Pattern { pattern: text.clone(), reason };
             let names = split(text).map_err(reject)?;
@@ -143,7 +144,8 @@ impl Patterns {
                 links.insert(resolve_target(&entry.path, target), entry.path.clone());
             }
         }
-        let (mut broken, mut seen) = (BTreeMap::new(), BTreeSet::new());
+        let mut broken = BTreeMap::new();
+        let mut seen = BTreeSet::new();
         for _ in 0..MAX_LINK_HOPS {
             links.retain(|target, _| seen.insert(target.clone()));
             if links.is_empty() {

@@ -61,7 +61,8 @@ impl Snapshot {
         progress: Progress<'_>,
     ) -> Result<()> {
         self.apply_to_entries(directory, create).await?;
-        let (snapshot, root) = (self.clone(), directory.to_owned());
+        let snapshot = self.clone();
+        let root = directory.to_owned();
         let write = move |index: usize, offset: u64, bytes: &[u8]| {
             let path = root.join(&snapshot.entries()[index].path);
             File::options().write(true).open(path)?.write_all_at(bytes, offset)
@@ -133,9 +134,11 @@ impl Snapshot {
             })
             .buffer_unordered(CONCURRENT_BLOBS)
             .boxed();
-        let (mut done, total) = (0, self.size());
+        let mut done = 0;
+        let total = self.size();
         while let Some((blob, extents)) = fetches.try_next().await? {
-            let (snapshot, sink) = (self.clone(), sink.clone());
+            let snapshot = self.clone();
+            let sink = sink.clone();
             done += run_blocking(move || snapshot.write(&sink, &blob, &extents)).await?;
             progress(done, total);
         }
@@ -147,7 +150,8 @@ impl Snapshot {
         directory: &Path,
         step: fn(&Path, &Entry) -> io::Result<()>,
     ) -> Result<()> {
-        let (snapshot, directory) = (self.clone(), directory.to_owned());
+        let snapshot = self.clone();
+        let directory = directory.to_owned();
         run_blocking(move || {
             snapshot.entries().iter().try_for_each(|entry| {
                 step(&directory.join(&entry.path), entry)
@@ -160,7 +164,8 @@ impl Snapshot {
     /// Returns the number of bytes written.
     fn write(&self, sink: &Sink, blob: &Bytes, extents: &[(usize, Extent)]) -> Result<u64> {
         for &(index, extent) in extents {
-            let (path, bytes) = (&self.entries()[index].path, cut(blob, extent)?);
+            let path = &self.entries()[index].path;
+            let bytes = cut(blob, extent)?;
             sink(index, extent.file_offset, &bytes)
                 .map_err(|error| Error::Write(path.clone(), error))?;
         }

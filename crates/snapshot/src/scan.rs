@@ -117,7 +117,8 @@ fn read_rules(directory: &Path, files: &[PathBuf]) -> Result<Gitignore> {
 
 /// Git takes braces literally, whereas the `ignore` crate reads them as alternatives.
 fn escape_braces(line: &str) -> String {
-    let (mut escaped, mut is_quoted) = (String::new(), false);
+    let mut escaped = String::new();
+    let mut is_quoted = false;
     for character in line.chars() {
         if matches!(character, '{' | '}') && !is_quoted {
             escaped.push('\\');

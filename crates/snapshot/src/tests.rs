@@ -37,20 +37,22 @@ fn list_files(selection: &Selection) -> String {
 }
 
 async fn upload_all(root: &TempDir, bucket: &Bucket, cache: &TempDir) -> Stored {
-    let (selection, cache) = (Selection::all(root.path()).unwrap(), cache.path().join("cache"));
+    let selection = Selection::all(root.path()).unwrap();
+    let cache = cache.path().join("cache");
     upload(&selection, bucket, Some(cache.as_path()), &|_, _| {}).await.unwrap()
 }
 
 async fn restore_all(bucket: &Bucket, stored: Stored) -> TempDir {
-    let (snapshot, copy) =
-        (Snapshot::load(bucket, &stored.root).await.unwrap(), tempdir().unwrap());
+    let snapshot = Snapshot::load(bucket, &stored.root).await.unwrap();
+    let copy = tempdir().unwrap();
     snapshot.restore(bucket, copy.path(), &|_, _| {}).await.unwrap();
     copy
 }
 
 #[tokio::test]
 async fn restores_contents_modes_times_links_and_any_name() {
-    let (root, bucket) = (create_tree("a/b a.b %41\n"), Bucket::in_memory());
+    let root = create_tree("a/b a.b %41\n");
+    let bucket = Bucket::in_memory();
     let large = b"seven b".repeat(BLOB_BYTES as usize / 6);
     fs::write(root.path().join("large"), &large).unwrap();
     fs::write(root.path().join(OsStr::from_bytes(b"\xff")), "").unwrap();
@@ -73,8 +75,10 @@ async fn restores_contents_modes_times_links_and_any_name() {
 
 #[tokio::test]
 async fn sends_only_what_the_store_lacks() {
-    let (root, bucket) = (create_tree("a unchanged"), Bucket::in_memory());
-    let (cache, path) = (tempdir().unwrap(), root.path().join("a"));
+    let root = create_tree("a unchanged");
+    let bucket = Bucket::in_memory();
+    let cache = tempdir().unwrap();
+    let path = root.path().join("a");
     let first = upload_all(&root, &bucket, &cache).await;
     for cache in [&cache, &tempdir().unwrap()] {
         let again = upload_all(&root, &bucket, cache).await;
@@ -95,7 +99,8 @@ async fn sends_only_what_the_store_lacks() {
 
 #[tokio::test]
 async fn a_removed_file_does_not_stay_in_a_shared_blob() {
-    let (root, bucket) = (create_tree("key unchanged"), Bucket::in_memory());
+    let root = create_tree("key unchanged");
+    let bucket = Bucket::in_memory();
     let cache = tempdir().unwrap();
     upload_all(&root, &bucket, &cache).await;
     fs::remove_file(root.path().join("key")).unwrap();
@@ -105,7 +110,8 @@ async fn a_removed_file_does_not_stay_in_a_shared_blob() {
 
 #[tokio::test]
 async fn reports_changes_after_the_selection() {
-    let (root, bucket) = (create_tree("a/file"), Bucket::in_memory());
+    let root = create_tree("a/file");
+    let bucket = Bucket::in_memory();
     let selection = Selection::all(root.path()).unwrap();
     fs::write(root.path().join("a/file"), "something longer").unwrap();
     assert!(matches!(store(&selection, &bucket, &|_, _| {}).await, Err(Error::Changed(_))));
@@ -246,7 +252,8 @@ fn excluded_files_stay_out_of_an_upload() {
 
 #[tokio::test]
 async fn refuses_huge_holes_without_reading_them() {
-    let (root, size) = (create_tree("sparse"), limits::MAX_HOLE_BYTES + BLOB_BYTES);
+    let root = create_tree("sparse");
+    let size = limits::MAX_HOLE_BYTES + BLOB_BYTES;
     File::options().write(true).open(root.path().join("sparse")).unwrap().set_len(size).unwrap();
     let file = tempfile::tempfile().unwrap();
     let error = Selection::all(root.path()).unwrap().write_bundle(&file).unwrap_err();

@@ -110,7 +110,9 @@ mod tests {
         for number in 0..LINES {
             queue.write_all(format!("{number:>199}\n").as_bytes()).unwrap();
         }
-        let (mut lines, mut next, mut gaps) = (io::BufReader::new(reader).lines(), 0, 0);
+        let mut lines = io::BufReader::new(reader).lines();
+        let mut next = 0;
+        let mut gaps = 0;
         while next < LINES {
             let line = lines.next().unwrap().unwrap();
             match line.strip_prefix("piecework: ") {

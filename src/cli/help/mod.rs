@@ -30,13 +30,15 @@ pub const GROUPS: &[(&str, &[&str])] = &[
 /// Returns the definition of [`Arguments`] with its subcommands and options grouped.
 pub fn build_command() -> Command {
     let command = Arguments::command().mut_subcommands(headings::assign_headings);
-    let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
     let width = command.get_subcommands().map(|sub| sub.get_name().len()).max().unwrap_or(0);
     let mut template = String::from("{about}\n\n{usage-heading} {usage}\n");
     for (title, names) in GROUPS {
         template += &format!("\n{header}{title}:{header:#}\n");
         for subcommand in names.iter().filter_map(|name| command.find_subcommand(name)) {
-            let (name, about) = (subcommand.get_name(), subcommand.get_about().unwrap_or_default());
+            let name = subcommand.get_name();
+            let about = subcommand.get_about().unwrap_or_default();
             template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
         }
     }
@@ -85,7 +87,8 @@ impl HelpText {
         let about = command.get_long_about().or(command.get_about()).unwrap_or_default();
         let notes = command.get_after_help().unwrap_or_default();
         let text = format!("{}.\n\n{notes}", about.to_string().trim_end_matches('.'));
-        let (mut paragraphs, mut examples) = (Vec::new(), Vec::new());
+        let mut paragraphs = Vec::new();
+        let mut examples = Vec::new();
         for paragraph in text.split("\n\n") {
             if let Some(lines) = paragraph.strip_prefix(EXAMPLES_HEADING) {
                 examples.extend(lines.lines().map(|line| line.trim().to_owned()));

@@ -35,7 +35,8 @@ fn finds_invocations_in_pipelines_and_substitutions() {
 fn lists_every_visible_subcommand_once() {
     let help = build_command().render_help().to_string();
     for subcommand in Arguments::command().get_subcommands() {
-        let (name, expected) = (subcommand.get_name(), usize::from(!subcommand.is_hide_set()));
+        let name = subcommand.get_name();
+        let expected = usize::from(!subcommand.is_hide_set());
         assert_eq!(help.matches(&format!("\n  {name} ")).count(), expected, "{name}: {help}");
     }
 }

@@ -258,7 +258,8 @@ impl Mirror {
     /// A failure only warns, because a reader may be unable to write.
     fn warn_if_unsaved(&self, job: &Job, result: anyhow::Result<()>) {
         if let Err(error) = result {
-            let (name, url) = (job.name_any(), &self.url);
+            let name = job.name_any();
+            let url = &self.url;
             print_note(&format!("Warning: cannot save job/{name} in {url}: {error:#}"));
         }
     }

@@ -141,7 +141,8 @@ async fn run(
     node_options.registration.labels.extend(node_runtime.build_labels());
     let JoinedNode { membership, address, .. } = joined;
     let (stop, stopped) = watch::channel(false);
-    let (runtime, images) = (node_runtime.runtime.clone(), node_runtime.images.clone());
+    let runtime = node_runtime.runtime.clone();
+    let images = node_runtime.images.clone();
     let mut agent = tokio::spawn(piecework_node::run(
         node_options,
         membership.client.clone(),

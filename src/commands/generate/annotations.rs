@@ -48,7 +48,8 @@ fn render_pod_annotations() -> String {
     );
     for placeholder in PathPart::ALL.map(Placeholder::Line).into_iter().chain([Placeholder::Index])
     {
-        let (name, token) = (placeholder.annotation(), placeholder.token());
+        let name = placeholder.annotation();
+        let token = placeholder.token();
         let example = placeholder.evaluate(0, Some("data/a.csv")).unwrap_or_default();
         text += &format!("| `{name}` | `{token}` | `{example}` |\n");
     }

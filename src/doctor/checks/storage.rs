@@ -23,7 +23,8 @@ pub(super) fn check_disk(facts: &HostFacts) -> Finding {
     let Some(space) = facts.disk.get(&Signal::NodeDiskAvailable) else {
         return Finding::skipped("the filesystem reports no size");
     };
-    let (free, size) = (space.available.unsigned_abs(), space.capacity.unsigned_abs());
+    let free = space.available.unsigned_abs();
+    let size = space.capacity.unsigned_abs();
     let summary = format!("{} of {} free", format_bytes(free), format_bytes(size));
     let mount_point = quote_path(&facts.mount_point);
     let free_up = |du_flag: &str| {

@@ -77,7 +77,8 @@ fn suggests_a_range_that_no_other_user_has() {
     for (has_ids, max_id) in [(false, 0), (true, 999)] {
         assert_problem("subordinate-ids Warning", "1000:500010:65536", |facts| {
             facts.subordinate_ranges = "ann:500000:10\n# note\nbob:100000:65536".into();
-            (facts.has_subordinate_ids, facts.probes.max_id) = (has_ids, Some(max_id));
+            facts.has_subordinate_ids = has_ids;
+            facts.probes.max_id = Some(max_id);
         });
     }
 }

@@ -80,7 +80,8 @@ pub(super) fn check_subordinate_ids(facts: &HostFacts) -> Finding {
     if facts.uid == 0 {
         return Finding::skipped(ROOTLESS_ONLY);
     }
-    let (mut causes, mut fix) = (Vec::new(), Vec::new());
+    let mut causes = Vec::new();
+    let mut fix = Vec::new();
     if ["newuidmap", "newgidmap"].iter().any(|name| facts.missing_programs.contains(name)) {
         causes.push("no newuidmap");
         fix.push(install_package(facts, "uidmap"));

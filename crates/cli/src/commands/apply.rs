@@ -44,7 +44,8 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
     let dry_run = if options.dry_run == "server" { "All" } else { "" };
     let mut failures = Vec::new();
     for object in objects {
-        let (scope, force) = (options.scope.namespace.as_deref(), options.force);
+        let scope = options.scope.namespace.as_deref();
+        let force = options.force;
         match apply_object(&context.client, &resources, scope, object, validation, dry_run, force)
             .await
         {

@@ -404,7 +404,8 @@ mod tests {
 
     #[test]
     fn selects_default_container() {
-        let (two, one) = (json!([{"name": "a"}, {"name": "b"}]), json!([{"name": "a"}]));
+        let two = json!([{"name": "a"}, {"name": "b"}]);
+        let one = json!([{"name": "a"}]);
         for (annotation, containers, others, chosen, notices) in [
             ("", &one, json!({}), "a", vec![]),
             ("", &two, json!({}), "a", vec!["Defaulted container \"a\" out of: a, b"]),

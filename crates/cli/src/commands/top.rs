@@ -115,12 +115,14 @@ fn parse_target(text: &str) -> Result<(Subject, Option<String>), String> {
 ///
 /// Fails if the server has no metrics API, a named object has no metrics or a request fails.
 pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> {
-    let (subject, terminal) = (options.target.0, &context.terminal);
+    let subject = options.target.0;
+    let terminal = &context.terminal;
     let name = match (&options.target.1, &options.name) {
         (Some(_), Some(_)) => return Err(Failure::usage("give either TYPE/NAME or TYPE NAME")),
         (first, second) => first.as_ref().or(second.as_ref()),
     };
-    let (mut rows, mut failures) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut failures = Vec::new();
     // Every run has this host as its node.
     for source in context.runs.iter().filter(|_| subject != Subject::Nodes).chain([context]) {
         match read_rows(source, &options, name).await {

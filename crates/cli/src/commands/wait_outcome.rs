@@ -173,7 +173,8 @@ pub async fn wait(
         (object, found, result)
     });
     let mut waits = pin!(waits.buffered(MAX_CONCURRENT_WAITS));
-    let (mut code, mut failures) = (0, Vec::new());
+    let mut code = 0;
+    let mut failures = Vec::new();
     while let Some((SelectedObject { namespace, name, .. }, found, result)) = waits.next().await {
         failures.extend(result.err());
         let job = match found {
@@ -189,7 +190,8 @@ pub async fn wait(
                 continue;
             }
         };
-        let (summary, has_ended) = (job.summarize(), job.outcome != JobOutcome::Active);
+        let summary = job.summarize();
+        let has_ended = job.outcome != JobOutcome::Active;
         if summary.state != JobOutcome::Complete {
             code = EXIT_FAILED;
         }
@@ -243,7 +245,8 @@ async fn find_jobs(
     let resources = Resources::discover(&context.client).await?;
     let selected = select(context, &resources, &options.scope, selection).await?;
     let is_named = !options.all && options.selector.is_none();
-    let (mut jobs, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut jobs = Vec::new();
+    let mut seen = BTreeSet::new();
     // A manifest may also hold the objects that its Jobs need.
     for object in
         selected.into_iter().filter(|object| object.resource.full_singular() == "job.batch")
@@ -264,7 +267,8 @@ async fn find_job(
     object: &SelectedObject,
     is_named: bool,
 ) -> Result<AwaitedJob, Failure> {
-    let (client, mut reference) = (&context.client, object.name.clone());
+    let client = &context.client;
+    let mut reference = object.name.clone();
     // The name of a listed command could mean another Job in this directory.
     if !is_named
         && let Ok(job) = batch::get_job(client, &object.namespace, &object.name).await

@@ -49,7 +49,10 @@ impl JobSummary {
 
     fn new(status: SweepStatus, namespace: &str, uid: &str) -> Self {
         let SweepStatus { name, outcome: state, items, succeeded, failed } = status;
-        let (namespace, uid, command, directory) = (namespace.into(), uid.into(), None, None);
+        let namespace = namespace.into();
+        let uid = uid.into();
+        let command = None;
+        let directory = None;
         Self { name, namespace, uid, state, items, succeeded, failed, command, directory }
     }
 }

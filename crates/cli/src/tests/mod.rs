@@ -152,7 +152,8 @@ impl TestServer {
                 }
             },
         ));
-        let (out, err) = (Buffer::default(), Buffer::default());
+        let out = Buffer::default();
+        let err = Buffer::default();
         let terminal = Terminal::new(out.clone(), err.clone());
         let kube_client = kube::Client::new(router, "default");
         let client = ApiClient::new(kube_client, terminal.clone());

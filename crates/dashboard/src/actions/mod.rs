@@ -54,7 +54,8 @@ struct CreatedJob {
 
 impl ActionResult {
     fn new(output: &str, jobs: &[Job]) -> Self {
-        let (mut messages, mut warnings) = (Vec::new(), Vec::new());
+        let mut messages = Vec::new();
+        let mut warnings = Vec::new();
         for line in output.lines() {
             match line.strip_prefix("Warning: ") {
                 Some(warning) => warnings.push(warning.to_owned()),

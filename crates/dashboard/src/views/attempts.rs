@@ -155,7 +155,8 @@ async fn list_attempts(
 /// Returns a warning if retention has removed attempts of the Job.
 pub fn describe_dropped(job: &ResolvedJob) -> Option<String> {
     let (_, record) = job.archive.as_ref()?;
-    let (dropped, total) = (record.dropped.attempts, record.totals.attempts);
+    let dropped = record.dropped.attempts;
+    let total = record.totals.attempts;
     (dropped > 0).then(|| format!("History retention has dropped {dropped} of {total} attempts."))
 }
 

@@ -62,7 +62,9 @@ async fn list_cron_jobs(
     State(gateway): State<Gateway>,
     Query(query): Query<CronJobQuery>,
 ) -> Result<Json<CronJobList>, ApiError> {
-    let (client, caches, mut warnings) = (gateway.api(), &gateway.caches, Warnings::default());
+    let client = gateway.api();
+    let caches = &gateway.caches;
+    let mut warnings = Warnings::default();
     if gateway.mode == Mode::History {
         warnings.add("No server is running, and the history does not keep CronJobs.");
         return Ok(Json(CronJobList { cron_jobs: Vec::new(), warnings }));
@@ -70,7 +72,8 @@ async fn list_cron_jobs(
     let list = |namespace| caches.list_cron_jobs(&client, namespace);
     let (cron_jobs, namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
-    let (zone, now) = (find_server_zone(&gateway), SystemClock.now());
+    let zone = find_server_zone(&gateway);
+    let now = SystemClock.now();
     let mut rows: Vec<_> = cron_jobs
         .iter()
         .map(|cron_job| build_row(cron_job, zone.as_ref(), now, &mut warnings))
@@ -153,7 +156,8 @@ mod tests {
     use super::*;
 
     fn build(schedule: &str, zone: Option<&str>, suspend: bool) -> (CronJobRow, Vec<String>) {
-        let (mut cron_job, mut warnings) = (CronJob::default(), Warnings::default());
+        let mut cron_job = CronJob::default();
+        let mut warnings = Warnings::default();
         cron_job.spec.schedule = schedule.into();
         cron_job.spec.time_zone = zone.map(Into::into);
         cron_job.spec.suspend = Some(suspend);

@@ -207,7 +207,9 @@ async fn read_table(gateway: Gateway, job: ResolvedJob) -> Result<ItemTable, Api
         is_active: !job.archived && !conditions::is_finished(&job.job),
         rows: BTreeMap::new(),
     };
-    let (client, filter, mut warnings) = (gateway.api(), AttemptFilter::default(), Vec::new());
+    let client = gateway.api();
+    let filter = AttemptFilter::default();
+    let mut warnings = Vec::new();
     match read_live(&client, &job, &filter).await {
         Ok(live) => live.attempts.into_iter().for_each(|observed| builder.add(observed)),
         Err(failure) => warnings.push(format!("Running items are missing: {failure}")),
@@ -272,7 +274,8 @@ impl TableBuilder {
             Some(_) if self.is_active && is_unsuccessful => (AttemptState::Waiting, detail),
             _ => (state, detail),
         };
-        let (start, end) = (attempt.started_at.filter(|_| is_finished), attempt.finished_at);
+        let start = attempt.started_at.filter(|_| is_finished);
+        let end = attempt.finished_at;
         let row = ItemRow {
             index: attempt.index,
             run_uid: None,

@@ -262,7 +262,8 @@ impl RelatedJob {
 impl EventRow {
     fn new(event: &Event) -> Self {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
-        let (object, series) = (&event.involved_object, event.series.as_ref());
+        let object = &event.involved_object;
+        let series = event.series.as_ref();
         let repeated_at = series.and_then(|series| Some(series.last_observed_time.as_ref()?.0));
         let time = event.last_timestamp.as_ref().or(event.metadata.creation_timestamp.as_ref());
         Self {

@@ -88,7 +88,8 @@ pub async fn resolve_with(
                 job => job,
             };
             let live = live.filter(|job| ownership::uid(&job.metadata) == record.metadata.uid);
-            let (archived, manifest) = (live.is_none(), record.job.take().unwrap_or_default());
+            let archived = live.is_none();
+            let manifest = record.job.take().unwrap_or_default();
             let job = live.map_or_else(|| batch::decode(&manifest), Ok)?;
             let archive = Some((history, record));
             return Ok(ResolvedJob { archived, archive, ..ResolvedJob::new(job) });

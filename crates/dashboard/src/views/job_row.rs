@@ -81,7 +81,8 @@ impl JobRow {
     /// Summarizes a Job whose manifest is known.
     pub fn from_snapshot(snapshot: &JobSnapshot) -> Self {
         let Job { metadata, spec, status } = &snapshot.job;
-        let (spec, status) = (spec.as_ref(), status.clone().unwrap_or_default());
+        let spec = spec.as_ref();
+        let status = status.clone().unwrap_or_default();
         let count = |number: Option<i32>| u64::from(number.unwrap_or(0).unsigned_abs());
         let failed_items = spec.and_then(|spec| spec.backoff_limit_per_index).map(|_| {
             let indexes = status.failed_indexes.as_deref().unwrap_or_default();
@@ -134,7 +135,8 @@ impl JobRow {
     pub fn from_record(record: &JobRecord) -> Self {
         let JobRecord { metadata, totals, .. } = record;
         let failed_items = record.failed_items.map(u64::from);
-        let (sweep, place) = (SweepStatus::from_record(record), Continuation::from_record(record));
+        let sweep = SweepStatus::from_record(record);
+        let place = Continuation::from_record(record);
         Self {
             namespace: metadata.namespace.clone(),
             name: sweep.name,

@@ -98,7 +98,9 @@ async fn list_jobs(
     query: Result<Query<JobQuery>, QueryRejection>,
 ) -> Result<Json<JobList>, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let (client, caches, mut warnings) = (gateway.api(), &gateway.caches, Warnings::default());
+    let client = gateway.api();
+    let caches = &gateway.caches;
+    let mut warnings = Warnings::default();
     let list = |namespace| caches.list_jobs(&client, namespace);
     let (mut jobs, namespace) =
         list_permitted(&query.namespace, &gateway.default_namespace, &mut warnings, list).await?;
@@ -265,7 +267,8 @@ mod tests {
             directory: Some("/home/ann".into()),
             ..JobRecord::default()
         };
-        (original.metadata.name, original.metadata.uid) = ("a".into(), "u0".into());
+        original.metadata.name = "a".into();
+        original.metadata.uid = "u0".into();
         let place = json!({"name": "a", "number": 1, "previous": 0, "succeeded": 8});
         let mut rerun = JobRecord {
             outcome: JobOutcome::Complete,
@@ -274,7 +277,8 @@ mod tests {
             sweep: serde_json::from_value(place).unwrap(),
             ..JobRecord::default()
         };
-        (rerun.totals.items, rerun.totals.succeeded_items) = (Some(2), 2);
+        rerun.totals.items = Some(2);
+        rerun.totals.succeeded_items = 2;
         for search in ["", "fit.py", "fixed", "/ann"] {
             let jobs = [&rerun, &original].map(|record| Arc::new(JobEntry::from_record(record)));
             let query = JobQuery { search: search.into(), ..JobQuery::default() };

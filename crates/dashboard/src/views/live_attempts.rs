@@ -116,7 +116,9 @@ pub async fn sample_pods(
 
 /// Includes the next attempt of each waiting container, up to the first unfinished init container.
 fn list_attempts(pod: &Pod) -> Vec<ObservedAttempt> {
-    let (mut attempts, mut unstarted, mut is_blocked) = (Vec::new(), Vec::new(), false);
+    let mut attempts = Vec::new();
+    let mut unstarted = Vec::new();
+    let mut is_blocked = false;
     for found in derive_attempts(pod) {
         let PodAttempt { phase, is_previous, .. } = found;
         let Attempt { container_role, exit_code, .. } = found.attempt;

@@ -98,7 +98,9 @@ pub fn routes() -> Router<Gateway> {
 }
 
 async fn list_nodes(State(gateway): State<Gateway>) -> Result<Json<NodeList>, ApiError> {
-    let (client, caches, mut warnings) = (gateway.api(), &gateway.caches, Warnings::default());
+    let client = gateway.api();
+    let caches = &gateway.caches;
+    let mut warnings = Warnings::default();
     if gateway.mode == Mode::History {
         warnings.add("No server is running, and the history does not keep nodes.");
         return Ok(Json(NodeList { warnings, ..NodeList::default() }));

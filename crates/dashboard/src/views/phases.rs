@@ -128,7 +128,8 @@ mod tests {
 
     #[test]
     fn a_new_pod_backs_off_from_the_last_failure() {
-        let (pull_started_at, pull_finished_at) = (Some(at(21)), Some(at(23)));
+        let pull_started_at = Some(at(21));
+        let pull_finished_at = Some(at(23));
         let attempt = Attempt { pull_started_at, pull_finished_at, ..build_attempt(20) };
         assert_eq!(
             summarize(attempt, &[0, 10, 30].map(build_attempt).each_ref()),

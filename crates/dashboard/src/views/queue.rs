@@ -58,7 +58,8 @@ pub(super) async fn read_cached(
     namespace: Option<&str>,
     max_jobs: usize,
 ) -> Result<Arc<QueueView>, ApiError> {
-    let (client, namespace) = (gateway.api(), namespace.map(str::to_owned));
+    let client = gateway.api();
+    let namespace = namespace.map(str::to_owned);
     let read = gateway.caches.queues.start(format!("{namespace:?}/{max_jobs}"), async move {
         Ok(read_queue(&client, namespace.as_deref(), max_jobs).await?)
     });

@@ -47,7 +47,8 @@ pub(super) async fn find_fields(
     if known.is_full() || (known.succeeded == run.succeeded && !known.can_continue) {
         return Ok(known);
     }
-    let (client, key) = (gateway.api(), run.uid.clone());
+    let client = gateway.api();
+    let key = run.uid.clone();
     let read = run_on_thread(async move || FieldTable::clone(&known).update(&client, &run).await);
     gateway.caches.fields.start(key, read).wait().await
 }

@@ -118,7 +118,8 @@ async fn read_earlier_items(gateway: Gateway, run: JobRow) -> Result<EarlierItem
                 shares.iter().map(|share| share.select(&list(&share.execution.job))).collect();
             parts.iter().flat_map(ItemIndexes::iter).collect()
         };
-        let (succeeded, failed) = (select(ItemIndexes::completed), select(ItemIndexes::failed));
+        let succeeded = select(ItemIndexes::completed);
+        let failed = select(ItemIndexes::failed);
         Ok(EarlierItems { all, succeeded, failed, shares })
     })
     .await

@@ -67,7 +67,8 @@ async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, Ap
         client.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review),
         client.get("/api/v1/namespaces"),
     );
-    let (review, list) = (ignore_refusal(review)?, ignore_refusal(list)?);
+    let review = ignore_refusal(review)?;
+    let list = ignore_refusal(list)?;
     let mut namespaces = BTreeSet::from([gateway.default_namespace.clone()]);
     if gateway.mode == Mode::History {
         namespaces.extend(list_archived_namespaces(&client).await.unwrap_or_default());

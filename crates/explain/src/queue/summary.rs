@@ -78,7 +78,8 @@ impl Backlog {
         let is_selected = |name: &str| namespace.is_none_or(|selected| selected == name);
         let (mut usages, by_job) = count_placed(cluster.placed, self);
         let mut running = Vec::new();
-        let (no_pods, mut groups) = (PlacedPods::default(), Vec::new());
+        let no_pods = PlacedPods::default();
+        let mut groups = Vec::new();
         for (namespace, part) in self.namespaces.iter().filter(|(name, _)| is_selected(name)) {
             if part.unplaced_pods == 0 && part.entries.values().all(|entry| entry.job.is_none()) {
                 continue;
@@ -170,7 +171,8 @@ fn count_placed<'a>(
     pods: &'a [Pod],
     backlog: &Backlog,
 ) -> (Usages<'a>, BTreeMap<(&'a str, &'a str), PlacedPods>) {
-    let (mut usages, mut by_job) = (Usages::new(), BTreeMap::<_, PlacedPods>::new());
+    let mut usages = Usages::new();
+    let mut by_job = BTreeMap::<_, PlacedPods>::new();
     for pod in pods {
         let is_stopping = pod.metadata.deletion_timestamp.is_some();
         let is_running = is_stopping || is_ready(pod) || has_running_container(pod);

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn online_backup_has_records_outputs_and_limits() {
     let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
-    let (file, root) = (target.path().join("backup"), target.path().join("history"));
+    let file = target.path().join("backup");
+    let root = target.path().join("history");
     let limits = Retention { max_bytes: 1 << 40, ..Retention::default() };
     limits.save(source.path()).unwrap();
     let large: Vec<u8> = (0..251).cycle().take(3 << 20).collect();
@@ -35,7 +36,8 @@ fn backup_without_history_leaves_a_notice_until_it_expires() {
 #[test]
 fn standalone_backup_has_content_and_is_never_overwritten() {
     let ((source, archive), target) = (open(u64::MAX), tempfile::tempdir().unwrap());
-    let (file, root) = (target.path().join("backup"), target.path().join("history"));
+    let file = target.path().join("backup");
+    let root = target.path().join("history");
     add(&archive, "a", []);
     let (content, copy) = (source.path().join("content"), target.path().join("content"));
     std::fs::create_dir_all(content.join("n/blobs")).unwrap();

@@ -30,7 +30,8 @@ fn rare_error_lines_share_a_group() {
 #[test]
 fn names_a_node_or_device_only_if_others_work() {
     let place = |mut entry: AttemptEntry, node: &str, device: &str| {
-        (entry.attempt.node, entry.attempt.devices) = (node.into(), vec![device.into()]);
+        entry.attempt.node = node.into();
+        entry.attempt.devices = vec![device.into()];
         entry.attempt.exit_code = Some(entry.attempt.failed.into());
         entry
     };

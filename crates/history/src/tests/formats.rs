@@ -43,10 +43,12 @@ fn reads_and_extends_version_1() {
     assert!(inputs.contains(r"small\nlarge\nfail\n"), "{inputs}");
 
     let entries = archive.list_attempts(uid, &AttemptQuery::default()).unwrap().items;
-    let (mut exits, mut outputs) = (Vec::new(), Vec::new());
+    let mut exits = Vec::new();
+    let mut outputs = Vec::new();
     for AttemptEntry { attempt, .. } in &entries {
         exits.push((attempt.input.as_deref().unwrap(), attempt.exit_code.unwrap()));
-        let (mut frames, mut text) = (Vec::new(), Vec::new());
+        let mut frames = Vec::new();
+        let mut text = Vec::new();
         archive.open_output(uid, &attempt.id()).unwrap().1.read_to_end(&mut frames).unwrap();
         TextReader::new(&frames[..]).unwrap().read_to_end(&mut text).unwrap();
         outputs.push(text);

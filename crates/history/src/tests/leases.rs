@@ -3,7 +3,8 @@
 use super::*;
 
 fn lease(archive: &Archive, reader: &str, seconds: u64, delivered: &str) -> Result<()> {
-    let (reader, delivered) = (reader.into(), delivered.into());
+    let reader = reader.into();
+    let delivered = delivered.into();
     let request = LeaseRequest { reader, seconds, delivered, is_over_budget: false };
     archive.update_lease(&Scope::ALL, "a", &request, NOW)
 }
@@ -66,7 +67,8 @@ fn leased_output_counts_for_its_namespace_until_it_is_delivered_over_the_budget(
     lease(&archive, "run", 60, "0").unwrap();
     assert!(measure() > 5 << 20);
 
-    let (reader, delivered) = ("run".into(), "0".into());
+    let reader = "run".into();
+    let delivered = "0".into();
     let request = LeaseRequest { reader, seconds: 60, delivered, is_over_budget: true };
     archive.update_lease(&Scope::ALL, "a", &request, NOW).unwrap();
     assert!((1..10_000).contains(&measure()));

@@ -159,7 +159,8 @@ fn record(archive: &Archive, reference: &str) -> JobRecord {
 
 /// Lists records in pages of one.
 fn list_uids(archive: &Archive, scope: &Scope) -> Vec<String> {
-    let (mut query, mut uids) = (RecordQuery::default(), Vec::new());
+    let mut query = RecordQuery::default();
+    let mut uids = Vec::new();
     query.page.limit = 1;
     loop {
         let page = archive.list_records(scope, &query, |_| true).unwrap();

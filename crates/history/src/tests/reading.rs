@@ -14,7 +14,8 @@ fn run_for(index: u32, seconds: i64) -> AttemptEntry {
 
 /// Lists indexes in pages of one.
 fn list_newest(archive: &Archive, mut query: AttemptQuery) -> Vec<u32> {
-    (query.newest_first, query.page.limit) = (true, 1);
+    query.newest_first = true;
+    query.page.limit = 1;
     let mut indexes = Vec::new();
     loop {
         let page = archive.list_attempts("a", &query).unwrap();
@@ -137,10 +138,12 @@ fn items_are_read_by_index_and_as_they_arrive() {
 fn text_with_nul_bytes_is_stored_and_searched() {
     let (_directory, archive) = create();
     let mut snapshot = job("a", JobOutcome::Failed);
-    (snapshot.record.command, snapshot.record.cron_job) = (Some("\0".into()), Some("c".into()));
+    snapshot.record.command = Some("\0".into());
+    snapshot.record.cron_job = Some("c".into());
     archive.record_job(&snapshot, NOW).unwrap();
     let mut entry = attempt(0, true, b"\0");
-    (entry.attempt.message, entry.attempt.pod) = ("a\0b".into(), "p\0".into());
+    entry.attempt.message = "a\0b".into();
+    entry.attempt.pod = "p\0".into();
     add(&archive, "a", [entry]);
     let query = AttemptQuery { pod: Some("p\0".into()), ..AttemptQuery::default() };
     assert_eq!(archive.list_attempts("a", &query).unwrap().items[0].attempt.message, "a\0b");

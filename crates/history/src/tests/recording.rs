@@ -8,7 +8,8 @@ fn record_never_returns_to_an_older_state() {
     let mut stale = job("a", JobOutcome::Active);
     archive.record_job(&stale, NOW).unwrap();
     add(&archive, "a", []);
-    (stale.revision, stale.record.deleted_at) = (9, Some(NOW));
+    stale.revision = 9;
+    stale.record.deleted_at = Some(NOW);
     archive.record_job(&stale, NOW).unwrap();
     let expected = JobRecord {
         recorded_at: Some(NOW),
@@ -88,7 +89,8 @@ fn failure_groups_omit_indexes_that_later_succeeded() {
     let runs = [(0, 0, 1), (0, 1, 0), (1, 0, 2), (1, 1, 2), (2, 0, 2), (3, 0, 1)];
     let attempts = runs.map(|(index, restart, code)| {
         let mut entry = attempt(index, code != 0, &output);
-        (entry.attempt.restart, entry.attempt.exit_code) = (restart, Some(code));
+        entry.attempt.restart = restart;
+        entry.attempt.exit_code = Some(code);
         entry
     });
     add(&archive, "a", attempts);
@@ -132,7 +134,8 @@ fn attempts_of_an_index_are_listed_by_start() {
     let attempts = runs.map(|(container, start, end)| {
         let mut entry = attempt(0, false, b"");
         entry.attempt.container = container.into();
-        (entry.attempt.started_at, entry.attempt.finished_at) = (start.map(time), time(end));
+        entry.attempt.started_at = start.map(time);
+        entry.attempt.finished_at = time(end);
         entry
     });
     add(&archive, "a", attempts);
@@ -175,7 +178,8 @@ fn an_interrupted_command_counts_each_recorded_success_once() {
     report(13, false);
     expect(2, "0,3");
     // Recovery records the Job again, with its outdated status.
-    (snapshot.revision, snapshot.record.outcome) = (2, JobOutcome::Interrupted);
+    snapshot.revision = 2;
+    snapshot.record.outcome = JobOutcome::Interrupted;
     archive.record_job(&snapshot, NOW).unwrap();
     expect(2, "0,3");
 }

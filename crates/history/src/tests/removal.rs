@@ -158,7 +158,8 @@ fn build_execution(number: u32, items: u64, day: Option<i64>) -> JobSnapshot {
     let record = &mut snapshot.record;
     record.metadata.name = format!("a-rerun-{number}");
     record.rerun_of = (number > 0).then(|| "0".to_owned());
-    (record.totals.items, record.deleted_at) = (Some(items), day.map(to_time));
+    record.totals.items = Some(items);
+    record.deleted_at = day.map(to_time);
     snapshot
 }
 

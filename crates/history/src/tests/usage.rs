@@ -18,7 +18,8 @@ fn pod(uid: &str) -> PodCharge {
 /// An attempt that used 40 seconds of CPU time meanwhile.
 fn measured(index: u32) -> AttemptEntry {
     let mut entry = attempt(index, false, b"");
-    (entry.attempt.started_at, entry.attempt.finished_at) = (Some(at(3500)), at(3700));
+    entry.attempt.started_at = Some(at(3500));
+    entry.attempt.finished_at = at(3700);
     entry.attempt.cpu_microseconds = Some(40_000_000);
     entry
 }
@@ -55,7 +56,8 @@ fn totals_survive_purge_salvage_and_restore() {
     drop(archive);
     let generation = crate::directory::Generation::find_current(source.path()).unwrap();
     crate::salvage::replace(&generation, "test").unwrap();
-    let (file, root) = (target.path().join("backup"), target.path().join("history"));
+    let file = target.path().join("backup");
+    let root = target.path().join("history");
     backup(source.path(), &file).unwrap();
     restore(&file, &root).unwrap();
     assert_eq!(sum(&Archive::open(root, Retention::default()), 0, &[pod("a")]), [200.0, 40.0]);

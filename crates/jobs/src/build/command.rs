@@ -85,7 +85,8 @@ pub fn build(
         set_user(&mut job, if options.host { &caller.user } else { &root });
     }
     files::apply(&mut job, options)?;
-    let (mut objects, mut items) = (Vec::new(), None);
+    let mut objects = Vec::new();
+    let mut items = None;
     if let [Source::Array(indexes)] = &options.sources[..] {
         items = Some(indexes.clone());
     } else if let Some(grid) = grid {
@@ -153,7 +154,8 @@ pub(super) fn apply_policies(job: &mut Job, policies: &PolicySpec) {
 pub fn set_user(job: &mut Job, user: &UnixUser) {
     let is_host = uses_host(job);
     let context = pod_spec_mut(job).security_context.get_or_insert_default();
-    (context.run_as_user, context.run_as_group) = (Some(user.uid.into()), Some(user.gid.into()));
+    context.run_as_user = Some(user.uid.into());
+    context.run_as_group = Some(user.gid.into());
     context.supplemental_groups =
         (!user.groups.is_empty()).then(|| user.groups.iter().copied().map(i64::from).collect());
     if is_host {
@@ -254,7 +256,9 @@ fn build_pod_spec(
         let workdir = options.workdir.as_ref().map(|path| Path::new(directory).join(path));
         pod.containers[0].working_dir =
             Some(workdir.map_or(directory.into(), |path| path.display().to_string()));
-        (pod.host_network, pod.host_pid, pod.host_ipc) = (Some(true), Some(true), Some(true));
+        pod.host_network = Some(true);
+        pod.host_pid = Some(true);
+        pod.host_ipc = Some(true);
         return Ok(pod);
     }
     if options.here {
@@ -342,7 +346,8 @@ fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Contain
         add_reference(&mut container, &variable, source);
     }
     if grid.is_some_and(Grid::has_raw_bytes) {
-        let (name, value) = (raw_bytes::VARIABLE.to_owned(), Some("true".to_owned()));
+        let name = raw_bytes::VARIABLE.to_owned();
+        let value = Some("true".to_owned());
         container.env.get_or_insert_default().push(EnvVar { name, value, value_from: None });
     }
     if let Some(directory) = options.workdir.as_ref().filter(|_| !options.host) {

@@ -154,7 +154,8 @@ fn set_max_fails(spec: &mut JobSpec, count: u32) -> Result<(), Failure> {
              --each-row, --array or a manifest with backoffLimitPerIndex",
         ));
     }
-    let (items, count) = (i64::from(spec.completions.unwrap_or(0)), i64::from(count));
+    let items = i64::from(spec.completions.unwrap_or(0));
+    let count = i64::from(count);
     if items > MANY_COMPLETIONS && count > MANY_COMPLETIONS_LIMIT {
         return Err(Failure::usage(format!(
             "--max-fails can be at most {MANY_COMPLETIONS_LIMIT} with more than \

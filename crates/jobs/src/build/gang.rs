@@ -85,7 +85,8 @@ pub(super) fn apply(job: &mut Job, size: u16) -> Result<(), Failure> {
     spec.completion_mode = Some("Indexed".into());
     spec.completions = Some(size.into());
     schedule_together(job);
-    let (name, is_host) = (job.name_any(), uses_host(job));
+    let name = job.name_any();
+    let is_host = uses_host(job);
     if !is_host {
         if name.contains('.') || !name.starts_with(|first: char| first.is_ascii_lowercase()) {
             return Err(Failure::usage(format!(
@@ -120,7 +121,8 @@ fn add_variables(job: &mut Job, size: u16, is_host: bool) {
         false => format!("$(PIECEWORK_GANG)-{rank}.$(PIECEWORK_GANG)"),
     };
     let hosts = Vec::from_iter((0..size).map(format_host)).join(",");
-    let (first, size) = (format_host(0), size.to_string());
+    let first = format_host(0);
+    let size = size.to_string();
     let variables = [
         ("PIECEWORK_GANG_HOSTS", hosts.as_str()),
         (PORT_VARIABLE, "29500"),

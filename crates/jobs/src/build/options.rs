@@ -98,7 +98,8 @@ impl CommandSpec {
     fn remove_contradicted(&mut self, changes: &Self) {
         // The same items would stop the Job again, before the rest ran.
         self.execution.max_fails = None;
-        let (execution, new) = (&mut self.execution, &changes.execution);
+        let execution = &mut self.execution;
+        let new = &changes.execution;
         execution.env.retain(|(name, _)| new.env.iter().all(|(other, _)| other != name));
         execution.batch.take_if(|_| new.max_memory.is_some());
         execution.max_memory.take_if(|cap| new.has_outgrown(cap));
@@ -111,17 +112,21 @@ impl CommandSpec {
         self.shared_dir &= changes.image.is_none() && changes.upload.is_none();
         self.upload.take_if(|_| changes.shared_dir);
         if changes.host {
-            (self.image, self.here) = (None, false);
+            self.image = None;
+            self.here = false;
             self.mount.clear();
         } else if self.host && changes.image.is_some() {
             // The command goes on reading and writing the same files.
             (self.host, self.here) = (false, self.upload.is_none());
         }
         if changes.here || changes.workdir.is_some() {
-            (self.upload, self.workdir, self.here) = (None, None, false);
+            self.upload = None;
+            self.workdir = None;
+            self.here = false;
             self.collect.clear();
         } else if changes.upload.is_some() || !changes.collect.is_empty() {
-            (self.workdir, self.here) = (None, false);
+            self.workdir = None;
+            self.here = false;
         }
     }
 

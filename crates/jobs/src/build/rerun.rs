@@ -108,7 +108,8 @@ impl Template<'_> {
             [] => Vec::new(),
             lines => command::store_lines(&mut job, lines, random)?,
         };
-        let (spec, whole) = (job_spec_mut(&mut job), job_spec(self.first));
+        let spec = job_spec_mut(&mut job);
+        let whole = job_spec(self.first);
         let earlier_successes = Continuation::from_job(self.first).succeeded;
         spec.completions =
             whole.completions.map(|own| own.saturating_add_unsigned(earlier_successes));
@@ -159,7 +160,8 @@ impl Template<'_> {
         let caller = caller.ok_or_else(|| refuse("it is another user's"))?;
         let directory = find_annotation(self.newest, DIRECTORY_ANNOTATION).map(Into::into);
         let caller = Caller { directory, ..caller.clone() };
-        (options.name, options.sources) = (Some(name), changes.sources.clone());
+        options.name = Some(name);
+        options.sources = changes.sources.clone();
         let keeps_items = changes.sources.is_empty() && runs_items_separately(self.newest);
         if keeps_items && self.items.lines.is_empty() {
             options.sources = vec![Source::Array(self.items.indexes.clone())];

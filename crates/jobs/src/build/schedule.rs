@@ -38,7 +38,8 @@ impl Schedule {
     pub fn parse(text: &str) -> Result<Self, Failure> {
         let refuse = |reason| Failure::usage(format!("cannot use --schedule {text:?}: {reason}"));
         let (times, pattern) = crontab::translate(text).map_err(|why| refuse(why.to_string()))?;
-        let (anchor, daylight_saving) = (Timestamp::UNIX_EPOCH, DaylightSaving::default());
+        let anchor = Timestamp::UNIX_EPOCH;
+        let daylight_saving = DaylightSaving::default();
         let runs = RunTimes { pattern, zone: TimeZone::UTC, anchor, daylight_saving };
         runs.next(anchor).ok_or_else(|| refuse("no date matches; check day and month".into()))?;
         let zone = find_local_zone().ok_or_else(|| {

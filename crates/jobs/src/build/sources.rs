@@ -218,7 +218,8 @@ impl Grid {
 
     /// Iterates over the input line of each item.
     pub(super) fn iter_lines(&self) -> impl Iterator<Item = String> {
-        let (count, is_plain) = (self.count_items(), self.has_plain_lines());
+        let count = self.count_items();
+        let is_plain = self.has_plain_lines();
         (0..count).map(move |item| {
             let mut values: Vec<&str> = Vec::new();
             let mut stride = count;
@@ -318,7 +319,8 @@ fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, String> {
     let mut table = Table::default();
     for (number, record) in (1u64..).zip(reader.into_byte_records()) {
         let record = record.map_err(|error| error.to_string())?;
-        let (actual, expected) = (record.len(), table.columns.len());
+        let actual = record.len();
+        let expected = table.columns.len();
         if record.as_slice() == b"\0" {
             // A single row is more likely an item that lacks its header.
             if number == 2 {

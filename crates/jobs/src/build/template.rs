@@ -40,7 +40,8 @@ pub(super) struct TemplateParser<'a> {
 impl TemplateParser<'_> {
     /// Splits a word into tokens, or says how to correct it.
     pub fn parse(&mut self, word: &str) -> Result<Vec<Token>, String> {
-        let (mut tokens, mut offset) = (Vec::new(), 0);
+        let mut tokens = Vec::new();
+        let mut offset = 0;
         while let Some(next) = word[offset..].chars().next() {
             let (before, rest) = word.split_at(offset);
             let found = match self.replace {

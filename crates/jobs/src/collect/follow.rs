@@ -47,13 +47,17 @@ pub struct FileFollower {
 impl FileFollower {
     /// Starts to wait for the items of a Job.
     pub fn start(client: &ApiClient, created: &CreatedJob, downloader: Downloader) -> Self {
-        let (job, is_resumed) = (&created.job, !created.earlier.is_empty());
-        let (downloader, snapshots) = (Arc::new(downloader), Snapshots::default());
+        let job = &created.job;
+        let is_resumed = !created.earlier.is_empty();
+        let downloader = Arc::new(downloader);
+        let snapshots = Snapshots::default();
         let (completed, updates) = watch::channel(ItemIndexes::default());
         let mut task = JoinSet::new();
         // A gang's restart discards the successes of its members.
         if !uses_gang(job) {
-            let (client, job, snapshots) = (client.clone(), job.clone(), snapshots.clone());
+            let client = client.clone();
+            let job = job.clone();
+            let snapshots = snapshots.clone();
             task.spawn(download_completed(client, job, updates, snapshots, downloader.clone()));
         }
         Self {
@@ -107,7 +111,8 @@ impl FileFollower {
 
     async fn download_rest(&self, client: &ApiClient) -> Result<(), Failure> {
         let namespace = self.job.namespace().unwrap_or_default();
-        let (client, uid) = (client.silence(), self.job.uid().unwrap_or_default());
+        let client = client.silence();
+        let uid = self.job.uid().unwrap_or_default();
         let mut reader = ResultReader::open(&client, &namespace, &uid).await?;
         let own = ItemIndexes::from_job(&self.job);
         while let Some(item) = reader.next_item().await? {
@@ -161,7 +166,8 @@ async fn add_archived(
     let indexes = Vec::from_iter(items.iter());
     let groups = Vec::from_iter(indexes.chunk_by(|a, b| b - a <= MAX_INDEX_GAP));
     for group in groups {
-        let (min_index, max_index) = (group.first().copied(), group.last().copied());
+        let min_index = group.first().copied();
+        let max_index = group.last().copied();
         let filter = AttemptFilter { min_index, max_index, ..AttemptFilter::default() };
         let mut entries = history.list_attempts(&record, &filter);
         while let Ok(Some(entry)) = entries.try_next().await {

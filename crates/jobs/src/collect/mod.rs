@@ -189,10 +189,12 @@ impl Downloader {
         let root: Digest = root.parse()?;
         let job_name = Continuation::from_job(&self.job).name.replace('/', "-");
         let name = format!("{job_name}-{index}-{}", &root.hex()[..8]);
-        let (outputs, prefix) = (self.outputs.clone(), self.choose_prefix(index));
+        let outputs = self.outputs.clone();
+        let prefix = self.choose_prefix(index);
         let layout = ItemLayout { patterns, outputs, prefix, name, has_succeeded };
         self.sweep(&snapshot).await?;
-        let (all, directory) = (snapshot.clone(), self.directory.clone());
+        let all = snapshot.clone();
+        let directory = self.directory.clone();
         let compare = move || {
             let needed = all.omit_present(&directory, |entry| layout.locate(entry));
             (needed, layout)
@@ -223,7 +225,9 @@ impl Downloader {
         snapshot: &Snapshot,
         prefix: PathBuf,
     ) -> Result<Staging, BoxError> {
-        let (directory, bytes, umask) = (self.directory.clone(), snapshot.size(), self.umask);
+        let directory = self.directory.clone();
+        let bytes = snapshot.size();
+        let umask = self.umask;
         let staging =
             spawn_blocking(move || Staging::create(&directory, &prefix, bytes, umask)).await?;
         let staging = staging

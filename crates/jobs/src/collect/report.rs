@@ -84,7 +84,8 @@ impl Report {
     }
 
     pub fn summarize(&self, directory: &Path) -> String {
-        let (files, bytes) = (count(self.owners.len() as u64, "file"), format_bytes(self.bytes));
+        let files = count(self.owners.len() as u64, "file");
+        let bytes = format_bytes(self.bytes);
         let mut summary = format!("collected {files} ({bytes}) in {}", directory.display());
         if self.files_of_failed_items > 0 {
             let files = count(self.files_of_failed_items, "file");

@@ -180,7 +180,8 @@ pub fn have_same_bytes(left: &Path, right: &Path) -> io::Result<bool> {
     let mut left = BufReader::new(File::open(left)?);
     let mut right = BufReader::new(File::open(right)?);
     loop {
-        let (a, b) = (left.fill_buf()?, right.fill_buf()?);
+        let a = left.fill_buf()?;
+        let b = right.fill_buf()?;
         let length = a.len().min(b.len());
         if length == 0 || a[..length] != b[..length] {
             return Ok(a == b);

@@ -17,7 +17,8 @@ fn run_script(directory: &Path, script: &str) -> String {
 
 /// Downloads what `script` creates, for a Job that collects `out`.
 async fn run_downloader(directory: &Path, script: &str) -> Downloader {
-    let (item, bucket) = (tempfile::tempdir().unwrap(), Bucket::in_memory());
+    let item = tempfile::tempdir().unwrap();
+    let bucket = Bucket::in_memory();
     run_script(item.path(), script);
     let selection = Selection::all(item.path()).unwrap();
     let stored = piecework_snapshot::store(&selection, &bucket, &|_, _| {}).await.unwrap();

@@ -247,7 +247,8 @@ mod tests {
         for &(index, second, ending) in attempts {
             let mut output = SpooledOutput::new(Arc::new(Spool::new(0)));
             output.write(Stream::Stdout, format!("{index}@{second} ").as_bytes()).await;
-            let (created_at, prefix) = (Timestamp::from_second(second).unwrap(), String::new());
+            let created_at = Timestamp::from_second(second).unwrap();
+            let prefix = String::new();
             let attempt =
                 AttemptOutput { index, created_at, ending, prefix, output, problem: None };
             assert!(sender.try_send(attempt).is_ok());
@@ -256,7 +257,8 @@ mod tests {
         let collator = Collator::new(&job, OutputQueue::new(queue, [false; 2], false), keep_order);
         let (status, updates) = watch::channel(Job::default());
         status.send_replace(job);
-        let (missing, mut stdout) = (collator.run(receiver, updates).await, Vec::new());
+        let missing = collator.run(receiver, updates).await;
+        let mut stdout = Vec::new();
         while let Ok(item) = printed.try_recv() {
             if let LogItem::Output(Stream::Stdout, bytes) = item {
                 stdout.extend(bytes);

@@ -120,7 +120,8 @@ impl Destination {
         }
         whole.ending = ending;
         if matches!(ending, Ending::Unconfirmed | Ending::Interrupted) {
-            let (history, id) = (HistoryClient::new(client), attempt.id());
+            let history = HistoryClient::new(client);
+            let id = attempt.id();
             if let Ok(entry) = history.get_attempt(&source.record, &id).await {
                 whole.ending = Ending::from_archived(&entry.attempt);
             }

@@ -128,7 +128,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     ///
     /// Fails if the attempts cannot be listed or the sink is closed.
     pub async fn print_sweep(readers: &[Self], include_running: bool) -> Result<(), Failure> {
-        let (mut items, mut live) = (Vec::new(), BTreeMap::new());
+        let mut items = Vec::new();
+        let mut live = BTreeMap::new();
         for (number, reader) in readers.iter().enumerate() {
             let (Some(indexes), None) = (&reader.sweep_indexes, reader.filter.index) else {
                 reader.print_existing(include_running).await?;
@@ -149,8 +150,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
         // Neighbours in both the sweep and their execution share a request.
         for run in items.chunk_by(|a, b| a.reader == b.reader && a.position + 1 == b.position) {
             let (reader, live) = (&readers[run[0].reader], live.entry(run[0].reader).or_default());
-            let (min_index, max_index) =
-                (Some(run[0].own_index), run.last().map(|last| last.own_index));
+            let min_index = Some(run[0].own_index);
+            let max_index = run.last().map(|last| last.own_index);
             let start = live.partition_point(|live| live.attempt.index < min_index);
             let end = live.partition_point(|live| live.attempt.index <= max_index);
             let filter = AttemptFilter { min_index, max_index, ..reader.filter.clone() };
@@ -253,7 +254,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     async fn print_finished_items(&self, pod: &Pod) -> Result<(), Failure> {
         let Some((history, record)) = &self.sources.archive else { return Ok(()) };
         let items = PodItems::from_pod(pod);
-        let (name, uid) = (pod.metadata.name.clone(), pod.metadata.uid.clone());
+        let name = pod.metadata.name.clone();
+        let uid = pod.metadata.uid.clone();
         let finished = match &items {
             Some(items) => items.progress.count_finished(),
             None => (self.sources.has_records() && has_terminated(pod)).into(),
@@ -312,7 +314,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Notes the attempts whose output the logs of `pod` provide.
     fn note_attempts(&self, pod: &Pod, attempts: &[PodAttempt]) {
-        let (job, mut seen) = (&self.sources.job, self.seen.borrow_mut());
+        let job = &self.sources.job;
+        let mut seen = self.seen.borrow_mut();
         match PodItems::from_pod(pod) {
             _ if !owns(job, pod) || self.sources.has_records() => {}
             None => attempts.iter().for_each(|live| seen.add(job, &live.attempt)),
@@ -386,8 +389,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
             && find_bucket(job).is_none()
             && (uses_batches(job) || (self.sources.has_records() && !has_terminal(job)));
         let item = has_journal.then(|| attempt.index.unwrap_or(0));
-        let (options, is_previous) =
-            (ReadOptions { follow, item, ..self.options }, live.is_previous);
+        let options = ReadOptions { follow, item, ..self.options };
+        let is_previous = live.is_previous;
         match open_live(self.client, &self.sources.namespace, attempt, is_previous, options).await {
             Ok(output) => {
                 // An item of a batch may have come from the history in the meantime.
@@ -481,7 +484,8 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     /// Notes the selected attempts that the Job's status or record counts but that were not found.
     /// Call it after the last [`Self::print_existing`].
     pub fn compare_with_status(&self) {
-        let (name, mut missing) = (&self.sources.name, self.missing.borrow_mut());
+        let name = &self.sources.name;
+        let mut missing = self.missing.borrow_mut();
         for index in self.seen.borrow().find_missing(&self.job.borrow(), &self.filter) {
             if self.sweep_indexes.is_none() || self.translate(index).is_some() {
                 missing.add(self.translate(index), NOT_RECORDED);

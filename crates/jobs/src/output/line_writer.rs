@@ -125,7 +125,8 @@ impl LineWriter {
         let last = bytes.iter().rposition(|byte| *byte == b'\n').filter(|_| self.prefix.is_empty());
         let (lines, rest) = bytes.split_at(last.map_or(0, |last| last + 1));
         for piece in [lines].into_iter().chain(rest.split_inclusive(|byte| *byte == b'\n')) {
-            let (line, end) = (&mut self.partial_lines[stream as usize], piece.strip_suffix(b"\n"));
+            let line = &mut self.partial_lines[stream as usize];
+            let end = piece.strip_suffix(b"\n");
             line.extend_from_slice(end.unwrap_or(piece));
             if end.is_some() || line.len() > MAX_LOG_LINE_BYTES {
                 self.release(stream, end.is_some());

@@ -163,7 +163,8 @@ impl<'a> LogReader<'a> {
     }
 
     async fn read_live(&mut self, client: &ApiClient, is_previous: bool) -> Result<(), Failure> {
-        let (namespace, attempt) = (&self.source.record.metadata.namespace, &self.source.attempt);
+        let namespace = &self.source.record.metadata.namespace;
+        let attempt = &self.source.attempt;
         let options = ReadOptions {
             separate_streams: true,
             follow: true,
@@ -219,8 +220,8 @@ impl<'a> LogReader<'a> {
                     continue;
                 }
             };
-            let (position, written) =
-                (&mut self.position[stream as usize], &mut self.written[stream as usize]);
+            let position = &mut self.position[stream as usize];
+            let written = &mut self.written[stream as usize];
             let repeated = *written - *position;
             *position += bytes.len() as u64;
             if *position > *written {

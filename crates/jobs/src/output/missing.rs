@@ -153,7 +153,8 @@ impl SeenAttempts {
     /// not seen. `job` must have been read before the attempts.
     pub fn find_missing(&self, job: &Job, filter: &AttemptFilter) -> Vec<Option<u32>> {
         let is_main = |name: &String| pod_spec(job).containers.iter().any(|c| c.name == *name);
-        let (status, mut missing) = (job_status(job), Vec::new());
+        let status = job_status(job);
+        let mut missing = Vec::new();
         if !filter.failed && filter.container.as_ref().is_none_or(is_main) {
             let completed = ItemIndexes::completed(job);
             missing.extend(completed.iter().map(Some).filter(|i| self.items.get(i) != Some(&true)));
@@ -192,7 +193,9 @@ mod tests {
         .unwrap();
         let mut seen = SeenAttempts::default();
         for (index, code) in [(0, 0), (1, 1), (3, 1)] {
-            let (index, exit_code, failed) = (Some(index), Some(code), code != 0);
+            let index = Some(index);
+            let exit_code = Some(code);
+            let failed = code != 0;
             seen.add(&job, &Attempt { index, exit_code, failed, ..Attempt::default() });
         }
         let find = |index, failed| {

@@ -192,7 +192,8 @@ async fn compare_with_history(
     let mut last_lost = None;
     while let Some(entry) = entries.try_next().await? {
         queue.report_activity();
-        let (attempt, index) = (&entry.attempt, entry.attempt.index.unwrap_or(0));
+        let attempt = &entry.attempt;
+        let index = entry.attempt.index.unwrap_or(0);
         let is_result = attempt.container_role == ContainerRole::Main && attempt.has_succeeded();
         let is_printed =
             is_result || (!only_successes && attempt.container_role != ContainerRole::Child);
@@ -359,7 +360,8 @@ impl LogReaders {
 
     /// Spawns a reader for each newly started container attempt of `pod`.
     pub fn observe(&mut self, job: usize, pod: &Pod) {
-        let (logs, uid) = (&mut self.jobs[job], ownership::uid(&pod.metadata));
+        let logs = &mut self.jobs[job];
+        let uid = ownership::uid(&pod.metadata);
         let mut observed = logs.pods.remove(uid).unwrap_or_else(|| {
             logs.pod_count += 1;
             ObservedPod { created_at: creation_time(pod), ..ObservedPod::default() }
@@ -451,7 +453,8 @@ impl LogReaders {
         if is_collated || source.awaits_checksum() {
             self.pod_states.insert(source.attempt.pod_uid.clone(), sender);
         }
-        let (client, permits) = (self.client.clone(), self.permits.clone());
+        let client = self.client.clone();
+        let permits = self.permits.clone();
         self.spawn(async move {
             if let Some(inputs) = inputs {
                 Box::pin(inputs.complete(&client, &mut source.attempt)).await;
@@ -478,7 +481,8 @@ impl LogReaders {
             None => (before.pod_count > 0, logs.newest),
         };
         if has_missed && logs.reads_logs {
-            let (client, destination) = (self.client.clone(), self.build_destination(job));
+            let client = self.client.clone();
+            let destination = self.build_destination(job);
             self.spawn(async move {
                 if let Err(failure) =
                     before.replay_missed(&client, &destination, &listed, until).await
@@ -493,7 +497,8 @@ impl LogReaders {
     /// Compares what was read of a finished Job with its `status` and its history, and reports the
     /// difference as [`LogItem::Missing`]. Call it after the last [`Self::observe_all`].
     pub fn verify(&mut self, job: usize, status: &Job) {
-        let (logs, is_collated) = (&self.jobs[job], self.collated_job.is_some());
+        let logs = &self.jobs[job];
+        let is_collated = self.collated_job.is_some();
         if !logs.reads_logs {
             return;
         }
@@ -505,8 +510,9 @@ impl LogReaders {
             }
             missing.retain(|index| !logs.succeeded.contains(index));
         }
-        let (client, queue, record) =
-            (self.client.clone(), self.queue.clone(), logs.record.clone());
+        let client = self.client.clone();
+        let queue = self.queue.clone();
+        let record = logs.record.clone();
         self.spawn(async move {
             // A failing archive does not fail the run, because live logs show their gaps too.
             let _ = compare_with_history(&client, &record, &queue, is_collated, &mut missing).await;

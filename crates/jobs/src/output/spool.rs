@@ -116,7 +116,8 @@ impl SpooledOutput {
     }
 
     async fn spill(&mut self, stream: Stream) {
-        let (spool, bytes) = (self.spool.clone(), std::mem::take(&mut self.tails[stream as usize]));
+        let spool = self.spool.clone();
+        let bytes = std::mem::take(&mut self.tails[stream as usize]);
         if !bytes.is_empty() {
             match run_blocking(move || spool.append(&bytes)).await {
                 Ok(range) => self.blocks[stream as usize].push_back(range),

@@ -107,7 +107,9 @@ pub async fn open_live(
     if is_cri || attempt.reports_checksum || !options.separate_streams || !options.follow {
         return Ok(output);
     }
-    let (client, namespace, attempt) = (client.clone(), namespace.to_owned(), attempt.clone());
+    let client = client.clone();
+    let namespace = namespace.to_owned();
+    let attempt = attempt.clone();
     let reopen = async move {
         let options = ReadOptions { follow: false, ..options };
         let log = request_log(&client, &namespace, &attempt, is_previous, options).await;
@@ -194,7 +196,8 @@ async fn request_bytes(
     let describe = |error: std::io::Error| {
         Failure::Connection(format!("failed to read the log stream: {error}"))
     };
-    let (mut source, mut first_line) = (client.open_stream(&path).await?, Vec::new());
+    let mut source = client.open_stream(&path).await?;
+    let mut first_line = Vec::new();
     if options.item.is_none() {
         let mut head = (&mut source).take(MAX_LOG_LINE_BYTES as u64);
         head.read_until(b'\n', &mut first_line).await.map_err(describe)?;
@@ -312,7 +315,8 @@ fn decode_text(log: ByteStream, options: ReadOptions) -> OutputStream {
 }
 
 async fn count_lines(mut text: OutputStream) -> Result<usize, Failure> {
-    let (mut lines, mut is_mid_line) = (0, false);
+    let mut lines = 0;
+    let mut is_mid_line = false;
     while let Some(chunk) = text.try_next().await? {
         if let Chunk::Data(_, bytes) = chunk {
             lines += bytes.iter().filter(|byte| **byte == b'\n').count();

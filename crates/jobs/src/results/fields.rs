@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn sorts_numbers_by_value_and_missing_values_last() {
-        let (large, larger) = ("9007199254740992", "9007199254740993");
+        let large = "9007199254740992";
+        let larger = "9007199254740993";
         let sort = |descends| {
             let mut texts = ["NaN", "b", "10", "", larger, large, "9e0", "a", "-Infinity"];
             texts.sort_by(|a, b| SortKey::from_text(a).compare(&SortKey::from_text(b), descends));

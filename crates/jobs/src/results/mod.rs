@@ -103,8 +103,9 @@ impl<'a> ResultReader<'a> {
         let job = sweep.newest.job.clone();
         let is_indexed = ItemIndexes::from_job(&job).is_some();
         let is_active = sweep.newest.outcome == JobOutcome::Active;
-        let (mut cursors, mut leases, mut missing) =
-            (Vec::new(), Vec::new(), MissingOutput::default());
+        let mut cursors = Vec::new();
+        let mut leases = Vec::new();
+        let mut missing = MissingOutput::default();
         if is_active {
             let name = sweep.name();
             missing.notes.push(format!(
@@ -115,7 +116,8 @@ impl<'a> ResultReader<'a> {
             shares.into_iter().rev().filter(|share| !is_indexed || !share.indexes.is_empty())
         {
             let cursor = RowCursor::open(&sweep.reader, share).await?;
-            let (sources, name) = (&cursor.sources, &cursor.sources.name);
+            let sources = &cursor.sources;
+            let name = &cursor.sources.name;
             if let Some((_, record)) = &sources.archive {
                 leases.push(ReaderLease::acquire(client, record).await);
             }
@@ -234,8 +236,10 @@ impl<'a> ResultReader<'a> {
     /// Makes items of the newest successes of a non-indexed Job, followed by its newest other
     /// attempts. Returns the indexes.
     async fn number_completions(&mut self) -> Result<ItemIndexes, Failure> {
-        let (mut successes, mut others) = (Vec::new(), Vec::new());
-        let (mut attempts, mut last_succeeded) = (0, 1);
+        let mut successes = Vec::new();
+        let mut others = Vec::new();
+        let mut attempts = 0;
+        let mut last_succeeded = 1;
         for (position, cursor) in self.cursors.iter_mut().enumerate() {
             let Some(adapter) = &mut cursor.adapter else { continue };
             let mut good = Vec::new();

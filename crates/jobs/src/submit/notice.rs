@@ -75,7 +75,8 @@ pub(super) async fn wait(
     job: &CreatedJob,
     reporter: &dyn Reporter,
 ) -> Result<(), Failure> {
-    let (namespace, mut reported) = (&job.object.namespace, None);
+    let namespace = &job.object.namespace;
+    let mut reported = None;
     loop {
         let stored = get_job(client, namespace, &job.object.name).await?;
         let condition = find_condition(&stored).filter(|condition| condition.status != "True");

@@ -37,7 +37,8 @@ pub async fn store(
     inputs: &mut Vec<CreatedInput>,
     reporter: &dyn Reporter,
 ) -> Result<CronJob, Failure> {
-    let (namespace, name) = (cron_job.namespace().unwrap_or_default(), cron_job.name_any());
+    let namespace = cron_job.namespace().unwrap_or_default();
+    let name = cron_job.name_any();
     if !is_piecework(client).await? {
         cron_job.annotations_mut().remove(DAYLIGHT_SAVING);
     }
@@ -59,7 +60,8 @@ pub async fn store(
         cron_job.spec.suspend = earlier.spec.suspend;
     }
 
-    let (object, used) = (encode(&cron_job)?, std::mem::take(inputs));
+    let object = encode(&cron_job)?;
+    let used = std::mem::take(inputs);
     let result = match earlier {
         Some(_) => client.put(&cron_job_path(&namespace, &name), &object).await,
         None => client.post(&cron_jobs_path(&namespace), &object).await,

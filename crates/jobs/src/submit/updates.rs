@@ -34,7 +34,8 @@ pub type WatchUpdates = SelectAll<BoxStream<'static, (usize, Result<WatchUpdate,
 
 /// Watches `jobs`. Errors about Events are dropped, because reading those may be forbidden.
 pub fn watch_jobs(client: &ApiClient, jobs: &[CreatedJob]) -> WatchUpdates {
-    let (mut updates, mut warnings) = (WatchUpdates::new(), BTreeSet::new());
+    let mut updates = WatchUpdates::new();
+    let mut warnings = BTreeSet::new();
     for (index, job) in jobs.iter().enumerate() {
         let path = format!("/api/v1/namespaces/{}/events", escape(&job.object.namespace));
         let events = |fields: &str| {

@@ -105,7 +105,8 @@ impl Upload {
     fn summarize(&self, verb: &str, reporter: &dyn Reporter) {
         let Scan { selection, ignored, forced } = &self.scan;
         let files = count(self.iter_files().count() as u64, "file");
-        let (size, directory) = (format_bytes(selection.size()), show(&self.directory));
+        let size = format_bytes(selection.size());
+        let directory = show(&self.directory);
         reporter.inform(&format!("{verb} {files} ({size}) from {directory}"));
         let broken = self.iter_files().filter(|entry| {
             matches!(entry.kind, Kind::Link(_))
@@ -165,7 +166,8 @@ impl Upload {
             // The next upload tries again.
             let _ = upload_cache::prune(path);
         }
-        let (root, sent) = (stored.root.to_string(), format_bytes(stored.sent_bytes));
+        let root = stored.root.to_string();
+        let sent = format_bytes(stored.sent_bytes);
         reporter.inform(&format!("snapshot {} stored, {sent} sent", abbreviate(&root)));
         set_annotation(job, UPLOAD_ANNOTATION, root);
         Ok(())

@@ -87,7 +87,8 @@ pub struct ExecutionReader {
 
 impl ExecutionReader {
     pub(super) fn new(client: &ApiClient, namespace: &str, history: Option<HistoryClient>) -> Self {
-        let (client, namespace) = (client.clone(), namespace.to_owned());
+        let client = client.clone();
+        let namespace = namespace.to_owned();
         Self { client, namespace, history, existing: Mutex::default() }
     }
 
@@ -159,7 +160,8 @@ impl ExecutionReader {
         if let Some(history) = self.history.as_ref().filter(|history| history.covers(&job)) {
             archive = find_record(history, &job).await?.map(|record| (history.clone(), record));
         }
-        let (namespace, name) = (self.namespace.clone(), job.name_any());
+        let namespace = self.namespace.clone();
+        let name = job.name_any();
         Ok(JobSources { namespace, name, job, is_named_job: execution.exists, archive })
     }
 
@@ -194,7 +196,8 @@ impl ExecutionReader {
         let object = match archived.filter(|result| result.is_ok() || !execution.exists) {
             Some(object) => object?,
             None => {
-                let (namespace, name) = (escape(&self.namespace), inputs.chunk_name(number));
+                let namespace = escape(&self.namespace);
+                let name = inputs.chunk_name(number);
                 self.client
                     .get(&format!("/api/v1/namespaces/{namespace}/configmaps/{name}"))
                     .await?
@@ -271,7 +274,8 @@ pub async fn add_archived_successes(
         return Ok(());
     }
     let mut positions = Vec::new();
-    let (mut succeeded, mut partly_succeeded) = (0, BTreeMap::new());
+    let mut succeeded = 0;
+    let mut partly_succeeded = BTreeMap::new();
     let mut attempts = history.list_attempts(record, &AttemptFilter::default());
     while let Some(attempt) = attempts.try_next().await?.map(|entry| entry.attempt) {
         if !attempt.has_succeeded() || attempt.container_role != ContainerRole::Main {

@@ -151,7 +151,9 @@ impl Sweep {
         }
         self.check_positions(job, items).await?;
         let mut shares = self.divide(items).await?;
-        let (mut succeeded, mut whole, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut succeeded = Vec::new();
+        let mut whole = Vec::new();
+        let mut failed = Vec::new();
         for share in shares.iter().filter(|share| !share.indexes.is_empty()) {
             let earlier = &share.execution.job;
             let summary = self.summarize(&share.execution).await?;
@@ -246,7 +248,8 @@ impl Sweep {
         list: u32,
         place: Continuation,
     ) -> Result<(), Failure> {
-        let (reader, original) = (&self.reader, find_original_uid(&self.newest.job));
+        let reader = &self.reader;
+        let original = find_original_uid(&self.newest.job);
         let mut number = self.newest.place.number;
         // Another sweep can have the same name. A rival in this one must cause a conflict.
         let name = loop {

@@ -181,7 +181,8 @@ async fn prefer_current_directory(
     let Some(directory) = last.directory().filter(|path| !is_here(Some(path))) else {
         return Ok(last);
     };
-    let (name, directory) = (last.job.name_any(), neutralize(directory));
+    let name = last.job.name_any();
+    let directory = neutralize(directory);
     let records = list_records(reader, &format!("metadata.name={name}")).await?;
 
     let Some(record) = records.iter().find(|record| was_started_here(record)) else {

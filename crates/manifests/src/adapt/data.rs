@@ -27,7 +27,9 @@ pub(super) fn supply(
     let mut changes = Vec::new();
     for name in BTreeSet::from_iter(arguments.iter().map(|(target, _)| split_target(target).0)) {
         let usage = DataUsage::find(documents, kind, name, namespace);
-        let (mut entries, mut parts, mut replaces) = (Entries::new(), Vec::new(), false);
+        let mut entries = Entries::new();
+        let mut parts = Vec::new();
+        let mut replaces = false;
         for (target, path) in arguments.iter().filter(|(each, _)| split_target(each).0 == name) {
             let fail = |error: String| {
                 Failure::usage(format!("{} {target}={}: {error}", kind.option(), path.display()))

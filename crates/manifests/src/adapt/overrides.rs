@@ -93,7 +93,8 @@ pub fn reject_replaced(cron_jobs: &[Document], overrides: &[FieldOverride]) -> R
                     .iter()
                     .any(|start| field.starts_with(*start));
         if is_copied && let Some(cron_job) = cron_jobs.iter().find(|each| objects.matches(each)) {
-            let (name, inner) = (cron_job.name(), field.trim_start_matches("spec.jobTemplate."));
+            let name = cron_job.name();
+            let inner = field.trim_start_matches("spec.jobTemplate.");
             return Err(Failure::usage(format!(
                 "--set {objects}:{field}: this CronJob runs as a Job; use --set job/{name}:{inner}"
             )));
@@ -105,7 +106,8 @@ pub fn reject_replaced(cron_jobs: &[Document], overrides: &[FieldOverride]) -> R
 /// Returns whether the schema has a string at `field`, which need not be set.
 fn expects_text(document: &Document, field: &str) -> bool {
     const MARKER: &str = "\0";
-    let (mut probe, mut is_text) = (document.clone(), false);
+    let mut probe = document.clone();
+    let mut is_text = false;
     replace_field(&mut probe.object, field, MARKER.into());
     rewrite_any(&probe, &mut |slot| {
         is_text |= slot.text == MARKER && matches!(slot.expected, Some(Type::String));

@@ -11,7 +11,8 @@ const RESHAPED_KINDS: [&str; 5] =
 
 /// Returns the version to which `object` can be converted, unless its own is served.
 pub fn find_current_version(object: &Value) -> Option<String> {
-    let (version, kind) = (object["apiVersion"].as_str()?, object["kind"].as_str()?);
+    let version = object["apiVersion"].as_str()?;
+    let kind = object["kind"].as_str()?;
     if by_kind(version, kind).is_some() || RESHAPED_KINDS.contains(&kind) {
         return None;
     }

@@ -140,7 +140,8 @@ pub(super) fn replace_in_pod(
     is_selected: impl Fn(&Value) -> bool,
     source: &Value,
 ) -> Vec<String> {
-    let (mut replaced, mut read_only) = (Vec::new(), Vec::new());
+    let mut replaced = Vec::new();
+    let mut read_only = Vec::new();
     for volume in iter_items_mut(pod, "volumes").filter(|volume| is_selected(volume)) {
         let old = std::mem::replace(volume, source.clone());
         volume["name"] = old["name"].clone();

@@ -26,7 +26,8 @@ pub async fn admit(
 ) -> Result<Vec<Blocker>, Failure> {
     let path = format!("/api/v1/namespaces/{}/pods", escape(template.namespace()));
     let path = append_query(&path, &[("dryRun", if template.is_resident { "" } else { "All" })]);
-    let (mut blockers, mut admitted) = (Vec::new(), Vec::new());
+    let mut blockers = Vec::new();
+    let mut admitted = Vec::new();
     while admitted.len() < template.replicas {
         let mut pod = encode(&template.pod);
         pod["metadata"]["name"] = format!("check-{}-{}", template.document, admitted.len()).into();
@@ -64,7 +65,8 @@ async fn check_gang_quota(
     let Some(kind) = kinds::by_kind("v1", "Pod") else { return Ok(None) };
     let usage = compute_usage(kind, &encode(&template.pod).into());
     let path = format!("/api/v1/namespaces/{}/resourcequotas", escape(template.namespace()));
-    let (list, count) = (client.get(&path).await?, template.replicas);
+    let list = client.get(&path).await?;
+    let count = template.replicas;
     let mut quotas = list["items"].as_array().into_iter().flatten().filter(|quota| {
         quota["spec"]["scopes"].is_null() && quota["spec"]["scopeSelector"].is_null()
     });
@@ -94,7 +96,8 @@ fn remove_reference(spec: &mut PodSpec, cause: &Cause) -> Option<&'static str> {
             name.map(|_| "spec.serviceAccountName")
         }
         "PriorityClass" => {
-            (spec.priority, spec.preemption_policy) = (None, None);
+            spec.priority = None;
+            spec.preemption_policy = None;
             spec.priority_class_name.take().map(|_| "spec.priorityClassName")
         }
         "RuntimeClass" => {

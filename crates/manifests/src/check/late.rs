@@ -79,7 +79,8 @@ impl BlockerMonitor {
     async fn poll(&mut self) -> Result<Vec<Finding>, Failure> {
         let now = Instant::now();
         let observation = Observation::read(&self.client).await?;
-        let (mut findings, mut waits) = (Vec::new(), BTreeMap::new());
+        let mut findings = Vec::new();
+        let mut waits = BTreeMap::new();
         for (owner, activity) in &observation.activities {
             let Some((uid, blocker)) = &activity.blocked else { continue };
             let Some(document) = self.find_document(owner, blocker) else { continue };
@@ -105,7 +106,8 @@ impl BlockerMonitor {
             }
             waits.insert(uid.clone(), wait);
         }
-        (self.waits, self.finished_pods) = (waits, observation.finished_pods);
+        self.waits = waits;
+        self.finished_pods = observation.finished_pods;
         Ok(findings)
     }
 

@@ -219,7 +219,8 @@ impl Check<'_> {
         if findings.is_empty() && cron_findings.is_empty() && warnings.is_empty() {
             return Ok(());
         }
-        let (mut report, mut cron_report) = (Report::default(), Report::default());
+        let mut report = Report::default();
+        let mut cron_report = Report::default();
         let words: &[String] = match trial.filter(|_| !workload.is_generated) {
             Some((host, advisor)) => {
                 // If the trial fails, the blockers that are known by then still stand.

@@ -125,7 +125,8 @@ impl Observation {
         };
         // The Job is between two Pods.
         if activity.blocked.is_none() {
-            (activity.worker, activity.is_finite) = (Some(Arc::new(pod)), true);
+            activity.worker = Some(Arc::new(pod));
+            activity.is_finite = true;
         }
         Ok(())
     }

@@ -29,7 +29,8 @@ pub fn link(templates: &mut [Template], objects: &[&Value]) {
             // Even independent clients could take all the room before their server starts.
             require_all_pods(&mut templates[client]);
             require_all_pods(&mut templates[server]);
-            let (old, new) = (templates[client].group, templates[server].group);
+            let old = templates[client].group;
+            let new = templates[server].group;
             templates.iter_mut().filter(|each| each.group == old).for_each(|each| each.group = new);
         }
     }
@@ -92,7 +93,8 @@ fn mentions(template: &Template, service: &str, objects: &[&Value]) -> bool {
 
 /// Returns whether a chain of dependencies leads from `later` to `earlier`.
 fn follows(templates: &[Template], later: &Template, earlier: &Template) -> bool {
-    let (mut pending, mut seen) = (vec![later], BTreeSet::new());
+    let mut pending = vec![later];
+    let mut seen = BTreeSet::new();
     while let Some(template) = pending.pop() {
         let Some(job) = read_job(&template.owner) else { continue };
         for dependency in JobExtensions::from_job(&job).dependencies {

@@ -19,9 +19,11 @@ pub fn find(
     includes_jobs: bool,
     reporter: &dyn Reporter,
 ) -> Vec<Finding> {
-    let (mut seen, mut findings) = (BTreeMap::new(), Vec::new());
+    let mut seen = BTreeMap::new();
+    let mut findings = Vec::new();
     for (index, document) in documents.iter().enumerate() {
-        let (object, kind) = (&document.object, document.kind());
+        let object = &document.object;
+        let kind = document.kind();
         let Some(name) = object["metadata"]["name"].as_str() else { continue };
         let namespace = document.namespace().unwrap_or(namespace);
         let key = (object["apiVersion"].as_str(), kind, namespace, name);

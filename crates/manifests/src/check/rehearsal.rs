@@ -169,8 +169,8 @@ impl Rehearsal<'_> {
         let mut templates = Vec::new();
         for (number, stage) in stages::plan(self.documents)?.into_iter().enumerate() {
             for index in stage.objects.into_iter().chain(stage.jobs) {
-                let (original, stored) =
-                    (&self.documents[index].object, self.stored[index].as_ref());
+                let original = &self.documents[index].object;
+                let stored = self.stored[index].as_ref();
                 let object = stored.filter(|_| original["kind"] != "Pod").unwrap_or(original);
                 if has_pods(object) {
                     templates.extend(Template::new(index, number, object, self.namespace(index)));
@@ -191,7 +191,8 @@ impl Rehearsal<'_> {
         let jobs =
             Vec::from_iter((0..documents.len()).filter(|&index| is_job(&documents[index].object)));
         let mut known = Vec::from_iter(jobs.iter().map(|&index| {
-            let (name, namespace) = (documents[index].name(), self.namespace(index));
+            let name = documents[index].name();
+            let namespace = self.namespace(index);
             json!({"metadata": {"name": name, "namespace": namespace}})
         }));
         for index in jobs {
@@ -353,7 +354,9 @@ impl Rehearsal<'_> {
     /// Replaces the findings that a Pod of the run may resolve with notes. A Pod that is unblocked
     /// in this way may in turn unblock others.
     async fn defer_to_providers(&mut self, templates: &[Template]) -> Result<Vec<String>, Failure> {
-        let (mut notes, mut seen, mut position) = (Vec::new(), BTreeSet::new(), 0);
+        let mut notes = Vec::new();
+        let mut seen = BTreeSet::new();
+        let mut position = 0;
         while let Some(finding) = self.findings.get(position) {
             let Some(provider) = self.find_provider(finding, templates).await? else {
                 position += 1;

@@ -161,8 +161,8 @@ fn describe_work(document: &Document, message: String) -> Blocker {
 }
 
 fn describe_kind(document: &Document) -> Blocker {
-    let (version, kind) =
-        (document.object["apiVersion"].as_str().unwrap_or_default(), document.kind());
+    let version = document.object["apiVersion"].as_str().unwrap_or_default();
+    let kind = document.kind();
     let (message, suggestion) = kinds::diagnose_unsupported(version, kind)
         .unwrap_or_else(|| (format!("the server has no kind {kind} in {version}"), None));
     match suggestion.map(str::to_owned) {
@@ -259,7 +259,8 @@ fn find_written_field<'a>(object: &Value, field: &'a str) -> &'a str {
 pub fn find_volume_name(object: &Value, field: &str) -> Option<String> {
     let name = match field.split_once(".volumes[") {
         Some((spec, rest)) => {
-            let (spec, index) = (spec.replace('.', "/"), rest.split_once(']')?.0);
+            let spec = spec.replace('.', "/");
+            let index = rest.split_once(']')?.0;
             object.pointer(&format!("/{spec}/volumes/{index}/name"))?
         }
         None if object["kind"] == "PersistentVolume" => &object["metadata"]["name"],

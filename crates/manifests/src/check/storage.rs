@@ -115,7 +115,8 @@ impl Rehearsal<'_> {
         template: &Template,
         used: &mut Vec<UsedClaim>,
     ) -> Result<(), Failure> {
-        let (namespace, document) = (template.namespace(), template.document);
+        let namespace = template.namespace();
+        let document = template.document;
         let path =
             format!("/api/v1/namespaces/{}/persistentvolumeclaims?dryRun=All", escape(namespace));
         for (name, prefix, claim) in build_claims(template) {
@@ -179,7 +180,9 @@ fn build_claims(template: &Template) -> Vec<(String, String, Value)> {
         let spec = &source["spec"];
         json!({"apiVersion": "v1", "kind": CLAIM_KIND, "metadata": metadata, "spec": spec})
     };
-    let (pod, owner, mut claims) = (encode(&template.pod), &template.owner, Vec::new());
+    let pod = encode(&template.pod);
+    let owner = &template.owner;
+    let mut claims = Vec::new();
     let spec = if owner["kind"] == "Pod" { "spec" } else { "spec.template.spec" };
     for (index, volume) in pod["spec"]["volumes"].as_array().into_iter().flatten().enumerate() {
         if let Some(source) = volume.pointer("/ephemeral/volumeClaimTemplate") {

@@ -132,13 +132,15 @@ impl ObjectFilter {
             if !needed.iter().any(|&index| needs::selects(service, &documents[index]))
                 && let Some(backend) = documents.iter().find(|each| needs::selects(service, each))
             {
-                let (backend, own) = (backend.title(), service.title());
+                let backend = backend.title();
+                let own = service.title();
                 let message =
                     format!("its Pods are not selected; add --only {backend} or --skip {own}");
                 return Err(Failure::usage(neutralize(&service.format_message("", &message))));
             }
         }
-        let (mut added, mut omitted) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut omitted = Vec::new();
         for (index, document) in std::mem::take(documents).into_iter().enumerate() {
             if needed.contains(&index) {
                 added.extend((!self.names(&document)).then(|| document.title()));

@@ -26,7 +26,8 @@ pub fn collect(
     let entries = || documents.iter().zip(orders);
     let mut needed = BTreeSet::from_iter(pending.iter().copied());
     while let Some(index) = pending.pop() {
-        let (user, own) = (&documents[index], &orders[index]);
+        let user = &documents[index];
+        let own = &orders[index];
         let mentions = Mentions::new(user);
         for (candidate, (other, order)) in entries().enumerate() {
             let follows = own.rules.iter().any(|r| r.is_after && r.target.matches(other, order))
@@ -121,7 +122,9 @@ impl<'a> Mentions<'a> {
     }
 
     fn needs(&self, other: &Document) -> bool {
-        let (user, name, spec) = (self.user, other.name(), &other.object["spec"]);
+        let user = self.user;
+        let name = other.name();
+        let spec = &other.object["spec"];
         let is_near = user.namespace().zip(other.namespace()).is_none_or(|(a, b)| a == b);
         let is_named = is_near && self.words.contains(name);
         let has_claims = user.kind() == "PersistentVolumeClaim"

@@ -69,7 +69,8 @@ pub fn parse_template(file: &str, text: &str) -> ParsedFile {
 fn parse_json(file: &str, text: &str) -> serde_json::Result<ParsedFile> {
     let mut parsed = ParsedFile::default();
     let mut values = serde_json::Deserializer::from_str(text).into_iter::<Value>();
-    let (mut start, mut lines_before) = (0, 0);
+    let mut start = 0;
+    let mut lines_before = 0;
     while let Some(value) = values.next().transpose()? {
         let source = &text[start..values.byte_offset()];
         // JSON allows tabs where YAML, whose parser finds the lines, does not.
@@ -173,7 +174,8 @@ impl ParsedFile {
 
 fn check_identity(object: &Value) -> Result<(), String> {
     let is_set = |value: &Value| value.as_str().is_some_and(|text| !text.is_empty());
-    let (kind, metadata) = (object["kind"].as_str().unwrap_or_default(), &object["metadata"]);
+    let kind = object["kind"].as_str().unwrap_or_default();
+    let metadata = &object["metadata"];
     if !object.is_object() {
         Err("a manifest must be an object with apiVersion, kind and metadata".into())
     } else if kind.is_empty() {

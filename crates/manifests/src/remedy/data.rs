@@ -78,7 +78,8 @@ pub fn suggest_pull_secret(document: &Document, blocker: Blocker) -> Blocker {
 
 /// Returns whether `document` is a custom resource from which an operator makes the Secret `name`.
 pub fn generates_secret(document: &Document, name: &str) -> bool {
-    let (kind, spec) = (document.kind(), &document.object["spec"]);
+    let kind = document.kind();
+    let spec = &document.object["spec"];
     let fields = [
         "/target/name",
         "/destination/name",

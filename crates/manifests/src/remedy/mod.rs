@@ -133,7 +133,8 @@ impl<'a> Advisor<'a> {
     }
 
     fn suggest_option(&self, documents: &[Document], finding: &Finding) -> Option<Remedy> {
-        let (document, blocker) = (&documents[finding.document], &finding.blocker);
+        let document = &documents[finding.document];
+        let blocker = &finding.blocker;
         let mut help = blocker.suggest_remedy();
         if self.can_adapt(documents, finding) {
             if !help.contains("--adapt") {
@@ -202,7 +203,8 @@ impl<'a> Advisor<'a> {
         if kind == DataKind::Secret
             && let Some(source) = candidates.find(|each| data::generates_secret(each, name))
         {
-            let (title, help) = (source.title(), &remedy.help);
+            let title = source.title();
+            let help = &remedy.help;
             remedy.help = format!("{title} would create it, but no operator runs here; {help}");
         }
         let generator = match kind {
@@ -233,7 +235,8 @@ impl<'a> Advisor<'a> {
             })
         };
         let suggest = |file: &Sibling| {
-            let (path, objects) = (&file.path, file.documents());
+            let path = &file.path;
+            let objects = file.documents();
             let named = objects.iter().filter(|each| each.kind() == kind && each.name() == name);
             let definition = named.min_by_key(|each| self.locate(each) != namespace)?;
             let home = self.locate(definition);

@@ -155,7 +155,9 @@ impl ServiceWorkload {
         reporter.inform(&format!("waiting for {name} to be ready"));
         let timeout = SERVICE_READY_TIMEOUT + sum_probe_delays(&self.applied);
         let started = Instant::now();
-        let (mut advanced, mut most_steps, mut was_ready) = (started, 0, false);
+        let mut advanced = started;
+        let mut most_steps = 0;
+        let mut was_ready = false;
         let reason = loop {
             let state = ServiceState::read(client, &self.object).await?;
             let restarts = self.count_new_restarts(&state);
@@ -176,7 +178,8 @@ impl ServiceWorkload {
                 }
             }
             if state.count_startup_steps() > most_steps {
-                (advanced, most_steps) = (Instant::now(), state.count_startup_steps());
+                advanced = Instant::now();
+                most_steps = state.count_startup_steps();
             }
             if advanced.elapsed() >= timeout && state.is_pulling(client).await {
                 advanced = Instant::now();

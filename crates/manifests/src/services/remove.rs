@@ -20,7 +20,8 @@ impl Services {
             Err(problem) => reporter.report(&problem),
         };
         for (object, uid) in &self.webhook_configurations {
-            let (path, options) = (object.path(), json!({"preconditions": {"uid": uid}}));
+            let path = object.path();
+            let options = json!({"preconditions": {"uid": uid}});
             report(describe_removal(object, client.delete(&path, &options)).await);
         }
         let removals = self.workloads.iter().map(async |workload| {
@@ -58,7 +59,8 @@ async fn describe_removal<T>(
 
 impl ServiceWorkload {
     async fn remove(&self, client: &ApiClient) -> Result<(), Failure> {
-        let (path, uid) = (self.object.path(), &self.applied["metadata"]["uid"]);
+        let path = self.object.path();
+        let uid = &self.applied["metadata"]["uid"];
         let options = json!({"propagationPolicy": "Foreground", "preconditions": {"uid": uid}});
         client.delete(&path, &options).await?;
         while client.get(&path).await?["metadata"]["uid"] == *uid {

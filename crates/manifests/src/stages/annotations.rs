@@ -149,7 +149,8 @@ fn parse(document: &Document, failures: &mut Vec<Failure>) -> OrderAnnotations {
     let weight_key = [ARGO_WAVE, HELM_WEIGHT, WERF_WEIGHT]
         .into_iter()
         .find(|&key| is_set(key) && (key != HELM_WEIGHT || hook_key.is_some()));
-    (order.is_hook, order.has_weight) = (hook_key.is_some(), weight_key.is_some());
+    order.is_hook = hook_key.is_some();
+    order.has_weight = weight_key.is_some();
     order.is_helm_hook = hook_key == Some(HELM_HOOK);
     if order.is_helm_hook && is_job(&document.object) {
         order.rank.hook_name = document.name().to_owned();

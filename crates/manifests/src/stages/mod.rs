@@ -175,11 +175,15 @@ fn describe_cycle(
     numbers: &[Option<usize>],
     start: usize,
 ) -> Failure {
-    let (mut chain, mut current) = (vec![start], start);
-    let (mut document, mut field) = (&documents[start], "");
+    let mut chain = vec![start];
+    let mut current = start;
+    let mut document = &documents[start];
+    let mut field = "";
     let mut ending = ", whose hook or weight puts it later";
     while let Some(next) = prerequisites[current].iter().find(|p| numbers[p.index].is_none()) {
-        (current, document, field) = (next.index, next.declared_by, next.field);
+        current = next.index;
+        document = next.declared_by;
+        field = next.field;
         let is_repeated = chain.contains(&current);
         chain.push(current);
         if is_repeated {

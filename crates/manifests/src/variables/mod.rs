@@ -170,7 +170,8 @@ pub fn find_literals(documents: &[Document]) -> BTreeMap<String, String> {
             if slot.requires(found) {
                 warnings.insert(found.name.to_owned(), None);
             } else if is_likely && slot.is_env("value") && slot.is_written(found) {
-                let (text, name) = (found.text, quote(found.name));
+                let text = found.text;
+                let name = quote(found.name);
                 let note = format!("{text} is passed on as it is; fill it with --var {name}=VALUE");
                 let note = format!("Warning: {}", document.format_message(slot.path, &note));
                 warnings.entry(found.name.to_owned()).or_insert(Some(note));
@@ -202,10 +203,12 @@ pub fn stand_in(document: &Document) -> Document {
 
 /// Replaces the findings that unfilled variables cause with one for each variable.
 pub fn explain(documents: &[Document], findings: &mut Vec<Finding>) {
-    let (mut names, mut unfilled) = (BTreeSet::new(), Vec::new());
+    let mut names = BTreeSet::new();
+    let mut unfilled = Vec::new();
     for (index, document) in documents.iter().enumerate() {
         for_each_placeholder(document, |slot, found| {
-            let (is_required, count) = (slot.requires(found), findings.len());
+            let is_required = slot.requires(found);
+            let count = findings.len();
             findings.retain(|Finding { document, blocker }| {
                 // Such as a host path, in which any character is valid.
                 let is_quoted = found.syntax != Syntax::Bare

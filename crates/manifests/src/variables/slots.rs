@@ -167,7 +167,8 @@ impl Visitor<'_> {
                 .collect(),
             Value::Object(map) if element.is_some() => {
                 let entries = map.iter().map(|(text, item)| {
-                    let (path, expected) = (&format!("{path}[{text}]"), Some(&KEY));
+                    let path = &format!("{path}[{text}]");
+                    let expected = Some(&KEY);
                     let slot =
                         Slot { path, text, expected, is_key: true, is_unquoted: false, document };
                     let key = match (self.edit)(&slot) {

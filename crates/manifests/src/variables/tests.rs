@@ -73,7 +73,8 @@ fn a_script_keeps_reading_its_environment() {
 
 #[test]
 fn a_value_is_not_searched_for_variables() {
-    let (mut documents, mut findings) = (parse_pod("image: $VAR"), Vec::new());
+    let mut documents = parse_pod("image: $VAR");
+    let mut findings = Vec::new();
     fill(&mut documents, &[("VAR".into(), "a$hunter2".into())]).unwrap();
     explain(&documents, &mut findings);
     assert!(findings.is_empty(), "{findings:?}");

@@ -40,9 +40,11 @@ fn format_source(source: &Value) -> String {
 
 fn format_value(variable: &Value, container: &Value, pod: Option<&Value>) -> String {
     let source = &variable["valueFrom"];
-    let (field_ref, resource_ref) = (&source["fieldRef"], &source["resourceFieldRef"]);
+    let field_ref = &source["fieldRef"];
+    let resource_ref = &source["resourceFieldRef"];
     let key = |reference: &Value, origin: &str| {
-        let (key, name) = (format_scalar(&reference["key"]), format_scalar(&reference["name"]));
+        let key = format_scalar(&reference["key"]);
+        let name = format_scalar(&reference["name"]);
         format!(
             "<set to the key '{key}' {origin} '{name}'>\tOptional: {}",
             reference["optional"] == true

@@ -13,7 +13,9 @@ const MAX_INDEXES_LENGTH: usize = 50;
 
 /// Writes a Job and its Pod template.
 pub fn describe_job(job: &Value, out: &mut Description) {
-    let (metadata, spec, status) = (&job["metadata"], &job["spec"], &job["status"]);
+    let metadata = &job["metadata"];
+    let spec = &job["spec"];
+    let status = &job["status"];
     out.write_field(0, "Name", format_scalar(&metadata["name"]));
     out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     if !spec["selector"].is_null() {
@@ -71,7 +73,9 @@ pub fn describe_job(job: &Value, out: &mut Description) {
 
 /// Writes a CronJob and its Pod template.
 pub fn describe_cron_job(cron_job: &Value, out: &mut Description) {
-    let (metadata, spec, status) = (&cron_job["metadata"], &cron_job["spec"], &cron_job["status"]);
+    let metadata = &cron_job["metadata"];
+    let spec = &cron_job["spec"];
+    let status = &cron_job["status"];
     let job_spec = &spec["jobTemplate"]["spec"];
     out.write_field(0, "Name", format_scalar(&metadata["name"]));
     out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));

@@ -11,7 +11,9 @@ use crate::output::table::format_labels;
 
 /// Writes a Pod's fields in kubectl's order.
 pub fn describe_pod(pod: &Value, out: &mut Description) {
-    let (metadata, spec, status) = (&pod["metadata"], &pod["spec"], &pod["status"]);
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
+    let status = &pod["status"];
     out.write_field(0, "Name", format_scalar(&metadata["name"]));
     out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     if let Some(priority) = spec["priority"].as_i64() {

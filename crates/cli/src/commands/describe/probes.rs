@@ -31,9 +31,11 @@ pub fn describe_probes(container: &Value, out: &mut Description) {
         let probe = &container[field];
         if probe.is_object() {
             let number = |field: &str| probe[field].as_i64().unwrap_or(0);
-            let (delay, timeout, period) =
-                (number("initialDelaySeconds"), number("timeoutSeconds"), number("periodSeconds"));
-            let (success, failure) = (number("successThreshold"), number("failureThreshold"));
+            let delay = number("initialDelaySeconds");
+            let timeout = number("timeoutSeconds");
+            let period = number("periodSeconds");
+            let success = number("successThreshold");
+            let failure = number("failureThreshold");
             let handler = format_action(probe);
             out.write_field(
                 0,
@@ -48,8 +50,10 @@ pub fn describe_probes(container: &Value, out: &mut Description) {
 }
 
 fn format_action(probe: &Value) -> String {
-    let (exec, http, tcp, grpc) =
-        (&probe["exec"], &probe["httpGet"], &probe["tcpSocket"], &probe["grpc"]);
+    let exec = &probe["exec"];
+    let http = &probe["httpGet"];
+    let tcp = &probe["tcpSocket"];
+    let grpc = &probe["grpc"];
     let host_port = |action: &Value| {
         format!("{}:{}", format_scalar(&action["host"]), format_scalar(&action["port"]))
     };

@@ -25,7 +25,9 @@ const OPTIONAL_FIELDS: &[(&str, &str)] = &[
 
 /// Writes a workload with its templates and conditions.
 pub fn describe_workload(workload: &Value, out: &mut Description) {
-    let (metadata, spec, status) = (&workload["metadata"], &workload["spec"], &workload["status"]);
+    let metadata = &workload["metadata"];
+    let spec = &workload["spec"];
+    let status = &workload["status"];
     out.write_field(0, "Name", format_scalar(&metadata["name"]));
     out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     out.write_field(0, "Selector", format_selector(&workload.clone().into()).unwrap_or_default());

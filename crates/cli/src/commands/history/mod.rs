@@ -102,7 +102,8 @@ pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), F
             "this server keeps no Job history; `piecework get jobs` lists existing Jobs".into(),
         )
     })?;
-    let (terminal, namespace) = (&context.terminal, resolve_namespace(context, &options.scope));
+    let terminal = &context.terminal;
+    let namespace = resolve_namespace(context, &options.scope);
     let Some(job) = &options.job else {
         let namespace = (!options.all_namespaces).then_some(namespace);
         if !options.purge {
@@ -239,7 +240,8 @@ async fn show_job(
     runs: &[JobRecord],
     options: &HistoryOptions,
 ) -> Result<(), Failure> {
-    let (terminal, newest) = (&context.terminal, &sweep.newest);
+    let terminal = &context.terminal;
+    let newest = &sweep.newest;
     let filter = AttemptFilter { failed: options.failed, ..AttemptFilter::default() };
     let lists = runs
         .iter()
@@ -306,7 +308,8 @@ async fn print_table(
     if_empty: &str,
 ) -> Result<(), Failure> {
     let lay_out = if is_wide { align } else { align_and_cut };
-    let (mut blocks, mut is_first) = (rows.try_chunks(ROWS_PER_BLOCK), true);
+    let mut blocks = rows.try_chunks(ROWS_PER_BLOCK);
+    let mut is_first = true;
     while let Some(block) = blocks.try_next().await.map_err(|error| error.1)? {
         let mut lines = Vec::new();
         for row in block {

@@ -134,7 +134,8 @@ pub fn narrow_attempt(row: &mut Row) {
 /// Returns the lines above the table of runs. Attempts and resources are those of all `runs`.
 pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
     let sum = |read: fn(&JobRecord) -> u64| runs.iter().map(read).sum::<u64>();
-    let (removed, outputs) = (sum(|run| run.dropped.attempts), sum(|run| run.dropped.outputs));
+    let removed = sum(|run| run.dropped.attempts);
+    let outputs = sum(|run| run.dropped.outputs);
     let dropped = (removed + outputs > 0).then(|| {
         format!("retention removed {} and the output of {outputs} more", count(removed, "attempt"))
     });

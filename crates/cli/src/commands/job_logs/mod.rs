@@ -69,7 +69,8 @@ impl SweepSources {
             let message = format!("cannot read the records of job/{name}: {failure}");
             return Err(Failure::Incomplete(message));
         }
-        let (mut executions, mut unrecorded) = (Vec::new(), ItemIndexes::default());
+        let mut executions = Vec::new();
+        let mut unrecorded = ItemIndexes::default();
         if sweep.newest.place.previous.is_some() {
             let (items, shares) = sweep.read_shares().await?;
             unrecorded = match options.job.index {
@@ -108,7 +109,8 @@ impl SweepSources {
     async fn print(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
         let (newest, (first, _)) = (&self.sweep.newest, &self.executions[0]);
         let printer = Printer::new(&context.terminal, options, Parameters::from_job(&first.job));
-        let (mut readers, mut leases) = (Vec::new(), Vec::new());
+        let mut readers = Vec::new();
+        let mut leases = Vec::new();
         for (sources, share) in &self.executions {
             readers.push(create_reader(context, options, sources, share.as_ref(), &printer)?);
             if let Some((_, record)) = sources.archive.as_ref().filter(|_| sources.has_records()) {
@@ -132,7 +134,8 @@ impl SweepSources {
 
     /// Reports a Job whose running attempts cannot be read. That fails `--follow`.
     fn check_reachable(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
-        let (newest, name) = (&self.sweep.newest, self.sweep.name());
+        let newest = &self.sweep.newest;
+        let name = self.sweep.name();
         if newest.outcome == JobOutcome::Active && !newest.exists {
             let problem =
                 format!("job/{name} is still running elsewhere; only finished attempts are shown");

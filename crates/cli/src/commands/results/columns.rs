@@ -40,11 +40,13 @@ pub(super) async fn describe_item(reader: &mut ResultReader<'_>, item: &ItemResu
     let input = reader.read_input(item).await;
     let values = input.map(|input| parameters.decode(&input)).unwrap_or_default();
     let values = Vec::from_iter(values.iter().map(|value| raw_bytes::escape(value)));
-    let (execution, is_running) = (reader.find_execution(item), reader.is_running(item));
+    let execution = reader.find_execution(item);
+    let is_running = reader.is_running(item);
     let mut attempt = item.attempt().cloned().unwrap_or_default();
     if item.outcome == ItemOutcome::Cancelled {
         // It may have no attempt, or an earlier one that failed.
-        (attempt.reason, attempt.message) = (CANCELLED.to_owned(), String::new());
+        attempt.reason = CANCELLED.to_owned();
+        attempt.message = String::new();
     }
     let duration = attempt.started_at.map(|start| attempt.finished_at.duration_since(start));
     let explains = |text: &String| item.outcome != ItemOutcome::Succeeded && !text.is_empty();
@@ -90,7 +92,8 @@ impl Columns {
             }
             names.insert(position + 1, name);
         }
-        let (output, widths) = (names.len() - 1, vec![0; names.len() + MAX_FIELDS]);
+        let output = names.len() - 1;
+        let widths = vec![0; names.len() + MAX_FIELDS];
         Self { names, output, lacks_fields: false, fields: Vec::new(), widths }
     }
 

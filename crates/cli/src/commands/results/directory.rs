@@ -49,7 +49,8 @@ pub(super) fn record_files(
     paths: &[PathBuf],
     is_whole: bool,
 ) -> Result<(), Failure> {
-    let (list, draft) = (root.join(FILE_LIST), partial.path().join(FILE_LIST));
+    let list = root.join(FILE_LIST);
+    let draft = partial.path().join(FILE_LIST);
     let earlier = match fs::read(&list) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         bytes => bytes.map_err(|error| describe_error(&list, error))?,

@@ -60,7 +60,8 @@ pub struct ResultsOptions {
 /// Returns [`Failure::Incomplete`], after printing what exists, unless every item has a whole
 /// result. Also fails if the Job does not exist, or if a request or a write fails.
 pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
-    let (terminal, namespace) = (&context.terminal, resolve_namespace(context, &options.scope));
+    let terminal = &context.terminal;
+    let namespace = resolve_namespace(context, &options.scope);
     let job = resolve_to_job(&context.client, namespace, &options.job).await?;
     let mut reader = ResultReader::open(&context.client, namespace, &job).await?;
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));

@@ -120,7 +120,8 @@ impl<'a> ResultTable<'a> {
             ));
         }
         let Some(sorted) = self.columns.find(self.sort) else {
-            let (name, known) = (self.sort, neutralize(&self.columns.names.join(", ")));
+            let name = self.sort;
+            let known = neutralize(&self.columns.names.join(", "));
             return Err(Failure::Rejected(format!("cannot sort by {name:?}; choose from {known}")));
         };
         let mut rows = std::mem::take(&mut self.rows);

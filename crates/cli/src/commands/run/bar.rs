@@ -53,7 +53,8 @@ fn build_style(template: &str) -> ProgressStyle {
 ///
 /// Uses the mean rate, because indicatif's estimate forgets items that take minutes.
 fn format_details(counts: ItemCounts, elapsed: Duration, columns: usize) -> String {
-    let (mut speed, mut eta) = (None, None);
+    let mut speed = None;
+    let mut eta = None;
     let finished = counts.succeeded + counts.failed;
     if finished > counts.earlier {
         let rate = (finished - counts.earlier) as f64 / elapsed.as_secs_f64();

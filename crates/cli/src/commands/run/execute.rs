@@ -61,7 +61,8 @@ pub async fn submit_and_follow(
     let documents = &workload.documents;
     let mut monitor =
         pin!(BlockerMonitor::new(&context.client, documents, &request.submit.namespace).wait());
-    let (mut code, mut is_blocked) = (COMPLETE, false);
+    let mut code = COMPLETE;
+    let mut is_blocked = false;
     for (number, stage) in (1..).zip(&stages) {
         let title = format!("stage {number} of {}", stages.len());
         if code != COMPLETE {
@@ -82,7 +83,8 @@ pub async fn submit_and_follow(
             Err(report) => Err(report),
             Ok(Ok(())) if stage.jobs.is_empty() => Ok(COMPLETE),
             Ok(Ok(())) => {
-                let (interrupts, blocker) = (interrupts.as_mut(), monitor.as_mut());
+                let interrupts = interrupts.as_mut();
+                let blocker = monitor.as_mut();
                 follow_jobs(context, request, &mut submission, interrupts, blocker, progress).await
             }
             Ok(Err(error)) if error.exit_code == INTERRUPTED => {

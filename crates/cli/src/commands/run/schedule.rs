@@ -16,7 +16,8 @@ const SHOWN_RUNS: usize = 3;
 
 /// Prints the name of a stored schedule, and its next times as notes.
 pub fn print(cron_job: &CronJob, now: Timestamp, request: &RunRequest, progress: &Progress) {
-    let (name, template) = (cron_job.name_any(), read_template(cron_job));
+    let name = cron_job.name_any();
+    let template = read_template(cron_job);
     let zone = cron_job.spec.time_zone.as_deref().unwrap_or_default();
     let next_runs = list_next_runs(cron_job, now, SHOWN_RUNS);
     let times = Vec::from_iter(next_runs.iter().map(|run| run.strftime("%a %F %R").to_string()));

@@ -80,7 +80,8 @@ pub fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
     let summary = JobSummary::from_job(&snapshot.job, outcome);
     let mut text = explanation.to_string();
     if let (Some(command), Some(directory)) = (&summary.command, &summary.directory) {
-        let (command, directory) = (neutralize(command), neutralize(directory));
+        let command = neutralize(command);
+        let directory = neutralize(directory);
         text =
             text.replacen('\n', &format!("\n  Command: {command}\n  Directory: {directory}\n"), 1);
     }

@@ -63,7 +63,8 @@ fn append_missing(jobs: &mut Vec<Arc<JobEntry>>, records: &[Arc<JobEntry>]) {
     for job in jobs.iter_mut().filter(|job| !job.has_recorded_start) {
         if let Some(start) = starts.get(job.row.uid.as_str()).copied() {
             let job = Arc::make_mut(job);
-            (job.row.started_at, job.has_recorded_start) = (start, true);
+            job.row.started_at = start;
+            job.has_recorded_start = true;
         }
     }
     let known: HashSet<&str> = jobs.iter().map(|job| &*job.row.uid).collect();

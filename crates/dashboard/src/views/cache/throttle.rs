@@ -69,7 +69,8 @@ impl<T: Send + Sync + 'static> Throttle<T> {
         key: String,
         read: impl Future<Output = Result<T, ApiError>> + Send + 'static,
     ) -> ThrottledRead<T> {
-        let (mut reads, now) = (self.0.lock(), Instant::now());
+        let mut reads = self.0.lock();
+        let now = Instant::now();
         // A browser that times out must find the same read when it retries.
         reads.retain(|_, read| now < read.used_at + IDLE_TIMEOUT || read.result.peek().is_none());
         let spawn = || {

@@ -49,7 +49,8 @@ impl RecordSource {
         rows: &mut ShareRows,
         index: u32,
     ) -> Result<ItemRow, Failure> {
-        let (history, mut failures) = (HistoryClient::new(&self.client), 0);
+        let history = HistoryClient::new(&self.client);
+        let mut failures = 0;
         loop {
             match limit_silence(rows.read(&history, index)).await {
                 Err(failure) => self.pause_after(failure, &mut failures).await?,

@@ -25,7 +25,8 @@ impl EarlyFailures {
                 self.indexes.extend(attempt.index);
             }
         }
-        let (count, code) = (self.indexes.len(), self.exit_code?);
+        let count = self.indexes.len();
+        let code = self.exit_code?;
         if self.is_decided || !(MIN_FAILED_ITEMS..total as usize).contains(&count) {
             return None;
         }

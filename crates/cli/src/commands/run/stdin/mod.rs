@@ -55,7 +55,8 @@ impl StdinForwarder {
         if let Some(job) = jobs.iter().find(|job| reads_stdin(&job.job))
             && let Some(client) = request.stdin_client.clone()
         {
-            let (job, terminal) = (job.clone(), context.terminal.clone());
+            let job = job.clone();
+            let terminal = context.terminal.clone();
             let session = Session {
                 client,
                 job,
@@ -125,7 +126,8 @@ impl Session {
                 }
             }
         }
-        let (name, bytes) = (self.job.object.qualified_name(), self.source.total_bytes);
+        let name = self.job.object.qualified_name();
+        let bytes = self.source.total_bytes;
         if self.is_truncated {
             return Err(Failure::usage(format!(
                 "the connection to {name} was lost, so it may have read only part of its standard \
@@ -196,7 +198,8 @@ async fn send_input(
     tty: bool,
 ) -> Result<(), Failure> {
     let Some(stream) = stream else { return Ok(()) };
-    let (is_typed_from_pipe, mut line_bytes) = (tty && !std::io::stdin().is_terminal(), 0);
+    let is_typed_from_pipe = tty && !std::io::stdin().is_terminal();
+    let mut line_bytes = 0;
     while let Some(chunk) = source.next().await? {
         for byte in if is_typed_from_pipe { &chunk[..] } else { &[] } {
             line_bytes = if *byte == b'\n' { 0 } else { line_bytes + 1 };

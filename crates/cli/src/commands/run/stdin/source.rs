@@ -58,7 +58,8 @@ impl InputSource {
                 .map_err(|error| Failure::usage(format!("cannot read standard input: {error}")))?;
             self.total_bytes += chunk.len();
             if self.total_bytes > MAX_REPLAYED_INPUT_BYTES {
-                (self.kept, self.position) = (Vec::new(), 0);
+                self.kept = Vec::new();
+                self.position = 0;
             }
             self.kept.push(chunk);
         }
@@ -71,7 +72,8 @@ impl InputSource {
 fn spawn_reader() -> mpsc::Receiver<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let (stdin, mut buffer) = (io::stdin(), vec![0; CHUNK_BYTES]);
+        let stdin = io::stdin();
+        let mut buffer = vec![0; CHUNK_BYTES];
         loop {
             // The descriptor may be non-blocking.
             let ready = poll(&mut [PollFd::new(&stdin, PollFlags::IN)], None);
