@@ -200,7 +200,8 @@ spec:
     // kubectl versions lack the profile.
     if k.minor() >= 30 {
         let container = k.jsonpath(&["pod", "stays"], "{.spec.containers[0].name}");
-        let (target, script) = (format!("--target={container}"), "tr '\\0' ' ' < /proc/1/cmdline");
+        let target = format!("--target={container}");
+        let script = "tr '\\0' ' ' < /proc/1/cmdline";
         let debug_args = [
             "debug",
             "stays",

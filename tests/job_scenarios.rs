@@ -78,10 +78,8 @@ fn retries_wait_10_then_20_seconds(k: &Kubectl, _: &Path) {
     k.wait("condition=failed", "job/bad");
     let pods = list_job_pods(k, "bad");
     let retry_delay = |earlier: usize| {
-        let (end, next) = (
-            parse_time(&terminated_state(&pods[earlier])["finishedAt"]),
-            parse_time(&pods[earlier + 1]["metadata"]["creationTimestamp"]),
-        );
+        let end = parse_time(&terminated_state(&pods[earlier])["finishedAt"]);
+        let next = parse_time(&pods[earlier + 1]["metadata"]["creationTimestamp"]);
         next.duration_since(end).as_secs()
     };
     assert_eq!(pods.len(), 3);

@@ -770,7 +770,8 @@ fn attach(k: &Kubectl) {
     .stdout(Stdio::piped())
     .spawn()
     .unwrap();
-    let (mut stdin, mut stdout) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
+    let mut stdin = child.stdin.take().unwrap();
+    let mut stdout = child.stdout.take().unwrap();
     let mut child = KillOnDrop(child);
     let mut observed = String::new();
     let mut read_until = |expected: &str| {

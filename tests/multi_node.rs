@@ -507,10 +507,8 @@ fn check_partition(k: &Kubectl, node_one: &TestHost) {
 /// A Node deleted while its agent runs is recreated with the same Pod CIDR, so that its Pods stay
 /// reachable.
 fn check_node_deletion(k: &Kubectl) {
-    let (uid, range) = (
-        k.jsonpath(&["node", "two"], "{.metadata.uid}"),
-        k.jsonpath(&["node", "two"], "{.spec.podCIDR}"),
-    );
+    let uid = k.jsonpath(&["node", "two"], "{.metadata.uid}");
+    let range = k.jsonpath(&["node", "two"], "{.spec.podCIDR}");
     k.ok(&["delete", "node", "two"]);
     let selector = ["nodes", "--field-selector=metadata.name=two"];
     let recreated = k.watch_until(&selector, "{.metadata.uid} {.spec.podCIDR}", |line| {

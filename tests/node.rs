@@ -208,7 +208,8 @@ fn container_survives_a_full_disk() {
     // With any threshold, the Pod could be evicted while the disk is full.
     let mut server = Server::start_in(&disk.0, &["--eviction-hard="]);
     let k = Kubectl::new(&newest_kubectl(), &server, "no-room");
-    let (go, reply) = (directory.path().join("go"), directory.path().join("said"));
+    let go = directory.path().join("go");
+    let reply = directory.path().join("said");
     assert!(Command::new("mkfifo").args([&go, &reply]).status().unwrap().success());
     // If the shim exited, the container would be killed and never write `alive`.
     // The output exceeds the pipe's capacity and any space that the server happens to free.
@@ -391,7 +392,8 @@ fn runs_the_host_image() {
             && !fs::exists("/etc/piecework-test").unwrap()
     );
     // Each new Pod sees the host's current files.
-    let (file, next) = (data.path().join("file"), data.path().join("next"));
+    let file = data.path().join("file");
+    let next = data.path().join("next");
     for content in ["none", "one", "two"] {
         let pod = format!("sees-{content}");
         let script = format!("cat {} 2>/dev/null || echo none", file.display());

@@ -266,7 +266,8 @@ fn injects_devices_and_runs_hooks() {
             ],
         }}],
     });
-    let (specs, manifest) = (env.path().join("cdi"), env.path().join("job.yaml"));
+    let specs = env.path().join("cdi");
+    let manifest = env.path().join("job.yaml");
     fs::create_dir(&specs).unwrap();
     fs::write(specs.join("gpu.json"), spec.to_string()).unwrap();
     fs::write(

@@ -210,7 +210,8 @@ fn start_with_unread_output(env: &RunEnv, bytes: u64, after: &str) -> Child {
 
 #[host_test(Root)]
 fn slow_reader_gets_output_beyond_the_log_limit() {
-    let (env, bytes) = (RunEnv::new(), 160 << 20);
+    let env = RunEnv::new();
+    let bytes = 160 << 20;
     let mut child = start_with_unread_output(&env, bytes, "true");
     let read = std::io::copy(child.stdout.as_mut().unwrap(), &mut std::io::sink()).unwrap();
     assert_eq!((child.wait().unwrap().code(), read), (Some(0), bytes));

@@ -211,7 +211,8 @@ fn client_commands_report_a_full_store() {
         &["--no-agent", "--no-controllers", "--store-limit=1Mi"],
     );
     // The last-applied annotation doubles each object's size, so three fill the store.
-    let (manifest, data) = (directory.path().join("maps.yaml"), "x".repeat(200 << 10));
+    let manifest = directory.path().join("maps.yaml");
+    let data = "x".repeat(200 << 10);
     let map = |name: &str| {
         format!(
             "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{a: \
@@ -418,7 +419,8 @@ fn a_crash_loses_no_acknowledged_write() {
 fn a_crash_under_two_hundred_containers_loses_nothing() {
     let count: usize = 200;
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let (data, shared) = (directory.path().join("data"), directory.path().join("shared"));
+    let data = directory.path().join("data");
+    let shared = directory.path().join("shared");
     fs::create_dir(&shared).unwrap();
     let fifo_path = shared.join("ended");
     nix::unistd::mkfifo(&fifo_path, nix::sys::stat::Mode::from_bits_truncate(0o600)).unwrap();
@@ -519,7 +521,8 @@ fn reboot(server: &mut Server) {
 #[host_test(Root)]
 fn a_reboot_fails_pods_and_their_jobs_replace_them() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let (data, shared) = (directory.path().join("data"), directory.path().join("shared"));
+    let data = directory.path().join("data");
+    let shared = directory.path().join("shared");
     fs::create_dir(&shared).unwrap();
     import_busybox(&data);
     let mut server = Server::start_in(&data, &[]);

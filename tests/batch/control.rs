@@ -203,7 +203,8 @@ fn apply_force_recreates_only_a_valid_job() {
 
 #[host_test(Root)]
 fn named_data_directory_does_not_fall_through_to_another_server() {
-    let (mut w, other) = (Workspace::start(&["--no-agent"]), Workspace::start(&["--no-agent"]));
+    let mut w = Workspace::start(&["--no-agent"]);
+    let other = Workspace::start(&["--no-agent"]);
     w.k.apply(&job("local", "  completions: 0\n", "Never", "true"));
     other.k.apply(&job("remote", "", "Never", "true"));
     w.expect("wait local", 0, &[]);

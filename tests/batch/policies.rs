@@ -177,7 +177,8 @@ impl Drop for Receiver {
 
 #[host_test(Root, Tool("the client libraries (scripts/clients)", has_clients))]
 fn a_signed_webhook_survives_deletion_and_a_killed_server() {
-    let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
+    let directory = tempfile::tempdir().unwrap();
+    let mut receiver = Receiver::start();
     let data = directory.path().join("data");
     fs::create_dir(&data).unwrap();
     import_busybox(&data);
@@ -212,7 +213,8 @@ fn a_signed_webhook_survives_deletion_and_a_killed_server() {
 
 #[host_test(Root, Tool("the client libraries (scripts/clients)", has_clients))]
 fn run_waits_for_its_webhook() {
-    let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
+    let directory = tempfile::tempdir().unwrap();
+    let mut receiver = Receiver::start();
     import_busybox(directory.path());
     let annotations = [("webhook-url", receiver.origin.as_str()), ("ttl-after-failure", "0s")];
     let job = build_job("report", &annotations, "exit 7");
@@ -238,9 +240,11 @@ fn run_waits_for_its_webhook() {
 
 #[host_test(Root, Tool("the client libraries (scripts/clients)", has_clients))]
 fn an_unresponsive_destination_does_not_delay_another() {
-    let (directory, mut receiver) = (tempfile::tempdir().unwrap(), Receiver::start());
+    let directory = tempfile::tempdir().unwrap();
+    let mut receiver = Receiver::start();
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (slow, fast) = (format!("http://{}", silent.local_addr().unwrap()), &receiver.origin);
+    let slow = format!("http://{}", silent.local_addr().unwrap());
+    let fast = &receiver.origin;
     let flags = ["--no-agent", "--webhook-allow", &slow, "--webhook-allow", fast];
     let mut server = Server::start_in(&directory.path().join("data"), &flags);
     let k = Kubectl::new(&newest_kubectl(), &server, "hooks");

@@ -39,10 +39,8 @@ pub fn generate_schedule(seed: u64) -> Vec<ScheduledFailure> {
     let mut random = Random::new(seed, "failures", 0);
     (0..random.between(2, 3))
         .map(|_| {
-            let (server, agent) = (
-                random.between(0, SERVERS as u64 - 1) as usize,
-                random.between(0, AGENTS as u64 - 1) as usize,
-            );
+            let server = random.between(0, SERVERS as u64 - 1) as usize;
+            let agent = random.between(0, AGENTS as u64 - 1) as usize;
             let failure = random.pick(&[
                 Failure::KillServer(server),
                 Failure::PauseServer(server),

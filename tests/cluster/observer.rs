@@ -31,7 +31,8 @@ impl Observer {
     /// Starts watching the store at its current revision.
     pub async fn new(store: Arc<EtcdStore>) -> Self {
         let changes = store.watch("", store.revision().await.unwrap()).await.unwrap();
-        let (audit, heartbeat) = (Audit::default(), watch::channel(0).0);
+        let audit = Audit::default();
+        let heartbeat = watch::channel(0).0;
         Observer {
             audit,
             heartbeat,

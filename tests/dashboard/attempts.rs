@@ -138,7 +138,8 @@ fn pods_stand_in_for_an_unreadable_history() {
     k.apply(&with_host_path(shared.path(), "/shared", &with_short_back_off(&manifest)));
     k.wait("condition=Complete", "job/a");
 
-    let (list, statistics) = (get_view(&ui, "attempts?index=0"), get_view(&ui, "statistics"));
+    let list = get_view(&ui, "attempts?index=0");
+    let statistics = get_view(&ui, "statistics");
     assert_eq!(collect(&list["attempts"], "state"), ["Succeeded", "Failed"]);
     assert_eq!(read_log(&ui, &list["attempts"][0], "tailLines=1"), "3\n");
     assert_eq!(read_log(&ui, &list["attempts"][1], ""), "failed\n");

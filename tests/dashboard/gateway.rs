@@ -77,7 +77,8 @@ impl Session {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         let request = format_request(&format!("GET /ui/api/{path}"), &self.token, "");
         stream.write_all(request.as_bytes()).unwrap();
-        let (mut head, mut body) = (String::new(), BufReader::new(stream));
+        let mut head = String::new();
+        let mut body = BufReader::new(stream);
         while body.read_line(&mut head).unwrap() > "\r\n".len() {}
         assert_eq!(&head[9..12], "200", "{path}: {:?}", std::io::read_to_string(body));
         (head, body)

@@ -108,7 +108,8 @@ fn prometheus_metrics_cover_the_queue_nodes_and_process() {
         let requests = format!("        resources: {{requests: {{cpu: {cpu}}}}}\n");
         k.apply(&(job(name, "", "Never", "sleep 600") + &requests));
     }
-    let (one, positive) = (1.0..=1.0, f64::MIN_POSITIVE..=f64::MAX);
+    let one = 1.0..=1.0;
+    let positive = f64::MIN_POSITIVE..=f64::MAX;
     let expected = [
         ("scheduler_pending_pods", "\"unschedulable\"", &one),
         ("scheduler_schedule_attempts_total", "\"scheduled\"", &one),

@@ -38,7 +38,8 @@ fn custom_kinds_are_current_on_every_server() {
     };
     let connect = |server: &Server| Kubectl::new(&newest_kubectl(), server, "default");
     let servers = [start("first"), start("second")];
-    let (first, second) = (connect(&servers[0]), connect(&servers[1]));
+    let first = connect(&servers[0]);
+    let second = connect(&servers[1]);
     let definition = "
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
@@ -162,7 +163,8 @@ fn run(shared: &SharedHistory, directory: &Path, arguments: &str) -> Output {
 fn a_sweep_survives_the_loss_of_a_server_and_a_restore() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
-    let (etcd, mut shared) = (Etcd::start(1, None), SharedHistory::start());
+    let etcd = Etcd::start(1, None);
+    let mut shared = SharedHistory::start();
     let (store, [database, bucket]) = (store_flag(&etcd), shared.flags());
     let expect = |shared: &SharedHistory, code: i32, arguments: &str| {
         let output = run(shared, directory.path(), arguments);

@@ -45,7 +45,8 @@ webhooks:
 
 /// Runs a command with `manifest` as `m.yaml`.
 fn invoke(server: &Server, line: &str, manifest: &str) -> Output {
-    let (case, mut command) = (Case::new(manifest), Command::new(binary_path()));
+    let case = Case::new(manifest);
+    let mut command = Command::new(binary_path());
     command.args(line.split(' ')).arg("--kubeconfig").arg(server.kubeconfig());
     command.current_dir(case.path()).output().unwrap()
 }

@@ -136,7 +136,8 @@ fn drain_respects_a_budget_based_on_the_deployment_scale() {
     kubectl.wait("jsonpath={.status.disruptionsAllowed}=1", "pdb/web");
     assert_eq!(kubectl.jsonpath(&["pdb/web"], "{.status.expectedPods}"), "2");
 
-    let (nodes, pods) = (list_names(&kubectl, "nodes"), list_names(&kubectl, "pods"));
+    let nodes = list_names(&kubectl, "nodes");
+    let pods = list_names(&kubectl, "pods");
     kubectl.ok(&["label", &pods[0], "drain=true"]);
     kubectl.ok(&["drain", &nodes[0], "--pod-selector=drain", "--timeout=120s"]);
     kubectl.wait("jsonpath={.status.currentHealthy}=1", "pdb/web");

@@ -135,7 +135,8 @@ fn a_pre_install_hook_has_the_database_but_does_not_wait_for_the_crashing_applic
 
 #[host_test(Root)]
 fn an_interrupted_run_removes_only_its_own_services_and_submit_rejects_stages() {
-    let (project, server) = (Project::new(), Server::start());
+    let project = Project::new();
+    let server = Server::start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "inputs");
     let existing = service("Deployment", "old", SERVE)
         .replace("  selector: {m", "  replicas: 0\n  selector: {m");

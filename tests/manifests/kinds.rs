@@ -29,7 +29,8 @@ fn assert_rejected(k: &Kubectl, manifest: &str, expected: &[&str]) {
 
 #[host_test(Program("kubectl"))]
 fn out_of_scope_kinds_are_rejected_with_the_reason() {
-    let (admission, scope) = ("admissionregistration.k8s.io/v1", "out of scope for piecework");
+    let admission = "admissionregistration.k8s.io/v1";
+    let scope = "out of scope for piecework";
     with_server("--no-agent", |k| {
         for (api_version, kind, reason) in [
             ("apps/v1", "DaemonSet", scope),

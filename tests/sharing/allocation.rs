@@ -102,7 +102,8 @@ fn devices_stay_exclusive_across_a_crash_and_a_forced_deletion() {
 #[host_test(Root)]
 fn capacity_follows_the_specs_and_keeps_manual_resources() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, specs) = (directory.path().join("data"), directory.path());
+    let data = directory.path().join("data");
+    let specs = directory.path();
     import_busybox(&data);
     fs::write(specs.join("broken.yaml"), "cdiVersion: [").unwrap();
     let (server, k) = start_server(&data, specs);
@@ -190,7 +191,8 @@ fn usage_of_a_local_run_outlives_its_history() {
 #[host_test(Root)]
 fn missing_and_disabled_devices_are_not_offered() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, specs) = (directory.path().join("data"), directory.path());
+    let data = directory.path().join("data");
+    let specs = directory.path();
     import_busybox(&data);
     let first = specs.join("first");
     let spec = fs::read_to_string(vendor_specs().join("nvidia.yaml")).unwrap();
@@ -220,7 +222,8 @@ fn missing_and_disabled_devices_are_not_offered() {
 #[host_test(Root)]
 fn retries_avoid_the_device_on_which_their_item_failed() {
     let directory = tempfile::tempdir().unwrap();
-    let (data, specs) = (directory.path().join("data"), directory.path());
+    let data = directory.path().join("data");
+    let specs = directory.path();
     import_busybox(&data);
     fs::copy(vendor_specs().join("nvidia.yaml"), specs.join("nvidia.yaml")).unwrap();
     let (_server, k) = start_server(&data, specs);

@@ -80,7 +80,8 @@ fn host_paths_are_resolved_with_the_members_permissions() {
     let team = Team::start(&[]);
     team.bob.ok("mkdir -m 777 open; touch open/marker");
     team.alice.ok("piecework kubeconfig; ln -s ../bob/open link");
-    let (top, open) = (team.path(), team.bob.home.join("open"));
+    let top = team.path();
+    let open = team.bob.home.join("open");
     let mount = json!({"name": "host", "mountPath": "/host"});
     let whole = json!({"volumeMounts": [mount]});
     let part = json!({"name": "host", "mountPath": "/host", "subPath": "home/bob/open"});

@@ -49,7 +49,8 @@ kubectl create job extended --image busybox --dry-run=client -o json -- sleep 5 
 #[host_test(Root)]
 fn policy_limits_members_from_their_first_command() {
     let team = Team::start(&[]);
-    let (admin, bob) = (team.admin(), &team.bob);
+    let admin = team.admin();
+    let bob = &team.bob;
     let blocks = Page::read("docs/how-to/administration.md").blocks;
     let policy = blocks.iter().find(|block| block.text.starts_with("# policy.yaml")).unwrap();
     let file = team.path().join("policy.yaml");

@@ -145,7 +145,8 @@ fn authorizes_callers(cluster: &ControlPlane, worker: &TestHost) {
         "/attach/default/web/web?output=1",
         "/portForward/default/web",
     ];
-    let (k, ann) = (&cluster.kubectl, cluster.create_user("ann"));
+    let k = &cluster.kubectl;
+    let ann = cluster.create_user("ann");
     let get = |path: &str| {
         text(&ann.output(&[
             "get",

@@ -36,7 +36,8 @@ pub fn trials() -> [Trial; 2] {
 
 fn run_indexed_job() -> Result<(), Failed> {
     let directory = tempfile::tempdir()?;
-    let (data, audit_log) = (directory.path().join("data"), directory.path().join("audit.log"));
+    let data = directory.path().join("data");
+    let audit_log = directory.path().join("audit.log");
     import_busybox(&data);
     let mut server =
         Server::start_in(&data, &["--no-controllers", "--audit-log", audit_log.to_str().unwrap()]);
@@ -112,7 +113,8 @@ fn start_component(name: &str, data: &Path, extra_flags: &[&str]) -> Process {
 /// Checks that each component acted under its own identity, and that none of their requests was
 /// denied or malformed.
 fn check_audit_log(log: &str) {
-    let (mut succeeded, mut failed) = (BTreeSet::new(), BTreeSet::new());
+    let mut succeeded = BTreeSet::new();
+    let mut failed = BTreeSet::new();
     for line in log.lines() {
         let event: Value = serde_json::from_str(line).unwrap();
         if ![SCHEDULER, MANAGER]
@@ -195,7 +197,8 @@ fn compare_roles() -> Result<(), Failed> {
                 .all(|subject| elements(&reference["subjects"]).any(|other| other == subject)),
             "{id:?}"
         );
-        let (granted, expected) = (expand_rules(object), expand_rules(reference));
+        let granted = expand_rules(object);
+        let expected = expand_rules(reference);
         let excess: Vec<_> = granted.difference(&expected).collect();
         let missing: Vec<_> = expected
             .difference(&granted)

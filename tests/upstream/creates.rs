@@ -30,10 +30,11 @@ pub async fn compare(upstream: &Kubernetes) {
     let clients =
         [build_client(&upstream.kubeconfig()).await, build_client(&server.kubeconfig()).await];
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
-    let (mut lines, mut requests) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut requests = 0;
     for (kind, row) in objects["kinds"].as_object().unwrap() {
-        let (group, collection) =
-            (row["group"].as_str().unwrap(), row["collection"].as_str().unwrap());
+        let group = row["group"].as_str().unwrap();
+        let collection = row["collection"].as_str().unwrap();
         let mut object = row["object"].clone();
         object["metadata"] = json!({"name": "n"});
         let mut variants =
@@ -41,8 +42,8 @@ pub async fn compare(upstream: &Kubernetes) {
         // Only the server writes the status.
         variants.retain(|variant| !variant.path.starts_with(".status"));
         requests += variants.len();
-        let (clients, path) =
-            (&clients, &format!("/{group}/{collection}?dryRun=All&fieldManager=test"));
+        let clients = &clients;
+        let path = &format!("/{group}/{collection}?dryRun=All&fieldManager=test");
         let compared = stream::iter(variants).map(async |variant| {
             let create = |client| send(client, Method::POST, path, &variant.object);
             let (upstream, ours) = tokio::join!(create(&clients[0]), create(&clients[1]));

@@ -99,10 +99,8 @@ fn start_our_controller(upstream: &Kubernetes, log: &Path) -> Process {
 
 /// Runs one case. Returns the final status and the created Pods by index and attempt.
 async fn run_case(client: &Client, name: &str, case: &Value, managed_by: Option<&str>) -> Value {
-    let (jobs, pods) = (
-        Api::<Job>::default_namespaced(client.clone()),
-        Api::<Pod>::default_namespaced(client.clone()),
-    );
+    let jobs = Api::<Job>::default_namespaced(client.clone());
+    let pods = Api::<Pod>::default_namespaced(client.clone());
     let mut spec = case["spec"].clone();
     spec["managedBy"] = json!(managed_by);
     spec["template"] = json!({
@@ -196,7 +194,8 @@ async fn finish_pod(pods: &Api<Pod>, pod: &Pod, code: i64) {
 
 fn without_name(pod: &Pod) -> Value {
     let mut pod = pod.clone();
-    (pod.metadata.name, pod.metadata.managed_fields) = (None, None);
+    pod.metadata.name = None;
+    pod.metadata.managed_fields = None;
     let mut pod = json!(pod);
     super::creates::remove_submitter(&mut pod["metadata"]);
     pod

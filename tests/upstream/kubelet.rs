@@ -162,7 +162,8 @@ fn start_kubelet(directory: &Path) -> Process {
 }
 
 fn start_dns(directory: &Path) -> Process {
-    let (path, kubeconfig) = (directory.join("Corefile"), directory.join("super-admin.conf"));
+    let path = directory.join("Corefile");
+    let kubeconfig = directory.join("super-admin.conf");
     let plugin = format!("kubernetes cluster.local {{\nkubeconfig {}\n}}", kubeconfig.display());
     fs::write(&path, format!(". {{\nbind {SWITCH}\n{plugin}\n}}\n")).unwrap();
     let log = fs::File::create(directory.join("coredns.log")).unwrap();

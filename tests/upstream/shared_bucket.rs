@@ -34,17 +34,20 @@ async fn start_server(data: &Path, bucket: &Bucket, flags: &[&str]) -> (Server, 
 }
 
 async fn check_sharing() {
-    let (etcd, shared, data) =
-        (Etcd::start(1, None), SharedHistory::start(), tempfile::tempdir().unwrap());
+    let etcd = Etcd::start(1, None);
+    let shared = SharedHistory::start();
+    let data = tempfile::tempdir().unwrap();
     let store = format!("--store=etcd={}", etcd.urls().join(","));
     let start = |name: &str| shared.start_server(&data.path().join(name), &["--no-agent", &store]);
-    let (mut server, other) = (start("first"), start("second"));
+    let mut server = start("first");
+    let other = start("second");
     let first = ApiBlobs::new(build_client(&server.kubeconfig()).await, "default");
     let second = ApiBlobs::new(build_client(&other.kubeconfig()).await, "default");
 
     // Large enough for a multipart upload.
     let bytes = b"eleven byte".repeat(1 << 20);
-    let (digest, wrong) = (Digest::of(&bytes), stream_bytes(vec![0; bytes.len()].into()));
+    let digest = Digest::of(&bytes);
+    let wrong = stream_bytes(vec![0; bytes.len()].into());
     let forged = first.put(&digest, bytes.len() as u64, wrong).await;
     assert!(matches!(forged, Err(Error::Mismatch(_))), "{forged:?}");
     assert_eq!(second.find_missing(&[digest]).await.unwrap(), [digest]);
@@ -66,7 +69,8 @@ async fn put_root(store: &dyn BlobStore, text: &'static str) -> [Digest; 2] {
 }
 
 async fn check_backup() {
-    let (bucket, data) = (Bucket::start(), tempfile::tempdir().unwrap());
+    let bucket = Bucket::start();
+    let data = tempfile::tempdir().unwrap();
     let run = |secret: Option<&str>, arguments: &str, code: i32| {
         let mut command = Command::new("timeout");
         command.arg("60").arg(binary_path()).args(arguments.split(' ')).current_dir(data.path());
@@ -101,7 +105,8 @@ async fn check_backup() {
 async fn check_collection() {
     let service = Bucket::start();
     let bucket = piecework_content::Bucket::open_with(&service.url(), service.variables()).unwrap();
-    let (store, mut roots) = (Repository::new(bucket.clone(), None), Vec::new());
+    let store = Repository::new(bucket.clone(), None);
+    let mut roots = Vec::new();
     for text in ["marked", "tagged", "held", "unused"] {
         roots.push(put_root(&store, text).await);
     }

@@ -36,9 +36,11 @@ pub async fn compare(upstream: &Kubernetes) {
     );
     let objects: Value = serde_json::from_str(include_str!("objects.json")).unwrap();
     let rows: Vec<Value> = serde_json::from_str(include_str!("stored.json")).unwrap();
-    let (mut lines, mut requests) = (Vec::new(), 0);
+    let mut lines = Vec::new();
+    let mut requests = 0;
     for row in &rows {
-        let (name, kind) = (row["name"].as_str().unwrap(), row["kind"].as_str().unwrap());
+        let name = row["name"].as_str().unwrap();
+        let kind = row["kind"].as_str().unwrap();
         let kind_spec = &objects["kinds"][kind];
         let stored = &[
             StoredObject::create(&clients[0], kind_spec, row).await,

@@ -205,7 +205,8 @@ fn format_status(status: &Value) -> String {
 }
 
 fn format_object(object: &Value) -> String {
-    let (metadata, spec) = (&object["metadata"], &object["spec"]);
+    let metadata = &object["metadata"];
+    let spec = &object["spec"];
     match as_text(&object["kind"]) {
         "Pod" if object["status"]["phase"] == "Failed" => "pod failed".to_owned(),
         "Pod" => {

@@ -153,7 +153,8 @@ async fn start_control_planes(
         );
         // Without nodes, only the API server is measured, so disable the controllers and their
         // watches.
-        let (store_limit, memory_limit) = (servers.store.store_limit, servers.store.memory_limit);
+        let store_limit = servers.store.store_limit;
+        let memory_limit = servers.store.memory_limit;
         let config = ControlPlaneConfig {
             controllers: config.controllers.filter(|_| nodes > 0),
             store_limit,

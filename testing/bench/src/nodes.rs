@@ -42,7 +42,8 @@ pub struct FailedWrites {
 impl FailedWrites {
     /// Returns a client whose failures are counted.
     pub fn observe(&self, client: kube::Client) -> kube::Client {
-        let (status_updates, heartbeats) = (self.status_updates.clone(), self.heartbeats.clone());
+        let status_updates = self.status_updates.clone();
+        let heartbeats = self.heartbeats.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let counter = match request.uri().path() {
                 _ if request.method() == Method::GET => None,

@@ -129,7 +129,8 @@ pub fn check_pod_counts(
             })
             .count()
     };
-    let (succeeded, failed) = (count_in_phase("Succeeded"), count_in_phase("Failed"));
+    let succeeded = count_in_phase("Succeeded");
+    let failed = count_in_phase("Failed");
     ensure!(succeeded + failed == pods.len(), "the Job finished before all of its Pods");
     let counted = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
     ensure!(

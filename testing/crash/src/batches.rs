@@ -69,7 +69,8 @@ pub fn check_counts(job: &Job, pods: &[Pod], evidence: &ItemEvidence, lost: i32)
         "a Pod of the finished Job still has the tracking finalizer"
     );
     let status = job.status.clone().unwrap_or_default();
-    let (succeeded, failed) = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
+    let succeeded = status.succeeded.unwrap_or(0);
+    let failed = status.failed.unwrap_or(0);
     let mut exits = Vec::from_iter(evidence.iter().map(|((_, index), code)| (*index, *code)));
     exits.sort_unstable();
     let is_correct = if lost == 0 {

@@ -48,10 +48,8 @@ impl CronJobs {
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
         Api::all(client.clone()).create(&PostParams::default(), &namespace).await?;
-        let (api, jobs) = (
-            Api::namespaced(client.clone(), NAMESPACE),
-            Api::namespaced(client.clone(), NAMESPACE),
-        );
+        let api = Api::namespaced(client.clone(), NAMESPACE);
+        let jobs = Api::namespaced(client.clone(), NAMESPACE);
         Ok(CronJobs { api, jobs, created: 0 })
     }
 

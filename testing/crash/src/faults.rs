@@ -19,7 +19,8 @@ const SOURCE: &str = include_str!("faults.c");
 ///
 /// Fails if the source cannot be written or compiled.
 pub fn build_library(directory: &Path) -> Result<PathBuf> {
-    let (source, library) = (directory.join("faults.c"), directory.join("faults.so"));
+    let source = directory.join("faults.c");
+    let library = directory.join("faults.so");
     fs::write(&source, SOURCE)?;
     let output = Command::new("cc")
         .args(["-shared", "-fPIC", "-o"])

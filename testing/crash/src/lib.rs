@@ -97,10 +97,8 @@ impl std::fmt::Display for Summary {
             crashes_by_point,
             archived_attempts,
         } = self;
-        let (named, min_per_point) = (
-            crashes_by_point.values().sum::<usize>(),
-            crashes_by_point.values().min().unwrap_or(&0),
-        );
+        let named = crashes_by_point.values().sum::<usize>();
+        let min_per_point = crashes_by_point.values().min().unwrap_or(&0);
         write!(
             formatter,
             "{rounds} rounds: {servers_killed} servers ({named} at {} named points, at least \

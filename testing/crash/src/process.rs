@@ -188,7 +188,8 @@ impl Process {
     ///
     /// Fails on a timeout or if the process exits first.
     pub async fn wait_ready(&mut self) -> Result<()> {
-        let (name, mut line) = (self.name, String::new());
+        let name = self.name;
+        let mut line = String::new();
         tokio::time::timeout(STALL_TIMEOUT, self.output.read_line(&mut line))
             .await
             .with_context(|| format!("timed out waiting for the {name} to become ready"))??;

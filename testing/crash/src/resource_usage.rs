@@ -79,7 +79,8 @@ pub fn detect_growth(samples: &[Sample]) -> Vec<String> {
     };
     let mut grown = Vec::new();
     for (name, read, slack) in METRICS {
-        let (before, after) = (median(0.5, 0.75, read), median(0.75, 1.0, read));
+        let before = median(0.5, 0.75, read);
+        let after = median(0.75, 1.0, read);
         if after > before * TOLERANCE + slack {
             grown.push(format!("{before:.0} {name} in the third quarter, {after:.0} in the last"));
         }

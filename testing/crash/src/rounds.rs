@@ -68,11 +68,9 @@ pub async fn run(
     rounds: u32,
     mut on_round: impl FnMut(&Summary),
 ) -> Result<Summary> {
-    let (launcher, user, library) = (
-        Launcher::new(&options, agent)?,
-        User::new(&options)?,
-        faults::build_library(&options.directory)?,
-    );
+    let launcher = Launcher::new(&options, agent)?;
+    let user = User::new(&options)?;
+    let library = faults::build_library(&options.directory)?;
     let mut run = CrashRun {
         launcher,
         user,

@@ -77,7 +77,8 @@ pub async fn step(client: &Client, evidence: &Path) -> Result<CronJobProgress> {
     let api = api(client);
     let list = api.list(&ListParams::default()).await?;
     let Some(cron_job) = list.items.first() else { return Ok(CronJobProgress::Absent) };
-    let (name, status) = (cron_job.name_any(), cron_job.status.clone().unwrap_or_default());
+    let name = cron_job.name_any();
+    let status = cron_job.status.clone().unwrap_or_default();
     if status.last_schedule_time.is_none() {
         let replaces = cron_job.spec.concurrency_policy.as_deref() == Some("Replace");
         let active =

@@ -241,8 +241,8 @@ impl User {
     /// Makes the controller adopt, release or delete Pods of an endless Job. Returns `false` if the
     /// Job should be deleted instead.
     async fn disturb(&mut self, client: &Client, job: &Job) -> Result<bool> {
-        let (pods, uid) =
-            (Api::<Pod>::default_namespaced(client.clone()), job.uid().unwrap_or_default());
+        let pods = Api::<Pod>::default_namespaced(client.clone());
+        let uid = job.uid().unwrap_or_default();
         orphans::settle(&pods, &uid).await.with_context(|| format!("Job {}", job.name_any()))?;
         match self.random.random_range(0..4) {
             0 => return Ok(false),
@@ -367,7 +367,8 @@ fn has_ready_pods(job: &Job) -> bool {
 ///
 /// Fails on a timeout or a failed request.
 pub async fn delete_all(client: Client) -> Result<()> {
-    let (params, all) = (DeleteParams::background(), ListParams::default());
+    let params = DeleteParams::background();
+    let all = ListParams::default();
     Api::<Job>::default_namespaced(client.clone()).delete_collection(&params, &all).await?;
     // These remain only after an invariant violation.
     scheduled_runs::api(&client).delete_collection(&params, &all).await?;

@@ -83,7 +83,8 @@ fn read_journal(input: &[u8], parts: usize, restarts: bool) -> io::Result<Report
     let mut journal = fs::File::create(directory.join(JOURNAL_FILE))?;
     journal.write_all(&[0; FIRST_FRAME as usize])?;
     let mut reader = JournalReader::open(directory, true)?;
-    let (container, mut attempts) = (Attempt::default(), Vec::new());
+    let container = Attempt::default();
+    let mut attempts = Vec::new();
     for part in input.chunks(input.len().div_ceil(parts).max(1)) {
         journal.write_all(part)?;
         if restarts {

@@ -412,8 +412,9 @@ fn abort_on_disconnect(
 
 /// Ends a watch after a delay: cleanly, with a reset, or in the middle of a chunk.
 fn interrupt_watch(body: Body, after: Duration, random: &mut Random) -> Body {
-    let (deadline, is_reset, truncate) =
-        (Instant::now() + after, random.chance(600), random.chance(500));
+    let deadline = Instant::now() + after;
+    let is_reset = random.chance(600);
+    let truncate = random.chance(500);
     let mut chunks = body.into_data_stream();
     let mut timer = Box::pin(tokio::time::sleep_until(deadline));
     let mut pending: VecDeque<Result<Bytes, BoxError>> = VecDeque::new();

@@ -30,7 +30,8 @@ pub fn simulate_all(
     seeds: &[u64],
     on_report: impl FnMut(SimulationReport) + Send,
 ) {
-    let (on_report, next) = (Mutex::new(on_report), AtomicUsize::new(0));
+    let on_report = Mutex::new(on_report);
+    let next = AtomicUsize::new(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
         for _ in 0..threads {

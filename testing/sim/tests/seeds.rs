@@ -19,7 +19,10 @@ fn fixture() -> Arc<Fixture> {
 /// Simulates the seeds and asserts that no invariant was violated.
 fn check_invariants(seeds: impl IntoIterator<Item = u64>) -> Vec<SimulationReport> {
     let fixture = fixture();
-    let (mut runs, mut faults, mut pods, mut violations) = (0, 0, 0, Vec::new());
+    let mut runs = 0;
+    let mut faults = 0;
+    let mut pods = 0;
+    let mut violations = Vec::new();
     let mut reports = Vec::new();
     for seed in seeds {
         let report = simulate(&fixture, seed, None);
@@ -75,7 +78,8 @@ fn simulation_is_deterministic() {
     let fixture = fixture();
     let mut compared = 0;
     for seed in [1, 2, 3, 4, 5, 7, 8, 11, FIRST_BATCH_SEED + 1] {
-        let (first, second) = (simulate(&fixture, seed, None), simulate(&fixture, seed, None));
+        let first = simulate(&fixture, seed, None);
+        let second = simulate(&fixture, seed, None);
         for (number, (left, right)) in first.journal.iter().zip(&second.journal).enumerate() {
             assert_eq!(left, right, "seed {seed}, line {number}");
         }

@@ -52,7 +52,8 @@ fn visit_lines(
     account: Account,
     mut check: impl FnMut(&str, &dyn Fn(&str, &str) -> (Effects, String), &Path),
 ) {
-    let (shell, memory) = (Shell::new(account), tempfile::tempdir_in("/dev/shm").unwrap());
+    let shell = Shell::new(account);
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
     fs::set_permissions(&memory, fs::Permissions::from_mode(0o777)).unwrap();
     let other = memory.path().join("other");
     let service = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -51,7 +51,8 @@ fn join<'a>(values: impl IntoIterator<Item = &'a u8>) -> String {
 /// Runs a step, and adds each recorded success to `done`, as its value and occurrence.
 fn run_step(shell: &Shell, options: &str, step: &Step, done: &mut BTreeSet<(u8, usize)>) {
     let (signal, count) = step.signal.unwrap_or(("0", 0));
-    let (list, failing) = (join(&step.list), join(&step.failing));
+    let list = join(&step.list);
+    let failing = join(&step.failing);
     shell.check(&format!(
         r#"printf '%s\n' {list} > ~/list
         rm -rf ~/signalled

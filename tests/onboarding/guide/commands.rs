@@ -53,7 +53,8 @@ fn finds_commands_in_shell_code() {
 #[host_test]
 fn documented_commands_parse() {
     let mut parser = build_command();
-    let (mut count, mut errors) = (0, Vec::new());
+    let mut count = 0;
+    let mut errors = Vec::new();
     // The changelog also names commands that were removed.
     for page in Page::read_all().into_iter().filter(|page| page.path != "CHANGELOG.md") {
         let in_blocks = page.blocks.iter().flat_map(list_shell_lines).map(|line| (line, true));

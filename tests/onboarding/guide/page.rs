@@ -45,7 +45,9 @@ impl Page {
     pub fn read(path: &str) -> Self {
         let markdown = fs::read_to_string(repository().join(path)).unwrap();
         let mut page = Page { path: path.to_owned(), ..Page::default() };
-        let (mut text, mut language, mut is_skipped) = (String::new(), String::new(), false);
+        let mut text = String::new();
+        let mut language = String::new();
+        let mut is_skipped = false;
         for event in Parser::new_ext(&markdown, Options::ENABLE_TABLES) {
             match event {
                 Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => {
@@ -93,7 +95,8 @@ impl Page {
     fn add_anchor(&mut self, heading: &str) {
         let mut base = heading.to_lowercase().replace(' ', "-");
         base.retain(|c| c.is_alphanumeric() || matches!(c, '-' | '_'));
-        let (mut anchor, mut duplicates) = (base.clone(), 0);
+        let mut anchor = base.clone();
+        let mut duplicates = 0;
         while !self.anchors.insert(anchor) {
             duplicates += 1;
             anchor = format!("{base}-{duplicates}");

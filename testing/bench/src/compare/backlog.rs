@@ -130,7 +130,8 @@ impl<'a> Backlog<'a> {
     async fn drain(&self, count: u32) -> anyhow::Result<f64> {
         let list = self.jobs.list_metadata(&ListParams::default().limit(1)).await?;
         let version = list.metadata.resource_version.unwrap_or_default();
-        let (mut complete, mut times) = (BTreeSet::new(), Vec::new());
+        let mut complete = BTreeSet::new();
+        let mut times = Vec::new();
         let mut record = |job: &Job| {
             let is_new = is_complete(job)? && complete.insert(job.metadata.name.clone());
             times.extend(is_new.then(Instant::now));

@@ -40,7 +40,8 @@ pub(super) async fn measure_nodes(testbed: &Testbed, side: Side) -> anyhow::Resu
         Side::Reference => FEW_NODES,
     };
     let server = testbed.start_server(&["--no-agent"])?;
-    let (process, nodes) = (&server.process, server.connect_nodes(nodes).await?);
+    let process = &server.process;
+    let nodes = server.connect_nodes(nodes).await?;
     let failures = FailedWrites::default();
     let nodes = nodes.into_iter().map(|client| failures.observe(client)).collect();
     let cost =

@@ -113,7 +113,8 @@ struct Contender<'a> {
 
 impl Contender<'_> {
     async fn run_trial(&mut self, comparison: Comparison) -> anyhow::Result<Sample> {
-        let (testbed, side) = (self.testbed, self.workload);
+        let testbed = self.testbed;
+        let side = self.workload;
         ensure!(!testbed.is_interrupted(), "interrupted");
         match comparison {
             Comparison::Items => shell::measure_items(testbed, side).await,

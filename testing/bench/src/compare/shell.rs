@@ -134,7 +134,8 @@ pub(super) async fn measure_output(testbed: &Testbed, side: Side) -> anyhow::Res
 /// Measures a single `echo`.
 pub(super) async fn measure_startup(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
     let shell = Shell::prepare(testbed, side, "", "hello\n").await?;
-    let (starts, mut seconds) = (testbed.scale(STARTS), 0.0);
+    let starts = testbed.scale(STARTS);
+    let mut seconds = 0.0;
     for _ in 0..starts {
         seconds += match side {
             Side::Subject => shell.time_piecework("-- /bin/echo hello").await?,

@@ -32,8 +32,11 @@ const SECOND: Metric =
 
 /// Measures two uploads or, as the reference, one run of rsync.
 pub(super) async fn measure(testbed: &Testbed, side: Side) -> anyhow::Result<Sample> {
-    let (source, scratch) = (testbed.create_dir()?, testbed.create_dir()?);
-    let (source, scratch, count) = (source.path(), scratch.path(), testbed.scale(FILES));
+    let source = testbed.create_dir()?;
+    let scratch = testbed.create_dir()?;
+    let source = source.path();
+    let scratch = scratch.path();
+    let count = testbed.scale(FILES);
     write_files(source, count)?;
     match side {
         Side::Subject => testbed.supervise(time_uploads(testbed, source, scratch, count)).await,
@@ -43,7 +46,8 @@ pub(super) async fn measure(testbed: &Testbed, side: Side) -> anyhow::Result<Sam
 
 /// Fills `root` with `count` files of 50 kB of random bytes.
 pub(super) fn write_files(root: &Path, count: u32) -> anyhow::Result<()> {
-    let (mut random, mut bytes) = (fs::File::open("/dev/urandom")?, vec![0; FILE_BYTES]);
+    let mut random = fs::File::open("/dev/urandom")?;
+    let mut bytes = vec![0; FILE_BYTES];
     for number in 0..count {
         let directory = root.join((number / FILES_PER_DIRECTORY).to_string());
         fs::create_dir_all(&directory)?;
@@ -84,7 +88,8 @@ async fn time_uploads(
 }
 
 async fn time_rsync(source: &Path, scratch: &Path) -> anyhow::Result<f64> {
-    let (port, config) = (piecework_harness::reserve_port(), scratch.join("rsyncd.conf"));
+    let port = piecework_harness::reserve_port();
+    let config = scratch.join("rsyncd.conf");
     // As root, the daemon would change to nobody.
     let user = if scratch.metadata()?.uid() == 0 { "uid = 0\ngid = 0\n" } else { "" };
     let settings = format!(

@@ -22,10 +22,8 @@ const CONCURRENCY: usize = 8;
 
 /// Measures the start rate of each system and returns the rates and their ratios.
 pub fn run() -> Vec<ReportRow> {
-    let (rounds, containers) = (
-        super::read_env_setting("BENCH_ROUNDS", 5),
-        super::read_env_setting("BENCH_CONTAINERS", 1000),
-    );
+    let rounds = super::read_env_setting("BENCH_ROUNDS", 5);
+    let containers = super::read_env_setting("BENCH_CONTAINERS", 1000);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let data_dir = super::create_data_dir();
     let server = super::start_server(data_dir.path(), &[]);

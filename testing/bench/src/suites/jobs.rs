@@ -43,7 +43,8 @@ pub fn run() -> Vec<ReportRow> {
     let short = (0..rounds).flat_map(|_| SHORT_WORKLOADS);
     let long =
         (0..super::read_env_setting("BENCH_LONG_ROUNDS", rounds)).flat_map(|_| LONG_WORKLOADS);
-    let (mut rows, mut load) = (Vec::<ReportRow>::new(), ReportRow::load_average());
+    let mut rows = Vec::<ReportRow>::new();
+    let mut load = ReportRow::load_average();
     for arguments in short.chain(long) {
         load.values.push(usage::read_load_average());
         println!("piecework-bench {}, at load {}", arguments.join(" "), usage::read_load_average());

@@ -90,7 +90,8 @@ fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [ReportRow; 
         (0..JOBS + WARMUP_JOBS).map(|number| seconds(&format!("one-{number}")) * 1000.0).collect();
     times.drain(..WARMUP_JOBS);
     times.sort_by(f64::total_cmp);
-    let (median, p99) = (times[times.len() / 2], times[times.len() * 99 / 100]);
+    let median = times[times.len() / 2];
+    let p99 = times[times.len() * 99 / 100];
     [
         ReportRow::new(label, "ms", vec![median]),
         ReportRow::new(format!("{label}: p99"), "ms", vec![p99]),
@@ -100,7 +101,8 @@ fn measure_latencies(label: &str, seconds: impl Fn(&str) -> f64) -> [ReportRow; 
 /// Returns the seconds until a container's first log line, an upper bound on its start latency.
 async fn time_to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
     let pods: Api<Pod> = Api::default_namespaced(jobs.clone().into_client());
-    let (start, mut log) = (Timestamp::now(), String::new());
+    let start = Timestamp::now();
+    let mut log = String::new();
     let read = async {
         let pod = pods
             .list_metadata(&Default::default())
@@ -119,7 +121,8 @@ async fn time_to_first_output(jobs: &Api<Job>, name: &str) -> f64 {
 }
 
 fn time_runs() -> Vec<f64> {
-    let (binary, data_dir) = (find_binary().unwrap(), super::create_data_dir());
+    let binary = find_binary().unwrap();
+    let data_dir = super::create_data_dir();
     let file = data_dir.path().join("true.yaml");
     fs::write(&file, super::build_job_manifest("one", 1, 1, "true").to_string()).unwrap();
     let run = |_| {

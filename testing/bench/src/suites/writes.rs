@@ -145,10 +145,10 @@ struct EtcdMember {
 impl EtcdMember {
     fn start(tls: bool) -> Self {
         let port = piecework_harness::reserve_port;
-        let (directory, scheme) =
-            (tempfile::tempdir().unwrap(), if tls { "https" } else { "http" });
-        let (url, peer) =
-            (format!("{scheme}://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
+        let directory = tempfile::tempdir().unwrap();
+        let scheme = if tls { "https" } else { "http" };
+        let url = format!("{scheme}://127.0.0.1:{}", port());
+        let peer = format!("http://127.0.0.1:{}", port());
         let tls =
             tls.then(|| etcd_certificates::write_certificates(directory.path(), &["127.0.0.1"]).0);
         let arguments = etcd::build_member_arguments(
@@ -215,7 +215,8 @@ async fn measure_rate<F: Future<Output = ()> + Send + 'static>(
     let start = Instant::now();
     let writers: Vec<_> = (0..WRITERS)
         .map(|_| {
-            let (next, write) = (Arc::clone(&next), write.clone());
+            let next = Arc::clone(&next);
+            let write = write.clone();
             tokio::spawn(async move {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);

@@ -51,7 +51,8 @@ pub async fn run(
         signals::listen_for_interrupts()?.map(drop)
     ));
     let data = data_dir::prepare(options.data_dir.clone())?;
-    let (image_dir, host_image) = (data.join("images"), host::is_host_image(&options.image));
+    let image_dir = data.join("images");
+    let host_image = host::is_host_image(&options.image);
     let base = work_dir.unwrap_or(&data);
     ephemeral::collect_abandoned(base, &HistoryConfig::new(base, HistoryMode::Temporary)).await;
     let store = ImageStore::open(&image_dir)?;

@@ -121,10 +121,10 @@ impl IdleUsage {
 }
 
 async fn delete_all(client: kube::Client) -> anyhow::Result<()> {
-    let (jobs, pods) =
-        (Api::<Job>::default_namespaced(client.clone()), Api::<Pod>::default_namespaced(client));
-    let (probe, batch) =
-        (ListParams::default().limit(1), ListParams::default().limit(DELETE_BATCH_SIZE));
+    let jobs = Api::<Job>::default_namespaced(client.clone());
+    let pods = Api::<Pod>::default_namespaced(client);
+    let probe = ListParams::default().limit(1);
+    let batch = ListParams::default().limit(DELETE_BATCH_SIZE);
     while !jobs.list_metadata(&probe).await?.items.is_empty() {
         // kube omits `limit` from delete requests.
         let mut request = kube::core::Request::new(jobs.resource_url()).list(&batch)?;

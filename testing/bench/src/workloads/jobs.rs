@@ -113,8 +113,8 @@ type IsDone<'a> = &'a mut (dyn FnMut(&Job) -> anyhow::Result<bool> + Send);
 
 /// Watches one Job until `is_done`, ignoring other Jobs in the namespace.
 async fn watch_job(jobs: &Api<Job>, created: Job, is_done: IsDone<'_>) -> anyhow::Result<()> {
-    let (uid, version) =
-        (created.metadata.uid, created.metadata.resource_version.unwrap_or_default());
+    let uid = created.metadata.uid;
+    let version = created.metadata.resource_version.unwrap_or_default();
     watch_until_done(jobs, version, 1, &mut |job| Ok(job.metadata.uid == uid && is_done(job)?))
         .await
 }
@@ -165,8 +165,8 @@ async fn create_unschedulable_pods(jobs: &Api<Job>, pods: u32) -> anyhow::Result
         .metadata
         .resource_version
         .unwrap_or_default();
-    let (api, mut unschedulable) =
-        (Api::<Pod>::default_namespaced(jobs.clone().into_client()), BTreeSet::new());
+    let api = Api::<Pod>::default_namespaced(jobs.clone().into_client());
+    let mut unschedulable = BTreeSet::new();
     loop {
         let mut events =
             api.watch(&WatchParams::default().labels("job-name=backlog"), &version).await?.boxed();
@@ -208,7 +208,8 @@ pub async fn run_indexed_job(
     if let Some(pods) = options.behind.filter(|pods| *pods > 0) {
         create_unschedulable_pods(&jobs, pods).await?;
     }
-    let (mut largest_status, mut peak_halfway) = (0, None);
+    let mut largest_status = 0;
+    let mut peak_halfway = None;
     let mut observe = |job: &Job| {
         largest_status =
             largest_status.max(serde_json::to_vec(&job.status).map_or(0, |text| text.len()));
@@ -218,11 +219,12 @@ pub async fn run_indexed_job(
         }
         is_complete(job)
     };
-    let (start, cpu_time_before) = (Instant::now(), read_self_cpu_time());
+    let start = Instant::now();
+    let cpu_time_before = read_self_cpu_time();
     let created = jobs.create(&PostParams::default(), &job).await?;
     watch_job(&jobs, created, &mut observe).await?;
-    let (elapsed, cpu_time) =
-        (start.elapsed(), read_self_cpu_time().saturating_sub(cpu_time_before));
+    let elapsed = start.elapsed();
+    let cpu_time = read_self_cpu_time().saturating_sub(cpu_time_before);
     let status = jobs.get_status("one").await?.status.unwrap_or_default();
     if status.succeeded != Some(options.completions) {
         bail!(
@@ -301,8 +303,8 @@ pub async fn run_many_jobs(
     let mut clients = JoinSet::new();
     for client in 0..options.clients {
         let jobs: Api<Job> = Api::default_namespaced(cluster.connect().await?);
-        let (total, step) =
-            (options.jobs, usize::try_from(options.clients.max(1)).context("too many clients")?);
+        let total = options.jobs;
+        let step = usize::try_from(options.clients.max(1)).context("too many clients")?;
         clients.spawn(async move {
             for number in (client..total).step_by(step) {
                 jobs.create(

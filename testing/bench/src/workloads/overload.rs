@@ -119,7 +119,8 @@ pub async fn run(
     for number in 0..options.clients {
         let client = build_client(bench_cluster, "flood", options.http2).await?;
         for stream in 0..options.requests {
-            let (client, name) = (client.clone(), format!("flood-{number}-{stream}"));
+            let client = client.clone();
+            let name = format!("flood-{number}-{stream}");
             match options.flood {
                 Flood::ConfigMaps => flood.spawn(create_repeatedly(
                     Api::namespaced(client, NAMESPACE),
@@ -165,10 +166,12 @@ pub async fn run(
         measure_jobs(Api::default_namespaced(bystander.clone()), deadline),
         measure_max_heartbeat_age(Api::namespaced(bystander.clone(), "kube-node-lease"), deadline)
     );
-    let (mut succeeded, mut throttled) = (0, 0);
+    let mut succeeded = 0;
+    let mut throttled = 0;
     while let Some(task) = flood.join_next().await {
         let counts = task.context("a client task panicked")??;
-        (succeeded, throttled) = (succeeded + counts.succeeded, throttled + counts.throttled);
+        succeeded += counts.succeeded;
+        throttled += counts.throttled;
     }
     let peak_rss = read_self_memory_mib("VmHWM");
     let anonymous = read_self_memory_mib("RssAnon");
@@ -194,13 +197,14 @@ pub async fn run(
     };
     ensure!(stored >= succeeded, "{succeeded} objects were acknowledged, but only {stored} exist");
     let OverloadOptions { clients, requests, seconds, servers, .. } = options;
-    let (protocol, limit) =
-        (if options.http2 { " over HTTP/2" } else { "" }, servers.store.store_limit >> 20);
+    let protocol = if options.http2 { " over HTTP/2" } else { "" };
+    let limit = servers.store.store_limit >> 20;
     let label = format!(
         "{clients} clients x {requests} concurrent requests for {kind}{protocol}, {seconds} s, \
          {limit} MiB store"
     );
-    let (mut read_latencies, mut job_latencies) = (read_latencies?, job_latencies?);
+    let mut read_latencies = read_latencies?;
+    let mut job_latencies = job_latencies?;
     Ok(vec![
         Measurement::new(
             format!("{label}: successful requests"),
@@ -303,7 +307,8 @@ fn job_of_large_pods() -> anyhow::Result<Job> {
 
 /// Creates the namespace and, for list floods, the objects to list.
 async fn prepare(client: kube::Client, flood: Flood) -> kube::Result<()> {
-    let (mut namespace, params) = (Namespace::default(), PostParams::default());
+    let mut namespace = Namespace::default();
+    let params = PostParams::default();
     namespace.metadata.name = Some(NAMESPACE.to_owned());
     Api::all(client.clone()).create(&params, &namespace).await?;
     let maps = Api::namespaced(client, NAMESPACE);
@@ -370,7 +375,8 @@ async fn list_without_reading(
     client: kube::Client,
     deadline: Instant,
 ) -> anyhow::Result<ResponseCounts> {
-    let (mut counts, mut unread) = (ResponseCounts::default(), Vec::new());
+    let mut counts = ResponseCounts::default();
+    let mut unread = Vec::new();
     loop {
         let request =
             http::Request::get(ConfigMap::url_path(&(), Some(NAMESPACE))).body(Vec::new())?;

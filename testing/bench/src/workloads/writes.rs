@@ -39,7 +39,8 @@ pub async fn run(
     let start = Instant::now();
     let mut tasks = JoinSet::new();
     for (first, writer) in (0..options.clients).zip(writers) {
-        let (total, data) = (options.writes, data.clone());
+        let total = options.writes;
+        let data = data.clone();
         tasks.spawn(async move {
             let mut latencies = Vec::new();
             for number in (first..total).step_by(step) {

@@ -91,7 +91,8 @@ impl Audit {
         after: Option<&Value>,
     ) -> Result<(), Violation> {
         let Some(pod) = after.or(before).filter(|pod| is_batch_pod(pod)) else { return Ok(()) };
-        let (name, uid) = (as_str(&pod["metadata"]["name"]), as_str(&pod["metadata"]["uid"]));
+        let name = as_str(&pod["metadata"]["name"]);
+        let uid = as_str(&pod["metadata"]["uid"]);
         let new = BatchProgress::read(pod);
         let old = self.batch_progress.insert(uid.to_owned(), new.clone()).unwrap_or_default();
         if !old.succeeded.is_subset(&new.succeeded) || !old.failed.is_subset(&new.failed) {
@@ -138,16 +139,19 @@ impl Audit {
         before: &Value,
         after: &Value,
     ) -> Result<(), Violation> {
-        let (name, reported) = (&self.jobs[uid].name, &self.jobs[uid].items);
+        let name = &self.jobs[uid].name;
+        let reported = &self.jobs[uid].items;
         let fail = |invariant| {
-            let (old, new) = (&before["status"], &after["status"]);
+            let old = &before["status"];
+            let new = &after["status"];
             fail_invariant(invariant, format!("Job {name}: from {old} to {new} with {reported:?}"))
         };
         let completed = parse_indexes(&after["status"]["completedIndexes"]);
         if !completed.is_subset(&reported.succeeded) {
             return fail("a completed item was reported as succeeded");
         }
-        let (old, new) = (read_failure_counts(before), read_failure_counts(after));
+        let old = read_failure_counts(before);
+        let new = read_failure_counts(after);
         let mut unfinished = old.iter().filter(|(position, _)| !completed.contains(position));
         if unfinished.any(|(position, count)| new.get(position) < Some(count)) {
             return fail("an item's failure count never decreases");

@@ -69,10 +69,8 @@ impl Audit {
         }
         record.present = after.is_some();
         let Some(after) = after else { return Ok(()) };
-        let (parallelism, completions) = (
-            after["spec"]["parallelism"].as_i64().unwrap_or(1),
-            as_i64(&after["spec"]["completions"]),
-        );
+        let parallelism = after["spec"]["parallelism"].as_i64().unwrap_or(1);
+        let completions = as_i64(&after["spec"]["completions"]);
         record.max_parallelism = record.max_parallelism.max(parallelism);
         record.min_completions =
             if before.is_none() { completions } else { record.min_completions.min(completions) };
@@ -158,7 +156,8 @@ impl Audit {
         for (list, succeeded) in UNCOUNTED_LISTS {
             let uncounted =
                 |object: &Value| to_string_set(&object["status"]["uncountedTerminatedPods"][list]);
-            let (old, new) = (uncounted(before), uncounted(after));
+            let old = uncounted(before);
+            let new = uncounted(after);
             let listed =
                 after["status"]["uncountedTerminatedPods"][list].as_array().map_or(0, Vec::len);
             if listed != new.len() {
@@ -248,7 +247,8 @@ impl Audit {
 fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
     let name = as_str(&after["metadata"]["name"]);
     let has_condition = |object: &Value, kind: &str| find_true_condition(object, kind).is_some();
-    let (complete, failed) = (has_condition(after, "Complete"), has_condition(after, "Failed"));
+    let complete = has_condition(after, "Complete");
+    let failed = has_condition(after, "Failed");
     if complete && failed {
         return fail_invariant(
             "a Job has one terminal condition",
@@ -275,7 +275,8 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
         return fail_invariant("completionTime exactly when Complete", format!("Job {name}"));
     }
     for time in ["startTime", "completionTime"] {
-        let (old, new) = (&before["status"][time], &after["status"][time]);
+        let old = &before["status"][time];
+        let new = &after["status"][time];
         if old.is_string()
             && old != new
             && !(time == "startTime" && after["spec"]["suspend"] == true)
@@ -326,7 +327,8 @@ fn check_conditions(before: &Value, after: &Value) -> Result<(), Violation> {
 /// Checks that count-based success has enough successes when `SuccessCriteriaMet` is added. The
 /// condition remains even if an elastic Job grows afterwards.
 fn check_success_count(before: &Value, after: &Value) -> Result<(), Violation> {
-    let (name, status) = (as_str(&after["metadata"]["name"]), &after["status"]);
+    let name = as_str(&after["metadata"]["name"]);
+    let status = &after["status"];
     let find_new_condition = |kind: &str| {
         find_true_condition(after, kind).filter(|_| find_true_condition(before, kind).is_none())
     };

@@ -82,10 +82,12 @@ impl Audit {
     ) -> Result<(), Violation> {
         let Some(uid) = owner_job_uid(pod) else { return Ok(()) };
         let Some(job) = self.find_job(uid) else { return Ok(()) };
-        let (is_retry, initial) = (is_oom_retry(job, pod), memory_limit(&job["spec"]["template"]));
+        let is_retry = is_oom_retry(job, pod);
+        let initial = memory_limit(&job["spec"]["template"]);
         let cap = parse_amount(annotation(job, "oom-memory-cap"), "Mi");
         let record = &mut self.jobs.entry(uid.to_owned()).or_default().policies;
-        let (name, index) = (as_str(&pod["metadata"]["name"]), completion_index(pod));
+        let name = as_str(&pod["metadata"]["name"]);
+        let index = completion_index(pod);
         let created = parse_seconds(&pod["metadata"]["creationTimestamp"]);
         record.created.extend(created.map(|time| (name.to_owned(), time)));
         record.has_started |= phase(pod) != "Pending";
@@ -111,7 +113,8 @@ impl Audit {
         before: &Value,
         job: &Value,
     ) -> Result<(), Violation> {
-        let (name, uid) = (as_str(&job["metadata"]["name"]), as_str(&job["metadata"]["uid"]));
+        let name = as_str(&job["metadata"]["name"]);
+        let uid = as_str(&job["metadata"]["uid"]);
         self.check_notice(before, job)?;
         let record = &mut self.jobs.entry(uid.to_owned()).or_default().policies;
         record.owes_webhook |= is_finished(job)
@@ -150,7 +153,8 @@ impl Audit {
     }
 
     fn check_notice(&mut self, before: &Value, job: &Value) -> Result<(), Violation> {
-        let (name, uid) = (as_str(&job["metadata"]["name"]), as_str(&job["metadata"]["uid"]));
+        let name = as_str(&job["metadata"]["name"]);
+        let uid = as_str(&job["metadata"]["uid"]);
         let record = &mut self.jobs.entry(uid.to_owned()).or_default().policies;
         record.may_have_notice |= annotation(job, "on-failure").is_string()
             && find_true_condition(job, "Failed").is_some_and(|end| end["reason"] != "Cancelled");
@@ -181,7 +185,8 @@ impl Audit {
         &self,
         requests: &[(WebhookRequest, bool)],
     ) -> Result<(), Violation> {
-        let (mut first_attempts, mut delivered) = (BTreeMap::new(), BTreeSet::new());
+        let mut first_attempts = BTreeMap::new();
+        let mut delivered = BTreeSet::new();
         for (request, accepted) in requests {
             let body: Value = serde_json::from_str(&request.body).unwrap_or_default();
             let uid = as_str(&body["data"]["uid"]);

@@ -86,7 +86,9 @@ impl Audit {
             if counts_items || !job.finished || job.was_deleting || !job.present {
                 continue;
             }
-            let (mut succeeded, mut failed, mut optional) = (0, 0, 0);
+            let mut succeeded = 0;
+            let mut failed = 0;
+            let mut optional = 0;
             for (_, count_as) in
                 self.pods.values().flat_map(|pod| &pod.count_as).filter(|(job, _)| job == uid)
             {

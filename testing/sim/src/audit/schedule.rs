@@ -16,10 +16,8 @@ impl Audit {
     /// Checks a new Job if a CronJob owns it.
     pub(super) fn check_scheduled_job(&mut self, job: &Value) -> Result<(), Violation> {
         let Some(cron_job) = controller_uid(job, "CronJob") else { return Ok(()) };
-        let (name, scheduled_time) = (
-            as_str(&job["metadata"]["name"]),
-            as_str(&job["metadata"]["annotations"][SCHEDULED_TIME_ANNOTATION]),
-        );
+        let name = as_str(&job["metadata"]["name"]);
+        let scheduled_time = as_str(&job["metadata"]["annotations"][SCHEDULED_TIME_ANNOTATION]);
         if !self.scheduled_runs.insert((cron_job.to_owned(), scheduled_time.to_owned())) {
             return fail_invariant(
                 "a scheduled time runs once",
@@ -76,15 +74,13 @@ impl Audit {
             }
         }
         for owner in self.list(CRON_JOBS) {
-            let (uid, name) =
-                (as_str(&owner["metadata"]["uid"]), as_str(&owner["metadata"]["name"]));
+            let uid = as_str(&owner["metadata"]["uid"]);
+            let name = as_str(&owner["metadata"]["name"]);
             for (succeeded, limit) in
                 [(true, "successfulJobsHistoryLimit"), (false, "failedJobsHistoryLimit")]
             {
-                let (kept, limit) = (
-                    kept.get(&(uid, succeeded)).copied().unwrap_or(0),
-                    as_i64(&owner["spec"][limit]),
-                );
+                let kept = kept.get(&(uid, succeeded)).copied().unwrap_or(0);
+                let limit = as_i64(&owner["spec"][limit]);
                 if kept > limit {
                     return Some(format!(
                         "CronJob {name} keeps {kept} finished Jobs (succeeded: {succeeded}), \

@@ -149,7 +149,8 @@ impl Audit {
     }
 
     fn has_converged(&self, workload: &Value) -> bool {
-        let (spec, status) = (&workload["spec"], &workload["status"]);
+        let spec = &workload["spec"];
+        let status = &workload["status"];
         let pods = self.list_running_replicas(workload);
         let is_current = |pod: &&Value| {
             label(pod, "version") == label(&spec["template"], "version")

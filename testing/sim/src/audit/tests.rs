@@ -273,8 +273,8 @@ fn recorded_pod_counts_once_despite_owner_changes() {
     let status = |status: Value| (JOB, Some(job(status)));
     let recorded = || status(json!({"uncountedTerminatedPods": {"succeeded": ["pod"]}}));
     let initial_steps = [status(json!({})), (POD, Some(pod("Succeeded", true, false))), recorded()];
-    let (tracked, untracked) =
-        ((POD, Some(pod("Succeeded", true, false))), (POD, Some(pod("Succeeded", false, false))));
+    let tracked = (POD, Some(pod("Succeeded", true, false)));
+    let untracked = (POD, Some(pod("Succeeded", false, false)));
     let released = vec![without_owner("Succeeded")];
     let adopted_again = vec![untracked.clone(), without_owner("Succeeded"), tracked, untracked];
     let done = json!({
@@ -310,7 +310,8 @@ fn detached_pod_counts_only_if_recorded_later() {
             pod["metadata"]["ownerReferences"] = json!([]);
             Some(pod)
         };
-        let (orphaned, released) = ([ownerless(true), None], [ownerless(false), None]);
+        let orphaned = [ownerless(true), None];
+        let released = [ownerless(false), None];
         for (changes, is_recorded) in
             [(&orphaned, true), (&orphaned, false), (&released, true), (&released, false)]
         {

@@ -20,7 +20,8 @@ const RULES: [(&str, i64); 6] = [
 /// Generates the Job with the given number for `seed`.
 pub fn generate_job(seed: u64, number: u64) -> PlannedJob {
     let mut random = Random::new(seed, "job", number);
-    let (name, container) = (format!("job-{number}"), format!("work-{number}"));
+    let name = format!("job-{number}");
+    let container = format!("work-{number}");
     let mut spec = json!({"template": generate_pod_template(&mut random, &container)});
     let mut annotations = json!({});
     match random.between(0, 4) {
@@ -76,7 +77,8 @@ pub fn generate_job(seed: u64, number: u64) -> PlannedJob {
 /// Generates the CronJob with the given number for `seed`.
 pub fn generate_cron_job(seed: u64, number: u64) -> PlannedCronJob {
     let mut random = Random::new(seed, "cron job", number);
-    let (name, container) = (format!("cron-{number}"), format!("tick-{number}"));
+    let name = format!("cron-{number}");
+    let container = format!("tick-{number}");
     let job = json!({
         "template": generate_pod_template(&mut random, &container),
         "backoffLimit": random.pick(&[0, 1]),

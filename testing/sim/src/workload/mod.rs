@@ -201,7 +201,8 @@ fn plan_job_actions(
         change(random, json!({ "ttlSecondsAfterFinished": seconds }));
     }
     if random.chance(50) {
-        let (deadline, limit) = (random.pick(&[None, Some(1), Some(90)]), random.between(0, 4));
+        let deadline = random.pick(&[None, Some(1), Some(90)]);
+        let limit = random.between(0, 4);
         change(random, json!({"activeDeadlineSeconds": deadline, "backoffLimit": limit}));
     }
     let mut change_pod = |random: &mut Random, change: PodChange| {

@@ -137,7 +137,8 @@ fn status_and_history_match_what_the_items_did() {
             assert!(scenario.wait_until(|now| now.count_running(NAME) > 0).await);
             lose_node(scenario).await;
             // Only what the lost node had not reported may be repeated.
-            let (status, history) = (read_status(scenario), read_history(scenario));
+            let status = read_status(scenario);
+            let history = read_history(scenario);
             let unreported = subtract(&read_ledger(scenario), &history[0]);
             let uncounted_failures = subtract(&history[1], &status[1]);
             scenario.simulation.restart(Component::Agent(0)).await.unwrap();

@@ -139,7 +139,8 @@ impl Drop for Scenario {
     fn drop(&mut self) {
         let pods = self.simulation.audit.list(PODS);
         for pod in pods.filter(|pod| pod["status"]["phase"] != "Succeeded") {
-            let (name, status) = (&pod["metadata"]["name"], &pod["status"]);
+            let name = &pod["metadata"]["name"];
+            let status = &pod["status"];
             let message = status.get("message").unwrap_or(&status["conditions"][0]["message"]);
             println!("{name} {} {message}", status["phase"]);
         }
