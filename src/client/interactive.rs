@@ -15,10 +15,6 @@ const BUSY_BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_s
 
 /// Builds a client that gives up quickly and names the server in connection errors. kube's default
 /// policy suits controllers and retries silently for minutes.
-///
-/// # Errors
-///
-/// Fails if the configuration is invalid.
 pub fn connect(config: kube::Config) -> anyhow::Result<kube::Client> {
     let [initial, max] = BUSY_BACKOFF;
     let url = config.cluster_url.clone();

@@ -17,10 +17,6 @@ pub fn to_external_url(server: &str) -> String {
 }
 
 /// Loads the current context of a kubeconfig file.
-///
-/// # Errors
-///
-/// Fails if the file is unreadable or invalid.
 pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
     let kubeconfig = Kubeconfig::read_from(path)
         .with_context(|| format!("failed to load {}", path.display()))?;
@@ -28,10 +24,6 @@ pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
 }
 
 /// Returns the configuration of the current context.
-///
-/// # Errors
-///
-/// Fails if the context is missing or invalid.
 pub async fn convert_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<kube::Config> {
     let explicit_proxy = has_proxy_url(&kubeconfig);
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
@@ -112,10 +104,6 @@ fn has_proxy_url(kubeconfig: &Kubeconfig) -> bool {
 }
 
 /// Builds a client with its own connection pool from a kubeconfig file.
-///
-/// # Errors
-///
-/// Fails if the file is unreadable or invalid.
 pub async fn load_client(path: &Path) -> anyhow::Result<kube::Client> {
     Ok(kube::Client::try_from(load_config(path).await?)?)
 }

@@ -63,10 +63,6 @@ impl LocalHistory {
     }
 
     /// Looks up a name or UID. Unlike an in-process API server, this starts no threads.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the archive is unreadable.
     pub fn find_job(&self, namespace: &str, reference: &str) -> anyhow::Result<Option<LocalJob>> {
         let archive = Archive::open(self.data_dir.join("history"), Retention::default());
         let scope = Scope { namespace: Some(namespace.into()), ..Scope::ALL };
@@ -101,10 +97,6 @@ impl LocalHistory {
     }
 
     /// Returns the last submission under the name of `job`, if it came after `job`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if its file is unreadable or invalid.
     pub fn find_later_submission(&self, job: &LocalJob) -> anyhow::Result<Option<Submission>> {
         let path = self.build_submission_path(job);
         let describe = || format!("cannot read {}", path.display());

@@ -11,10 +11,6 @@ use tower::{
 };
 
 /// Builds a client that retries according to `policy`, but retries a POST only after a 429.
-///
-/// # Errors
-///
-/// Fails if the TLS or authentication settings are invalid.
 pub fn build_client(config: kube::Config, policy: RetryPolicy) -> kube::Result<kube::Client> {
     let client = super::transport::build_client(config)?;
     let namespace = client.default_namespace().to_owned();

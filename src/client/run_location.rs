@@ -21,10 +21,6 @@ pub fn list_runs(flags: &ServerFlags) -> Vec<LiveRun> {
 }
 
 /// Builds a client for the temporary server of `run`.
-///
-/// # Errors
-///
-/// Fails if its kubeconfig is unreadable.
 pub async fn connect(run: &LiveRun) -> anyhow::Result<kube::Client> {
     interactive::connect(load_config(&run.directory.join("kubeconfig")).await?)
 }

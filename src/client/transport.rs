@@ -17,10 +17,6 @@ use tower::{BoxError, ServiceBuilder};
 const KEEPALIVE_PERIOD: Duration = Duration::from_secs(15);
 
 /// Builds a client that does not retry.
-///
-/// # Errors
-///
-/// Fails if the TLS or authentication settings are invalid.
 pub fn build_client(mut config: kube::Config) -> kube::Result<kube::Client> {
     let proxy = match &config.proxy_url {
         Some(url) => Some(Proxy::new(&url.to_string(), "the kubeconfig's proxy-url")),

@@ -24,11 +24,6 @@ use crate::{
 };
 
 /// Runs the controllers until a shutdown signal arrives.
-///
-/// # Errors
-///
-/// Fails if the kubeconfig is invalid, its credentials stop working, or the leader lease cannot be
-/// released.
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::listen_for_shutdown()?;
     let config = match &options.context {

@@ -130,20 +130,12 @@ async fn adopt_bucket(
 }
 
 /// Keeps the server of a restored `data_dir` from sharing a bucket's prefix with its original.
-///
-/// # Errors
-///
-/// Fails if the directory cannot be written.
 pub fn mark_restored(data_dir: &Path) -> anyhow::Result<()> {
     let marker = data_dir.join(RESTORED_FILE);
     private::write(&marker, "").with_context(|| format!("failed to write {}", marker.display()))
 }
 
 /// Returns the `--content-store` of the last server of `data_dir`, and the UID of its cluster.
-///
-/// # Errors
-///
-/// Fails if the directory cannot be read.
 pub fn find_bucket(data_dir: &Path) -> anyhow::Result<Option<(String, String)>> {
     let location = private::read(&data_dir.join(BUCKET_FILE))?.unwrap_or_default();
     Ok(location.rsplit_once('/').map(|(url, cluster)| (url.to_owned(), cluster.to_owned())))
@@ -151,10 +143,6 @@ pub fn find_bucket(data_dir: &Path) -> anyhow::Result<Option<(String, String)>> 
 
 /// Adds what the server of `data_dir` keeps in a bucket, if it has one, to the backup `file`.
 /// Blocks, and needs the context of a runtime.
-///
-/// # Errors
-///
-/// Fails if the bucket cannot be read, or `file` and its directory cannot be written.
 pub fn backup_bucket(data_dir: &Path, file: &Path) -> anyhow::Result<()> {
     let Some((url, cluster)) = find_bucket(data_dir)? else { return Ok(()) };
     let staging = tempfile::tempdir_in(std::path::absolute(file)?.with_file_name(""))?;

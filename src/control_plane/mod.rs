@@ -331,10 +331,6 @@ impl ControlPlane {
     }
 
     /// Returns the ID of the store, which is also the origin of a temporary server's records.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store cannot be read.
     pub async fn read_id(&self) -> anyhow::Result<String> {
         read_cluster_uid(&self.apiserver).await
     }

@@ -43,10 +43,6 @@ pub struct EphemeralDir {
 impl EphemeralDir {
     /// Creates a directory for `base`. It is not removed on drop, because after an error the next
     /// run needs its contents to stop leftover containers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory or its lock cannot be created.
     pub fn new(base: &Path) -> anyhow::Result<Self> {
         let base = &local::prepare(base)?;
         let directory = tempfile::Builder::new()
@@ -71,19 +67,11 @@ impl EphemeralDir {
     }
 
     /// Lets a later run archive the remaining attempts if this one is killed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory is not writable.
     pub fn enable_recovery(&self) -> anyhow::Result<()> {
         self.create_marker(HISTORY_MARKER)
     }
 
     /// Marks the directory as that of `piecework with`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory is not writable.
     pub fn mark_disposable(&self, data_dir: &Path) -> anyhow::Result<()> {
         let path = self.path().join(DISPOSABLE_MARKER);
         symlink(data_dir, &path).with_context(|| format!("failed to create {}", path.display()))
@@ -107,10 +95,6 @@ impl EphemeralDir {
 
     /// Turns the directory into a data directory with only its history and content. Copies
     /// nothing, because the disk may be full.
-    ///
-    /// # Errors
-    ///
-    /// Fails if it cannot be renamed, or if another file cannot be removed.
     pub fn keep_results(self) -> anyhow::Result<()> {
         let kept = self.kept_path();
         fs::rename(self.path(), &kept)
@@ -119,10 +103,6 @@ impl EphemeralDir {
     }
 
     /// Removes the directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be removed.
     pub fn remove(self) -> anyhow::Result<()> {
         remove_files(self.path()).context("failed to remove the ephemeral server's directory")
     }

@@ -49,10 +49,6 @@ pub fn default_path() -> anyhow::Result<PathBuf> {
 
 /// Returns the directory that `PIECEWORK_DATA_DIR` or the server's configuration file sets. On a
 /// host without a server, the agent's file counts too.
-///
-/// # Errors
-///
-/// Fails if a configuration file is unreadable or malformed.
 pub fn find_configured_path() -> anyhow::Result<Option<PathBuf>> {
     let environment = Environment::capture();
     let has_server = || standard_path().is_ok_and(|path| path.join("kubeconfig").exists());
@@ -150,10 +146,6 @@ fn describe_owner(uid: u32) -> String {
 }
 
 /// Returns the directory's unique, persistent ID, generating it on first use.
-///
-/// # Errors
-///
-/// Fails if the ID file cannot be read or written.
 pub fn load_or_create_id(state_dir: &Path) -> anyhow::Result<String> {
     let path = state_dir.join("instance");
     match piecework_fs::private::read(&path)

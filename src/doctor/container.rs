@@ -21,10 +21,6 @@ const MEMORY_LIMIT_BYTES: i64 = 256 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the container with its own network, in a new runtime whose files are in `directory`.
-///
-/// # Errors
-///
-/// Fails if the container does not succeed or cannot be removed.
 pub async fn run(directory: &Path) -> anyhow::Result<()> {
     let spec = prepare_container(directory)?;
     let runtime = LinuxRuntime::open(LinuxOptions {

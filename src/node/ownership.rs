@@ -26,10 +26,6 @@ const AGENT_LOCK_RETRY_DELAY: Duration = Duration::from_millis(25);
 
 /// Returns the previous node name if Pods, volumes or certificates depend on it, because the
 /// hostname may have changed.
-///
-/// # Errors
-///
-/// Fails if the owner file cannot be read.
 pub fn saved_node_name(state_dir: &Path) -> anyhow::Result<Option<String>> {
     let is_needed = has_pods(state_dir)
         || ["volumes", "node-identity"].iter().any(|name| has_entries(&state_dir.join(name)));

@@ -211,10 +211,6 @@ impl NodeRuntime {
     }
 
     /// Releases the runtime after the agent has exited. Containers keep running.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the runtime cannot be cleaned up or the host image cannot be unmounted.
     pub async fn close(self) -> anyhow::Result<()> {
         if let Some(embedded) = self.embedded {
             embedded.close_empty().await?;

@@ -19,10 +19,6 @@ pub(super) fn read_environment() -> GpuVariables {
 }
 
 /// Returns the stored lists, if there are any.
-///
-/// # Errors
-///
-/// Fails if their file is unreadable.
 pub fn read(data_dir: &Path) -> anyhow::Result<Option<GpuVariables>> {
     let path = data_dir.join(FILE);
     let describe = || format!("cannot read {}", path.display());

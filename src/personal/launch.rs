@@ -51,10 +51,6 @@ const INHERITED_VARIABLES: [&str; 14] = [
 ];
 
 /// Returns the default data directory, or one on a local disk if that is on a network filesystem.
-///
-/// # Errors
-///
-/// Fails if either cannot be created.
 pub fn prepare_default_directory() -> anyhow::Result<PathBuf> {
     let shared = data_dir::prepare(None)?;
     let local = data_dir::local::prepare(&shared)?;

@@ -44,10 +44,6 @@ impl ServerRecord {
     }
 
     /// Records `state` in the name of this process.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory is not writable.
     pub fn write(data_dir: &Path, state: ServerState) -> anyhow::Result<()> {
         let process = ProcessIdentity::from_pid(nix::unistd::getpid().as_raw())?;
         let record = Self { state, process, version: VERSION.into(), time: SystemClock.now() };

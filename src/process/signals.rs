@@ -33,10 +33,6 @@ static HAS_RECEIVED_SIGINT: AtomicBool = AtomicBool::new(false);
 ///
 /// SIGHUP counts only as the first signal. The kernel and the shell both send it when a terminal
 /// closes, and the duplicate must not force an exit.
-///
-/// # Errors
-///
-/// Fails if a signal handler cannot be installed.
 pub fn listen_for_interrupts() -> std::io::Result<impl Stream<Item = Signal>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -70,10 +66,6 @@ pub fn repeat_terminal_interrupt() {
 }
 
 /// Passes Ctrl-Z, SIGUSR1 and SIGUSR2 on to all containers of a temporary server.
-///
-/// # Errors
-///
-/// Fails if a signal handler cannot be installed.
 pub async fn forward_to_containers(runtime: &dyn Runtime) -> std::io::Result<()> {
     let mut streams = Vec::new();
     for kind in [Signal::SIGTSTP, Signal::SIGUSR1, Signal::SIGUSR2]
@@ -112,10 +104,6 @@ pub fn is_ignored(signal: Signal) -> bool {
 ///
 /// A second signal exits immediately, without waiting for a hung disk or server. That is safe
 /// because the process tolerates being killed at any time.
-///
-/// # Errors
-///
-/// Fails if a signal handler cannot be installed.
 pub fn listen_for_shutdown() -> std::io::Result<watch::Receiver<bool>> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -86,10 +86,6 @@ impl Login {
     }
 
     /// Builds a client with these credentials.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the URL or the CA certificate is invalid.
     pub async fn connect(&self) -> anyhow::Result<kube::Client> {
         connect(convert_kubeconfig(self.to_kubeconfig()).await?)
     }

@@ -17,10 +17,6 @@ const TARGETS: [(&str, &str); 2] = [
 ];
 
 /// Regenerates every file in [`TARGETS`].
-///
-/// # Errors
-///
-/// Fails if a schema does not compile or a file cannot be written.
 pub fn main() -> Result<()> {
     for (schema, output) in TARGETS {
         fs::write(workspace_root().join(output), generate(schema)?)

@@ -38,10 +38,6 @@ struct Totals {
 }
 
 /// Runs `cargo xtask sim`. Exits the process with code 1 if any seed violates an invariant.
-///
-/// # Errors
-///
-/// Fails if the simulation fixture cannot be created.
 pub fn main(options: Options) -> Result<()> {
     if let Ok(filter) = std::env::var("RUST_LOG") {
         tracing_subscriber::fmt()

@@ -32,10 +32,6 @@ pub struct Options {
 }
 
 /// Runs the rounds and prints their summary.
-///
-/// # Errors
-///
-/// Fails if the binary does not exist or a round fails.
 pub fn main(options: Options) -> Result<()> {
     let program = options.program.canonicalize().with_context(|| {
         format!("failed to find {}; build it or pass --program", options.program.display())

@@ -27,19 +27,11 @@ pub struct Account {
 
 impl Account {
     /// Returns the account with this name, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the name service does.
     pub fn find_by_name(name: &str) -> io::Result<Option<Self>> {
         confirm("passwd", User::from_name(name))?.map(Self::load_groups).transpose()
     }
 
     /// Returns the first account with this UID, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the name service does.
     pub fn find_by_uid(uid: u32) -> io::Result<Option<Self>> {
         confirm("passwd", User::from_uid(Uid::from_raw(uid)))?.map(Self::load_groups).transpose()
     }
@@ -59,10 +51,6 @@ impl Account {
 }
 
 /// Returns the GID of the group with this name, if there is one.
-///
-/// # Errors
-///
-/// Fails if the name service does.
 pub fn find_group_id(name: &str) -> io::Result<Option<u32>> {
     Ok(confirm("group", Group::from_name(name))?.map(|group| group.gid.as_raw()))
 }

@@ -37,10 +37,6 @@ pub struct StoredVersion {
 
 impl StoredVersion {
     /// Parses a JSON object, stopping after its metadata.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the metadata is missing or malformed.
     pub fn from_json(object: &str) -> serde_json::Result<Self> {
         match iter_raw_fields(object).find(|(name, _)| *name == "metadata") {
             Some((_, metadata)) => serde_json::from_str(metadata),

@@ -22,10 +22,6 @@ pub fn escape(text: &str) -> String {
 ///
 /// A crafted name could reach another path with this client's permissions, because servers decode
 /// escaped slashes. Such names return `None` without a request.
-///
-/// # Errors
-///
-/// Fails if the request fails or the response cannot be decoded.
 pub async fn find<K: Clone + Codec + Debug>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
     match escape_name(name) {
         Some(name) => api.get_opt(&name).await,

@@ -50,10 +50,6 @@ pub struct Collection {
 impl Repository {
     /// Removes expired leases and partial uploads, and starts a collection if any blob has lost its
     /// protection or there are holds.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bucket does.
     pub async fn start_collection(&self, now: Timestamp) -> Result<Option<Collection>> {
         let blobs = self.bucket.list(BLOBS).await?;
         let is_busy = self.is_receiving() || blobs.iter().any(|blob| blob.modified > now - GRACE);
@@ -65,10 +61,6 @@ impl Repository {
     /// Like [`Self::start_collection`], but writes and leases from before `deleted_at` protect only
     /// uploads that have not paused since. All writers must use [`Self::start_request`] on clones
     /// of `self`, and the bucket must have this process's clock.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bucket does.
     pub async fn start_release(
         &self,
         deleted_at: Timestamp,

@@ -85,10 +85,6 @@ impl ServedKind {
     }
 
     /// Awaits a read, with a timeout if it may depend on a conversion webhook.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails or times out.
     pub async fn read<T>(
         &self,
         request: impl Future<Output = Result<T, Error>>,
@@ -104,10 +100,6 @@ impl ServedKind {
     }
 
     /// Returns the metadata of the objects, and the revision at which they were listed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails or times out.
     pub async fn list(
         &self,
         client: &Client,

@@ -100,10 +100,6 @@ where
 }
 
 /// Removes owner references by UID, along with `finalizers`.
-///
-/// # Errors
-///
-/// Fails if the resource version differs or the request fails.
 pub async fn drop_owners<K>(
     api: &Api<K>,
     object: &ObjectRef,
@@ -247,10 +243,6 @@ pub async fn cut_grace_period(api: &Api<Pod>, pod: &ObjectRef) -> Result<WriteOu
 
 /// Deletes the object only if it is unchanged, so that a concurrently orphaned or adopted object
 /// survives.
-///
-/// # Errors
-///
-/// Fails if the resource version differs or the request fails.
 pub async fn delete_if_unchanged<K>(
     api: &Api<K>,
     object: &ObjectRef,

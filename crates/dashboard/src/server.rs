@@ -36,10 +36,6 @@ pub struct Dashboard {
 
 impl Dashboard {
     /// Serves the dashboard on 127.0.0.1 until the runtime shuts down. Port 0 picks a free port.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the port cannot be bound.
     pub async fn start(gateway: Gateway, port: u16) -> io::Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await?;
         let dashboard =

@@ -12,10 +12,6 @@ use std::{
 use crate::atomic::{Durability, sync_directory, write_atomic};
 
 /// Durably creates a directory and any missing parents, or restricts the mode of an existing one.
-///
-/// # Errors
-///
-/// Fails if a directory cannot be created or synced, or its mode cannot be set.
 pub fn make_directory(path: &Path) -> io::Result<()> {
     let path = &std::path::absolute(path)?;
     let missing = path.ancestors().take_while(|directory| !directory.exists()).count();

@@ -83,10 +83,6 @@ pub fn backup(root: &Path, file: &Path) -> Result<Option<u32>> {
 
 /// Adds the content store in `root`, which may be in use, to the SQLite database `file`. Call it
 /// after everything that refers to content has been copied. Files of an earlier call are kept.
-///
-/// # Errors
-///
-/// Fails if `root` exists but cannot be read, or `file` cannot be written.
 pub fn backup_content(root: &Path, file: &Path) -> Result<()> {
     if !root.try_exists()? {
         return Ok(());
@@ -111,10 +107,6 @@ pub fn backup_content(root: &Path, file: &Path) -> Result<()> {
 }
 
 /// Adds what [`backup_content`] has saved to the content store in `root`, keeping existing files.
-///
-/// # Errors
-///
-/// Fails if `file` is unreadable or invalid, or `root` cannot be written.
 pub fn restore_content(file: &Path, root: &Path) -> Result<()> {
     let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     if !has_table(&source, CONTENT)? {
@@ -190,10 +182,6 @@ fn add_file(target: &Connection, table: &str, name: &str, mut content: impl Read
 
 /// Creates the archive in `root` from a file that [`backup`] has written. It can be repeated after
 /// an interruption.
-///
-/// # Errors
-///
-/// Fails if `file` is unreadable or invalid, or `root` cannot be written.
 pub fn restore(file: &Path, root: &Path) -> Result<RestoreOutcome> {
     let source = Connection::open_with_flags(file, OpenFlags::SQLITE_OPEN_READ_ONLY)?;
     let lock = directory::lock(root)?;

@@ -49,19 +49,11 @@ pub fn parse_cron_job(argument: &str) -> Result<String, String> {
 }
 
 /// Fetches a Job.
-///
-/// # Errors
-///
-/// Fails if the request fails.
 pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
     decode(&client.get(&job_path(namespace, name)).await?)
 }
 
 /// Fetches a CronJob.
-///
-/// # Errors
-///
-/// Fails if the request fails.
 pub async fn get_cron_job(
     client: &ApiClient,
     namespace: &str,

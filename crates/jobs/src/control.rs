@@ -128,10 +128,6 @@ pub async fn set_job_suspended(
 }
 
 /// Suspends or resumes a CronJob.
-///
-/// # Errors
-///
-/// Fails if the request fails.
 pub async fn set_cron_job_suspended(
     client: &ApiClient,
     namespace: &str,

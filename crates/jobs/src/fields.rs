@@ -124,10 +124,6 @@ pub fn find_inputs(job: &Job) -> Option<Inputs> {
 }
 
 /// Converts a typed object to JSON.
-///
-/// # Errors
-///
-/// Fails if it cannot be serialized.
 pub fn encode(object: &impl Codec) -> Result<Value, Failure> {
     let value = piecework_codec::to_value(object);
     value.map(|value| json!(value)).map_err(|error| Failure::usage(error.to_string()))

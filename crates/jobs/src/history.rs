@@ -82,10 +82,6 @@ impl HistoryClient {
     }
 
     /// Returns `None` if neither the server nor a bucket keeps a history.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the discovery request fails.
     pub async fn discover(client: &ApiClient) -> Result<Option<Self>, Failure> {
         let list = client.get("/apis").await?;
         let mut groups = list["groups"].as_array().into_iter().flatten();
@@ -95,10 +91,6 @@ impl HistoryClient {
     }
 
     /// Returns `None` unless this is a piecework server with a history.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the discovery request fails.
     pub async fn discover_on_server(client: &ApiClient) -> Result<Option<Self>, Failure> {
         Ok(Self::discover(client).await?.filter(|history| history.bucket.is_none()))
     }
@@ -146,10 +138,6 @@ impl HistoryClient {
     }
 
     /// Returns the reruns of an original Job, oldest first and without their Jobs.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn list_reruns(&self, record: &JobRecord) -> Result<Vec<JobRecord>, Failure> {
         let selector = format!("rerunOf={}", record.metadata.uid);
         let mut reruns: Vec<_> =
@@ -168,10 +156,6 @@ impl HistoryClient {
     }
 
     /// Returns up to `limit` attempts, the one that finished last first.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn list_newest_attempts(
         &self,
         record: &JobRecord,
@@ -194,10 +178,6 @@ impl HistoryClient {
     }
 
     /// Returns the distributions of the attempts' duration and resource use.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn get_statistics(&self, record: &JobRecord) -> Result<JobStatistics, Failure> {
         decode(self.client.get(&build_subresource_path(record, "statistics", &[])).await?)
     }
@@ -212,10 +192,6 @@ impl HistoryClient {
     }
 
     /// Returns the rows of the first of `indexes`, in ascending order: as many as fit into a page.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn list_items(
         &self,
         record: &JobRecord,
@@ -227,10 +203,6 @@ impl HistoryClient {
     }
 
     /// Returns the successes of a command, without reading its rows.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn summarize_items(&self, record: &JobRecord) -> Result<ItemSummary, Failure> {
         self.client
             .get_typed(&build_subresource_path(record, "items", &[("summary", "true")]))
@@ -239,10 +211,6 @@ impl HistoryClient {
 
     /// Returns the items that changed after `cursor`, which is empty at first. With `wait`, the
     /// server waits a few seconds for a change.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn watch_items(
         &self,
         record: &JobRecord,
@@ -255,10 +223,6 @@ impl HistoryClient {
 
     /// Opens an attempt's output in the CRI log format. It is empty if the attempt says that the
     /// archive has none, and ends with an error unless it has the attempt's length and checksum.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub(crate) async fn open_output(
         &self,
         record: &JobRecord,
@@ -309,10 +273,6 @@ impl HistoryClient {
     }
 
     /// Returns the failures grouped by cause, largest group first.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn list_failures(&self, record: &JobRecord) -> Result<Vec<FailureGroup>, Failure> {
         self.paginate(build_subresource_path(record, "failures", &[])).try_collect().await
     }
@@ -338,10 +298,6 @@ impl HistoryClient {
     }
 
     /// Erases the records of all finished Jobs. `None` selects all namespaces.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn purge_all(&self, namespace: Option<&str>) -> Result<(), Failure> {
         self.client.delete(&build_collection_path(namespace), &json!({})).await.map(drop)
     }

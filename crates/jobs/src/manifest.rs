@@ -31,10 +31,6 @@ pub fn read_job(object: &Value) -> Option<Job> {
 }
 
 /// Updates `object` so that [`read_job`] returns `job`.
-///
-/// # Errors
-///
-/// Fails if the Job cannot be encoded.
 pub fn write_job(object: &mut Value, job: &Job) -> Result<(), Failure> {
     let before = read_job(object).as_ref().map(encode).transpose()?.unwrap_or_default();
     apply_difference(object, &before, &encode(job)?);

@@ -85,10 +85,6 @@ pub async fn gather_for_owner(client: &ApiClient, clock: &dyn Clock, job: Job) -
 }
 
 /// Builds the snapshot of a CronJob.
-///
-/// # Errors
-///
-/// Fails if the CronJob or the Jobs of its namespace cannot be read.
 pub async fn gather_cron_job(
     client: &ApiClient,
     clock: &dyn Clock,

@@ -30,10 +30,6 @@ pub struct Decompressor {
 
 impl Decompressor {
     /// Creates a decompressor.
-    ///
-    /// # Errors
-    ///
-    /// Fails if zstd cannot be initialized.
     pub fn new() -> io::Result<Self> {
         if let Some(spare) = SPARE.take() {
             return Ok(spare);
@@ -83,10 +79,6 @@ pub struct TextReader<R> {
 
 impl<R: Read> TextReader<R> {
     /// Wraps a reader of zstd frames.
-    ///
-    /// # Errors
-    ///
-    /// Fails if zstd cannot be initialized.
     pub fn new(compressed: R) -> io::Result<Self> {
         Ok(TextReader {
             source: BufReader::new(compressed),

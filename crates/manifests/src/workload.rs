@@ -170,10 +170,6 @@ impl Workload {
     }
 
     /// Applies `--schedule`, whose value is `times`, to a command.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the times are invalid, or if the command cannot be scheduled.
     pub fn set_schedule(&mut self, times: &str) -> Result<(), RunError> {
         let schedule = Schedule::parse(times)?;
         self.jobs().try_for_each(|job| schedule.wrap(&job).map(drop))?;
@@ -191,10 +187,6 @@ impl Workload {
     }
 
     /// Chooses the default of `-j` for a new command on a running server.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is unreachable.
     pub async fn choose_parallelism(&mut self, client: &ApiClient) -> Result<(), Failure> {
         let job = self.documents.last_mut().filter(|_| self.is_generated);
         let Some(Document { object, .. }) = job else { return Ok(()) };
@@ -428,10 +420,6 @@ impl Workload {
     }
 
     /// Returns the objects for use elsewhere. Those without a namespace get `namespace`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a Job cannot be encoded.
     pub fn export(
         self,
         namespace: Option<&str>,

@@ -47,10 +47,6 @@ use crate::{
 };
 
 /// Changes `spec` to start the runner, if it has a command, a batch or files to transfer.
-///
-/// # Errors
-///
-/// Fails if the Pod's assignment is invalid or a file cannot be written.
 pub async fn prepare(
     context: &Context,
     inputs: &ContainerInputs<'_>,

@@ -362,10 +362,6 @@ async fn join_networks(
 
 /// Removes all Pod volumes under the agent's data directory, including tmpfs volumes. Call it after
 /// [`drain`] to clean up completely.
-///
-/// # Errors
-///
-/// Fails if a volume cannot be unmounted or removed.
 pub fn remove_volumes(data_dir: &std::path::Path) -> std::io::Result<()> {
     let paths = Paths::new(data_dir.to_owned());
     for entry in std::fs::read_dir(paths.all_volumes()).into_iter().flatten() {

@@ -113,10 +113,6 @@ impl TerminationMessage {
     }
 
     /// Writes a message to the empty file.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the write does.
     pub fn write(&self, message: &str) -> io::Result<()> {
         self.0.write_all_at(message.as_bytes(), 0)
     }

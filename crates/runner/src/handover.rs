@@ -72,10 +72,6 @@ impl PendingItem {
 }
 
 /// Creates the files for any container user, unless they exist. Blocking.
-///
-/// # Errors
-///
-/// Fails if a file cannot be written.
 pub fn create_files(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
     for (name, mode) in [(OUTBOX_FILE, 0o666), (REQUEST_FILE, 0o666), (RECEIPT_FILE, 0o644)] {
@@ -106,10 +102,6 @@ pub fn is_waiting_for_space(file: &File) -> bool {
 }
 
 /// Sets the number in a request or receipt file.
-///
-/// # Errors
-///
-/// Fails if the file cannot be written.
 pub fn write_number(file: &File, number: u32) -> io::Result<()> {
     file.write_all_at(&number.to_le_bytes(), 0)
 }
@@ -129,10 +121,6 @@ pub fn read_receipt(file: &File, number: u32) -> io::Result<Option<Receipt>> {
 }
 
 /// Answers request `number`.
-///
-/// # Errors
-///
-/// Fails if the file cannot be written.
 pub fn write_receipt(file: &File, number: u32, receipt: Receipt) -> io::Result<()> {
     let receipt: Receipt = receipt.map_err(|text| text.chars().take(MAX_REASON_LENGTH).collect());
     let mut json = serde_json::to_vec(&receipt)?;

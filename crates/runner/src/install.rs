@@ -20,10 +20,6 @@ const EXECUTABLE: &str = "piecework";
 
 /// Fills `directory`, and returns the command that starts the runner in a container. Runners that
 /// were started from earlier copies are not affected.
-///
-/// # Errors
-///
-/// Fails if a file cannot be copied, or if programs in `directory` cannot be executed.
 pub fn install(directory: &Path) -> io::Result<Vec<String>> {
     fs::create_dir_all(directory)?;
     fs::set_permissions(directory, Permissions::from_mode(0o755))?;

@@ -42,10 +42,6 @@ impl<'a> ItemPipes<'a> {
     }
 
     /// Copies what the pipes hold now.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a pipe cannot be read.
     pub fn copy(&mut self) -> io::Result<()> {
         let mut copied = 0;
         for stream in [Stream::Stdout, Stream::Stderr] {

@@ -94,10 +94,6 @@ pub struct PlannedItem {
 
 impl Plan {
     /// Reads a plan file.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file is missing or malformed.
     pub fn load(path: &Path) -> io::Result<Self> {
         let read = || -> io::Result<Self> { Ok(serde_json::from_slice(&fs::read(path)?)?) };
         read().map_err(crate::add_path(path))

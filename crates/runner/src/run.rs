@@ -30,10 +30,6 @@ use crate::{
 };
 
 /// Runs `command` as the plan says, and returns the container's exit code.
-///
-/// # Errors
-///
-/// Fails if the plan cannot be read or a result cannot be written.
 pub fn run(command: &[OsString]) -> io::Result<u8> {
     SigSet::all().thread_block()?;
     prctl::set_child_subreaper(true)?;

@@ -104,10 +104,6 @@ struct ProcessTree {
 
 impl<'a> Supervisor<'a> {
     /// Prepares to run `command`. All signals must be blocked.
-    ///
-    /// # Errors
-    ///
-    /// Fails if signals cannot be received, or the working directory cannot be prepared.
     pub fn new(
         plan: &'a Plan,
         command: &[OsString],
@@ -156,30 +152,18 @@ impl<'a> Supervisor<'a> {
     }
 
     /// Returns whether another item may start.
-    ///
-    /// # Errors
-    ///
-    /// Fails if signals cannot be read.
     pub fn can_continue(&mut self) -> io::Result<bool> {
         while self.receive_signal()?.is_some() {}
         Ok(!self.is_stopping() && !self.has_leftovers)
     }
 
     /// Returns the agent's current instructions.
-    ///
-    /// # Errors
-    ///
-    /// Fails if they cannot be read.
     pub fn read_control(&mut self) -> io::Result<&Control> {
         self.control.refresh()?;
         Ok(&self.control.current)
     }
 
     /// Runs an item to its end. Only a batch has an `item`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if signals or output cannot be read, or the working directory cannot be prepared.
     pub fn run_item(
         &mut self,
         item: Option<&PlannedItem>,

@@ -19,10 +19,6 @@ use nix::sys::signal::SigSet;
 /// Starts a program as a session leader with default signal handling, like a container's first
 /// process. `std::process::Command` has no safe way to do either. With `takes_terminal`, stdin
 /// becomes its controlling terminal.
-///
-/// # Errors
-///
-/// Fails if the process cannot be created or the program cannot be executed.
 pub fn spawn(
     program: &CStr,
     arguments: &[CString],

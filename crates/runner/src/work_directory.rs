@@ -46,10 +46,6 @@ pub struct WorkDirectory<'a> {
 
 impl<'a> WorkDirectory<'a> {
     /// Opens the agent's files. On the host, also creates the private parent directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file is missing, or if the parent cannot be created.
     pub fn open(
         plan: &'a PlannedFiles,
         relocation: &'a Relocation,
@@ -76,10 +72,6 @@ impl<'a> WorkDirectory<'a> {
     }
 
     /// Makes the directory equal to the upload, and enters it. Only what differs is copied.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be removed or written.
     pub fn reset(&mut self) -> io::Result<()> {
         self.request += 1;
         self.remove_changes()?;
@@ -153,10 +145,6 @@ impl<'a> WorkDirectory<'a> {
 
     /// Has the finished item's files stored, and returns what is missing or left behind.
     /// `relocated` are the paths that the caller gave as absolute ones.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the agent cannot be asked.
     pub fn collect(&self, exit: &mut ItemExit, relocated: &[PathBuf]) -> io::Result<Vec<Incident>> {
         let mut incidents = Vec::new();
         if let Some(outbox) = &self.outbox {

@@ -30,10 +30,6 @@ impl PodAccount {
     /// Runs `work` with the account's effective IDs and no capabilities. Other threads are not
     /// affected, and the account cannot signal or trace this one. Afterwards the process is not
     /// dumpable, and the thread has no parent death signal.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the IDs cannot be changed.
     pub fn impersonate<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
         let groups = getgroups()?;
         let capabilities = thread::capabilities(None)?;

@@ -53,19 +53,11 @@ pub(crate) fn run<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::R
 }
 
 /// Binds a TCP listener to a bridge address.
-///
-/// # Errors
-///
-/// Fails if the namespace cannot be entered or the address cannot be bound.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(run(|| listener::bind_std(address))?)
 }
 
 /// Binds a UDP socket to a bridge address.
-///
-/// # Errors
-///
-/// Fails if the namespace cannot be entered or the address cannot be bound.
 pub async fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
     if !is_separate() {
         return UdpSocket::bind(address).await;
@@ -76,10 +68,6 @@ pub async fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
 }
 
 /// Connects to `host:port`, from the bridge's namespace if the host is a Pod IP.
-///
-/// # Errors
-///
-/// Fails if name resolution, entering the namespace or connecting fails.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
     let pod_range = BRIDGE.get().and_then(|bridge| *bridge.pod_range.read());
     let (Some(pod_range), Ok(address)) = (pod_range, authority.parse::<SocketAddr>()) else {

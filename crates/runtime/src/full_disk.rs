@@ -33,10 +33,6 @@ pub fn is_full(path: &Path) -> bool {
 
 /// Marks the active file of a log that has lost output. The mark is the sticky bit, which needs no
 /// space, has no other meaning for files, and lasts as long as the log.
-///
-/// # Errors
-///
-/// Fails if the file's mode cannot be changed.
 pub fn mark_incomplete(log: &File) -> io::Result<()> {
     let mode = log.metadata()?.permissions().mode();
     log.set_permissions(Permissions::from_mode(mode | libc::S_ISVTX))

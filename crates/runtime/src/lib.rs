@@ -120,17 +120,9 @@ pub trait Runtime: Send + Sync + 'static {
         Some("only the built-in runtime can confine a Pod to an account".into())
     }
     /// Creates a sandbox. Idempotent per ID.
-    ///
-    /// # Errors
-    ///
-    /// Fails if its cgroup, namespaces, network or files cannot be set up.
     async fn create_sandbox(&self, spec: &SandboxSpec) -> Result<SandboxStatus, Error>;
     /// Kills the sandbox's processes and removes its containers, network, cgroups and mounts.
     /// Idempotent.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a resource cannot be removed.
     async fn remove_sandbox(&self, id: &str) -> Result<(), Error>;
     /// Starts a container and returns once it is running, has exited or has failed to start
     /// (`Exited` with `start_error`).
@@ -149,10 +141,6 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns [`Error::NotFound`] if the container does not exist.
     async fn wait_container(&self, id: &str) -> Result<Exit, Error>;
     /// Signals the container's init process. Succeeds if it has already exited.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the container does not exist or the signal cannot be sent.
     async fn signal_container(&self, id: &str, signal: i32) -> Result<(), Error>;
     /// Starts a process in a running container, with the container's security settings.
     ///
@@ -183,34 +171,18 @@ pub trait Runtime: Send + Sync + 'static {
         Err(Error::Unsupported(format!("{} cannot attach to containers", self.version())))
     }
     /// Connects to a TCP port from inside the sandbox, trying loopback and then the Pod IP.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the sandbox does not exist or the connection fails.
     async fn dial(&self, sandbox: &str, port: u16) -> Result<Box<dyn Duplex>, Error>;
     /// Returns the directory of a container's writable layer, or `None` if it has none or is not
     /// running.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the container's state cannot be read.
     async fn writable_layer(&self, _id: &str) -> Result<Option<std::path::PathBuf>, Error> {
         Ok(None)
     }
     /// Returns a sandbox's resource usage, or `None` if it does not exist or the runtime does not
     /// track usage.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cgroup statistics cannot be read.
     async fn usage(&self, _sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         Ok(None)
     }
     /// Returns the total usage of sandboxes by the UID of their [`SandboxSpec::account`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cgroup statistics cannot be read.
     async fn usage_by_member(&self) -> Result<BTreeMap<Option<u32>, SandboxUsage>, Error> {
         Ok(BTreeMap::new())
     }
@@ -224,19 +196,11 @@ pub trait Runtime: Send + Sync + 'static {
         Ok(())
     }
     /// Returns the CPU and memory counters of all running containers, if the runtime tracks them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the containers or their counters cannot be read.
     async fn list_stats(&self) -> Result<Vec<ContainerStats>, Error> {
         Ok(Vec::new())
     }
     /// Returns the Pod network, creating it outside `reserved` if needed, or `None` if the runtime
     /// does not manage one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the network cannot be set up.
     async fn ensure_pod_network(
         &self,
         _reserved: AddressRange,
@@ -263,10 +227,6 @@ pub trait Runtime: Send + Sync + 'static {
     }
     /// Replaces the routes to other nodes' Pod networks. Returns the routes that could not be
     /// added, with reasons.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the routing table cannot be accessed.
     async fn set_routes(&self, _routes: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
         Ok(Vec::new())
     }
@@ -292,10 +252,6 @@ pub trait Runtime: Send + Sync + 'static {
     }
     /// Replaces the packet filter atomically, then deletes the tracked connections of the
     /// `reassigned` addresses. The filter stays in effect after this process exits.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the rules cannot be applied or the connections cannot be deleted.
     async fn set_packet_filter(
         &self,
         _filter: &PacketFilter,
@@ -308,27 +264,15 @@ pub trait Runtime: Send + Sync + 'static {
         false
     }
     /// Removes the packet filter, if there is one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the rules cannot be deleted.
     async fn remove_packet_filter(&self) -> Result<(), Error> {
         Ok(())
     }
     /// Reinstalls the forwarding rules and the packet filter if another process removed them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the rules cannot be applied.
     async fn restore_forwarding(&self) -> Result<(), Error> {
         Ok(())
     }
     /// Lists this data directory's sandboxes and containers from persistent state.
     ///
     /// A container that is still starting may be missing; `start_container` finds it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the state cannot be read.
     async fn list(&self) -> Result<Vec<SandboxStatus>, Error>;
 }

@@ -8,10 +8,6 @@ use rustix::net::listen;
 use tokio::net::TcpListener;
 
 /// Binds a listener in the current network namespace. Port 0 selects a free port.
-///
-/// # Errors
-///
-/// Fails if the address cannot be bound.
 pub fn bind(address: impl Into<SocketAddr>) -> io::Result<TcpListener> {
     TcpListener::from_std(bind_std(address.into())?)
 }

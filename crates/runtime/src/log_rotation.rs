@@ -78,10 +78,6 @@ fn compress(path: &Path, number: u64, temporary: &Path) -> io::Result<()> {
 
 /// Deletes the oldest rotated files until the rest, apart from the newest, fit in `max_bytes`.
 /// Returns the bytes freed.
-///
-/// # Errors
-///
-/// Fails if the files cannot be listed or deleted.
 pub fn trim(path: &Path, max_bytes: u64) -> io::Result<u64> {
     let max_files = max_bytes.div_ceil(1 << 30) * MAX_FILES_PER_GIB;
     let mut total = 0;
@@ -123,10 +119,6 @@ pub fn rotated_path(path: &Path, number: u64) -> PathBuf {
 }
 
 /// Returns the numbers of the rotated files in ascending order.
-///
-/// # Errors
-///
-/// Fails if the directory cannot be read.
 pub fn list_rotated(path: &Path) -> io::Result<Vec<u64>> {
     let base_name = path.file_name().unwrap_or_default().to_string_lossy();
     let mut numbers = Vec::new();

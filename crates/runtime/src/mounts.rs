@@ -29,10 +29,6 @@ pub struct MountEntry {
 }
 
 /// Returns this process's mounts.
-///
-/// # Errors
-///
-/// Fails if the mount table cannot be read.
 pub fn list() -> io::Result<Vec<MountEntry>> {
     Ok(parse(&read_mountinfo()?).collect())
 }

@@ -41,10 +41,6 @@ pub struct Process {
 /// A process's terminal.
 pub trait Terminal: Send + Sync {
     /// Resizes the terminal, which sends SIGWINCH.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the window size cannot be set.
     fn resize(&self, columns: u16, rows: u16) -> Result<(), Error>;
 }
 

@@ -12,16 +12,8 @@ use crate::{
 pub trait Store: Send + Sync + 'static {
     /// Returns the latest revision. By then, every write acknowledged before the call, by any
     /// process, has been published to watchers.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store is closed or unavailable.
     async fn revision(&self) -> Result<Revision, Error>;
     /// Returns the key's entry and the store revision at which it was read.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store is closed or unavailable.
     async fn get(&self, key: &str) -> Result<(Option<Entry>, Revision), Error>;
     /// Lists the entries under `prefix` in key order, beginning at `start` (inclusive). A `limit`
     /// of 0 means unlimited. Reads at `at_revision`, or at the latest revision.
@@ -42,10 +34,6 @@ pub trait Store: Send + Sync + 'static {
     fn add_index(&self, _prefix: &str, _extract: TermExtractor) {}
     /// Lists the latest entries under `prefix` that have `term`, and possibly others, in key order.
     /// Returns `None` if no index covers `prefix`, or if the entries are too many for one page.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store is closed or unavailable.
     async fn list_by_term(&self, _prefix: &str, _term: &[u8]) -> Result<Option<Page>, Error> {
         Ok(None)
     }

@@ -34,10 +34,6 @@ pub struct ResizeSender(Outgoing);
 
 impl ResizeSender {
     /// Sends a new terminal size.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the connection is closed.
     pub async fn send(&self, size: TerminalSize) -> Result<(), ConnectionClosed> {
         self.0
             .send(Bytes::from(json!({"Width": size.width, "Height": size.height}).to_string()))

@@ -49,10 +49,6 @@ struct Adapter {
 }
 
 /// Adds the adapter to `cluster` if [`BUCKET_VARIABLE`] is set. It leaves a piecework server alone.
-///
-/// # Errors
-///
-/// Fails if the bucket's variables are malformed.
 pub fn adapt(cluster: kube::Client) -> anyhow::Result<kube::Client> {
     let variable = std::env::var(BUCKET_VARIABLE).unwrap_or_default();
     let Some(url) = parse_bucket_url(&variable) else { return Ok(cluster) };

@@ -108,10 +108,6 @@ impl StoreOptions {
 }
 
 /// Builds the etcd options from the flags.
-///
-/// # Errors
-///
-/// Fails if a certificate or key file cannot be read.
 pub fn build_etcd_options(
     endpoints: Vec<String>,
     flags: &EtcdFlags,

@@ -16,10 +16,6 @@ fn marker_path(state_dir: &Path) -> PathBuf {
 
 /// Marks the embedded store as stale, if there is one. Call it once a server that uses etcd has
 /// claimed the directory.
-///
-/// # Errors
-///
-/// Fails if the marker cannot be written.
 pub fn mark_stale(state_dir: &Path) -> anyhow::Result<()> {
     let marker = marker_path(state_dir);
     if has_embedded_store(state_dir) && !marker.exists() {
@@ -30,10 +26,6 @@ pub fn mark_stale(state_dir: &Path) -> anyhow::Result<()> {
 }
 
 /// Checks that the embedded store is not stale.
-///
-/// # Errors
-///
-/// Fails if the marker exists or cannot be checked.
 pub fn ensure_not_marked(state_dir: &Path) -> anyhow::Result<()> {
     let marker = marker_path(state_dir);
     if marker.try_exists().with_context(|| format!("failed to check for {}", marker.display()))? {

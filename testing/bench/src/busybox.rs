@@ -7,10 +7,6 @@ use piecework_fixture::{repository, text};
 use tempfile::TempDir;
 
 /// Builds the busybox image as an OCI layout in a temporary directory.
-///
-/// # Errors
-///
-/// Fails if `scripts/busybox-image` fails.
 pub fn build_busybox_layout() -> anyhow::Result<TempDir> {
     let layout = tempfile::tempdir()?;
     let output =

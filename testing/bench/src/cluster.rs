@@ -82,19 +82,11 @@ impl BenchCluster {
     }
 
     /// Returns a client with its own TLS connection to the next server.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the kubeconfig cannot be loaded.
     pub async fn connect(&self) -> anyhow::Result<kube::Client> {
         Ok(kube::Client::try_from(self.next_config().await?)?)
     }
 
     /// Returns the client configuration of the next server, round-robin.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the kubeconfig cannot be loaded.
     pub async fn next_config(&self) -> anyhow::Result<kube::Config> {
         load_config(
             &self.kubeconfigs

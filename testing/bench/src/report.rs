@@ -108,10 +108,6 @@ impl BenchReport {
     }
 
     /// Writes all values as JSON.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be written.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
         let document = json!({

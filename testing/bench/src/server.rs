@@ -88,10 +88,6 @@ impl ServerProcess {
     }
 
     /// Returns a client with its own TLS connection.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the kubeconfig cannot be loaded.
     pub async fn connect(&self) -> anyhow::Result<kube::Client> {
         load_client(&self.kubeconfig).await
     }

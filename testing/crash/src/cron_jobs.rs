@@ -40,10 +40,6 @@ pub struct CronJobs {
 
 impl CronJobs {
     /// Creates the namespace for the CronJobs.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn new(client: &Client) -> Result<Self> {
         let namespace: Namespace =
             serde_json::from_value(json!({"metadata": {"name": NAMESPACE}}))?;
@@ -96,10 +92,6 @@ impl CronJobs {
     }
 
     /// Deletes all CronJobs with their Jobs and Pods.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn delete_all(self) -> Result<()> {
         self.api.delete_collection(&DeleteParams::background(), &ListParams::default()).await?;
         Ok(())

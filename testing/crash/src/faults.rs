@@ -14,10 +14,6 @@ const SOURCE: &str = include_str!("faults.c");
 
 /// Compiles the library into `directory` and returns its path. Uses `cc`, which the server build
 /// already requires.
-///
-/// # Errors
-///
-/// Fails if the source cannot be written or compiled.
 pub fn build_library(directory: &Path) -> Result<PathBuf> {
     let source = directory.join("faults.c");
     let library = directory.join("faults.so");

@@ -20,10 +20,6 @@ use piecework_runtime::linux::{
 use rand::{Rng, rngs::StdRng};
 
 /// Kills each shim with the given probability and returns the UIDs of the affected Pods.
-///
-/// # Errors
-///
-/// Fails if a signal cannot be sent.
 pub fn kill_shims(data: &Path, probability: f64, random: &mut StdRng) -> Result<BTreeSet<String>> {
     let mut lost = BTreeSet::new();
     for (_, shim) in list_claims(data) {

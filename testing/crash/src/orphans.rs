@@ -24,10 +24,6 @@ pub const DETACHED_LABEL: &str = "crash.piecework.dev/taken-from";
 
 /// Detaches a running Pod from the Job with UID `job`, and returns whether there was one. Adds its
 /// UID to `released` if the Job will not adopt it again.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub async fn detach_pod(
     pods: &Api<Pod>,
     job: &str,

@@ -66,10 +66,6 @@ impl Launcher {
     }
 
     /// Starts a server without waiting for it to be ready.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the process cannot be spawned.
     pub fn spawn_server(
         &self,
         environment: impl IntoIterator<Item = (&'static str, OsString)>,
@@ -89,10 +85,6 @@ impl Launcher {
 
     /// Starts an agent for the running server without waiting for it to be ready. Returns `None` if
     /// the agent runs inside the server.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the join token cannot be created or the process cannot be spawned.
     pub fn spawn_agent(&self) -> Result<Option<Process>> {
         let Some(address) = &self.address else { return Ok(None) };
         let token = self.options.directory.join("token");
@@ -122,10 +114,6 @@ impl Launcher {
     }
 
     /// Returns a client for the server, which must be ready.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the kubeconfig is missing or invalid.
     pub async fn client(&self) -> Result<kube::Client> {
         connect(&self.options.data_dir().join("kubeconfig")).await
     }
@@ -146,10 +134,6 @@ impl Launcher {
 }
 
 /// Returns a client for the kubeconfig at `path`.
-///
-/// # Errors
-///
-/// Fails if it is missing or invalid.
 pub async fn connect(path: &Path) -> Result<kube::Client> {
     let kubeconfig = kube::config::Kubeconfig::read_from(path)?;
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &Default::default()).await?;
@@ -165,10 +149,6 @@ pub struct Process {
 
 impl Process {
     /// Starts `command`, and appends its log to `NAME.log` in `directory`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log cannot be opened or the process cannot be spawned.
     pub fn spawn(name: &'static str, mut command: Command, directory: &Path) -> Result<Self> {
         let log = OpenOptions::new()
             .create(true)

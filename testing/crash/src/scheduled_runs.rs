@@ -40,10 +40,6 @@ pub enum CronJobProgress {
 
 /// Creates the next CronJob; no other may exist. `number` must be unique. With `replaces`, the
 /// CronJob gets an active Job to replace.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub async fn create(client: &Client, number: usize, replaces: bool, evidence: &Path) -> Result<()> {
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace"});
     Api::<Namespace>::all(client.clone())

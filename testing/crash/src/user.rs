@@ -81,10 +81,6 @@ impl std::fmt::Display for WorkloadStats {
 
 impl User {
     /// Creates a user with an empty ledger.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the evidence directory cannot be created.
     pub fn new(options: &Options) -> Result<Self> {
         let evidence = options.directory.join("evidence");
         fs::create_dir_all(&evidence)?;

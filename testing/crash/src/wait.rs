@@ -15,10 +15,6 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Waits for the next event after `revision` on objects that match the label selector of
 /// `list_params`.
-///
-/// # Errors
-///
-/// Fails if the watch cannot be started or times out.
 pub async fn wait_for_event<K>(api: &Api<K>, list_params: &ListParams, revision: &str) -> Result<()>
 where
     K: Resource + Clone + DeserializeOwned + Debug,

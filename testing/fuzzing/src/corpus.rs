@@ -5,10 +5,6 @@ use std::{fmt::Write, fs, io, path::Path};
 use crate::FuzzTarget;
 
 /// Writes `corpus/NAME/seed-N` and `dictionaries/NAME` under `directory`.
-///
-/// # Errors
-///
-/// Fails if a directory or file cannot be written.
 pub fn write(target: &FuzzTarget, directory: &Path) -> io::Result<()> {
     let corpus = directory.join("corpus").join(target.name);
     fs::create_dir_all(&corpus)?;

@@ -137,10 +137,6 @@ fn describe_panic(error: JoinError) -> String {
 impl SimulatedCluster {
     /// Creates a cluster whose size and store history length are drawn from `seed`. No component is
     /// started.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the disk's directory cannot be created.
     pub fn new(
         seed: u64,
         fixture: Arc<Fixture>,
@@ -202,10 +198,6 @@ impl SimulatedCluster {
 
     /// Replaces the components drawn from the seed with one controller instance and reliable nodes
     /// that have devices. Call this before starting any.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the CDI spec cannot be written.
     #[cfg(test)]
     pub fn reconfigure(
         &mut self,
@@ -251,10 +243,6 @@ impl SimulatedCluster {
     }
 
     /// Opens the store, or returns `None` if it is already open.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the database cannot be opened.
     pub fn open_store(&mut self) -> Result<Option<Arc<EmbeddedStore>>, String> {
         if self.store.is_some() {
             return Ok(None);
@@ -292,10 +280,6 @@ impl SimulatedCluster {
     }
 
     /// Simulates a power loss: connections break and unsynced writes are lost.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store's files cannot be copied.
     pub fn crash_server(&mut self) -> Result<(), String> {
         if self.store.is_none() {
             return Ok(());

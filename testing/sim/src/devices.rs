@@ -13,10 +13,6 @@ pub const DEVICES_PER_NODE: usize = HOST_PATHS.len();
 const HOST_PATHS: [&str; 4] = ["/dev/null", "/dev/zero", "/dev/full", "/dev/urandom"];
 
 /// Writes a CDI spec that, like NVIDIA's, lists each device by index, by UUID and in `all`.
-///
-/// # Errors
-///
-/// Fails if the directory or the file cannot be created.
 pub fn write_spec(directory: &Path) -> io::Result<()> {
     let build_entry = |name: String, nodes: &[Value]| json!({"name": name, "containerEdits": {"deviceNodes": nodes}});
     let nodes: Vec<Value> = (0..DEVICES_PER_NODE)

@@ -29,10 +29,6 @@ pub struct Disk {
 
 impl Disk {
     /// Creates an empty disk, in `/dev/shm` if it exists.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be created.
     pub fn new() -> io::Result<Self> {
         let tmpfs = Path::new("/dev/shm");
         let parent = if tmpfs.is_dir() { tmpfs.to_path_buf() } else { std::env::temp_dir() };
@@ -52,10 +48,6 @@ impl Disk {
     }
 
     /// Opens the store as the last crash left it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the database cannot be opened.
     pub fn open(&self, history_changes: usize) -> Result<Arc<EmbeddedStore>, String> {
         let start = Instant::now();
         let clock: MonotonicClock = Arc::new(move || -> Duration { start.elapsed() });
@@ -72,10 +64,6 @@ impl Disk {
 
     /// Discards unsynced data by copying the files to a new directory. The open store keeps the old
     /// directory, which is never read again.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the files cannot be copied.
     pub fn crash(&mut self) -> io::Result<()> {
         let before = self.store_path();
         self.generation += 1;

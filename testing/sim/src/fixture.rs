@@ -27,10 +27,6 @@ fn error_message(error: impl Display) -> String {
 
 impl Fixture {
     /// Creates the fixture in a temporary directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the certificates or the image store cannot be created.
     pub fn new() -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(error_message)?;
         let pki = Pki::open(&directory.path().join("pki")).map_err(error_message)?;

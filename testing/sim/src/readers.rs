@@ -50,10 +50,6 @@ pub async fn follow(client: ApiClient, job: CreatedJob, order: OutputOrder) -> P
 }
 
 /// Reads each item of a command, with its output if it has succeeded.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub async fn read_results(
     client: &ApiClient,
     job: &CreatedJob,

@@ -55,10 +55,6 @@ impl Users {
     }
 
     /// Creates a Namespace with the given share weight.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn create_namespace(&self, name: &str, weight: f64) -> Result<(), kube::Error> {
         let annotations = json!({"piecework.dev/share-weight": weight.to_string()});
         let manifest = json!({"metadata": {"name": name, "annotations": annotations}});
@@ -66,47 +62,27 @@ impl Users {
     }
 
     /// Creates a Pod.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     #[cfg(test)]
     pub async fn create_pod(&self, manifest: &Value) -> Result<(), kube::Error> {
         self.send(Method::POST, &self.format_path(PODS), JSON, manifest).await.map(drop)
     }
 
     /// Creates a Job, and returns it as stored.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn create_job(&self, manifest: &Value) -> Result<Value, kube::Error> {
         self.send(Method::POST, &self.format_path(JOBS), JSON, manifest).await
     }
 
     /// Creates a CronJob.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn create_cron_job(&self, manifest: &Value) -> Result<(), kube::Error> {
         self.send(Method::POST, &self.format_path(CRON_JOBS), JSON, manifest).await.map(drop)
     }
 
     /// Creates a ConfigMap.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn create_config_map(&self, manifest: &Value) -> Result<(), kube::Error> {
         self.send(Method::POST, &self.format_path(CONFIG_MAPS), JSON, manifest).await.map(drop)
     }
 
     /// Creates or changes a long-running workload.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn change_service(&self, action: &ServiceAction) -> Result<(), kube::Error> {
         match action {
             ServiceAction::Create { collection, manifest } => {
@@ -122,10 +98,6 @@ impl Users {
     }
 
     /// Cancels a Job.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn cancel_job(&self, name: &str) -> Result<(), kube::Error> {
         let patch = json!({"metadata": {"annotations": {"piecework.dev/cancel": "true"}}});
         self.send(Method::PATCH, &format!("{}/{name}", self.format_path(JOBS)), MERGE_PATCH, &patch)
@@ -134,10 +106,6 @@ impl Users {
     }
 
     /// Sets `spec.suspend` on a CronJob.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn suspend_cron_job(&self, name: &str) -> Result<(), kube::Error> {
         self.send(
             Method::PATCH,
@@ -150,10 +118,6 @@ impl Users {
     }
 
     /// Deletes a Node.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     #[cfg(test)]
     pub async fn delete_node(&self, name: &str) -> Result<(), kube::Error> {
         self.send(Method::DELETE, &format!("/api/v1/nodes/{name}"), JSON, &Value::Null)
@@ -162,10 +126,6 @@ impl Users {
     }
 
     /// Deletes a Job with the given propagation policy.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn delete_job(&self, name: &str, policy: &str) -> Result<(), kube::Error> {
         let options =
             json!({"kind": "DeleteOptions", "apiVersion": "v1", "propagationPolicy": policy});
@@ -175,10 +135,6 @@ impl Users {
     }
 
     /// Applies a merge patch to a Job's spec.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server is down or rejects the request.
     pub async fn patch_job(&self, name: &str, spec: &Value) -> Result<(), kube::Error> {
         self.send(
             Method::PATCH,
@@ -191,10 +147,6 @@ impl Users {
     }
 
     /// Changes the Job's Pod that `choice` selects, if the Job has any.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn change_pod(
         &self,
         job: &str,

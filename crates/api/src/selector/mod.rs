@@ -60,10 +60,6 @@ impl LabelSelector {
 
     /// Converts the object form (`matchLabels`, `matchExpressions`). A null selector matches
     /// nothing and an empty one everything.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a key, value or operator is invalid.
     pub fn from_object(selector: &Value) -> Result<Self, SelectorError> {
         if selector.is_null() {
             let never = Requirement { key: String::new(), operator: Operator::In, values: vec![] };

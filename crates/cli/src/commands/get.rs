@@ -36,10 +36,6 @@ struct WatchStart {
 }
 
 /// Prints the requested objects.
-///
-/// # Errors
-///
-/// Fails if the options are invalid, a named object is missing or a request fails.
 pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> {
     let format = OutputFormat::parse(options.output.as_deref())?;
     let targets = target::parse(&options.targets)?;

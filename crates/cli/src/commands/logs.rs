@@ -132,10 +132,6 @@ pub struct LineReader {
 
 impl LineReader {
     /// Opens the log at `path`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the request fails.
     pub async fn open(client: &ApiClient, path: &str) -> Result<Self, Failure> {
         Ok(Self { source: Box::new(client.open_stream(path).await?) })
     }

@@ -54,10 +54,6 @@ pub struct UsageOptions {
 }
 
 /// Runs the command.
-///
-/// # Errors
-///
-/// Fails if the server keeps no history or a request fails.
 pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failure> {
     if HistoryClient::discover_on_server(&context.client).await?.is_none() {
         let message = "this server records no usage, because it keeps no Job history";

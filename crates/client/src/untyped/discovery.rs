@@ -87,10 +87,6 @@ pub struct Resources(pub Vec<Resource>);
 
 impl Resources {
     /// Fetches the discovery documents, skipping groups that cannot be read.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `/api/v1` or `/apis` cannot be fetched.
     pub async fn discover(client: &ApiClient) -> Result<Self, Failure> {
         let mut resources = parse_resource_list("", "v1", &client.get("/api/v1").await?);
         let groups = client.get("/apis").await?;

@@ -18,10 +18,6 @@ use super::{
 /// Receives the objects of a [`ListWatch`].
 pub trait Sink: Send {
     /// Adds a page to the list in progress.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an item cannot be decoded.
     fn stage(&mut self, page: &ListPage) -> serde_json::Result<()>;
     /// Drops the list in progress.
     fn discard_staged(&mut self);

@@ -42,10 +42,6 @@ impl SelectedObject {
 }
 
 /// Waits until the object with this UID no longer exists. An empty `uid` matches by name only.
-///
-/// # Errors
-///
-/// Fails if the watch fails.
 pub async fn wait_for_deletion(
     client: &ApiClient,
     object: &SelectedObject,

@@ -31,10 +31,6 @@ pub enum Change {
 
 /// Fetches all pages of a list and returns the items, with `apiVersion` and `kind` set, and the
 /// resource version.
-///
-/// # Errors
-///
-/// Fails if a page request fails.
 pub async fn list(client: &ApiClient, path: &str) -> Result<(Vec<Value>, String), Failure> {
     let mut items = Vec::new();
     let mut version = None;

@@ -95,10 +95,6 @@ impl CronJobApplier {
 
     /// Applies `plan` and returns `true` if history cleanup must be retried. That is not an error,
     /// because backoff would override the next scheduled time.
-    ///
-    /// # Errors
-    ///
-    /// Fails if any other stage fails.
     pub async fn apply(&self, cron_job: &CronJob, plan: Plan) -> Result<bool, Error> {
         let namespace = cron_job.metadata.namespace.as_deref().unwrap_or_default();
         let mut run = PlanRun {

@@ -38,10 +38,6 @@ pub fn list_cached_kinds(cache: &Cache<CustomResourceDefinition>) -> Vec<ServedK
 
 /// Returns the custom kinds according to the API server. Only definitions that differ from the
 /// cache are downloaded.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub async fn fetch_kinds(
     client: &Client,
     cache: &Cache<CustomResourceDefinition>,

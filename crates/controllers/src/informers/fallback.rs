@@ -20,19 +20,11 @@ const MINIMAL_POD_FIELDS: Projection = Only(&[
 ]);
 
 /// Decodes a Job or CronJob, falling back to its metadata.
-///
-/// # Errors
-///
-/// Fails if even the metadata cannot be decoded.
 pub fn decode_object<K: Resource<DynamicType = ()> + Codec>(text: &str) -> serde_json::Result<K> {
     decoding::decode_full(text).or_else(|error| decode_partial(text, Only(&[METADATA]), &error))
 }
 
 /// Decodes a Pod, falling back to its metadata and phase so that its Job does not replace it.
-///
-/// # Errors
-///
-/// Fails if even those fields cannot be decoded.
 pub fn decode_pod(text: &str) -> serde_json::Result<Pod> {
     cached_pods::decode(text).or_else(|error| decode_partial(text, MINIMAL_POD_FIELDS, &error))
 }

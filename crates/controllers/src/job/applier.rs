@@ -116,10 +116,6 @@ impl JobApplier {
     }
 
     /// Updates the bounds for OOM retries in `state`, if the Job needs them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if they cannot be listed.
     pub async fn refresh_size_limits(
         &self,
         job: &Job,

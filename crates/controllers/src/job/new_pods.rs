@@ -21,10 +21,6 @@ pub struct NewPods {
 
 impl NewPods {
     /// Moves the Pods out of the plan's single `CreatePods` stage, leaving it empty.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a Pod cannot be serialized.
     pub fn take(plan: &mut Plan) -> Result<Self, kube::Error> {
         let mut new_pods = NewPods::default();
         for stage in &mut plan.stages {

@@ -28,10 +28,6 @@ impl OrphanController {
     }
 
     /// Removes the Pod's finalizer if the API server confirms that no Job needs it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the Job lookup or the patch fails.
     pub async fn sync(&self, key: String) -> Result<Requeue, kube::Error> {
         let Some(pod) = self
             .pods

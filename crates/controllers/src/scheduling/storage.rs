@@ -87,10 +87,6 @@ impl VolumeSelector {
     /// until all are bound. Reserving first keeps volumes from being chosen again in between. After
     /// a crash between the steps, reserved volumes are still bound and the other claims are
     /// scheduled again.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a patch conflicts or the request fails.
     pub async fn select(&self, node: &str, choices: &[VolumeChoice]) -> Result<(), kube::Error> {
         let volumes: Api<PersistentVolume> = Api::all(self.client.clone());
         for (claim, volume) in choices {

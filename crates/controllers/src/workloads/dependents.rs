@@ -76,10 +76,6 @@ fn deduplicate<D: Namespaced>(mut objects: Vec<Arc<D>>) -> Vec<Arc<D>> {
 
 /// Reads the current versions of an owner and its dependents. Returns `None` if the owner is gone
 /// or its spec has changed, in which case its watch event causes another sync.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub(super) async fn refresh<K: Namespaced, D: Namespaced>(
     context: &Context,
     owner: &K,

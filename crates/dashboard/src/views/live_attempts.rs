@@ -72,10 +72,6 @@ pub struct PodSample {
 }
 
 /// Returns the attempts that match `filter`. `field_selector` applies unless it names a Pod.
-///
-/// # Errors
-///
-/// Fails if the Pods cannot be listed.
 pub async fn sample_pods(
     client: &ApiClient,
     job: &ResolvedJob,

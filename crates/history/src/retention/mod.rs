@@ -44,10 +44,6 @@ impl Default for Retention {
 
 impl Retention {
     /// Reads the limits of the archive in `directory`, or returns the defaults if it has none.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the stored limits are unreadable or invalid.
     pub fn load(directory: &Path) -> io::Result<Self> {
         for path in [directory.join(LIMITS_FILE), directory.with_file_name(LEGACY_LIMITS_FILE)] {
             if let Some(text) = private::read(&path)? {
@@ -61,10 +57,6 @@ impl Retention {
     }
 
     /// Durably stores the limits with the archive in `directory`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be written.
     pub fn save(self, directory: &Path) -> io::Result<()> {
         private::make_directory(directory)?;
         private::write(&directory.join(LIMITS_FILE), &self.encode()?)

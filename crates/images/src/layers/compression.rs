@@ -6,10 +6,6 @@ use std::io::{self, BufRead, BufReader, Read};
 use sha2::{Digest, Sha256};
 
 /// Returns a reader for the decompressed content of `source`.
-///
-/// # Errors
-///
-/// Fails if the first read or the decoder setup fails.
 pub fn decompress<'a>(source: impl Read + Send + 'a) -> io::Result<Box<dyn Read + Send + 'a>> {
     let mut buffered = BufReader::with_capacity(crate::limits::COPY_BUFFER_BYTES, source);
     let start = buffered.fill_buf()?;

@@ -24,10 +24,6 @@ pub struct LowerLayers(Vec<OwnedFd>);
 
 impl LowerLayers {
     /// Opens `layers`, given lowest first.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a layer directory cannot be opened.
     pub fn open(layers: &[PathBuf]) -> Result<Self, Error> {
         let mut roots = Vec::new();
         for layer in layers.iter().rev() {
@@ -38,10 +34,6 @@ impl LowerLayers {
     }
 
     /// Copies lower-layer attributes to the directories just created for `resolved` in `layer`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a directory cannot be opened or its attributes cannot be copied.
     pub fn inherit_attributes(
         &self,
         layer: &ConfinedDir,

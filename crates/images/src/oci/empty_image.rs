@@ -8,10 +8,6 @@ use serde_json::json;
 use super::digest;
 
 /// Writes an OCI layout of an image with one empty layer.
-///
-/// # Errors
-///
-/// Fails if the directory cannot be written.
 pub fn write_empty_layout(root: &Path) -> io::Result<()> {
     let blobs = root.join("blobs/sha256");
     fs::create_dir_all(&blobs)?;

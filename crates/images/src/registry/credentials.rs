@@ -143,10 +143,6 @@ impl Keyring {
 
     /// Adds the `.dockerconfigjson` (`{"auths": {…}}`) of a `kubernetes.io/dockerconfigjson`
     /// Secret.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the JSON is malformed.
     pub fn add_config(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
         let config: DockerConfig = go_json::decode(bytes, FIELDS)?;
         self.add(config.auths);
@@ -154,10 +150,6 @@ impl Keyring {
     }
 
     /// Adds the `.dockercfg` of a `kubernetes.io/dockercfg` Secret, which has no `auths` wrapper.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the JSON is malformed.
     pub fn add_legacy(&mut self, bytes: &[u8]) -> Result<(), serde_json::Error> {
         let auths = go_json::decode(bytes, FIELDS)?;
         self.add(auths);

@@ -26,10 +26,6 @@ pub struct Transport {
 
 impl Transport {
     /// Creates the HTTP clients for `endpoint`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the endpoint's certificate or key files cannot be loaded.
     pub fn new(endpoint: &Endpoint) -> Result<Self, Error> {
         let build = |tls: &TlsSettings| -> Result<Client, Error> {
             piecework_proxy::create_client_builder()

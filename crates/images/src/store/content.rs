@@ -176,10 +176,6 @@ impl ContentStore {
     }
 
     /// Opens or creates the store and removes stale temporary files.
-    ///
-    /// # Errors
-    ///
-    /// Fails if its directories or lock file cannot be created or read.
     pub fn open(root: &Path, limits: UnpackLimits) -> Result<Self, Error> {
         Self::create_directories(root)?;
         let content = Self { root: root.to_path_buf(), limits, meter: None };
@@ -219,10 +215,6 @@ impl ContentStore {
     }
 
     /// Blocks garbage collection until the guard is dropped.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store cannot be created or locked.
     pub fn lock_for_adding(&self) -> Result<AddGuard, Error> {
         // The user may have emptied the store to free disk space.
         Self::create_directories(&self.root)?;
@@ -232,38 +224,22 @@ impl ContentStore {
     }
 
     /// Returns the path of a blob.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `digest` is invalid.
     pub fn blob_path(&self, digest: &str) -> Result<PathBuf, Error> {
         Ok(self.root.join("blobs/sha256").join(extract_digest_hex(digest)?))
     }
 
     /// Returns whether the blob exists with this size. A different size indicates a torn write.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `digest` is invalid.
     pub fn has_blob(&self, digest: &str, size: u64) -> Result<bool, Error> {
         Ok(fs::metadata(self.blob_path(digest)?).is_ok_and(|m| m.len() == size))
     }
 
     /// Creates a private temporary file on the store's filesystem.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `tmp/` is not writable.
     pub fn create_temporary_file(&self) -> Result<tempfile::NamedTempFile, Error> {
         tempfile::NamedTempFile::new_in(self.root.join("tmp"))
             .map_err(|e| Error::io("create a temporary file", e))
     }
 
     /// Creates a temporary directory on the store's filesystem.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `tmp/` is not writable.
     pub fn create_temporary_directory(&self) -> Result<StagingDir, Error> {
         let directory = tempfile::TempDir::new_in(self.root.join("tmp"))
             .map_err(|e| Error::io("create a temporary directory", e))?;
@@ -319,10 +295,6 @@ impl ContentStore {
 
     /// Moves a verified file into place. Syncs it first, because a blob of the right size is never
     /// fetched again.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the sync or rename fails.
     pub fn commit_blob(&self, file: tempfile::NamedTempFile, digest: &str) -> Result<(), Error> {
         file.as_file().sync_data().map_err(|e| Error::io("write a blob", e))?;
         file.persist(self.blob_path(digest)?)
@@ -397,10 +369,6 @@ impl ContentStore {
     }
 
     /// Returns the manifest and configuration of each intact image.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the index cannot be read.
     pub fn list_manifests(&self) -> Result<Vec<(Manifest, Configuration)>, Error> {
         let entries = self.read_references()?.references.into_values();
         Ok(entries.filter_map(|entry| self.read_manifest(&entry.manifest).ok()).collect())
@@ -554,10 +522,6 @@ impl ContentStore {
     }
 
     /// Reads the reference index. A missing file is an empty index.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file is unreadable or corrupt.
     pub fn read_references(&self) -> Result<ReferenceIndex, Error> {
         let path = self.root.join(REFERENCES);
         match fs::read(&path) {
@@ -569,10 +533,6 @@ impl ContentStore {
     }
 
     /// Updates the index atomically. `change` returns whether to write it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the index cannot be locked, read or written.
     pub fn update_references(
         &self,
         change: impl FnOnce(&mut ReferenceIndex) -> bool,
@@ -593,10 +553,6 @@ impl ContentStore {
     }
 
     /// Loads the image with this manifest digest.
-    ///
-    /// # Errors
-    ///
-    /// Fails if its manifest, configuration or a layer is missing or invalid.
     pub fn load_image(
         &self,
         manifest_digest: &str,
@@ -658,10 +614,6 @@ impl ContentStore {
 
     /// Waits for pulls and imports, then removes unreferenced blobs and layers. Layers locked by a
     /// container are left for a later run.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store cannot be locked, read or modified.
     pub fn collect_garbage(&self) -> Result<(), Error> {
         let lock = self.open_lock_file("content.lock")?;
         lock.0.lock().map_err(|e| Error::io("lock the image store", e))?;
@@ -679,10 +631,6 @@ impl ContentStore {
     }
 
     /// Takes the exclusive lock, or returns `None` if it is busy.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the lock file cannot be opened.
     pub fn try_lock_exclusive(&self) -> Result<Option<ExclusiveGuard>, Error> {
         let lock = self.open_lock_file("content.lock")?;
         Ok(lock.0.try_lock().is_ok().then_some(ExclusiveGuard { _lock: lock }))

@@ -43,10 +43,6 @@ pub enum Naming {
 type Commit<'a, T> = &'a dyn Fn(&AddGuard, &str, &str, &[String]) -> Result<T, Error>;
 
 /// Imports the images at `path`; `-` is standard input.
-///
-/// # Errors
-///
-/// Fails if the archive is unreadable or invalid, or an image cannot be named.
 pub fn import<T>(
     content: &ContentStore,
     path: &Path,

@@ -173,10 +173,6 @@ pub fn blob_path(digest: &str) -> String {
 }
 
 /// Opens a blob, which may be embedded in its descriptor. The caller verifies its digest.
-///
-/// # Errors
-///
-/// Fails if the blob is missing or cannot be opened.
 pub fn open_blob(layout: &ConfinedDir, descriptor: &Descriptor) -> Result<Box<dyn Read>, Error> {
     if let Some(bytes) = descriptor.decode_data() {
         return Ok(Box::new(Cursor::new(bytes)));

@@ -166,10 +166,6 @@ impl ImageStore {
     }
 
     /// Returns the names of the imports that have not been sent to the directory's server.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the reference index cannot be read.
     pub fn list_unpublished(&self) -> Result<Vec<String>, Error> {
         let mut entries = self.content.read_references()?.references;
         entries.retain(|_, entry| !entry.pulled && entry.published.is_none());
@@ -177,10 +173,6 @@ impl ImageStore {
     }
 
     /// Returns the digest that `reference` had in its registry or archive.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the reference index cannot be read.
     pub async fn find_digest(&self, reference: &Reference) -> Result<Option<String>, Error> {
         let content = self.content.clone();
         let mut index = pull::run_read(move || content.read_references()).await?;
@@ -188,10 +180,6 @@ impl ImageStore {
     }
 
     /// Lists images, ordered by their first reference. Corrupt ones are skipped with a warning.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the reference index cannot be read.
     pub async fn list(&self) -> Result<Vec<Image>, Error> {
         let content = self.content.clone();
         pull::run_read(move || {
@@ -318,10 +306,6 @@ impl ImageStore {
 
     /// Removes unreferenced content left by moved tags and failed pulls, unless a pull or import is
     /// running. Returns the number of blobs and layers removed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store cannot be read or modified.
     pub async fn collect_garbage(&self) -> Result<usize, Error> {
         let content = self.content.clone();
         pull::run_blocking(move || content.collect_idle_garbage()).await

@@ -47,10 +47,6 @@ pub enum PullSource {
 }
 
 /// Pulls `reference`. Blobs that the store already has are not fetched again.
-///
-/// # Errors
-///
-/// Fails if no endpoint serves the image, or its content is invalid or cannot be stored.
 pub async fn pull(
     content: &ContentStore,
     reference: &Reference,
@@ -227,10 +223,6 @@ pub async fn run_read<T: Send + 'static>(
 }
 
 /// Runs `work` on the blocking pool.
-///
-/// # Errors
-///
-/// Fails if `work` fails or panics.
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

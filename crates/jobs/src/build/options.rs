@@ -79,10 +79,6 @@ impl CommandSpec {
 
     /// Returns these options with the `changes` of a rerun. Variables, mounts and patterns are
     /// added. Any other option replaces its earlier value, and those that contradict it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the options cannot be encoded.
     pub fn merge(mut self, changes: &Self) -> Result<Self, Failure> {
         self.remove_contradicted(changes);
         let mut given = self.list_given();

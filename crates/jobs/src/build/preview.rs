@@ -8,10 +8,6 @@ use super::script;
 use crate::{access::main_container, fields::find_inputs};
 
 /// Passes the command of each item to `print`, in order. `chunks` hold the Job's input lines.
-///
-/// # Errors
-///
-/// Fails if a chunk is missing or malformed, or if `print` fails.
 pub fn print_commands(
     job: &Job,
     chunks: &[ConfigMap],

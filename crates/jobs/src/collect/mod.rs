@@ -113,10 +113,6 @@ impl Downloader {
     /// Gives every item the directory `INDEX` if two successful ones have collected the same path.
     /// Returns the relative paths that their files will get, which are all unless
     /// [`Self::lacks_files`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if the items cannot be listed.
     pub async fn plan_layout(&mut self) -> Result<Vec<PathBuf>, Failure> {
         let [namespace, uid] =
             [self.job.namespace(), self.job.uid()].map(Option::unwrap_or_default);

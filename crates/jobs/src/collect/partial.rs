@@ -25,10 +25,6 @@ pub struct PartialDirectory {
 
 impl PartialDirectory {
     /// Creates one in `parent`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `parent` is not writable.
     pub fn create(parent: &Path) -> io::Result<Self> {
         let directory = tempfile::Builder::new()
             .prefix(PREFIX)

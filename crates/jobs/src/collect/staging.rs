@@ -172,10 +172,6 @@ pub(super) fn enters_git(path: &Path) -> bool {
 }
 
 /// Compares two files.
-///
-/// # Errors
-///
-/// Fails if one cannot be read.
 pub fn have_same_bytes(left: &Path, right: &Path) -> io::Result<bool> {
     let mut left = BufReader::new(File::open(left)?);
     let mut right = BufReader::new(File::open(right)?);

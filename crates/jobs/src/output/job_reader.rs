@@ -53,10 +53,6 @@ pub trait AttemptSink {
     fn report_unreadable(&self, attempt: &Attempt, failure: &Failure);
 
     /// Ends the output.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the destination is closed.
     fn finish(&self) -> Result<(), Failure>;
 }
 
@@ -123,10 +119,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Like [`Self::print_existing`], for the executions of a sweep, in the order of its items.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the attempts cannot be listed or the sink is closed.
     pub async fn print_sweep(readers: &[Self], include_running: bool) -> Result<(), Failure> {
         let mut items = Vec::new();
         let mut live = BTreeMap::new();
@@ -161,10 +153,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Prints, in index order, the attempts that were not printed before.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the attempts cannot be listed or the sink is closed.
     pub async fn print_existing(&self, include_running: bool) -> Result<(), Failure> {
         // Pods come first, because an attempt is archived before its Pod is removed.
         self.print_merged(self.list_live(include_running).await?, &self.filter).await
@@ -205,10 +193,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
 
     /// Prints lines until the Job ends, from up to `MAX_LOG_STREAMS` containers at a time. The
     /// items before the last of a batch are printed when they finish.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a watch fails or the sink is closed.
     pub async fn follow(&self) -> Result<(), Failure> {
         let changes = watch(self.client, &self.sources.build_pods_path());
         let mut changes = changes.take_until(Box::pin(self.wait_for_end()));
@@ -408,10 +392,6 @@ impl<'a, S: AttemptSink> JobLogReader<'a, S> {
     }
 
     /// Prints an attempt from the history, unless it was printed before.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the sink is closed.
     pub async fn print_archived(&self, entry: &AttemptEntry) -> Result<(), Failure> {
         self.seen.borrow_mut().add(&self.sources.job, &entry.attempt);
 

@@ -103,10 +103,6 @@ impl JobSources {
     }
 
     /// Returns `true` if the Job has at least one Pod.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the Pods cannot be listed.
     pub async fn has_pods(&self, client: &ApiClient) -> Result<bool, Failure> {
         let page = client.get(&append_query(&self.build_pods_path(), &[("limit", "1")])).await?;
         Ok(page["items"][0].is_object())

@@ -217,10 +217,6 @@ async fn request_bytes(
 }
 
 /// Opens the output that the history has of an attempt.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub async fn open_archived(
     history: &HistoryClient,
     record: &JobRecord,

@@ -170,10 +170,6 @@ impl<'a> ResultReader<'a> {
     }
 
     /// Returns the next item, or `None` after the last.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the attempts cannot be listed.
     pub async fn next_item(&mut self) -> Result<Option<ItemResult>, Failure> {
         let Some(index) = self.indexes.nth(self.position) else { return Ok(None) };
         self.position.0 += 1;

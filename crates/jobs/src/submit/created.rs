@@ -101,10 +101,6 @@ impl CreatedJob {
     }
 
     /// Lists the Pods that the Job owns. An empty `field_selector` matches all.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails or a Pod cannot be decoded.
     pub async fn list_pods(
         &self,
         client: &ApiClient,

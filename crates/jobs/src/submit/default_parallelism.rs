@@ -16,10 +16,6 @@ const FALLBACK: i32 = 8;
 
 /// Gives a command without `-j` one item for each CPU of the server's nodes. A command that is
 /// pinned to the caller's machine keeps that machine's number.
-///
-/// # Errors
-///
-/// Fails if the server is unreachable.
 pub async fn apply(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
     let is_default = CommandSpec::from_job(job)
         .is_ok_and(|options| options.execution.parallelism.is_none() && options.gang.is_none());

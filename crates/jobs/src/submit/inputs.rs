@@ -133,10 +133,6 @@ pub(super) fn refers_to(job: &Job, name: &str) -> bool {
 }
 
 /// Makes each input a dependent of the Jobs that read it.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub async fn set_owners(
     client: &ApiClient,
     inputs: &[CreatedInput],

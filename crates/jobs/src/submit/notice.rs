@@ -66,10 +66,6 @@ pub async fn check(
 }
 
 /// Waits until the notice of a finished Job has ended, and reports it unless it has succeeded.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub(super) async fn wait(
     client: &ApiClient,
     job: &CreatedJob,

@@ -194,10 +194,6 @@ pub async fn check_history(
 }
 
 /// Tells a piecework server from another Kubernetes API server.
-///
-/// # Errors
-///
-/// Fails if the request for its version fails.
 pub async fn is_piecework(client: &ApiClient) -> Result<bool, Failure> {
     let version = client.get("/version").await?;
     Ok(version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")))

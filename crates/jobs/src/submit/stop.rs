@@ -36,10 +36,6 @@ async fn request_signal(client: &ApiClient, job: &CreatedJob, signal: &str) {
 
 /// Deletes or [cancels](keeps_job) `jobs`, and waits until their Pods have ended. Commands get
 /// `signal`, such as `SIGINT`.
-///
-/// # Errors
-///
-/// Fails if a request or a watch fails.
 pub async fn stop_jobs_and_wait(
     client: &ApiClient,
     jobs: &[CreatedJob],

@@ -124,10 +124,6 @@ impl<'a> TransferSettings<'a> {
 
     /// Stores the Job's items, whose ConfigMaps must exist, and makes its Pods use the bucket.
     /// Creates their Secret, and adds it to `created`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the Job's patterns are malformed, or if the request fails.
     pub async fn apply(
         &self,
         client: &ApiClient,

@@ -225,10 +225,6 @@ impl ExecutionReader {
 
 /// Adds the archived successes to the status of each unfinished Job in the store of a killed run.
 /// Returns the UID of each Job, or of its original if it is a rerun.
-///
-/// # Errors
-///
-/// Fails if a request fails.
 pub fn recount_successes(
     client: ApiClient,
 ) -> LocalBoxFuture<'static, Result<Vec<String>, Failure>> {
@@ -252,10 +248,6 @@ pub fn recount_successes(
 }
 
 /// Updates the status from the attempts, because the last status of an interrupted Job lags behind.
-///
-/// # Errors
-///
-/// Fails if the attempts cannot be listed.
 pub async fn add_archived_successes(
     history: &HistoryClient,
     record: &JobRecord,

@@ -117,10 +117,6 @@ impl Sweep {
     }
 
     /// Moves on to the last execution, even if an earlier rerun was named.
-    ///
-    /// # Errors
-    ///
-    /// Fails if that cannot be read.
     pub async fn advance(mut self) -> Result<Self, Failure> {
         if let Some((&number, uid)) = self.uids.last_key_value()
             && number > self.newest.place.number
@@ -141,10 +137,6 @@ impl Sweep {
     }
 
     /// Returns the executions whose results can count, newest first.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn read_chain(&self) -> Result<Vec<Execution>, Failure> {
         let mut chain = vec![self.newest.clone()];
         let mut previous = self.newest.place.previous;

@@ -96,10 +96,6 @@ impl Share {
 
 impl Sweep {
     /// Returns the execution that has the current items and all their lines.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn read_listing(&self) -> Result<Execution, Failure> {
         self.complete_listing(&self.newest).await
     }
@@ -118,10 +114,6 @@ impl Sweep {
     }
 
     /// Returns the current items, and the share of each execution of [`Self::read_chain`].
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn read_shares(&self) -> Result<(ItemIndexes, Vec<Share>), Failure> {
         let mut items = ItemList::from_execution(&self.read_listing().await?);
         let shares = self.divide(&mut items).await?;
@@ -198,10 +190,6 @@ impl ShareRows {
 
     /// Returns the row of one of the share's indexes. Ascending order needs the fewest requests.
     /// Its attempts keep the execution's index, which is part of their IDs.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn read(&mut self, history: &HistoryClient, index: u32) -> Result<ItemRow, Failure> {
         let own_index = self.share.find_own_index(index);
         let missing = || Failure::usage(format!("the history has no row for item {index}"));

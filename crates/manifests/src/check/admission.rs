@@ -15,10 +15,6 @@ use super::{rejection::describe_rejection, template::Template};
 
 /// Admits the template's Pods and returns their blockers. Resident Pods are stored, so that they
 /// count against quotas. Validation errors are left out unless `is_valid` is set.
-///
-/// # Errors
-///
-/// Fails if the server does.
 pub async fn admit(
     client: &ApiClient,
     template: &mut Template,

@@ -56,10 +56,6 @@ pub struct Check<'a> {
 
 impl Check<'_> {
     /// Applies `--set`, `--volume`, `--secret` and `--configmap`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if one of their arguments is invalid.
     pub fn supply(&self, workload: &mut Workload) -> Result<(), RunError> {
         if self.options.adapt {
             self.report_notes(&adapt::convert(&mut workload.cron_jobs));

@@ -58,10 +58,6 @@ pub struct Observation {
 
 impl Observation {
     /// Reads the snapshot. The lists are not taken at the same instant.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server does.
     pub async fn read(client: &ApiClient) -> Result<Self, Failure> {
         let mut services = BTreeMap::new();
         for path in SERVICE_PATHS {

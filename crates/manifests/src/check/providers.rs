@@ -32,10 +32,6 @@ pub fn list_job_pods(documents: &[Document], namespace: &str) -> Vec<Pod> {
 
 /// Returns whether `provider` has the access needed to remove a blocker of the object `name` in
 /// `namespace`. The server's authorizer decides about API objects.
-///
-/// # Errors
-///
-/// Fails if the server does.
 pub async fn can_provide(
     client: &ApiClient,
     provider: &Pod,

@@ -67,10 +67,6 @@ pub fn has_dependencies(documents: &[Document]) -> bool {
 
 /// Finds the blockers of `documents`. The server of `client` must be empty. Unless
 /// `is_strict`, those that a Pod of the run may remove become notes.
-///
-/// # Errors
-///
-/// Fails if the server does.
 pub async fn rehearse(
     client: &ApiClient,
     host: &dyn CheckHost,

@@ -35,10 +35,6 @@ impl Creator<'_> {
     /// Returns the stored object, if it is valid apart from unknown fields, and its blockers. A dry
     /// run ignores the rejections that depend on other objects, and skips an object whose
     /// definition has yet to be applied.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server does.
     pub async fn create(
         &self,
         document: &Document,
@@ -109,10 +105,6 @@ impl Creator<'_> {
     }
 
     /// Creates or applies one object with the given `fieldValidation`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server rejects it.
     pub async fn send(
         &self,
         document: &Document,

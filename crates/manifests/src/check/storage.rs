@@ -28,10 +28,6 @@ struct UsedClaim {
 
 impl Rehearsal<'_> {
     /// Adds a finding for each claim of `templates` that is missing or stays unbound.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server does.
     pub async fn check_claims(&mut self, templates: &[Template]) -> Result<(), Failure> {
         let mut used = Vec::new();
         for template in templates {

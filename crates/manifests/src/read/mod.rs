@@ -63,10 +63,6 @@ pub fn parse_for_test(text: &str) -> Vec<Document> {
 }
 
 /// Unlike `spawn_blocking`, this does not make the runtime wait for the thread at shutdown.
-///
-/// # Errors
-///
-/// Fails if `read` fails or panics.
 pub async fn read_on_thread<T: Send + 'static>(
     read: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {

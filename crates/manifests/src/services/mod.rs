@@ -101,10 +101,6 @@ impl Services {
 
     /// Waits until each service is ready and routable, or explains why the run goes on without it.
     /// It does not wait for an object that a pre-install hook or one of `job_pods` may create.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a service or its Pods cannot be read.
     pub async fn wait_until_ready(
         &mut self,
         client: &ApiClient,

@@ -36,10 +36,6 @@ pub struct Crash<'a> {
 }
 
 /// Lists the Pods that match the selector of a stored workload and have its kind of controller.
-///
-/// # Errors
-///
-/// Fails if the request fails.
 pub async fn list_pods(client: &ApiClient, workload: &Value) -> Result<Vec<Value>, Failure> {
     let selector = &workload["spec"]["selector"];
     let selector = match text(&workload["kind"]) {
@@ -67,10 +63,6 @@ pub fn pod_path(pod: &Value) -> String {
 
 impl ServiceState {
     /// Reads the current state.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a request fails.
     pub async fn read(client: &ApiClient, object: &SelectedObject) -> Result<Self, Failure> {
         let workload = client.get(&object.path()).await?;
         let mut pods = list_pods(client, &workload).await?;

@@ -18,10 +18,6 @@ use crate::{
 type Annotated<'a> = (&'a Document, &'a OrderAnnotations);
 
 /// Returns a finding for each object that a hook, or a Job of a wave, would not find.
-///
-/// # Errors
-///
-/// Fails if an ordering annotation is invalid.
 pub fn find_unmet(documents: &[Document]) -> Result<Vec<Finding>, Failure> {
     let orders = parse_all(documents)?;
     let mut findings = Vec::new();

@@ -34,10 +34,6 @@ pub fn read(pod: &Pod) -> Control {
 }
 
 /// Creates the control file in `directory`, readable by any container user. Blocking.
-///
-/// # Errors
-///
-/// Fails if it cannot be written.
 pub fn create(directory: &Path, control: &Control) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     let mut file = File::options().append(true).create(true).open(directory.join(CONTROL_FILE))?;

@@ -154,10 +154,6 @@ impl JobPod {
     }
 
     /// Writes a copy to the Pod's log directory. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory or the file cannot be written.
     pub fn save(&self) -> io::Result<()> {
         fs::create_dir_all(&self.log_directory)?;
         let path = self.log_directory.join(FILE_NAME);

@@ -26,10 +26,6 @@ const STOPPED_MESSAGE: &str = "The container was stopped because its run ended";
 
 /// Kills the containers of Job Pods, and reports their attempts and the spool in `data_dir` to the
 /// history. Call it before [`drain`](crate::drain), while no agent runs. Failed reports are logged.
-///
-/// # Errors
-///
-/// Fails if the sandboxes cannot be listed.
 pub async fn report_remaining(
     runtime: &dyn Runtime,
     client: kube::Client,

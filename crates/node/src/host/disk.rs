@@ -13,10 +13,6 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Runs a blocking closure.
-///
-/// # Errors
-///
-/// Fails if the closure panics.
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, String> {

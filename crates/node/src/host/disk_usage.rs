@@ -53,10 +53,6 @@ struct WalkFrame {
 }
 
 /// Measures the tree at `path`. Entries that are removed or moved concurrently may be missed.
-///
-/// # Errors
-///
-/// Fails if `statx` on `path` itself fails.
 pub fn measure(path: &Path) -> io::Result<TreeSize> {
     let Some(top) = stat_unless_mount(CWD, path)? else { return Ok(TreeSize::default()) };
     let mut sum = TreeSize::default();

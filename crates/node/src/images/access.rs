@@ -21,10 +21,6 @@ use crate::{context::Context, host::paths::Paths, pod::spec::find_annotation};
 const PUBLIC: &str = "all.namespaces";
 
 /// Looks up an image, leaving out one that the Pod may not use yet.
-///
-/// # Errors
-///
-/// Fails if the reference is invalid, or the backend or the server cannot be queried.
 pub async fn find(
     context: &Context,
     pod: &Pod,

@@ -31,10 +31,6 @@ impl From<ImageStore> for Images {
 
 impl Images {
     /// Looks up an image by reference or ID.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the reference is invalid or the backend cannot be queried.
     pub async fn get(&self, reference: &str) -> Result<Option<Image>, Error> {
         match self {
             Images::Store(store) => store.get(reference).await,
@@ -98,10 +94,6 @@ impl Images {
     }
 
     /// Lists all images.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the backend cannot be queried.
     pub async fn list(&self) -> Result<Vec<Image>, Error> {
         match self {
             Images::Store(store) => store.list().await,
@@ -138,10 +130,6 @@ impl Images {
 
     /// Removes unreferenced content and returns the number of items removed. An external runtime
     /// does this itself.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the store cannot be read or modified.
     pub async fn collect_garbage(&self) -> Result<usize, Error> {
         match self {
             Images::Store(store) => store.collect_garbage().await,

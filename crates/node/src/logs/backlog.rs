@@ -51,10 +51,6 @@ impl<'a> Backlog<'a> {
     }
 
     /// Opens new segments for a reader that has caught up. Returns `true` if any are queued.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the segments cannot be listed or opened.
     pub async fn refill(&mut self) -> io::Result<bool> {
         segments::open_after(self.path, self.newest)
             .await?

@@ -48,10 +48,6 @@ impl Segment {
     }
 
     /// Opens a rotated segment of the log at `path`. Returns `None` if it was deleted. Blocks.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the segment exists but cannot be opened.
     pub fn open_rotated(path: &Path, number: u64) -> io::Result<Option<Self>> {
         // The plain file is deleted only once the compressed one exists, so try it first.
         for (path, is_compressed) in
@@ -177,10 +173,6 @@ pub fn open_newest(path: &Path) -> io::Result<Segment> {
 }
 
 /// Opens up to `MAX_OPEN_LOG_FILES` of the segments that follow `id`.
-///
-/// # Errors
-///
-/// Fails if the segments cannot be listed or opened.
 pub async fn open_after(path: &Path, id: SegmentId) -> io::Result<Vec<Segment>> {
     if is_last(path, id).await? {
         return Ok(Vec::new());

@@ -25,10 +25,6 @@ use crate::limits::{LOG_FOLLOW_PERIOD, LOG_RETAIN_PERIOD, LOG_STALL_TIMEOUT};
 /// been read. Stops early if the receiver is dropped. `budget` limits the files retained for
 /// [`LogOptions::whole`]. The line [`LOG_GAP`] stands for requested output that was deleted, and
 /// the last line is [`LOG_LOSS`] if some could not be written.
-///
-/// # Errors
-///
-/// Fails if the log cannot be opened, read or watched.
 pub async fn send_log(
     path: &Path,
     options: &LogOptions,
@@ -180,10 +176,6 @@ impl LogReader<'_> {
 
 /// Returns the last `lines` lines of a log for a termination message, truncated to `limit` bytes at
 /// a character boundary.
-///
-/// # Errors
-///
-/// Fails if the log cannot be opened or read.
 pub async fn read_last_bytes(path: &Path, lines: u64, limit: usize) -> io::Result<String> {
     let options = LogOptions { tail_lines: Some(lines), ..LogOptions::default() };
     let (sender, mut receiver) = mpsc::channel(1);

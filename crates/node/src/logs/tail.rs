@@ -48,10 +48,6 @@ pub struct LogStart {
 ///
 /// Consecutive partial records belong to the line that they precede, and an unfinished last line
 /// counts as one.
-///
-/// # Errors
-///
-/// Fails if a segment cannot be read.
 pub fn find_start(path: &Path, options: &LogOptions) -> io::Result<LogStart> {
     let mut segment = segments::open_newest(path)?;
     let last_number = segment.id.number;

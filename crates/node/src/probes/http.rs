@@ -74,10 +74,6 @@ impl HttpTarget {
 }
 
 /// Returns the action's URL for use in messages.
-///
-/// # Errors
-///
-/// Fails if the port cannot be resolved.
 pub fn format_url(
     endpoint: HandlerEndpoint<'_>,
     action: &HTTPGetAction,

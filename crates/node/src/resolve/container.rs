@@ -52,10 +52,6 @@ pub fn build_container_id(pod_uid: &str, container: &str, attempt: u32) -> Strin
 }
 
 /// Builds the spec and volume plan for one attempt.
-///
-/// # Errors
-///
-/// Fails if the environment, command, user or a volume cannot be resolved.
 pub fn build_container_spec(
     inputs: &ContainerInputs<'_>,
 ) -> Result<(ContainerSpec, VolumePlan), ResolveError> {

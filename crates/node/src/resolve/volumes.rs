@@ -152,10 +152,6 @@ pub struct VolumeDirs {
 }
 
 /// Plans the volumes that `container` mounts. `variables` are used to expand `subPathExpr`.
-///
-/// # Errors
-///
-/// Fails if a volume or its source is missing or invalid, or if a subpath is invalid.
 pub fn plan(
     spec: &PodSpec,
     container: &Container,
@@ -213,10 +209,6 @@ pub fn plan(
 }
 
 /// Plans the setup of volumes that other containers mount.
-///
-/// # Errors
-///
-/// Fails if a volume's source is missing or invalid.
 pub fn plan_preparations(
     spec: &PodSpec,
     volumes: &[&Volume],

@@ -36,10 +36,6 @@ use crate::{
 };
 
 /// Binds the server's listener and returns its address. Port 0 picks a free port.
-///
-/// # Errors
-///
-/// Fails if the address cannot be bound.
 pub fn bind(requested: SocketAddr) -> io::Result<(TcpListener, SocketAddr)> {
     let listener = piecework_runtime::listener::bind(requested)?;
     let address = listener.local_addr()?;

@@ -25,10 +25,6 @@ pub struct DirectoryRecord {
 }
 
 /// Returns a path that other users cannot predict, for the Pod whose directory is `volumes`.
-///
-/// # Errors
-///
-/// Fails if it cannot be recorded.
 pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBuf> {
     match load(volumes) {
         Some(record) => Ok(record.path),
@@ -37,10 +33,6 @@ pub fn reserve(volumes: &Path, account: Option<PodAccount>) -> io::Result<PathBu
 }
 
 /// Like [`reserve`], but forgets any earlier path. `purpose` becomes part of the name.
-///
-/// # Errors
-///
-/// Fails if it cannot be recorded.
 pub fn reserve_new(
     volumes: &Path,
     purpose: &str,

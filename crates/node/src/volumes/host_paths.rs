@@ -25,10 +25,6 @@ use crate::{
 
 /// Runs blocking `work` on a Pod's volumes. A member can make any access hang, also after a probe,
 /// so each account has threads of its own.
-///
-/// # Errors
-///
-/// Fails if no thread can be spawned or `work` panics.
 pub async fn run_blocking<T: Send + 'static>(
     account: Option<&PodAccount>,
     work: impl FnOnce() -> T + Send + 'static,

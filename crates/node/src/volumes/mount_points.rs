@@ -19,10 +19,6 @@ use super::atomic_writer::{create_directory, create_placeholder};
 
 /// Creates the nested mount points for `mounts`. `files` is the root of the Pod's API-backed
 /// volumes.
-///
-/// # Errors
-///
-/// Fails if a directory or placeholder file cannot be created.
 pub fn create(mounts: &[Mount], files: &Path, account: Option<&PodAccount>) -> io::Result<()> {
     // Longer targets cannot be mounted, and searching their ancestors would be quadratic.
     let mountable = mounts.iter().filter(|mount| mount.target.len() < libc::PATH_MAX as usize);

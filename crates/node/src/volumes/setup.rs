@@ -145,10 +145,6 @@ fn unmount_below(path: &Path) -> io::Result<bool> {
 }
 
 /// Removes all volumes of one Pod, including tmpfs volumes. A missing directory is not an error.
-///
-/// # Errors
-///
-/// Fails if a volume cannot be unmounted or removed.
 pub fn remove_all(directory: &Path) -> io::Result<()> {
     super::host_directory::remove(directory);
     let entries = match fs::read_dir(directory) {

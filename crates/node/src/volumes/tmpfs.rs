@@ -44,10 +44,6 @@ impl Tmpfs {
     }
 
     /// Creates a Pod's directory, mounting the tmpfs if needed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if mounting or creating the directory fails.
     pub fn create_pod_dir(&self, pod: &Path) -> Result<(), String> {
         let _guard = self.lock();
         self.mount_once()
@@ -57,10 +53,6 @@ impl Tmpfs {
 
     /// Removes a Pod's directory if it exists. Returns `true` if the tmpfs is now empty and can be
     /// unmounted.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the directory cannot be removed.
     pub fn remove(&self, pod: &Path) -> io::Result<bool> {
         // The fast path fails if a container left a mount behind.
         if piecework_fs::remove_tree(pod)

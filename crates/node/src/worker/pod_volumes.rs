@@ -132,10 +132,6 @@ impl PodVolumes {
     }
 
     /// Runs a blocking closure that takes the write lock, one at a time per Pod.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the closure panics.
     pub async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         account: Option<&PodAccount>,

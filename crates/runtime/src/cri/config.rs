@@ -77,10 +77,6 @@ pub fn is_stale_attempt(container: &proto::Container, spec: &ContainerSpec) -> b
 }
 
 /// Builds the sandbox configuration. The Pod's `cgroup` must already exist.
-///
-/// # Errors
-///
-/// Fails if `spec` cannot be serialized.
 pub fn build_sandbox_config(
     root: &str,
     spec: &SandboxSpec,

@@ -30,10 +30,6 @@ pub struct RuntimeImage {
 #[async_trait::async_trait]
 pub trait RuntimeImages: Send + Sync {
     /// Looks up an image by reference or ID.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the runtime call fails or the image configuration is malformed.
     async fn find_image(&self, reference: &str) -> Result<Option<RuntimeImage>, Error>;
     /// Pulls an image, trying each `(user, password)` in order and then anonymous access.
     ///
@@ -46,16 +42,8 @@ pub trait RuntimeImages: Send + Sync {
         credentials: &[(String, String)],
     ) -> Result<RuntimeImage, Error>;
     /// Lists all images.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the runtime call fails.
     async fn list_images(&self) -> Result<Vec<RuntimeImage>, Error>;
     /// Removes an image if it exists.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the runtime call fails.
     async fn remove_image(&self, id: &str) -> Result<(), Error>;
 }
 

@@ -59,10 +59,6 @@ pub struct PodFiles(pub PathBuf);
 
 impl PodFiles {
     /// Writes the Pod's `/etc` files.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be written.
     pub fn write_etc(
         &self,
         spec: &SandboxSpec,
@@ -94,10 +90,6 @@ impl PodFiles {
 
     /// Creates the termination message file and returns the mounts to add to those in `spec`.
     /// Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be created.
     pub fn prepare(&self, spec: &ContainerSpec) -> Result<Vec<proto::Mount>, Error> {
         let mut mounts = self.build_etc_mounts();
         if let Some(target) = &spec.termination_message_path {
@@ -116,10 +108,6 @@ impl PodFiles {
 
     /// Returns the host path of each mount, bind-mounting each `subPath` to a private location.
     /// Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a `subPath` cannot be mounted or `recursiveReadOnly` cannot be honored.
     pub fn resolve_sources(&self, spec: &ContainerSpec) -> Result<Vec<PathBuf>, Error> {
         let resolve = |(index, volume): (usize, &crate::Mount)| match &volume.sub_path {
             None => check_recursive_read_only(volume).map(|()| volume.source.clone()),
@@ -166,10 +154,6 @@ impl PodFiles {
     }
 
     /// Removes the files and mounts of an exited container. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if unmounting or deleting fails.
     pub fn remove_container(&self, id: &str) -> Result<(), Error> {
         let step = || format!("remove the files of container {id}");
         self.unmount_sub_paths(&format!("{id}-")).context(step)?;
@@ -180,10 +164,6 @@ impl PodFiles {
     }
 
     /// Removes the directory, unmounting first so that volume contents are kept. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if unmounting or deleting fails.
     pub fn remove(&self) -> Result<(), Error> {
         let step = || format!("remove {}", self.0.display());
         self.unmount_sub_paths("").context(step)?;

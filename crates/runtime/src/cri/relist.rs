@@ -48,10 +48,6 @@ pub fn start(client: Client, root: String) -> watch::Receiver<Option<Arc<Contain
 }
 
 /// Lists the containers labeled with `root`.
-///
-/// # Errors
-///
-/// Fails if the RPC fails.
 pub async fn list(client: &Client, root: &str) -> Result<Vec<proto::Container>, crate::Error> {
     let label_selector = [(config::ROOT_LABEL.to_owned(), root.to_owned())].into();
     let request =

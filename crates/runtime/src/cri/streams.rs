@@ -23,10 +23,6 @@ use crate::{Error, Input, Output, Process, Terminal, error::Context as _};
 const PIPE_BYTES: usize = 64 << 10;
 
 /// Connects to the streaming session at `url`.
-///
-/// # Errors
-///
-/// Fails if the URL is invalid or the connection cannot be upgraded.
 pub async fn connect(url: &str, streams: StreamOptions) -> Result<Process, Error> {
     let socket = upgrade(url).await?;
     let mut session = CommandClient::open(socket, streams).await;

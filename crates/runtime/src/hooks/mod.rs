@@ -56,10 +56,6 @@ impl<'a> ContainerHooks<'a> {
     }
 
     /// Writes the bundle. Only its owner can read it, because the environment may hold secrets.
-    ///
-    /// # Errors
-    ///
-    /// Fails if it cannot be written.
     pub fn write_bundle(&self, nodes: &[ResolvedNode]) -> Result<(), Error> {
         let step = || format!("write the OCI bundle {}", self.bundle.display());
         DirBuilder::new().mode(0o700).create(&self.bundle).context(step)?;

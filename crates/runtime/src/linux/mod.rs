@@ -198,10 +198,6 @@ impl LinuxRuntime {
 
     /// Removes the bridge, masquerading and parent cgroups if no sandboxes remain. Call this on
     /// shutdown.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a resource cannot be removed.
     pub async fn close_empty(&self) -> Result<(), Error> {
         let shared = self.shared.clone();
         run_blocking(move || {

@@ -32,10 +32,6 @@ pub struct ProcessIdentity {
 
 impl ProcessIdentity {
     /// Returns the identity of a live process.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `/proc/PID/stat` cannot be read.
     pub fn from_pid(pid: i32) -> io::Result<Self> {
         Ok(ProcessIdentity {
             pid,
@@ -86,10 +82,6 @@ impl ProcessIdentity {
     }
 
     /// Sends a signal. Returns `false` if the process has exited.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the process cannot be opened or signaled.
     pub fn signal(&self, signal: i32) -> io::Result<bool> {
         match self.open()? {
             None => Ok(false),
@@ -139,20 +131,12 @@ pub async fn wait_exit(pidfd: OwnedFd) -> io::Result<()> {
 }
 
 /// Blocks until the process exits. Returns `false` on timeout.
-///
-/// # Errors
-///
-/// Fails if `poll` fails.
 pub fn wait_exit_blocking(pidfd: BorrowedFd<'_>, timeout_ms: u16) -> io::Result<bool> {
     let timeout = Duration::from_millis(timeout_ms.into()).try_into().map_err(io::Error::other)?;
     Ok(retry_on_intr(|| poll(&mut [PollFd::new(&pidfd, PollFlags::IN)], Some(&timeout)))? > 0)
 }
 
 /// Reads a `/proc/PID` file lossily, because the process name in it may be invalid UTF-8.
-///
-/// # Errors
-///
-/// Fails if the file cannot be read.
 pub fn read_proc_file(pid: i32, file: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}"))?).into_owned())
 }

@@ -32,10 +32,6 @@ impl DirectoryWatch {
     }
 
     /// Resolves when something has changed since the last call.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the events cannot be read.
     pub async fn changed(&self) -> io::Result<()> {
         self.fd()
             .async_io(Interest::READABLE, |fd| {

@@ -68,10 +68,6 @@ pub fn read_request(mut socket: &UnixStream) -> io::Result<ExecSpec> {
 }
 
 /// Writes a reply as one line.
-///
-/// # Errors
-///
-/// Fails if the write fails.
 pub fn write_reply(mut socket: &UnixStream, reply: &ExecReply) -> io::Result<()> {
     let mut line = serde_json::to_vec(reply).map_err(io::Error::other)?;
     line.push(b'\n');
@@ -79,10 +75,6 @@ pub fn write_reply(mut socket: &UnixStream, reply: &ExecReply) -> io::Result<()>
 }
 
 /// Sends fds attached to an empty line.
-///
-/// # Errors
-///
-/// Fails if `sendmsg` fails.
 pub fn send_descriptors(socket: impl AsFd, descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
     send(socket, b"\n", descriptors)
 }

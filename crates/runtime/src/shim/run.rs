@@ -121,10 +121,6 @@ fn append_to_log(directory: &Path, error: &dyn std::fmt::Display) {
 }
 
 /// Returns the host's cgroup layout, cached for this process and its forks.
-///
-/// # Errors
-///
-/// Fails if detection fails.
 pub fn detect_layout() -> Result<&'static CgroupLayout, Error> {
     static LAYOUT: OnceLock<CgroupLayout> = OnceLock::new();
     if LAYOUT.get().is_none() {
@@ -524,19 +520,11 @@ fn build_program(
 }
 
 /// Returns stdout as the report channel of a manually started shim.
-///
-/// # Errors
-///
-/// Fails if the fd cannot be duplicated.
 pub fn open_stdout_report() -> io::Result<File> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
 }
 
 /// Duplicates `from` onto the fd `to`.
-///
-/// # Errors
-///
-/// Fails if `dup2` fails.
 pub fn redirect_fd(from: &impl AsRawFd, to: i32) -> io::Result<()> {
     nix::unistd::dup2(from.as_raw_fd(), to).map(|_| ()).map_err(io::Error::from)
 }

@@ -150,10 +150,6 @@ impl SupervisedContainer {
 ///
 /// `on_running` is called once the container has run for `report_delay`. `on_exit` must stop any
 /// remaining writers. The returned server may still have output queued.
-///
-/// # Errors
-///
-/// Fails if polling, reaping or `on_running` fails.
 pub fn run_until_exit(
     mut container: SupervisedContainer,
     memory: &mut MemorySampler,

@@ -82,19 +82,11 @@ impl Testbed {
     }
 
     /// Creates a temporary directory on the disk under test.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `--work-dir` is not writable.
     pub fn create_dir(&self) -> anyhow::Result<TempDir> {
         create_work_dir(self.work_dir.as_deref())
     }
 
     /// Returns the busybox image as an OCI layout, which is built on first use.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the image cannot be built.
     pub async fn busybox_layout(&self) -> anyhow::Result<&Path> {
         Ok(self.busybox_layout.get_or_try_init(|| async { build_busybox_layout() }).await?.path())
     }
@@ -151,10 +143,6 @@ pub struct TrialServer {
 impl TrialServer {
     /// Returns clients for `count` nodes. Like a joined agent, each has its own certificate and
     /// connection, and passes through the node authorizer.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the server's CA or kubeconfig cannot be read.
     pub async fn connect_nodes(&self, count: u32) -> anyhow::Result<Vec<kube::Client>> {
         let pki = Pki::open(&self.directory.path().join("pki"))?;
         let admin = load_config(&self.process.kubeconfig).await?;

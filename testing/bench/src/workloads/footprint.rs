@@ -36,10 +36,6 @@ const PHASES: [(Duration, &str); 4] = [
 const DELETE_BATCH_SIZE: u32 = 2000;
 
 /// Measures idle usage, runs and deletes the Jobs, and measures again in each of the `PHASES`.
-///
-/// # Errors
-///
-/// Fails if an API request or a Job fails.
 pub async fn run(
     cluster: &BenchCluster,
     options: &JobsOptions,

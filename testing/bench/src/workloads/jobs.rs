@@ -76,19 +76,11 @@ pub fn is_complete(job: &Job) -> anyhow::Result<bool> {
 }
 
 /// Waits for a newly created Job to complete.
-///
-/// # Errors
-///
-/// Fails if the Job or the watch fails.
 pub async fn wait_complete(jobs: &Api<Job>, created: Job) -> anyhow::Result<()> {
     watch_job(jobs, created, &mut is_complete).await
 }
 
 /// Creates a Job and returns the seconds until it is Complete.
-///
-/// # Errors
-///
-/// Fails if the Job cannot be created, or if it or the watch fails.
 pub async fn time_job(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
     let start = Instant::now();
     let created = jobs.create(&PostParams::default(), job).await?;
@@ -97,10 +89,6 @@ pub async fn time_job(jobs: &Api<Job>, job: &Job) -> anyhow::Result<f64> {
 }
 
 /// Creates a Job and waits until `pods` of its Pods are ready.
-///
-/// # Errors
-///
-/// Fails if the Job cannot be created, or if it or the watch fails.
 pub async fn wait_ready(jobs: &Api<Job>, job: &Job, pods: i32) -> anyhow::Result<()> {
     let created = jobs.create(&PostParams::default(), job).await?;
     watch_job(jobs, created, &mut |job| {
@@ -120,10 +108,6 @@ async fn watch_job(jobs: &Api<Job>, created: Job, is_done: IsDone<'_>) -> anyhow
 }
 
 /// Watches until `count` Jobs are done. `is_done` is called for every version of each.
-///
-/// # Errors
-///
-/// Fails if the watch or `is_done` fails.
 pub async fn watch_until_done(
     jobs: &Api<Job>,
     mut version: String,
@@ -279,10 +263,6 @@ pub async fn run_indexed_job(
 }
 
 /// Measures many single-Pod Jobs submitted by concurrent clients.
-///
-/// # Errors
-///
-/// Fails if a request, the watch or any Job fails.
 pub async fn run_many_jobs(
     cluster: &BenchCluster,
     options: &JobsOptions,

@@ -19,10 +19,6 @@ use crate::{
 };
 
 /// Creates ConfigMaps from concurrent clients and measures the rate and latency.
-///
-/// # Errors
-///
-/// Fails if a client cannot be built or a write fails.
 pub async fn run(
     bench_cluster: &BenchCluster,
     options: &WritesOptions,

@@ -79,10 +79,6 @@ fn harness_error(error: impl ToString) -> Violation {
 
 impl Simulation {
     /// Generates the cluster and workload of `seed` without starting them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the simulated disk cannot be created.
     pub fn new(
         seed: u64,
         fixture: Arc<Fixture>,

@@ -50,19 +50,11 @@ pub enum AssignmentError {
 
 impl Assignment {
     /// Reads a Pod's assignment. Returns `None` if the Pod does not run a batch.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an annotation is invalid.
     pub fn from_pod(pod: &Pod) -> Result<Option<Self>, AssignmentError> {
         Self::parse(&|name| Some(pod.metadata.annotations.as_ref()?.get(name)?.as_str()))
     }
 
     /// Like [`Self::from_pod`], for the annotations that `get` returns by name.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an annotation is invalid.
     pub fn parse<'a>(
         get: &dyn Fn(&str) -> Option<&'a str>,
     ) -> Result<Option<Self>, AssignmentError> {

@@ -12,10 +12,6 @@ use crate::output::{align::align, table::format_age};
 
 /// Lists the object's Events, oldest first. Matching on the UID excludes earlier objects of the
 /// same name.
-///
-/// # Errors
-///
-/// Fails if the list request fails.
 pub async fn list_for_object(client: &ApiClient, object: &Value) -> Result<Vec<Value>, Failure> {
     let metadata = &object["metadata"];
     let namespace = metadata["namespace"].as_str().unwrap_or("default");

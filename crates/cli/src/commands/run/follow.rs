@@ -162,10 +162,6 @@ impl JobFollower {
     }
 
     /// Prints progress and logs until every Job has an outcome, or a sweep's program is missing.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a watch fails or stdout cannot be written.
     pub async fn follow_until_finished(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         let mut chunks = 0;
         if self.jobs.iter().any(|job| reads_stdin(&job.job)) {
@@ -259,10 +255,6 @@ impl JobFollower {
     }
 
     /// Handles the next log item or Pod update, while the Jobs are being deleted.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout cannot be written.
     pub async fn print_next(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         progress.wait_for_capacity().await?;
         tokio::select! {
@@ -491,10 +483,6 @@ impl JobFollower {
     }
 
     /// Prints the remaining logs after the Jobs have finished.
-    ///
-    /// # Errors
-    ///
-    /// Fails if stdout cannot be written.
     pub async fn drain(&mut self, progress: &mut Progress) -> Result<(), Failure> {
         for index in 0..self.jobs.len() {
             // Best effort: the Pods may already be deleted.

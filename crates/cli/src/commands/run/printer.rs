@@ -64,10 +64,6 @@ pub struct Printer {
 
 impl Printer {
     /// Spawns the printer thread.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the thread cannot be spawned.
     pub fn start(terminal: Terminal) -> io::Result<Self> {
         let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
         let writer = PrinterThread {

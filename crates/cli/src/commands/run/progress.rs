@@ -26,10 +26,6 @@ pub struct Progress {
 
 impl Progress {
     /// Starts printing to `terminal`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the printer thread cannot be spawned.
     pub fn start(terminal: &Terminal) -> Result<Self, Failure> {
         let printer = Printer::start(terminal.clone()).map_err(|error| {
             Failure::usage(format!("failed to spawn the output thread: {error}"))

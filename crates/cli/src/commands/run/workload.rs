@@ -158,10 +158,6 @@ pub async fn load_workload(
 
 /// Prints the objects to stdout as a manifest, or their commands. Objects without a namespace get
 /// `namespace`.
-///
-/// # Errors
-///
-/// Fails if stdout cannot be written.
 pub fn print_workload(
     workload: Workload,
     format: ManifestFormat,

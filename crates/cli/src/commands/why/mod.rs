@@ -50,10 +50,6 @@ impl WhyOptions {
 }
 
 /// Prints the explanation of a Job or CronJob.
-///
-/// # Errors
-///
-/// Fails if the object cannot be read.
 pub async fn why(
     context: &Context,
     options: WhyOptions,

@@ -48,10 +48,6 @@ impl<T: Send + Sync + 'static> Throttle<T> {
     }
 
     /// Runs `read` only if [`Self::reuse`] has no result.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the read fails or times out.
     pub async fn read_once(
         &self,
         key: String,
@@ -100,10 +96,6 @@ impl<T> ThrottledRead<T> {
     }
 
     /// Returns the result, or the previous one if the read is slow.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the read fails or times out.
     pub async fn wait(self) -> Result<Arc<T>, ApiError> {
         let result = async { Ok(self.result.await?.0) };
         match self.previous {

@@ -112,19 +112,11 @@ pub fn prepare(layout: &CgroupLayout, top: &str) -> Result<(), Error> {
 }
 
 /// Creates a cgroup and its parents, skipping shared v1 hierarchies.
-///
-/// # Errors
-///
-/// Fails if a cgroup cannot be created.
 pub fn create(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     create_for(layout, path, |controller| !layout.is_shared(controller))
 }
 
 /// Like [`create`], and also enables controllers for child cgroups.
-///
-/// # Errors
-///
-/// Fails if a cgroup cannot be created.
 pub fn create_parent(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
     create(layout, path)?;
     if let CgroupLayout::V2 { root } = layout {
@@ -166,10 +158,6 @@ pub fn disable_release_agent(layout: &CgroupLayout, path: &str) {
 }
 
 /// Creates a cgroup and its parents, on v1 only for the controllers that `include` accepts.
-///
-/// # Errors
-///
-/// Fails if a cgroup cannot be created or its cpuset cannot be initialized.
 pub fn create_for(
     layout: &CgroupLayout,
     path: &str,
@@ -243,10 +231,6 @@ fn inherit_cpuset(root: &Path, directory: &Path) -> Result<(), Error> {
 
 /// Opens the v2 cgroup for `CLONE_INTO_CGROUP`, which avoids the migration delay described at
 /// [`move_self`]. `path` maps controllers to cgroup paths.
-///
-/// # Errors
-///
-/// Fails if the cgroup cannot be opened.
 pub fn open_clone_target<'a>(
     layout: &CgroupLayout,
     path: impl Fn(&str) -> Option<&'a str>,
@@ -263,10 +247,6 @@ pub fn open_clone_target<'a>(
 ///
 /// Writing 0 to `tasks` moves only the calling thread. Every other method waits for an RCU grace
 /// period (about 15 ms) while holding the global cgroup lock.
-///
-/// # Errors
-///
-/// Fails if a `tasks` file cannot be written.
 pub fn move_self<'a>(
     layout: &CgroupLayout,
     path: impl Fn(&str) -> Option<&'a str>,
@@ -443,10 +423,6 @@ pub fn kill(layout: &CgroupLayout, path: &str) -> Result<(), Error> {
 
 /// Sends SIGKILL to all processes in the cgroup and its descendants. Returns pidfds for the last
 /// ones, or `None` if it was empty.
-///
-/// # Errors
-///
-/// Fails if a process cannot be signaled.
 pub fn send_sigkill(layout: &CgroupLayout, path: &str) -> Result<Option<VecDeque<OwnedFd>>, Error> {
     let mut pids = BTreeSet::new();
     for directory in layout.directories(path) {

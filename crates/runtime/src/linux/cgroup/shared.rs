@@ -20,10 +20,6 @@ impl SharedCgroup {
     ///
     /// A container that `shares_processes` is excluded because a more privileged sibling could
     /// reach the cgroup through it.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the cgroup cannot be set up.
     pub fn ensure(
         &self,
         directories: &Directories,

@@ -37,10 +37,6 @@ pub(in crate::linux) fn read_sandbox(
 }
 
 /// Returns a Pod cgroup's total usage, or `None` if it does not exist or has no memory accounting.
-///
-/// # Errors
-///
-/// Fails if a cgroup file cannot be read.
 pub fn read_cgroup(layout: &CgroupLayout, path: &str) -> Result<Option<SandboxUsage>, Error> {
     let Some(memory_bytes) = read_working_set(layout, path)? else { return Ok(None) };
     let processes = match layout.directory("pids", path) {

@@ -39,10 +39,6 @@ pub fn find_delegation_root(
 
 /// Moves processes out of `root` and enables any controllers that an interrupted run left disabled
 /// under `top`.
-///
-/// # Errors
-///
-/// Fails if a cgroup cannot be created or a process cannot be moved.
 pub fn prepare(root: &Path, top: &Path) -> Result<(), Error> {
     move_processes_to_leaf(root)?;
     if top.exists() {
@@ -78,10 +74,6 @@ fn move_processes_to_leaf(root: &Path) -> Result<(), Error> {
 }
 
 /// Creates a cgroup, setting up its parents only if they are missing.
-///
-/// # Errors
-///
-/// Fails if a cgroup cannot be created.
 pub fn create(root: &Path, directory: &Path) -> Result<(), Error> {
     match fs::create_dir(directory) {
         Ok(()) => return Ok(()),
@@ -104,10 +96,6 @@ fn create_parent(root: &Path, directory: &Path) -> Result<(), Error> {
 
 /// Enables controllers for a cgroup's children, and in its ancestors if their creator has not done
 /// so yet.
-///
-/// # Errors
-///
-/// Fails if a missing ancestor cannot be created.
 pub fn enable_controllers(root: &Path, directory: &Path) -> Result<(), Error> {
     if fs::write(directory.join(SUBTREE_CONTROL), cgroup::V2_CONTROLLERS).is_ok() {
         Ok(())

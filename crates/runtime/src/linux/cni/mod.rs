@@ -99,10 +99,6 @@ pub fn add(
 }
 
 /// Runs `DEL` for the sandbox if it has an attachment. Idempotent and blocking.
-///
-/// # Errors
-///
-/// Fails if a plugin fails or the record cannot be read or deleted.
 pub fn delete(directories: &Directories, id: &str, netns_path: &Path) -> Result<(), Error> {
     let record = directories.cni(id);
     let attachment: Option<Attachment> =

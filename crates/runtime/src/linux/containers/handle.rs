@@ -90,10 +90,6 @@ pub struct ContainerHandle {
 
 impl ContainerHandle {
     /// Opens a container directory. Returns `None` if the container does not exist.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the intent cannot be read.
     pub fn open(directory: PathBuf) -> Result<Option<Self>, Error> {
         let intent = read_record(&directory, records::CONTAINER)?;
         Ok(intent.map(|intent| ContainerHandle { directory, intent }))
@@ -140,20 +136,12 @@ impl ContainerHandle {
     }
 
     /// Returns the recorded exit, if any.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be read.
     pub fn read_exit(&self) -> Result<Option<Exit>, Error> {
         read_exit_record(&self.directory)
     }
 
     /// Waits until no shim is starting the container, without side effects. This can hang if the
     /// executable is on an unresponsive filesystem.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records cannot be read.
     pub async fn wait_for_start(&self) -> Result<(), Error> {
         while let ObservedState::Starting(shim) = self.observe()? {
             self.wait_for_change(&shim).await?;
@@ -165,10 +153,6 @@ impl ContainerHandle {
     /// shim has died.
     ///
     /// Returns `None` if no shim has claimed it, which means that it never ran.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records are inaccessible or an orphaned container cannot be killed.
     pub async fn resolve_state(
         &self,
         layout: &CgroupLayout,
@@ -208,10 +192,6 @@ impl ContainerHandle {
     }
 
     /// Returns the recorded running state, if the container ever started.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be read.
     pub fn read_running_state(&self) -> Result<Option<ContainerState>, Error> {
         Ok(read_record::<RunningRecord>(&self.directory, records::RUNNING)?
             .map(|running| ContainerState::Running { started_at: running.started_at }))
@@ -273,10 +253,6 @@ impl ContainerHandle {
     }
 
     /// Kills a shim that is stuck starting the container.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records are inaccessible or the shim cannot be signaled.
     pub fn abort_start(&self) -> Result<(), Error> {
         match read_record(&self.directory, records::SHIM)? {
             Some(ShimClaim::Shim(shim)) => {
@@ -299,10 +275,6 @@ impl ContainerHandle {
     }
 
     /// Records a start error, unless a shim has claimed the container in the meantime.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records cannot be written.
     pub fn record_start_error(&self, reason: String) -> Result<(), Error> {
         let step = || "abandon a container".into();
         if records::claim(&self.directory.join(records::SHIM), &ShimClaim::Abandoned)
@@ -322,10 +294,6 @@ impl ContainerHandle {
     }
 
     /// Waits for the shim to record a killed container's exit and release it. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the records are inaccessible or cleanup fails.
     pub fn finalize(&self, layout: &CgroupLayout) -> Result<Exit, Error> {
         // Skip the write in the common case that a claim exists.
         if read_record::<ShimClaim>(&self.directory, records::SHIM)?.is_none() {
@@ -340,20 +308,12 @@ impl ContainerHandle {
     }
 
     /// Returns the init process, or `None` if the container never ran.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be read.
     pub fn read_init_process(&self) -> Result<Option<ProcessIdentity>, Error> {
         Ok(read_record::<RunningRecord>(&self.directory, records::RUNNING)?
             .map(|running| running.init))
     }
 
     /// Kills the init process, if there is one, and returns its pidfd.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be read or the signal cannot be sent.
     pub fn kill(&self) -> Result<Option<OwnedFd>, Error> {
         let step = || format!("kill container {}", self.intent.spec.id);
         let Some(pidfd) =
@@ -366,10 +326,6 @@ impl ContainerHandle {
     }
 
     /// Signals the init process, unless it has exited.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the record cannot be read or the signal cannot be sent.
     pub fn signal(&self, signal: i32) -> Result<(), Error> {
         if let Some(running) = read_record::<RunningRecord>(&self.directory, records::RUNNING)? {
             running
@@ -399,19 +355,11 @@ pub async fn wait_killed(container: &str, process: OwnedFd) -> Result<(), Error>
 }
 
 /// Reads a container's exit record. Once it exists, all of the container's processes are gone.
-///
-/// # Errors
-///
-/// Fails if the record cannot be read.
 pub fn read_exit_record(directory: &Path) -> Result<Option<Exit>, Error> {
     read_record(directory, records::EXIT)
 }
 
 /// Waits for the shim to release an exited container, killing the shim on timeout. Blocking.
-///
-/// # Errors
-///
-/// Fails if the shim cannot be checked or signaled.
 pub fn wait_for_shim(directory: &Path) -> Result<(), Error> {
     let step = || format!("wait for the shim of {}", directory.display());
     let Some(done_fd) = open_shim_done_fd(directory)? else { return Ok(()) };

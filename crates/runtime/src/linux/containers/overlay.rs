@@ -37,10 +37,6 @@ const HOST_VIEW: &str = "shown";
 
 /// Creates a container's rootfs directory and returns its path. For a host process, nothing is
 /// created there. Blocking.
-///
-/// # Errors
-///
-/// Fails if the directories cannot be created, or an overlay of the host's root cannot be mounted.
 pub fn create(
     directories: &Directories,
     sandbox: &SandboxSpec,
@@ -126,10 +122,6 @@ fn try_mount(directory: &Path, base: &Path, layers: &[PathBuf]) -> Result<bool, 
 }
 
 /// Creates the directories for an overlay that the shim mounts. Idempotent.
-///
-/// # Errors
-///
-/// Fails if a directory cannot be created.
 pub fn create_directories(root: &Path) -> Result<(), Error> {
     fs::create_dir_all(root).context(|| format!("create {}", root.display()))?;
     for (name, mode) in [(UPPER, 0o755), (WORK, 0o700)] {

@@ -51,10 +51,6 @@ impl Network {
     }
 
     /// See `Runtime::set_packet_filter`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `nft` fails or tracked connections cannot be deleted.
     pub fn set_filter(
         &self,
         filter: &PacketFilter,
@@ -105,10 +101,6 @@ impl Network {
     }
 
     /// Removes the filter, including one from a previous run.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the tables or their marker cannot be deleted.
     pub fn remove_filter(&self) -> Result<(), Error> {
         let mut applied = self.filter.lock();
         let marker = self.directories.root().join(MARKER);

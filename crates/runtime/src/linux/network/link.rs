@@ -43,10 +43,6 @@ pub struct HostNetlink(Netlink);
 
 impl HostNetlink {
     /// Opens the socket. Call this before entering the Pod's namespace.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the socket cannot be opened.
     pub fn open() -> Result<Self, Error> {
         Netlink::open().map(HostNetlink).context(|| "open netlink".into())
     }
@@ -64,10 +60,6 @@ fn error_context(address: Ipv4Addr) -> impl Fn() -> String + Copy {
 
 impl Network {
     /// Connects the calling thread's network namespace to the bridge. Idempotent.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the bridge is missing or full, or a netlink request fails.
     pub fn attach(
         &self,
         link: LinkRole,

@@ -87,10 +87,6 @@ struct AppliedRules {
 
 impl Network {
     /// Loads the network state. `used` holds the addresses of existing sandboxes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the subnet record cannot be read.
     pub fn new(directories: Directories, used: BTreeSet<Ipv4Addr>) -> Result<Self, Error> {
         let record = directories.root().join(RECORD);
         let subnet = records::read(&record).context(|| format!("read {}", record.display()))?;
@@ -229,10 +225,6 @@ impl Network {
     }
 
     /// Syncs the routes to other nodes' Pods. See `Runtime::set_routes`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if routes cannot be listed or deleted.
     pub fn set_routes(&self, desired: &[PodRoute]) -> Result<Vec<(PodRoute, String)>, Error> {
         let step = || "set the routes to other nodes' Pods".to_owned();
         let mut netlink = Netlink::open().context(step)?;
@@ -301,10 +293,6 @@ impl Network {
     }
 
     /// Repairs external changes to the bridge, IP forwarding and the rules.
-    ///
-    /// # Errors
-    ///
-    /// Fails if one of them cannot be restored.
     pub fn restore(&self) -> Result<(), Error> {
         let mut applied = self.applied.lock();
         self.restore_filter()?;
@@ -380,10 +368,6 @@ impl Network {
 
     /// Deletes this data directory's veths that belong to no sandbox. `namespaces` holds the inode
     /// numbers of the live network namespaces that it created.
-    ///
-    /// # Errors
-    ///
-    /// Fails if interfaces cannot be listed or deleted.
     pub fn remove_leaked_veths(
         &self,
         namespaces: impl IntoIterator<Item = u64>,
@@ -397,10 +381,6 @@ impl Network {
 
     /// Deletes the veth pair of the namespace with this inode number, which may still have
     /// processes.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the netlink request fails.
     pub fn disconnect(&self, namespace: u64) -> Result<(), Error> {
         let name = self.directories.namespace_veth(namespace);
         Netlink::open()
@@ -409,10 +389,6 @@ impl Network {
     }
 
     /// Removes bridge and masquerading if no sandbox is left.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an interface or the nftables table cannot be deleted.
     pub fn remove(&self) -> Result<(), Error> {
         let mut state = self.state.lock();
         if state.used.is_empty() { self.tear_down(&mut state) } else { Ok(()) }
@@ -464,10 +440,6 @@ fn disable_accept_ra(interface: &str) {
 }
 
 /// Brings up loopback in the calling thread's network namespace.
-///
-/// # Errors
-///
-/// Fails if the netlink request fails.
 pub fn set_up_loopback() -> std::io::Result<()> {
     Netlink::open_here()?.set_up(LOOPBACK_INDEX)
 }

@@ -24,10 +24,6 @@ pub fn run(script: &str) -> Result<(), Error> {
 }
 
 /// Returns whether the table has this chain.
-///
-/// # Errors
-///
-/// Fails if `nft` cannot be run.
 pub fn has_chain(table: &str, chain: &str) -> Result<bool, Error> {
     match run(&format!("list chain ip {table} {chain}\n")) {
         Err(Error::Failed(_)) => Ok(false),

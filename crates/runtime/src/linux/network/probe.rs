@@ -51,10 +51,6 @@ pub fn try_nftables() -> Result<(), Error> {
 
 /// Sends datagrams between two temporary network namespaces and the host, over interfaces that are
 /// named like those of Pods. Forwarding is enabled only on these interfaces.
-///
-/// # Errors
-///
-/// Fails if the namespaces or interfaces cannot be set up.
 pub fn try_firewall() -> Result<AllowedTraffic, Error> {
     let subnet = Subnet::choose(std::process::id().into(), &read_routes()?, &[]);
     let pods = subnet.and_then(|subnet| subnet.pod_network()).ok_or_else(no_free_subnet_error)?;

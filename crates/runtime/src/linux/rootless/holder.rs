@@ -47,10 +47,6 @@ pub fn warn_about_network() {
 /// in its user namespace.
 ///
 /// Both exit unless `record` succeeds, since they could never be found again.
-///
-/// # Errors
-///
-/// Fails if the holder cannot be started or `record` fails.
 pub fn start(
     record: impl FnOnce(&ProcessIdentity) -> Result<(), Error>,
 ) -> Result<(ProcessIdentity, Option<Child>), Error> {

@@ -79,10 +79,6 @@ pub struct IdMapper {
 
 impl IdMapper {
     /// Forks the helper. Call this while single-threaded and before creating the namespace.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the child cannot be forked.
     pub fn start() -> Result<Self, Error> {
         let uid = nix::unistd::geteuid();
         let gid = nix::unistd::getegid();

@@ -185,10 +185,6 @@ impl RootlessSession {
     }
 
     /// Tears down the namespaces unless another process or a sandbox uses them. Call this last.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the holder cannot be stopped or the record cannot be removed.
     pub fn close(mut self) -> Result<(), Error> {
         spawner::stop_outside();
         let step = || "tear down the rootless namespaces".into();

@@ -64,20 +64,12 @@ pub struct HostContext<'a> {
 }
 
 /// Reads a sandbox's record. Returns `None` if the sandbox is missing or incomplete.
-///
-/// # Errors
-///
-/// Fails if the record is unreadable or invalid.
 pub fn read_record(directory: &Path) -> Result<Option<SandboxRecord>, Error> {
     records::read(&directory.join(records::SANDBOX))
         .context(|| format!("read sandbox {}", directory.display()))
 }
 
 /// Returns the live pause process that holds the sandbox's shared PID namespace, if any.
-///
-/// # Errors
-///
-/// Fails if its record or liveness cannot be read.
 pub fn find_pause_process(directory: &Path) -> Result<Option<ProcessIdentity>, Error> {
     let step = || format!("check the pause process of {}", directory.display());
     let pause: Option<ProcessIdentity> =
@@ -308,10 +300,6 @@ fn start_pause(host: HostContext<'_>, id: &str, directory: &Path) -> Result<(), 
 }
 
 /// Removes all resources of a sandbox that has no containers. Idempotent.
-///
-/// # Errors
-///
-/// Fails if a resource cannot be released or a CNI plugin fails.
 pub fn tear_down(
     host: HostContext<'_>,
     id: &str,
@@ -327,10 +315,6 @@ pub fn tear_down(
 }
 
 /// Releases the namespaces and address and deletes the directory.
-///
-/// # Errors
-///
-/// Fails if unmounting or deleting fails.
 pub fn discard(
     host: HostContext<'_>,
     directory: &Path,

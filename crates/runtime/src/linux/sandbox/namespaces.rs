@@ -85,10 +85,6 @@ impl PinnedNamespaces {
     }
 
     /// Creates and pins the namespaces. `configure` runs inside them.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a namespace cannot be created or pinned, or if `configure` fails.
     pub fn create(
         &self,
         hostname: &str,
@@ -115,10 +111,6 @@ impl PinnedNamespaces {
     }
 
     /// Pins existing namespaces. `configure` runs inside all of them except the user namespace.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a namespace cannot be joined or pinned, or if `configure` fails.
     pub fn adopt(
         &self,
         namespaces: &OwnedNamespaces,
@@ -145,10 +137,6 @@ impl PinnedNamespaces {
     }
 
     /// Unpins the namespaces. The kernel destroys them when their last process exits.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a pin cannot be unmounted or deleted.
     pub fn release(&self) -> Result<(), Error> {
         for kind in KINDS {
             let path = self.pin_path(kind);

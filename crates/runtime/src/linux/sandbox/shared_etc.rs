@@ -38,10 +38,6 @@ pub fn path(directory: &Path, file: &EtcFile) -> PathBuf {
 }
 
 /// Mounts the tmpfs and writes the files, if the sandbox shares them.
-///
-/// # Errors
-///
-/// Fails if mounting or writing fails.
 pub fn create(sandbox: &Path, record: &SandboxRecord) -> Result<(), Error> {
     if !record.spec.share_memory {
         return Ok(());
@@ -74,10 +70,6 @@ pub fn restore(path: &Path, content: &str) -> io::Result<()> {
 }
 
 /// Unmounts and removes the directory. Idempotent.
-///
-/// # Errors
-///
-/// Fails if unmounting or deleting fails.
 pub fn release(sandbox: &Path) -> Result<(), Error> {
     shared_memory::remove_mount(&sandbox.join(NAME))
 }

@@ -19,10 +19,6 @@ pub fn mount_point(sandbox: &Path, spec: &SandboxSpec) -> Option<PathBuf> {
 }
 
 /// Mounts the tmpfs if the sandbox needs one.
-///
-/// # Errors
-///
-/// Fails if the directory cannot be created or mounted.
 pub fn create(sandbox: &Path, spec: &SandboxSpec) -> Result<(), Error> {
     let Some(mount_point) = mount_point(sandbox, spec) else { return Ok(()) };
     let step = || format!("mount {}", mount_point.display());
@@ -41,10 +37,6 @@ pub fn release(sandbox: &Path) -> Result<(), Error> {
 }
 
 /// Detaches the mount at `mount_point` and removes the directory. Idempotent.
-///
-/// # Errors
-///
-/// Fails if unmounting or deleting fails.
 pub fn remove_mount(mount_point: &Path) -> Result<(), Error> {
     mounts::detach(mount_point).context(|| format!("unmount {}", mount_point.display()))?;
     match fs::remove_dir(mount_point) {

@@ -23,10 +23,6 @@ pub struct LivenessGuard(File);
 
 impl LivenessGuard {
     /// Opens the FIFO. Call this before claiming the container, so that every claim has one.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the FIFO cannot be created or opened.
     pub fn acquire(directory: &Path) -> io::Result<Self> {
         let path = directory.join(LIVENESS_FIFO);
         match mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR) {
@@ -54,10 +50,6 @@ pub enum ShimStatus {
 }
 
 /// Checks the FIFO without blocking.
-///
-/// # Errors
-///
-/// Fails if it exists but cannot be read.
 pub fn check(directory: &Path) -> io::Result<ShimStatus> {
     let mut pipe = match OpenOptions::new()
         .read(true)

@@ -54,10 +54,6 @@ const MAX_ATTEMPTS: usize = 3;
 static OUTSIDE: OnceLock<Mutex<Option<SpawnerProcess>>> = OnceLock::new();
 
 /// Starts the host spawner. Call this before entering the rootless namespaces.
-///
-/// # Errors
-///
-/// Fails if the process cannot be spawned.
 pub fn start_outside() -> io::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.args([crate::shim::COMMAND, "spawner", HOST]);
@@ -111,10 +107,6 @@ impl Spawner {
     }
 
     /// Starts the spawner of host processes or of containers, unless it is running. Blocking.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the log cannot be opened or the process cannot be spawned.
     pub fn start(&self, is_host: bool) -> Result<(), Error> {
         let mut process = self.select(is_host).lock();
         if process.is_none() {

@@ -90,28 +90,16 @@ impl Directories {
     }
 
     /// Returns a sandbox's directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the ID is invalid.
     pub fn sandbox(&self, id: &str) -> Result<PathBuf, Error> {
         Ok(self.sandboxes().join(validate_id(id)?))
     }
 
     /// Returns the parent of a sandbox's container directories.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the ID is invalid.
     pub fn containers(&self, sandbox: &str) -> Result<PathBuf, Error> {
         Ok(self.sandbox(sandbox)?.join(CONTAINERS))
     }
 
     /// Returns a container's directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if either ID is invalid.
     pub fn container(&self, sandbox: &str, id: &str) -> Result<PathBuf, Error> {
         Ok(self.containers(sandbox)?.join(validate_id(id)?))
     }

@@ -64,10 +64,6 @@ impl IntentFiles {
     ///
     /// Blank and torn files are deleted. A torn intent either never became durable or was being
     /// removed.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be read, parsed or deleted.
     pub fn adopt(&self) -> Result<Vec<StartIntent>, Error> {
         let mut lost = Vec::new();
         let mut files = self.files.lock();
@@ -91,10 +87,6 @@ impl IntentFiles {
     }
 
     /// Writes and syncs an intent, so that the container is not started again after a host crash.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be created, written or synced.
     pub fn make_durable(&self, intent: &StartIntent) -> Result<(), Error> {
         let step = || format!("write to {}", self.directory.display());
         // After a reboot, this copy only shows what may have run. Variables can hold secrets.

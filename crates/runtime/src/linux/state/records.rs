@@ -180,20 +180,12 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
 }
 
 /// Replaces `path` atomically. With `durable`, the write also survives a host crash.
-///
-/// # Errors
-///
-/// Fails if serializing, writing or syncing fails.
 pub fn write<T: Serialize>(path: &Path, value: &T, durable: bool) -> io::Result<()> {
     let durability = if durable { Durability::Synced } else { Durability::Unsynced };
     write_atomic(path, &serde_json::to_vec(value).map_err(io::Error::other)?, 0o644, durability)
 }
 
 /// Atomically creates `path` with its content. Returns `false` if it already exists.
-///
-/// # Errors
-///
-/// Fails if serializing or writing fails.
 pub fn claim<T: Serialize>(path: &Path, value: &T) -> io::Result<bool> {
     let directory = path.parent().ok_or(io::ErrorKind::InvalidInput)?;
     // `tempfile_in` and writes to a `NamedTempFile` wrap errors, which would hide `raw_os_error`.
@@ -207,10 +199,6 @@ pub fn claim<T: Serialize>(path: &Path, value: &T) -> io::Result<bool> {
 }
 
 /// Syncs the directory that contains `path`.
-///
-/// # Errors
-///
-/// Fails if it cannot be opened or synced.
 pub fn sync_directory(path: &Path) -> io::Result<()> {
     match path.parent() {
         Some(parent) => File::open(parent)?.sync_all(),

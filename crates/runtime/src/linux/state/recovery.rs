@@ -28,10 +28,6 @@ const LEGACY_SHARED_CGROUP: &str = ".shared";
 
 /// Removes leaked resources and rebuilds the network state. Runs at startup, before any other
 /// operation.
-///
-/// # Errors
-///
-/// Fails if the records cannot be read or leaked interfaces cannot be deleted.
 pub fn recover(
     directories: &Directories,
     intents: &IntentFiles,
@@ -105,10 +101,6 @@ fn remove_leaked_cgroups(layout: &CgroupLayout, parent: &str, live: &BTreeSet<St
 }
 
 /// Removes the root's network and parent cgroups if no sandboxes remain.
-///
-/// # Errors
-///
-/// Fails if sandboxes cannot be listed or a resource cannot be removed.
 pub fn close_empty(host: HostContext<'_>) -> Result<(), Error> {
     if !list_names(&host.directories.sandboxes())?.is_empty() {
         return Ok(());

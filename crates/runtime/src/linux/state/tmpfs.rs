@@ -30,10 +30,6 @@ static MOUNT_LOCK: Mutex<()> = Mutex::new(());
 
 /// Creates the state directories and restores containers from earlier boots, so that they are
 /// reported as lost.
-///
-/// # Errors
-///
-/// Fails if the directories, the tmpfs or the records cannot be set up.
 pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Error> {
     let _guard = MOUNT_LOCK.lock();
     let needs_sync = intents.durability == Durability::Synced && !directories.intents().exists();
@@ -52,10 +48,6 @@ pub fn open(directories: &Directories, intents: &IntentFiles) -> Result<(), Erro
 }
 
 /// Creates a sandbox's directory, mounting the tmpfs if needed.
-///
-/// # Errors
-///
-/// Fails if mounting or creating fails.
 pub fn create_sandbox_directory(
     directories: &Directories,
     intents: &IntentFiles,
@@ -132,10 +124,6 @@ fn restore(directories: &Directories, intent: &StartIntent) -> Result<(), Error>
 }
 
 /// Removes the records and root filesystems of a sandbox's containers.
-///
-/// # Errors
-///
-/// Fails if a record cannot be read or deleted.
 pub fn remove_containers(files: &IntentFiles, sandbox: &Path) -> Result<(), Error> {
     let containers = sandbox.join(CONTAINERS);
     let ids = list_names(&containers)?;
@@ -152,10 +140,6 @@ pub fn remove_containers(files: &IntentFiles, sandbox: &Path) -> Result<(), Erro
 }
 
 /// Removes a container's intent and claim.
-///
-/// # Errors
-///
-/// Fails if a file cannot be deleted.
 pub fn remove_records(files: &IntentFiles, container: &Path, id: &str) -> Result<(), Error> {
     files.remove(id)?;
     // Delete the claim before the remaining files, which are the only evidence that its shim has
@@ -172,10 +156,6 @@ pub fn remove_records(files: &IntentFiles, container: &Path, id: &str) -> Result
 }
 
 /// Deletes every rootfs that no live container uses.
-///
-/// # Errors
-///
-/// Fails if the directories or records cannot be read.
 pub fn sweep_roots(directories: &Directories) -> Result<(), Error> {
     let mut in_use = std::collections::BTreeSet::new();
     for parent in [directories.sandboxes(), directories.trash()] {

@@ -118,10 +118,6 @@ fn to_mask(set: &BTreeSet<&'static str>) -> u64 {
 }
 
 /// Drops everything outside `mask` from the bounding set.
-///
-/// # Errors
-///
-/// Fails if `PR_CAPBSET_DROP` fails.
 pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
     for bit in 0..64u64 {
         if mask & (1 << bit) != 0 {
@@ -139,10 +135,6 @@ pub fn limit_bounding_set(mask: u64) -> Result<(), String> {
 }
 
 /// Keeps the permitted capabilities when switching away from root.
-///
-/// # Errors
-///
-/// Fails if `PR_SET_KEEPCAPS` fails.
 pub fn keep_across_setuid() -> Result<(), String> {
     thread::set_keep_capabilities(true).map_err(|error| format!("keep capabilities: {error}"))
 }

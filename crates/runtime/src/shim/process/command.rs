@@ -31,10 +31,6 @@ pub struct ReportSocket(UnixStream);
 
 impl ReportSocket {
     /// Returns the shim's end and the child's close-on-exec end.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the socket pair cannot be created.
     pub fn pair() -> io::Result<(ReportSocket, OwnedFd)> {
         let (read, write) = UnixStream::pair()?;
         Ok((ReportSocket(read), write.into()))

@@ -82,10 +82,6 @@ impl<'a> HostProgram<'a> {
     }
 
     /// Opens the files for [`HostProcess::FILES_VARIABLE`], and returns the termination message's.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a file cannot be opened.
     pub fn pass_files(&mut self) -> Result<File, Error> {
         for (name, path) in &self.host.files {
             let file = File::open(path).context(|| format!("open {}", path.display()))?;

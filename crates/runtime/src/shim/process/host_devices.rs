@@ -66,10 +66,6 @@ fn list_denied_gpus() -> Devices {
 ///
 /// It gets nodes of its own, in a mount namespace that follows the host's. The device's group would
 /// do too, but the account could keep that in a set-group-ID file.
-///
-/// # Errors
-///
-/// Fails if a node cannot be created or mounted.
 pub fn grant(
     intent: &StartIntent,
     account: &PodAccount,

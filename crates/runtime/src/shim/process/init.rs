@@ -47,10 +47,6 @@ pub struct InitProcess<'a> {
 }
 
 /// Opens the namespaces that the Pod's containers share, except the user namespace.
-///
-/// # Errors
-///
-/// Fails if a pin cannot be opened.
 pub fn open_namespaces(intent: &StartIntent) -> Result<Vec<OwnedFd>, Error> {
     let open = |(_, path): &(String, std::path::PathBuf)| {
         File::open(path).map(OwnedFd::from).context(|| format!("open namespace {}", path.display()))
@@ -110,10 +106,6 @@ fn restore_pid_namespace(intent: &StartIntent) -> Result<(), Error> {
 
 impl InitProcess<'_> {
     /// Clones the process and waits until it execs, running the host's hooks when they are due.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the clone, the container's setup or a hook fails.
     pub fn start(&self) -> Result<Child, Error> {
         let intent = self.intent;
         let layout = self.layout;

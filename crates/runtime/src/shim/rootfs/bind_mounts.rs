@@ -110,10 +110,6 @@ fn open_volume(mount: &Mount, account: Option<&PodAccount>) -> Result<BindMount,
 
 /// Opens the `/etc` files that the Pod shares. Also returns those of which the container needs a
 /// private copy.
-///
-/// # Errors
-///
-/// Fails if a shared file cannot be mounted.
 pub fn open_etc_files(intent: &StartIntent) -> Result<(Vec<BindMount>, Vec<&EtcFile>), Error> {
     let mut shared = Vec::new();
     let mut private = Vec::new();
@@ -177,10 +173,6 @@ pub fn check_proc_mount(target: &str) -> Result<(), Error> {
 }
 
 /// Opens the container's cgroups. Targets are relative to `/sys/fs/cgroup`, and empty on v2.
-///
-/// # Errors
-///
-/// Fails if a cgroup directory cannot be cloned.
 pub fn open_cgroups(intent: &StartIntent, layout: &CgroupLayout) -> Result<Vec<BindMount>, Error> {
     let open = |directory: PathBuf, target: String| {
         let tree = mount::open_private_tree(&directory)

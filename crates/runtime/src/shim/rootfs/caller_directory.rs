@@ -12,10 +12,6 @@ use crate::{
 
 /// Makes the parents of [`ContainerSpec::find_caller_directory`] read-only, as far up as they hold
 /// nothing but mount points. Programs may need to write to the others, so the runner checks those.
-///
-/// # Errors
-///
-/// Fails if a mount cannot be changed.
 pub fn protect_parents(spec: &ContainerSpec, user: Option<&ResolvedUser>) -> io::Result<()> {
     let Some(directory) = spec.find_caller_directory() else { return Ok(()) };
     // Symbolic links belong to the image, and must not redirect a mount.

@@ -23,10 +23,6 @@ pub struct DeferredPivot<'a> {
 impl<'a> DeferredPivot<'a> {
     /// Moves the mount at `mounted` to `root` and enters it. Must run in a private copy of the
     /// host's mount namespace.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the mount cannot be moved or entered.
     pub fn begin(mounted: &Path, root: &'a Path) -> io::Result<Self> {
         let host_root = File::open("/")?;
         fs::create_dir_all(root)?;
@@ -37,10 +33,6 @@ impl<'a> DeferredPivot<'a> {
     }
 
     /// Leaves the chroot, calls `run_hooks` and pivots.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `run_hooks` fails or the root cannot be changed.
     pub fn finish(self, run_hooks: impl FnOnce() -> Result<(), Error>) -> Result<(), Error> {
         fchdir(self.host_root)
             .and_then(|()| chroot("."))

@@ -81,10 +81,6 @@ impl ResolvedNode {
     /// Creates the node, replacing any file at its path. Runs inside the container's root.
     ///
     /// `user` is the container's UID and GID. With an account, the node belongs to that instead.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the node cannot be created.
     pub fn create(
         &self,
         user: (u32, u32),

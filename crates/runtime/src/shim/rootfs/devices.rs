@@ -87,10 +87,6 @@ impl Devices {
     }
 
     /// Populates the container's `/dev`, clearing the umask so that node modes are exact.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a node, mount or symlink cannot be created.
     pub fn populate(&self) -> io::Result<()> {
         let umask = nix::sys::stat::umask(Mode::empty());
         let result = match self {

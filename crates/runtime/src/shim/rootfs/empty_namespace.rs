@@ -72,10 +72,6 @@ impl EmptyNamespace {
     }
 
     /// Moves the calling process into a copy of the template, where host paths no longer resolve.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `setns` or `unshare` fails.
     pub fn enter_copy(&self) -> nix::Result<()> {
         setns(&self.0, CloneFlags::CLONE_NEWNS)?;
         unshare(CloneFlags::CLONE_NEWNS)
@@ -99,10 +95,6 @@ fn create_template() -> io::Result<()> {
 
 /// Replaces all mounts with a read-only root that contains `directories`. The caller must have a
 /// private mount namespace.
-///
-/// # Errors
-///
-/// Fails if a mount operation fails.
 pub fn pivot_to_empty_root(directories: &[&str]) -> io::Result<()> {
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
     let root = mount::create_filesystem(

@@ -65,10 +65,6 @@ impl ImageVolume {
     ///
     /// Returns false if the volume must be skipped, because it would cover the root or a part of
     /// `/proc`, `/sys` or `/dev`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the content cannot be copied.
     pub fn populate(&self) -> Result<bool, Error> {
         let populate = || -> io::Result<bool> {
             let root = Path::new("/");

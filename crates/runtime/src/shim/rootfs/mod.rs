@@ -89,10 +89,6 @@ impl Rootfs {
     ///
     /// Returns the result of `resolve_user`, which runs before anything is mounted over the image.
     /// With a `hook_root`, `run_hooks` runs between the mounts and the pivot.
-    ///
-    /// # Errors
-    ///
-    /// Fails if a mount or hook fails or a mount point is invalid.
     pub fn enter(
         &self,
         intent: &StartIntent,

@@ -36,10 +36,6 @@ pub const SOCKETCALL_SOCKET: u32 = 1;
 const DENIED_FAMILIES: [u64; 2] = [38, 40];
 
 /// Returns a container's filters in installation order, or none if it is unconfined.
-///
-/// # Errors
-///
-/// Fails if the profile cannot be read or compiled.
 pub fn build_filters(
     security: &Security,
     capabilities: &BTreeSet<&'static str>,

@@ -88,10 +88,6 @@ struct ContainerStdin {
 
 impl AttachServer {
     /// Listens in the container's directory.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the socket cannot be bound.
     pub fn open(directory: &Path) -> Result<Self, Error> {
         let step = || format!("listen in {}", directory.display());
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

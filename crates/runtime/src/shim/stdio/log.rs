@@ -38,20 +38,12 @@ pub struct LogFile {
 }
 
 /// Opens a log for appending, creating it if needed.
-///
-/// # Errors
-///
-/// Fails if the file cannot be opened.
 pub fn append_to(path: &Path) -> io::Result<File> {
     OpenOptions::new().append(true).create(true).mode(0o640).open(path)
 }
 
 impl LogFile {
     /// Opens a log in an existing directory. `max_log_bytes` limits its compressed files.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the file cannot be opened.
     pub fn open(path: &Path, max_log_bytes: Option<u64>) -> io::Result<Self> {
         Self::open_with(path, MAX_FILE_BYTES, max_log_bytes.unwrap_or(DEFAULT_MAX_LOG_BYTES))
     }

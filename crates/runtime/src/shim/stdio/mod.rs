@@ -49,10 +49,6 @@ pub struct ConnectedStdio {
 }
 
 /// Creates the shim's and the child's ends. `shared_stdin` replaces the pipe from attached clients.
-///
-/// # Errors
-///
-/// Fails if a pipe or socket cannot be created.
 pub fn create_pair(
     spec: &ContainerSpec,
     shared_stdin: Option<OwnedFd>,
@@ -82,10 +78,6 @@ pub fn create_pair(
 
 impl ChildStdio {
     /// Installs the child's stdio. Call this after entering the rootfs.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the PTY cannot be allocated or `dup2` fails.
     pub fn install(&self) -> Result<InstalledStdio, Error> {
         match self {
             ChildStdio::Pipes { stdin, stdout, stderr } => {
@@ -128,10 +120,6 @@ impl InstalledStdio {
     }
 
     /// Installs a new PTY as stdio and sends its master over `socket`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the PTY cannot be allocated or sent.
     pub fn install_terminal(socket: &UnixStream) -> Result<Self, Error> {
         let (master, slave) = terminal::open_controlling()?;
         control::send_descriptors(socket, &[master.as_fd()])
@@ -143,10 +131,6 @@ impl InstalledStdio {
     }
 
     /// Changes the owner of stdio, because opening `/dev/stdout` checks the pipe's owner.
-    ///
-    /// # Errors
-    ///
-    /// Fails if `fchown` fails.
     pub fn chown(&self, uid: u32, gid: Option<u32>) -> nix::Result<()> {
         let first = if self.owns_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
         (first..=libc::STDERR_FILENO)

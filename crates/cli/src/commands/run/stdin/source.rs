@@ -44,10 +44,6 @@ impl InputSource {
     }
 
     /// Returns the next chunk, or `None` at the end. Cancel safe.
-    ///
-    /// # Errors
-    ///
-    /// Fails if reading does.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
         if self.position == self.kept.len() {
             let Some(chunk) = self.receiver.get_or_insert_with(spawn_reader).recv().await else {
