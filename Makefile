@@ -90,7 +90,7 @@ ui-types: ## Regenerate ui/src/api/types.ts from the dashboard's views
 	@scripts/setup build
 	UPDATE_TYPES=1 $(CARGO) test $(WORKSPACE) --lib typescript::
 
-ui: ## Rebuild the dashboard's bundle in crates/dashboard/assets
+ui: ## Rebuild the dashboard's bundle in crates/batch/dashboard/assets
 	@scripts/setup ui
 	scripts/ui build
 
@@ -140,7 +140,7 @@ fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
 .PHONY: mutants
-mutants: ## Check that the tests catch mutations of crates/reconcile (select with ONLY=batch)
+mutants: ## Check that the tests catch mutations of crates/control-plane/reconcile (select with ONLY=batch)
 	@scripts/setup build
 	command -v cargo-mutants >/dev/null || $(CARGO) install cargo-mutants --locked
 	$(CARGO) mutants --package piecework-reconcile --gitignore=true $(if $(ONLY),--re '$(ONLY)')
@@ -165,5 +165,5 @@ bench-ui: build ## Compare the dashboard's page for Jobs with 100 and with 100,0
 deny: ## Check dependency licences, sources and duplicates (requires cargo-deny)
 	$(CARGO) deny check licenses sources bans
 
-schema: ## Regenerate crates/api/schema from published data (see NOTICE)
+schema: ## Regenerate crates/control-plane/api/schema from published data (see NOTICE)
 	scripts/schema

@@ -6,7 +6,7 @@
 # - `\d` matches the digits of every script. In RE2, which CEL specifies, it is ASCII: false.
 # - `string` never uses an exponent. cel-go returns "1e+06".
 #
-# piecework replaces these functions (crates/api/src/expression).
+# piecework replaces these functions (crates/control-plane/api/src/expression).
 #
 # Output seen: the lines under EXPECTED below.
 #

@@ -2,7 +2,7 @@
 # oci-spec 0.10.0 (Rust): `Reference` rejects an image reference whose registry is a bracketed IPv6
 # address, although the reference grammar of the distribution project allows it. The same reference
 # with an IPv4 address parses. piecework therefore keeps its own parser
-# (crates/images/src/oci/reference.rs).
+# (crates/node/images/src/oci/reference.rs).
 #
 # Output seen:
 #   127.0.0.1:5000/tool:1 -> Ok("127.0.0.1:5000")

@@ -2,7 +2,7 @@
 # procfs 0.18.0 (Rust): `MountInfo::mount_point` is a `PathBuf` that keeps the kernel's octal
 # escapes, so a mount at "/a b" gets a path that does not exist. One mount point that is not UTF-8
 # makes the whole table an error. piecework therefore keeps its own parser
-# (crates/runtime/src/mounts.rs).
+# (crates/node/runtime/src/mounts.rs).
 #
 # Output seen:
 #   plain -> Some(["/", "/a"])

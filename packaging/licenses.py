@@ -72,7 +72,7 @@ def list_crates(target):
 
 
 def list_dashboard_libraries():
-    bundle = (ROOT / "crates/dashboard/assets/app.js").read_text("utf-8")
+    bundle = (ROOT / "crates/batch/dashboard/assets/app.js").read_text("utf-8")
     texts = dict(re.findall(r"^/\*! (\S+ \S+)\n(.*?)^\*/", bundle, re.MULTILINE | re.DOTALL))
     for name, version in json.loads((ROOT / "ui/package.json").read_text())["dependencies"].items():
         yield f"{name} {version} (dashboard)", texts[f"{name} {version}"]

@@ -8,6 +8,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The directories in `crates/`, lowest first.
+const LAYERS: [&str; 4] = ["support", "control-plane", "node", "batch"];
+/// The batch product has a part in the API server and in the agent, which need these crates.
+const UPWARD_DEPENDENCIES: [(&str, &str); 4] = [
+    ("apiserver", "explain"),
+    ("apiserver", "history"),
+    ("agent", "runner"),
+    ("agent", "snapshot"),
+];
+
 /// The workspace crates that each crate may depend on.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("json", &[]),
@@ -68,7 +78,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("runtime", &["fs", "logs", "streaming"]),
     ("runner", &["content", "fs", "logs", "runtime", "snapshot"]),
     (
-        "node",
+        "agent",
         &[
             "accounts",
             "api",
@@ -150,7 +160,7 @@ const IO_CRATES: &[&str] = &[
 
 /// Pure modules inside crates that otherwise perform I/O.
 const PURE_DIRECTORIES: &[&str] =
-    &["crates/node/src/pod", "crates/node/src/pressure", "src/doctor/checks"];
+    &["crates/node/agent/src/pod", "crates/node/agent/src/pressure", "src/doctor/checks"];
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -312,16 +322,37 @@ fn pure_modules_do_no_io() {
     assert_no_violations("pure modules must not perform I/O", violations);
 }
 
+/// Returns the layer of each crate.
+fn list_crates() -> BTreeMap<String, &'static str> {
+    let entries = fs::read_dir(root().join("crates")).unwrap().flatten();
+    assert_eq!(entries.filter(|entry| entry.path().is_dir()).count(), LAYERS.len());
+    let mut crates = BTreeMap::new();
+    for layer in LAYERS {
+        for entry in fs::read_dir(root().join("crates").join(layer)).unwrap() {
+            crates.insert(entry.unwrap().file_name().into_string().unwrap(), layer);
+        }
+    }
+    crates
+}
+
+#[test]
+fn crates_do_not_depend_on_higher_layers() {
+    let crates = list_crates();
+    let find_height = |name: &str| LAYERS.iter().position(|layer| *layer == crates[name]);
+    let mut upward = Vec::new();
+    for (name, dependencies) in ALLOWED_DEPENDENCIES {
+        let higher = dependencies.iter().filter(|other| find_height(other) > find_height(name));
+        upward.extend(higher.map(|other| (*name, *other)));
+    }
+    assert_eq!(upward, UPWARD_DEPENDENCIES);
+}
+
 #[test]
 fn crates_depend_in_one_direction() {
     let allowed: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let mut violations = Vec::new();
-    for entry in fs::read_dir(root().join("crates")).unwrap() {
-        let directory = entry.unwrap().path();
-        if !directory.is_dir() {
-            continue;
-        }
-        let name = directory.file_name().unwrap().to_str().unwrap().to_owned();
+    for (name, layer) in list_crates() {
+        let directory = root().join("crates").join(layer).join(&name);
         let Some(allowed) = allowed.get(name.as_str()) else {
             violations.push(format!("{name} has no entry in ALLOWED_DEPENDENCIES"));
             continue;

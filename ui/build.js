@@ -7,7 +7,7 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 
 const root = fileURLToPath(new URL(".", import.meta.url));
-const outdir = join(root, "../crates/dashboard/assets");
+const outdir = join(root, "../crates/batch/dashboard/assets");
 const read = (...path) => readFileSync(join(root, ...path), "utf8");
 
 // The licences require their text to accompany every copy, including the one in the binary.

@@ -23,7 +23,7 @@ volume_file() { find /var/lib/piecework/{volumes,node} -type f -name "$1" | grep
 all_cases_sleep() { [ "$(pgrep -cf '^sleep (1|3600)$')" = 4 ]; }
 
 run_test_module() {
-  cd crates/runtime
+  cd crates/node/runtime
   CARGO_MANIFEST_DIR=$PWD "$OLDPWD/target/debug/test-containers" "$1::"
 }
 

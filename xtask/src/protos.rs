@@ -12,8 +12,11 @@ use prost_build::{Config, Module};
 
 /// Each schema and its generated file, relative to the workspace root.
 const TARGETS: [(&str, &str); 2] = [
-    ("crates/store/proto/etcd.proto", "crates/store/src/etcd/proto/generated.rs"),
-    ("crates/runtime/proto/cri.proto", "crates/runtime/src/cri/proto/generated.rs"),
+    (
+        "crates/control-plane/store/proto/etcd.proto",
+        "crates/control-plane/store/src/etcd/proto/generated.rs",
+    ),
+    ("crates/node/runtime/proto/cri.proto", "crates/node/runtime/src/cri/proto/generated.rs"),
 ];
 
 /// Regenerates every file in [`TARGETS`].

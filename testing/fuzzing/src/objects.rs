@@ -291,7 +291,7 @@ pub(crate) fn protobuf_seeds() -> Vec<Vec<u8>> {
             vec![
                 $(
                     include_bytes!(
-                        concat!("../../../crates/api/tests/data/", $name, ".pb")
+                        concat!("../../../crates/control-plane/api/tests/data/", $name, ".pb")
                     ).to_vec()
                 ),
                 *

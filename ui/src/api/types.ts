@@ -1,4 +1,4 @@
-// Generated from crates/dashboard by `make ui-types`. Do not edit.
+// Generated from crates/batch/dashboard by `make ui-types`. Do not edit.
 // The JSON that the gateway serves under /ui/api. Times are RFC 3339 strings.
 
 /**
