@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use piecework_node::{DeviceConfig, VisibleGpus};
+use piecework_agent::{DeviceConfig, VisibleGpus};
 
 use crate::{data_dir::local, team};
 

@@ -498,13 +498,13 @@ mod tests {
         assert_eq!(server.jobs.job_backoff_cap, controllers.job_backoff_cap);
         assert_eq!(server.node_monitor_grace_period, controllers.node_monitor_grace_period);
         assert_eq!(server.node_monitor_period, controllers.node_monitor_period);
-        let housekeeping = piecework_node::Housekeeping::default();
+        let housekeeping = piecework_agent::Housekeeping::default();
         assert_eq!(server.node.to_housekeeping(false).unwrap(), housekeeping);
         let agent = Arguments::parse_from(["piecework", "agent", "--server", "https://a"]).command;
         let Command::Agent(agent) = agent else { unreachable!() };
         assert_eq!(
             agent.node_lease_duration.as_secs(),
-            piecework_node::limits::LEASE_SECONDS as u64
+            piecework_agent::limits::LEASE_SECONDS as u64
         );
     }
 

@@ -4,8 +4,8 @@ use std::{path::PathBuf, time::Duration};
 
 use anyhow::bail;
 use clap::Args;
+use piecework_agent::{EvictionOptions, Housekeeping, ReservedMemory, pressure::threshold};
 use piecework_cli::options::parse_duration;
-use piecework_node::{EvictionOptions, Housekeeping, ReservedMemory, pressure::threshold};
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
 use super::{

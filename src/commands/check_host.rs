@@ -4,12 +4,12 @@ use std::{path::PathBuf, sync::Arc};
 
 use futures::future::LocalBoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
+use piecework_agent::{DeviceConfig, find_host_limitations, preview};
 use piecework_manifests::{
     check::host::{CheckHost, PodReferences},
     error::{FAILED, RunError},
     workload::Workload,
 };
-use piecework_node::{DeviceConfig, find_host_limitations, preview};
 use piecework_telemetry::format_error_chain;
 
 use crate::{

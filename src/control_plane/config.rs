@@ -6,9 +6,9 @@ use std::{
     time::Duration,
 };
 
+use piecework_agent::{DeviceConfig, EvictionOptions, Housekeeping};
 use piecework_apiserver::{HistoryMode, NodeLossTolerations, STORE_LIMIT_BYTES};
 use piecework_images::registry::RegistryConfig;
-use piecework_node::{DeviceConfig, EvictionOptions, Housekeeping};
 use piecework_runtime::{
     Rlimit,
     linux::{Lifetime, cni::CniPaths},

@@ -6,10 +6,10 @@ use std::{
 };
 
 use anyhow::Context;
+use piecework_agent::pressure::threshold::Thresholds;
 use piecework_apiserver::{ApiServer, ContentOptions, HistoryMode};
 use piecework_content::{Bucket, copy_repositories};
 use piecework_fs::private;
-use piecework_node::pressure::threshold::Thresholds;
 
 use super::read_cluster_uid;
 

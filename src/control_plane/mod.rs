@@ -20,6 +20,10 @@ use std::{
 
 use anyhow::{Context, bail};
 use k8s_openapi::api::core::v1::Namespace;
+use piecework_agent::{
+    host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
+    registration::Registration,
+};
 use piecework_api::cluster_ip;
 use piecework_apiserver::{
     ApiServer, AuditLog, HistoryClaim, Identity, MemoryLimit, StaticTokens,
@@ -31,10 +35,6 @@ use piecework_client::{
     election::Elector,
 };
 use piecework_controllers::{HostVolumes, certificates::CertificateSigner};
-use piecework_node::{
-    host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
-    registration::Registration,
-};
 use piecework_runtime::{ContainerState, ContainerStatus, Runtime};
 use piecework_store::Store;
 use tokio::{
@@ -84,7 +84,7 @@ pub struct ControlPlane {
     host_shutdown: HostShutdown,
     stop_agent: watch::Sender<bool>,
     stop_api: watch::Sender<bool>,
-    agent: Option<JoinHandle<Result<(), piecework_node::Error>>>,
+    agent: Option<JoinHandle<Result<(), piecework_agent::Error>>>,
     controllers: Option<JoinHandle<()>>,
     /// Leader election for the controllers, if the store is shared.
     elector: Option<Arc<Elector>>,
@@ -295,7 +295,7 @@ impl ControlPlane {
         let client = kube::Client::new(self.apiserver.service(identity), "default");
         let tls = pki.build_agent_config(&[address.to_string(), config.node_name.clone()])?;
         let (registered, registration_done) = oneshot::channel();
-        let options = piecework_node::Options {
+        let options = piecework_agent::Options {
             node_name: config.node_name,
             data_dir: self.node_data_dir.clone(),
             cluster: Some(cluster),
@@ -318,7 +318,7 @@ impl ControlPlane {
         };
         let runtime = node_runtime.runtime.clone();
         let images = node_runtime.images.clone();
-        self.agent = Some(tokio::spawn(piecework_node::run(
+        self.agent = Some(tokio::spawn(piecework_agent::run(
             options, client, runtime, images, clock, stopped,
         )));
         self.node_runtime = Some(node_runtime);
@@ -359,7 +359,7 @@ impl ControlPlane {
                 self.agent = None;
                 match result {
                     // Keep serving the other nodes.
-                    Ok(Err(error @ piecework_node::Error::Superseded(_))) => {
+                    Ok(Err(error @ piecework_agent::Error::Superseded(_))) => {
                         tracing::error!("this node has stopped running Pods: {error}")
                     }
                     result => return describe_exit(result),
@@ -429,10 +429,14 @@ impl ControlPlane {
             node_runtime.finish_shutdown(&self.host_shutdown, &self.node_data_dir).await?;
             if drain {
                 let runtime = node_runtime.runtime.as_ref();
-                piecework_node::report_remaining(runtime, self.admin_client(), &self.node_data_dir)
-                    .await?;
-                piecework_node::drain(runtime).await?;
-                piecework_node::remove_volumes(&self.node_data_dir)
+                piecework_agent::report_remaining(
+                    runtime,
+                    self.admin_client(),
+                    &self.node_data_dir,
+                )
+                .await?;
+                piecework_agent::drain(runtime).await?;
+                piecework_agent::remove_volumes(&self.node_data_dir)
                     .context("failed to remove volumes")?;
             } else {
                 let sandboxes = node_runtime.runtime.list().await.unwrap_or_default();

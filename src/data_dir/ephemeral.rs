@@ -197,11 +197,11 @@ async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()>
                 }
             }
         }
-        piecework_node::drain(runtime.as_ref()).await?;
+        piecework_agent::drain(runtime.as_ref()).await?;
         runtime.close_empty().await?;
     }
     piecework_images::host::HostImage::unmount(&crate::data_dir::host_image_path(directory))?;
-    piecework_node::remove_volumes(&directory.join("node"))?;
+    piecework_agent::remove_volumes(&directory.join("node"))?;
     if !is_disposable(directory) {
         for message in claims::keep(directory, &owners)? {
             tracing::warn!("an earlier run was killed: {message}");

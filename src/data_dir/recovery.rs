@@ -37,7 +37,7 @@ pub async fn archive_run(
     let control_plane = ControlPlane::start(config).await?;
     let client = control_plane.admin_client();
     let archived = async {
-        piecework_node::report_remaining(runtime, client.clone(), &directory.join("node")).await?;
+        piecework_agent::report_remaining(runtime, client.clone(), &directory.join("node")).await?;
         let recounting = recount_successes(ApiClient::new(client.clone(), Terminal::standard()));
         let jobs = recounting.await?;
         anyhow::Ok(ClaimOwners::read(client, jobs).await)

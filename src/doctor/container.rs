@@ -45,7 +45,7 @@ pub async fn run(directory: &Path) -> anyhow::Result<()> {
     })
     .await;
     let log = fs::read_to_string(&spec.log_path).unwrap_or_default();
-    let removed = piecework_node::drain(runtime.as_ref()).await.and(runtime.close_empty().await);
+    let removed = piecework_agent::drain(runtime.as_ref()).await.and(runtime.close_empty().await);
     let exit = exit.with_context(|| format!("it did not exit within {TIMEOUT:?}"))??;
     if let Some(error) = exit.start_error {
         // The error may refer to this log, which is about to be deleted.

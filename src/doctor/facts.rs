@@ -7,7 +7,7 @@ use std::{
 };
 
 use nix::unistd::{AccessFlags, User, access, geteuid};
-use piecework_node::pressure::signal::{Measurement, Observations, Signal};
+use piecework_agent::pressure::signal::{Measurement, Observations, Signal};
 use piecework_runtime::{
     linux::probe::{self, CgroupSupport},
     mounts, rootless,

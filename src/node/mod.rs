@@ -6,7 +6,7 @@ pub mod runtime;
 use tokio::task::JoinError;
 
 /// Describes why the node agent exited.
-pub fn describe_exit(agent: Result<Result<(), piecework_node::Error>, JoinError>) -> String {
+pub fn describe_exit(agent: Result<Result<(), piecework_agent::Error>, JoinError>) -> String {
     match agent {
         Ok(Ok(())) => "the node agent exited".into(),
         Ok(Err(error)) => format!("the node agent exited: {error}"),

@@ -8,16 +8,16 @@ use std::{
 };
 
 use anyhow::{Context, bail};
+use piecework_agent::{
+    Images,
+    host_shutdown::{self, HostShutdown},
+    limits::SHUTDOWN_OVERRUN,
+};
 use piecework_api::node_labels::{
     HOST_IMAGE_LABEL, HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL,
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_images::{ImageStore, host::HostImage, registry::RegistryConfig};
-use piecework_node::{
-    Images,
-    host_shutdown::{self, HostShutdown},
-    limits::SHUTDOWN_OVERRUN,
-};
 use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,

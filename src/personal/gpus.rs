@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, env, path::Path};
 
 use anyhow::Context;
+use piecework_agent::VisibleGpus;
 use piecework_fs::private;
-use piecework_node::VisibleGpus;
 
 const FILE: &str = "personal-gpus.json";
 

@@ -3,6 +3,7 @@
 use std::env;
 
 use anyhow::{Context, ensure};
+use piecework_agent::JournalReader;
 use piecework_api::{
     history::{Attempt, STOPPED_REASON},
     items::{InputChunk, Inputs, ItemIndexes},
@@ -10,7 +11,6 @@ use piecework_api::{
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::BlobStore;
-use piecework_node::JournalReader;
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
     plan::PlannedItem,

@@ -19,6 +19,7 @@ use nix::{
     },
     unistd::Pid,
 };
+use piecework_agent::JournalReader;
 use piecework_api::{
     files::WORK_DIRECTORY,
     items::{COMPLETION_INDEX_VARIABLE, Placeholder, raw_bytes},
@@ -27,7 +28,6 @@ use piecework_api::{
         TRANSFER_VARIABLE, Transfer, format_reference,
     },
 };
-use piecework_node::JournalReader;
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
     handover,

@@ -17,14 +17,14 @@ use std::{
 
 use anyhow::{Context, bail};
 use futures::future::OptionFuture;
+use piecework_agent::{
+    host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
+    registration::Registration,
+};
 use piecework_api::{bootstrap_token::Token, cluster_ip, node_labels::TEMPORARY_LABEL};
 use piecework_apiserver::{HistoryMode, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_join::{Membership, Trust, connection::Server};
-use piecework_node::{
-    host_shutdown::HostShutdown, limits::DEFAULT_MAX_PODS, network::ClusterNetwork,
-    registration::Registration,
-};
 use piecework_runtime::linux::Lifetime;
 use tokio::{
     sync::{oneshot, watch},
@@ -143,7 +143,7 @@ async fn run(
     let (stop, stopped) = watch::channel(false);
     let runtime = node_runtime.runtime.clone();
     let images = node_runtime.images.clone();
-    let mut agent = tokio::spawn(piecework_node::run(
+    let mut agent = tokio::spawn(piecework_agent::run(
         node_options,
         membership.client.clone(),
         runtime,
@@ -250,7 +250,7 @@ fn build_node_options(
     joined: &JoinedNode,
     registered: oneshot::Sender<()>,
     host_shutdown: HostShutdown,
-) -> anyhow::Result<piecework_node::Options> {
+) -> anyhow::Result<piecework_agent::Options> {
     let service_range = options
         .service_cidr
         .map_or_else(|| cluster_ip::format_range().parse(), Ok)
@@ -268,7 +268,7 @@ fn build_node_options(
             .context("--node-lease-duration")?,
         wait_for_pod_cidr: options.wait_for_pod_cidr,
     };
-    Ok(piecework_node::Options {
+    Ok(piecework_agent::Options {
         node_name: name.to_owned(),
         data_dir: state_dir.join("node"),
         cluster: Some(ClusterNetwork { api: joined.api, service_range }),

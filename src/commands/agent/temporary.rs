@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Client, api::ListParams};
+use piecework_agent::limits::SHUTDOWN_REPORT_TIMEOUT;
 use piecework_api::{names, node_labels::DEPARTED_ANNOTATION};
 use piecework_client::{
     Api,
@@ -13,7 +14,6 @@ use piecework_client::{
     patch::{Patch, patch},
 };
 use piecework_join::{Trust, connection::Server, trust::compute_pin};
-use piecework_node::limits::SHUTDOWN_REPORT_TIMEOUT;
 use serde_json::json;
 use tokio::{
     sync::watch,

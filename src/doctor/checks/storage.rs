@@ -1,7 +1,7 @@
 //! Checks the data directory and its filesystem.
 
+use piecework_agent::pressure::{signal::Signal, threshold::Thresholds};
 use piecework_explain::text::format_bytes;
-use piecework_node::pressure::{signal::Signal, threshold::Thresholds};
 
 use super::{BLOCKED, Finding, HostFacts, PRIVILEGED_CONTAINER, quote_path, run_as_root};
 

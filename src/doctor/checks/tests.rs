@@ -1,6 +1,6 @@
 //! Tests the checks on hosts that the end-to-end tests cannot imitate.
 
-use piecework_node::pressure::signal::{Measurement, Signal};
+use piecework_agent::pressure::signal::{Measurement, Signal};
 use piecework_runtime::linux::probe::CgroupSupport;
 
 use super::*;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 use piecework::cli::store::StoreOptions;
-use piecework_node::limits::DEFAULT_MAX_PODS;
+use piecework_agent::limits::DEFAULT_MAX_PODS;
 
 use crate::{compare::Comparison, suites::Suite, workloads::overload};
 

@@ -100,7 +100,7 @@ impl Drop for PendingWrite {
 
 /// Agents that run in this process.
 pub struct SimulatedNodes {
-    agents: JoinSet<Result<(), piecework_node::Error>>,
+    agents: JoinSet<Result<(), piecework_agent::Error>>,
     stop: watch::Sender<bool>,
     _directory: TempDir,
 }
@@ -129,7 +129,7 @@ impl SimulatedNodes {
         for (index, client) in (0..).zip(clients) {
             let name = format_node_name(index);
             let (registered, registration) = oneshot::channel();
-            let options = piecework_node::Options {
+            let options = piecework_agent::Options {
                 node_name: name.clone(),
                 data_dir: root.join(&name),
                 cluster: None,
@@ -137,13 +137,13 @@ impl SimulatedNodes {
                 registration: Default::default(),
                 registered: Some(registered),
                 max_pods,
-                devices: piecework_node::DeviceConfig::default(),
+                devices: piecework_agent::DeviceConfig::default(),
                 housekeeping: None,
                 host_shutdown: Default::default(),
             };
             let runtime = ScriptedRuntime::new(clock.now()).without_start_history();
             runtime.script(&format!("name:{ENDLESS_CONTAINER}"), Behaviour::run_forever());
-            nodes.agents.spawn(piecework_node::run(
+            nodes.agents.spawn(piecework_agent::run(
                 options,
                 client,
                 Arc::new(runtime),

@@ -10,9 +10,9 @@ use std::{
     time::Duration,
 };
 
+use piecework_agent::{JournalReader, limits::STATUS_TEXT_BYTES};
 use piecework_api::{history::Attempt, items::batch::Progress};
 use piecework_logs::{Checksum, Stream};
-use piecework_node::{JournalReader, limits::STATUS_TEXT_BYTES};
 use piecework_runner::{
     exit::ItemExit,
     journal::{FIRST_FRAME, Frame, JOURNAL_FILE},

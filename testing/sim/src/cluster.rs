@@ -6,13 +6,13 @@
 
 use std::{fmt::Display, path::PathBuf, sync::Arc};
 
+use piecework_agent::{DeviceConfig, Options as NodeOptions};
 use piecework_apiserver::{ApiServer, HistoryMode, Options as ServerOptions};
 use piecework_client::clock::Clock;
 use piecework_controllers::{
     Options as ControllerOptions, SchedulingOrder, limits::RECENT_DECODED_OBJECTS,
 };
 use piecework_history::Archive;
-use piecework_node::{DeviceConfig, Options as NodeOptions};
 use piecework_store::EmbeddedStore;
 use tokio::{
     sync::watch,
@@ -95,7 +95,7 @@ impl<T> RunningComponent<T> {
 /// A simulated node.
 struct SimulatedNode {
     host: Arc<SimulatedHost>,
-    agent: Option<RunningComponent<Result<(), piecework_node::Error>>>,
+    agent: Option<RunningComponent<Result<(), piecework_agent::Error>>>,
     max_pods: u32,
 }
 
@@ -354,7 +354,7 @@ impl SimulatedCluster {
         };
         let (stop, stopped) = watch::channel(false);
         let runtime: Arc<SimulatedHost> = Arc::clone(&node.host);
-        let run = piecework_node::run(
+        let run = piecework_agent::run(
             options,
             client,
             runtime,

@@ -30,7 +30,7 @@
 //! ```no_run
 //! # use std::sync::Arc;
 //! use piecework_client::clock::SystemClock;
-//! use piecework_node::{Housekeeping, Options};
+//! use piecework_agent::{Housekeeping, Options};
 //!
 //! # async fn example(
 //! #     mut options: Options,
@@ -43,7 +43,7 @@
 //! options.housekeeping = Some(housekeeping);
 //!
 //! let (_stop, shutdown) = tokio::sync::watch::channel(false);
-//! piecework_node::run(options, client, runtime, images, Arc::new(SystemClock), shutdown).await?;
+//! piecework_agent::run(options, client, runtime, images, Arc::new(SystemClock), shutdown).await?;
 //! # Ok(())
 //! # }
 //! ```

@@ -1,4 +1,4 @@
-//! Rotates container logs in the layout that `node::logs::segments` reads.
+//! Rotates container logs in the layout that `agent::logs::segments` reads.
 //!
 //! A full `NAME` becomes `NAME.N` with the next higher number. After the next rotation it is
 //! compressed to `NAME.N.zst`, and the oldest files above the size limit are deleted. `NAME` exists

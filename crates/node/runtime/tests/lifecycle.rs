@@ -244,7 +244,7 @@ async fn reports_start_errors() {
             node.container("p", "none", &[]),
             "exec: no command: neither the Pod nor the image names a program",
         ),
-        // The kernel must reject arguments at the size where `node::resolve::expand` stops
+        // The kernel must reject arguments at the size where `agent::resolve::expand` stops
         // expanding `$(NAME)`.
         (
             node.container("p", "long", &["true", &"x".repeat(2 << 20)]),
