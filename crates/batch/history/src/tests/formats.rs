@@ -1,4 +1,4 @@
-//! Opens the archives in `testdata/formats`, which earlier builds wrote.
+//! Opens the archives in `testing/formats`, which earlier builds wrote.
 
 use std::path::PathBuf;
 
@@ -7,7 +7,8 @@ use piecework_logs::TextReader;
 use super::*;
 
 fn locate_sample(version: i64) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../../testdata/formats/history-v{version}"))
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join(format!("../../../testing/formats/history-v{version}"))
 }
 
 fn copy_tree(source: &Path, target: &Path) {
@@ -25,7 +26,7 @@ fn copy_tree(source: &Path, target: &Path) {
 fn current_version_has_a_sample() {
     let database = connection::Connection::open(None).unwrap();
     let version = database.query_value("PRAGMA user_version", []).unwrap();
-    assert!(locate_sample(version).exists(), "add version {version} to testdata/formats");
+    assert!(locate_sample(version).exists(), "add version {version} to testing/formats");
 }
 
 #[test]

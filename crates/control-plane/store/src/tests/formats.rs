@@ -1,4 +1,4 @@
-//! Opens the stores in `testdata/formats`, which earlier builds wrote.
+//! Opens the stores in `testing/formats`, which earlier builds wrote.
 
 use std::{
     fs,
@@ -8,7 +8,7 @@ use std::{
 use crate::{DATABASE_FILE, EmbeddedOptions, EmbeddedStore, Expect, Op, Store, Transaction};
 
 fn locate_sample(version: i64) -> PathBuf {
-    let relative = format!("../../../testdata/formats/store-v{version}/store.db");
+    let relative = format!("../../../testing/formats/store-v{version}/store.db");
     Path::new(env!("CARGO_MANIFEST_DIR")).join(relative)
 }
 
@@ -18,7 +18,7 @@ async fn current_version_has_a_sample() {
     drop(EmbeddedStore::open(directory.path(), EmbeddedOptions::default()).unwrap());
     let database = rusqlite::Connection::open(directory.path().join(DATABASE_FILE)).unwrap();
     let version = database.query_row("PRAGMA user_version", [], |row| row.get(0)).unwrap();
-    assert!(locate_sample(version).exists(), "add version {version} to testdata/formats");
+    assert!(locate_sample(version).exists(), "add version {version} to testing/formats");
 }
 
 #[tokio::test]
