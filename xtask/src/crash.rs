@@ -149,7 +149,8 @@ fn prepare(common: CommonOptions) -> Result<PreparedRun> {
     ensure!(program.exists(), "{} does not exist: cargo build --bin piecework", program.display());
     let directory = tempfile::Builder::new().prefix("piecework-crash-").tempdir()?;
     let image = directory.path().join("image");
-    let output = Command::new(checkout.join("scripts/busybox-image")).arg(&image).output()?;
+    let output =
+        Command::new(checkout.join("scripts/images/busybox-image")).arg(&image).output()?;
     ensure!(output.status.success(), "busybox-image: {}", String::from_utf8_lossy(&output.stderr));
     let options = Options { program, image, directory: directory.path().to_owned(), seed };
     Ok(PreparedRun { options, directory })

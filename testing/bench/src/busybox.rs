@@ -9,8 +9,9 @@ use tempfile::TempDir;
 /// Builds the busybox image as an OCI layout in a temporary directory.
 pub fn build_busybox_layout() -> anyhow::Result<TempDir> {
     let layout = tempfile::tempdir()?;
-    let output =
-        Command::new(repository().join("scripts/busybox-image")).arg(layout.path()).output()?;
+    let output = Command::new(repository().join("scripts/images/busybox-image"))
+        .arg(layout.path())
+        .output()?;
     ensure!(output.status.success(), "failed to build the busybox image: {}", text(&output));
     Ok(layout)
 }
