@@ -4,29 +4,16 @@
 //! and `multi_node` are separate, because they move their process into a network namespace.
 #![allow(clippy::unwrap_used)]
 
-mod acceptance;
 mod batch;
-mod clients;
-mod crash;
-mod cri;
-mod cron_jobs;
-mod dashboard;
-mod examples;
-mod high_availability;
-mod job_scenarios;
-mod jobs;
-mod kubectl;
-mod manifests;
+mod control_plane;
 mod node;
 mod onboarding;
-mod pods;
-mod reboot;
-mod rootless;
-mod run;
-mod server;
-mod sharing;
-mod team;
-mod upstream;
+
+use crate::{
+    control_plane::{acceptance, clients, job_scenarios, jobs, kubectl, upstream},
+    node::{pods, reboot},
+    onboarding::examples,
+};
 
 fn main() {
     let tables = [

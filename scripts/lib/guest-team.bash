@@ -1,10 +1,10 @@
-# The `team` scenario, with the steps of tests/team/runaway.bash. Sourced by guest.bash.
+# The `team` scenario, with the steps of tests/batch/team/runaway.bash. Sourced by guest.bash.
 
 call_as() { # call_as ACCOUNT FUNCTION
   {
     # An emulated machine needs longer.
     sed 's/timeout 60/timeout 600/' tests/prelude.bash
-    cat tests/team/runaway.bash
+    cat tests/batch/team/runaway.bash
     echo "set -x; $2 < /dev/null"
   } | runuser --login "$1" --command 'bash -s'
 }

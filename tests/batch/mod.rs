@@ -1,12 +1,14 @@
-//! End-to-end tests of history, the batch commands and the Job extensions.
+//! Tests of the batch product: its commands, manifests, history, dashboard and team servers.
 
 mod attempts;
 mod batch_option;
 mod collect;
 mod control;
+mod dashboard;
 mod interruptions;
 mod items;
 mod logs;
+mod manifests;
 mod names;
 mod output;
 mod policies;
@@ -14,5 +16,7 @@ mod records;
 mod results;
 mod run;
 mod runner;
+mod sharing;
 mod shell;
+mod team;
 mod upload;

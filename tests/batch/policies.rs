@@ -145,7 +145,7 @@ struct Receiver {
 impl Receiver {
     fn start() -> Self {
         let mut process = Command::new(python())
-            .arg(repository().join("tests/clients/webhook_receiver.py"))
+            .arg(repository().join("tests/control_plane/clients/webhook_receiver.py"))
             .arg(KEY)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

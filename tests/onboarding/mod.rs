@@ -3,6 +3,7 @@
 mod config;
 mod demo;
 mod doctor;
+pub mod examples;
 pub mod guide;
 mod help;
 mod with;

@@ -331,7 +331,7 @@ pub(crate) fn yaml_seeds() -> Vec<Vec<u8>> {
     let files = [
         include_str!("../../../examples/pi.yaml"),
         include_str!("../../../examples/cronjob.yaml"),
-        include_str!("../../../tests/acceptance/configmap.yaml"),
+        include_str!("../../../tests/control_plane/acceptance/configmap.yaml"),
         "a: &x [1, 2]\nb: *x\nc: {d: *x}\n",
         "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\ndata:\n  a: |\n    line\n  \
          b: >-\n    folded\n",

@@ -12,8 +12,8 @@ fn prepare(account: Account) -> Shell {
     let shell = Shell::with_busybox(account);
     shell.check("mkdir specs");
     for (source, target) in [
-        ("tests/sharing/specs/nvidia.yaml", "home/work/specs/nvidia.yaml"),
-        ("tests/manifests/cases/gpu.yaml", "home/work/gpu.yaml"),
+        ("tests/batch/sharing/specs/nvidia.yaml", "home/work/specs/nvidia.yaml"),
+        ("tests/batch/manifests/cases/gpu.yaml", "home/work/gpu.yaml"),
     ] {
         fs::write(shell.path(target), fs::read(repository().join(source)).unwrap()).unwrap();
     }

@@ -55,7 +55,7 @@ async fn expect(server: &TestServer, line: &str, succeeds: bool, phrase: &str) {
 #[tokio::test]
 async fn commands_find_a_custom_kind_in_every_version() {
     let server = TestServer::new().await;
-    let definition = include_str!("../../../../../tests/manifests/cases/definition.yaml");
+    let definition = include_str!("../../../../../tests/batch/manifests/cases/definition.yaml");
     let object =
         "apiVersion: example.com/v1\nkind: Palette\nmetadata: {name: p}\nspec: {size: 3}\n";
     let file = server.write_manifest("all.yaml", &[object, definition].concat());
