@@ -13,7 +13,7 @@ use std::{
 
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::Signal;
-use piecework_api::items::raw_bytes;
+use piecework_api::batch::items::raw_bytes;
 use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,

@@ -11,7 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::ResourceExt;
-use piecework_api::{
+use piecework_api::batch::{
     history::{AttemptEntry, JobOutcome},
     sweep::{Continuation, find_original_uid},
     transfer::{NEXT_RERUN_ANNOTATION, build_chunk_key, build_job_key, find_bucket},
@@ -315,7 +315,7 @@ mod tests {
     use std::future::ready;
 
     use axum::{Router, http::StatusCode, routing::get};
-    use piecework_api::{
+    use piecework_api::batch::{
         history::Attempt,
         items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     };

@@ -12,11 +12,13 @@ use k8s_openapi::{
 };
 use kube::ResourceExt;
 use piecework_api::{
-    attempts::derive_attempts,
-    history::{Attempt, ContainerRole, JobOutcome, OutputState},
+    batch::{
+        attempts::derive_attempts,
+        history::{Attempt, ContainerRole, JobOutcome, OutputState},
+        items::ItemIndexes,
+        transfer::{find_batch_size, select_batch},
+    },
     index_set::CompletionIndexes,
-    items::ItemIndexes,
-    transfer::{find_batch_size, select_batch},
 };
 use piecework_jobs::{
     access::{job_spec, job_status, main_container},

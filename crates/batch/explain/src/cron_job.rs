@@ -8,8 +8,8 @@ use k8s_openapi::api::{
     core::v1::Event,
 };
 use piecework_api::{
+    batch::extensions::intervention::find_holder,
     cron::{Pattern, mentions_zone},
-    extensions::intervention::find_holder,
 };
 use piecework_reconcile::cron::{
     self, Settings, Stage, child::is_controlled, daylight_saving, history::has_succeeded,

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::identify_pod,
-    items::{
-        ItemIndexes,
-        batch::{Assignment, Progress},
+    batch::{
+        attempts::identify_pod,
+        items::{
+            ItemIndexes,
+            batch::{Assignment, Progress},
+        },
     },
     pod::{has_terminated, node},
 };

@@ -1,14 +1,16 @@
 //! Determines a Job's state, and explains how it ended.
 
 use piecework_api::{
-    extensions::{
-        is_cancelled_by_deadline,
-        reason::{CANCELLED, DEPENDENCY_FAILED},
+    batch::{
+        extensions::{
+            is_cancelled_by_deadline,
+            reason::{CANCELLED, DEPENDENCY_FAILED},
+        },
+        history::JobOutcome,
+        items::{ItemIndexes, batch::BatchSize},
+        sweep::{Continuation, SweepStatus},
     },
-    history::JobOutcome,
-    items::{ItemIndexes, batch::BatchSize},
     pod::container_statuses,
-    sweep::{Continuation, SweepStatus},
     validation::MANY_COMPLETIONS_LIMIT,
 };
 use piecework_reconcile::{

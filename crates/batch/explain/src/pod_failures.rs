@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{
+use piecework_api::batch::{
     attempts::{ItemState, PodItems, derive_attempts, identify_pod, is_interrupted},
     history::{Attempt, FailureGroup},
     items::ItemIndexes,

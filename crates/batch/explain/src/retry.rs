@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::{ContainerStatus, Pod},
 };
 use piecework_api::{
-    gang, index_set::CompletionIndexes, items::batch::BatchSize,
+    batch::items::batch::BatchSize, gang, index_set::CompletionIndexes,
     messages::kubelet::parse_restart_delay,
 };
 use piecework_reconcile::job::{

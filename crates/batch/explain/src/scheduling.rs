@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
 use piecework_api::{
-    affinity, extensions::reason::START_DEADLINE_EXCEEDED, pod::condition, quantity::Quantity,
+    affinity, batch::extensions::reason::START_DEADLINE_EXCEEDED, pod::condition,
+    quantity::Quantity,
 };
 use piecework_reconcile::job::{deadlines::parse_scheduler_message, placement::build_example_pod};
 use piecework_scheduler::{

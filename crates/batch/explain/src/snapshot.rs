@@ -8,11 +8,13 @@ use k8s_openapi::api::{
     core::v1::{Event, Namespace, Node, Pod, ResourceQuota},
 };
 use piecework_api::{
-    extensions::COMMAND_ANNOTATION,
-    history::{FailureGroup, JobRecord},
-    items::ItemIndexes,
+    batch::{
+        extensions::COMMAND_ANNOTATION,
+        history::{FailureGroup, JobRecord},
+        items::ItemIndexes,
+        sweep::Continuation,
+    },
     pod::{has_terminated, is_ready, node, phase},
-    sweep::Continuation,
 };
 use piecework_reconcile::job::conditions;
 

@@ -1,8 +1,10 @@
 //! Explains Pods whose items wait to store their output or files.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::history::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON};
-use piecework_api::pod::{has_terminated, phase};
+use piecework_api::{
+    batch::history::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
+    pod::{has_terminated, phase},
+};
 
 use crate::{Explanation, JobSnapshot, text::count};
 

@@ -1,7 +1,7 @@
 //! Explains who resumes a suspended Job: its user, an administrator, Kueue or its operator.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{custom_owner::CustomOwner, extensions::intervention::find_holder};
+use piecework_api::{batch::extensions::intervention::find_holder, custom_owner::CustomOwner};
 
 use crate::{
     Explanation, JobSnapshot,

@@ -1,7 +1,7 @@
 //! Table-driven tests of [`explain`].
 #![allow(clippy::unwrap_used)]
 
-use piecework_api::{
+use piecework_api::batch::{
     extensions::COMMAND_ANNOTATION,
     items::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION},
 };

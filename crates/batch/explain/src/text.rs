@@ -3,7 +3,10 @@
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 pub use piecework_api::quantity::format_size as format_bytes;
-use piecework_api::{attempts::is_command, duration::format_human, sweep::Continuation};
+use piecework_api::{
+    batch::{attempts::is_command, sweep::Continuation},
+    duration::format_human,
+};
 
 /// Entries of a list that are spelled out.
 pub(crate) const MAX_LISTED: usize = 5;

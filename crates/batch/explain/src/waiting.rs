@@ -3,13 +3,15 @@
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     admission::quota::QuotaError,
-    attempts::{PodItems, identify_pod},
-    extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
-    items::Parameters,
+    batch::{
+        attempts::{PodItems, identify_pod},
+        extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
+        items::Parameters,
+        sweep::Continuation,
+    },
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
     status::Status,
-    sweep::Continuation,
 };
 use piecework_reconcile::job::{
     conditions::is_finished, dependencies::find_unmet_dependencies, pods,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_api::{
+use piecework_api::batch::{
     history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page},
     statistics::JobStatistics,
 };

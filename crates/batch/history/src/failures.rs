@@ -6,7 +6,7 @@ use std::{
 };
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
+use piecework_api::batch::{
     history::{Attempt, ContainerRole, FailureGroup, OutputState, Page},
     items::{ItemIndexes, Parameters},
 };

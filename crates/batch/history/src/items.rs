@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
-    history::{Attempt, ContainerRole, OutputState},
+    batch::{
+        history::{Attempt, ContainerRole, OutputState},
+        items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
+    },
     index_set::CompletionIndexes,
-    items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
 };
 
 use crate::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use piecework_api::{
+use piecework_api::batch::{
     history::Attempt,
     statistics::{JobStatistics, StatisticsBuilder},
 };

@@ -1,7 +1,7 @@
 //! The usage ledger: totals by hour, namespace and user, which nothing removes (ADR 0058).
 
 use jiff::Timestamp;
-use piecework_api::{
+use piecework_api::batch::{
     history::Attempt,
     usage::{HOUR_SECONDS, ReportBuilder, UsageReport, UsageRow, charge_attempt},
 };

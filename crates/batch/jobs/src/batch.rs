@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::sweep::Continuation;
+use piecework_api::batch::sweep::Continuation;
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, watcher::list},

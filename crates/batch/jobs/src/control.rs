@@ -3,12 +3,14 @@
 use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt;
 use piecework_api::{
-    custom_owner::CustomOwner,
-    extensions::{
-        CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX, intervention::find_holder,
+    batch::{
+        extensions::{
+            CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX, intervention::find_holder,
+        },
+        history::JobOutcome,
+        sweep::Continuation,
     },
-    history::JobOutcome,
-    sweep::Continuation,
+    custom_owner::CustomOwner,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{
+use piecework_api::batch::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION},
 };
@@ -51,7 +51,7 @@ pub fn uses_here(job: &Job) -> bool {
 /// Returns whether a command Job was built with `--host`.
 pub fn uses_host(job: &Job) -> bool {
     is_command_job(job)
-        && main_container(job).image.as_deref() == Some(piecework_api::host_process::IMAGE)
+        && main_container(job).image.as_deref() == Some(piecework_api::batch::host_process::IMAGE)
 }
 
 /// Returns whether the Job's items start with a snapshot.
@@ -78,7 +78,8 @@ pub fn count_retries(job: &Job) -> u32 {
 /// Returns whether a failed item can run again, as with `--retries` or `--max-memory`.
 pub fn has_retries(job: &Job) -> bool {
     count_retries(job) > 0
-        || find_annotation(job, piecework_api::extensions::OOM_MEMORY_CAP_ANNOTATION).is_some()
+        || find_annotation(job, piecework_api::batch::extensions::OOM_MEMORY_CAP_ANNOTATION)
+            .is_some()
 }
 
 /// Returns whether a command Job reads the standard input of the process that follows it.

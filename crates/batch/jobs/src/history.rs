@@ -7,7 +7,7 @@ use futures::{
     stream::{self, BoxStream},
 };
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
+use piecework_api::batch::{
     history::{
         Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION,
     },

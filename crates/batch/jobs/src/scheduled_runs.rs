@@ -5,7 +5,7 @@
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::{history::JobRecord, owner::GroupKind};
+use piecework_api::{batch::history::JobRecord, owner::GroupKind};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_reconcile::ownership;
 

@@ -8,12 +8,14 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use piecework_api::{
-    extensions::JobExtensions,
-    history::{Attempt, FailureGroup, JobRecord},
-    items::{ItemIndexes, ItemRules, Parameters, has_item_records},
+    batch::{
+        extensions::JobExtensions,
+        history::{Attempt, FailureGroup, JobRecord},
+        items::{ItemIndexes, ItemRules, Parameters, has_item_records},
+        sweep::Continuation,
+    },
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
-    sweep::Continuation,
 };
 use piecework_client::{
     clock::Clock,

@@ -5,12 +5,14 @@ use k8s_openapi::api::{
     core::v1::{ContainerState, Pod},
 };
 use piecework_api::{
-    attempts::is_command,
-    history::JobOutcome,
-    launcher::reports_checksum,
+    batch::{
+        attempts::is_command,
+        history::JobOutcome,
+        launcher::reports_checksum,
+        sweep::{Continuation, SweepStatus},
+        transfer::find_bucket,
+    },
     pod::{condition, container_statuses, phase},
-    sweep::{Continuation, SweepStatus},
-    transfer::find_bucket,
 };
 use piecework_explain::startup::find_scheduling_holds;
 

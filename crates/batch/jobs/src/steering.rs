@@ -6,16 +6,20 @@ use std::time::Duration;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::{
-    extensions::PREFIX,
-    gang::min_count,
-    history::JobOutcome,
-    items::{
-        ItemIndexes,
-        batch::ITEM_TIMEOUT_ANNOTATION,
-        has_item_records,
-        steering::{CANCELLED_ITEMS_ANNOTATION, list_cancelled, parse_cancelled, parse_timeout},
+    batch::{
+        extensions::PREFIX,
+        history::JobOutcome,
+        items::{
+            ItemIndexes,
+            batch::ITEM_TIMEOUT_ANNOTATION,
+            has_item_records,
+            steering::{
+                CANCELLED_ITEMS_ANNOTATION, list_cancelled, parse_cancelled, parse_timeout,
+            },
+        },
+        sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
     },
-    sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
+    gang::min_count,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::format_title;

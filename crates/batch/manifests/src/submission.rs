@@ -9,7 +9,7 @@ use std::{
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::{
+use piecework_api::batch::{
     items::batch::{BATCH_ANNOTATION, find_conflicts},
     sweep::find_original_uid,
 };

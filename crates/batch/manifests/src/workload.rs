@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::{
-    extensions::{Notice, OOM_MEMORY_CAP_ANNOTATION},
-    items::{ItemIndexes, RERUN_OF_ANNOTATION},
+    batch::{
+        extensions::{Notice, OOM_MEMORY_CAP_ANNOTATION},
+        items::{ItemIndexes, RERUN_OF_ANNOTATION},
+        sweep::{Continuation, DIRECTORY_ANNOTATION},
+    },
     kinds::explain_unsupported,
-    sweep::{Continuation, DIRECTORY_ANNOTATION},
 };
 use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{
@@ -327,7 +329,7 @@ impl Workload {
 
     /// Returns whether the output of every Job is read from its records, and none from logs.
     pub fn has_item_records(&self) -> bool {
-        self.jobs().all(|job| piecework_api::items::has_item_records(&job))
+        self.jobs().all(|job| piecework_api::batch::items::has_item_records(&job))
     }
 
     /// Returns whether a Job was built with `--host`.

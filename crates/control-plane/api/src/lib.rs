@@ -12,10 +12,8 @@
 //! | Reads | [`selector`], [`table`], [`jsonpath`], [`metrics`], [`messages`] |
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
-//! | Additions to the Job API | [`extensions`], [`items`], [`history`], [`statistics`], [`usage`] |
-//! | Uploaded and collected files | [`files`] |
-//! | Members of a team server | [`team`] |
-//! | Pod status | [`pod`], [`attempts`] |
+//! | Pod status | [`pod`] |
+//! | What piecework adds to the API | [`batch`] |
 //!
 //! # Examples
 //!
@@ -41,9 +39,9 @@
 //! ```
 
 pub mod admission;
-pub mod attempts;
 pub mod autoscaler;
 pub mod backoff_curve;
+pub mod batch;
 pub mod certificates;
 mod cluster;
 pub mod cron;
@@ -54,18 +52,11 @@ pub mod defaults;
 pub mod driver_volume;
 pub mod events;
 pub mod expression;
-pub mod extensions;
-pub mod files;
-pub mod history;
-pub mod host_process;
-pub mod image_pin;
 pub mod index_set;
-pub mod items;
 pub mod jsonpath;
 mod kind;
 pub mod kinds;
 pub mod label_selector;
-pub mod launcher;
 pub mod managed_fields;
 pub mod messages;
 pub mod meta;
@@ -80,15 +71,10 @@ mod scheduling;
 pub mod schema;
 pub mod selector;
 mod service;
-pub mod statistics;
 pub mod status;
 pub mod strategy;
 pub mod supported;
-pub mod sweep;
 pub mod table;
-pub mod team;
-pub mod transfer;
-pub mod usage;
 pub mod validation;
 pub mod webhook;
 pub mod workload;

@@ -335,7 +335,7 @@ const JOB_ORPHAN_WARNING: &str = "child pods are preserved by default when jobs 
 fn protect_system_namespaces(name: &str) -> Option<&'static str> {
     matches!(
         name,
-        "default" | "kube-system" | "kube-public" | piecework_api::team::policy::NAMESPACE
+        "default" | "kube-system" | "kube-public" | piecework_api::batch::team::policy::NAMESPACE
     )
     .then_some("this namespace may not be deleted")
 }

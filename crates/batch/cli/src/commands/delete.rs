@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use piecework_api::{custom, history::JobOutcome};
+use piecework_api::{batch::history::JobOutcome, custom};
 use piecework_client::untyped::{
     Failure,
     discovery::Resources,

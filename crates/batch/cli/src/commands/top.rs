@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
-use piecework_api::{history::PARENT_JOB_LABEL, metrics::Usage, quantity::Quantity};
+use piecework_api::{batch::history::PARENT_JOB_LABEL, metrics::Usage, quantity::Quantity};
 use piecework_client::{
     path::escape,
     untyped::{Failure, append_query},

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use piecework_api::usage::{
+use piecework_api::batch::usage::{
     HOUR_SECONDS, UsageRow, is_gpu,
     storage::{MemberStorage, StorageKind},
 };

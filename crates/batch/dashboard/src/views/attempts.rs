@@ -7,7 +7,7 @@ use axum::{
     extract::{Path, Query, State},
     routing::get,
 };
-use piecework_api::{
+use piecework_api::batch::{
     history::{Attempt, JobOutcome},
     items::{Parameters, batch::BatchSize},
 };

@@ -1,7 +1,7 @@
 //! The manifest for the submit form: the Job that `piecework submit` would build.
 
 use axum::{Json, Router, extract::State, routing::post};
-use piecework_api::items::ItemIndexes;
+use piecework_api::batch::items::ItemIndexes;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     batch,

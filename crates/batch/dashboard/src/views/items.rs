@@ -9,7 +9,7 @@ use axum::{
 };
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use piecework_api::{
+use piecework_api::batch::{
     history::{ContainerRole, JobOutcome},
     items::{ItemChanges, ItemIndexes, Parameters, has_item_records},
 };

@@ -2,9 +2,11 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
-    history::{Attempt, ContainerRole},
-    items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
+    batch::{
+        attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
+        history::{Attempt, ContainerRole},
+        items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
+    },
     pod::has_terminated,
 };
 use piecework_client::{

@@ -14,8 +14,10 @@ use axum::{
 use futures::TryStreamExt;
 use http::{HeaderValue, header::CONTENT_TYPE};
 use piecework_api::{
-    history::{AttemptEntry, ContainerRole, OutputState},
-    items::{batch::BatchSize, has_item_records},
+    batch::{
+        history::{AttemptEntry, ContainerRole, OutputState},
+        items::{batch::BatchSize, has_item_records},
+    },
     pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::untyped::{ApiClient, Failure};

@@ -8,7 +8,7 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt, TryStreamExt};
-use piecework_api::history;
+use piecework_api::batch::history;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::history::HistoryClient;
 use serde::Serialize;

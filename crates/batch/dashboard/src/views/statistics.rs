@@ -9,8 +9,8 @@ use axum::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
 use piecework_api::{
+    batch::statistics::{ContainerStatistics, JobStatistics, StatisticsBuilder},
     quantity::Quantity,
-    statistics::{ContainerStatistics, JobStatistics, StatisticsBuilder},
 };
 use piecework_jobs::history::AttemptFilter;
 use serde::Serialize;

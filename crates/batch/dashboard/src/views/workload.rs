@@ -8,7 +8,7 @@ use axum::{
     routing::get,
 };
 use piecework_api::{
-    host_process,
+    batch::host_process,
     metrics::Usage,
     pod::{container_statuses, has_terminated, node},
 };

@@ -14,7 +14,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_api::{
-    extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION},
+    batch::extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION},
     pod::{has_terminated, node},
 };
 use piecework_reconcile::{

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
-    admission::quota::QuotaError, extensions::intervention::find_holder,
+    admission::quota::QuotaError, batch::extensions::intervention::find_holder,
     messages::WebhookRejection, status::Status,
 };
 use piecework_reconcile::job::{

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, owner::GroupKind, pod::node,
+    batch::extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, owner::GroupKind, pod::node,
     time_limit::sum_timeouts,
 };
 use piecework_reconcile::{job::deadlines::find_first_start, ownership};

@@ -22,7 +22,7 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
-use piecework_api::history::*;
+use piecework_api::batch::history::*;
 use tempfile::TempDir;
 
 use crate::*;

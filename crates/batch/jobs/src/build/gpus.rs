@@ -6,7 +6,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Container, Node},
 };
-use piecework_api::{names, quantity::Quantity, usage::is_gpu};
+use piecework_api::{batch::usage::is_gpu, names, quantity::Quantity};
 use piecework_client::untyped::Failure;
 
 use super::gang;

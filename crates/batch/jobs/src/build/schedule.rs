@@ -4,11 +4,11 @@ use jiff::{Timestamp, Zoned, tz::TimeZone};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, Job, JobTemplateSpec};
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
+    batch::sweep::COMMAND_LINE_ANNOTATION,
     cron::{
         annotations::{DAYLIGHT_SAVING, DaylightSaving},
         crontab, find_zone,
     },
-    sweep::COMMAND_LINE_ANNOTATION,
     validation::MAX_CRON_JOB_NAME_BYTES,
 };
 use piecework_client::untyped::Failure;

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeSet, fs::File, io::Read};
 
-use piecework_api::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
+use piecework_api::batch::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
 
 use crate::limits::MAX_INPUT_BYTES;

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use piecework_api::{duration, items::batch::BatchSize, quantity::Quantity};
+use piecework_api::{batch::items::batch::BatchSize, duration, quantity::Quantity};
 use serde::{Deserialize, Serialize};
 
 use super::{gpus::GpuRequest, sources::Source};

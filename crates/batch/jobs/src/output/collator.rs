@@ -9,8 +9,10 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
-    history::Attempt,
-    items::{ItemIndexes, Position},
+    batch::{
+        history::Attempt,
+        items::{ItemIndexes, Position},
+    },
     pod::{condition, phase},
 };
 use piecework_logs::Stream;

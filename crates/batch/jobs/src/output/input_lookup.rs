@@ -1,7 +1,7 @@
 //! Finds the input lines of attempts on Kubernetes, whose Pods do not carry them.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
+use piecework_api::batch::{
     history::Attempt,
     items::{InputChunk, Inputs},
 };

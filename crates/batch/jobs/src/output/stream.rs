@@ -11,7 +11,7 @@ use futures::{
 };
 use jiff::Timestamp;
 use piecework_api::{
-    history::{Attempt, AttemptEntry, JobRecord, OutputState},
+    batch::history::{Attempt, AttemptEntry, JobRecord, OutputState},
     pod::{LOG_GAP, LOG_LOSS},
 };
 use piecework_client::{

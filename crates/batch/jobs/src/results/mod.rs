@@ -8,11 +8,13 @@ use std::collections::VecDeque;
 use futures::{TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 
-pub use piecework_api::items::ItemOutcome;
+pub use piecework_api::batch::items::ItemOutcome;
 use piecework_api::{
-    history::{Attempt, AttemptEntry, JobOutcome},
+    batch::{
+        history::{Attempt, AttemptEntry, JobOutcome},
+        items::{InputChunk, ItemIndexes},
+    },
     index_set::Position,
-    items::{InputChunk, ItemIndexes},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 pub use piecework_logs::Stream;

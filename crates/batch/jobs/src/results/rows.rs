@@ -12,9 +12,11 @@ use futures::{
 };
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
-    history::{AttemptEntry, JobOutcome, OutputState},
-    items::{ItemIndexes, ItemRow, ItemRules},
+    batch::{
+        attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
+        history::{AttemptEntry, JobOutcome, OutputState},
+        items::{ItemIndexes, ItemRow, ItemRules},
+    },
     pod::phase,
 };
 use piecework_client::untyped::{

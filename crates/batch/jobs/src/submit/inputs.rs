@@ -1,7 +1,7 @@
 //! Creates the objects that hold input lines and environments, and makes their Jobs own them.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{items::INPUTS_LABEL, names};
+use piecework_api::{batch::items::INPUTS_LABEL, names};
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure},

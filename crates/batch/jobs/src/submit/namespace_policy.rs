@@ -4,9 +4,12 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::SeccompProfile};
 use piecework_api::{
-    admission::pod_security::{self, Level, Mode},
+    admission::{
+        pod_security,
+        pod_security::{Level, Mode},
+    },
+    batch::team,
     messages::rejection::parse_violated_level,
-    team,
 };
 use piecework_client::{
     path::escape,

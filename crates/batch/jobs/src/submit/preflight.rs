@@ -8,8 +8,8 @@ use k8s_openapi::api::{
     core::v1::{LimitRange, Node},
 };
 use kube::ResourceExt;
-use piecework_api::{items::has_item_records, transfer::find_bucket};
 use piecework_api::{
+    batch::{items::has_item_records, transfer::find_bucket},
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
 };

@@ -3,7 +3,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{launcher, pod::has_terminated};
+use piecework_api::{batch::launcher, pod::has_terminated};
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query, watcher::list},

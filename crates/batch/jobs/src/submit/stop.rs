@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::StreamExt;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{extensions::STOP_SIGNAL_ANNOTATION, pod::has_terminated};
+use piecework_api::{batch::extensions::STOP_SIGNAL_ANNOTATION, pod::has_terminated};
 use piecework_client::untyped::{ApiClient, Failure, append_query, object::wait_for_deletion};
 use piecework_reconcile::job::conditions::is_finished;
 use serde_json::json;

@@ -7,7 +7,7 @@ use std::{ffi::OsStr, time::Duration};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::ResourceExt;
-use piecework_api::{
+use piecework_api::batch::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, parse_patterns},
     items::{INPUTS_ANNOTATION, ItemIndexes, steering::find_timeout},
     transfer::{

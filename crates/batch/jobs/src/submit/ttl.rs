@@ -5,10 +5,10 @@
 use std::mem::replace;
 
 use piecework_api::{
-    duration,
-    extensions::{
+    batch::extensions::{
         ORIGINAL_TTL_ANNOTATION, TTL_AFTER_FAILURE_ANNOTATION, TTL_AFTER_SUCCESS_ANNOTATION,
     },
+    duration,
 };
 use piecework_client::untyped::{ApiClient, Reporter};
 use serde_json::{Value, json};

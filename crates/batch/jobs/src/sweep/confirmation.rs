@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{pod::phase, sweep::Continuation};
+use piecework_api::{batch::sweep::Continuation, pod::phase};
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query},

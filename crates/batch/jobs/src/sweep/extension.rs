@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::{
+use piecework_api::batch::{
     history::JobOutcome,
     items::{
         COMPLETION_INDEX_VARIABLE, ItemIndexes, ItemRules, ItemSummary, Parameters, Placeholder,

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use futures::TryStreamExt;
 use kube::ResourceExt;
-use piecework_api::{
+use piecework_api::batch::{
     history::JobRecord,
     items::raw_bytes,
     sweep::{Continuation, NAME_INFIX, RERUN_OF_LABEL, SweepStatus, find_original_uid},

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use piecework_api::{
-    extensions::DEPENDENCIES_MET_CONDITION,
+    batch::extensions::DEPENDENCIES_MET_CONDITION,
     owner::GroupKind,
     pod::{node, phase},
 };

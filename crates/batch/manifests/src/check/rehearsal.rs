@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
-use piecework_api::extensions::JobExtensions;
+use piecework_api::batch::extensions::JobExtensions;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources, watcher::list};
 use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers, text::neutralize};
 use piecework_jobs::{

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{extensions::JobExtensions, strategy::JOB_NAME_LABELS};
+use piecework_api::{batch::extensions::JobExtensions, strategy::JOB_NAME_LABELS};
 use piecework_jobs::batch;
 use serde_json::{Value, json};
 

@@ -9,7 +9,7 @@ pub(crate) mod hook_needs;
 mod tests;
 
 use annotations::{OrderAnnotations, Phase, Rank};
-use piecework_api::extensions::JobExtensions;
+use piecework_api::batch::extensions::JobExtensions;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{batch, fields::is_job, submit::request::SubmitRequest};
 use serde_json::json;

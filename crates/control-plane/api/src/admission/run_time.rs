@@ -7,9 +7,11 @@ use jiff::SignedDuration;
 use piecework_json::Value;
 
 use crate::{
+    batch::{
+        extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+        items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    },
     duration,
-    extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
-    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
     meta::set_annotation,
 };
 

@@ -5,7 +5,7 @@
 use std::borrow::Cow::Borrowed;
 
 use super::{DEFAULT_KIND, Kind};
-use crate::history;
+use crate::batch::history;
 
 /// Describes `blobs`.
 pub static BLOB: Kind = Kind {

@@ -3,7 +3,7 @@
 use std::borrow::Cow::Borrowed;
 
 use super::{DEFAULT_KIND, Kind, Scope, Subresource};
-use crate::{history, usage};
+use crate::batch::{history, usage};
 
 /// Describes `jobrecords` for routing, authorization and discovery. It is in none of the kind
 /// lists, because garbage collection, quotas and OpenAPI do not apply to it.

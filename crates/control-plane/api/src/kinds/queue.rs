@@ -3,7 +3,7 @@
 use std::borrow::Cow::Borrowed;
 
 use super::{DEFAULT_KIND, Kind, Scope};
-use crate::history;
+use crate::batch::history;
 
 /// Describes `queue` for routing and authorization. Discovery omits it, because it has no objects.
 pub static QUEUE: Kind = Kind {

@@ -4,14 +4,16 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::{
-    files::{COLLECT_ANNOTATION, TRANSFER_ALLOWANCE_SECONDS, UPLOAD_ANNOTATION},
-    index_set::CompletionIndexes,
-    items::{
-        batch::{
-            BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION, is_batch,
+    batch::{
+        files::{COLLECT_ANNOTATION, TRANSFER_ALLOWANCE_SECONDS, UPLOAD_ANNOTATION},
+        items::{
+            batch::{
+                BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION, is_batch,
+            },
+            steering::find_annotated_timeout,
         },
-        steering::find_annotated_timeout,
     },
+    index_set::CompletionIndexes,
 };
 
 /// The API's default for `terminationGracePeriodSeconds`.

@@ -15,7 +15,9 @@ pub use rows::{
 };
 use tree::RestrictionTree;
 
-use crate::{host_process, kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError};
+use crate::{
+    batch::host_process, kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError,
+};
 
 /// A rule that rejects an unsupported field or value.
 #[derive(Debug, Clone, Copy)]

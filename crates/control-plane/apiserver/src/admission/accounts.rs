@@ -6,11 +6,13 @@
 
 use piecework_api::{
     admission::runtime_class,
-    gang,
-    items::batch,
-    kinds, meta,
+    batch::{
+        items::batch,
+        team,
+        team::{ACCOUNT_ANNOTATION, AccountId},
+    },
+    gang, kinds, meta,
     owner::GroupKind,
-    team::{self, ACCOUNT_ANNOTATION, AccountId},
 };
 use piecework_json::Value;
 

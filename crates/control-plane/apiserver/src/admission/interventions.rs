@@ -3,15 +3,17 @@
 //! Values that the client sends are replaced, not rejected, so exported manifests can be applied.
 
 use piecework_api::{
-    extensions::{
-        CANCEL_ANNOTATION,
-        intervention::{
-            CANCELLED_BY_ANNOTATION, HELD_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION,
+    batch::{
+        extensions::{
+            CANCEL_ANNOTATION,
+            intervention::{
+                CANCELLED_BY_ANNOTATION, HELD_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION,
+            },
         },
+        items::steering::CANCELLED_ITEMS_ANNOTATION,
+        usage::find_submitter,
     },
-    items::steering::CANCELLED_ITEMS_ANNOTATION,
     meta::set_annotation,
-    usage::find_submitter,
 };
 use piecework_json::Value;
 

@@ -3,10 +3,12 @@
 //! A rerun arrives with the account and the submitter of the earlier Job.
 
 use piecework_api::{
-    items::RERUN_OF_ANNOTATION,
+    batch::{
+        items::RERUN_OF_ANNOTATION,
+        team::{ACCOUNT_ANNOTATION, AccountId, read_annotation},
+        usage::find_submitter,
+    },
     meta::set_annotation,
-    team::{ACCOUNT_ANNOTATION, AccountId, read_annotation},
-    usage::find_submitter,
 };
 use piecework_json::Value;
 

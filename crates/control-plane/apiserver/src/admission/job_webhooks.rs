@@ -1,7 +1,7 @@
 //! Rejects a Job or CronJob whose webhook this server's controllers would refuse to send.
 
 use piecework_api::{
-    extensions::{JobExtensions, WEBHOOK_URL_ANNOTATION, Webhook},
+    batch::extensions::{JobExtensions, WEBHOOK_URL_ANNOTATION, Webhook},
     status::Status,
 };
 use piecework_json::Value;

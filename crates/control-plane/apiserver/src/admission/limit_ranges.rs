@@ -8,10 +8,11 @@ use piecework_api::{
         limit_range,
         run_time::{RunTimes, read_timeout},
     },
+    batch::team,
     defaults, kinds, meta,
     owner::GroupKind,
     status::Status,
-    team, validation,
+    validation,
 };
 use piecework_json::Value;
 

@@ -42,8 +42,8 @@ pub(crate) mod webhooks;
 use std::sync::{Arc, OnceLock};
 
 use piecework_api::{
-    defaults, kinds::Kind, node_port, status::Status, strategy::apply_pod_admission_defaults,
-    team::AccountId,
+    batch::team::AccountId, defaults, kinds::Kind, node_port, status::Status,
+    strategy::apply_pod_admission_defaults,
 };
 use piecework_content::Repository;
 use piecework_json::Value;

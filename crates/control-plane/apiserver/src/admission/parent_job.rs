@@ -3,7 +3,7 @@
 //! Nodes cannot read the owners of a Pod, and those are often gone before the Pod is.
 
 use piecework_api::{
-    history::{PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL},
+    batch::history::{PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL},
     kinds, meta,
 };
 use piecework_json::Value;

@@ -5,12 +5,13 @@
 
 use piecework_api::{
     admission::{
-        pod_security::{self, Level, Mode},
+        pod_security,
+        pod_security::{Level, Mode},
         priority,
     },
+    batch::team,
     meta,
     status::Status,
-    team,
 };
 use piecework_json::{Value, json};
 

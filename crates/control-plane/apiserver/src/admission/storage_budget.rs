@@ -2,8 +2,10 @@
 
 use piecework_api::{
     admission::quota::QuotaError,
-    items::INPUTS_LABEL,
-    usage::storage::{MemberStorage, StorageKind},
+    batch::{
+        items::INPUTS_LABEL,
+        usage::storage::{MemberStorage, StorageKind},
+    },
 };
 use piecework_json::Value;
 

@@ -4,12 +4,13 @@
 
 use piecework_api::{
     admission::run_time::MAX_RUN_TIME_ANNOTATION,
-    extensions::SUBMITTER_ANNOTATION,
-    items::RERUN_OF_ANNOTATION,
-    kinds::{self, Kind},
-    meta::{self, set_annotation},
-    team,
-    usage::find_submitter,
+    batch::{
+        extensions::SUBMITTER_ANNOTATION, items::RERUN_OF_ANNOTATION, team, usage::find_submitter,
+    },
+    kinds,
+    kinds::Kind,
+    meta,
+    meta::set_annotation,
 };
 use piecework_json::Value;
 

@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, io, sync::Arc, thread, time::Duration};
 use parking_lot::Mutex;
 use piecework_accounts::{Account, find_group_id, has_expired};
 use piecework_api::{
+    batch::team::{AccountId, MEMBERS_GROUP, read_annotation},
     kinds,
     status::Status,
-    team::{AccountId, MEMBERS_GROUP, read_annotation},
 };
 use piecework_json::Value;
 use tokio::{

@@ -4,7 +4,10 @@
 //! Unauthenticated users get only `system:public-info-viewer` and the `cluster-info` ConfigMap.
 
 use piecework_api::{
-    bootstrap_token, certificates::NODES, history, metrics, team::MEMBERS_GROUP, usage,
+    batch::{history, team::MEMBERS_GROUP, usage},
+    bootstrap_token,
+    certificates::NODES,
+    metrics,
 };
 use piecework_json::{Value, json};
 

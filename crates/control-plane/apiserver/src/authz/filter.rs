@@ -4,7 +4,7 @@
 //! unless a rule allows it.
 
 use http::Method;
-use piecework_api::{kinds::Kind, team::MEMBERS_GROUP};
+use piecework_api::{batch::team::MEMBERS_GROUP, kinds::Kind};
 
 use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{

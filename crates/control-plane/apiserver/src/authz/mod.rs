@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 
 pub(crate) use attributes::{Attributes, ResourceAttributes};
 pub(crate) use escalation::check as check_escalation;
-use piecework_api::{kinds, team::AccountId};
+use piecework_api::{batch::team::AccountId, kinds};
 pub(crate) use rule::Rule;
 
 use self::{follower::Follower, node_index::NodeIndex, rbac::Rbac};

@@ -6,12 +6,14 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use piecework_api::{
     admission::quota::parse_hard_limits,
-    meta,
-    team::read_annotation,
-    usage::storage::{
-        BUDGET_RESOURCE, MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts, StorageKind,
-        StorageReport, compute_default_budget,
+    batch::{
+        team::read_annotation,
+        usage::storage::{
+            BUDGET_RESOURCE, MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts,
+            StorageKind, StorageReport, compute_default_budget,
+        },
     },
+    meta,
 };
 use piecework_content::{Allowance, BlobStore};
 use piecework_history::Archive;

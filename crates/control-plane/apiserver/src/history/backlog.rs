@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use piecework_api::{history::AttemptEntry, meta};
+use piecework_api::{batch::history::AttemptEntry, meta};
 use piecework_history::{AttemptSource, Fence, Origin};
 use piecework_json::Value;
 use piecework_store::Revision;

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use piecework_api::{
-    history::{JobOutcome, JobRecord, JobTotals},
+    batch::history::{JobOutcome, JobRecord, JobTotals},
     meta,
 };
 use piecework_history::{Archive, Error, Scope};

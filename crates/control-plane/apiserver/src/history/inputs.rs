@@ -3,7 +3,7 @@
 //! Only a ConfigMap that the Job names and that has the matching label is copied.
 
 use piecework_api::{
-    items::{INPUTS_ANNOTATION, INPUTS_LABEL, Inputs},
+    batch::items::{INPUTS_ANNOTATION, INPUTS_LABEL, Inputs},
     meta,
 };
 use piecework_history::{Archive, Error, Scope};

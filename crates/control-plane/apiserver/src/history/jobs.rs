@@ -4,14 +4,16 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use piecework_api::{
+    batch::{
+        extensions::{COMMAND_ANNOTATION, restore_original_ttls},
+        history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
+        items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
+        sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
+        usage::find_submitter,
+    },
     custom_owner::CustomOwner,
-    extensions::{COMMAND_ANNOTATION, restore_original_ttls},
-    history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
-    items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     meta,
     owner::GroupKind,
-    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
-    usage::find_submitter,
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
 use piecework_json::Value;

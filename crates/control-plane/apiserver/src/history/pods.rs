@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use jiff::SignedDuration;
 use piecework_api::{
-    extensions::COMMAND_ANNOTATION,
-    history::{
-        Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
-        STOPPED_REASON,
+    batch::{
+        extensions::COMMAND_ANNOTATION,
+        history::{
+            Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
+            STOPPED_REASON,
+        },
     },
     meta,
     owner::GroupKind,

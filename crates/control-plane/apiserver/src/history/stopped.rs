@@ -3,10 +3,12 @@
 
 use jiff::Timestamp;
 use piecework_api::{
-    extensions::{COMMAND_ANNOTATION, reason::CANCELLED},
+    batch::{
+        extensions::{COMMAND_ANNOTATION, reason::CANCELLED},
+        history::{Attempt, STOPPED_REASON, SUSPENDED_REASON},
+        items::batch::BATCH_INDEXES_ANNOTATION,
+    },
     gang::RELEASE_REASON,
-    history::{Attempt, STOPPED_REASON, SUSPENDED_REASON},
-    items::batch::BATCH_INDEXES_ANNOTATION,
     meta,
 };
 use piecework_json::Value;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use piecework_api::{
+    batch::usage::{UsageReport, charge_pod, find_finish, holds_capacity},
     kinds::Kind,
     meta,
-    usage::{UsageReport, charge_pod, find_finish, holds_capacity},
 };
 use piecework_history::{Archive, PodCharge};
 use piecework_json::Value;

@@ -5,13 +5,16 @@
 use std::sync::Arc;
 
 use piecework_api::{
+    batch::team,
     defaults,
     kinds::Kind,
-    managed_fields::{self, ApplyResult, Author},
+    managed_fields,
+    managed_fields::{ApplyResult, Author},
     meta,
     status::{FieldError, Status},
-    strategy::{self, warnings},
-    team, validation,
+    strategy,
+    strategy::warnings,
+    validation,
     webhook::{AdmissionRequest, Operation},
 };
 use piecework_json::Value;

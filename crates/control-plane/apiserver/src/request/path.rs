@@ -197,7 +197,7 @@ fn parse_resource(served: &KindSet, group: &str, version: &str, rest: &[&str]) -
     let is_served = |name: &str| {
         kind.subresource(name).is_some()
             || (&*kind.group, &*kind.kind, name)
-                == ("", "Pod", piecework_api::image_pin::SUBRESOURCE)
+                == ("", "Pod", piecework_api::batch::image_pin::SUBRESOURCE)
     };
     if !scope_matches || !subresource.as_deref().is_none_or(is_served) {
         return RequestTarget::Unknown;

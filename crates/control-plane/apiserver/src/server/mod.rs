@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::{Router, extract::Request};
-use piecework_api::team::AccountId;
+use piecework_api::batch::team::AccountId;
 use piecework_history::Archive;
 use tokio::{net::TcpListener, sync::watch};
 
@@ -174,7 +174,10 @@ impl ApiServer {
     /// effect.
     pub fn restrict_webhooks(
         &self,
-        check: impl Fn(&piecework_api::extensions::Webhook) -> Option<String> + Send + Sync + 'static,
+        check: impl Fn(&piecework_api::batch::extensions::Webhook) -> Option<String>
+        + Send
+        + Sync
+        + 'static,
     ) {
         let _ = self.registry.admission.webhook_check.set(Box::new(check));
     }

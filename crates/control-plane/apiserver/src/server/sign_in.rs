@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use piecework_api::{
+    batch::team::{ACCOUNT_ANNOTATION, AccountId, policy},
     kinds, meta, names,
     status::Status,
-    team::{ACCOUNT_ANNOTATION, AccountId, policy},
 };
 use piecework_json::{Value, json};
 use serde::{Deserialize, Serialize};

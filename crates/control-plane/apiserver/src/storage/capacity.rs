@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::{kinds, status::Status, team};
+use piecework_api::{batch::team, kinds, status::Status};
 use piecework_store::StoreUsage;
 
 use super::{Storage, keys, lookup, served_kinds};

@@ -1,6 +1,6 @@
 //! Tests of holds, of the record of cancellations, and of members' finalizers.
 
-use piecework_api::{
+use piecework_api::batch::{
     extensions::{
         CANCEL_ANNOTATION,
         intervention::{CANCELLED_BY_ANNOTATION, HELD_BY_ANNOTATION},

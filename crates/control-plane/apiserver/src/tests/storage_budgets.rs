@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use piecework_api::{
+use piecework_api::batch::{
     files::UPLOAD_ANNOTATION,
     items::batch::BATCH_INDEXES_ANNOTATION,
     team::{ACCOUNT_ANNOTATION, MEMBERS_GROUP},

@@ -2,8 +2,10 @@
 
 use piecework_api::{
     admission::run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
-    team::{ACCOUNT_ANNOTATION, policy::MEMBERS_ANNOTATION},
+    batch::{
+        items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+        team::{ACCOUNT_ANNOTATION, policy::MEMBERS_ANNOTATION},
+    },
 };
 
 use super::*;

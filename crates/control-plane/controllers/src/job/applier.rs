@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use kube::{Client, api::PropagationPolicy};
-use piecework_api::{extensions::JobExtensions, messages::WebhookRejection};
+use piecework_api::{batch::extensions::JobExtensions, messages::WebhookRejection};
 use piecework_client::{
     Api,
     clock::Clock,

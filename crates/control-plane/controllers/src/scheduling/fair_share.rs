@@ -5,8 +5,8 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
+    batch::{usage, usage::UsageReport},
     pod::BACKFILL_OVERRUN_REASON,
-    usage::{self, UsageReport},
 };
 use piecework_client::{Api, patch::is_not_found, recorder::EventType};
 use piecework_reconcile::ownership::ObjectRef;

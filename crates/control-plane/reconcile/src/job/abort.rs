@@ -2,15 +2,15 @@
 //! (spec/extensions.md).
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
+use piecework_api::batch::{
     extensions::{
         JobExtensions,
         intervention::{CANCELLED_BY_ANNOTATION, format_by},
         reason,
     },
     items::{
-        INDEXES_ANNOTATION, INPUTS_ANNOTATION,
-        batch::{self, BATCH_ANNOTATION, Conflict},
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, batch,
+        batch::{BATCH_ANNOTATION, Conflict},
     },
 };
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     core::v1::{ContainerStatus, Pod},
 };
 use piecework_api::{
-    extensions::{JobExtensions, reason},
+    batch::extensions::{JobExtensions, reason},
     pod::condition,
 };
 

@@ -10,7 +10,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use piecework_api::extensions::{
+use piecework_api::batch::extensions::{
     DEPENDENCIES_MET_CONDITION, Dependency, DependencyKind, JobExtensions, reason,
 };
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use piecework_api::items::Inputs;
+use piecework_api::batch::items::Inputs;
 
 use super::{dependencies::find_cycle, observed::DependencyState, test_cluster::TestCluster};
 

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use piecework_api::{
-    attempts::is_interrupted,
+    batch::attempts::is_interrupted,
     gang,
     pod::{condition, has_overrun_backfill},
 };

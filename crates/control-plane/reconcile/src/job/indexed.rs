@@ -8,9 +8,11 @@ use k8s_openapi::api::{
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
 use piecework_api::{
-    attempts::{is_command, is_interrupted},
+    batch::{
+        attempts::{is_command, is_interrupted},
+        items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE},
+    },
     index_set::CompletionIndexes,
-    items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE},
 };
 
 use super::{

@@ -2,7 +2,9 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::PodCondition;
-use piecework_api::attempts::{FAIL_ON_FAULT_ANNOTATION, FailedPlacement, INTERRUPTED_CONDITION};
+use piecework_api::batch::attempts::{
+    FAIL_ON_FAULT_ANNOTATION, FailedPlacement, INTERRUPTED_CONDITION,
+};
 
 use super::{extension_tests::annotate, test_cluster::TestCluster};
 

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{
-    attempts::{FAIL_ON_FAULT_ANNOTATION, is_interrupted},
-    extensions::reason,
+    batch::{
+        attempts::{FAIL_ON_FAULT_ANNOTATION, is_interrupted},
+        extensions::reason,
+    },
     pod::{condition, node},
 };
 

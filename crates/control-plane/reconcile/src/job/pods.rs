@@ -10,7 +10,7 @@ use k8s_openapi::{
 };
 pub use piecework_api::pod::{has_terminated, is_active, is_ready, phase};
 use piecework_api::{
-    items::COMPLETION_INDEX_ANNOTATION, messages::kubelet::POD_REJECTED, pod::condition,
+    batch::items::COMPLETION_INDEX_ANNOTATION, messages::kubelet::POD_REJECTED, pod::condition,
     strategy::CONTROLLER_UID_LABELS,
 };
 

@@ -6,9 +6,11 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{
-    attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, needs_record},
-    history::Attempt,
-    items::batch::{PROGRESS_CONDITION, Progress, is_batch},
+    batch::{
+        attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, needs_record},
+        history::Attempt,
+        items::batch::{PROGRESS_CONDITION, Progress, is_batch},
+    },
     pod::{condition, node, phase},
 };
 

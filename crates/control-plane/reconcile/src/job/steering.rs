@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
-    attempts::is_command,
-    extensions::JobExtensions,
+    batch::{
+        attempts::is_command,
+        extensions::JobExtensions,
+        items::{
+            ItemIndexes,
+            batch::{Assignment, ITEM_TIMEOUT_ANNOTATION},
+            steering::{
+                BATCH_DRAIN_ANNOTATION, CANCELLED_ITEMS_ANNOTATION, find_annotated_timeout,
+            },
+        },
+    },
     gang,
     index_set::CompletionIndexes,
-    items::{
-        ItemIndexes,
-        batch::{Assignment, ITEM_TIMEOUT_ANNOTATION},
-        steering::{BATCH_DRAIN_ANNOTATION, CANCELLED_ITEMS_ANNOTATION, find_annotated_timeout},
-    },
     pod::node,
 };
 

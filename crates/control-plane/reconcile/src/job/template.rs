@@ -5,9 +5,12 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use piecework_api::{
-    extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
-    gang, launcher,
-    sweep::OPTIONS_ANNOTATION,
+    batch::{
+        extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
+        launcher,
+        sweep::OPTIONS_ANNOTATION,
+    },
+    gang,
 };
 
 use super::claim::build_owner_reference;

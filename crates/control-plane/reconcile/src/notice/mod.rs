@@ -12,13 +12,16 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{
-    extensions::{
-        COMMAND_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION, NOTICE_DELIVERED_CONDITION,
-        NOTICE_FINALIZER, Notice, UMASK_ANNOTATION, reason::CANCELLED,
+    batch::{
+        extensions::{
+            COMMAND_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION, NOTICE_DELIVERED_CONDITION,
+            NOTICE_FINALIZER, Notice, UMASK_ANNOTATION, reason::CANCELLED,
+        },
+        host_process,
+        host_process::{CALLER_VARIABLE, VARIABLES_KEY},
+        sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION},
     },
-    host_process::{self, CALLER_VARIABLE, VARIABLES_KEY},
     names,
-    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION},
     text::{hash, truncate},
     time::truncate_to_seconds,
 };

@@ -14,11 +14,13 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{
-    extensions::{
-        JobExtensions, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
-        Webhook,
+    batch::{
+        extensions::{
+            JobExtensions, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
+            Webhook,
+        },
+        history::FailureGroup,
     },
-    history::FailureGroup,
     time::truncate_to_seconds,
 };
 use serde_json::json;

@@ -4,10 +4,12 @@
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use piecework_api::{
-    files::COLLECT_ANNOTATION,
-    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    batch::{
+        files::COLLECT_ANNOTATION,
+        items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+        usage::{UsageReport, UsageRow},
+    },
     share_weight,
-    usage::{UsageReport, UsageRow},
 };
 use serde_json::{Value, json};
 

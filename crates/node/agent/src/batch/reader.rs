@@ -14,8 +14,10 @@ use std::{
 
 use jiff::Timestamp;
 use piecework_api::{
-    history::{Attempt, OutputState},
-    items::{ItemIndexes, batch::Progress},
+    batch::{
+        history::{Attempt, OutputState},
+        items::{ItemIndexes, batch::Progress},
+    },
     text::truncate,
 };
 use piecework_logs::Checksum;

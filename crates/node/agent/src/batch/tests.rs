@@ -9,7 +9,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use piecework_api::history::{Attempt, AttemptEntry, OutputState};
+use piecework_api::batch::history::{Attempt, AttemptEntry, OutputState};
 use piecework_logs::{Stream, TextReader};
 use piecework_runner::{
     exit::ItemExit,
@@ -24,8 +24,11 @@ use super::{
         JournalKind::{self, *},
     },
 };
-use crate::history::{Report, reporter::Reporter, tests::Fixture};
-use crate::{launch::create_files, logs::options::LogOptions};
+use crate::{
+    history::{Report, reporter::Reporter, tests::Fixture},
+    launch::create_files,
+    logs::options::LogOptions,
+};
 
 struct Batch {
     server: Fixture,

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use piecework_api::{
+use piecework_api::batch::{
     history::{Attempt, OutputState},
     items::batch::Progress,
 };

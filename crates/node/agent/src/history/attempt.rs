@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    history::{Attempt, ContainerRole, STOPPED_REASON},
+    batch::history::{Attempt, ContainerRole, STOPPED_REASON},
     text::truncate,
 };
 use piecework_runtime::Exit;

@@ -12,9 +12,11 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::needs_record,
-    history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    batch::{
+        attempts::needs_record,
+        history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
+        items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    },
     owner::GroupKind,
 };
 use piecework_fs::{Durability, write_atomic};

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use parking_lot::Mutex;
-use piecework_api::{
+use piecework_api::batch::{
     extensions::COMMAND_ANNOTATION,
     image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal, SUBRESOURCE},
 };

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{attempts::is_command, pod::phase};
+use piecework_api::{batch::attempts::is_command, pod::phase};
 use rustix::{
     fs::{Access, access},
     io::Errno,

@@ -6,13 +6,16 @@ use k8s_openapi::api::core::v1::{
 };
 pub use piecework_api::pod::{has_terminated, phase};
 use piecework_api::{
-    attempts::needs_record,
-    extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
-    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
-    host_process::is_host_process,
-    team::{ACCOUNT_ANNOTATION, AccountId},
+    batch::{
+        attempts::needs_record,
+        extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+        files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
+        host_process::is_host_process,
+        team::{ACCOUNT_ANNOTATION, AccountId},
+    },
+    defaults::TERMINATION_GRACE_PERIOD_SECONDS,
+    time::truncate_to_seconds,
 };
-use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    host_process::is_host_pod,
+    batch::host_process::is_host_pod,
     pod::priority,
     quantity::{Quantity, canonicalize},
 };

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
+use piecework_api::batch::{
     extensions::FAIL_STOPPED_PODS_ANNOTATION,
     history::{Attempt, STOPPED_REASON, WAITING_TO_STORE_REASON},
     items::batch::Progress,

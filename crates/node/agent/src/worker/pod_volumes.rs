@@ -344,7 +344,8 @@ mod tests {
             });
             serde_json::from_value(pod).unwrap()
         };
-        let member = build(BTreeMap::from([(piecework_api::team::ACCOUNT_ANNOTATION, "a:1")]));
+        let member =
+            build(BTreeMap::from([(piecework_api::batch::team::ACCOUNT_ANNOTATION, "a:1")]));
         let volumes = PodVolumes::default();
         let fits = |pod: &Pod, volume: &str, mebibytes: usize| {
             let content = vec![0; mebibytes << 20];

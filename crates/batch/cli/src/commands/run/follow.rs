@@ -10,14 +10,16 @@ use k8s_openapi::api::{
     core::v1::{Event, Node, Pod},
 };
 use piecework_api::{
-    attempts::derive_attempts,
+    batch::{
+        attempts::derive_attempts,
+        extensions::{DEPENDENCIES_MET_CONDITION, Notice},
+        history::{FAILED_TRANSFER_REASON, JobOutcome, WAITING_TO_STORE_REASON},
+        items::ItemIndexes,
+        launcher,
+        sweep::{Continuation, SweepStatus},
+        team::WAITING_FOR_ACCOUNT_REASON,
+    },
     duration::format_human,
-    extensions::{DEPENDENCIES_MET_CONDITION, Notice},
-    history::{FAILED_TRANSFER_REASON, JobOutcome, WAITING_TO_STORE_REASON},
-    items::ItemIndexes,
-    launcher,
-    sweep::{Continuation, SweepStatus},
-    team::WAITING_FOR_ACCOUNT_REASON,
 };
 use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{

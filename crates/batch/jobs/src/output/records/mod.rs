@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use piecework_api::{
+use piecework_api::batch::{
     history::{Attempt, AttemptEntry, NODE_LOST_REASON, OutputState},
     items::{ItemIndexes, ItemOutcome, ItemRow, Parameters, Position},
 };

@@ -8,7 +8,7 @@ use super::{
     pod_resources::{Amounts, compute_effective, parse_amounts},
     quota::format_amount,
 };
-use crate::{kind::Kind, quantity::Quantity, team};
+use crate::{batch::team, kind::Kind, quantity::Quantity};
 
 /// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";

@@ -10,11 +10,12 @@ use piecework_json::{Map, Value, json};
 
 use super::pod_resources::{self, Amounts};
 use crate::{
+    batch::usage::storage::BUDGET_RESOURCE,
     kind::{Kind, QuotaEvaluator},
     meta,
     quality_of_service::QualityOfService,
-    quantity::{self, Quantity},
-    usage::storage::BUDGET_RESOURCE,
+    quantity,
+    quantity::Quantity,
 };
 
 /// Core resources that a quota may name without the `count/` prefix.

@@ -10,7 +10,7 @@ mod job_update;
 
 use piecework_json::Value;
 
-use crate::{extensions, status::FieldError};
+use crate::{batch::extensions, status::FieldError};
 
 /// Validates a new or updated Job (spec/jobs.md 2.5, 2.6).
 pub fn validate_job(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {

@@ -8,8 +8,10 @@ use std::time::Duration;
 use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
-    history::{JobOutcome, Page, PageMetadata},
-    items::{ItemChanges, ItemIndexes, ItemRules},
+    batch::{
+        history::{JobOutcome, Page, PageMetadata},
+        items::{ItemChanges, ItemIndexes, ItemRules},
+    },
     status::Status,
 };
 use piecework_codec::from_value;

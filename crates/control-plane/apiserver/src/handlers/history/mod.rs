@@ -15,10 +15,9 @@ use axum::body::Body;
 use http::Response;
 use jiff::Timestamp;
 use piecework_api::{
-    history::JobRecord,
+    batch::{history::JobRecord, usage::storage::StorageKind},
     kinds::{JOB_RECORD, STORAGE, USAGE},
     status::{Cause, Status},
-    usage::storage::StorageKind,
 };
 use piecework_history::{PageRequest, Scope};
 

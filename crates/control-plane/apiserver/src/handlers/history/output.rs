@@ -11,7 +11,7 @@ use axum::body::{Body, BodyDataStream, Bytes};
 use futures::{StreamExt, stream};
 use http::{Response, StatusCode};
 use piecework_api::{
-    history::{AttemptEntry, OutputState},
+    batch::history::{AttemptEntry, OutputState},
     status::Status,
 };
 use piecework_history::{Archive, Fence};

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
-    history::{JobOutcome, JobRecord, Page},
+    batch::history::{JobOutcome, JobRecord, Page},
     kinds::JOB_RECORD,
     status::Status,
 };

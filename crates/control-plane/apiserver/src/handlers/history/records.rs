@@ -3,8 +3,8 @@
 use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
+    batch::history::{JobRecord, Page},
     duration::format_human,
-    history::{JobRecord, Page},
     kinds::JOB_RECORD,
     selector::{FieldSelector, LabelSelector},
     status::Status,

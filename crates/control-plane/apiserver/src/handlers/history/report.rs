@@ -5,13 +5,15 @@
 use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
-    history::{Attempt, AttemptEntry, Page},
-    items::batch::BATCH_INDEXES_ANNOTATION,
+    batch::{
+        history::{Attempt, AttemptEntry, Page},
+        items::batch::BATCH_INDEXES_ANNOTATION,
+        team::read_annotation,
+        usage::holds_capacity,
+    },
     kinds::JOB_RECORD,
     meta,
     status::Status,
-    team::read_annotation,
-    usage::holds_capacity,
 };
 use piecework_history::{Archive, AttemptSource, Error, Fence};
 use piecework_json::Value;

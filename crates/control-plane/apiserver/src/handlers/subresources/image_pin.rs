@@ -6,8 +6,10 @@
 use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
-    extensions::COMMAND_ANNOTATION,
-    image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal},
+    batch::{
+        extensions::COMMAND_ANNOTATION,
+        image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal},
+    },
     kinds, meta,
     status::Status,
 };

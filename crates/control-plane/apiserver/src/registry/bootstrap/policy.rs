@@ -5,9 +5,13 @@
 
 use futures::future::BoxFuture;
 use piecework_api::{
-    kinds::{self, Kind},
+    batch::{
+        team,
+        team::{AccountId, MEMBERS_GROUP, policy},
+    },
+    kinds,
+    kinds::Kind,
     meta,
-    team::{self, AccountId, MEMBERS_GROUP, policy},
 };
 use piecework_json::{Value, json};
 

@@ -11,10 +11,7 @@ use std::{
     time::Duration,
 };
 
-use piecework_api::{
-    kinds::{self, Kind},
-    team::policy,
-};
+use piecework_api::{batch::team::policy, kinds, kinds::Kind};
 use piecework_store::{Change, Error as StoreError, Watch};
 
 use crate::{

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use piecework_api::{
+    batch::team,
     custom,
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     kinds::{Kind, Propagation},
-    meta, strategy, team,
+    meta, strategy,
 };
 use piecework_json::{Value, json};
 

@@ -7,13 +7,15 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use piecework_api::{
-    extensions::JobExtensions,
-    index_set::{CompletionIndexes, Position},
-    items::{
-        COMPLETION_INDEX_VARIABLE,
-        batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
-        steering,
+    batch::{
+        extensions::JobExtensions,
+        items::{
+            COMPLETION_INDEX_VARIABLE,
+            batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
+            steering,
+        },
     },
+    index_set::{CompletionIndexes, Position},
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
 };
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use piecework_api::{
-    index_set::CompletionIndexes, items::batch::RETRIES_CONDITION, time::truncate_to_seconds,
+    batch::items::batch::RETRIES_CONDITION, index_set::CompletionIndexes, time::truncate_to_seconds,
 };
 
 use super::BatchPod;

@@ -8,9 +8,8 @@ use k8s_openapi::{
 };
 use piecework_api::{
     admission::{limit_range, pod_resources, quota},
-    defaults,
-    extensions::OomRetry,
-    kinds,
+    batch::extensions::OomRetry,
+    defaults, kinds,
     quantity::Quantity,
 };
 use piecework_json::Value;

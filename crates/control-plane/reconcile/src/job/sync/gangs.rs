@@ -5,7 +5,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    attempts::{is_command, is_interrupted},
+    batch::attempts::{is_command, is_interrupted},
     gang::{FINISHING_CONDITION, STOPPING_CONDITION},
     pod::condition,
 };

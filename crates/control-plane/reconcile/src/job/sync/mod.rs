@@ -19,7 +19,9 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{
-    attempts::is_command, extensions::JobExtensions, gang, time::truncate_to_seconds,
+    batch::{attempts::is_command, extensions::JobExtensions},
+    gang,
+    time::truncate_to_seconds,
 };
 
 use super::{

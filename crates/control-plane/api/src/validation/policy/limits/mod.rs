@@ -7,13 +7,16 @@ use piecework_json::{Value, json};
 use crate::{
     admission::{
         quota::RELEASED_PODS_ANNOTATION,
-        run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
+        run_time,
+        run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
     },
-    extensions::PREFIX,
+    batch::{
+        extensions::PREFIX,
+        team::{policy, policy::MEMBERS_ANNOTATION},
+    },
     meta, names,
     quantity::Quantity,
     status::FieldError,
-    team::policy::{self, MEMBERS_ANNOTATION},
     validation::meta::{
         fields::{entries, list, parse_quantity, text},
         metadata::IMMUTABLE,

@@ -5,13 +5,13 @@ use std::{fmt, time::Duration};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{PROGRESS_CONDITION, assignment::parse_indexes};
-use crate::{items::ItemIndexes, pod::condition};
+use crate::{batch::items::ItemIndexes, pod::condition};
 
 /// What the agent has recorded about a batch. The sets only grow, and are final once the Pod has a
 /// terminal phase.
 ///
 /// ```
-/// use piecework_api::items::batch::Progress;
+/// use piecework_api::batch::items::batch::Progress;
 ///
 /// let progress = Progress::parse("succeeded=0-5,7 failed=6 running=8 elapsedMs=40").unwrap();
 /// assert_eq!(progress.count_finished(), 8);
@@ -22,7 +22,7 @@ pub struct Progress {
     /// Items that exited with an error, timed out, could not start or died with the container.
     pub failed: ItemIndexes,
     /// The item that has started and has no result. An item that is interrupted because its Pod is
-    /// being stopped stays here, and fails unless [`crate::attempts::is_interrupted`].
+    /// being stopped stays here, and fails unless [`crate::batch::attempts::is_interrupted`].
     pub running: Option<u32>,
     /// Items that this Pod will never start, so that others can run them before it has ended.
     pub released: ItemIndexes,

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{custom_owner::CustomOwner, sweep::Continuation};
+use super::sweep::Continuation;
+use crate::custom_owner::CustomOwner;
 
 /// The API group of the history resources.
 pub const GROUP: &str = "piecework.dev";
@@ -76,7 +77,7 @@ pub struct JobRecord {
     /// The size of `status.failedIndexes`, if the Job has `backoffLimitPerIndex`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_items: Option<u32>,
-    /// Whether the first recorded success of each item is final ([`crate::items::ItemRules`]).
+    /// Whether the first recorded success of each item is final ([`crate::batch::items::ItemRules`]).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub succeeds_once: bool,
     pub totals: JobTotals,
@@ -162,7 +163,7 @@ pub struct DroppedData {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Attempt {
-    /// The item index ([`crate::items`]). `None` unless the Job is Indexed.
+    /// The item index ([`crate::batch::items`]). `None` unless the Job is Indexed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u32>,
     /// The item's input line, if the Job has inputs.
@@ -211,12 +212,12 @@ pub struct Attempt {
     /// Whether the attempt was ended from outside, and counts as neither a success nor a failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub interrupted: bool,
-    /// See [`crate::launcher::reports_checksum`].
+    /// See [`crate::batch::launcher::reports_checksum`].
     #[serde(skip)]
     pub reports_checksum: bool,
     /// What its launcher has reported on Kubernetes.
     #[serde(skip)]
-    pub log_checksum: Option<crate::launcher::LogChecksum>,
+    pub log_checksum: Option<crate::batch::launcher::LogChecksum>,
     /// User plus system time. `None` if the runtime does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu_microseconds: Option<u64>,
@@ -233,7 +234,7 @@ pub struct Attempt {
     /// The sizes and CRC-32 of an item's output, as `STDOUT+STDERR:CRC`. `None` for a log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checksum: Option<String>,
-    /// The digest of the snapshot of its collected files ([`crate::files`]), if it has any.
+    /// The digest of the snapshot of its collected files ([`crate::batch::files`]), if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
 }
@@ -340,7 +341,7 @@ pub struct FailureGroup {
     pub items: u64,
     /// The ten lowest indexes.
     pub indexes: Vec<u32>,
-    /// Every index, in the format of [`crate::items::ItemIndexes`].
+    /// Every index, in the format of [`crate::batch::items::ItemIndexes`].
     #[serde(skip_serializing_if = "String::is_empty")]
     pub all_indexes: String,
     /// The most recent attempt, which gives the reason and exit code.

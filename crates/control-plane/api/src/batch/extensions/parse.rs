@@ -13,16 +13,20 @@ use super::{
     UMASK_ANNOTATION, WEBHOOK_SECRET_ANNOTATION, WEBHOOK_URL_ANNOTATION,
 };
 use crate::{
-    backoff_curve, duration, files,
-    items::{
-        INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
-        Parameters, Position, RERUN_OF_ANNOTATION,
-        batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
-        steering::{self, CANCELLED_ITEMS_ANNOTATION},
+    backoff_curve,
+    batch::{
+        files,
+        items::{
+            INDEXES_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
+            Parameters, Position, RERUN_OF_ANNOTATION,
+            batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
+            steering,
+            steering::CANCELLED_ITEMS_ANNOTATION,
+        },
+        sweep::{Continuation, SWEEP_ANNOTATION},
     },
-    names,
+    duration, names,
     quantity::Quantity,
-    sweep::{Continuation, SWEEP_ANNOTATION},
 };
 
 /// The extensions of one Job. An invalid annotation is left unset and listed in `errors`.

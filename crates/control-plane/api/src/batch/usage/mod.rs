@@ -12,9 +12,9 @@ pub use periods::{HOUR_SECONDS, ReportBuilder};
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
 
-use crate::extensions::SUBMITTER_ANNOTATION;
+use super::extensions::SUBMITTER_ANNOTATION;
 
-/// The resource name of [`UsageReport`], in the group [`crate::history::GROUP`].
+/// The resource name of [`UsageReport`], in the group [`crate::batch::history::GROUP`].
 pub const RESOURCE: &str = "usage";
 /// Where [`UsageReport`] is served. The optional `since` and `until` are RFC 3339 times.
 pub const PATH: &str = "/apis/piecework.dev/v1/usage";

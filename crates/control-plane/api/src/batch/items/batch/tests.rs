@@ -3,7 +3,7 @@ use std::time::Duration;
 use piecework_json::{Value, json};
 
 use super::*;
-use crate::{
+use crate::batch::{
     extensions::validate_job,
     items::{PathPart, Placeholder},
 };

@@ -12,7 +12,7 @@ use std::{
 use k8s_openapi::api::{batch::v1::Job, core::v1::PodSpec};
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use super::{
     items::{ItemIndexes, PathPart, Placeholder, Position, batch::BatchSize},
     sweep::find_original_uid,
 };
@@ -70,7 +70,7 @@ pub struct Transfer {
     pub container: String,
     /// The digest of the Job's [`ItemIndexes`] as text, unless the Job is not Indexed.
     pub indexes: Option<String>,
-    /// The Job's [`Inputs`](crate::items::Inputs), whose chunks are at [`build_chunk_key`].
+    /// The Job's [`Inputs`](crate::batch::items::Inputs), whose chunks are at [`build_chunk_key`].
     pub inputs: Option<String>,
     /// The digest of the Job as it was submitted, or of what all runs of a schedule have in common.
     pub job_template: String,

@@ -8,7 +8,7 @@ use super::{
     BATCH_INDEXES_ANNOTATION, BATCH_INPUTS_ANNOTATION, BATCH_MAX_FAILS_ANNOTATION,
     BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION, MAX_BATCH_ITEMS,
 };
-use crate::items::ItemIndexes;
+use crate::batch::items::ItemIndexes;
 
 /// The items that one Pod runs, in ascending order. All have failed equally often before, so the
 /// Pod's `batch.kubernetes.io/job-index-failure-count` annotation applies to each.

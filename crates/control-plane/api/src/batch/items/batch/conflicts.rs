@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use piecework_json::Value;
 
 use super::BATCH_ANNOTATION;
-use crate::items::{COMPLETION_INDEX_VARIABLE, Placeholder};
+use crate::batch::items::{COMPLETION_INDEX_VARIABLE, Placeholder};
 
 const POD: &str = "spec.template.spec";
 const SHARED_BY_ITEMS: &str = "all items of a batch share it, so use an item's index or input only \

@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{ItemIndexes, steering};
 use crate::{
-    attempts::is_command,
+    batch::{
+        attempts::is_command,
+        history::{Attempt, AttemptEntry, ContainerRole},
+        transfer::find_bucket,
+    },
     gang::disrupts_all,
-    history::{Attempt, AttemptEntry, ContainerRole},
-    transfer::find_bucket,
 };
 
 /// What became of an item.

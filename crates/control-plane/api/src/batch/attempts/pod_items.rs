@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::{
+use crate::batch::{
     history::Attempt,
     items::batch::{Assignment, Progress},
 };

@@ -3,7 +3,7 @@
 use k8s_openapi::api::batch::v1::Job;
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use super::{
     history::{JobOutcome, JobRecord},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
 };

@@ -5,8 +5,7 @@
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
 use crate::{
-    extensions::COMMAND_ANNOTATION,
-    items::batch::is_batch,
+    batch::{extensions::COMMAND_ANNOTATION, items::batch::is_batch},
     pod::{condition, phase},
 };
 

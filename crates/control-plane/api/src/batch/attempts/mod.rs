@@ -11,10 +11,13 @@ pub use interruption::{
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ContainerStatus, Pod};
 pub use pod_items::{ItemState, PodItems};
 
-use crate::{
+use super::{
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
-    launcher::{self, LogChecksum},
+    launcher,
+    launcher::LogChecksum,
+};
+use crate::{
     pod::{condition, container_statuses, is_sidecar, node, phase},
     quantity::Quantity,
 };

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::quantity::format_size;
 
-/// The resource name of [`StorageReport`], in the group [`crate::history::GROUP`].
+/// The resource name of [`StorageReport`], in the group [`crate::batch::history::GROUP`].
 pub const RESOURCE: &str = "storage";
 /// Where [`StorageReport`] is served.
 pub const PATH: &str = "/apis/piecework.dev/v1/storage";

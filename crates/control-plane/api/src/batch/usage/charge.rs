@@ -6,7 +6,7 @@ use piecework_json::Value;
 use super::{ResourceSeconds, UsageRow, find_submitter};
 use crate::{
     admission::pod_resources::compute_effective,
-    history::{Attempt, JobRecord},
+    batch::history::{Attempt, JobRecord},
     meta,
     pod::is_terminal_json,
 };

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     PodSpec, ProjectedVolumeSource, Volume, VolumeMount, VolumeProjection,
 };
 
-use crate::items::{
+use super::items::{
     COMPLETION_INDEX_ANNOTATION, Inputs, ItemIndexes, LINES_KEY, Placeholder, Position,
 };
 

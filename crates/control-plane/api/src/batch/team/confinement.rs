@@ -7,9 +7,9 @@ use piecework_json::{Value, json};
 
 use super::{AccountId, enumerate, iter_containers};
 use crate::{
-    admission::pod_security::{self, Level},
+    admission::{pod_security, pod_security::Level},
+    batch::host_process,
     driver_volume::needs_driver,
-    host_process,
 };
 
 /// The volumes that the node creates for the Pod, or opens as its account.

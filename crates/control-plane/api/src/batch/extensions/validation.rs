@@ -11,16 +11,18 @@ use super::{
     SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION, intervention::HELD_BY_ANNOTATION,
 };
 use crate::{
-    cron::annotations::{DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
-    items::{
-        INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, PARAMETERS_ANNOTATION,
-        RERUN_OF_ANNOTATION, batch,
-        steering::{CANCELLED_ITEMS_ANNOTATION, parse_cancelled},
+    batch::{
+        items::{
+            INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, PARAMETERS_ANNOTATION,
+            RERUN_OF_ANNOTATION, batch,
+            steering::{CANCELLED_ITEMS_ANNOTATION, parse_cancelled},
+        },
+        sweep,
     },
+    cron::annotations::{DAYLIGHT_SAVING, OBSERVED_SCHEDULE, SCHEDULE_CHANGED_AT},
     meta, names,
     quantity::Quantity,
     status::{FieldError, MAX_REPORTED_ERRORS},
-    sweep,
 };
 
 const CRON_JOB_ANNOTATIONS: &[&str] = &[

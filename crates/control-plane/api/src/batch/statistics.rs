@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::{Attempt, ContainerRole};
+use super::history::{Attempt, ContainerRole};
 
 /// The maximum number of buckets in a [`Distribution`].
 pub const MAX_BUCKETS: u64 = 30;

@@ -5,7 +5,7 @@
 use piecework_json::json;
 
 use super::*;
-use crate::host_process::IMAGE;
+use crate::batch::host_process::IMAGE;
 
 fn find_violations(mut spec: Value) -> String {
     let account = "alice:1001".parse().unwrap();

@@ -19,7 +19,8 @@ pub use parse::{
 };
 pub use validation::{validate_cron_job, validate_job};
 
-use crate::{admission::run_time, backoff_curve, files, image_pin::IMAGE_ANNOTATION, items, sweep};
+use super::{files, image_pin::IMAGE_ANNOTATION, items, sweep};
+use crate::{admission::run_time, backoff_curve};
 
 /// The prefix of every extension.
 pub const PREFIX: &str = "piecework.dev/";
@@ -127,7 +128,7 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
     intervention::ITEMS_CANCELLED_BY_ANNOTATION,
     TRIGGERED_ANNOTATION,
     SUBMITTER_ANNOTATION,
-    crate::team::ACCOUNT_ANNOTATION,
+    crate::batch::team::ACCOUNT_ANNOTATION,
     run_time::DEFAULT_RUN_TIME_ANNOTATION,
     run_time::MAX_RUN_TIME_ANNOTATION,
     IMAGE_ANNOTATION,
