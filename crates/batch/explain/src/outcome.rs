@@ -14,11 +14,8 @@ use piecework_api::{
     validation::MANY_COMPLETIONS_LIMIT,
 };
 use piecework_reconcile::{
-    job::{
-        conditions::{COMPLETE, FAILED, is_finished},
-        dependencies::parse_blamed,
-    },
-    notice,
+    batch::{dependencies::parse_blamed, notice},
+    job::conditions::{COMPLETE, FAILED, is_finished},
 };
 use piecework_scheduler::diagnosis::Diagnosis;
 

@@ -5,7 +5,9 @@ use piecework_api::{
     affinity, batch::extensions::reason::START_DEADLINE_EXCEEDED, pod::condition,
     quantity::Quantity,
 };
-use piecework_reconcile::job::{deadlines::parse_scheduler_message, placement::build_example_pod};
+use piecework_reconcile::{
+    batch::deadlines::parse_scheduler_message, job::placement::build_example_pod,
+};
 use piecework_scheduler::{
     SCHEDULER_NAME, claims,
     diagnosis::Diagnosis,

@@ -13,8 +13,9 @@ use piecework_api::{
     pod::{container_statuses, node, phase},
     status::Status,
 };
-use piecework_reconcile::job::{
-    conditions::is_finished, dependencies::find_unmet_dependencies, pods,
+use piecework_reconcile::{
+    batch::dependencies::find_unmet_dependencies,
+    job::{conditions::is_finished, pods},
 };
 
 use crate::{

@@ -5,7 +5,8 @@
 //!
 //! | Area | Modules |
 //! |---|---|
-//! | Workloads | [`job`], [`cron`], [`ttl`], [`webhook`], [`disruption`] |
+//! | Workloads | [`job`], [`cron`], [`ttl`], [`disruption`] |
+//! | What piecework adds to Jobs | [`batch`] |
 //! | Long-running workloads | [`deployment`], [`replica_set`], [`stateful_set`], [`workload`] |
 //! | Garbage collection | [`gc`], [`podgc`], [`namespace`], [`definition`], [`ownership`] |
 //! | Nodes, Services and storage | [`node`], [`endpoints`], [`volumes`] |
@@ -38,6 +39,7 @@
 //! ```
 
 pub mod aggregation;
+pub mod batch;
 pub mod bootstrap_tokens;
 pub mod certificates;
 pub mod cron;
@@ -49,14 +51,12 @@ pub mod gc;
 pub mod job;
 pub mod namespace;
 pub mod node;
-pub mod notice;
 pub mod ownership;
 pub mod podgc;
 pub mod replica_set;
 pub mod stateful_set;
 pub mod ttl;
 pub mod volumes;
-pub mod webhook;
 pub mod workload;
 
 pub use piecework_api::label_selector;

@@ -17,10 +17,7 @@ use piecework_api::{
     batch::extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION},
     pod::{has_terminated, node},
 };
-use piecework_reconcile::{
-    job::{conditions, deadlines::find_job_deadline},
-    ownership,
-};
+use piecework_reconcile::{batch::deadlines::find_job_deadline, job::conditions, ownership};
 use piecework_scheduler::requests::Demand;
 
 use super::{reason::Wait, reservations::format_owner};

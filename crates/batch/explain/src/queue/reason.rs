@@ -5,9 +5,9 @@ use piecework_api::{
     admission::quota::QuotaError, batch::extensions::intervention::find_holder,
     messages::WebhookRejection, status::Status,
 };
-use piecework_reconcile::job::{
-    BUILTIN_MANAGER,
-    dependencies::{find_unmet_dependencies, parse_waiting},
+use piecework_reconcile::{
+    batch::dependencies::{find_unmet_dependencies, parse_waiting},
+    job::BUILTIN_MANAGER,
 };
 use piecework_scheduler::{
     diagnosis::Rejection,

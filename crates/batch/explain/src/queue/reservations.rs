@@ -6,7 +6,7 @@ use piecework_api::{
     batch::extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, owner::GroupKind, pod::node,
     time_limit::sum_timeouts,
 };
-use piecework_reconcile::{job::deadlines::find_first_start, ownership};
+use piecework_reconcile::{batch::deadlines::find_first_start, ownership};
 use piecework_scheduler::{
     filter::{self, NodeInfo},
     is_service,

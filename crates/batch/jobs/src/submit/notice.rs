@@ -8,7 +8,7 @@ use piecework_client::{
     untyped::{ApiClient, Failure, Reporter},
 };
 use piecework_explain::{explain, text::neutralize};
-use piecework_reconcile::notice::{FAILED_REASON, build_job, find_condition, format_name};
+use piecework_reconcile::batch::notice::{FAILED_REASON, build_job, find_condition, format_name};
 use tokio::time::sleep;
 
 use super::{created::CreatedJob, preflight, request::SubmitRequest};

@@ -29,10 +29,7 @@ use piecework_client::{
     Api,
     informer::{Cache, Informer, PackingPolicy},
 };
-use piecework_reconcile::{
-    job::{dependencies, pods::is_settled},
-    ownership,
-};
+use piecework_reconcile::{batch::dependencies, job::pods::is_settled, ownership};
 
 use crate::{
     Tasks, limits,

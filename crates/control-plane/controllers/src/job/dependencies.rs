@@ -20,9 +20,9 @@ use piecework_client::{
     path,
     workqueue::Workqueue,
 };
-use piecework_reconcile::job::{
-    dependencies::{find_cycle, find_pending},
-    observed::{DependencyState, ObservedDependencies},
+use piecework_reconcile::{
+    batch::dependencies::{find_cycle, find_pending},
+    job::observed::{DependencyState, ObservedDependencies},
 };
 
 use super::grace_period;

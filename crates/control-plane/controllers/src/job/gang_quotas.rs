@@ -1,4 +1,4 @@
-//! Tracks the gangs of each namespace for `piecework_reconcile::job::gang_quota`.
+//! Tracks the gangs of each namespace for `piecework_reconcile::batch::gang_quota`.
 //!
 //! Nothing is stored. After a restart, the gangs are rejected again, which restores their holds.
 
@@ -14,7 +14,7 @@ use piecework_client::{
     informer::{Cache, Delta, object_key},
     workqueue::Workqueue,
 };
-use piecework_reconcile::job::gang_quota::{GangUsage, QuotaHold, Shortage, assign_holds};
+use piecework_reconcile::batch::gang_quota::{GangUsage, QuotaHold, Shortage, assign_holds};
 
 use crate::{informers::Informers, quota};
 

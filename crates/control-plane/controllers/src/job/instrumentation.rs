@@ -7,15 +7,15 @@ use k8s_openapi::api::{
 };
 use piecework_api::index_set::CompletionIndexes;
 use piecework_reconcile::{
+    batch::oom_kill::is_retried,
     job::{
-        Plan, Settings, Stage,
-        conditions::{self, FAILED},
+        Plan, Settings, Stage, conditions,
+        conditions::FAILED,
         failure_policy::{FailureAction, evaluate},
-        is_managed,
-        oom_kill::is_retried,
-        pods,
+        is_managed, pods,
     },
-    ownership::{self, TRACKING_FINALIZER},
+    ownership,
+    ownership::TRACKING_FINALIZER,
 };
 
 use crate::metrics::{Metrics, SyncAction};

@@ -11,7 +11,7 @@ use piecework_api::batch::{
     items::ItemRules,
 };
 use piecework_client::{path::escape, untyped::append_query};
-use piecework_reconcile::{job::records, ownership};
+use piecework_reconcile::{batch::records, ownership};
 
 /// The time until unreadable records are requested again.
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);

@@ -28,15 +28,15 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_fairness::flow_id;
-pub use piecework_reconcile::webhook::{UrlPrefix, WebhookPolicy};
+pub use piecework_reconcile::batch::webhook::{UrlPrefix, WebhookPolicy};
 use piecework_reconcile::{
-    job::{
-        Settings,
-        conditions::{self, FAILED},
-        is_managed,
+    batch::{
+        webhook,
+        webhook::{AttemptResult, Destination, WebhookAction},
     },
-    ownership::{self, ObjectRef},
-    webhook::{self, AttemptResult, Destination, WebhookAction},
+    job::{Settings, conditions, conditions::FAILED, is_managed},
+    ownership,
+    ownership::ObjectRef,
 };
 pub use sender::{HttpSender, WebhookRequest, WebhookSender};
 use serde_json::json;

@@ -10,9 +10,13 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
+    batch::{
+        notice,
+        notice::{NoticeAction, NoticeState},
+    },
     job::is_managed,
-    notice::{self, NoticeAction, NoticeState},
-    ownership::{self, ObjectRef},
+    ownership,
+    ownership::ObjectRef,
 };
 
 use super::{WebhookController, add_finalizer};

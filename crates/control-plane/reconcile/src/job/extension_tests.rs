@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use piecework_api::batch::items::Inputs;
 
-use super::{dependencies::find_cycle, observed::DependencyState, test_cluster::TestCluster};
+use super::{observed::DependencyState, test_cluster::TestCluster};
+use crate::batch::dependencies::find_cycle;
 
-pub(super) fn annotate(cluster: &mut TestCluster, name: &str, value: &str) {
+pub(crate) fn annotate(cluster: &mut TestCluster, name: &str, value: &str) {
     let annotations = cluster.job.metadata.annotations.get_or_insert_default();
     annotations.insert(format!("piecework.dev/{name}"), value.into());
     cluster.touch_job();

@@ -15,7 +15,8 @@ use piecework_api::{
     pod::{condition, has_overrun_backfill},
 };
 
-use super::{oom_kill, pods};
+use super::pods;
+use crate::batch::oom_kill;
 
 /// The action to take for a failed Pod.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -12,7 +12,8 @@ use k8s_openapi::api::{
 };
 use piecework_api::batch::{extensions::JobExtensions, items::COMPLETION_INDEX_ANNOTATION};
 
-use super::{count, pods, steering};
+use super::{count, pods};
+use crate::batch::steering;
 
 /// Naively expands an index list.
 pub fn parse_indexes(text: Option<&str>) -> BTreeSet<i32> {

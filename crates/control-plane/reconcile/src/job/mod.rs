@@ -8,24 +8,15 @@
 //! deleted to match the parallelism (`scaling`). Finished Pods are counted exactly once (`count`).
 //! Each Job policy has its own submodule. Bare section numbers in comments refer to spec/jobs.md.
 
-mod abort;
 pub mod backoff;
-mod batch;
 pub mod claim;
 pub mod coalescing;
 pub mod conditions;
 pub mod count;
 pub mod creation;
-pub mod deadlines;
-pub mod dependencies;
 pub mod failure_policy;
-pub mod gang_quota;
 pub mod indexed;
-pub mod items;
-mod node_faults;
 pub mod observed;
-pub mod oom;
-pub mod oom_kill;
 pub mod orphan;
 pub mod outcome;
 pub mod per_index;
@@ -33,24 +24,21 @@ pub mod placement;
 pub mod plan;
 pub mod pod_summary;
 pub mod pods;
-pub mod records;
 pub mod replacement;
-mod retry_placement;
 pub mod scaling;
-mod snapshot;
+pub(crate) mod snapshot;
 pub mod state;
 pub mod status;
-mod steering;
 pub mod success_policy;
 pub mod supported;
 pub mod suspend;
-mod sync;
+pub(crate) mod sync;
 pub mod template;
 
 #[cfg(test)]
 mod disruption_tests;
 #[cfg(test)]
-mod extension_tests;
+pub(crate) mod extension_tests;
 #[cfg(test)]
 mod gang_tests;
 #[cfg(test)]
@@ -72,11 +60,11 @@ mod scenario_tests;
 #[cfg(test)]
 mod steering_tests;
 #[cfg(test)]
-mod test_cluster;
+pub(crate) mod test_cluster;
 
 use std::sync::Arc;
 
-pub use batch::ItemLedger;
+pub use crate::batch::batches::ItemLedger;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 pub use plan::{Event, Plan, Stage, StatusWrite, UnsupportedField};
@@ -119,7 +107,7 @@ pub fn reconcile(job: &Job, pods: &[Arc<Pod>], state: &TrackedState, now: Timest
         return plan;
     }
     // Otherwise the Job could finish and be removed before its webhook or notice is sent.
-    if crate::webhook::needs_finalizer(job) || crate::notice::needs_finalizer(job) {
+    if crate::batch::webhook::needs_finalizer(job) || crate::batch::notice::needs_finalizer(job) {
         return plan;
     }
     if let Some(until) = state.postponed_until(job, now) {

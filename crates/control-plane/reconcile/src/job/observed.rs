@@ -34,7 +34,7 @@ pub struct SizeLimits {
 pub struct ObservedDependencies {
     /// By Job name. A dependency that is not listed has not finished.
     pub states: BTreeMap<String, DependencyState>,
-    /// The result of [`super::dependencies::find_cycle`].
+    /// The result of [`crate::batch::dependencies::find_cycle`].
     pub cycle: Option<Vec<String>>,
 }
 

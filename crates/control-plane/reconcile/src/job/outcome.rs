@@ -36,7 +36,7 @@ impl JobOutcome {
         matches!(self, JobOutcome::Success { reason, .. } if reason == SUCCESS_POLICY)
     }
 
-    pub(super) fn failure(reason: &str, message: &str) -> Self {
+    pub(crate) fn failure(reason: &str, message: &str) -> Self {
         JobOutcome::Failure { reason: reason.into(), message: message.into() }
     }
 

@@ -40,7 +40,7 @@ pub fn ready_condition(pod: &Pod) -> Option<(&str, Option<Timestamp>)> {
     Some((condition.status.as_str(), condition.last_transition_time.as_ref().map(|time| time.0)))
 }
 
-pub(super) fn iter_container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+pub(crate) fn iter_container_statuses(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     let status = pod.status.as_ref();
     let main = status.and_then(|s| s.container_statuses.as_ref());
     let init = status.and_then(|s| s.init_container_statuses.as_ref());
@@ -92,7 +92,7 @@ pub fn estimate_finish_time(pod: &Pod) -> Timestamp {
     creation_time(pod)
 }
 
-pub(super) fn is_sidecar(pod: &Pod, name: &str) -> bool {
+pub(crate) fn is_sidecar(pod: &Pod, name: &str) -> bool {
     let containers =
         pod.spec.as_ref().and_then(|spec| spec.init_containers.as_deref()).unwrap_or_default();
     containers

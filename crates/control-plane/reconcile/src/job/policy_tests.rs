@@ -5,7 +5,10 @@ use k8s_openapi::api::batch::v1::JobSpec;
 use serde_json::{Value, json};
 
 use super::{test_cluster::TestCluster, *};
-use crate::ttl::{self, TtlDecision};
+use crate::{
+    batch::oom,
+    ttl::{self, TtlDecision},
+};
 
 fn build_cluster(annotation: &str, value: &str, change: fn(&mut JobSpec)) -> TestCluster {
     let mut cluster = TestCluster::with_job(|spec| {

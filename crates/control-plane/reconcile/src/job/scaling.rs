@@ -8,15 +8,15 @@ use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{index_set::CompletionIndexes, pod::node};
 
 use super::{
-    backoff,
-    gang_quota::QuotaHold,
-    indexed::{self, IndexProgress},
+    backoff, indexed,
+    indexed::IndexProgress,
     per_index,
     pod_summary::PodSummary,
     pods, replacement,
     state::{BackoffRecord, Settings},
     suspend,
 };
+use crate::batch::gang_quota::QuotaHold;
 
 /// Maximum Pods created or deleted in one sync (spec/jobs.md appendix B).
 pub const MAX_PODS_PER_SYNC: usize = 500;
@@ -202,7 +202,7 @@ fn select_deletions<'a>(
 /// Untracked Pods come first, since their deletion was interrupted and they would never be counted.
 /// Then come unassigned, Pending, unready, recently ready, often restarted and newer Pods. The UID
 /// breaks ties.
-pub(super) fn rank_for_removal<'a>(summary: &PodSummary<'a>) -> impl Ord + use<'a> {
+pub(crate) fn rank_for_removal<'a>(summary: &PodSummary<'a>) -> impl Ord + use<'a> {
     let pod = summary.pod;
     let assigned = pod
         .spec

@@ -19,7 +19,7 @@ use crate::ownership;
 
 /// A Job's Pods, grouped by state, and its counters including the Pods not yet in the status.
 #[derive(Default)]
-pub(super) struct JobSnapshot<'a> {
+pub(crate) struct JobSnapshot<'a> {
     pub active: Vec<PodSummary<'a>>,
     pub terminating: Vec<PodSummary<'a>>,
     /// UIDs already in `status.uncountedTerminatedPods`.

@@ -10,11 +10,13 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
 use super::{
-    gang_quota::QuotaHold,
     observed::{LoadedInputs, ObservedDependencies, SizeLimits},
     pods,
 };
-use crate::ownership::{self, TRACKING_FINALIZER};
+use crate::{
+    batch::gang_quota::QuotaHold,
+    ownership::{self, TRACKING_FINALIZER},
+};
 
 /// How long until an unmet expectation expires (spec/jobs.md appendix B).
 pub const EXPECTATION_TIMEOUT: SignedDuration = SignedDuration::from_mins(5);

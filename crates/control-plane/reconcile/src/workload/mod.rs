@@ -1,7 +1,7 @@
 //! Building blocks shared by the ReplicaSet, Deployment and StatefulSet reconcilers.
 
 mod availability;
-mod claim;
+pub(crate) mod claim;
 mod template;
 
 pub use availability::{compute_available_time, find_next_available_time, is_available};

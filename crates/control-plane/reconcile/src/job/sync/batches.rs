@@ -7,19 +7,26 @@ use jiff::{SignedDuration, Timestamp};
 use piecework_api::pod::node;
 
 use super::{JobSync, SyncDecision};
-use crate::job::{
-    Plan, Stage, backoff,
-    batch::{self, BatchBuilder, BatchPod, ItemLedger},
-    coalescing,
-    conditions::{self, FAILURE_TARGET, SUCCESS_CRITERIA_MET, SUSPENDED},
-    count::UNCOUNTED_LIMIT,
-    dependencies::Readiness,
-    indexed::IndexProgress,
-    outcome::{self, JobOutcome},
-    pod_summary::{self, PodState},
-    pods, replacement, retry_placement, scaling,
-    snapshot::JobSnapshot,
-    steering, suspend,
+use crate::{
+    batch::{
+        batches,
+        batches::{BatchBuilder, BatchPod, ItemLedger},
+        dependencies::Readiness,
+        retry_placement, steering,
+    },
+    job::{
+        Plan, Stage, backoff, coalescing, conditions,
+        conditions::{FAILURE_TARGET, SUCCESS_CRITERIA_MET, SUSPENDED},
+        count::UNCOUNTED_LIMIT,
+        indexed::IndexProgress,
+        outcome,
+        outcome::JobOutcome,
+        pod_summary,
+        pod_summary::PodState,
+        pods, replacement, scaling,
+        snapshot::JobSnapshot,
+        suspend,
+    },
 };
 
 /// Limits the memory that the assignments in one plan use.
@@ -157,7 +164,7 @@ impl<'a> JobSync<'a> {
         {
             self.plan.requeue(at);
         }
-        let surplus = batch::select_surplus(batches, &ledger.progress, limit, keep_finishing);
+        let surplus = batches::select_surplus(batches, &ledger.progress, limit, keep_finishing);
         self.plan_deletions(&surplus, false);
         !surplus.is_empty()
     }

@@ -12,13 +12,14 @@ use piecework_api::{
 
 use super::{JobSync, SyncDecision};
 use crate::{
+    batch::{dependencies::Readiness, oom},
     job::{
-        Plan, Stage, backoff, conditions,
-        dependencies::Readiness,
-        failure_policy::{self, FailureAction},
-        oom,
-        outcome::{self, JobOutcome},
-        pod_summary::{self, PodState, PodSummary},
+        Plan, Stage, backoff, conditions, failure_policy,
+        failure_policy::FailureAction,
+        outcome,
+        outcome::JobOutcome,
+        pod_summary,
+        pod_summary::{PodState, PodSummary},
         pods,
         snapshot::JobSnapshot,
         success_policy, suspend,

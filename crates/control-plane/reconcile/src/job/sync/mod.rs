@@ -25,23 +25,25 @@ use piecework_api::{
 };
 
 use super::{
-    Plan, Stage, TrackedState, abort, backoff, conditions,
+    Plan, Stage, TrackedState, backoff, conditions,
     count::PodTally,
-    creation, deadlines,
-    dependencies::{self, Readiness},
-    items,
-    node_faults::NodeFaults,
-    oom,
-    outcome::{self, JobOutcome},
-    pod_summary::{self, PodState, PodSummary},
-    retry_placement, scaling,
+    creation, outcome,
+    outcome::JobOutcome,
+    pod_summary,
+    pod_summary::{PodState, PodSummary},
+    scaling,
     snapshot::JobSnapshot,
-    status::{self, PlannedStatus},
-    steering, suspend,
+    status,
+    status::PlannedStatus,
+    suspend,
+};
+use crate::batch::{
+    abort, deadlines, dependencies, dependencies::Readiness, items, node_faults::NodeFaults, oom,
+    retry_placement, steering,
 };
 
 /// The working state of one sync, which accumulates a [`Plan`].
-pub(super) struct JobSync<'a> {
+pub(crate) struct JobSync<'a> {
     job: &'a Job,
     pub spec: &'a JobSpec,
     pub state: &'a TrackedState,

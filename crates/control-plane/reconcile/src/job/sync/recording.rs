@@ -9,12 +9,10 @@ use piecework_api::batch::attempts::is_command;
 
 use super::{JobSync, SyncDecision};
 use crate::{
+    batch::oom,
     job::{
-        Stage, coalescing, count, oom,
-        outcome::JobOutcome,
-        pod_summary::{self, PodSummary},
-        snapshot::JobSnapshot,
-        status,
+        Stage, coalescing, count, outcome::JobOutcome, pod_summary, pod_summary::PodSummary,
+        snapshot::JobSnapshot, status,
     },
     ownership,
 };

@@ -8,13 +8,14 @@ use piecework_api::batch::{
     items::batch::{Assignment, Progress},
 };
 
-use super::{
-    pod_summary::{self, PodState, PodSummary},
+use crate::job::{
+    pod_summary,
+    pod_summary::{PodState, PodSummary},
     pods,
 };
 
 /// Annotates those `creations` that have an item which has failed in one of the `owned` Pods.
-pub(super) fn annotate(job: &Job, owned: &[PodSummary<'_>], creations: &mut [Pod]) {
+pub(crate) fn annotate(job: &Job, owned: &[PodSummary<'_>], creations: &mut [Pod]) {
     if creations.is_empty() || !is_command(&job.metadata) {
         return;
     }

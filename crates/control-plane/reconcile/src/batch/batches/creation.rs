@@ -23,10 +23,9 @@ use super::{
     BatchPod, ItemLedger,
     sizing::{BatchLimits, Sample},
 };
-use crate::job::{
-    indexed, items,
-    observed::LoadedInputs,
-    per_index::{self, IndexFailures},
+use crate::{
+    batch::items,
+    job::{indexed, observed::LoadedInputs, per_index, per_index::IndexFailures},
 };
 
 /// No item gets its first Pod while this many are being retried. That bounds the Job's status.

@@ -13,11 +13,11 @@ use piecework_api::batch::{
     items::{COMPLETION_INDEX_ANNOTATION, Placeholder, Position},
 };
 
-use super::{observed::LoadedInputs, pods, template};
+use crate::job::{observed::LoadedInputs, pods, template};
 
 /// Annotates `pods` with their items. Removes those whose input is not loaded, and returns the
 /// first chunk that they need.
-pub(super) fn assign(
+pub(crate) fn assign(
     job: &Job,
     extensions: &JobExtensions,
     loaded: &LoadedInputs,

@@ -18,7 +18,10 @@ use super::{
     format_bytes, format_limit,
     raised_limits::{ContainerLimits, RaisedLimits},
 };
-use crate::job::{observed::SizeLimits, oom_kill::NEXT_LIMITS, pods, sync::JobSync};
+use crate::{
+    batch::oom_kill::NEXT_LIMITS,
+    job::{observed::SizeLimits, pods, sync::JobSync},
+};
 
 const MEMORY: &str = "memory";
 /// Raised limits are rounded up to a multiple of this.
@@ -60,7 +63,7 @@ fn fits_pod_resources(spec: &Value) -> bool {
 }
 
 /// Gives new Pods their raised limits and the [`NEXT_LIMITS`] annotation.
-pub(in crate::job) fn resize_pods(sync: &JobSync<'_>, pods: &mut [Pod]) {
+pub(crate) fn resize_pods(sync: &JobSync<'_>, pods: &mut [Pod]) {
     let Some(policy) = &sync.extensions.oom_retry else { return };
     let raised = RaisedLimits::read(sync.spec, &sync.status);
     let bounds = sync.state.size_limits.clone().unwrap_or_default();

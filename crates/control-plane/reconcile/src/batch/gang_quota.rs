@@ -14,7 +14,7 @@ use k8s_openapi::{
 };
 use piecework_api::{gang, pod::node, quantity::Quantity};
 
-use super::{conditions, placement::build_example_pod, pods, suspend};
+use crate::job::{conditions, placement::build_example_pod, pods, suspend};
 
 /// Makes a gang delete its unbound Pods without counting them, and create none.
 #[derive(Debug, Clone, PartialEq, Eq)]

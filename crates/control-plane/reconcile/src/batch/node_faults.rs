@@ -14,10 +14,11 @@ use piecework_api::{
     pod::{condition, node},
 };
 
-use super::{
+use crate::job::{
     Settings, backoff,
     outcome::JobOutcome,
-    pod_summary::{self, PodState, PodSummary},
+    pod_summary,
+    pod_summary::{PodState, PodSummary},
     pods,
 };
 
@@ -30,7 +31,7 @@ const MAX_DELAY: SignedDuration = SignedDuration::from_secs(30);
 const MAX_BLAMED_ITEMS: usize = 5;
 
 /// The number of faults and the latest affected Pod, by completion index.
-pub(super) struct NodeFaults<'a>(BTreeMap<Option<i32>, (u32, &'a Pod)>);
+pub(crate) struct NodeFaults<'a>(BTreeMap<Option<i32>, (u32, &'a Pod)>);
 
 impl<'a> NodeFaults<'a> {
     /// Finds the Pods that were interrupted without being deleted.

@@ -14,10 +14,11 @@ use piecework_api::batch::extensions::{
     DEPENDENCIES_MET_CONDITION, Dependency, DependencyKind, JobExtensions, reason,
 };
 
-use super::{
+use crate::job::{
     conditions,
     observed::{DependencyState, ObservedDependencies},
-    outcome::{self, JobOutcome},
+    outcome,
+    outcome::JobOutcome,
 };
 
 /// The most Jobs that one search for a cycle visits.
@@ -26,7 +27,7 @@ const WAITING_PREFIX: &str = "Waiting for Jobs: ";
 
 /// Whether a Job's dependencies allow it to start.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Readiness {
+pub(crate) enum Readiness {
     Ready,
     Waiting,
     Never(JobOutcome),
@@ -87,7 +88,7 @@ pub fn find_cycle(name: &str, get_job: impl Fn(&str) -> Option<Arc<Job>>) -> Opt
 }
 
 /// Decides whether the Job may start, and updates its condition in `status`.
-pub(super) fn update(
+pub(crate) fn update(
     job: &Job,
     observed: &ObservedDependencies,
     status: &mut JobStatus,

@@ -3,7 +3,7 @@
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::quantity::Quantity;
 
-use super::pods;
+use crate::job::pods;
 
 /// Pod annotation: the limit after an OOM kill for each container that can still grow, such as
 /// `main=128Mi,setup=1Gi`.
@@ -15,7 +15,7 @@ pub fn is_retried(spec: &JobSpec, pod: &Pod) -> bool {
 }
 
 /// Returns the name and next limit, in bytes, of each OOM-killed container that can grow.
-pub(super) fn iter_raises<'a>(
+pub(crate) fn iter_raises<'a>(
     spec: &JobSpec,
     pod: &'a Pod,
 ) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
@@ -37,7 +37,7 @@ fn was_oom_killed(pod: &Pod, container: &str) -> bool {
 }
 
 /// Parses `CONTAINER=QUANTITY`.
-pub(super) fn parse_limit(text: &str) -> Option<(&str, i64)> {
+pub(crate) fn parse_limit(text: &str) -> Option<(&str, i64)> {
     let (container, amount) = text.split_once('=')?;
     Some((container, Quantity::parse(amount).ok()?.value()))
 }

@@ -11,6 +11,6 @@ mod sizing;
 #[cfg(test)]
 mod tests;
 
-pub(super) use creation::BatchBuilder;
+pub(crate) use creation::BatchBuilder;
 pub use ledger::ItemLedger;
-pub(super) use pod::{BatchPod, select_surplus};
+pub(crate) use pod::{BatchPod, select_surplus};

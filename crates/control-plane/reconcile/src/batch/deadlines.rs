@@ -12,7 +12,7 @@ use piecework_api::{
     pod::condition,
 };
 
-use super::{
+use crate::job::{
     conditions,
     outcome::JobOutcome,
     pod_summary::{PodState, PodSummary},
@@ -29,7 +29,7 @@ pub const CREATION_BLOCKED: &str = "piecework.dev/PodCreationBlocked";
 const TIMESTAMP_RESOLUTION: SignedDuration = SignedDuration::from_secs(1);
 
 /// The time at which a Job fails unless something changes.
-pub(super) struct Deadline {
+pub(crate) struct Deadline {
     pub at: Timestamp,
     pub outcome: JobOutcome,
 }
@@ -45,7 +45,7 @@ impl Deadline {
 }
 
 /// Starts and stops the timers in the desired status, and returns the earliest deadline.
-pub(super) fn update(sync: &mut JobSync<'_>) -> Option<Deadline> {
+pub(crate) fn update(sync: &mut JobSync<'_>) -> Option<Deadline> {
     if suspend::is_suspended(sync.spec) {
         stop_timer(sync, STARTED, "JobSuspended");
         stop_timer(sync, CREATION_BLOCKED, "JobSuspended");

@@ -14,10 +14,10 @@ use piecework_api::batch::{
     },
 };
 
-use super::{observed::LoadedInputs, outcome::JobOutcome, pods};
+use crate::job::{observed::LoadedInputs, outcome::JobOutcome, pods};
 
 /// Returns the failure that stops the Job, if any.
-pub(super) fn decide(
+pub(crate) fn decide(
     job: &Job,
     extensions: &JobExtensions,
     inputs: &LoadedInputs,

@@ -20,29 +20,31 @@ use piecework_api::{
     pod::node,
 };
 
-use super::{
-    Stage,
-    pod_summary::{self, PodState, PodSummary},
-    scaling::MAX_PODS_PER_SYNC,
-    sync::JobSync,
+use crate::{
+    job::{
+        Stage, pod_summary,
+        pod_summary::{PodState, PodSummary},
+        scaling::MAX_PODS_PER_SYNC,
+        sync::JobSync,
+    },
+    ownership::ObjectRef,
 };
-use crate::ownership::ObjectRef;
 
 /// Returns whether a lower parallelism spares the Pods that have a node. Their status cannot tell
 /// whether they have started, because it lags behind.
-pub(super) fn spares_bound_pods(job: &Job) -> bool {
+pub(crate) fn spares_bound_pods(job: &Job) -> bool {
     is_command(&job.metadata) && job.spec.as_ref().and_then(gang::min_count).is_none()
 }
 
 /// Returns the completion indexes of the cancelled items.
-pub(super) fn find_cancelled(extensions: &JobExtensions) -> CompletionIndexes {
+pub(crate) fn find_cancelled(extensions: &JobExtensions) -> CompletionIndexes {
     let items = extensions.cancelled_items.iter().flat_map(ItemIndexes::iter);
     let positions = items.filter_map(|item| extensions.find_position(item));
     CompletionIndexes::default().union(positions.map(|position| position.0))
 }
 
 /// Returns the stage that brings the annotations of the active Pods up to date, if any are not.
-pub(super) fn plan_annotations(job: &Job, sync: &JobSync<'_>) -> Option<Stage> {
+pub(crate) fn plan_annotations(job: &Job, sync: &JobSync<'_>) -> Option<Stage> {
     let active = || sync.owned.iter().copied().filter(|summary| summary.state == PodState::Active);
     let timeout = find_annotated_timeout(&job.metadata);
     let has_batches = is_command(&job.metadata) && sync.extensions.batch.is_some();

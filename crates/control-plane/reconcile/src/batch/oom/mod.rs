@@ -10,16 +10,17 @@ mod sizing;
 use piecework_api::quantity::format_bytes;
 pub use raised_limits::MEMORY_RAISED;
 use raised_limits::RaisedLimits;
-pub(super) use sizing::resize_pods;
+pub(crate) use sizing::resize_pods;
 
-use super::{oom_kill::iter_raises, snapshot::JobSnapshot, sync::JobSync};
+use super::oom_kill::iter_raises;
+use crate::job::{snapshot::JobSnapshot, sync::JobSync};
 
 /// The reason of the Event that reports a raised limit.
 pub const EVENT_REASON: &str = "MemoryRaised";
 
 /// Adds the limits that newly failed Pods call for to the desired status. Returns one Event message
 /// for each.
-pub(super) fn record_kills(sync: &mut JobSync<'_>, snapshot: &JobSnapshot<'_>) -> Vec<String> {
+pub(crate) fn record_kills(sync: &mut JobSync<'_>, snapshot: &JobSnapshot<'_>) -> Vec<String> {
     let is_needed = |index: Option<i32>| match &snapshot.progress {
         Some(progress) => index.is_some_and(|index| progress.is_unfinished(index)),
         None => true,

@@ -7,7 +7,10 @@ use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use piecework_api::index_set::CompletionIndexes;
 
 use super::format_limit;
-use crate::job::{conditions, oom_kill::parse_limit, pods};
+use crate::{
+    batch::oom_kill::parse_limit,
+    job::{conditions, pods},
+};
 
 /// The condition whose message lists the raised limits: `main=1Gi`, or for an Indexed Job
 /// `main=1Gi for index 0-3,7; main=2Gi for index 4`.
