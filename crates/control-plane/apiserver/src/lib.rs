@@ -46,10 +46,10 @@
 //! | `flow_control` | `FlowControl` | Fair queuing and memory budgets |
 //! | `handlers` | `HandlerState` | Routing; one handler per verb and endpoint |
 //! | `registry` | `Registry` | Create, update and delete; initial objects |
-//! | `history` | `History` | Records Jobs and Pods in the history archive |
+//! | `batch::history` | `History` | Records Jobs and Pods in the history archive |
 //! | `admission` | `Admission` | Rules that depend on other objects or on the caller |
 //! | `outbound` | `NodeAgents`, `WebhookClient` | Connections to node agents, Pods and webhooks |
-//! | `content` | `Content` | The blobs and tags of namespaces, and their garbage collection |
+//! | `batch::content` | `Content` | The blobs and tags of namespaces, and their garbage collection |
 //! | `storage` | `Storage` | Keys, decode cache, scans and capacity limits |
 //! | `watch` | per stream | Event streams from store changes |
 //!
@@ -60,14 +60,13 @@
 mod admission;
 mod authn;
 mod authz;
+mod batch;
 mod clock;
 mod cluster_info;
 mod codec;
-mod content;
 mod error;
 mod flow_control;
 mod handlers;
-mod history;
 mod identity;
 mod keepalive;
 mod metrics;
@@ -83,13 +82,15 @@ mod strategy;
 mod transport;
 mod watch;
 
+pub use crate::batch::{
+    content::ContentOptions,
+    history::{HistoryMode, claim::HistoryClaim, jobs::build_record},
+};
 pub use admission::NodeLossTolerations;
 pub use authn::static_tokens::StaticTokens;
 pub use clock::{Clock, system_clock};
 pub use codec::body::parse_yaml;
-pub use content::ContentOptions;
 pub use error::StartError;
-pub use history::{HistoryMode, claim::HistoryClaim, jobs::build_record};
 pub use identity::Identity;
 pub use server::{
     ApiServer,

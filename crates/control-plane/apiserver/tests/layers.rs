@@ -81,28 +81,33 @@ fn find_imports(source: &str, depth: usize) -> BTreeSet<String> {
     let lines = source.lines().take_while(|line| *line != "mod tests {").map(str::trim);
     let code = lines.filter(|line| !line.starts_with("//")).collect::<Vec<_>>().join(" ");
     let code = code.replace(&"super::".repeat(depth), "crate::");
-    let first_segment = |path: &str| -> String {
-        path.trim_start()
-            .chars()
-            .take_while(|c| c.is_alphanumeric() || matches!(c, '_' | '*'))
-            .collect()
-    };
     let mut imports = BTreeSet::new();
     for path in code.split("crate::").skip(1) {
-        imports.insert(first_segment(path));
-        let mut nesting = 0;
-        for (index, character) in path.char_indices() {
-            nesting += i32::from(character == '{') - i32::from(character == '}');
-            if nesting == 0 {
-                break;
-            }
-            if nesting == 1 && matches!(character, '{' | ',') {
-                imports.insert(first_segment(&path[index + 1..]));
-            }
-        }
+        collect_first_segments(path, &mut imports);
     }
     imports.remove("");
     imports
+}
+
+/// Adds the first segment of a path, or of each path in a group. `batch` does not count as one.
+fn collect_first_segments(path: &str, segments: &mut BTreeSet<String>) {
+    let path = path.trim_start().trim_start_matches("batch::");
+    let name = path.split(|c: char| !c.is_alphanumeric() && !matches!(c, '_' | '*')).next();
+    segments.extend(name.map(|name| find_layer(name).to_owned()));
+    let mut nesting = 0;
+    for (index, character) in path.char_indices() {
+        nesting += i32::from(character == '{') - i32::from(character == '}');
+        if nesting == 0 {
+            break;
+        }
+        if nesting == 1 && matches!(character, '{' | ',') {
+            collect_first_segments(&path[index + 1..], segments);
+        }
+    }
+}
+
+fn find_layer(module: &str) -> &str {
+    if module == "queue_index" { "storage" } else { module }
 }
 
 fn collect_violations(directory: &Path, parents: &[&str], violations: &mut Vec<String>) {
@@ -111,13 +116,14 @@ fn collect_violations(directory: &Path, parents: &[&str], violations: &mut Vec<S
         let name = path.file_stem().and_then(|stem| stem.to_str()).expect("file name is UTF-8");
         let modules = match name {
             "lib" | "tests" => continue,
-            "mod" => parents.to_vec(),
+            "batch" | "mod" => parents.to_vec(),
             _ => [parents, &[name]].concat(),
         };
         if path.is_dir() {
             collect_violations(&path, &modules, violations);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let module = modules[0];
+        } else if path.extension().is_some_and(|extension| extension == "rs")
+            && let Some(module) = modules.first().map(|name| find_layer(name))
+        {
             let allowed = allowed_imports(module)
                 .unwrap_or_else(|| panic!("add `{module}` to LAYERS or LEAVES"));
             let source = fs::read_to_string(&path).expect("source file is readable");
@@ -156,12 +162,15 @@ fn finds_grouped_inline_and_relative_imports() {
         "// crate::comment",
         "use crate::{",
         "    a::{nested, other},",
-        "    b,",
+        "    batch::{b, queue_index::read},",
         "};",
         "use super::sibling;",
         "fn f() { crate::c::g(x, super::super::d::Y) }",
         "mod tests {",
         "    use crate::server;",
     ];
-    assert_eq!(Vec::from_iter(find_imports(&source.join("\n"), 2)), ["a", "b", "c", "d"]);
+    assert_eq!(
+        Vec::from_iter(find_imports(&source.join("\n"), 2)),
+        ["a", "b", "c", "d", "storage"]
+    );
 }

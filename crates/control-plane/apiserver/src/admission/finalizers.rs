@@ -3,9 +3,10 @@
 use piecework_api::meta;
 use piecework_json::Value;
 
-use super::{AdmissionReview, accounts::find_account, persistent_volumes::CLAIM_PROTECTION};
+use super::{AdmissionReview, persistent_volumes::CLAIM_PROTECTION};
 use crate::{
     authn::team,
+    batch::admission::accounts::find_account,
     error::ApiResult,
     identity::is_control_plane,
     strategy::{KindStrategy, Plugin, PodSecurity},

@@ -75,7 +75,7 @@ pub(super) async fn check_run_time(
 }
 
 /// Returns why the LimitRanges would reject the Pods of a member's template.
-pub(super) async fn find_template_violations(
+pub(crate) async fn find_template_violations(
     review: &AdmissionReview<'_>,
     mut pod: Value,
 ) -> ApiResult<Vec<String>> {

@@ -6,36 +6,27 @@
 //! validation is allocation for an updated Service. The pure rules are in
 //! `piecework_api::admission`.
 
-mod accounts;
 pub(crate) mod certificates;
 mod cluster_ips;
 pub(crate) mod definition_names;
 mod event_rate;
 pub(crate) mod finalizers;
-pub(crate) mod interventions;
-mod job_account;
-mod job_webhooks;
-mod limit_ranges;
-mod membership;
+pub(crate) mod limit_ranges;
 mod mountable_secrets;
 pub(crate) mod namespace_lifecycle;
 mod network_policies;
 mod node_ports;
-mod parent_job;
 mod persistent_volumes;
 mod pod_cidrs;
 mod pod_security;
-mod priorities;
+pub(crate) mod priorities;
 pub(crate) mod quota;
 mod runtime_classes;
 pub(crate) mod service_account;
-mod storage_budget;
-pub(crate) mod submitter;
 pub(crate) mod token_secret;
 pub(crate) mod token_volume;
 mod tolerations;
 pub(crate) mod topology_labels;
-mod uploads;
 mod volume_drivers;
 pub(crate) mod webhooks;
 
@@ -54,9 +45,16 @@ pub use tolerations::NodeLossTolerations;
 use self::{event_rate::EventRateLimit, quota::QuotaLocks, webhooks::Webhooks};
 use crate::{
     authn::Authenticator,
-    authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
+    authz,
+    authz::{Attributes, Authorizer, ResourceAttributes, nodes},
+    batch::{
+        admission::{
+            accounts, interventions, job_account, job_webhooks, membership, parent_job,
+            storage_budget, submitter, uploads,
+        },
+        content::Content,
+    },
     cluster_info::ClusterInfo,
-    content::Content,
     error::{ApiError, ApiResult},
     identity::{Identity, is_control_plane},
     outbound::webhook_client::WebhookClient,
@@ -67,8 +65,8 @@ use crate::{
 
 /// The configuration, locks and lower layers that admission plugins use.
 pub(crate) struct Admission {
-    storage: Arc<Storage>,
-    authenticator: Arc<Authenticator>,
+    pub(crate) storage: Arc<Storage>,
+    pub(crate) authenticator: Arc<Authenticator>,
     authorizer: Arc<Authorizer>,
     identifiers: Arc<Identifiers>,
     cluster: Arc<ClusterInfo>,
@@ -145,20 +143,20 @@ pub(crate) struct AdmissionReview<'a> {
 }
 
 impl AdmissionReview<'_> {
-    fn plugins(&self) -> &'static [Plugin] {
+    pub(crate) fn plugins(&self) -> &'static [Plugin] {
         KindStrategy::for_kind(self.kind).admission
     }
 
-    fn forbid(&self, reason: &str) -> ApiError {
+    pub(crate) fn forbid(&self, reason: &str) -> ApiError {
         Status::forbidden(self.kind, self.display_name, reason).into()
     }
 
     /// Returns whether the write creates `object` or changes the part at this JSON pointer.
-    fn changes(&self, object: &Value, pointer: &str) -> bool {
+    pub(crate) fn changes(&self, object: &Value, pointer: &str) -> bool {
         self.old.is_none_or(|old| old.pointer(pointer) != object.pointer(pointer))
     }
 
-    async fn find_namespace(&self) -> ApiResult<Option<Value>> {
+    pub(crate) async fn find_namespace(&self) -> ApiResult<Option<Value>> {
         let Some((kind, name)) = namespace_lifecycle::kind().zip(self.namespace) else {
             return Ok(None);
         };
@@ -170,7 +168,7 @@ impl AdmissionReview<'_> {
     }
 
     /// Returns whether `user` has the verb `use` on a class, in the request's namespace.
-    async fn may_use(
+    pub(crate) async fn may_use(
         &self,
         user: &Identity,
         group: &str,
@@ -190,7 +188,7 @@ impl AdmissionReview<'_> {
 
     /// Returns whether the requester could create the object in `kube-system`, as administrators
     /// and controllers can.
-    async fn is_from_administrator(&self) -> ApiResult<bool> {
+    pub(crate) async fn is_from_administrator(&self) -> ApiResult<bool> {
         // An operator can write to every namespace, but copies what its users ask for.
         if self.requester.in_group("system:serviceaccounts") && !is_control_plane(self.requester) {
             return Ok(false);

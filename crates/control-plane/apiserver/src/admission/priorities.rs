@@ -37,7 +37,7 @@ pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> 
 }
 
 /// Returns the class of a Pod or template if its priority is above the default.
-pub(super) async fn find_raised_class<'a>(
+pub(crate) async fn find_raised_class<'a>(
     review: &AdmissionReview<'_>,
     pod: &'a Value,
 ) -> ApiResult<Option<&'a str>> {

@@ -3,22 +3,18 @@
 //! A handler decodes an authorized request, calls the registry, storage or a node agent, and
 //! encodes the response.
 
-mod content;
 mod create;
 pub(crate) mod custom_routes;
 mod delete;
-mod delete_options;
+pub(crate) mod delete_options;
 mod get;
-mod history;
 mod list;
 pub(crate) mod non_resource;
 mod object_view;
 mod patch;
-mod queue;
 mod reviews;
 pub(crate) mod router;
 pub(crate) mod subresources;
-mod tag_filter;
 mod update;
 mod usage;
 mod watch;

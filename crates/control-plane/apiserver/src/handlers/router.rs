@@ -9,13 +9,14 @@ use piecework_api::{
 use piecework_telemetry::encode_process_metrics;
 
 use super::{
-    Exchange, content, create, delete, get, history, list,
+    Exchange, create, delete, get, list,
     non_resource::{discovery, health, openapi, openid, version},
-    patch, queue, reviews,
-    subresources::{binding, eviction, image_pin, log, proxy, streams, token_request},
+    patch, reviews,
+    subresources::{binding, eviction, log, proxy, streams, token_request},
     update, usage, watch,
 };
 use crate::{
+    batch::handlers::{content, history, image_pin, queue},
     codec::{body, response},
     error::{ApiError, ApiResult},
     request::{

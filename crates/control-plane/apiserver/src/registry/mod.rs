@@ -11,7 +11,7 @@ pub(crate) mod update;
 use std::sync::{Arc, OnceLock};
 
 use crate::{
-    admission::Admission, cluster_info::ClusterInfo, history::History, random::Identifiers,
+    admission::Admission, batch::history::History, cluster_info::ClusterInfo, random::Identifiers,
     storage::Storage,
 };
 

@@ -22,11 +22,13 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
 use super::{Registry, bootstrap::policy, create};
 use crate::{
+    admission,
     admission::{
-        self, AdmissionReview, definition_names, finalizers, interventions, quota,
-        webhooks::{self, MAX_REVIEWED_RETRIES, WebhookChain},
+        AdmissionReview, definition_names, finalizers, quota, webhooks,
+        webhooks::{MAX_REVIEWED_RETRIES, WebhookChain},
     },
     authz::nodes,
+    batch::admission::{interventions, submitter},
     error::ApiResult,
     identity::Identity,
     request::{
@@ -35,7 +37,8 @@ use crate::{
     },
     storage::{
         cache::{DecodedObject, PendingObject},
-        capacity::{self, Growth},
+        capacity,
+        capacity::Growth,
         conversion, deletion, keys,
         list_item::ListItem,
         object_json::PreviousVersion,
@@ -150,7 +153,7 @@ pub(crate) async fn write(
             unmutated =
                 Box::pin(run_mutating_webhooks(chain, write, old, &mut desired.object)).await?;
         }
-        admission::submitter::preserve(write.kind, &mut desired.object, old);
+        submitter::preserve(write.kind, &mut desired.object, old);
         let duplicate_owners = meta::dedup_owner_references(&mut desired.object);
         let sent_managed_fields = desired
             .object

@@ -18,22 +18,26 @@ use crate::{
     admission::{Admission, NodeLossTolerations},
     authn::{Authenticator, static_tokens::StaticTokens, team::Team},
     authz::Authorizer,
-    clock::{self, Clock},
+    batch::{
+        content::{Content, ContentOptions},
+        history::{History, HistoryMode},
+        queue_index,
+    },
+    clock,
+    clock::Clock,
     cluster_info::ClusterInfo,
-    content::{Content, ContentOptions},
     error::StartError,
     flow_control::FlowControl,
     handlers::{HandlerState, non_resource::discovery::DiscoveryDocuments},
-    history::{History, HistoryMode},
     identity::Identity,
     metrics::Metrics,
     outbound::{node_client::NodeAgents, webhook_client::WebhookClient},
     random::Identifiers,
     registry::{
-        Registry,
-        bootstrap::{self, policy, restore, roles},
+        Registry, bootstrap,
+        bootstrap::{policy, restore, roles},
     },
-    storage::{Storage, cache, capacity::MemoryLimit, event_expiry, queue_index, served_kinds},
+    storage::{Storage, cache, capacity::MemoryLimit, event_expiry, served_kinds},
     transport::{audit::AuditLog, in_process::InProcess, listener, pipeline::Pipeline},
 };
 
@@ -240,7 +244,7 @@ impl ApiServer {
     pub async fn set_history(&self, archive: Arc<Archive>, mode: HistoryMode) {
         let _ = self.registry.admission.shares_history.set(mode != HistoryMode::Server);
         // A server that reopens the store of a killed run must be able to add to its records.
-        let store_id = crate::history::find_store_id(&self.storage).await;
+        let store_id = crate::batch::history::find_store_id(&self.storage).await;
         let run_id = store_id.unwrap_or_else(|| self.registry.identifiers.generate_uid());
         let history = Arc::new(History::new(archive, mode, self.storage.clone(), run_id));
         if self.registry.history.set(history.clone()).is_ok() {

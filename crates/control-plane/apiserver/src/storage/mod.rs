@@ -16,8 +16,7 @@ pub(crate) mod list_item;
 pub(crate) mod list_options;
 pub(crate) mod lookup;
 pub(crate) mod object_json;
-mod prefilter;
-pub(crate) mod queue_index;
+pub(crate) mod prefilter;
 mod removal_times;
 pub(crate) mod revisions;
 pub(crate) mod scan;
@@ -33,9 +32,9 @@ use tokio::sync::{Mutex, Semaphore};
 
 use self::{
     cache::DecodeCache, capacity::MemoryLimit, conversion::ConversionClient,
-    queue_index::QueueIndex, removal_times::RemovalTimes, served_kinds::ServedKinds,
+    removal_times::RemovalTimes, served_kinds::ServedKinds,
 };
-use crate::{clock::Clock, error::ApiResult};
+use crate::{batch::queue_index::QueueIndex, clock::Clock, error::ApiResult};
 
 /// The store and the state derived from it.
 pub(crate) struct Storage {
@@ -49,7 +48,7 @@ pub(crate) struct Storage {
     pub(crate) memory_limit: OnceLock<MemoryLimit>,
     /// The store revision at startup. Older entries may lack this version's defaults.
     startup_revision: Revision,
-    queue: Mutex<QueueIndex>,
+    pub(crate) queue: Mutex<QueueIndex>,
     removal_times: RemovalTimes,
     /// Bounds the reads that wait for a future revision.
     revision_waiters: Semaphore,

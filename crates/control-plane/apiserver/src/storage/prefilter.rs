@@ -112,7 +112,7 @@ fn extract_name(entry: &Entry) -> Option<&str> {
     Some(keys::parse_name(&entry.key))
 }
 
-pub(super) fn extract_node_name(entry: &Entry) -> Option<&str> {
+pub(crate) fn extract_node_name(entry: &Entry) -> Option<&str> {
     let object = str::from_utf8(&entry.value).ok()?;
     let (_, spec) = iter_raw_fields(object).find(|(name, _)| *name == "spec")?;
     let (_, node) = iter_raw_fields(spec).find(|(name, _)| *name == "nodeName")?;

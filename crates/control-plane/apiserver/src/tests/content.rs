@@ -178,7 +178,7 @@ async fn put_old_root(server: &TestServer, blobs: &ApiBlobs, text: &'static str)
     [put_root(blobs, text).await, blobs.put_bytes(text.into()).await.unwrap()]
 }
 
-fn get_content(server: &TestServer) -> &crate::content::Content {
+fn get_content(server: &TestServer) -> &crate::batch::content::Content {
     server.api.registry.admission.content.get().unwrap()
 }
 

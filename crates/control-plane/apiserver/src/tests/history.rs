@@ -6,7 +6,7 @@ use piecework_api::batch::items::{INPUTS_ANNOTATION, Inputs};
 use piecework_history::{Archive, Retention, Scope};
 
 use super::*;
-use crate::{HistoryMode, codec::body::MAX_BODY_BYTES, history::History};
+use crate::{HistoryMode, batch::history::History, codec::body::MAX_BODY_BYTES};
 
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
 

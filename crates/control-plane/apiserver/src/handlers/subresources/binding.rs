@@ -14,14 +14,12 @@ use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::admission::admit;
 use crate::{
-    admission::{submitter, topology_labels},
+    admission::topology_labels,
+    batch::admission::submitter,
     codec::{body, response::ApiResponse},
     error::ApiResult,
     handlers::{Exchange, HandlerState, write_options},
-    registry::{
-        create,
-        update::{self, MAX_WRITE_RETRIES},
-    },
+    registry::{create, update, update::MAX_WRITE_RETRIES},
     storage::keys,
 };
 

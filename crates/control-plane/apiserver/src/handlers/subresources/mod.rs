@@ -3,7 +3,6 @@
 mod admission;
 pub(crate) mod binding;
 pub(crate) mod eviction;
-pub(crate) mod image_pin;
 pub(crate) mod log;
 pub(crate) mod proxy;
 mod proxy_links;

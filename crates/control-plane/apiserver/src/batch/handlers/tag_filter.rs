@@ -9,9 +9,9 @@ use piecework_api::{kinds, status::Status};
 use piecework_content::{Digest, Repository, Tag};
 use piecework_json::Value;
 
-use super::Exchange;
 use crate::{
     error::{ApiError, ApiResult},
+    handlers::Exchange,
     identity::Identity,
     registry::update::{self, WriteRequest},
     request::subresource::ObjectPart,
@@ -28,7 +28,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads a tag. Fails only if the bucket does and the tag may exist.
-pub(super) async fn find_tag(
+pub(crate) async fn find_tag(
     exchange: &Exchange<'_>,
     repository: &Repository,
     namespace: &str,
@@ -57,7 +57,7 @@ pub(super) async fn find_tag(
 }
 
 /// Records that the namespace may have this tag.
-pub(super) async fn insert(exchange: &Exchange<'_>, name: &str, id: &Digest) -> ApiResult<()> {
+pub(crate) async fn insert(exchange: &Exchange<'_>, name: &str, id: &Digest) -> ApiResult<()> {
     let kind = kinds::by_kind("v1", "Namespace").ok_or(ApiError::PageNotFound)?;
     let caller = &Identity::server();
     let part = ObjectPart::Main;

@@ -16,8 +16,8 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, limit_ranges, priorities};
 use crate::{
+    admission::{AdmissionReview, limit_ranges, priorities},
     authn::team::build_identity,
     error::ApiResult,
     storage::{lookup, served_kinds},
@@ -33,7 +33,7 @@ const CONTROLLER_ANNOTATIONS: [&str; 4] = [
 ];
 
 /// Returns the account of the request's namespace. A malformed one denies the write.
-pub(super) async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
+pub(crate) async fn find_account(review: &AdmissionReview<'_>) -> ApiResult<Option<AccountId>> {
     let namespace = review.find_namespace().await?;
     parse_account(review, namespace.as_ref().and_then(team::read_annotation))
 }
@@ -57,7 +57,7 @@ fn reject_any(
 }
 
 /// Copies the namespace's account to a new object, and returns it.
-pub(super) async fn annotate(
+pub(crate) async fn annotate(
     review: &AdmissionReview<'_>,
     object: &mut Value,
 ) -> ApiResult<Option<AccountId>> {
@@ -73,7 +73,7 @@ pub(super) async fn annotate(
 }
 
 /// Refuses to give an account a namespace with others' Pods, which it could enter with `exec`.
-pub(super) async fn check_namespace(
+pub(crate) async fn check_namespace(
     review: &AdmissionReview<'_>,
     namespace: &Value,
 ) -> ApiResult<()> {
@@ -104,7 +104,7 @@ fn check_annotation(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<(
     Ok(())
 }
 
-pub(super) async fn confine_pod(review: &AdmissionReview<'_>, pod: &mut Value) -> ApiResult<()> {
+pub(crate) async fn confine_pod(review: &AdmissionReview<'_>, pod: &mut Value) -> ApiResult<()> {
     let Some(account) = annotate(review, pod).await? else { return Ok(()) };
     team::confine(&mut pod["spec"], &account);
     team::raise_requests(&mut pod["spec"]);
@@ -112,13 +112,13 @@ pub(super) async fn confine_pod(review: &AdmissionReview<'_>, pod: &mut Value) -
     reject_any(review, &account, &team::check_confinement(pod, &account))
 }
 
-pub(super) fn default_requests(pod: &mut Value) {
+pub(crate) fn default_requests(pod: &mut Value) {
     if team::read_annotation(pod).is_some() {
         team::default_requests(&mut pod["spec"]);
     }
 }
 
-pub(super) async fn check_pod(review: &AdmissionReview<'_>, pod: &Value) -> ApiResult<()> {
+pub(crate) async fn check_pod(review: &AdmissionReview<'_>, pod: &Value) -> ApiResult<()> {
     check_annotation(review, pod)?;
     let Some(Ok(account)) = team::read_annotation(pod).map(str::parse::<AccountId>) else {
         return Ok(());
@@ -142,7 +142,7 @@ pub(super) async fn check_pod(review: &AdmissionReview<'_>, pod: &Value) -> ApiR
 }
 
 /// Rejects a workload whose Pods would be rejected.
-pub(super) async fn check_template(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
+pub(crate) async fn check_template(review: &AdmissionReview<'_>, object: &Value) -> ApiResult<()> {
     if let Some(PodSecurity::Template(pointer)) = KindStrategy::for_kind(review.kind).pod_security
         && review.changes(object, pointer)
         && let Some(mut pod) = object.pointer(pointer).cloned()
@@ -242,7 +242,7 @@ async fn find_forged_owners(review: &AdmissionReview<'_>, pod: &Value) -> ApiRes
 }
 
 /// Lets a claim name only a volume that is reserved for it.
-pub(super) async fn check_claim(review: &AdmissionReview<'_>, claim: &Value) -> ApiResult<()> {
+pub(crate) async fn check_claim(review: &AdmissionReview<'_>, claim: &Value) -> ApiResult<()> {
     check_annotation(review, claim)?;
     let name = claim["spec"]["volumeName"].as_str().unwrap_or_default();
     if !name.is_empty()
@@ -267,7 +267,7 @@ pub(super) async fn check_claim(review: &AdmissionReview<'_>, claim: &Value) -> 
 }
 
 /// A node port would capture the connections to another account's listener on that port.
-pub(super) async fn check_service(review: &AdmissionReview<'_>, service: &Value) -> ApiResult<()> {
+pub(crate) async fn check_service(review: &AdmissionReview<'_>, service: &Value) -> ApiResult<()> {
     let Some(kind @ ("NodePort" | "LoadBalancer")) = service["spec"]["type"].as_str() else {
         return Ok(());
     };
@@ -276,7 +276,7 @@ pub(super) async fn check_service(review: &AdmissionReview<'_>, service: &Value)
     require_administrator(review, service, violation).await
 }
 
-pub(super) async fn check_budget(review: &AdmissionReview<'_>, budget: &Value) -> ApiResult<()> {
+pub(crate) async fn check_budget(review: &AdmissionReview<'_>, budget: &Value) -> ApiResult<()> {
     let violation = "a PodDisruptionBudget would block drains and shift preemption to other \
          members (ask an administrator to create it)";
     require_administrator(review, budget, violation.into()).await

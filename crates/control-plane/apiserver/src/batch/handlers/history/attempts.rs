@@ -7,10 +7,11 @@ use piecework_history::{Archive, AttemptQuery};
 
 use super::HistoryRequest;
 use crate::{
-    authz::{self, Attributes, ResourceAttributes},
+    authz,
+    authz::{Attributes, ResourceAttributes},
+    batch::history::executor::Pool,
     codec::response,
     error::ApiResult,
-    history::executor::Pool,
     request::path::ResourcePath,
 };
 

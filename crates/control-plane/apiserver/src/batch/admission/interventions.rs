@@ -17,11 +17,11 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, accounts::find_account};
-use crate::{error::ApiResult, strategy::Plugin};
+use super::accounts::find_account;
+use crate::{admission::AdmissionReview, error::ApiResult, strategy::Plugin};
 
 /// Removes the annotations from a new object.
-pub(super) fn clear(object: &mut Value) {
+pub(crate) fn clear(object: &mut Value) {
     for key in [HELD_BY_ANNOTATION, CANCELLED_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION] {
         set_annotation(object, key, None);
     }

@@ -21,11 +21,11 @@ use piecework_api::{
 };
 use piecework_history::{PageRequest, Scope};
 
-use super::Exchange;
 use crate::{
+    batch::history::{History, executor::Pool},
     codec::response,
     error::ApiResult,
-    history::{History, executor::Pool},
+    handlers::Exchange,
     request::{path::ResourcePath, verb::Verb},
 };
 
@@ -36,7 +36,7 @@ struct HistoryRequest<'a> {
     namespace: Option<&'a str>,
 }
 
-pub(super) async fn route(
+pub(crate) async fn route(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
     verb: Verb,

@@ -19,7 +19,7 @@ use super::{
     records::{self, RecordSelector},
 };
 use crate::{
-    codec::response, error::ApiResult, handlers::delete_options, history::executor::Pool,
+    batch::history::executor::Pool, codec::response, error::ApiResult, handlers::delete_options,
     registry::delete::check_preconditions, storage::deletion::DeleteOptions,
 };
 

@@ -20,14 +20,14 @@ use piecework_api::{
 use piecework_codec::Codec;
 use piecework_explain::queue::{ClusterObjects, QueueView, WaitingJob};
 
-use super::Exchange;
 use crate::{
-    authz::{self, Attributes, ResourceAttributes},
+    authz,
+    authz::{Attributes, ResourceAttributes},
+    batch::queue_index,
     codec::response,
     error::{ApiError, ApiResult},
-    storage::{
-        Storage, keys, list_options::ListOptions, lookup, object_json::TypeMeta, queue_index, scan,
-    },
+    handlers::Exchange,
+    storage::{Storage, keys, list_options::ListOptions, lookup, object_json::TypeMeta, scan},
 };
 
 /// The number of waiting Jobs in the response to a request without `limit`.
@@ -35,7 +35,7 @@ const DEFAULT_LISTED_JOBS: i64 = 100;
 /// The typical size of a waiting Job in the response.
 const LISTED_JOB_BYTES: usize = 256;
 
-pub(super) async fn serve(exchange: &Exchange<'_>) -> ApiResult<Response<Body>> {
+pub(crate) async fn serve(exchange: &Exchange<'_>) -> ApiResult<Response<Body>> {
     let storage = &exchange.state.storage;
     let query = &exchange.request.query;
     let limit = usize::try_from(query.parse_integer("limit")?.unwrap_or(DEFAULT_LISTED_JOBS))

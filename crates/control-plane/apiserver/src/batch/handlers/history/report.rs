@@ -20,9 +20,9 @@ use piecework_json::Value;
 
 use super::HistoryRequest;
 use crate::{
+    batch::history::{build_gone_error, executor::Pool, pods},
     codec::response,
     error::{ApiError, ApiResult},
-    history::{build_gone_error, executor::Pool, pods},
     identity::node_name,
     offload,
 };

@@ -15,9 +15,9 @@ use piecework_content::{Bucket, Error, Repository, api};
 use tokio::sync::Notify;
 
 use self::budgets::{ReportCache, compute_allowance};
+use super::history::{History, HistoryMode};
 use crate::{
     error::{ApiError, ApiResult},
-    history::{History, HistoryMode},
     identity::{Identity, is_superuser, node_name},
     storage::{Storage, cache::DecodedObject, lookup},
 };

@@ -9,22 +9,22 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, accounts::find_account};
-use crate::error::ApiResult;
+use super::accounts::find_account;
+use crate::{admission::AdmissionReview, error::ApiResult};
 
 /// Rejects a Pod as a quota does, so that its Job waits.
-pub(super) async fn check_pod(review: &AdmissionReview<'_>) -> ApiResult<()> {
+pub(crate) async fn check_pod(review: &AdmissionReview<'_>) -> ApiResult<()> {
     check(review, MemberStorage::used_bytes).await
 }
 
 /// Rejects an object that the history would record, once results alone exceed the budget. Even a
 /// Job that waits has a record.
-pub(super) async fn check_record(review: &AdmissionReview<'_>) -> ApiResult<()> {
+pub(crate) async fn check_record(review: &AdmissionReview<'_>) -> ApiResult<()> {
     check(review, |member| member.server.get(&StorageKind::Results).copied().unwrap_or(0)).await
 }
 
 /// Returns whether the write makes a ConfigMap one of the inputs that the history copies.
-pub(super) fn is_new_input(review: &AdmissionReview<'_>, config_map: &Value) -> bool {
+pub(crate) fn is_new_input(review: &AdmissionReview<'_>, config_map: &Value) -> bool {
     config_map["metadata"]["labels"][INPUTS_LABEL].is_string()
         && review.changes(config_map, "/metadata/labels")
 }

@@ -2,10 +2,9 @@
 
 use piecework_api::status::Status;
 
-use super::AdmissionReview;
-use crate::{authn::team::find_owner, error::ApiResult};
+use crate::{admission::AdmissionReview, authn::team::find_owner, error::ApiResult};
 
-pub(super) async fn check(review: &AdmissionReview<'_>) -> ApiResult<()> {
+pub(crate) async fn check(review: &AdmissionReview<'_>) -> ApiResult<()> {
     if let (Some(team), Some(namespace)) =
         (review.admission.authenticator.team.get(), review.namespace)
         && let Some(owner) = find_owner(&review.admission.storage, namespace).await?

@@ -6,7 +6,7 @@ use piecework_api::status::Status;
 use piecework_history::{Archive, Error, LeaseRequest};
 
 use super::{HistoryRequest, report::reject_dry_run};
-use crate::{codec::response, error::ApiResult, history::executor::Pool};
+use crate::{batch::history::executor::Pool, codec::response, error::ApiResult};
 
 const OUTPUT_DROPPED: &str = "the history had no room to keep all of this output, so `results` \
     cannot show it again, and --resume would run those items again";

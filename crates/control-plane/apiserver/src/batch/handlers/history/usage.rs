@@ -6,7 +6,9 @@ use jiff::Timestamp;
 use piecework_api::status::Status;
 
 use super::HistoryRequest;
-use crate::{codec::response, error::ApiResult, history::executor::Pool, identity::is_superuser};
+use crate::{
+    batch::history::executor::Pool, codec::response, error::ApiResult, identity::is_superuser,
+};
 
 pub(super) async fn report(request: &HistoryRequest<'_>) -> ApiResult<Response<Body>> {
     let parse_time = |name: &str| {

@@ -14,13 +14,16 @@ use piecework_json::{Value, json};
 
 use super::HistoryRequest;
 use crate::{
+    batch::history::executor::Pool,
     codec::{
-        negotiation::{self, Representation, ResponseShape},
-        render::{self, IncludeObject},
-        response::{self, ApiResponse},
+        negotiation,
+        negotiation::{Representation, ResponseShape},
+        render,
+        render::IncludeObject,
+        response,
+        response::ApiResponse,
     },
     error::ApiResult,
-    history::executor::Pool,
 };
 
 /// The name, type, format and priority of each table column.

@@ -12,11 +12,11 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, accounts::find_account};
-use crate::error::ApiResult;
+use super::accounts::find_account;
+use crate::{admission::AdmissionReview, error::ApiResult};
 
 /// Gives a new Job the account of its namespace, or else that of the server.
-pub(super) async fn mutate(review: &AdmissionReview<'_>, job: &mut Value) -> ApiResult<()> {
+pub(crate) async fn mutate(review: &AdmissionReview<'_>, job: &mut Value) -> ApiResult<()> {
     let member = find_account(review).await?;
     let account = member.as_ref().or(review.admission.server_account.get());
     check_rerun(review, job, account)?;

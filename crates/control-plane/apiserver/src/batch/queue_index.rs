@@ -10,12 +10,15 @@ use piecework_json::iter_raw_fields;
 use piecework_store::{Change, Entry, Store, Watch};
 use tokio::sync::MutexGuard;
 
-use super::{
-    Storage, changes,
-    keys::{EVENTS, JOBS, PODS},
-    prefilter::extract_node_name,
+use crate::{
+    error::ApiResult,
+    offload,
+    storage::{
+        Storage, changes,
+        keys::{EVENTS, JOBS, PODS},
+        prefilter::extract_node_name,
+    },
 };
-use crate::{error::ApiResult, offload};
 
 const PREFIXES: &[&str] = &[JOBS, PODS, EVENTS];
 /// Changes up to this size take about 30 ms and are applied in place. Offloading every refresh of a

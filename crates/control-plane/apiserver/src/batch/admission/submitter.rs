@@ -14,8 +14,9 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::{AdmissionReview, accounts::find_account};
+use super::accounts::find_account;
 use crate::{
+    admission::AdmissionReview,
     error::ApiResult,
     identity::{Identity, is_control_plane, is_superuser},
     storage::lookup,
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// Sets the submitter of a new object.
-pub(super) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
+pub(crate) async fn mutate(review: &AdmissionReview<'_>, object: &mut Value) -> ApiResult<()> {
     if !KindStrategy::for_kind(review.kind).has_submitter {
         return Ok(());
     }

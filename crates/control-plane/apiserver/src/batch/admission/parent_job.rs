@@ -8,8 +8,8 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::AdmissionReview;
 use crate::{
+    admission::AdmissionReview,
     storage::lookup,
     strategy::{HistoryRole, KindStrategy},
 };
@@ -19,7 +19,7 @@ const MAX_OWNER_DEPTH: usize = 8;
 /// The longest label value. A Job with a manual selector can have a longer name.
 const MAX_LABEL_BYTES: usize = 63;
 
-pub(super) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) {
+pub(crate) async fn mutate(review: &AdmissionReview<'_>, pod: &mut Value) {
     let mut object = pod.clone();
     let mut has_passed_pod = false;
     for _ in 0..MAX_OWNER_DEPTH {

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::HistoryRequest;
 use crate::{
-    codec::response, error::ApiResult, history::executor::Pool,
+    batch::history::executor::Pool, codec::response, error::ApiResult,
     request::shutdown::wait_for_shutdown,
 };
 

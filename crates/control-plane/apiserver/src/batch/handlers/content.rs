@@ -15,16 +15,17 @@ use piecework_content::{
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::{Exchange, tag_filter};
+use super::tag_filter;
 use crate::{
-    codec::response::{self, build_json},
-    content::build_not_found_error,
+    batch::content::build_not_found_error,
+    codec::{response, response::build_json},
     error::ApiResult,
     flow_control::long_running::hold_during_response,
+    handlers::Exchange,
     request::{path::ResourcePath, verb::Verb},
 };
 
-pub(super) async fn route(
+pub(crate) async fn route(
     exchange: &Exchange<'_>,
     path: &ResourcePath,
     verb: Verb,

@@ -22,8 +22,8 @@ use tokio::time::{Instant, timeout};
 
 use super::{Content, find_namespace};
 use crate::{
+    batch::history::{HistoryMode, executor::Pool},
     error::ApiResult,
-    history::{HistoryMode, executor::Pool},
     storage::lookup,
 };
 

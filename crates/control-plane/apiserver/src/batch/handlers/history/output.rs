@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 use super::{HistoryRequest, report};
 use crate::{
-    codec::response, error::ApiResult, flow_control::long_running, history::executor::Pool,
+    batch::history::executor::Pool, codec::response, error::ApiResult, flow_control::long_running,
 };
 
 /// How long an upload may make no progress. It has no overall deadline.

@@ -6,15 +6,14 @@ use piecework_api::{
 };
 use piecework_json::Value;
 
-use super::AdmissionReview;
-use crate::error::ApiResult;
+use crate::{admission::AdmissionReview, error::ApiResult};
 
 /// Returns the reason why a webhook would be refused, if any.
 pub(crate) type WebhookCheck = Box<dyn Fn(&Webhook) -> Option<String> + Send + Sync>;
 
 /// Checks the Job at the JSON pointer `path`. An unchanged webhook passes, so that a shorter
 /// allowlist does not block updates.
-pub(super) fn check(review: &AdmissionReview<'_>, object: &Value, path: &str) -> ApiResult<()> {
+pub(crate) fn check(review: &AdmissionReview<'_>, object: &Value, path: &str) -> ApiResult<()> {
     let read = |object: &Value| read_webhook(object.pointer(path)?);
     let refusal = read(object)
         .filter(|webhook| review.old.and_then(read).as_ref() != Some(webhook))

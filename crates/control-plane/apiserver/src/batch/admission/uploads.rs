@@ -4,12 +4,11 @@ use piecework_api::batch::files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION};
 use piecework_content::{Digest, Error};
 use piecework_json::Value;
 
-use super::AdmissionReview;
-use crate::error::ApiResult;
+use crate::{admission::AdmissionReview, error::ApiResult};
 
 /// Checks the new annotations of the Job at the JSON pointer `path`. This also protects the upload
 /// from garbage collection until the Job is stored.
-pub(super) async fn check(
+pub(crate) async fn check(
     review: &AdmissionReview<'_>,
     object: &Value,
     path: &str,

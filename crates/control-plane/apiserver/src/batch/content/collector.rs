@@ -15,7 +15,7 @@ use piecework_history::Archive;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Content, LOCAL, find_namespace_uid, get_namespace_uid, split_directory};
-use crate::{error::ApiResult, history::HistoryMode, storage::keys};
+use crate::{batch::history::HistoryMode, error::ApiResult, storage::keys};
 
 const COLLECTION_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// Lets interrupted uploads resume after the server was stopped.
