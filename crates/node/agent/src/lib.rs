@@ -13,10 +13,8 @@
 //! | [`preview`] | Predictions for `piecework run --check` |
 //! | `worker` | One task per Pod, which executes the actions of the state machine |
 //! | `probes`, `eviction`, `node_status` | Probes and hooks; reclaiming resources; heartbeats |
-//! | `launch`, `batch` | Starting the runner; reading a batch's journal |
-//! | `files`, `charges` | Fetching uploads; storing collected files; what members are charged for |
+//! | `batch` | Commands and their items, files and history |
 //! | `context`, [`host_shutdown`] | State shared by all workers; graceful node shutdown |
-//! | `history` | Reports of finished attempts to the Job history |
 //! | `volumes`, `images`, `logs`, `records` | Pod data on disk |
 //! | `devices` | Discovery and allocation of CDI devices |
 //! | `resolve` | Translation of Pod specs into runtime specs |
@@ -51,19 +49,15 @@
 mod accept;
 mod agent;
 mod batch;
-mod charges;
 mod context;
 mod devices;
 mod error;
 mod eviction;
-mod files;
 mod go_duration;
-mod history;
 mod host;
 mod host_limitations;
 pub mod host_shutdown;
 mod images;
-mod launch;
 pub mod limits;
 mod logs;
 pub mod network;
@@ -89,12 +83,12 @@ use std::{
 
 use agent::device_monitor::DeviceMonitor;
 // Exported for the fuzz target.
+pub use crate::batch::history::remaining::report_remaining;
 #[doc(hidden)]
-pub use batch::reader::JournalReader;
+pub use crate::batch::journal::reader::JournalReader;
 use context::Context;
 pub use devices::{config::DeviceConfig, manager::DeviceError};
 pub use error::Error;
-pub use history::remaining::report_remaining;
 use host::{info::HostInfo, paths::Paths};
 pub use host_limitations::{HostLimitation, find_host_limitations};
 pub use images::Images;

@@ -1,23 +1,15 @@
-//! Reports the items in a runner's journal (ADRs 0050 and 0065). A command's Pod with one item is a
-//! batch of one, whose outcome is that of its container.
+//! The agent's part of the batch product.
 //!
-//! `reader` turns the journal into attempts, whose output `output` compresses. `tracker` reports
-//! them to the history and returns the progress for the Pod's status. `live` streams an item.
-//! `control` goes the other way, and passes changes on to the runner.
+//! | Module | Role |
+//! |---|---|
+//! | `launch` | Puts the runner in front of a container's command |
+//! | `journal` | Reads the outcomes and output of items from the runner |
+//! | `history` | Reports finished attempts to the Job history |
+//! | `files` | Fetches uploads and stores collected files |
+//! | `charges` | Notes what the node stores for each team member |
 
-pub mod control;
-pub mod live;
-pub mod output;
-pub mod reader;
-#[cfg(test)]
-mod tests;
-pub mod tracker;
-
-use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::items::batch::is_batch;
-
-/// Returns the name of the container that runs the items, if the Pod has a batch.
-pub fn find_container(pod: &Pod) -> Option<&str> {
-    let main = pod.spec.as_ref()?.containers.first()?;
-    is_batch(pod).then_some(&main.name)
-}
+pub(crate) mod charges;
+pub(crate) mod files;
+pub(crate) mod history;
+pub(crate) mod journal;
+pub(crate) mod launch;

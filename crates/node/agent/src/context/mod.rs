@@ -24,11 +24,13 @@ use tokio::sync::{OnceCell, watch};
 use super::images::Images;
 use crate::{
     Options,
-    charges::Charges,
+    batch::{
+        charges::Charges,
+        files::{item_cache::ItemCaches, upload_cache::UploadCache},
+        history::reporter::Reporter,
+    },
     devices::manager::DeviceManager,
     eviction::runaways::RunawayChecks,
-    files::{item_cache::ItemCaches, upload_cache::UploadCache},
-    history::reporter::Reporter,
     host::{info::HostInfo, paths::Paths},
     host_shutdown::HostShutdown,
     limits::MAX_SPOOLED_OUTPUT_BYTES,

@@ -27,9 +27,8 @@ use super::{
     usage::measure_path,
 };
 use crate::{
-    charges::{self, MemberNotes},
+    batch::{charges, charges::MemberNotes, files},
     context::{Context, events},
-    files,
     host::{disk, disk_usage::TreeSize, stats::DiskSpace},
     limits::NODE_WRITE_TIMEOUT,
     pod::{observed::PodEviction, spec},

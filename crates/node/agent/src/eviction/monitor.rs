@@ -22,20 +22,14 @@ use super::{
 };
 use crate::{
     EvictionOptions,
+    batch::{files, history::attempt::is_fully_reported},
     context::{Context, events},
-    files,
-    history::attempt::is_fully_reported,
-    host::{
-        disk,
-        disk_usage::{self, TreeSize},
-        psi::MemoryStalls,
-        stats,
-    },
+    host::{disk, disk_usage, disk_usage::TreeSize, psi::MemoryStalls, stats},
     limits::{EVICTION_WAIT_SECONDS, PRESSURE_PERIOD},
     pod::{observed::PodEviction, spec},
     pressure::{
-        old_logs,
-        ranking::{self, ContainerUsage, EvictionCandidate},
+        old_logs, ranking,
+        ranking::{ContainerUsage, EvictionCandidate},
         signal::{Observations, Pressure, Signal},
         state::{Evaluation, PressureTracker, Pressures, Shortage},
     },

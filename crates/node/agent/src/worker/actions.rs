@@ -20,15 +20,16 @@ use super::{
     volume_refresh,
 };
 use crate::{
+    batch::files::{outbox, upload},
     context::events,
-    files::{outbox, upload},
-    images::stop_signal::{self, SIGKILL},
+    images::{stop_signal, stop_signal::SIGKILL},
     limits::TERMINAL_STATUS_WATCH_TIMEOUT,
     pod::{
         attempt::{AttemptState, HookState},
         forced_restart::ForcedRestart,
         observed::{Observation, SandboxState, VolumeState},
-        outcome::{self, StopReason},
+        outcome,
+        outcome::StopReason,
         probe::{ProbeResult, should_count_failure},
         record::PodRecord,
         spec,

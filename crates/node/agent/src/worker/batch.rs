@@ -21,10 +21,12 @@ use tokio::{
 
 use super::Worker;
 use crate::{
-    batch::{control, tracker::BatchTracker},
-    charges,
+    batch::{
+        charges,
+        history::{RequestError, job_pod::JobPod},
+        journal::{control, tracker::BatchTracker},
+    },
     context::{Context, events},
-    history::{RequestError, job_pod::JobPod},
     host::paths::build_log_path,
     limits::{
         BATCH_POLL_PERIOD, HISTORY_RETRY_CAP, IDLE_BATCH_POLL_PERIOD, SHUTDOWN_REPORT_TIMEOUT,

@@ -17,17 +17,18 @@ use piecework_images::{
 
 use super::pod_volumes;
 use crate::{
-    charges::Allowance,
+    batch::charges::Allowance,
     context::{Context, events},
     go_duration,
     images::{
-        Images, access,
-        selection::{self, PodImages, SelectedImage},
+        Images, access, selection,
+        selection::{PodImages, SelectedImage},
         volumes::list_pulls,
     },
     pod::{
         observed::{FAILED_MOUNT, ImageFailure, Observation, PodEviction},
-        spec::{self, find_annotation},
+        spec,
+        spec::find_annotation,
     },
 };
 

@@ -12,10 +12,13 @@ use tokio::time::Instant;
 
 use super::{Worker, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
-    files::{outbox, salvage},
-    history::{
-        attempt::{self, ReportedCounts},
-        job_pod::{JobPod, find_job_uid},
+    batch::{
+        files::{outbox, salvage},
+        history::{
+            attempt,
+            attempt::ReportedCounts,
+            job_pod::{JobPod, find_job_uid},
+        },
     },
     host::{
         disk,

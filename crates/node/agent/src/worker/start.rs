@@ -9,12 +9,11 @@ use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus, account:
 
 use super::{account, cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
 use crate::{
-    charges,
+    batch::{charges, launch},
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
     host::disk,
     images::{access, selection::PodImages, volumes::add_layers},
-    launch,
     limits::MAX_PREVIOUS_LOGS,
     node_status::self_check,
     pod::{
@@ -29,10 +28,7 @@ use crate::{
         sources::{SourceRefs, collect_refs},
         volumes::{HostPathKind, VolumePreparation},
     },
-    volumes::{
-        confinement, env_files, host_paths, mount_points,
-        setup::{self, can_run_inline},
-    },
+    volumes::{confinement, env_files, host_paths, mount_points, setup, setup::can_run_inline},
 };
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";

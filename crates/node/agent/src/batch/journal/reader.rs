@@ -28,7 +28,7 @@ use piecework_runner::{
 };
 
 use super::output::{ItemOutput, to_timestamp};
-use crate::{files::outbox, limits::STATUS_TEXT_BYTES};
+use crate::{batch::files::outbox, limits::STATUS_TEXT_BYTES};
 
 /// Larger CPU times and memory sizes are not believed, so that sums of them cannot overflow.
 const MAX_USAGE: u64 = 1 << 46;

@@ -27,11 +27,14 @@ use piecework_runner::{
 };
 use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 
-use crate::{
-    batch::{self, control},
-    context::Context,
+use super::{
     files::{item_cache::CacheOwner, upload},
     history::job_pod::find_command_container,
+    journal,
+    journal::control,
+};
+use crate::{
+    context::Context,
     host::disk,
     images::{selection::PodImages, stop_signal},
     limits::{MAX_COMMAND_LOG_BYTES, MIN_GRACE_SECONDS},
@@ -54,7 +57,7 @@ pub async fn prepare(
     account: Option<&PodAccount>,
     spec: &mut ContainerSpec,
 ) -> Result<(), String> {
-    let assignment = match batch::find_container(inputs.pod) == Some(&spec.name) {
+    let assignment = match journal::find_container(inputs.pod) == Some(&spec.name) {
         true => Assignment::from_pod(inputs.pod).map_err(|error| error.to_string())?,
         false => None,
     };
@@ -370,7 +373,7 @@ fn build_mount(source: &Path, name: &str, read_only: bool) -> Mount {
 
 /// Creates the files for any container user. An existing journal is kept, because a start that
 /// seemed to fail may have succeeded.
-pub(super) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
+pub(crate) fn create_files(directory: &Path, plan: &Plan) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     let create = |name, mode| {
         let path = directory.join(name);

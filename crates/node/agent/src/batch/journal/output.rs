@@ -13,7 +13,7 @@ use piecework_runner::journal::{Frame, Journal};
 use piecework_runtime::log_rotation::COMPRESSION_LEVEL;
 use zstd::{bulk::Compressor, stream::read::Encoder};
 
-use crate::history::output::Output;
+use crate::batch::history::output::Output;
 
 /// Longer output is compressed as a stream.
 const MAX_BUFFERED_BYTES: u64 = 256 << 10;

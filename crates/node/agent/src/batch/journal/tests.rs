@@ -25,8 +25,10 @@ use super::{
     },
 };
 use crate::{
-    history::{Report, reporter::Reporter, tests::Fixture},
-    launch::create_files,
+    batch::{
+        history::{Report, reporter::Reporter, tests::Fixture},
+        launch::create_files,
+    },
     logs::options::LogOptions,
 };
 

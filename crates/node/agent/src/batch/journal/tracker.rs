@@ -19,7 +19,7 @@ use zstd::bulk::Compressor;
 
 use super::{output::ItemOutput, reader::JournalReader};
 use crate::{
-    history::{Report, RequestError, output::Output, reporter::Reporter},
+    batch::history::{Report, RequestError, output::Output, reporter::Reporter},
     host::disk,
     limits::{BATCH_POLL_PERIOD, CONSUMER_TIMEOUT, MAX_BATCH_REPORT_BYTES},
     pod::fault::{UNRECORDED_MESSAGE, UNRECORDED_REASON},

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::{attempt, job_pod::JobPod, reporter::Reporter};
 use crate::{
-    files::outbox,
+    batch::files::outbox,
     host::paths::{Paths, build_log_path, parse_log_directory_uid},
     images::stop_signal::SIGKILL,
     limits::{CONCURRENT_HISTORY_REPORTS, MAX_SPOOLED_OUTPUT_BYTES, REMOVED_POD_EXIT_TIMEOUT},

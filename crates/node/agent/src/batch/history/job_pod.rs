@@ -25,14 +25,11 @@ use serde::{Deserialize, Serialize};
 use super::Report;
 use crate::{
     batch::{
-        self,
-        tracker::{BatchTracker, JournalKind},
+        journal,
+        journal::tracker::{BatchTracker, JournalKind},
     },
     host::paths::Paths,
-    pod::{
-        resources::compute_effective_limit,
-        spec::{self, Role},
-    },
+    pod::{resources::compute_effective_limit, spec, spec::Role},
 };
 
 /// The file in the Pod's log directory. Container names have no dots, so it cannot collide.
@@ -117,7 +114,7 @@ impl JobPod {
                 .or_else(|| annotation(COMPLETION_INDEX_ANNOTATION))
                 .and_then(|index| index.parse().ok()),
             input: annotation(INPUT_ANNOTATION).cloned(),
-            batch_container: batch::find_container(pod).filter(|_| !is_child).map(str::to_owned),
+            batch_container: journal::find_container(pod).filter(|_| !is_child).map(str::to_owned),
             command_container: find_command_container(pod).map(str::to_owned),
             containers: containers.collect(),
             log_directory: paths.pod_logs(pod),

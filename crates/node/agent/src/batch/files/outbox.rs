@@ -18,7 +18,10 @@ use tokio::time::timeout;
 
 use super::{open_store, repeat_warning, retry};
 use crate::{
-    batch, context::Context, history::job_pod::find_job_uid, host::disk, limits::TRANSFER_RETRY_CAP,
+    batch::{history::job_pod::find_job_uid, journal},
+    context::Context,
+    host::disk,
+    limits::TRANSFER_RETRY_CAP,
 };
 
 const DISK_FULL: &str = "Failed to store the collected files; retrying: the disk of the node's \
@@ -64,7 +67,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
     let should_retry = |error: &Error| error.is_transient() || error.is_store_full();
     let receipt = store(context, pod, open(directory, OUTBOX_FILE)?, should_retry).await;
     // The journal of a batch has each root in the same record as the exit.
-    let needs_sync = batch::find_container(pod).is_none();
+    let needs_sync = journal::find_container(pod).is_none();
     let write = move || {
         write_receipt(&receipts, number, receipt)?;
         if needs_sync { receipts.sync_data() } else { Ok(()) }

@@ -10,11 +10,11 @@ use piecework_snapshot::{Error, Result, Snapshot};
 
 use super::{open_store, retry, upload_cache::CachedUpload};
 use crate::{
-    charges::Allowance,
+    batch::charges::Allowance,
     context::Context,
     host::disk,
     pod::{observed::PodEviction, spec::find_annotation},
-    pressure::storage_limits::{self, StorageUsage},
+    pressure::{storage_limits, storage_limits::StorageUsage},
 };
 
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
