@@ -10,7 +10,7 @@ use piecework_client::{
 use piecework_controllers::webhook::{
     FailureReport, InvalidKey, SigningKey, UrlPrefix, WebhookOptions,
 };
-use piecework_jobs::snapshot::gather_for_owner;
+use piecework_jobs::why::gather_for_owner;
 
 #[derive(Debug, Clone, Args)]
 pub struct WebhookFlags {

@@ -13,7 +13,7 @@ use piecework_client::{
     untyped::{ApiClient, Silent},
 };
 use piecework_explain::text::quote;
-use piecework_jobs::{batch, build::schedule::find_command_line, history::HistoryClient};
+use piecework_jobs::{build::schedule::find_command_line, history::HistoryClient, requests};
 use piecework_manifests::error::RunError;
 
 use super::{
@@ -315,7 +315,7 @@ pub(super) async fn request_job(
     let client = ApiClient::new(connection.client.clone(), Silent);
     let namespace = namespace.as_deref().unwrap_or(client.default_namespace());
     // A Job is recorded before it is removed, so this order cannot miss it.
-    let job = match batch::get_job(&client, namespace, name).await {
+    let job = match requests::get_job(&client, namespace, name).await {
         Err(failure) if failure.is_not_found() => None,
         job => Some(job?.metadata),
     };
@@ -330,7 +330,7 @@ pub(super) async fn request_job(
     let recorded = record.map(|record| (record.metadata.uid, record.metadata.creation_timestamp));
     let mut last = job.or(recorded);
     // A schedule takes over the name of an earlier Job.
-    if let Ok(schedule) = batch::get_cron_job(&client, namespace, name).await
+    if let Ok(schedule) = requests::get_cron_job(&client, namespace, name).await
         && find_command_line(&schedule).is_some()
         && let Some((uid, created)) =
             schedule.metadata.uid.zip(schedule.metadata.creation_timestamp)

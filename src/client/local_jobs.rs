@@ -15,8 +15,8 @@ use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
 use piecework_history::{Archive, Origin, PageRequest, RecordQuery, Retention, Scope};
 use piecework_jobs::{
-    batch::decode,
     fields::uses_host,
+    requests::decode,
     sweep::{is_here, was_started_here},
 };
 use piecework_telemetry::format_error_chain;

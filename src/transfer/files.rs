@@ -21,7 +21,7 @@ use piecework_api::batch::{
 };
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_content::{BlobStore, Bucket, Digest, Hasher, RetryingStore, read_root, stream_file};
-use piecework_jobs::{batch::decode, fields::encode};
+use piecework_jobs::{fields::encode, requests::decode};
 use piecework_runner::{
     handover::{
         OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, lengthen_pause, read_number, write_receipt,

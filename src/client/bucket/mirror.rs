@@ -25,8 +25,8 @@ use piecework_content::Bucket;
 use piecework_history::{Archive, AttemptSource, JobSnapshot, Origin, Scope};
 use piecework_jobs::{
     access::find_annotation,
-    batch::{decode, get_job, job_path, jobs_path},
     fields::{encode, find_inputs},
+    requests::{decode, get_job, job_path, jobs_path},
     status::determine_outcome,
 };
 use serde_json::json;

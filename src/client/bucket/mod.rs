@@ -19,9 +19,9 @@ use piecework_api::batch::{
 };
 use piecework_client::untyped::{ApiClient, Failure, Silent};
 use piecework_jobs::{
-    batch::decode,
     content::{BUCKET_VARIABLE, parse_bucket_url},
     fields::encode,
+    requests::decode,
     status::determine_outcome,
     submit::preflight::is_piecework,
 };

@@ -176,7 +176,7 @@ pub fn apply_records(job: &mut Job, tallies: &Tallies, exists: bool, now: Time) 
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use piecework_jobs::batch::decode;
+    use piecework_jobs::requests::decode;
     use serde_json::{Value, json};
 
     use super::*;

@@ -20,9 +20,9 @@ use piecework_reconcile::job::conditions::is_finished;
 
 use crate::{
     access::find_annotation,
-    batch::{decode, jobs_path, list_typed},
     caller::Caller,
     fields::encode,
+    requests::{decode, jobs_path, list_typed},
 };
 
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";

@@ -20,7 +20,7 @@ use piecework_explain::{
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::json;
 
-use crate::{access::job_spec, batch, history::HistoryClient, kueue, sweep::Sweep};
+use crate::{access::job_spec, history::HistoryClient, kueue, requests, sweep::Sweep};
 
 /// Returns the newest execution of the sweep that a name or UID means.
 ///
@@ -71,7 +71,7 @@ pub async fn request_cancellation(
                 seconds.to_string().into();
         }
     }
-    let path = batch::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    let path = requests::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
     client.merge_patch(&path, &patch).await?;
     Ok(format!("{} cancelled", format_title(job)))
 }
@@ -117,7 +117,7 @@ pub async fn set_job_suspended(
             )),
         }));
     }
-    batch::patch_job_spec(client, job, json!({"suspend": suspend})).await?;
+    requests::patch_job_spec(client, job, json!({"suspend": suspend})).await?;
     if let Some(owner) = CustomOwner::from_metadata(&job.metadata) {
         client.report(&neutralize(&format!("Warning: the operator of {owner} may undo this")));
     }
@@ -136,7 +136,7 @@ pub async fn set_cron_job_suspended(
     name: &str,
     suspend: bool,
 ) -> Result<String, Failure> {
-    let path = batch::cron_job_path(namespace, name);
+    let path = requests::cron_job_path(namespace, name);
     client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
     Ok(describe_suspension(&format!("cronjob.batch/{name}"), suspend))
 }

@@ -5,12 +5,11 @@
 //!
 //! - Creating: [`build`], [`submit`], [`rerun`], [`resume`], [`trigger`].
 //! - Finding: [`sweep`], [`scheduled_runs`].
-//! - Changing: [`control`], [`steering`], [`batch`].
-//! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`snapshot`].
+//! - Changing: [`control`], [`steering`], [`requests`].
+//! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`why`].
 
 pub mod access;
 pub mod authorship;
-pub mod batch;
 pub mod build;
 pub mod caller;
 pub mod collect;
@@ -25,11 +24,11 @@ pub mod limits;
 pub mod manifest;
 pub mod output;
 pub mod queue;
+pub mod requests;
 pub mod rerun;
 pub mod results;
 pub mod resume;
 pub mod scheduled_runs;
-pub mod snapshot;
 pub mod status;
 pub mod steering;
 pub mod submit;
@@ -37,3 +36,4 @@ pub mod sweep;
 pub mod trigger;
 pub mod usage;
 pub mod watch;
+pub mod why;

@@ -12,8 +12,8 @@ use piecework_client::untyped::Failure;
 use serde_json::Value;
 
 use crate::{
-    batch::decode,
     fields::{encode, is_job},
+    requests::decode,
 };
 
 /// Returns `None` if `object` is not a Job, or is so malformed that a server will reject it.

@@ -16,7 +16,7 @@ use piecework_explain::queue::{
     PLACED_PODS, QueueBuilder, QueueView, REJECTION_EVENTS, UNFINISHED_PODS, WaitReason,
 };
 
-use crate::{batch, kueue, limits::MAX_QUEUE_WORKLOADS};
+use crate::{kueue, limits::MAX_QUEUE_WORKLOADS, requests};
 
 const PATH: &str = "/apis/piecework.dev/v1/queue";
 
@@ -39,7 +39,7 @@ pub async fn read_queue(
         }
         remaining -= 1;
         // The Jobs of other team members are forbidden, and keep the server's message.
-        if let Ok(job) = batch::get_job(client, &waiting.namespace, &waiting.name).await
+        if let Ok(job) = requests::get_job(client, &waiting.namespace, &waiting.name).await
             && let Some(entry) = kueue::find_entry(client, &job).await
         {
             waiting.message = entry.describe();
@@ -119,7 +119,7 @@ async fn read_scope(
             let object = client.get(&format!("/api/v1{scope}")).await;
             let fields = format!("{PLACED_PODS},metadata.namespace!={name}");
             let pods = visit(client, "/api/v1/pods", &fields, |pod| builder.add_pod(&pod)).await;
-            (object.and_then(|object| batch::decode(&object)).map(&mut add_namespace), pods)
+            (object.and_then(|object| requests::decode(&object)).map(&mut add_namespace), pods)
         }
         None => (visit(client, "/api/v1/namespaces", "", &mut add_namespace).await, Ok(())),
     };

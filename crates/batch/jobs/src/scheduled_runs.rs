@@ -10,9 +10,9 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_reconcile::ownership;
 
 use crate::{
-    batch::{get_cron_job, get_job, jobs_path, list_typed, parse_cron_job},
     build::schedule::find_command_line,
     history::{HistoryClient, parse_job},
+    requests::{get_cron_job, get_job, jobs_path, list_typed, parse_cron_job},
 };
 
 /// What a command-line argument means.

@@ -188,10 +188,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::batch;
+    use crate::requests;
 
     fn find_problems(pod: &serde_json::Value) -> Vec<(ProblemKey, String)> {
-        find_startup_problems(&batch::decode(pod).unwrap())
+        find_startup_problems(&requests::decode(pod).unwrap())
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
             (with_condition("SuccessCriteriaMet", "True"), None),
             (json!({}), None),
         ] {
-            let decoded = batch::decode(&job).unwrap();
+            let decoded = requests::decode(&job).unwrap();
             let found = determine_outcome(&decoded).map(|(outcome, condition)| {
                 (outcome, condition.reason.as_deref(), condition.message.as_deref())
             });
@@ -232,7 +232,7 @@ mod tests {
                 "suspended, 0 active, 0 succeeded, 1 failed",
             ),
         ] {
-            assert_eq!(format_summary(&batch::decode(&job).unwrap()), expected);
+            assert_eq!(format_summary(&requests::decode(&job).unwrap()), expected);
         }
     }
 

@@ -28,11 +28,11 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{find_annotation, job_spec, job_status, main_container},
-    batch,
     build::{gang::uses_gang, rerun::check_indexes, spec::CommandSpec},
     control::find_manager,
     fields::{is_command_job, uses_batches, uses_work_directory},
     history::HistoryClient,
+    requests,
 };
 
 /// The options of a running Job that can change. `None` leaves one as it is.
@@ -171,7 +171,7 @@ pub async fn cancel_items(
             // The server rejects a list that lacks what another client has added meanwhile.
             Err(failure) if failure.code() == 422 => {
                 let namespace = job.namespace().unwrap_or_default();
-                let current = batch::get_job(client, &namespace, &job.name_any()).await?;
+                let current = requests::get_job(client, &namespace, &job.name_any()).await?;
                 if current.uid() != job.uid() || list_cancelled(&current.metadata) == before {
                     return Err(failure);
                 }
@@ -186,7 +186,7 @@ pub async fn cancel_items(
 
 async fn send_patch(client: &ApiClient, job: &Job, mut patch: Value) -> Result<(), Failure> {
     patch["metadata"]["uid"] = json!(job.metadata.uid);
-    let path = batch::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    let path = requests::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
     client.merge_patch(&path, &patch).await.map(drop)
 }
 
@@ -206,7 +206,7 @@ mod tests {
             "template": {"spec": pod},
         });
         let job = json!({"metadata": {"annotations": annotations}, "spec": spec, "status": {"active": 2}});
-        batch::decode(&job).unwrap()
+        requests::decode(&job).unwrap()
     }
 
     #[test]

@@ -11,7 +11,7 @@ use piecework_reconcile::cron::trigger::{build_job, find_active_jobs, parse_numb
 use serde_json::{Value, json};
 
 use crate::{
-    batch, control::ensure_not_held, history::HistoryClient, limits::TRIGGER_ATTEMPTS,
+    control::ensure_not_held, history::HistoryClient, limits::TRIGGER_ATTEMPTS, requests,
     scheduled_runs::format_record_selector,
 };
 
@@ -21,7 +21,7 @@ use crate::{
 ///
 /// Fails if a hold or the concurrency policy forbids it, or if a request fails.
 pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Value, Failure> {
-    let cron_job = batch::get_cron_job(client, namespace, name).await?;
+    let cron_job = requests::get_cron_job(client, namespace, name).await?;
     ensure_not_held(&format!("cronjob/{name}"), &cron_job.metadata)?;
     let history = HistoryClient::discover(&client.silence()).await?;
     // This precedes the list of Jobs, so that simultaneous triggers still choose the same name.
@@ -69,7 +69,7 @@ impl ManualRun<'_> {
 
     async fn start(&self) -> Result<Value, Failure> {
         let client = self.client;
-        let path = batch::jobs_path(self.namespace);
+        let path = requests::jobs_path(self.namespace);
         let jobs = self.list_jobs().await?;
         self.check_forbidden(&jobs)?;
         let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs, self.last_number))
@@ -86,7 +86,7 @@ impl ManualRun<'_> {
             }
             // A scheduled run may have started since the first list.
             "Forbid" => {
-                let created: Job = batch::decode(&stored)?;
+                let created: Job = requests::decode(&stored)?;
                 let mut others = self.list_jobs().await?;
                 others.retain(|job| job.metadata.uid != created.metadata.uid);
                 if let Err(failure) = self.check_forbidden(&others) {
@@ -111,12 +111,12 @@ impl ManualRun<'_> {
     }
 
     async fn list_jobs(&self) -> Result<Vec<Job>, Failure> {
-        let path = batch::jobs_path(self.namespace);
-        watcher::list(self.client, &path).await?.0.iter().map(batch::decode).collect()
+        let path = requests::jobs_path(self.namespace);
+        watcher::list(self.client, &path).await?.0.iter().map(requests::decode).collect()
     }
 
     async fn delete(&self, job: &Job) -> Result<(), Failure> {
-        match batch::delete_job(self.client, job).await {
+        match requests::delete_job(self.client, job).await {
             Err(failure) if !matches!(failure.code(), 404 | 409) => Err(failure),
             _ => Ok(()),
         }

@@ -7,7 +7,7 @@ use piecework_client::untyped::{
 };
 use piecework_codec::Codec;
 
-use crate::batch::decode;
+use crate::requests::decode;
 
 /// A decoded [`Change`].
 pub enum Update<T> {

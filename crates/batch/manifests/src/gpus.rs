@@ -5,9 +5,12 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use piecework_client::untyped::{ApiClient, Failure, Reporter, watcher::list};
 use piecework_jobs::{
-    batch,
-    build::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
+    build::{
+        gpus,
+        gpus::{DEFAULT_KIND, DeviceSupply, GpuRequest},
+    },
     manifest::{read_job, write_job},
+    requests,
 };
 
 use crate::{adapt::objects::find_pod_spec, error::RunError, workload::Workload};
@@ -34,7 +37,7 @@ impl GpuSource {
                     result => result?.0,
                 };
                 for node in &nodes {
-                    supply.add_node(&batch::decode(node)?);
+                    supply.add_node(&requests::decode(node)?);
                 }
             }
             Self::Unknown => return Ok(None),
@@ -46,7 +49,7 @@ impl GpuSource {
 impl Workload {
     /// Returns the valid specs of its Pods and Pod templates.
     pub fn iter_pod_specs(&self) -> impl Iterator<Item = PodSpec> {
-        self.objects().filter_map(|object| batch::decode(find_pod_spec(object)?).ok())
+        self.objects().filter_map(|object| requests::decode(find_pod_spec(object)?).ok())
     }
 
     /// Sets the GPUs of the Job. The kind defaults to the one that the Job already uses, and then

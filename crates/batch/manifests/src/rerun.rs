@@ -7,7 +7,6 @@ use piecework_api::batch::{files::UPLOAD_ANNOTATION, items::INPUTS_LABEL};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     authorship::find_other_user,
-    batch::decode,
     build::{
         files::{mirror_output_directories, request_upload},
         host::runs_as,
@@ -18,6 +17,7 @@ use piecework_jobs::{
     collect::collects_files,
     fields::{encode, reads_stdin, uses_upload},
     manifest::write_job,
+    requests::decode,
     rerun::{Rerun, RerunSpec, plan},
     submit::{
         request::SubmitRequest,

@@ -19,18 +19,19 @@ use piecework_client::untyped::{
 use piecework_explain::text::format_command;
 use piecework_jobs::{
     authorship::find_other_user,
-    batch::decode,
     build::{host, notice::find_own, portability, schedule::Schedule},
     caller::Caller,
     collect::collects_files,
     fields::{is_command_job, is_job, reads_stdin, uses_host},
     limits::CLEANUP_TIMEOUT,
     manifest::{read_job, write_job},
+    requests::decode,
     resume,
     submit::{
-        created::{self, CreatedJob, delete},
-        dependencies, gang,
-        inputs::{self, CreatedInput},
+        created,
+        created::{CreatedJob, delete},
+        dependencies, gang, inputs,
+        inputs::CreatedInput,
         notice, preflight,
         request::SubmitRequest,
         schedule,

@@ -18,7 +18,6 @@ use piecework_explain::{
 };
 use piecework_jobs::{
     access::{find_annotation, job_spec},
-    batch::decode,
     build::{
         command::{build, draw_name_suffix},
         files::mirror_output_directories,
@@ -33,7 +32,9 @@ use piecework_jobs::{
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
-    resume::{self, ResumePlan},
+    requests::decode,
+    resume,
+    resume::ResumePlan,
     submit::{default_parallelism, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{batch, trigger::start_job};
+use piecework_jobs::{requests, trigger::start_job};
 use piecework_manifests::json::format_pretty;
 
 use super::select::resolve_namespace;
@@ -18,7 +18,7 @@ Examples:
   piecework wait $(piecework trigger cronjob/nightly)")]
 pub struct TriggerOptions {
     /// The CronJob, as `NAME` or `cronjob/NAME`. It may be suspended.
-    #[arg(value_name = "CRONJOB", value_parser = batch::parse_cron_job)]
+    #[arg(value_name = "CRONJOB", value_parser = requests::parse_cron_job)]
     name: String,
     #[command(flatten)]
     scope: Scope,

@@ -17,9 +17,9 @@ use piecework_client::untyped::{
 };
 use piecework_explain::text::format_title;
 use piecework_jobs::{
-    batch,
     collect::collects_files,
     history::HistoryClient,
+    requests,
     scheduled_runs::{check_argument, resolve_to_job},
     status::determine_outcome,
     sweep::{Sweep, confirm_successes, is_here},
@@ -58,7 +58,7 @@ struct AwaitedJob {
 impl AwaitedJob {
     /// Takes a later version, whose outcome is `otherwise` unless it has finished.
     fn update(&mut self, job: &Value, otherwise: JobOutcome) -> Result<(), Failure> {
-        self.job = batch::decode(job)?;
+        self.job = requests::decode(job)?;
         self.outcome = determine_outcome(&self.job).map_or(otherwise, |(outcome, _)| outcome);
         self.problem = None;
         Ok(())
@@ -271,7 +271,7 @@ async fn find_job(
     let mut reference = object.name.clone();
     // The name of a listed command could mean another Job in this directory.
     if !is_named
-        && let Ok(job) = batch::get_job(client, &object.namespace, &object.name).await
+        && let Ok(job) = requests::get_job(client, &object.namespace, &object.name).await
         && is_command(&job.metadata)
     {
         reference = job.uid().unwrap_or_default();
@@ -320,7 +320,7 @@ async fn wait_for_update(context: &Context, awaited: &mut AwaitedJob) -> Result<
         [awaited.job.namespace(), awaited.job.uid()].map(Option::unwrap_or_default);
     if awaited.exists {
         let selector = format!("metadata.name={name}");
-        let path = append_query(&batch::jobs_path(&namespace), &[("fieldSelector", &selector)]);
+        let path = append_query(&requests::jobs_path(&namespace), &[("fieldSelector", &selector)]);
         let mut changes = pin!(follow(&context.client, &path));
         while let Some(change) = changes.next().await {
             let (job, otherwise) = match change? {

@@ -12,13 +12,13 @@ use piecework_api::batch::{
 use piecework_client::untyped::Silent;
 use piecework_jobs::{
     access::{job_spec, main_container, pod_spec},
-    batch::decode,
     build::{
         portability::{request_checksum, restore, translate},
         sources::Source,
         targets::OPTIONS,
     },
     fields::unescape,
+    requests::decode,
 };
 use serde_json::json;
 

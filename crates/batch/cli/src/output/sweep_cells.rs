@@ -7,7 +7,7 @@ use piecework_api::batch::{
 };
 use piecework_client::untyped::ApiClient;
 use piecework_explain::text::neutralize;
-use piecework_jobs::{access::find_annotation, batch::get_job};
+use piecework_jobs::{access::find_annotation, requests::get_job};
 
 const MAX_CONCURRENT_READS: usize = 16;
 

@@ -3,7 +3,7 @@
 use axum::extract::{Path, State};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_jobs::{batch::decode, control, trigger::start_job};
+use piecework_jobs::{control, requests::decode, trigger::start_job};
 
 use super::{ActionResponse, perform};
 use crate::Gateway;

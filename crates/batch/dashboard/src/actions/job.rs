@@ -5,11 +5,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::batch::sweep::Continuation;
 use piecework_client::untyped::ApiClient;
-use piecework_jobs::{
-    batch,
-    control::{self, request_cancellation},
-    history::HistoryClient,
-};
+use piecework_jobs::{control, control::request_cancellation, history::HistoryClient, requests};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -46,7 +42,7 @@ pub(super) async fn scale(
     let parallelism = body?.parallelism;
     perform(gateway, async move |client| {
         let job = find_live_job(client, target).await?;
-        batch::patch_job_spec(client, &job, json!({"parallelism": parallelism})).await?;
+        requests::patch_job_spec(client, &job, json!({"parallelism": parallelism})).await?;
         let name = job.name_any();
         client.report(&format!("job/{name} has parallelism {parallelism}"));
         Ok(Vec::new())
@@ -77,7 +73,7 @@ pub(super) async fn delete(State(gateway): State<Gateway>, target: JobTarget) ->
             jobs.push(find_live_job(client, target).await?);
         }
         for job in &jobs {
-            batch::delete_job(client, job).await?;
+            requests::delete_job(client, job).await?;
         }
         client.report(&format!("job/{} deleted", Continuation::from_job(&jobs[0]).name));
         Ok(Vec::new())
@@ -95,7 +91,9 @@ pub(super) struct NameQuery {
 
 async fn find_live_job(client: &ApiClient, target: JobTarget) -> Result<Job, ApiError> {
     let (Path((namespace, reference)), Query(NameQuery { name })) = target;
-    let Some(name) = name else { return Ok(batch::get_job(client, &namespace, &reference).await?) };
+    let Some(name) = name else {
+        return Ok(requests::get_job(client, &namespace, &reference).await?);
+    };
     let job = find_job(client, &namespace, &name).await?;
     job.filter(|job| job.metadata.uid.as_ref() == Some(&reference)).ok_or_else(|| {
         ApiError::not_found(format!("job/{reference} is not on the server; it may be deleted"))

@@ -4,15 +4,15 @@ use axum::{Json, Router, extract::State, routing::post};
 use piecework_api::batch::items::ItemIndexes;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
-    batch,
     build::{
-        command,
-        gpus::{self, DeviceSupply, GpuRequest},
+        command, gpus,
+        gpus::{DeviceSupply, GpuRequest},
         sources::{Grid, Source},
         spec::{CommandSpec, ExecutionSpec},
     },
     caller::Caller,
     fields::{encode, escape},
+    requests,
 };
 use piecework_manifests::yaml;
 use serde::Deserialize;
@@ -65,7 +65,7 @@ async fn choose_gpu(client: &ApiClient, count: u16) -> Result<String, ApiError> 
     };
     let mut supply = DeviceSupply::default();
     for node in nodes["items"].as_array().into_iter().flatten() {
-        supply.add_node(&batch::decode(node)?);
+        supply.add_node(&requests::decode(node)?);
     }
     Ok(supply.choose_kind("the server", count)?)
 }

@@ -21,9 +21,7 @@ use piecework_api::{
 };
 use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_explain::{Explanation, JobSnapshot, JobState, explain};
-use piecework_jobs::{
-    control, history::HistoryClient, limits::WHY_MAX_PODS, snapshot::read_details,
-};
+use piecework_jobs::{control, history::HistoryClient, limits::WHY_MAX_PODS, why::read_details};
 use piecework_manifests::yaml;
 use serde::Serialize;
 

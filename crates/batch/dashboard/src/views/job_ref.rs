@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use piecework_api::batch::history::JobRecord;
 use piecework_client::untyped::ApiClient;
 use piecework_explain::JobSnapshot;
-use piecework_jobs::{batch, history::HistoryClient};
+use piecework_jobs::{history::HistoryClient, requests};
 use piecework_reconcile::ownership;
 
 use super::{job_row::JobRow, warnings::Warnings};
@@ -90,7 +90,7 @@ pub async fn resolve_with(
             let live = live.filter(|job| ownership::uid(&job.metadata) == record.metadata.uid);
             let archived = live.is_none();
             let manifest = record.job.take().unwrap_or_default();
-            let job = live.map_or_else(|| batch::decode(&manifest), Ok)?;
+            let job = live.map_or_else(|| requests::decode(&manifest), Ok)?;
             let archive = Some((history, record));
             return Ok(ResolvedJob { archived, archive, ..ResolvedJob::new(job) });
         }
@@ -124,7 +124,7 @@ pub(crate) async fn find_job(
     namespace: &str,
     name: &str,
 ) -> Result<Option<Job>, ApiError> {
-    match batch::get_job(client, namespace, name).await {
+    match requests::get_job(client, namespace, name).await {
         Err(failure) if failure.is_not_found() => Ok(None),
         job => Ok(Some(job?)),
     }

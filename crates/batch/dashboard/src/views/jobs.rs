@@ -217,7 +217,7 @@ fn build_list(
 #[cfg(test)]
 mod tests {
     use piecework_api::batch::history::{JobOutcome, JobRecord};
-    use piecework_jobs::batch::decode;
+    use piecework_jobs::requests::decode;
     use serde_json::json;
 
     use super::*;

@@ -14,9 +14,9 @@ use piecework_client::{
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_jobs::{
-    batch::decode,
     fields::{format_selector, owns},
     history::AttemptFilter,
+    requests::decode,
 };
 use serde::Serialize;
 use serde_json::json;

@@ -282,7 +282,7 @@ fn serialize_cores<S: serde::Serializer>(millicores: &i64, output: S) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use piecework_jobs::batch::decode;
+    use piecework_jobs::requests::decode;
     use serde_json::json;
 
     use super::*;

@@ -138,7 +138,7 @@ mod tests {
         ] {
             let mut supply = DeviceSupply::default();
             let node = json!({"status": {"allocatable": allocatable}});
-            supply.add_node(&crate::batch::decode(&node).unwrap());
+            supply.add_node(&crate::requests::decode(&node).unwrap());
             let text = (supply.choose_kind("it", 2))
                 .map_or_else(|error| error.to_string(), |kind| format!("chose {kind}"));
             assert!(text.contains(expected), "{text}");
@@ -150,7 +150,7 @@ mod tests {
         let build = |resources: serde_json::Value| -> Job {
             let containers = json!([{}, {"resources": resources}]);
             let job = json!({"spec": {"template": {"spec": {"containers": containers}}}});
-            crate::batch::decode(&job).unwrap()
+            crate::requests::decode(&job).unwrap()
         };
         let mut job = build(json!({"limits": {"a.io/gpu": "1"}}));
         apply(&mut job, "b.io/gpu", 2);

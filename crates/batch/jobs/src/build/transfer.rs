@@ -263,7 +263,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{batch::decode, fields::encode};
+    use crate::{fields::encode, requests::decode};
 
     #[test]
     fn wrapping_is_reversible_and_allowed_in_a_restricted_namespace() {

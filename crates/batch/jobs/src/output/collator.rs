@@ -235,7 +235,7 @@ mod tests {
     /// Collates attempts, given as index, creation time and ending, of a Job whose status is ahead
     /// of them: items 0 and 1 have succeeded, and 2 has failed. Returns stdout and missing items.
     async fn collate(keep_order: bool, attempts: &[(u32, i64, Ending)]) -> (String, Vec<u32>) {
-        let job: Job = crate::batch::decode(&json!({
+        let job: Job = crate::requests::decode(&json!({
             "spec": {
                 "completionMode": "Indexed",
                 "completions": 4,

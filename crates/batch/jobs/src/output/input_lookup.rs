@@ -8,7 +8,7 @@ use piecework_api::batch::{
 use piecework_client::{path::escape, untyped::ApiClient};
 use tokio::sync::Mutex;
 
-use crate::{batch::decode, fields::find_inputs};
+use crate::{fields::find_inputs, requests::decode};
 
 /// Reads a Job's input ConfigMaps on demand, and keeps the last one.
 #[derive(Default)]

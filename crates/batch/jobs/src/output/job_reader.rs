@@ -32,11 +32,11 @@ use super::{
 };
 use crate::{
     access::{job_status, main_container},
-    batch::decode,
     build::transfer,
     fields::{has_terminal, owns, uses_batches},
     history::AttemptFilter,
     limits::MAX_LOG_STREAMS,
+    requests::decode,
     sweep::Share,
     watch::watch,
 };

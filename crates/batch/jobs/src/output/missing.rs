@@ -182,7 +182,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::batch::decode;
+    use crate::requests::decode;
 
     #[test]
     fn finds_items_that_only_the_status_knows() {

@@ -14,9 +14,9 @@ use serde_json::json;
 
 use crate::{
     access::{job_spec, pod_spec},
-    batch::jobs_path,
     fields::{format_selector, uses_batches},
     history::{AttemptFilter, HistoryClient},
+    requests::jobs_path,
 };
 
 /// The places that can hold a Job's output.

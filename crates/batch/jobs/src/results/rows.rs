@@ -25,7 +25,6 @@ use piecework_client::untyped::{
 use serde_json::Value;
 
 use crate::{
-    batch::decode,
     build::transfer,
     fields::{owns, uses_batches},
     history::{AttemptFilter, HistoryClient},
@@ -33,6 +32,7 @@ use crate::{
         sources::JobSources,
         stream::{OutputStream, ReadOptions, open_archived, open_live},
     },
+    requests::decode,
     status::is_false_success,
     sweep::{ExecutionReader, Share, ShareRows},
 };

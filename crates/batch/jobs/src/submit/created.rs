@@ -22,8 +22,8 @@ use serde_json::{Value, json};
 
 use crate::{
     access::job_spec_mut,
-    batch::decode,
     fields::{format_selector, is_command_job, owns},
+    requests::decode,
     sweep::Share,
 };
 

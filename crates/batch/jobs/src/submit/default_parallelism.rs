@@ -7,8 +7,8 @@ use piecework_client::untyped::{ApiClient, Failure};
 use super::preflight::is_piecework;
 use crate::{
     access::{job_spec, job_spec_mut, pod_spec},
-    batch::list_typed,
     build::spec::CommandSpec,
+    requests::list_typed,
 };
 
 /// For Kubernetes, whose nodes serve others too, and for a server whose nodes are unknown.

@@ -11,7 +11,7 @@ use piecework_client::untyped::{ApiClient, Failure};
 use piecework_reconcile::job::conditions::find_true;
 use serde_json::{Value, json};
 
-use crate::{access::job_status, batch, sweep::Sweep};
+use crate::{access::job_status, requests, sweep::Sweep};
 
 /// Returns a warning for each dependency that already has the wrong outcome. `jobs` must have
 /// their namespaces set, and may depend on each other.
@@ -29,7 +29,7 @@ pub async fn check(
     for metadata in jobs.iter().map(|job| &job["metadata"]) {
         let namespace = metadata["namespace"].as_str().unwrap_or_default();
         // The server reports a malformed Job.
-        let Ok(job) = batch::decode(&json!({"metadata": metadata})) else { continue };
+        let Ok(job) = requests::decode(&json!({"metadata": metadata})) else { continue };
         for dependency in JobExtensions::from_job(&job).dependencies {
             let is_new = jobs
                 .iter()

@@ -18,9 +18,9 @@ use serde_json::json;
 use super::created::CreatedJob;
 use crate::{
     access::{find_variable, main_container},
-    batch::{decode, jobs_path},
     build::gang::{PORT_VARIABLE, build_service, update_variable, uses_gang},
     fields::{MANAGED_BY_LABEL, MANAGER, uses_host},
+    requests::{decode, jobs_path},
 };
 
 /// Below torchrun's default, node ports and the kernel's ephemeral ports.

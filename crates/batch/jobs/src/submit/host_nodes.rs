@@ -130,7 +130,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::{access::pod_spec, batch::decode, caller::UnixUser, fields::encode};
+    use crate::{access::pod_spec, caller::UnixUser, fields::encode, requests::decode};
 
     #[test]
     fn other_users_nodes_get_no_variables_and_nobody_becomes_root() {

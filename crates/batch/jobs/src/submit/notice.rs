@@ -14,11 +14,11 @@ use tokio::time::sleep;
 use super::{created::CreatedJob, preflight, request::SubmitRequest};
 use crate::{
     access::pod_spec,
-    batch::{decode, get_job, jobs_path},
     build::notice,
     fields::{HOSTNAME_LABEL, encode},
     limits::WEBHOOK_POLL_INTERVAL,
-    snapshot,
+    requests::{decode, get_job, jobs_path},
+    why,
 };
 
 /// Checks the caller's notice as if it were submitted with `--host`, and chooses its node.
@@ -81,7 +81,7 @@ pub(super) async fn wait(
             reporter.report(&neutralize(condition.message.as_deref().unwrap_or_default()));
             if reported.as_deref() == Some(FAILED_REASON) {
                 let name = format_name(&stored);
-                let failed = Box::pin(snapshot::gather(client, &SystemClock, namespace, &name));
+                let failed = Box::pin(why::gather(client, &SystemClock, namespace, &name));
                 let mut explanation = explain(&failed.await?);
                 explanation.commands.clear();
                 reporter.report(explanation.to_string().trim_end());

@@ -21,11 +21,11 @@ use piecework_client::{
 use super::{host_nodes, namespace_policy::NamespacePolicy, shell_probe};
 use crate::{
     access::{main_container, pod_spec},
-    batch::{decode, list_typed},
     build::{command, default_cpu, portability, sources::Source, spec::CommandSpec},
     caller::{Caller, UnixUser},
     fields,
     history::HistoryClient,
+    requests::{decode, list_typed},
     submit::request::SubmitRequest,
 };
 

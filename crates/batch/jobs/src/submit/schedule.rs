@@ -19,9 +19,9 @@ use super::{
 };
 use crate::{
     authorship::find_other_user,
-    batch::{cron_job_path, cron_jobs_path, decode, get_cron_job, jobs_path, list_typed},
     build::schedule::{find_command_line, read_template},
     fields::{MANAGED_BY_LABEL, MANAGER, encode},
+    requests::{cron_job_path, cron_jobs_path, decode, get_cron_job, jobs_path, list_typed},
 };
 
 /// Stores `cron_job`, and returns the server's version. Leaves `inputs` in place only if no CronJob

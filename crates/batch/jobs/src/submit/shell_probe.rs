@@ -12,9 +12,9 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{main_container_mut, pod_spec, pod_spec_mut},
-    batch::{decode, jobs_path},
     fields::encode,
     limits::{SHELL_PROBE_INTERVAL, SHELL_PROBE_TIMEOUT},
+    requests::{decode, jobs_path},
     status::{find_main_state, find_startup_problems},
 };
 

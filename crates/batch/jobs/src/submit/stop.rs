@@ -12,10 +12,10 @@ use serde_json::json;
 
 use super::created::{CreatedJob, delete};
 use crate::{
-    batch::jobs_path,
     control::{can_cancel, request_cancellation},
     fields::{is_command_job, owns},
     limits::MAX_CONCURRENT_DELETES,
+    requests::jobs_path,
     watch::{Update, watch},
 };
 

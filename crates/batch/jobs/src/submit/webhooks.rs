@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep};
 use super::{created::CreatedJob, notice};
 use crate::{
     access::{find_annotation, job_status},
-    batch::get_job,
     limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
+    requests::get_job,
 };
 
 /// Waits until all deliveries have ended, and reports those that failed. Only webhooks time out.

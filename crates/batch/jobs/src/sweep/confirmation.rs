@@ -13,7 +13,7 @@ use piecework_client::{
 
 use crate::{
     access::job_status,
-    batch::list_typed,
+    requests::list_typed,
     status::{is_false_success, lacks_launcher},
     submit::preflight::is_piecework,
 };

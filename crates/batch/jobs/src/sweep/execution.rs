@@ -27,11 +27,11 @@ use serde_json::{Value, json};
 
 use crate::{
     access::{find_annotation, job_spec, pod_spec},
-    batch::{decode, job_path, jobs_path},
     content::BUCKET_VARIABLE,
     fields,
     history::{AttemptFilter, HistoryClient, identify_record},
     output::sources::{JobSources, find_record},
+    requests::{decode, job_path, jobs_path},
     status::determine_outcome,
 };
 

@@ -21,12 +21,12 @@ use serde_json::json;
 use super::{Execution, ItemList, Share, Sweep, confirm_successes};
 use crate::{
     access::{job_spec, job_spec_mut, job_status, set_annotation},
-    batch::get_job,
     build::{
         rerun::{check_indexes, format_name, narrow, rename, runs_items_separately},
         spec::CommandSpec,
     },
     control::ensure_not_held,
+    requests::get_job,
 };
 
 /// The items that a new execution runs.

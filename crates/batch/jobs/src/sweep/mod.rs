@@ -25,7 +25,7 @@ pub use self::{
     extension::{ItemSelection, SweepBase},
     shares::{ItemList, Share, ShareRows},
 };
-use crate::{batch::jobs_path, history::HistoryClient};
+use crate::{history::HistoryClient, requests::jobs_path};
 
 /// A Job and its reruns.
 pub struct Sweep {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::{ItemList, ItemSelection, Sweep};
 use crate::{
     access::{find_annotation, job_spec, set_annotation},
-    batch::decode,
+    requests::decode,
     rerun::{RerunSpec, plan},
 };
 

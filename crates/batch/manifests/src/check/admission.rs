@@ -8,7 +8,7 @@ use piecework_client::{
 };
 use piecework_codec::Codec;
 use piecework_explain::{Blocker, Cause};
-use piecework_jobs::batch;
+use piecework_jobs::requests;
 use serde_json::{Value, json};
 
 use super::{rejection::describe_rejection, template::Template};
@@ -45,7 +45,7 @@ pub async fn admit(
         }
     }
     if let Some(pod) = admitted.first() {
-        template.pod = batch::decode(pod)?;
+        template.pod = requests::decode(pod)?;
         if !template.is_resident && template.replicas > 1 {
             blockers.extend(check_gang_quota(client, template).await?);
         }

@@ -10,10 +10,7 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
 use piecework_explain::{Blocker, Cause, describe_operator_hold, kueue::WorkloadLookup, startup};
-use piecework_jobs::{
-    batch::{self, list_typed},
-    kueue,
-};
+use piecework_jobs::{kueue, requests, requests::list_typed};
 use piecework_reconcile::{
     job::{conditions::is_finished, template::build_pod},
     ownership,
@@ -188,7 +185,7 @@ async fn read_event_blocker(
     let revision =
         |event: &&Value| event["metadata"]["resourceVersion"].as_str()?.parse::<u64>().ok();
     let Some(latest) = events.iter().max_by_key(revision) else { return Ok(None) };
-    let blocker = startup::find_event_blocker(&batch::decode(latest)?);
+    let blocker = startup::find_event_blocker(&requests::decode(latest)?);
     Ok(blocker.map(|blocker| (uid.to_owned(), rebase(blocker, owner_kind))))
 }
 

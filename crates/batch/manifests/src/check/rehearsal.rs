@@ -9,8 +9,9 @@ use piecework_api::batch::extensions::JobExtensions;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources, watcher::list};
 use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers, text::neutralize};
 use piecework_jobs::{
-    batch::{self, list_typed},
     fields::is_job,
+    requests,
+    requests::list_typed,
     submit::{dependencies, inputs},
 };
 use piecework_reconcile::volumes::build_default_class;
@@ -61,7 +62,7 @@ pub struct Rehearsal<'a> {
 /// Returns whether a Job depends on another one, which may be in the history.
 pub fn has_dependencies(documents: &[Document]) -> bool {
     let jobs = documents.iter().filter(|document| is_job(&document.object));
-    jobs.filter_map(|job| batch::decode(&json!({"metadata": job.object["metadata"]})).ok())
+    jobs.filter_map(|job| requests::decode(&json!({"metadata": job.object["metadata"]})).ok())
         .any(|job| !JobExtensions::from_job(&job).dependencies.is_empty())
 }
 
@@ -193,7 +194,7 @@ impl Rehearsal<'_> {
         }));
         for index in jobs {
             if let Ok(job) =
-                batch::decode(self.stored[index].as_ref().unwrap_or(&documents[index].object))
+                requests::decode(self.stored[index].as_ref().unwrap_or(&documents[index].object))
             {
                 self.add(index, find_job_blockers(&job));
             }

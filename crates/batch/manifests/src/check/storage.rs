@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use piecework_api::volume_binding;
 use piecework_client::{path::escape, untyped::Failure};
 use piecework_explain::{Blocker, Cause, predict_bindings};
-use piecework_jobs::batch::{self, list_typed};
+use piecework_jobs::{requests, requests::list_typed};
 use serde_json::{Value, json};
 
 use super::{
@@ -100,7 +100,7 @@ impl Rehearsal<'_> {
             return Ok(false);
         };
         if let Some(stored) = &self.stored[document] {
-            let claim = Arc::new(batch::decode(stored)?);
+            let claim = Arc::new(requests::decode(stored)?);
             used.push(UsedClaim { claim, name: name.into(), document, prefix: String::new() });
         }
         Ok(true)
@@ -125,7 +125,7 @@ impl Rehearsal<'_> {
             }
             match self.client.post(&path, &claim).await {
                 Ok(stored) => {
-                    let claim = Arc::new(batch::decode(&stored)?);
+                    let claim = Arc::new(requests::decode(&stored)?);
                     used.push(UsedClaim { claim, name, document, prefix });
                 }
                 Err(failure) if failure.is_retryable() => return Err(failure),

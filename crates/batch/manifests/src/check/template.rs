@@ -6,7 +6,7 @@ use piecework_api::{
     gang, kinds,
 };
 use piecework_explain::Blocker;
-use piecework_jobs::{batch, fields::is_job};
+use piecework_jobs::{fields::is_job, requests};
 use serde_json::{Value, json};
 
 use crate::{finding::Finding, limits::MAX_CHECKED_REPLICAS, services::is_service};
@@ -49,7 +49,7 @@ impl Template {
             decode_object(kind, object.clone().into(), Vec::new(), FieldValidation::Ignore);
         let owner = serde_json::to_value(decoded.ok()?.object).ok()?;
         let source = if kind.kind == "Pod" { &owner } else { &owner["spec"]["template"] };
-        let mut pod: Pod = batch::decode(&json!({
+        let mut pod: Pod = requests::decode(&json!({
             "metadata": {
                 "name": format!("check-{document}"),
                 "namespace": namespace,
@@ -75,7 +75,7 @@ impl Template {
         }
         let is_resident = !is_job(object)
             && spec.restart_policy.as_deref().is_none_or(|policy| policy == "Always");
-        let job = is_job(object).then(|| batch::decode(&owner).ok()).flatten();
+        let job = is_job(object).then(|| requests::decode(&owner).ok()).flatten();
         let quorum = job.as_ref().and_then(gang::compute_quorum).unwrap_or(1).max(1);
         let replicas = owner["spec"]["replicas"].as_u64().unwrap_or(quorum as u64);
         let replicas = replicas.min(MAX_CHECKED_REPLICAS) as usize;

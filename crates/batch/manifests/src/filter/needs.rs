@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{batch::extensions::JobExtensions, strategy::JOB_NAME_LABELS};
-use piecework_jobs::batch;
+use piecework_jobs::requests;
 use serde_json::{Value, json};
 
 use crate::{definitions, document::Document, fields, stages::annotations::OrderAnnotations};
@@ -74,7 +74,7 @@ struct Mentions<'a> {
 
 impl<'a> Mentions<'a> {
     fn new(user: &'a Document) -> Self {
-        let job = batch::decode::<Job>(&json!({"metadata": user.object["metadata"]}));
+        let job = requests::decode::<Job>(&json!({"metadata": user.object["metadata"]}));
         let dependencies = job.iter().flat_map(|job| JobExtensions::from_job(job).dependencies);
         let jobs = dependencies.map(|dependency| dependency.name.to_string()).collect();
         // The default ServiceAccount is used without being named.

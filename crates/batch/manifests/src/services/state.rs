@@ -3,15 +3,15 @@
 use futures::AsyncReadExt;
 use jiff::Timestamp;
 use piecework_api::owner::GroupKind;
-use piecework_client::path::escape;
-use piecework_client::untyped::{
-    ApiClient, Failure, append_query, object::SelectedObject, watcher::list,
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure, append_query, object::SelectedObject, watcher::list},
 };
 use piecework_explain::{Blocker, Cause, startup};
 use piecework_jobs::{
-    batch::decode,
     fields::format_selector,
     limits::{MAX_LOG_LINE_BYTES, WHY_LOG_TIMEOUT},
+    requests::decode,
     status::find_startup_problems,
 };
 use serde_json::{Value, json};

@@ -11,7 +11,7 @@ mod tests;
 use annotations::{OrderAnnotations, Phase, Rank};
 use piecework_api::batch::extensions::JobExtensions;
 use piecework_client::untyped::Failure;
-use piecework_jobs::{batch, fields::is_job, submit::request::SubmitRequest};
+use piecework_jobs::{fields::is_job, requests, submit::request::SubmitRequest};
 use serde_json::json;
 
 use crate::{definitions::is_definition, document::Document, services::is_service, webhooks};
@@ -204,7 +204,7 @@ fn check_job_dependencies(documents: &[Document], numbers: &[usize]) -> Result<(
     let jobs = || documents.iter().zip(numbers).filter(|(document, _)| is_job(&document.object));
     for (document, number) in jobs() {
         // The server reports a malformed Job.
-        let Ok(job) = batch::decode(&json!({"metadata": document.object["metadata"]})) else {
+        let Ok(job) = requests::decode(&json!({"metadata": document.object["metadata"]})) else {
             continue;
         };
         for dependency in JobExtensions::from_job(&job).dependencies {

@@ -15,9 +15,10 @@ use piecework_api::batch::{
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    batch::get_cron_job,
     history::{AttemptFilter, HistoryClient, identify_record},
-    scheduled_runs::{self, Named, check_argument},
+    requests::get_cron_job,
+    scheduled_runs,
+    scheduled_runs::{Named, check_argument},
     sweep::Sweep,
 };
 use piecework_manifests::{json, yaml};

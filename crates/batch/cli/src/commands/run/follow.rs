@@ -30,7 +30,6 @@ use piecework_explain::{
 use piecework_images::ImageProblem;
 use piecework_jobs::{
     access::{job_spec, job_status},
-    batch::{decode, list_typed},
     build::gang::explain_unplaced_member,
     collect::collects_files,
     fields::{
@@ -43,6 +42,7 @@ use piecework_jobs::{
         checksum::UNVERIFIED_WARNING, line_writer::LogItem, missing::MissingOutput,
         readers::LogReaders,
     },
+    requests::{decode, list_typed},
     status::{
         ProblemKey, count_items, describe_startup_problems, determine_outcome, find_main_state,
         format_summary, is_false_success, to_count,

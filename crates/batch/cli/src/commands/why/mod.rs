@@ -7,9 +7,10 @@ use piecework_client::untyped::Failure;
 use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
 use piecework_jobs::{
     history::parse_job,
-    scheduled_runs::{self, Named, check_argument},
-    snapshot,
+    scheduled_runs,
+    scheduled_runs::{Named, check_argument},
     status::determine_outcome,
+    why,
 };
 use piecework_manifests::json::format_pretty;
 use serde_json::{Value, json};
@@ -95,8 +96,7 @@ async fn render_cron_job(
     name: &str,
     arguments: &[String],
 ) -> Result<(String, Value), Failure> {
-    let gathered =
-        snapshot::gather_cron_job(&context.client, &*context.clock, namespace, name).await;
+    let gathered = why::gather_cron_job(&context.client, &*context.clock, namespace, name).await;
     let last_run = scheduled_runs::find_last_run(&context.client, namespace, name).await;
     let mut snapshot = match (gathered, &last_run) {
         (Err(failure), Ok(Some(run))) if failure.is_not_found() => {
@@ -146,7 +146,6 @@ async fn read_job(
     name: &str,
     arguments: &[String],
 ) -> Result<JobSnapshot, Failure> {
-    let snapshot =
-        Box::pin(snapshot::gather(&context.client, &*context.clock, namespace, name)).await?;
+    let snapshot = Box::pin(why::gather(&context.client, &*context.clock, namespace, name)).await?;
     Ok(JobSnapshot { command_arguments: arguments.to_vec(), ..snapshot })
 }

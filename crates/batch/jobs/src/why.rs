@@ -33,7 +33,6 @@ use piecework_reconcile::{job::conditions::is_finished, ownership};
 
 use crate::{
     access::job_spec,
-    batch,
     build::transfer,
     fields::find_inputs,
     history::{AttemptFilter, HistoryClient, identify_record},
@@ -43,6 +42,7 @@ use crate::{
     },
     output::input_lookup::InputLookup,
     queue::fetch_holdings,
+    requests,
     sweep::{Share, Sweep},
 };
 
@@ -95,9 +95,9 @@ pub async fn gather_cron_job(
 ) -> Result<CronJobSnapshot, Failure> {
     // A run that becomes due during the requests must not look overdue.
     let now = clock.now();
-    let object = client.get(&batch::cron_job_path(namespace, name)).await?;
-    let cron_job: CronJob = batch::decode(&object)?;
-    let jobs = batch::list_typed(client, &batch::jobs_path(namespace)).await?;
+    let object = client.get(&requests::cron_job_path(namespace, name)).await?;
+    let cron_job: CronJob = requests::decode(&object)?;
+    let jobs = requests::list_typed(client, &requests::jobs_path(namespace)).await?;
     let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
     let fields = format!("involvedObject.uid={}", ownership::uid(&cron_job.metadata));
     let page = reader.list("Events", &reader.path("events"), &fields, WHY_MAX_OBJECTS).await;
@@ -221,7 +221,7 @@ impl SnapshotReader<'_> {
         let inputs =
             find_inputs(&self.snapshot.job).filter(|all| has_several && all.chunk_count() == 1)?;
         let object = history.get_inputs(record, 0).await.ok()?;
-        let chunk = inputs.decode_chunk(0, &batch::decode(&object).ok()?).ok()?;
+        let chunk = inputs.decode_chunk(0, &requests::decode(&object).ok()?).ok()?;
         let lines = chunk.text().split_terminator('\n').map(str::to_owned);
         self.snapshot.inputs = (0..).zip(lines).collect();
         Some(())
@@ -446,7 +446,7 @@ impl SnapshotReader<'_> {
     ) -> Option<(Vec<T>, bool)> {
         let path = append_query(path, &[("fieldSelector", fields), ("limit", &limit.to_string())]);
         let page = self.client.get(&path).await.and_then(|page| {
-            let objects = page["items"].as_array().into_iter().flatten().map(batch::decode);
+            let objects = page["items"].as_array().into_iter().flatten().map(requests::decode);
             let has_more = page["metadata"]["continue"].as_str().is_some_and(|t| !t.is_empty());
             Ok((objects.collect::<Result<_, _>>()?, has_more))
         });
