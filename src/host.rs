@@ -8,7 +8,7 @@ use piecework_client::clock::{Clock, SystemClock};
 
 /// Returns the account that runs this process on the host, unless that is root.
 pub fn find_rootless_account() -> Option<AccountId> {
-    let uid = piecework_runtime::rootless::read_host_uid();
+    let uid = piecework_runtime::linux::rootless_session::read_host_uid();
     if uid == 0 {
         return None;
     }

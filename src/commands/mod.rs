@@ -169,7 +169,9 @@ fn needs_namespaces(command: &Command) -> bool {
         Command::Agent(options) => options.node.allow_host_processes,
         _ => false,
     };
-    !is_optional || data_dir::is_root() || piecework_runtime::rootless::is_available()
+    !is_optional
+        || data_dir::is_root()
+        || piecework_runtime::linux::rootless_session::is_available()
 }
 
 fn reruns_on_host(options: &RerunOptions) -> bool {

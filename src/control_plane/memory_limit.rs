@@ -6,7 +6,7 @@ use std::{fs, path::Path, time::Duration};
 
 use parking_lot::Mutex;
 use piecework_apiserver::MemoryLimit;
-use piecework_runtime::linux::allocation::EnclosingCgroups;
+use piecework_runtime::host::cgroup::allocation::EnclosingCgroups;
 use procfs::{Current, FromRead, Meminfo, process::Status};
 use tokio::time::Instant;
 

@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::Context;
-use piecework_runtime::linux::{LinuxOptions, LinuxRuntime, privileges::can_mount};
+use piecework_runtime::{
+    host::privileges::can_mount,
+    linux::{LinuxOptions, LinuxRuntime},
+};
 use tempfile::TempDir;
 
 use super::{

@@ -20,7 +20,10 @@ pub fn prepare(data_dir: &Path) -> anyhow::Result<PathBuf> {
         return Ok(data_dir.to_owned());
     }
     let hash = Digest::of(data_dir.canonicalize()?.as_os_str().as_encoded_bytes()).hex();
-    let name = format!("piecework-{}-{hash:.12}", piecework_runtime::rootless::read_host_uid());
+    let name = format!(
+        "piecework-{}-{hash:.12}",
+        piecework_runtime::linux::rootless_session::read_host_uid()
+    );
     // `TMPDIR` comes last, because it can differ between processes that have to find each other.
     let parents = [PathBuf::from("/var/tmp"), std::env::temp_dir()];
     parents.iter().find_map(|parent| claim(parent, &name)).with_context(|| {

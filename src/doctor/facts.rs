@@ -9,8 +9,12 @@ use std::{
 use nix::unistd::{AccessFlags, User, access, geteuid};
 use piecework_agent::pressure::signal::{Measurement, Observations, Signal};
 use piecework_runtime::{
-    linux::probe::{self, CgroupSupport},
-    mounts, rootless,
+    host::rootless,
+    linux::{
+        probe::{self, CgroupSupport},
+        rootless_session,
+    },
+    mounts,
 };
 
 use super::{
@@ -108,7 +112,7 @@ impl HostFacts {
                 .into_iter()
                 .filter_map(read_sysctl)
                 .collect(),
-            has_subordinate_ids: rootless::has_subordinate_ids(),
+            has_subordinate_ids: rootless_session::has_subordinate_ids(),
             subordinate_ranges: ["/etc/subuid", "/etc/subgid"].map(read).join("\n"),
             can_open_tun: File::options().read(true).write(true).open("/dev/net/tun").is_ok(),
             cgroups: probe::inspect_cgroups(),

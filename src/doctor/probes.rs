@@ -13,8 +13,11 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use nix::sched::{CloneFlags, unshare};
 use piecework_runtime::{
-    linux::probe::{self, AllowedTraffic},
-    rootless::{self, RootlessSession},
+    host::rootless,
+    linux::{
+        probe::{self, AllowedTraffic},
+        rootless_session::{self, RootlessSession},
+    },
 };
 use piecework_telemetry::format_error_chain;
 use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
@@ -54,7 +57,7 @@ pub struct ProbeResults {
 ///
 /// Fails if the process cannot be started, crashes, or cannot clean up.
 pub async fn run(data_dir: &Path) -> anyhow::Result<ProbeResults> {
-    let mut command = tokio::process::Command::new(rootless::executable_path());
+    let mut command = tokio::process::Command::new(rootless_session::executable_path());
     // In its own process group, so that Ctrl-C does not interrupt the cleanup.
     command.arg(COMMAND).arg(data_dir).stdin(Stdio::null()).process_group(0);
     let output = command.output().await.context("failed to start the probes; is /proc mounted?")?;
@@ -126,7 +129,7 @@ fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<
 
 fn enter_namespaces(scratch: &Path) -> anyhow::Result<Option<RootlessSession>> {
     if !data_dir::is_root() {
-        return Ok(Some(rootless::enter(scratch, scratch)?));
+        return Ok(Some(rootless_session::enter(scratch, scratch)?));
     }
     unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET)
         .context("cannot create namespaces")?;

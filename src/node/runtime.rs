@@ -21,8 +21,8 @@ use piecework_images::{ImageStore, host::HostImage, registry::RegistryConfig};
 use piecework_runtime::{
     Rlimit, Runtime,
     cri::CriRuntime,
-    linux::{Lifetime, LinuxOptions, LinuxRuntime, cni::CniPaths},
-    rootless,
+    host::rootless,
+    linux::{Lifetime, LinuxOptions, LinuxRuntime, cni::CniPaths, rootless_session},
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -115,11 +115,11 @@ impl NodeRuntime {
             RuntimeChoice::Embedded => {
                 // A rootless server runs Pods only for its user and those whom that user admits.
                 let host_processes = host_processes
-                    || (lifetime == Lifetime::Persistent && rootless::read_host_uid() != 0);
+                    || (lifetime == Lifetime::Persistent && rootless_session::read_host_uid() != 0);
                 if !matches!(lifetime, Lifetime::Temporary { is_host_only: true, .. }) {
-                    rootless::warn_about_network();
+                    rootless_session::warn_about_network();
                 }
-                let shim = rootless::executable_path();
+                let shim = rootless_session::executable_path();
                 let embedded = LinuxRuntime::open(LinuxOptions {
                     root,
                     shim,
@@ -231,7 +231,7 @@ pub fn build_node_labels(host_image: bool, host_processes: bool) -> BTreeMap<Str
     BTreeMap::from([
         (HOST_IMAGE_LABEL.to_owned(), host_image.to_string()),
         (HOST_PROCESSES_LABEL.to_owned(), host_processes.to_string()),
-        (ROOT_UID_LABEL.to_owned(), rootless::read_host_uid().to_string()),
+        (ROOT_UID_LABEL.to_owned(), rootless_session::read_host_uid().to_string()),
     ])
 }
 

@@ -15,7 +15,7 @@ use nix::{
     sys::signal::Signal,
 };
 use piecework_fs::is_network_directory;
-use piecework_runtime::linux::process::wait_exit;
+use piecework_runtime::host::process::wait_exit;
 
 use super::{
     LOG_FILE, POLL_INTERVAL, USE_LOCK, format_command, gpus, hold, idle, open_for_append,

@@ -6,7 +6,7 @@ use anyhow::Context;
 use jiff::Timestamp;
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
-use piecework_runtime::linux::process::ProcessIdentity;
+use piecework_runtime::host::process::ProcessIdentity;
 use serde::{Deserialize, Serialize};
 
 pub(super) const FILE: &str = "server.json";

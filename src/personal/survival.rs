@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use nix::sys::signal::Signal;
 use piecework_fs::is_network_directory;
-use piecework_runtime::linux::{process::read_proc_file, process_tree::ProcessStat};
+use piecework_runtime::host::{process::read_proc_file, process_tree::ProcessStat};
 use procfs::{FromRead, process::Stat};
 
 use super::{

@@ -10,7 +10,7 @@ use nix::{
     unistd::{Gid, getegid, geteuid, getgroups},
 };
 use piecework_jobs::caller::{Caller, StdinKind, UnixUser};
-use piecework_runtime::linux::{allocation, process::boot_id};
+use piecework_runtime::host::{cgroup::allocation, process::boot_id};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{FileType, fstat, makedev, tell},

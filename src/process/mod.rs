@@ -19,7 +19,7 @@ use nix::sys::{
     resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
     stat::{Mode, umask},
 };
-use piecework_runtime::rootless::{self, RootlessSession};
+use piecework_runtime::linux::rootless_session::{self, RootlessSession};
 use piecework_telemetry::{LogQueue, format_error_chain};
 
 use crate::{cli::config::LogFormat, data_dir};
@@ -129,7 +129,8 @@ impl Process {
         if !data_dir::is_root() {
             let path = data_dir::prepare(directory.take())?;
             let local = data_dir::local::prepare(&path)?;
-            self.rootless = Some(rootless::enter(&path, &local).map_err(crate::doctor::suggest)?);
+            self.rootless =
+                Some(rootless_session::enter(&path, &local).map_err(crate::doctor::suggest)?);
             *directory = Some(path);
         }
         Ok(())

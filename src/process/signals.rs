@@ -14,8 +14,10 @@ use nix::{
     sys::signal::{Signal, raise},
     unistd::{getpid, getsid},
 };
-use piecework_runtime::linux::process_tree::ProcessStat;
-use piecework_runtime::{Runtime, linux::process::raise_unhandled};
+use piecework_runtime::{
+    Runtime,
+    host::{process::raise_unhandled, process_tree::ProcessStat},
+};
 use procfs::{FromRead, process::Stat};
 use rustix::{process::getpgrp, termios::tcgetpgrp};
 use tokio::{

@@ -14,7 +14,7 @@ use piecework_fixture::{
     with_host_path,
 };
 use piecework_harness::host_test;
-use piecework_runtime::linux::state::checksum;
+use piecework_runtime::state::checksum;
 
 /// Runs a server that must fail to start, and returns its one-line error.
 fn expect_startup_error(arguments: &[&str], uid: Option<u32>) -> String {

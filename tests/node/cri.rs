@@ -15,7 +15,7 @@ use piecework_fixture::{
     text, usage, with_host_path, wrap_in_terminal,
 };
 use piecework_harness::host_test;
-use piecework_runtime::linux::state::{directories::Directories, leftovers};
+use piecework_runtime::state::{directories::Directories, leftovers};
 use serde_json::json;
 
 #[host_test(Root, Program("containerd"), Program("runc"), Program("/usr/lib/cni/bridge"))]

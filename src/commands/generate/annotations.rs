@@ -7,10 +7,9 @@ use piecework_api::{
     admission::{network_policy, quota, run_time},
     backoff_curve,
     batch::{
-        extensions,
-        extensions::intervention,
-        files, items,
-        items::{PathPart, Placeholder, batch, steering},
+        extensions::{self, intervention},
+        files,
+        items::{self, PathPart, Placeholder, batch, steering},
         sweep, team,
     },
     cron, driver_volume, node_labels, share_weight, volume_binding,

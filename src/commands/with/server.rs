@@ -90,7 +90,7 @@ fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlP
         registries: options.registries.to_config(),
         host_image: options.allow_host_image,
         host_processes: options.allow_host_processes
-            || piecework_runtime::rootless::read_host_uid() != 0,
+            || piecework_runtime::linux::rootless_session::read_host_uid() != 0,
         rlimits: options.default_ulimit,
         devices: options.devices.to_temporary_config(base),
         ..ControlPlaneConfig::ephemeral(directory.into(), StoreConfig::Temporary, controllers)

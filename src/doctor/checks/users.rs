@@ -1,7 +1,7 @@
 //! Checks the privileges of root, and what replaces them in rootless mode.
 
 use piecework_explain::text::quote;
-use piecework_runtime::linux::features::IDS_PER_POD;
+use piecework_runtime::host::features::IDS_PER_POD;
 
 use super::{
     Finding, HostFacts, PRIVILEGED_CONTAINER, ROOTLESS_ONLY, install_package, quote_path,

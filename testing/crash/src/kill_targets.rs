@@ -10,8 +10,8 @@ use std::{
 };
 
 use anyhow::Result;
-use piecework_runtime::linux::{
-    process::ProcessIdentity,
+use piecework_runtime::{
+    host::process::ProcessIdentity,
     state::{
         directories::{CONTAINERS, Directories},
         records::{self, ShimClaim},

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
-use piecework_runtime::linux::state::{directories::Directories, leftovers};
+use piecework_runtime::state::{directories::Directories, leftovers};
 
 /// Directories with per-Pod entries, relative to the data directory.
 const PER_POD_DIRECTORIES: &[&str] =

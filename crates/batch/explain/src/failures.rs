@@ -1,10 +1,7 @@
 //! Summarizes failed attempts and suggests how to run them again.
 
 use piecework_api::{
-    admission::{
-        run_time,
-        run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    },
+    admission::run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
     batch::{
         extensions::{
             DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions,

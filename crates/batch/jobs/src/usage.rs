@@ -1,7 +1,10 @@
 //! A typed client for the usage API (docs/spec/usage.md).
 
 use jiff::Timestamp;
-use piecework_api::batch::usage::{PATH, UsageReport, storage, storage::StorageReport};
+use piecework_api::batch::usage::{
+    PATH, UsageReport,
+    storage::{self, StorageReport},
+};
 use piecework_client::untyped::{ApiClient, Failure, append_query};
 
 /// Returns the usage of all namespaces from `since` to `until`, or else to the present.

@@ -5,10 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, PodSpec};
 use piecework_client::untyped::{ApiClient, Failure, Reporter, watcher::list};
 use piecework_jobs::{
-    build::{
-        gpus,
-        gpus::{DEFAULT_KIND, DeviceSupply, GpuRequest},
-    },
+    build::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
     manifest::{read_job, write_job},
     requests,
 };

@@ -28,10 +28,9 @@ use piecework_jobs::{
     requests::decode,
     resume,
     submit::{
-        created,
-        created::{CreatedJob, delete},
-        dependencies, gang, inputs,
-        inputs::CreatedInput,
+        created::{self, CreatedJob, delete},
+        dependencies, gang,
+        inputs::{self, CreatedInput},
         notice, preflight,
         request::SubmitRequest,
         schedule,

@@ -33,8 +33,7 @@ use piecework_jobs::{
     fields,
     manifest::{read_job, write_job},
     requests::decode,
-    resume,
-    resume::ResumePlan,
+    resume::{self, ResumePlan},
     submit::{default_parallelism, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };

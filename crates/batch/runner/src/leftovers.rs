@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use piecework_runtime::linux::{process::read_proc_file, process_tree::ProcessStat};
+use piecework_runtime::host::{process::read_proc_file, process_tree::ProcessStat};
 
 use crate::exit::{ExitCause, Incident};
 

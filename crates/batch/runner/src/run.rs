@@ -14,7 +14,7 @@ use nix::sys::{
     signal::SigSet,
     stat::{Mode, umask},
 };
-use piecework_runtime::{HostProcess, full_disk, linux::allocation::SharedOomCounter};
+use piecework_runtime::{HostProcess, full_disk, host::cgroup::allocation::SharedOomCounter};
 use piecework_snapshot::relocation;
 
 use crate::{

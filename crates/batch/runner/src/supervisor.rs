@@ -19,7 +19,7 @@ use nix::sys::{
 use piecework_logs::Stream;
 use piecework_runtime::{
     HostProcess, full_disk,
-    linux::{
+    host::{
         peak_memory::MemorySampler,
         process_tree::{kill_descendants, list_own_descendants},
     },

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PodSpec, Volume};
-use piecework_runtime::linux::features::{self, IDS_PER_POD, Unavailable};
+use piecework_runtime::host::features::{self, IDS_PER_POD, Unavailable};
 
 use crate::{
     pod::spec::all_containers,

@@ -12,7 +12,7 @@ use rustix::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::shim::rootfs::safe_path;
+use crate::safe_path;
 
 /// An unprivileged account of the host. The methods block, and need root.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,14 +4,20 @@
 //! specifications rather than Kubernetes objects, and gets back states, exit statuses and log files
 //! in the CRI format.
 //!
-//! - [`linux`]: the agent's half of the built-in runtime: cgroups, networking and on-disk state.
+//! The built-in runtime has four parts, each of which imports only those after it:
+//!
+//! - [`linux`]: the agent's half, with sandboxes, networking and recovery.
 //! - [`shim`]: the single-threaded processes that start and supervise containers and outlive the
 //!   agent.
+//! - [`state`]: the records and directories that both halves use.
+//! - [`host`]: cgroups, processes and privileges.
+//!
+//! Other modules:
+//!
 //! - [`cri`]: an alternative implementation that delegates to a CRI runtime such as containerd.
 //! - [`forwarding`]: Service and host port forwarding rules.
 //! - [`packet_filter`]: the rules that enforce NetworkPolicies.
 //! - [`account`]: acts with the permissions of a team member.
-//! - `hooks`: runs the OCI hooks of [`Devices`].
 //! - `sys`: system calls that need `unsafe`.
 //!
 //! # Examples
@@ -46,7 +52,7 @@ mod devices;
 mod error;
 pub mod forwarding;
 pub mod full_disk;
-mod hooks;
+pub mod host;
 mod kernel_release;
 pub mod linux;
 pub mod listener;
@@ -57,9 +63,11 @@ pub mod packet_filter;
 pub mod pids;
 pub mod pipe_pacing;
 pub mod resolver;
+mod safe_path;
 mod session;
 pub mod shim;
 mod spec;
+pub mod state;
 mod status;
 mod sys;
 
@@ -68,10 +76,10 @@ use std::{
     net::Ipv4Addr,
 };
 
+pub use crate::{host::rlimits::ParseRlimitError, linux::requirements::check_privileges};
 pub use devices::{DeviceKind, DeviceMount, DeviceNode, Devices, Hook, HookStage};
 pub use error::Error;
 use forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute};
-pub use linux::{containers::rlimits::ParseRlimitError, privileges::check_privileges, rootless};
 use packet_filter::PacketFilter;
 pub use session::{Duplex, ExecSpec, Input, Output, Process, Terminal};
 pub use spec::{

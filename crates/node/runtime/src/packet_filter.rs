@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     forwarding::{AddressRange, Protocol, ServiceAddress},
-    linux::network::search_path,
+    host::programs::search_path,
 };
 
 /// The connections that a node's Pods may accept and open. Replies, connections from the node and

@@ -474,7 +474,7 @@ async fn a_container_is_in_its_cgroups_and_its_shim_is_not() {
     let spec = node.container("p", "c", &["sleep", "1000"]);
     node.runtime.start_container(&spec).await.unwrap();
     let directories =
-        piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
+        piecework_runtime::state::directories::Directories::new(node.root.join("runtime"));
     let container_cgroup = format!("{}/{}", directories.cgroup_sandbox("p"), spec.id);
     let directory = directories.container("p", &spec.id).unwrap();
     let read_pid = |name: &str| {

@@ -13,10 +13,8 @@ use std::{
 use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, Mount, Runtime, SandboxSpec,
-    linux::{
-        LinuxRuntime,
-        state::{directories::Directories, records},
-    },
+    linux::LinuxRuntime,
+    state::{directories::Directories, records},
 };
 
 use crate::support::{self, TestNode, container, list_leftovers, options, sandbox};

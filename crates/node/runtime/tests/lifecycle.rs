@@ -7,14 +7,11 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerSpec, ContainerState, Error, ExecSpec, Mount, Runtime, SandboxSpec,
-    linux::{
-        LinuxRuntime,
-        process::ProcessIdentity,
-        state::{
-            directories::Directories,
-            records::{self, ShimClaim},
-        },
-        watch::DirectoryWatch,
+    host::{process::ProcessIdentity, watch::DirectoryWatch},
+    linux::LinuxRuntime,
+    state::{
+        directories::Directories,
+        records::{self, ShimClaim},
     },
 };
 

@@ -15,7 +15,8 @@ use piecework_runtime::{
     forwarding::{
         AddressRange, Forwarding, HostPort, LocalTraffic, Protocol, ServiceAddress, ServiceBackends,
     },
-    linux::{LinuxRuntime, state::directories::Directories},
+    linux::LinuxRuntime,
+    state::directories::Directories,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},

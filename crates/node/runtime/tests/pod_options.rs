@@ -64,7 +64,7 @@ async fn sandbox_options() {
     // Its background process in the host's PID namespace was killed. The cgroup itself is removed
     // later.
     let directories =
-        piecework_runtime::linux::state::directories::Directories::new(node.root.join("runtime"));
+        piecework_runtime::state::directories::Directories::new(node.root.join("runtime"));
     let cgroup = format!("{}/host-c-0", directories.cgroup_sandbox("host"));
     node.runtime.remove_sandbox("host").await.unwrap();
     let processes =

@@ -15,11 +15,9 @@ use std::{
 use piecework_harness::host_test;
 use piecework_runtime::{
     ContainerState, Error, Mount, Runtime,
-    linux::{
-        LinuxRuntime,
-        process::ProcessIdentity,
-        state::{checksum, directories::Directories, records},
-    },
+    host::process::ProcessIdentity,
+    linux::LinuxRuntime,
+    state::{checksum, directories::Directories, records},
 };
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -186,7 +184,7 @@ async fn unkillable_orphan_does_not_block_listing() {
     while fs::read_to_string(freezer.join("freezer.state")).unwrap().trim() != "FROZEN" {}
     let pidfd = shim.open().unwrap().unwrap();
     shim.signal(libc::SIGKILL).unwrap();
-    piecework_runtime::linux::process::wait_exit(pidfd).await.unwrap();
+    piecework_runtime::host::process::wait_exit(pidfd).await.unwrap();
     let list = node.runtime.list().await;
     fs::write(freezer.join("freezer.state"), "THAWED").unwrap();
     assert!(node.runtime.wait_container(&spec.id).await.unwrap().lost);
@@ -206,7 +204,7 @@ async fn replacing_the_pause_process_uses_no_attempt() {
             .unwrap();
     let pidfd = pause_process.open().unwrap().unwrap();
     pause_process.signal(libc::SIGKILL).unwrap();
-    piecework_runtime::linux::process::wait_exit(pidfd).await.unwrap();
+    piecework_runtime::host::process::wait_exit(pidfd).await.unwrap();
     let spec = node.container("p", "c", &["true"]);
     assert!(
         matches!(node.runtime.start_container(&spec).await, Err(Error::NotFound(id)) if id == "p")
@@ -228,10 +226,10 @@ async fn container_dies_with_its_shim_without_an_agent() {
     let pid = |value: &serde_json::Value| value["pid"].as_i64().unwrap() as i32;
     let shim = pid(&read("shim.json")["Shim"]);
     let init = pid(&read("running.json")["init"]);
-    let pidfd = piecework_runtime::linux::process::pidfd_open(init).unwrap();
+    let pidfd = piecework_runtime::host::process::pidfd_open(init).unwrap();
     // SAFETY: `kill` takes no pointers, and the PID is that of a live shim started by this test.
     assert_eq!(unsafe { libc::kill(shim, libc::SIGKILL) }, 0);
-    piecework_runtime::linux::process::wait_exit(pidfd).await.unwrap();
+    piecework_runtime::host::process::wait_exit(pidfd).await.unwrap();
     let node = reopen(&root).await;
     assert!(node.runtime.wait_container(&blocking_container(&root).id).await.unwrap().lost);
     node.finish(&["p"]).await;

@@ -17,7 +17,7 @@ use nix::{
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
-use piecework_runtime::linux::state::directories::Directories;
+use piecework_runtime::state::directories::Directories;
 use tokio::{
     io::AsyncReadExt,
     process::{Child, Command},

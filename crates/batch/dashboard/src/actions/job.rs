@@ -5,7 +5,11 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::batch::sweep::Continuation;
 use piecework_client::untyped::ApiClient;
-use piecework_jobs::{control, control::request_cancellation, history::HistoryClient, requests};
+use piecework_jobs::{
+    control::{self, request_cancellation},
+    history::HistoryClient,
+    requests,
+};
 use serde::Deserialize;
 use serde_json::json;
 

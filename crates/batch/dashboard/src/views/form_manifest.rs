@@ -5,8 +5,8 @@ use piecework_api::batch::items::ItemIndexes;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     build::{
-        command, gpus,
-        gpus::{DeviceSupply, GpuRequest},
+        command,
+        gpus::{self, DeviceSupply, GpuRequest},
         sources::{Grid, Source},
         spec::{CommandSpec, ExecutionSpec},
     },

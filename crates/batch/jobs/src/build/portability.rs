@@ -20,8 +20,7 @@ use piecework_api::{
             INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, MAX_CHUNK_BYTES,
             PARAMETERS_ANNOTATION, RERUN_OF_ANNOTATION,
         },
-        launcher,
-        launcher::{CHECKSUM_VARIABLE, Launcher},
+        launcher::{self, CHECKSUM_VARIABLE, Launcher},
         sweep::{
             COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION, SWEEP_ANNOTATION,
         },

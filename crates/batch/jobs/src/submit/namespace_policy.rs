@@ -4,10 +4,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::SeccompProfile};
 use piecework_api::{
-    admission::{
-        pod_security,
-        pod_security::{Level, Mode},
-    },
+    admission::pod_security::{self, Level, Mode},
     batch::team,
     messages::rejection::parse_violated_level,
 };

@@ -10,7 +10,10 @@ use piecework_api::{
 };
 use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
 use piecework_explain::{Blocker, Cause, describe_operator_hold, kueue::WorkloadLookup, startup};
-use piecework_jobs::{kueue, requests, requests::list_typed};
+use piecework_jobs::{
+    kueue,
+    requests::{self, list_typed},
+};
 use piecework_reconcile::{
     job::{conditions::is_finished, template::build_pod},
     ownership,

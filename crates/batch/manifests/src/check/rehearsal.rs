@@ -10,8 +10,7 @@ use piecework_client::untyped::{ApiClient, Failure, discovery::Resources, watche
 use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers, text::neutralize};
 use piecework_jobs::{
     fields::is_job,
-    requests,
-    requests::list_typed,
+    requests::{self, list_typed},
     submit::{dependencies, inputs},
 };
 use piecework_reconcile::volumes::build_default_class;

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use piecework_api::volume_binding;
 use piecework_client::{path::escape, untyped::Failure};
 use piecework_explain::{Blocker, Cause, predict_bindings};
-use piecework_jobs::{requests, requests::list_typed};
+use piecework_jobs::requests::{self, list_typed};
 use serde_json::{Value, json};
 
 use super::{

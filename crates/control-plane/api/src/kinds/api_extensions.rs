@@ -9,8 +9,14 @@ use super::{
     create_only_kinds, served_kinds,
 };
 use crate::{
-    batch::history, custom, custom::lifecycle, defaults::api_extensions as defaults, names,
-    status::FieldError, strategy::api_service, table::api_extensions as table, validation, webhook,
+    batch::history,
+    custom::{self, lifecycle},
+    defaults::api_extensions as defaults,
+    names,
+    status::FieldError,
+    strategy::api_service,
+    table::api_extensions as table,
+    validation, webhook,
 };
 
 const API_EXTENSION: Kind = Kind {

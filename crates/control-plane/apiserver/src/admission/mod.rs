@@ -45,8 +45,7 @@ pub use tolerations::NodeLossTolerations;
 use self::{event_rate::EventRateLimit, quota::QuotaLocks, webhooks::Webhooks};
 use crate::{
     authn::Authenticator,
-    authz,
-    authz::{Attributes, Authorizer, ResourceAttributes, nodes},
+    authz::{self, Attributes, Authorizer, ResourceAttributes, nodes},
     batch::{
         admission::{
             accounts, interventions, job_account, job_webhooks, membership, parent_job,

@@ -5,8 +5,7 @@
 
 use piecework_api::{
     admission::{
-        pod_security,
-        pod_security::{Level, Mode},
+        pod_security::{self, Level, Mode},
         priority,
     },
     batch::team,

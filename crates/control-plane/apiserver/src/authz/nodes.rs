@@ -6,8 +6,7 @@
 
 use piecework_api::{
     batch::{history, image_pin, usage::storage},
-    kinds,
-    kinds::Kind,
+    kinds::{self, Kind},
     meta, node_labels,
     pod::is_terminal_json,
     selector::FieldSelector,

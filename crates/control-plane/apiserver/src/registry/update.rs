@@ -8,12 +8,10 @@ use piecework_api::{
     batch::team,
     defaults,
     kinds::Kind,
-    managed_fields,
-    managed_fields::{ApplyResult, Author},
+    managed_fields::{self, ApplyResult, Author},
     meta,
     status::{FieldError, Status},
-    strategy,
-    strategy::warnings,
+    strategy::{self, warnings},
     validation,
     webhook::{AdmissionRequest, Operation},
 };
@@ -22,10 +20,9 @@ use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
 use super::{Registry, bootstrap::policy, create};
 use crate::{
-    admission,
     admission::{
-        AdmissionReview, definition_names, finalizers, quota, webhooks,
-        webhooks::{MAX_REVIEWED_RETRIES, WebhookChain},
+        self, AdmissionReview, definition_names, finalizers, quota,
+        webhooks::{self, MAX_REVIEWED_RETRIES, WebhookChain},
     },
     authz::nodes,
     batch::admission::{interventions, submitter},
@@ -37,8 +34,7 @@ use crate::{
     },
     storage::{
         cache::{DecodedObject, PendingObject},
-        capacity,
-        capacity::Growth,
+        capacity::{self, Growth},
         conversion, deletion, keys,
         list_item::ListItem,
         object_json::PreviousVersion,

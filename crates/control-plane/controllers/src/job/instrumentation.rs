@@ -9,13 +9,12 @@ use piecework_api::index_set::CompletionIndexes;
 use piecework_reconcile::{
     batch::oom_kill::is_retried,
     job::{
-        Plan, Settings, Stage, conditions,
-        conditions::FAILED,
+        Plan, Settings, Stage,
+        conditions::{self, FAILED},
         failure_policy::{FailureAction, evaluate},
         is_managed, pods,
     },
-    ownership,
-    ownership::TRACKING_FINALIZER,
+    ownership::{self, TRACKING_FINALIZER},
 };
 
 use crate::metrics::{Metrics, SyncAction};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    batch::{usage, usage::UsageReport},
+    batch::usage::{self, UsageReport},
     pod::BACKFILL_OVERRUN_REASON,
 };
 use piecework_client::{Api, patch::is_not_found, recorder::EventType};

@@ -30,13 +30,13 @@ use piecework_client::{
 use piecework_fairness::flow_id;
 pub use piecework_reconcile::batch::webhook::{UrlPrefix, WebhookPolicy};
 use piecework_reconcile::{
-    batch::{
-        webhook,
-        webhook::{AttemptResult, Destination, WebhookAction},
+    batch::webhook::{self, AttemptResult, Destination, WebhookAction},
+    job::{
+        Settings,
+        conditions::{self, FAILED},
+        is_managed,
     },
-    job::{Settings, conditions, conditions::FAILED, is_managed},
-    ownership,
-    ownership::ObjectRef,
+    ownership::{self, ObjectRef},
 };
 pub use sender::{HttpSender, WebhookRequest, WebhookSender};
 use serde_json::json;

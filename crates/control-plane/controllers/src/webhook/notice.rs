@@ -10,13 +10,9 @@ use piecework_client::{
     workqueue::Workqueue,
 };
 use piecework_reconcile::{
-    batch::{
-        notice,
-        notice::{NoticeAction, NoticeState},
-    },
+    batch::notice::{self, NoticeAction, NoticeState},
     job::is_managed,
-    ownership,
-    ownership::ObjectRef,
+    ownership::{self, ObjectRef},
 };
 
 use super::{WebhookController, add_finalizer};

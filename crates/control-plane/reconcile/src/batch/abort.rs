@@ -9,8 +9,8 @@ use piecework_api::batch::{
         reason,
     },
     items::{
-        INDEXES_ANNOTATION, INPUTS_ANNOTATION, batch,
-        batch::{BATCH_ANNOTATION, Conflict},
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION,
+        batch::{self, BATCH_ANNOTATION, Conflict},
     },
 };
 

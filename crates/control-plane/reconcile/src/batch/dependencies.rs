@@ -17,8 +17,7 @@ use piecework_api::batch::extensions::{
 use crate::job::{
     conditions,
     observed::{DependencyState, ObservedDependencies},
-    outcome,
-    outcome::JobOutcome,
+    outcome::{self, JobOutcome},
 };
 
 /// The most Jobs that one search for a cycle visits.

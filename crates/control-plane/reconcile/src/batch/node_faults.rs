@@ -17,8 +17,7 @@ use piecework_api::{
 use crate::job::{
     Settings, backoff,
     outcome::JobOutcome,
-    pod_summary,
-    pod_summary::{PodState, PodSummary},
+    pod_summary::{self, PodState, PodSummary},
     pods,
 };
 

@@ -9,8 +9,7 @@ use piecework_api::batch::{
 };
 
 use crate::job::{
-    pod_summary,
-    pod_summary::{PodState, PodSummary},
+    pod_summary::{self, PodState, PodSummary},
     pods,
 };
 

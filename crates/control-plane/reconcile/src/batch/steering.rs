@@ -22,8 +22,8 @@ use piecework_api::{
 
 use crate::{
     job::{
-        Stage, pod_summary,
-        pod_summary::{PodState, PodSummary},
+        Stage,
+        pod_summary::{self, PodState, PodSummary},
         scaling::MAX_PODS_PER_SYNC,
         sync::JobSync,
     },

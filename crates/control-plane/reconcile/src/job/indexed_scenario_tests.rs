@@ -6,7 +6,7 @@ use k8s_openapi::api::batch::v1::JobSpec;
 use serde_json::json;
 
 use super::{index_audit::parse_pod_index, test_cluster::TestCluster, *};
-use crate::{ownership, ownership::TRACKING_FINALIZER};
+use crate::ownership::{self, TRACKING_FINALIZER};
 
 fn indexed_job(
     completions: i32,

@@ -8,8 +8,8 @@ use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use piecework_api::{index_set::CompletionIndexes, pod::node};
 
 use super::{
-    backoff, indexed,
-    indexed::IndexProgress,
+    backoff,
+    indexed::{self, IndexProgress},
     per_index,
     pod_summary::PodSummary,
     pods, replacement,

@@ -6,7 +6,7 @@ use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{test_cluster::TestCluster, *};
-use crate::{ownership, ownership::TRACKING_FINALIZER};
+use crate::ownership::{self, TRACKING_FINALIZER};
 
 fn seconds_between(earlier: Timestamp, later: Timestamp) -> i64 {
     later.duration_since(earlier).as_secs()

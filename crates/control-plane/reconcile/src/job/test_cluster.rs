@@ -20,7 +20,7 @@ use k8s_openapi::{
 };
 
 use super::{failure_policy::FailureAction, plan::Stage, *};
-use crate::{ownership, ownership::TRACKING_FINALIZER};
+use crate::ownership::{self, TRACKING_FINALIZER};
 
 pub const GRACE_PERIOD_SECONDS: i64 = 30;
 

@@ -30,8 +30,7 @@ use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 use super::{
     files::{item_cache::CacheOwner, upload},
     history::job_pod::find_command_container,
-    journal,
-    journal::control,
+    journal::{self, control},
 };
 use crate::{
     context::Context,

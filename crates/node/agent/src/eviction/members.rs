@@ -27,7 +27,10 @@ use super::{
     usage::measure_path,
 };
 use crate::{
-    batch::{charges, charges::MemberNotes, files},
+    batch::{
+        charges::{self, MemberNotes},
+        files,
+    },
     context::{Context, events},
     host::{disk, disk_usage::TreeSize, stats::DiskSpace},
     limits::NODE_WRITE_TIMEOUT,

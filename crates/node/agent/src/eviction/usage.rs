@@ -15,13 +15,20 @@ use super::members::{BudgetEnforcer, NodeScan};
 use crate::{
     batch::charges,
     context::Context,
-    host::{disk, disk_usage, disk_usage::TreeSize, stats::DiskSpace},
+    host::{
+        disk,
+        disk_usage::{self, TreeSize},
+        stats::DiskSpace,
+    },
     limits::{
         DISK_USAGE_PAUSE_FACTOR, DISK_USAGE_PERIOD, FREE_SPACE_PERIOD, MAX_CHARGED_LOG_BYTES,
         MEMBER_USAGE_PAUSE_FACTOR, MEMBER_USAGE_PERIOD,
     },
     pod::{observed::PodEviction, spec},
-    pressure::{budget, storage_limits, storage_limits::StorageUsage},
+    pressure::{
+        budget,
+        storage_limits::{self, StorageUsage},
+    },
     resolve::container::build_container_id,
     volumes::host_directory,
 };

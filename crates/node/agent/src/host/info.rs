@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use piecework_runtime::linux::{allocation, cgroup::huge_pages};
+use piecework_runtime::host::cgroup::{allocation, huge_pages};
 use procfs::{Current, Meminfo};
 
 /// Host information, read once at startup. Restart the agent to pick up changes such as added

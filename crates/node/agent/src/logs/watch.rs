@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use piecework_runtime::linux::watch::DirectoryWatch;
+use piecework_runtime::host::watch::DirectoryWatch;
 use tokio::time::{Instant, sleep_until};
 
 use crate::limits::{LOG_POLL_PERIOD, LOG_RETAIN_PERIOD};

@@ -36,8 +36,7 @@ use tokio::{
 use super::{
     API_SERVICE_PORT, ClusterDns, ClusterNetwork, DOMAIN,
     backlog::ServiceBacklog,
-    dns,
-    dns::zone::Zone,
+    dns::{self, zone::Zone},
     host_pods,
     plan::{self, LoopbackPort},
     policy::PolicyEnforcer,

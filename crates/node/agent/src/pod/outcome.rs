@@ -4,7 +4,7 @@
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_api::{
-    admission::{run_time, run_time::MAX_RUN_TIME_ANNOTATION},
+    admission::run_time::{self, MAX_RUN_TIME_ANNOTATION},
     batch::{
         attempts::is_command,
         extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 
-use super::{HandlerEndpoint, HandlerError, HandlerResult, exec, http, http::HandlerPurpose};
+use super::{
+    HandlerEndpoint, HandlerError, HandlerResult, exec,
+    http::{self, HandlerPurpose},
+};
 use crate::{
     context::{Context, events},
     pod::{attempt::HookState, spec},

@@ -10,7 +10,8 @@ use std::{
 use k8s_openapi::api::core::v1::{Container, ExecAction, Pod, Probe, TCPSocketAction};
 
 use super::{
-    HandlerEndpoint, HandlerError, exec, format_authority, grpc, http, http::HandlerPurpose,
+    HandlerEndpoint, HandlerError, exec, format_authority, grpc,
+    http::{self, HandlerPurpose},
     resolve_port, tcp,
 };
 use crate::{

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, PodSpec};
 use piecework_api::huge_pages::parse_page_size;
-use piecework_runtime::linux::features::Unavailable;
+use piecework_runtime::host::features::Unavailable;
 
 use crate::pod::resources::compute_pod_huge_pages;
 

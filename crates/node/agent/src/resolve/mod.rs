@@ -24,7 +24,7 @@ pub mod token;
 pub mod volumes;
 
 use piecework_api::messages::kubelet::format_mount_failure;
-use piecework_runtime::linux::features::Unavailable;
+use piecework_runtime::host::features::Unavailable;
 
 /// An invalid container configuration, reported as `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{NFSVolumeSource, PodSpec};
-use piecework_runtime::linux::features::Unavailable;
+use piecework_runtime::host::features::Unavailable;
 
 /// Marks a mount point as remote, so that cleanup knows without accessing it. Volume names cannot
 /// contain a dot.

@@ -15,7 +15,7 @@ use piecework_api::{
     messages::{MissingKey, MissingObject, ReferenceKind},
     quantity::Quantity,
 };
-use piecework_runtime::{Mount, linux::features::IDS_PER_POD};
+use piecework_runtime::{Mount, host::features::IDS_PER_POD};
 
 use super::{
     ConfigError, ResolveError, claims, drivers, expand, huge_pages,

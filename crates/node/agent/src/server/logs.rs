@@ -15,7 +15,11 @@ use super::state::{ServerState, list_attempts};
 use crate::{
     batch::journal::live::LiveItem,
     limits::LOG_CHUNKS_QUEUED,
-    logs::{options::LogQuery, selection, selection::LogUnavailable, stream::send_log},
+    logs::{
+        options::LogQuery,
+        selection::{self, LogUnavailable},
+        stream::send_log,
+    },
     resolve::container::build_container_id,
     worker::exit,
 };

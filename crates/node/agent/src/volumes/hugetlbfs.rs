@@ -4,7 +4,7 @@ use std::{fs, io, os::unix::fs::PermissionsExt, path::Path};
 
 use nix::sys::statfs::{HUGETLBFS_MAGIC, statfs};
 use piecework_runtime::{
-    linux::features::{self, Unavailable},
+    host::features::{self, Unavailable},
     mounts::mount_filesystem,
 };
 use rustix::mount::MountFlags;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use piecework_runtime::{
-    linux::features::{self, Unavailable},
+    host::features::{self, Unavailable},
     mounts,
 };
 use rustix::mount::{UnmountFlags, unmount};

@@ -22,14 +22,13 @@ use super::{
 use crate::{
     batch::files::{outbox, upload},
     context::events,
-    images::{stop_signal, stop_signal::SIGKILL},
+    images::stop_signal::{self, SIGKILL},
     limits::TERMINAL_STATUS_WATCH_TIMEOUT,
     pod::{
         attempt::{AttemptState, HookState},
         forced_restart::ForcedRestart,
         observed::{Observation, SandboxState, VolumeState},
-        outcome,
-        outcome::StopReason,
+        outcome::{self, StopReason},
         probe::{ProbeResult, should_count_failure},
         record::PodRecord,
         spec,

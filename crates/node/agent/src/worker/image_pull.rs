@@ -21,14 +21,13 @@ use crate::{
     context::{Context, events},
     go_duration,
     images::{
-        Images, access, selection,
-        selection::{PodImages, SelectedImage},
+        Images, access,
+        selection::{self, PodImages, SelectedImage},
         volumes::list_pulls,
     },
     pod::{
         observed::{FAILED_MOUNT, ImageFailure, Observation, PodEviction},
-        spec,
-        spec::find_annotation,
+        spec::{self, find_annotation},
     },
 };
 

@@ -15,8 +15,7 @@ use crate::{
     batch::{
         files::{outbox, salvage},
         history::{
-            attempt,
-            attempt::ReportedCounts,
+            attempt::{self, ReportedCounts},
             job_pod::{JobPod, find_job_uid},
         },
     },

@@ -28,7 +28,10 @@ use crate::{
         sources::{SourceRefs, collect_refs},
         volumes::{HostPathKind, VolumePreparation},
     },
-    volumes::{confinement, env_files, host_paths, mount_points, setup, setup::can_run_inline},
+    volumes::{
+        confinement, env_files, host_paths, mount_points,
+        setup::{self, can_run_inline},
+    },
 };
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";

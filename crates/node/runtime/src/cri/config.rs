@@ -6,8 +6,10 @@ use std::path::Path;
 use super::proto::{self, StringMap};
 use crate::{
     ContainerSpec, Error, Propagation, SandboxSpec, Seccomp,
-    linux::cgroup::{CPU_PERIOD_MICROS, huge_pages::format_page_size},
-    shim::confinement,
+    host::{
+        cgroup::{CPU_PERIOD_MICROS, huge_pages::format_page_size},
+        confinement,
+    },
 };
 
 /// The label that identifies the owning data directory.

@@ -41,14 +41,9 @@ use crate::{
     Process, Runtime, SandboxSpec, SandboxStatus, SandboxUsage, clock,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork},
-    linux::{
-        cgroup::{CgroupLayout, hierarchy, usage},
-        containers::list_names,
-        network::Network,
-        run_blocking,
-        sandbox::dial,
-        state::{directories::Directories, identity::RootIdentity},
-    },
+    host::cgroup::{CgroupLayout, hierarchy, usage},
+    linux::{network::Network, run_blocking, sandbox::dial},
+    state::{directories::Directories, identity::RootIdentity, records::list_names},
 };
 
 /// The subdirectory of the root with the files of each Pod.
@@ -174,9 +169,7 @@ impl CriRuntime {
     }
 
     fn files(&self, sandbox: &str) -> Result<PodFiles, Error> {
-        Ok(PodFiles(
-            self.pods_directory().join(crate::linux::state::directories::validate_id(sandbox)?),
-        ))
+        Ok(PodFiles(self.pods_directory().join(crate::state::directories::validate_id(sandbox)?)))
     }
 
     /// Removes a Pod's address, cgroup and files. Its sandboxes must already be removed.

@@ -8,7 +8,7 @@ use std::{fs, io, os::fd::AsFd};
 use serde_json::Value;
 
 use super::{CriRuntime, proto};
-use crate::linux::process;
+use crate::host::process;
 
 impl CriRuntime {
     /// Signals the init process of the container with this CRI ID. Returns `false` if that process

@@ -6,24 +6,23 @@
 //! All state is recorded in files, so containers and their exit statuses survive agent restarts.
 //! Locks are held only during individual operations.
 
-pub mod allocation;
-pub mod cgroup;
 pub mod cni;
 pub(crate) mod containers;
-pub mod features;
+pub(crate) mod locks;
+pub(crate) mod member_cgroups;
+pub(crate) mod namespaces;
 pub(crate) mod network;
-pub mod peak_memory;
-pub mod privileges;
 pub mod probe;
-pub mod process;
-pub mod process_tree;
-pub mod rootless;
+pub(crate) mod recovery;
+pub mod requirements;
+pub mod rootless_session;
 pub(crate) mod sandbox;
+pub(crate) mod shared_cgroup;
 pub(crate) mod shims;
 mod start_failures;
-pub mod state;
 mod stats;
-pub mod watch;
+pub(crate) mod trash;
+pub(crate) mod user_namespace;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,23 +36,29 @@ use std::{
 use parking_lot::Mutex;
 use piecework_fs::Durability;
 
-pub use privileges::check_privileges;
+pub use self::requirements::check_privileges;
 
 use self::{
-    cgroup::{CgroupLayout, members, shared::SharedCgroup},
+    locks::Locks,
     network::Network,
-    sandbox::{HostContext, trash::Trash},
-    shims::spawner::Spawner,
-    state::{
-        directories::Directories, identity::RootIdentity, intent_files::IntentFiles, locks::Locks,
-    },
+    sandbox::HostContext,
+    shared_cgroup::SharedCgroup,
+    shims::{handle, spawner::Spawner},
+    trash::Trash,
 };
 use crate::{
     ContainerSpec, ContainerStats, ContainerStatus, Duplex, Error, ExecSpec, Exit, Process,
     Resources, Rlimit, Runtime, SandboxSpec, SandboxStatus, SandboxUsage,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, PodNetwork, PodRoute},
+    host::{
+        cgroup::{self, CgroupLayout},
+        features, privileges, process, rlimits,
+    },
     packet_filter::{self, PacketFilter},
+    state::{
+        self, directories::Directories, identity::RootIdentity, intent_files::IntentFiles, overlay,
+    },
 };
 
 /// Options for [`LinuxRuntime::open`].
@@ -114,7 +119,7 @@ struct RuntimeState {
     /// A cache of sandbox IDs by container ID. The directories are authoritative.
     index: Mutex<BTreeMap<String, String>>,
     /// Report channels of the shims started by this process, by container ID.
-    reports: Mutex<BTreeMap<String, containers::handle::ShimReports>>,
+    reports: Mutex<BTreeMap<String, handle::ShimReports>>,
     /// The waiter count per container, and its exit if its directory has been removed.
     waiters: Mutex<BTreeMap<String, (usize, Option<Exit>)>>,
 }
@@ -128,7 +133,7 @@ impl LinuxRuntime {
     ///
     /// Fails if the state cannot be set up or recovered.
     pub fn open(options: LinuxOptions) -> Result<Arc<Self>, Error> {
-        containers::rlimits::reserve(&options.rlimits)?;
+        rlimits::reserve(&options.rlimits)?;
         let layout = cgroup::hierarchy::detect()?;
         let step = || format!("prepare {}", options.root.display());
         fs::create_dir_all(&options.root).context(step)?;
@@ -154,7 +159,7 @@ impl LinuxRuntime {
             .then(|| process::ProcessIdentity::from_pid(std::process::id() as i32))
             .transpose()
             .context(step)?;
-        let network = state::recovery::recover(&directories, &intents, &layout, &spawner)?;
+        let network = recovery::recover(&directories, &intents, &layout, &spawner)?;
         let shared = RuntimeState {
             directories,
             intents,
@@ -203,7 +208,7 @@ impl LinuxRuntime {
         run_blocking(move || {
             shared.wait_for_cleanup();
             shared.shared_cgroup.reset();
-            state::recovery::close_empty(shared.host())?;
+            recovery::close_empty(shared.host())?;
             shared.spawner.stop();
             state::tmpfs::close_empty(&shared.directories, &shared.intents)
         })
@@ -312,7 +317,7 @@ impl Runtime for LinuxRuntime {
         let id = id.to_owned();
         run_blocking(move || match shared.find_container(&id) {
             Ok(container) if container.intent.spec.host.is_some() => Ok(None),
-            Ok(container) => Ok(Some(container.intent.root.join(containers::overlay::UPPER))),
+            Ok(container) => Ok(Some(container.intent.root.join(overlay::UPPER))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
         })
@@ -321,19 +326,19 @@ impl Runtime for LinuxRuntime {
 
     async fn usage_by_member(&self) -> Result<BTreeMap<Option<u32>, SandboxUsage>, Error> {
         let shared = self.shared.clone();
-        run_blocking(move || members::read_usage(&shared.layout, &shared.directories)).await
+        run_blocking(move || member_cgroups::read_usage(&shared.layout, &shared.directories)).await
     }
 
     async fn limit_total(&self, member: Option<u32>, limits: Resources) -> Result<(), Error> {
         let shared = self.shared.clone();
-        let path = members::build_path(&shared.directories, member);
-        run_blocking(move || members::set_limits(&shared.layout, &path, &limits)).await
+        let path = member_cgroups::build_path(&shared.directories, member);
+        run_blocking(move || member_cgroups::set_limits(&shared.layout, &path, &limits)).await
     }
 
     async fn usage(&self, sandbox: &str) -> Result<Option<SandboxUsage>, Error> {
         let shared = self.shared.clone();
         let sandbox = sandbox.to_owned();
-        run_blocking(move || cgroup::usage::read_sandbox(&shared, &sandbox)).await
+        run_blocking(move || stats::read_sandbox(&shared, &sandbox)).await
     }
 
     async fn list_stats(&self) -> Result<Vec<ContainerStats>, Error> {

@@ -4,19 +4,23 @@ use std::{fs, os::fd::AsRawFd, path::Path};
 
 use rustix::mount::{MountFlags, UnmountFlags, unmount};
 
-use super::{
-    cgroup::{self, CgroupLayout, hierarchy},
-    rootless,
-};
 pub use super::{
-    network::{
-        probe::{AllowedTraffic, try_firewall, try_nftables},
-        search_path,
-    },
-    privileges::{MIN_KERNEL, find_missing_capability},
+    network::probe::{AllowedTraffic, try_firewall, try_nftables},
+    requirements::MIN_KERNEL,
 };
-pub use crate::kernel_release::parse as parse_kernel_release;
-use crate::{Error, error::Context as _, mounts, sys};
+use crate::{
+    Error,
+    error::Context as _,
+    host::{
+        cgroup::{self, CgroupLayout, hierarchy},
+        rootless,
+    },
+    mounts, sys,
+};
+pub use crate::{
+    host::{privileges::find_missing_capability, programs::search_path},
+    kernel_release::parse as parse_kernel_release,
+};
 
 /// The cgroups that containers of the current user would get.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +36,7 @@ pub struct CgroupSupport {
 pub fn inspect_cgroups() -> Option<CgroupSupport> {
     let mut layout = cgroup::parse_layout(&mounts::read_mountinfo().ok()?)?;
     let is_v2 = matches!(layout, CgroupLayout::V2 { .. });
-    if super::features::require_root("cgroups").is_err() {
+    if crate::host::features::require_root("cgroups").is_err() {
         layout = hierarchy::restrict_to_delegated(layout);
     }
     let is_available = |name: &str| match &layout {

@@ -2,16 +2,21 @@
 //!
 //! Where a container has no cgroup, as on some rootless nodes, its process tree is summed instead.
 
-use std::cell::LazyCell;
+use std::{cell::LazyCell, collections::BTreeMap};
 
-use super::{
-    RuntimeState,
-    cgroup::usage,
-    containers::{handle::ContainerHandle, list_names},
-    process::ProcessIdentity,
-    process_tree::{ProcessStat, ProcessTable},
+use super::{RuntimeState, member_cgroups, shims::handle::ContainerHandle};
+use crate::{
+    ContainerStats, Error, SandboxUsage,
+    host::{
+        cgroup::{
+            hierarchy,
+            usage::{self, read_cgroup, read_working_set},
+        },
+        process::ProcessIdentity,
+        process_tree::{ProcessStat, ProcessTable},
+    },
+    state::records::{self, list_names},
 };
-use crate::{ContainerStats, Error};
 
 /// Returns the counters of all running containers. Takes no locks, so a stuck Pod cannot delay it.
 pub(super) fn list(shared: &RuntimeState) -> Result<Vec<ContainerStats>, Error> {
@@ -51,6 +56,31 @@ fn sum_tree(table: &ProcessTable, root: &ProcessIdentity) -> Option<ProcessStat>
         total.resident_bytes += stat.resident_bytes;
     }
     Some(total)
+}
+
+/// Returns a sandbox's usage, or `None` if it does not exist or has no memory accounting.
+pub(crate) fn read_sandbox(
+    shared: &RuntimeState,
+    sandbox: &str,
+) -> Result<Option<SandboxUsage>, Error> {
+    let directories = &shared.directories;
+    let path = member_cgroups::find_sandbox(&shared.layout, directories, sandbox);
+    let Some(mut total) = read_cgroup(&shared.layout, &path)? else { return Ok(None) };
+    if let Some(directory) = shared.layout.directory("memory", &path) {
+        hierarchy::collect_processes(&directory, &mut total.pids);
+    }
+    let mut per_container = BTreeMap::new();
+    for id in records::list_names(&directories.containers(sandbox)?)? {
+        if let Some(bytes) = read_working_set(&shared.layout, &format!("{path}/{id}"))?
+            && let Ok(container) = shared.find_container(&id)
+        {
+            // At most one attempt of a container is running.
+            *per_container.entry(container.intent.spec.name).or_default() += bytes;
+        }
+    }
+    // The sum can exceed the total because the reads are not atomic and the kernel batches charges.
+    let memory_bytes = total.memory_bytes.max(per_container.values().sum());
+    Ok(Some(SandboxUsage { memory_bytes, containers: per_container, ..total }))
 }
 
 #[cfg(test)]

@@ -27,24 +27,22 @@ use super::{
     control::{self, ExecReply},
     process::{
         child::{Child, reap},
-        host::HostProgram,
-        init,
-        program::Program,
         user::ResolvedUser,
     },
     run,
     seccomp::listener::SeccompListener,
+    start::{host::HostProgram, init, program::Program},
     stdio::{InstalledStdio, terminal},
     user_namespace::{self, UserNamespace},
 };
 use crate::{
     ContainerSpec, Error, ExecSpec,
     error::Context as _,
-    linux::{
+    host::{
         cgroup::{self, CgroupLayout, hierarchy},
         process_tree,
-        state::records::{self, RunningRecord, StartIntent},
     },
+    state::records::{self, RunningRecord, StartIntent},
 };
 
 /// Maximum exec shims per container that stay alive to serve the seccomp listener of background

@@ -16,7 +16,7 @@ use std::{
 };
 
 use super::control;
-use crate::{Error, error::Context as _, linux::state::records::StartIntent};
+use crate::{Error, error::Context as _, state::records::StartIntent};
 
 /// The nodes that a shim's child has created. Dropping this closes them to everyone but root.
 pub struct LentNodes {

@@ -10,18 +10,21 @@
 
 #![deny(clippy::print_stderr, clippy::print_stdout)]
 
-pub(crate) mod confinement;
+pub(crate) mod capabilities;
 pub(crate) mod control;
 mod exec;
-mod id_map;
+pub(crate) mod hooks;
 mod lent_nodes;
 mod oom;
 mod pause;
+pub(crate) mod pod_namespaces;
 mod process;
+pub(crate) mod protocol;
 pub(crate) mod rootfs;
 mod run;
 mod seccomp;
 mod spawner;
+pub(super) mod start;
 pub(crate) mod stdio;
 mod supervise;
 pub(crate) mod user_namespace;
@@ -33,7 +36,7 @@ use std::{
     path::PathBuf,
 };
 
-pub use confinement::DeviceRule;
+pub use crate::host::confinement::DeviceRule;
 pub use process::command::{DEFAULT_PATH, find_executable, format_errno};
 
 /// The first argument that makes the binary a shim.

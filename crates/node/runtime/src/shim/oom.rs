@@ -14,7 +14,7 @@ use std::{
 
 use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd};
 
-use crate::linux::cgroup::{CgroupLayout, hierarchy};
+use crate::host::cgroup::{CgroupLayout, hierarchy};
 
 /// The time between two reads of the OOM kill counter after a notification.
 const OOM_RECHECK_INTERVAL: Duration = Duration::from_millis(2);

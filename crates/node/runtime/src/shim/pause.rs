@@ -15,15 +15,12 @@ use nix::{
     unistd::{Gid, Uid},
 };
 
-use super::{
-    process::{capabilities, child::Child},
-    rootfs::empty_namespace,
-    run,
-};
+use super::{capabilities, process::child::Child, rootfs::empty_namespace, run};
 use crate::{
     Error,
     error::Context as _,
-    linux::{cgroup::hierarchy, process::ProcessIdentity, state::records},
+    host::{cgroup::hierarchy, process::ProcessIdentity},
+    state::records,
     sys::{self, process::Disposition},
 };
 

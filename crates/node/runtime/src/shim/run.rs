@@ -7,7 +7,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::fd::{AsFd, AsRawFd, OwnedFd},
+    os::fd::{AsFd, OwnedFd},
     path::{Path, PathBuf},
     sync::OnceLock,
     time::Duration,
@@ -17,22 +17,22 @@ use jiff::{SignedDuration, Timestamp};
 use serde::Serialize;
 
 use super::{
-    confinement,
     lent_nodes::LentNodes,
     oom::OomGroup,
-    process::{
-        child::Child,
-        host::{self, HostProgram},
-        host_devices,
-        init::{self, InitProcess},
-        program::Program,
-    },
+    process::child::Child,
+    protocol,
     rootfs::{
         Rootfs, bind_mounts, caller_directory, device_mounts,
         device_nodes::ResolvedNode,
         devices::Devices,
         image_volumes::ImageVolume,
         scratch::{self, Scratch},
+    },
+    start::{
+        host::{self, HostProgram},
+        host_devices,
+        init::{self, InitProcess},
+        program::Program,
     },
     stdio::{self, ChildStdio, attach::AttachServer, log::LogFile, terminal},
     supervise,
@@ -42,16 +42,18 @@ use crate::{
     ContainerSpec, Error, Exit, ExitUsage, HookStage, HostProcess, NodeFault, SandboxSpec, clock,
     error::Context as _,
     full_disk,
-    hooks::ContainerHooks,
-    linux::{
-        allocation::SharedOomCounter,
-        cgroup::{CgroupLayout, hierarchy, usage},
-        containers::overlay,
+    host::{
+        cgroup::{CgroupLayout, allocation::SharedOomCounter, hierarchy, usage},
+        confinement,
         peak_memory::MemorySampler,
         process::ProcessIdentity,
         process_tree, rootless,
-        shims::{liveness::LivenessGuard, pool},
-        state::records::{self, RunningRecord, ShimClaim, StartIntent},
+    },
+    shim::hooks::ContainerHooks,
+    state::{
+        liveness::LivenessGuard,
+        overlay,
+        records::{self, RunningRecord, ShimClaim, StartIntent},
     },
     sys::mount,
 };
@@ -76,13 +78,15 @@ pub fn run_containers(mut directory: PathBuf, report: &File, mut stdin: Option<O
             return 1;
         };
         let mut writer = report;
-        if !reusable || count == MAX_CONTAINERS_PER_SHIM || writer.write_all(&[pool::FREE]).is_err()
+        if !reusable
+            || count == MAX_CONTAINERS_PER_SHIM
+            || writer.write_all(&[protocol::FREE]).is_err()
         {
             liveness.hold_until_exit();
             break;
         }
         drop(liveness);
-        let Some(next) = pool::read_next_container(report) else { break };
+        let Some(next) = protocol::read_next_container(report) else { break };
         directory = next;
     }
     0
@@ -283,7 +287,7 @@ fn find_start_fault(intent: &StartIntent, error: &Error) -> Option<NodeFault> {
 
 /// Notifies the agent of a new record. If the agent is down, it reads the records after restarting.
 fn notify(mut report: &File) {
-    let _ = report.write_all(&[pool::RECORD_WRITTEN]);
+    let _ = report.write_all(&[protocol::RECORD_WRITTEN]);
 }
 
 /// Kills any processes that outlived init, so that the pipes hold all remaining output. With a
@@ -522,9 +526,4 @@ fn build_program(
 /// Returns stdout as the report channel of a manually started shim.
 pub fn open_stdout_report() -> io::Result<File> {
     Ok(File::from(io::stdout().as_fd().try_clone_to_owned()?))
-}
-
-/// Duplicates `from` onto the fd `to`.
-pub fn redirect_fd(from: &impl AsRawFd, to: i32) -> io::Result<()> {
-    nix::unistd::dup2(from.as_raw_fd(), to).map(|_| ()).map_err(io::Error::from)
 }

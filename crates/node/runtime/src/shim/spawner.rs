@@ -22,17 +22,17 @@ use std::{
 use nix::unistd::ForkResult;
 
 use super::{
-    control, exec, pause, process::signals, rootfs::empty_namespace::EmptyNamespace, run, seccomp,
+    control, exec, pause, pod_namespaces, process::signals,
+    rootfs::empty_namespace::EmptyNamespace, run, seccomp, stdio,
 };
 use crate::{
-    linux::{
+    host::{
         cgroup::{CgroupLayout, device_filter},
         process::ProcessIdentity,
         rootless,
-        sandbox::user_namespace,
-        shims::spawner::{
-            CONTAINER, EXEC, HOST, HOST_WITH_DESCRIPTORS, MAX_REQUEST_BYTES, PAUSE, USER_NAMESPACE,
-        },
+    },
+    shim::protocol::{
+        CONTAINER, EXEC, HOST, HOST_WITH_DESCRIPTORS, MAX_REQUEST_BYTES, PAUSE, USER_NAMESPACE,
     },
     sys::{
         self,
@@ -69,7 +69,7 @@ fn prepare(option: &str, is_host: bool) -> io::Result<OwnedFd> {
         // SAFETY: this runs first in `main`, so the other descriptors have no owner.
         unsafe { sys::process::close_all_but(socket.as_fd()) }?;
     }
-    run::redirect_fd(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
+    stdio::redirect_fd(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
     // Fails only if this process is already a group leader.
     let _ = nix::unistd::setsid();
     std::env::set_current_dir("/")?;
@@ -173,7 +173,7 @@ fn handle_request(request: &[u8], report: File, stdin: Option<OwnedFd>) -> u8 {
         Some((&EXEC, directory)) => {
             exec::run(&path(directory), UnixStream::from(OwnedFd::from(report)))
         }
-        Some((&USER_NAMESPACE, _)) => user_namespace::serve(&report),
+        Some((&USER_NAMESPACE, _)) => pod_namespaces::serve(&report),
         Some((&PAUSE, rest)) => match rest.iter().position(|byte| *byte == 0) {
             Some(end) => pause::start(
                 &path(&rest[..end]),

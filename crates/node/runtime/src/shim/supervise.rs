@@ -34,7 +34,7 @@ use crate::{
     attach_frames::FrameKind,
     clock,
     error::Context as _,
-    linux::{peak_memory::MemorySampler, process},
+    host::{peak_memory::MemorySampler, process},
     pipe_pacing,
 };
 

@@ -11,14 +11,13 @@ use std::{
     fs::{self, File},
     io,
     os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
-        unix::{fs::chown, net::UnixStream},
+        fd::{AsFd, OwnedFd},
+        unix::net::UnixStream,
     },
     path::Path,
 };
 
 use nix::{
-    fcntl::AtFlags,
     sched::{CloneFlags, setns, unshare},
     sys::prctl,
     unistd::{self, Gid, Uid},
@@ -27,23 +26,18 @@ use rustix::{fs::FileType, thread};
 
 use super::{
     control,
-    id_map::IdMap,
     process::{
         child::{self, Child},
-        init, user,
+        user,
     },
-    rootfs::Rootfs,
     stdio::InstalledStdio,
 };
 use crate::{
     Error,
     account::{self, PodAccount},
     error::Context as _,
-    linux::{
-        containers::overlay,
-        sandbox::{id_ranges, namespaces::USER},
-        state::records::StartIntent,
-    },
+    host::{id_map::IdMap, namespaces::USER},
+    state::{id_ranges, records::StartIntent},
     sys::{self, mount},
 };
 
@@ -108,37 +102,7 @@ impl UserNamespace {
         self.uids.account.is_some()
     }
 
-    /// Maps the IDs of the mounts in `root`, and hands the writable layer to the Pod's root user.
-    /// Must run in a private copy of the host's mount namespace, since it mounts over the layers.
-    pub(super) fn map_rootfs(&self, intent: &StartIntent, root: &Rootfs) -> Result<(), Error> {
-        for layer in intent.spec.list_all_layers().iter().chain([&intent.base]) {
-            let step = || format!("mount image layer {}", layer.display());
-            let tree = mount::open_private_tree(layer).context(step)?;
-            self.map_mount(&tree, layer)?;
-            mount::attach(tree.as_fd(), layer).context(step)?;
-        }
-        let uid = self.uids.root();
-        let gid = self.gids.root();
-        // The scratch cannot be idmapped, because the shim has a file in it open for writing.
-        for (name, target) in &root.scratch.files {
-            let scratch = Some(root.scratch.tree.as_raw_fd());
-            unistd::fchownat(scratch, name, Some(uid.into()), Some(gid.into()), AtFlags::empty())
-                .context(|| format!("chown {target}"))?;
-        }
-        for volume in root.volumes.iter().chain(&root.etc).filter(|volume| volume.maps_ids) {
-            self.map_mount(&volume.tree, Path::new(&volume.target))?;
-        }
-        for (target, tree) in &root.shared {
-            // The host's `/dev/shm` would give the container the files of the host's root.
-            if !intent.sandbox.spec.host_ipc {
-                self.map_mount(tree, Path::new(target))?;
-            }
-        }
-        let upper = intent.root.join(overlay::UPPER);
-        chown(&upper, Some(uid), Some(gid)).context(|| format!("chown {}", upper.display()))
-    }
-
-    fn map_mount(&self, tree: &OwnedFd, name: &Path) -> Result<(), Error> {
+    pub(super) fn map_mount(&self, tree: &OwnedFd, name: &Path) -> Result<(), Error> {
         let step = || {
             format!(
                 "map the IDs of {} (hostUsers: false needs a filesystem with idmapped mounts)",
@@ -225,7 +189,7 @@ pub(super) fn enter(
 fn create(uids: IdMap, gids: IdMap) -> Result<File, Error> {
     let holder = Child::start(0, None, |report| {
         let created = unshare(CloneFlags::CLONE_NEWUSER).map_err(|error| error.to_string());
-        match created.and_then(|()| init::die_with_shim(report)) {
+        match created.and_then(|()| child::die_with_shim(report)) {
             Ok(()) => sys::process::park_forever(None),
             Err(reason) => format!("create a user namespace: {reason}"),
         }

@@ -5,7 +5,7 @@ use std::{path::PathBuf, process::Command};
 use piecework_harness::host_test;
 use piecework_runtime::{
     DeviceMount, DeviceNode, Devices, ExecSpec, Mount, Runtime,
-    linux::cgroup::{CgroupLayout, hierarchy},
+    host::cgroup::{CgroupLayout, hierarchy},
     shim::DeviceRule,
 };
 use tokio::io::AsyncReadExt;

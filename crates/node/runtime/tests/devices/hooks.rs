@@ -5,10 +5,8 @@ use std::{fs, os::unix::fs::symlink};
 use piecework_harness::host_test;
 use piecework_runtime::{
     DeviceMount, HookStage, Runtime, SandboxSpec,
-    linux::{
-        LinuxRuntime,
-        state::records::{self, ShimClaim},
-    },
+    linux::LinuxRuntime,
+    state::records::{self, ShimClaim},
 };
 
 use super::{ACCESS, READ_STATE, STAGES, create_device, share_directory, shell_hook};

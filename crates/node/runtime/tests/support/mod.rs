@@ -10,12 +10,9 @@ use std::{
 
 use piecework_runtime::{
     ContainerSpec, ContainerState, ContainerStatus, Exit, Runtime, SandboxSpec,
-    linux::{
-        LinuxOptions, LinuxRuntime,
-        cni::CniPaths,
-        process::{pidfd_open, wait_exit_blocking},
-        state::{checksum, records::StartIntent},
-    },
+    host::process::{pidfd_open, wait_exit_blocking},
+    linux::{LinuxOptions, LinuxRuntime, cni::CniPaths},
+    state::{checksum, records::StartIntent},
 };
 
 const BASE: &str = "/tmp/runtime";
@@ -178,8 +175,7 @@ impl Drop for TestNode {
 /// Lists a root's leaked mounts, cgroups, interfaces and processes. Ignores the spawners and idle
 /// shims of runtimes that are still open in this process.
 pub fn list_leftovers(root: &Path) -> Vec<String> {
-    let directories =
-        piecework_runtime::linux::state::directories::Directories::new(root.join("runtime"));
+    let directories = piecework_runtime::state::directories::Directories::new(root.join("runtime"));
     let parent = |process: &str| {
         let stat = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
         stat.rsplit(") ").next()?.split(' ').nth(1).map(str::to_owned)
@@ -202,7 +198,7 @@ pub fn list_leftovers(root: &Path) -> Vec<String> {
             Err(error) => error.raw_os_error() == Some(libc::ESRCH),
         })
     };
-    piecework_runtime::linux::state::leftovers::list(&directories)
+    piecework_runtime::state::leftovers::list(&directories)
         .into_iter()
         .filter(|leftover| !belongs_to_open_runtime(leftover) && !is_exiting(leftover))
         .collect()

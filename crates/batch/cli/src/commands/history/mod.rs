@@ -17,8 +17,7 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::{
     history::{AttemptFilter, HistoryClient, identify_record},
     requests::get_cron_job,
-    scheduled_runs,
-    scheduled_runs::{Named, check_argument},
+    scheduled_runs::{self, Named, check_argument},
     sweep::Sweep,
 };
 use piecework_manifests::{json, yaml};

@@ -7,8 +7,7 @@ use piecework_client::untyped::Failure;
 use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
 use piecework_jobs::{
     history::parse_job,
-    scheduled_runs,
-    scheduled_runs::{Named, check_argument},
+    scheduled_runs::{self, Named, check_argument},
     status::determine_outcome,
     why,
 };

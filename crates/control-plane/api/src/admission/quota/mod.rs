@@ -14,8 +14,7 @@ use crate::{
     kind::{Kind, QuotaEvaluator},
     meta,
     quality_of_service::QualityOfService,
-    quantity,
-    quantity::Quantity,
+    quantity::{self, Quantity},
 };
 
 /// Core resources that a quota may name without the `count/` prefix.

@@ -14,8 +14,7 @@ pub use pod_items::{ItemState, PodItems};
 use super::{
     history::{Attempt, ContainerRole},
     items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
-    launcher,
-    launcher::LogChecksum,
+    launcher::{self, LogChecksum},
 };
 use crate::{
     pod::{condition, container_statuses, is_sidecar, node, phase},

@@ -7,7 +7,7 @@ use piecework_json::{Value, json};
 
 use super::{AccountId, enumerate, iter_containers};
 use crate::{
-    admission::{pod_security, pod_security::Level},
+    admission::pod_security::{self, Level},
     batch::host_process,
     driver_volume::needs_driver,
 };

@@ -8,8 +8,7 @@ use piecework_api::{
     admission::runtime_class,
     batch::{
         items::batch,
-        team,
-        team::{ACCOUNT_ANNOTATION, AccountId},
+        team::{self, ACCOUNT_ANNOTATION, AccountId},
     },
     gang, kinds, meta,
     owner::GroupKind,

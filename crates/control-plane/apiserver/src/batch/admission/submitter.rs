@@ -7,10 +7,8 @@ use piecework_api::{
     batch::{
         extensions::SUBMITTER_ANNOTATION, items::RERUN_OF_ANNOTATION, team, usage::find_submitter,
     },
-    kinds,
-    kinds::Kind,
-    meta,
-    meta::set_annotation,
+    kinds::{self, Kind},
+    meta::{self, set_annotation},
 };
 use piecework_json::Value;
 

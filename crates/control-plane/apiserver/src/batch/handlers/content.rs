@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::tag_filter;
 use crate::{
     batch::content::build_not_found_error,
-    codec::{response, response::build_json},
+    codec::response::{self, build_json},
     error::ApiResult,
     flow_control::long_running::hold_during_response,
     handlers::Exchange,

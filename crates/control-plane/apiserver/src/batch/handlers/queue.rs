@@ -21,8 +21,7 @@ use piecework_codec::Codec;
 use piecework_explain::queue::{ClusterObjects, QueueView, WaitingJob};
 
 use crate::{
-    authz,
-    authz::{Attributes, ResourceAttributes},
+    authz::{self, Attributes, ResourceAttributes},
     batch::queue_index,
     codec::response,
     error::{ApiError, ApiResult},

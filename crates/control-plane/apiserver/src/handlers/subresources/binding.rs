@@ -19,7 +19,10 @@ use crate::{
     codec::{body, response::ApiResponse},
     error::ApiResult,
     handlers::{Exchange, HandlerState, write_options},
-    registry::{create, update, update::MAX_WRITE_RETRIES},
+    registry::{
+        create,
+        update::{self, MAX_WRITE_RETRIES},
+    },
     storage::keys,
 };
 

@@ -5,12 +5,8 @@
 
 use futures::future::BoxFuture;
 use piecework_api::{
-    batch::{
-        team,
-        team::{AccountId, MEMBERS_GROUP, policy},
-    },
-    kinds,
-    kinds::Kind,
+    batch::team::{self, AccountId, MEMBERS_GROUP, policy},
+    kinds::{self, Kind},
     meta,
 };
 use piecework_json::{Value, json};

@@ -11,7 +11,10 @@ use std::{
     time::Duration,
 };
 
-use piecework_api::{batch::team::policy, kinds, kinds::Kind};
+use piecework_api::{
+    batch::team::policy,
+    kinds::{self, Kind},
+};
 use piecework_store::{Change, Error as StoreError, Watch};
 
 use crate::{

@@ -25,7 +25,11 @@ use super::{
 };
 use crate::{
     batch::items,
-    job::{indexed, observed::LoadedInputs, per_index, per_index::IndexFailures},
+    job::{
+        indexed,
+        observed::LoadedInputs,
+        per_index::{self, IndexFailures},
+    },
 };
 
 /// No item gets its first Pod while this many are being retried. That bounds the Job's status.

@@ -9,20 +9,17 @@ use piecework_api::pod::node;
 use super::{JobSync, SyncDecision};
 use crate::{
     batch::{
-        batches,
-        batches::{BatchBuilder, BatchPod, ItemLedger},
+        batches::{self, BatchBuilder, BatchPod, ItemLedger},
         dependencies::Readiness,
         retry_placement, steering,
     },
     job::{
-        Plan, Stage, backoff, coalescing, conditions,
-        conditions::{FAILURE_TARGET, SUCCESS_CRITERIA_MET, SUSPENDED},
+        Plan, Stage, backoff, coalescing,
+        conditions::{self, FAILURE_TARGET, SUCCESS_CRITERIA_MET, SUSPENDED},
         count::UNCOUNTED_LIMIT,
         indexed::IndexProgress,
-        outcome,
-        outcome::JobOutcome,
-        pod_summary,
-        pod_summary::PodState,
+        outcome::{self, JobOutcome},
+        pod_summary::{self, PodState},
         pods, replacement, scaling,
         snapshot::JobSnapshot,
         suspend,

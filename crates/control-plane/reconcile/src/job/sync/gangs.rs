@@ -14,12 +14,10 @@ use super::{JobSync, SyncDecision};
 use crate::{
     batch::{dependencies::Readiness, oom},
     job::{
-        Plan, Stage, backoff, conditions, failure_policy,
-        failure_policy::FailureAction,
-        outcome,
-        outcome::JobOutcome,
-        pod_summary,
-        pod_summary::{PodState, PodSummary},
+        Plan, Stage, backoff, conditions,
+        failure_policy::{self, FailureAction},
+        outcome::{self, JobOutcome},
+        pod_summary::{self, PodState, PodSummary},
         pods,
         snapshot::JobSnapshot,
         success_policy, suspend,

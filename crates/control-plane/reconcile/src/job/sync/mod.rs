@@ -27,19 +27,20 @@ use piecework_api::{
 use super::{
     Plan, Stage, TrackedState, backoff, conditions,
     count::PodTally,
-    creation, outcome,
-    outcome::JobOutcome,
-    pod_summary,
-    pod_summary::{PodState, PodSummary},
+    creation,
+    outcome::{self, JobOutcome},
+    pod_summary::{self, PodState, PodSummary},
     scaling,
     snapshot::JobSnapshot,
-    status,
-    status::PlannedStatus,
+    status::{self, PlannedStatus},
     suspend,
 };
 use crate::batch::{
-    abort, deadlines, dependencies, dependencies::Readiness, items, node_faults::NodeFaults, oom,
-    retry_placement, steering,
+    abort, deadlines,
+    dependencies::{self, Readiness},
+    items,
+    node_faults::NodeFaults,
+    oom, retry_placement, steering,
 };
 
 /// The working state of one sync, which accumulates a [`Plan`].

@@ -11,8 +11,11 @@ use super::{JobSync, SyncDecision};
 use crate::{
     batch::oom,
     job::{
-        Stage, coalescing, count, outcome::JobOutcome, pod_summary, pod_summary::PodSummary,
-        snapshot::JobSnapshot, status,
+        Stage, coalescing, count,
+        outcome::JobOutcome,
+        pod_summary::{self, PodSummary},
+        snapshot::JobSnapshot,
+        status,
     },
     ownership,
 };

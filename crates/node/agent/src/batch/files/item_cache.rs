@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::Mutex;
 use piecework_fs::remove_tree;
-use piecework_runtime::rootless::read_host_uid;
+use piecework_runtime::linux::rootless_session::read_host_uid;
 
 use crate::{host::paths::Paths, volumes::host_directory};
 

@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     host::disk,
     pod::{observed::PodEviction, spec::find_annotation},
-    pressure::{storage_limits, storage_limits::StorageUsage},
+    pressure::storage_limits::{self, StorageUsage},
 };
 
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.

@@ -24,12 +24,15 @@ use serde::{Deserialize, Serialize};
 
 use super::Report;
 use crate::{
-    batch::{
-        journal,
-        journal::tracker::{BatchTracker, JournalKind},
+    batch::journal::{
+        self,
+        tracker::{BatchTracker, JournalKind},
     },
     host::paths::Paths,
-    pod::{resources::compute_effective_limit, spec, spec::Role},
+    pod::{
+        resources::compute_effective_limit,
+        spec::{self, Role},
+    },
 };
 
 /// The file in the Pod's log directory. Container names have no dots, so it cannot collide.

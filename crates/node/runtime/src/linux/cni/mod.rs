@@ -19,11 +19,14 @@ use self::{
     configuration::NetworkConfigList,
     plugin::{CniCommand, Invocation},
 };
-use super::{
-    containers::list_names,
-    state::{directories::Directories, records},
+use crate::{
+    Error, SandboxSpec,
+    error::Context as _,
+    state::{
+        directories::Directories,
+        records::{self, list_names},
+    },
 };
-use crate::{Error, SandboxSpec, error::Context as _};
 
 /// The locations of CNI configurations and plugins.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,7 +19,7 @@ use nix::{
 use serde_json::Value;
 
 use super::{PodIdentity, configuration::NetworkConfigList};
-use crate::{Error, error::Context as _, linux::network::search_path};
+use crate::{Error, error::Context as _, host::programs::search_path};
 
 /// The interface name inside the Pod.
 const INTERFACE: &str = "eth0";

@@ -31,7 +31,8 @@ use crate::{
     Error, Input, Output, Process, Terminal,
     attach_frames::{self, FrameKind},
     error::Context as _,
-    linux::{RuntimeState, state::records},
+    linux::RuntimeState,
+    state::records,
 };
 
 /// Buffer size per stream.

@@ -7,11 +7,8 @@
 
 pub(super) mod attach;
 pub(super) mod exec;
-pub(super) mod handle;
-pub(crate) mod overlay;
 pub(super) mod propagation;
 mod pty;
-pub(crate) mod rlimits;
 
 use std::{
     cmp::Reverse,
@@ -26,21 +23,26 @@ use std::{
 use piecework_fs::remove_tree;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::handle::ContainerHandle;
 use super::{
-    RuntimeState,
-    cgroup::{CgroupLayout, hierarchy, members},
-    cni, process,
-    sandbox::{self, HostContext, namespaces::PinnedNamespaces, shared_etc, shared_memory},
-    state::{
-        directories,
-        records::{self, SandboxRecord, StartIntent},
-        tmpfs,
-    },
+    RuntimeState, cni, member_cgroups,
+    namespaces::PinnedNamespaces,
+    sandbox::{self, HostContext},
+    shims::handle,
 };
 use crate::{
     ContainerSpec, ContainerState, ContainerStatus, Error, Exit, SandboxStatus,
-    error::Context as _, hooks, shim::stdio::log,
+    error::Context as _,
+    host::{
+        cgroup::{CgroupLayout, hierarchy},
+        process,
+    },
+    linux::shims::handle::ContainerHandle,
+    shim::{hooks, stdio::log},
+    state::{
+        directories, overlay,
+        records::{self, SandboxRecord, StartIntent, list_names},
+        shared_etc, shared_memory, tmpfs,
+    },
 };
 
 /// How long a shim gets to start its container. After that it is killed and the container is lost.
@@ -240,7 +242,8 @@ impl RuntimeState {
         fs::create_dir_all(&directory).context(|| format!("create {}", directory.display()))?;
         // Do this last, because any later failure must discard the rootfs.
         let root = overlay::create(&self.directories, &sandbox.spec, spec)?;
-        let pod_cgroup = members::find_sandbox(&self.layout, &self.directories, &spec.sandbox);
+        let pod_cgroup =
+            member_cgroups::find_sandbox(&self.layout, &self.directories, &spec.sandbox);
         let intent = StartIntent {
             spec: ContainerSpec {
                 rlimits: [self.rlimits.as_slice(), &spec.rlimits].concat(),
@@ -549,18 +552,4 @@ fn build_status(handle: &ContainerHandle, state: ContainerState) -> ContainerSta
         image_id: spec.image_id.clone(),
         state,
     }
-}
-
-/// Returns the sorted entry names of a directory, or none if it does not exist.
-pub(crate) fn list_names(directory: &Path) -> Result<Vec<String>, Error> {
-    // Fail on any error, because a container whose intent is skipped would run again.
-    let entries =
-        match fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
-            result => result.context(|| format!("list {}", directory.display()))?,
-        };
-    let mut names: Vec<String> =
-        entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    names.sort();
-    Ok(names)
 }

@@ -3,7 +3,7 @@
 //! Otherwise mounts would silently fail to propagate to the host. The host's mounts are never
 //! modified.
 
-use crate::{Error, Mount, Propagation, error::Context as _, linux::rootless, mounts};
+use crate::{Error, Mount, Propagation, error::Context as _, host::rootless, mounts};
 
 /// Checks each bidirectional volume.
 ///

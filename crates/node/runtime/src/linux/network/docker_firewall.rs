@@ -6,8 +6,7 @@
 
 use std::{collections::BTreeSet, io, os::unix::process::CommandExt, process::Command};
 
-use super::nft::search_path;
-use crate::{bridge_netns, forwarding::AddressRange};
+use crate::{bridge_netns, forwarding::AddressRange, host::programs::search_path};
 
 /// Accepts traffic from the bridge, and traffic to it that is a reply, was sent to a published
 /// port, or comes from the Pods of other nodes. Failures are logged.

@@ -10,8 +10,7 @@ use std::{
 
 use super::{Network, filter_rules, netlink::conntrack, nft};
 use crate::{
-    Error, error::Context as _, linux::sandbox::namespaces::PinnedNamespaces,
-    packet_filter::PacketFilter,
+    Error, error::Context as _, linux::namespaces::PinnedNamespaces, packet_filter::PacketFilter,
 };
 
 /// Exists while the tables may, so that a node without policies does not run `nft` to remove them.

@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, fmt::Display, net::Ipv4Addr};
 
 use super::{link::derive_hardware_address, netlink::HardwareAddress};
 use crate::{
-    linux::state::directories::Directories,
     packet_filter::{AllowRule, PacketFilter, Peers, PortRange, RuleSet},
+    state::directories::Directories,
 };
 
 /// A chain of the IPv4 table, to test for its presence.

@@ -30,15 +30,14 @@ use parking_lot::Mutex;
 
 pub use self::{
     link::{HostNetlink, LinkRole},
-    nft::search_path,
     subnet::Subnet,
 };
 use self::{netlink::Netlink, retired_netns::RetiredNetns};
-use super::state::{directories::Directories, records};
 use crate::{
     Error, bridge_netns,
     error::Context as _,
     forwarding::{AddressRange, Forwarding, MAX_POD_PREFIX_LEN, PodNetwork, PodRoute},
+    state::{directories::Directories, records},
 };
 
 /// Stores the chosen subnet, so that it stays the same across restarts.

@@ -8,11 +8,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::{Error, bridge_netns};
+use crate::{Error, bridge_netns, host::programs::search_path};
 
 /// Looked up in `PATH` and `SBIN_PATH`.
 const PROGRAM: &str = "nft";
-const SBIN_PATH: &str = "/usr/sbin:/sbin";
 
 /// Applies a script in one transaction.
 ///
@@ -41,16 +40,6 @@ pub fn remove(table: &str) -> Result<(), Error> {
         Err(Error::Unsupported(_)) => Ok(()),
         result => result,
     }
-}
-
-/// Returns the `PATH` for network tools.
-///
-/// Omits directories that this user cannot search, which would turn "not found" into "permission
-/// denied".
-pub fn search_path() -> String {
-    let path = format!("{}:{SBIN_PATH}", std::env::var("PATH").unwrap_or_default());
-    let is_searchable = |directory: &&str| std::fs::metadata(format!("{directory}/.")).is_ok();
-    Vec::from_iter(path.split(':').filter(is_searchable)).join(":")
 }
 
 fn run_with(program: &str, script: &str) -> Result<(), Error> {

@@ -15,12 +15,11 @@ use std::{
 use nix::sched::{CloneFlags, setns};
 use tokio::{net::TcpSocket, time::timeout};
 
-use super::namespaces::PinnedNamespaces;
 use crate::{
     Duplex, Error,
     account::{self, PodAccount},
     error::Context as _,
-    linux::sandbox,
+    linux::{namespaces::PinnedNamespaces, sandbox},
 };
 
 /// The timeout per address.

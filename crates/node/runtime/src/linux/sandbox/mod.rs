@@ -4,13 +4,6 @@
 //! the address is released.
 
 pub(crate) mod dial;
-pub(crate) mod id_ranges;
-pub(crate) mod namespaces;
-pub(crate) mod shared_etc;
-pub(super) mod shared_memory;
-pub(super) mod sysctls;
-pub(super) mod trash;
-pub(crate) mod user_namespace;
 
 use std::{
     fs::{self, File},
@@ -21,23 +14,30 @@ use std::{
 
 use piecework_fs::remove_tree;
 
-use self::namespaces::PinnedNamespaces;
 use super::{
-    cgroup::{CgroupLayout, hierarchy, members},
-    cni, features,
+    cni, member_cgroups,
     network::{HostNetlink, LinkRole, Network},
-    privileges,
-    process::ProcessIdentity,
-    rootless,
     shims::spawner::Spawner,
+    user_namespace,
+};
+use crate::{
+    Error, SandboxSpec, clock,
+    error::Context as _,
+    host::{
+        cgroup::{CgroupLayout, hierarchy},
+        features, privileges,
+        process::ProcessIdentity,
+        rootless, sysctls,
+    },
+    linux::namespaces::PinnedNamespaces,
+    resolver,
     state::{
         directories::Directories,
         intent_files::IntentFiles,
         records::{self, EtcFile, SandboxRecord},
-        tmpfs,
+        shared_etc, shared_memory, tmpfs,
     },
 };
-use crate::{Error, SandboxSpec, clock, error::Context as _, resolver};
 
 /// The kernel's limit for a host name, in bytes.
 const MAX_HOSTNAME_BYTES: usize = 64;
@@ -140,7 +140,7 @@ pub fn create(host: HostContext<'_>, spec: &SandboxSpec) -> Result<SandboxRecord
         shared_etc::release(&directory)?;
     }
     let member = spec.account.as_ref().map(|account| account.uid);
-    let cgroup = format!("{}/{}", members::build_path(host.directories, member), spec.id);
+    let cgroup = format!("{}/{}", member_cgroups::build_path(host.directories, member), spec.id);
     let top = host.directories.cgroup_root();
     hierarchy::create_parent(host.layout, &cgroup)?;
     hierarchy::apply_sandbox_limits(host.layout, &top, &cgroup, &spec.resources)?;
@@ -290,7 +290,8 @@ pub(crate) fn build_etc_files(spec: &SandboxSpec, address: Option<Ipv4Addr>) -> 
 /// Starts the pause process and waits until it is recorded.
 fn start_pause(host: HostContext<'_>, id: &str, directory: &Path) -> Result<(), Error> {
     // Container IDs are longer, so they cannot collide with this name.
-    let cgroup = format!("{}/pause", members::find_sandbox(host.layout, host.directories, id));
+    let cgroup =
+        format!("{}/pause", member_cgroups::find_sandbox(host.layout, host.directories, id));
     let report = host.spawner.start_pause(directory, &cgroup)?;
     let mut byte = [0];
     match File::from(report).read(&mut byte) {
@@ -306,7 +307,10 @@ pub fn tear_down(
     directory: &Path,
     address: Option<Ipv4Addr>,
 ) -> Result<(), Error> {
-    hierarchy::discard(host.layout, &members::find_sandbox(host.layout, host.directories, id))?;
+    hierarchy::discard(
+        host.layout,
+        &member_cgroups::find_sandbox(host.layout, host.directories, id),
+    )?;
     // Continue if this fails: the CNI record outlives the sandbox, so it is retried later.
     let network = PinnedNamespaces::all(directory).network_path();
     let cni_result = cni::delete(host.directories, id, &network);

@@ -1,5 +1,5 @@
 //! The agent's connection to shims: spawning, reuse and liveness checks.
 
-pub(crate) mod liveness;
+pub(crate) mod handle;
 pub(crate) mod pool;
 pub(crate) mod spawner;

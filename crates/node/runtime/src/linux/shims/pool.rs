@@ -3,22 +3,15 @@
 //!
 //! An idle shim exits when its socket closes. A reused shim has held other Pods' environments, so
 //! it only runs containers with a private PID namespace, where nothing can inspect its child.
-//!
-//! The shim sends `RECORD_WRITTEN` and `FREE`. After `FREE`, the agent may send a NUL-terminated
-//! container directory.
 
 use std::{
-    ffi::OsString,
-    io::{BufRead, BufReader, Read, Write},
+    io::Write,
     net::Shutdown,
     os::{
         fd::AsFd,
-        unix::{
-            ffi::{OsStrExt, OsStringExt},
-            net::UnixStream,
-        },
+        unix::{ffi::OsStrExt, net::UnixStream},
     },
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
@@ -26,12 +19,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::linux::process;
-
-/// The shim has written a record.
-pub const RECORD_WRITTEN: u8 = b'\n';
-/// The shim is done with its container.
-pub const FREE: u8 = b'f';
+use crate::host::process;
 
 /// How long an idle shim is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -94,17 +82,11 @@ impl IdleShims {
     }
 }
 
-/// Reads a shim's next container directory after `FREE`. `None` means that the shim should exit.
-pub fn read_next_container(agent: impl Read) -> Option<PathBuf> {
-    let mut request = Vec::new();
-    BufReader::new(agent).read_until(0, &mut request).ok()?;
-    (request.pop()? == 0).then(|| OsString::from_vec(request).into())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::shim::protocol::read_next_container;
 
     #[tokio::test(start_paused = true)]
     async fn idle_shim_is_reused_or_expires() {

@@ -25,26 +25,13 @@ use super::pool::IdleShims;
 use crate::{
     Error,
     error::Context as _,
-    linux::{Lifetime, LinuxOptions, containers::handle::ContainerHandle},
-    shim::control,
+    linux::{Lifetime, LinuxOptions, shims::handle::ContainerHandle},
+    shim::{
+        control,
+        protocol::{CONTAINER, EXEC, HOST, HOST_WITH_DESCRIPTORS, PAUSE, USER_NAMESPACE},
+    },
 };
 
-/// Request tag, followed by a container directory. A further fd is the container's stdin.
-pub const CONTAINER: u8 = b'c';
-/// Request tag, followed by a running container's directory. The attached fd is the `shim::control`
-/// socket.
-pub const EXEC: u8 = b'x';
-/// Request tag, followed by a sandbox directory, NUL and a cgroup path.
-pub const PAUSE: u8 = b'p';
-/// Request tag without arguments. See `sandbox::user_namespace` for the attached socket.
-pub const USER_NAMESPACE: u8 = b'u';
-/// The option of a spawner for host processes. Its requests carry the container directory as the
-/// second fd instead of as a path, which may not exist in its mount namespace.
-pub const HOST: &str = "--host";
-/// Like [`HOST`], and the processes get the descriptors that the spawner has inherited.
-pub const HOST_WITH_DESCRIPTORS: &str = "--host-with-descriptors";
-/// Maximum request size, enough for two paths.
-pub const MAX_REQUEST_BYTES: usize = 8192;
 /// The stderr of the spawner and its shims, in the runtime's root.
 const LOG: &str = "spawner.log";
 /// Attempts per request. The spawner is restarted between them.

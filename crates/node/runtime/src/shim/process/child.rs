@@ -15,13 +15,13 @@ use nix::sys::{
     resource::{UsageWho, getrusage},
     time::{TimeVal, TimeValLike},
 };
-use rustix::event::PollFlags;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::command::{self, ReportSocket};
 use crate::{
     Error, ExitUsage,
     error::Context as _,
-    linux::process,
+    host::process,
     shim::{lent_nodes::LentNodes, seccomp::listener::SeccompListener},
     sys,
 };
@@ -134,6 +134,23 @@ pub fn reap(pid: i32) -> io::Result<(i32, Option<i32>, ExitUsage)> {
 fn to_peak_bytes(max_rss_kib: libc::c_long) -> Option<u64> {
     let own_kib = getrusage(UsageWho::RUSAGE_SELF).ok()?.max_rss();
     u64::try_from(max_rss_kib * 1024).ok().filter(|_| max_rss_kib > 2 * own_kib)
+}
+
+/// Makes the kernel kill this process when its shim dies, since its exit could no longer be
+/// recorded.
+///
+/// # Errors
+///
+/// Fails if `prctl` fails or the shim has already exited.
+pub fn die_with_shim(report: BorrowedFd<'_>) -> Result<(), String> {
+    nix::sys::prctl::set_pdeathsig(nix::sys::signal::Signal::SIGKILL)
+        .map_err(|error| format!("set the parent death signal: {error}"))?;
+    // If the shim died before the `prctl`, the socket is hung up.
+    let mut fds = [PollFd::new(&report, PollFlags::empty())];
+    match poll(&mut fds, Some(&Timespec::default())) {
+        Ok(0) => Ok(()),
+        _ => Err("the shim has exited".into()),
+    }
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ContainerSpec, Error, shim::rootfs::safe_path};
+use crate::{ContainerSpec, Error, safe_path};
 
 /// Largest user database that is read, in bytes.
 const MAX_DATABASE_BYTES: u64 = 1 << 20;

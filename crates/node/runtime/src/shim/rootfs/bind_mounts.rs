@@ -14,10 +14,10 @@ use crate::{
     Error, Mount, MountOwner, Propagation,
     account::PodAccount,
     error::Context as _,
-    linux::{
-        cgroup::{CgroupLayout, V1_CONTROLLERS, V1_VISIBLE},
-        sandbox::shared_etc,
-        state::records::{EtcFile, StartIntent},
+    host::cgroup::{CgroupLayout, V1_CONTROLLERS, V1_VISIBLE},
+    state::{
+        records::{EtcFile, StartIntent},
+        shared_etc,
     },
     sys::mount::{self, MountRef},
 };

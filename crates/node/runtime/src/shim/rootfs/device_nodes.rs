@@ -14,8 +14,9 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Uid};
 use crate::{
     DeviceKind, DeviceNode, Error,
     error::Context as _,
-    linux::{rootless, state::records::SandboxRecord},
-    shim::{confinement::DeviceRule, lent_nodes::LentNodes},
+    host::{confinement::DeviceRule, rootless},
+    shim::lent_nodes::LentNodes,
+    state::records::SandboxRecord,
     sys::mount,
 };
 

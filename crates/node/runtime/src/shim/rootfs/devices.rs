@@ -12,7 +12,7 @@ use std::{
 
 use nix::sys::stat::{Mode, SFlag, makedev, mknod};
 
-use crate::{linux::rootless, sys::mount};
+use crate::{host::rootless, sys::mount};
 
 const DEV: &str = "/dev";
 /// Name, major and minor of the nodes that every container gets.

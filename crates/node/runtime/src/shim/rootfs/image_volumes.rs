@@ -25,11 +25,11 @@ use nix::{
 };
 use walkdir::WalkDir;
 
-use super::safe_path;
 use crate::{
     Error,
     error::Context as _,
-    linux::{containers::overlay, state::records::StartIntent},
+    safe_path,
+    state::{overlay, records::StartIntent},
     sys::mount,
 };
 

@@ -11,9 +11,9 @@ pub(super) mod device_mounts;
 pub(crate) mod device_nodes;
 pub(super) mod devices;
 pub(super) mod empty_namespace;
+mod id_mapping;
 pub(super) mod image_volumes;
 mod mounted_images;
-pub(crate) mod safe_path;
 pub(super) mod scratch;
 pub(crate) mod sub_path;
 
@@ -33,14 +33,14 @@ use self::{
     devices::Devices, empty_namespace::EmptyNamespace, image_volumes::ImageVolume,
     scratch::Scratch,
 };
-use super::{
-    confinement, lent_nodes::LentNodes, process::user::ResolvedUser, user_namespace::UserNamespace,
-};
+use super::{lent_nodes::LentNodes, process::user::ResolvedUser, user_namespace::UserNamespace};
 use crate::{
     Error,
     error::Context as _,
-    linux::{rootless, state::records::StartIntent},
+    host::{confinement, rootless},
     mounts::mount_filesystem,
+    safe_path,
+    state::records::StartIntent,
     sys::mount::{self, MountRef},
 };
 
@@ -107,7 +107,7 @@ impl Rootfs {
         mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
             .context(|| "make mounts private".into())?;
         if let Some(users) = &self.users {
-            users.map_rootfs(intent, self)?;
+            id_mapping::map_rootfs(users, intent, self)?;
         }
         let kernel_mounts = if rootless::is_active() {
             self.create_proc_and_sys(security.privileged)?

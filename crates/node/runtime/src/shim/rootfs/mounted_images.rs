@@ -20,7 +20,7 @@ use super::{
     sub_path,
 };
 use crate::{
-    Error, Mount, error::Context as _, linux::rootless, mounts::mount_filesystem,
+    Error, Mount, error::Context as _, host::rootless, mounts::mount_filesystem,
     shim::user_namespace::UserNamespace, sys::mount::open_tree,
 };
 

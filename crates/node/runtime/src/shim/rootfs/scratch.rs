@@ -17,10 +17,10 @@ use super::bind_mounts;
 use crate::{
     Error,
     error::Context as _,
-    linux::{
-        containers::overlay,
-        rootless,
-        state::records::{EtcFile, StartIntent},
+    host::rootless,
+    state::{
+        overlay,
+        records::{EtcFile, StartIntent},
     },
     sys::mount,
 };

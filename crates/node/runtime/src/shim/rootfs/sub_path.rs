@@ -16,7 +16,7 @@ use rustix::{
     io::Errno,
 };
 
-use super::safe_path;
+use crate::safe_path;
 
 /// Maximum absolute symlinks followed in one `subPath`.
 const MAX_ABSOLUTE_LINKS: usize = 8;

@@ -73,7 +73,7 @@ fn get_or_compile_default(
 
 /// Precompiles the filter for the default capabilities.
 pub fn precompile() {
-    if let Ok(granted) = super::process::capabilities::resolve(&Security::default(), true) {
+    if let Ok(granted) = super::capabilities::resolve(&Security::default(), true) {
         let _ = get_or_compile_default(&granted.names);
     }
 }

@@ -25,7 +25,7 @@ use crate::{
     attach_frames::{self, FrameKind},
     clock,
     error::Context as _,
-    linux::state::records,
+    state::records,
 };
 
 /// Maximum concurrent clients per container. Further ones are disconnected.

@@ -8,7 +8,7 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
 };
@@ -18,8 +18,8 @@ use rustix::{
     pipe::{PipeFlags, pipe_with},
 };
 
-use super::{control, rootfs::safe_path, run};
-use crate::{ContainerSpec, Error, attach_frames::FrameKind, error::Context as _};
+use super::control;
+use crate::{ContainerSpec, Error, attach_frames::FrameKind, error::Context as _, safe_path};
 
 /// Device number of /dev/null.
 const NULL: (u32, u32) = (1, 3);
@@ -111,11 +111,11 @@ impl InstalledStdio {
     ) -> Result<Self, Error> {
         let step = || "set standard input and output".into();
         match stdin {
-            Some(stdin) => run::redirect_fd(stdin, 0).context(step)?,
-            None => run::redirect_fd(&open_null_stdin().context(step)?, 0).context(step)?,
+            Some(stdin) => redirect_fd(stdin, 0).context(step)?,
+            None => redirect_fd(&open_null_stdin().context(step)?, 0).context(step)?,
         }
-        run::redirect_fd(stdout, 1).context(step)?;
-        run::redirect_fd(stderr, 2).context(step)?;
+        redirect_fd(stdout, 1).context(step)?;
+        redirect_fd(stderr, 2).context(step)?;
         Ok(InstalledStdio { owns_stdin: stdin.is_some() })
     }
 
@@ -125,7 +125,7 @@ impl InstalledStdio {
         control::send_descriptors(socket, &[master.as_fd()])
             .context(|| "send the PTY master".into())?;
         (0..3)
-            .try_for_each(|fd| run::redirect_fd(&slave, fd))
+            .try_for_each(|fd| redirect_fd(&slave, fd))
             .context(|| "connect the terminal".into())?;
         Ok(InstalledStdio { owns_stdin: true })
     }
@@ -191,4 +191,9 @@ fn open_null_stdin() -> io::Result<OwnedFd> {
 
 fn set_nonblocking(fd: BorrowedFd<'_>) -> Result<(), Error> {
     fcntl_setfl(fd, OFlags::NONBLOCK).context(|| "prepare the streams".into())
+}
+
+/// Duplicates `from` onto the fd `to`.
+pub fn redirect_fd(from: &impl AsRawFd, to: i32) -> io::Result<()> {
+    nix::unistd::dup2(from.as_raw_fd(), to).map(|_| ()).map_err(io::Error::from)
 }

@@ -13,7 +13,7 @@ use rustix::{
     termios::{Winsize, tcsetwinsize},
 };
 
-use crate::{Error, error::Context as _, shim::rootfs::safe_path};
+use crate::{Error, error::Context as _, safe_path};
 
 /// The default `TERM`, as in CRI runtimes.
 const TERM: (&str, &str) = ("TERM", "xterm");

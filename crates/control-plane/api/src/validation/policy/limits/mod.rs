@@ -7,12 +7,11 @@ use piecework_json::{Value, json};
 use crate::{
     admission::{
         quota::RELEASED_PODS_ANNOTATION,
-        run_time,
-        run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
+        run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
     },
     batch::{
         extensions::PREFIX,
-        team::{policy, policy::MEMBERS_ANNOTATION},
+        team::policy::{self, MEMBERS_ANNOTATION},
     },
     meta, names,
     quantity::Quantity,

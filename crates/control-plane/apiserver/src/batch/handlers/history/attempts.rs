@@ -7,8 +7,7 @@ use piecework_history::{Archive, AttemptQuery};
 
 use super::HistoryRequest;
 use crate::{
-    authz,
-    authz::{Attributes, ResourceAttributes},
+    authz::{self, Attributes, ResourceAttributes},
     batch::history::executor::Pool,
     codec::response,
     error::ApiResult,

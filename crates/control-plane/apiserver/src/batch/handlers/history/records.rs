@@ -16,12 +16,9 @@ use super::HistoryRequest;
 use crate::{
     batch::history::executor::Pool,
     codec::{
-        negotiation,
-        negotiation::{Representation, ResponseShape},
-        render,
-        render::IncludeObject,
-        response,
-        response::ApiResponse,
+        negotiation::{self, Representation, ResponseShape},
+        render::{self, IncludeObject},
+        response::{self, ApiResponse},
     },
     error::ApiResult,
 };
