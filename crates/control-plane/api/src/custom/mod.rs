@@ -7,7 +7,6 @@ pub mod conversion_review;
 mod definition;
 pub(crate) mod lifecycle;
 mod names;
-pub mod rules;
 mod scale;
 pub mod schema;
 mod selectable_fields;

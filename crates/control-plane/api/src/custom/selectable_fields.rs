@@ -2,8 +2,8 @@
 
 use piecework_json::Value;
 
-use super::schema::{Schema, SchemaType};
-use crate::{status::FieldError, validation::meta::fields::text};
+use super::schema::Schema;
+use crate::{schema::value_type::SchemaType, status::FieldError, validation::meta::fields::text};
 
 /// Maximum number of selectable fields of a version, as upstream.
 const MAX_SELECTABLE_FIELDS: usize = 8;

@@ -21,7 +21,7 @@ use super::{
         count, count_bytes,
     },
 };
-use crate::{custom::schema::Pattern, duration};
+use crate::{duration, pattern::Pattern};
 
 /// Charges for its argument and returns it.
 pub(super) const CHARGE: &str = "@charge";

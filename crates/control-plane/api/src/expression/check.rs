@@ -15,13 +15,13 @@ use cel::{
 
 use self::StaticType::{Dynamic, List, Map, Metadata, Object, Optional, Scalar};
 use super::{
-    MAX_NESTING,
+    MAX_NESTING, SchemaNode,
     calls::{self, Patterns},
     cost::Meter,
     library::environment,
     values,
 };
-use crate::custom::schema::{Schema, SchemaType};
+use crate::schema::value_type::SchemaType;
 
 /// The variable in which the crate's macros collect their result.
 pub(super) const ACCUMULATOR: &str = "@result";
@@ -48,29 +48,29 @@ pub(crate) enum StaticType<'a> {
     List(Box<Self>),
     Map(Box<Self>),
     Optional(Box<Self>),
-    Object(&'a Schema),
+    Object(&'a dyn SchemaNode),
     /// The `metadata` of a resource, with its schema if it is declared.
-    Metadata(Option<&'a Schema>),
+    Metadata(Option<&'a dyn SchemaNode>),
 }
 
 impl<'a> StaticType<'a> {
-    pub(crate) fn from_schema(schema: &'a Schema) -> Self {
-        match schema.value_type {
+    pub(crate) fn from_schema(schema: &'a dyn SchemaNode) -> Self {
+        match schema.value_type() {
             None => Dynamic,
-            Some(_) if schema.int_or_string => Dynamic,
+            Some(_) if schema.is_int_or_string() => Dynamic,
             Some(SchemaType::Boolean) => BOOL,
             Some(SchemaType::Integer) => INT,
             Some(SchemaType::Number) => Scalar("double"),
-            Some(SchemaType::String) => match schema.format.as_str() {
+            Some(SchemaType::String) => match schema.format() {
                 "byte" => Scalar("bytes"),
                 "duration" => Scalar(DURATION),
                 "date" | "date-time" => Scalar(TIMESTAMP),
                 _ => STRING,
             },
             Some(SchemaType::Array) => {
-                List(Box::new(schema.items.as_deref().map_or(Dynamic, Self::from_schema)))
+                List(Box::new(schema.items().map_or(Dynamic, Self::from_schema)))
             }
-            Some(SchemaType::Object) => match &schema.additional_properties {
+            Some(SchemaType::Object) => match schema.map_values() {
                 Some(values) => Map(Box::new(Self::from_schema(values))),
                 None => Object(schema),
             },
@@ -102,19 +102,19 @@ impl<'a> StaticType<'a> {
     }
 
     fn select(&self, field: &str) -> Result<Self, String> {
-        let find = |schema: &'a Schema| {
+        let find = |schema: &'a dyn SchemaNode| {
             schema.field(field).or_else(|| schema.field(&values::unescape(field)))
         };
         let declared = match (self, field) {
             (Dynamic, _) => return Ok(Dynamic),
             (Map(value), _) => return Ok((**value).clone()),
             (Optional(value), _) => return Ok(value.select(field)?.into_optional()),
-            (Object(schema), "apiVersion" | "kind") if schema.is_resource => return Ok(STRING),
-            (Object(schema), "metadata") if schema.is_resource => {
-                return Ok(Metadata(find(schema)));
+            (Object(schema), "apiVersion" | "kind") if schema.is_resource() => return Ok(STRING),
+            (Object(schema), "metadata") if schema.is_resource() => {
+                return Ok(Metadata(find(*schema)));
             }
             (Metadata(_), "name" | "generateName") => return Ok(STRING),
-            (Object(schema), _) => find(schema),
+            (Object(schema), _) => find(*schema),
             (Metadata(schema), _) => schema.and_then(find),
             _ => return Err(format!("type '{}' does not support field selection", self.name())),
         };

@@ -1,6 +1,6 @@
 //! The named string formats of Kubernetes' `format` library.
 
-use crate::{custom::schema::find_format, names};
+use crate::{names, string_formats};
 
 /// Returns the rules that a text violates.
 type Validator = fn(&str) -> Vec<String>;
@@ -36,6 +36,6 @@ impl Format {
 }
 
 fn validate_as_in_schema(text: &str, format: &str, message: &str) -> Vec<String> {
-    let is_valid = find_format(format).is_some_and(|has_format| has_format(text));
+    let is_valid = string_formats::find(format).is_some_and(|has_format| has_format(text));
     if is_valid { Vec::new() } else { vec![message.to_owned()] }
 }

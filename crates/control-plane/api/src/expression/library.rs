@@ -24,7 +24,7 @@ use super::{
     opaque::{Opaque, Url},
     values::{Result, are_equal, as_int, as_str, build_error, build_type_error, iterate},
 };
-use crate::{custom::schema::is_uri, quantity::Quantity};
+use crate::{quantity::Quantity, string_formats::is_uri};
 
 const FORMAT_TYPE: Type = Type::simple_type(Kind::Opaque, "kubernetes.NamedFormat");
 const QUANTITY_TYPE: Type = Type::simple_type(Kind::Opaque, "kubernetes.Quantity");

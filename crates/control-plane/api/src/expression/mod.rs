@@ -10,6 +10,7 @@ mod formats;
 mod instrument;
 mod library;
 mod opaque;
+mod schema_node;
 mod values;
 
 #[cfg(test)]
@@ -23,14 +24,10 @@ use std::{
 use cel::{ExecutionError, IdedExpr, common::types::CelOptional};
 use piecework_json::Value;
 
-pub(crate) use self::check::StaticType;
 pub use self::cost::{Budget, MAX_EXPRESSION_COST, MAX_TOTAL_COST};
 use self::{calls::Patterns, check::Checker, cost::Meter};
-use crate::{
-    custom::schema::{MAX_COMPILED_PATTERN_BYTES, Schema},
-    status::abbreviate,
-    text,
-};
+pub(crate) use self::{check::StaticType, schema_node::SchemaNode};
+use crate::{pattern::MAX_COMPILED_PATTERN_BYTES, status::abbreviate, text};
 
 /// The maximum length of an expression.
 pub const MAX_SOURCE_BYTES: usize = 16 * 1024;
@@ -184,7 +181,7 @@ impl Expression {
     pub(crate) fn evaluate_typed(
         &self,
         variables: &[(&str, Binding<'_>)],
-        schema: Option<&Schema>,
+        schema: Option<&dyn SchemaNode>,
         budget: &mut Budget,
     ) -> Result<Value, EvaluationError> {
         let meter = Arc::new(budget.start());

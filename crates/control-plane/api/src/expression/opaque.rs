@@ -7,7 +7,7 @@ use cel::common::{
     value::{StaticVal, Val},
 };
 
-use crate::custom::schema::is_uri;
+use crate::string_formats::is_uri;
 
 /// The parts of an absolute URL or path as written. `url::Url` would drop a default port.
 #[derive(Debug, Clone, PartialEq)]

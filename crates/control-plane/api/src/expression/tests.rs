@@ -3,7 +3,7 @@
 use piecework_json::{Value, json};
 
 use super::*;
-use crate::custom::rules::Rule;
+use crate::custom::schema::{Schema, rules::Rule};
 
 fn schema() -> Schema {
     let string = json!({"type": "string"});

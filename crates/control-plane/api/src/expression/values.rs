@@ -24,12 +24,13 @@ use jiff::SignedDuration;
 use piecework_json::Value;
 
 use super::{
+    SchemaNode,
     cost::{BYTES_PER_UNIT, Meter},
     opaque::count_url_bytes,
 };
 use crate::{
-    custom::schema::{Schema, SchemaType, parse_duration},
-    schema::ListType,
+    schema::{ListType, value_type::SchemaType},
+    string_formats::parse_duration,
 };
 
 /// The maximum nesting of a value, which the crate clones and drops recursively.
@@ -48,10 +49,10 @@ pub(super) fn build_type_error() -> ExecutionError {
 /// Converts one level of `value`. Fails if a string does not have its schema's format.
 pub(super) fn convert<'a>(
     value: &'a Value,
-    schema: Option<&'a Schema>,
+    schema: Option<&'a dyn SchemaNode>,
     meter: &'a Meter,
 ) -> Result<Box<dyn Val + 'a>> {
-    let value_type = schema.and_then(|schema| schema.value_type);
+    let value_type = schema.and_then(|schema| schema.value_type());
     Ok(match value {
         Value::Null => Box::new(CelNull),
         Value::Bool(boolean) => Box::new(CelBool::from(*boolean)),
@@ -63,7 +64,7 @@ pub(super) fn convert<'a>(
         },
         Value::String(text) => {
             meter.charge(text.len() / BYTES_PER_UNIT)?;
-            match value_type.and(schema).map_or("", |schema| &schema.format) {
+            match value_type.and(schema).map_or("", |schema| schema.format()) {
                 "byte" => {
                     Box::new(CelBytes::from(STANDARD.decode(text.as_bytes()).map_err(build_error)?))
                 }
@@ -184,7 +185,7 @@ fn have_equal_elements(left: &dyn Val, right: &dyn Val) -> bool {
 #[derive(Debug)]
 struct View<'a> {
     value: &'a Value,
-    schema: Option<&'a Schema>,
+    schema: Option<&'a dyn SchemaNode>,
     meter: &'a Meter,
     /// Replaces the items of `value` in the result of `+`, which keeps the list type.
     merged: Option<Arc<[Box<dyn Val + 'a>]>>,
@@ -196,11 +197,11 @@ impl<'a> View<'a> {
     fn list_type(&self) -> &ListType {
         self.schema
             .filter(|_| self.value.is_array())
-            .map_or(&ListType::Atomic, |schema| &schema.list_type)
+            .map_or(&ListType::Atomic, |schema| schema.list_type())
     }
 
     fn convert_item(&self, item: &'a Value) -> Result<Box<dyn Val + 'a>> {
-        convert(item, self.schema.and_then(|schema| schema.items.as_deref()), self.meter)
+        convert(item, self.schema.and_then(|schema| schema.items()), self.meter)
     }
 
     fn convert_elements(&self) -> Vec<Box<dyn Val + 'a>> {
@@ -366,7 +367,7 @@ impl Indexer for View<'_> {
         let find = |name: &str| {
             Some((self.value.get(name)?, self.schema.and_then(|schema| schema.field(name))))
         };
-        let has_properties = self.schema.is_some_and(|schema| !schema.properties.is_empty());
+        let has_properties = self.schema.is_some_and(|schema| schema.has_properties());
         let found = if has_properties {
             // An unknown field must not hide the property whose escaped name it has.
             let unescaped = name.contains("__").then(|| unescape(name));

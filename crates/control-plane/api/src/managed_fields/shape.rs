@@ -5,8 +5,8 @@ use piecework_json::Value;
 
 use super::path::PathElement;
 use crate::{
-    custom::schema::{Schema, SchemaType},
-    schema::{self, Definition, Field, ListType, Type},
+    custom::schema::Schema,
+    schema::{self, Definition, Field, ListType, Type, value_type::SchemaType},
 };
 
 /// The granularity at which a value is merged and owned.

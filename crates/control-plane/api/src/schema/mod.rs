@@ -5,6 +5,7 @@
 
 pub(crate) mod descriptions;
 mod load;
+pub mod value_type;
 
 use std::{collections::BTreeMap, sync::OnceLock};
 

@@ -3,10 +3,13 @@
 use piecework_json::Value;
 
 use super::{
-    Schema, SchemaType,
+    Schema,
     path::{FieldPath, ROOT},
 };
-use crate::decode::{MAX_REPORTED_FIELDS, json_kind};
+use crate::{
+    decode::{MAX_REPORTED_FIELDS, json_kind},
+    schema::value_type::SchemaType,
+};
 
 impl Schema {
     /// Returns a message for each value that cannot be merged because of its type. Nulls pass.

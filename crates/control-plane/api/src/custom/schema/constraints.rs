@@ -5,15 +5,15 @@ use std::{cmp::Ordering, sync::Arc};
 use piecework_json::{Map, Number, Text, Value};
 
 use super::{
-    Schema, SchemaType,
-    formats::FormatCheck,
-    lists,
+    Schema, lists,
     path::{FieldPath, ROOT},
-    pattern::Pattern,
     report::{Report, VISIT_STEPS},
 };
 use crate::{
+    pattern::Pattern,
+    schema::value_type::SchemaType,
     status::{FieldError, FieldErrorKind},
+    string_formats::FormatCheck,
     text::format_float,
 };
 

@@ -2,8 +2,9 @@
 
 use piecework_json::{Map, Value};
 
-use super::{SchemaType, path::FieldPath, report::Report};
+use super::{path::FieldPath, report::Report};
 use crate::{
+    schema::value_type::SchemaType,
     status::FieldError,
     validation::meta::fields::{entries, list, text},
 };

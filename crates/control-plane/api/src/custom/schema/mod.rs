@@ -5,18 +5,17 @@
 //! visit a value many times, so it has a work budget.
 
 mod apply_types;
-mod automaton;
 mod constraints;
 mod defaults;
 mod embedded;
-mod formats;
+mod format_warnings;
 mod keywords;
 mod lists;
 mod parse;
 mod path;
-mod pattern;
 mod prune;
 mod report;
+pub mod rules;
 mod validate;
 
 #[cfg(test)]
@@ -26,65 +25,22 @@ mod tests;
 
 use std::{collections::BTreeMap, sync::Arc};
 
+pub(super) use self::format_warnings::warn_unknown_formats;
 use constraints::Constraints;
-pub(super) use formats::warn_unknown_formats;
-pub(crate) use formats::{find as find_format, is_uri, parse_duration};
 pub use keywords::check_status_root;
 pub use parse::SchemaParser;
-pub(crate) use pattern::{MAX_COMPILED_PATTERN_BYTES, Pattern};
 use piecework_json::{Text, Value};
 pub use validate::Validation;
 
-use super::rules::Rule;
-use crate::{schema::ListType, status::FieldError};
+use self::rules::Rule;
+use crate::{
+    expression::SchemaNode,
+    schema::{ListType, value_type::SchemaType},
+    status::FieldError,
+};
 
 /// The fields that every resource has, whether or not its schema declares them.
 const RESOURCE_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
-
-/// The value of the `type` keyword.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SchemaType {
-    Array,
-    Boolean,
-    Integer,
-    Number,
-    Object,
-    String,
-}
-
-impl SchemaType {
-    const ALL: [Self; 6] =
-        [Self::Array, Self::Boolean, Self::Integer, Self::Number, Self::Object, Self::String];
-
-    /// Returns the name that a schema uses, such as `object`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Array => "array",
-            Self::Boolean => "boolean",
-            Self::Integer => "integer",
-            Self::Number => "number",
-            Self::Object => "object",
-            Self::String => "string",
-        }
-    }
-
-    fn parse(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|candidate| candidate.as_str() == name)
-    }
-
-    /// Returns the narrowest type of a value, or `None` for null.
-    fn from_value(value: &Value) -> Option<Self> {
-        Some(match value {
-            Value::Null => return None,
-            Value::Bool(_) => Self::Boolean,
-            Value::Number(number) if number.is_i64() => Self::Integer,
-            Value::Number(_) => Self::Number,
-            Value::String(_) => Self::String,
-            Value::Array(_) => Self::Array,
-            Value::Object(_) => Self::Object,
-        })
-    }
-}
 
 /// One node of a structural schema. The root node describes a whole object.
 #[derive(Debug, Default)]
@@ -128,5 +84,43 @@ impl Schema {
     /// Returns the schema of a property or map entry, or `None` for an unknown field.
     pub fn field(&self, name: &str) -> Option<&Schema> {
         self.properties.get(name).or(self.additional_properties.as_ref()).map(Arc::as_ref)
+    }
+}
+
+impl SchemaNode for Schema {
+    fn value_type(&self) -> Option<SchemaType> {
+        self.value_type
+    }
+
+    fn is_int_or_string(&self) -> bool {
+        self.int_or_string
+    }
+
+    fn format(&self) -> &str {
+        &self.format
+    }
+
+    fn is_resource(&self) -> bool {
+        self.is_resource
+    }
+
+    fn list_type(&self) -> &ListType {
+        &self.list_type
+    }
+
+    fn has_properties(&self) -> bool {
+        !self.properties.is_empty()
+    }
+
+    fn items(&self) -> Option<&dyn SchemaNode> {
+        Some(self.items.as_deref()?)
+    }
+
+    fn map_values(&self) -> Option<&dyn SchemaNode> {
+        Some(self.additional_properties.as_deref()?)
+    }
+
+    fn field(&self, name: &str) -> Option<&dyn SchemaNode> {
+        Some(Schema::field(self, name)?)
     }
 }

@@ -5,23 +5,23 @@ use std::{collections::BTreeMap, sync::Arc};
 use piecework_json::{Text, Value, json};
 
 use super::{
-    RESOURCE_FIELDS, Schema, SchemaType,
+    RESOURCE_FIELDS, Schema,
     constraints::{Constraints, NumberBound, SizeBounds},
-    formats,
     keywords::{
         EMBEDDED_RESOURCE, INT_OR_STRING, KeywordChecker, LIST_MAP_KEYS, LIST_TYPE, MAP_TYPE,
         PRESERVE_UNKNOWN, VALIDATIONS,
     },
     path::FieldPath,
-    pattern::Pattern,
     report::{Report, VISIT_STEPS},
     validate::Validator,
 };
 use crate::{
-    custom::rules::{Budget, Rule},
+    custom::schema::rules::{Budget, Rule},
     decode::normalize_integers,
-    schema::ListType,
+    pattern::Pattern,
+    schema::{ListType, value_type::SchemaType},
     status::FieldError,
+    string_formats,
     validation::meta::fields::{entries, list, text},
 };
 
@@ -240,7 +240,7 @@ impl SchemaParser {
             max: size(max).unwrap_or(usize::MAX),
         };
         let format_name = text(source, "format");
-        let format = formats::find(format_name);
+        let format = string_formats::find(format_name);
         let mut allowed = list(source, "enum").to_vec();
         allowed.iter_mut().for_each(normalize_integers);
         let required: Vec<Text> =

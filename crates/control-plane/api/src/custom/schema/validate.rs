@@ -13,7 +13,7 @@ use super::{
     report::{Report, VISIT_STEPS},
 };
 use crate::{
-    custom::rules::Budget,
+    custom::schema::rules::Budget,
     decode::MAX_REPORTED_FIELDS,
     schema::ListType,
     status::{FieldError, FieldErrorKind},

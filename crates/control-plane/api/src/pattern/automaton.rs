@@ -25,7 +25,7 @@ enum State {
 
 /// A Thompson NFA over characters.
 #[derive(Debug)]
-pub(super) struct Automaton {
+pub(crate) struct Automaton {
     states: Vec<State>,
     start: StateId,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Search {
 
 impl Automaton {
     /// Returns the automaton and its size in bytes, or `None` if that exceeds `max_bytes`.
-    pub(super) fn compile(tree: &Hir, max_bytes: usize) -> Option<(Self, usize)> {
+    pub(crate) fn compile(tree: &Hir, max_bytes: usize) -> Option<(Self, usize)> {
         let mut compiler = Compiler { available_bytes: max_bytes, ..Compiler::default() };
         let end = compiler.push(State::Match)?;
         let start = compiler.compile(tree, end)?;
@@ -47,7 +47,7 @@ impl Automaton {
         Some((Self { states: compiler.states, start }, max_bytes - compiler.available_bytes))
     }
 
-    pub(super) fn search(&self, text: &str, start: usize, max_steps: usize) -> Search {
+    pub(crate) fn search(&self, text: &str, start: usize, max_steps: usize) -> Search {
         let mut search = Search { found: None, steps: self.states.len() / STATES_PER_STEP };
         let mut visited_at = vec![usize::MAX; self.states.len()];
         // The active states, each with the start of its match, in order of preference.

@@ -4,7 +4,9 @@
 //! operators, a stray brace is an error, and `\Q` and octal escapes are missing. Patterns are
 //! therefore translated.
 
-use super::automaton::{Automaton, Search};
+pub(crate) mod automaton;
+
+use self::automaton::{Automaton, Search};
 
 /// Maximum length of one pattern.
 const MAX_PATTERN_BYTES: usize = 16 * 1024;
@@ -21,7 +23,7 @@ const MAX_REPEAT_COUNT: u16 = 1000;
 /// A compiled pattern.
 #[derive(Debug)]
 pub(crate) struct Pattern {
-    pub(super) source: String,
+    pub(crate) source: String,
     automaton: Automaton,
 }
 

@@ -2,10 +2,11 @@
 
 use piecework_json::{Text, Value};
 
-use super::schema::{Schema, SchemaType};
+use super::Schema;
 pub use crate::expression::Budget;
 use crate::{
     expression::{Binding, CompileError, EvaluationError, Expression, StaticType},
+    schema::value_type::SchemaType,
     status::{FieldError, FieldErrorKind, abbreviate},
     text,
 };

@@ -1,20 +1,12 @@
 //! The string formats that a schema can require, with upstream's reading of each.
 
 use std::{
-    collections::BTreeSet,
     net::{IpAddr, Ipv6Addr},
     sync::LazyLock,
 };
 
 use jiff::SignedDuration;
-use piecework_json::Value;
 use regex::Regex;
-
-use crate::{
-    decode::MAX_REPORTED_FIELDS,
-    status::abbreviate,
-    validation::meta::fields::{entries, text},
-};
 
 /// Returns true if a string has the format.
 pub(crate) type FormatCheck = fn(&str) -> bool;
@@ -27,20 +19,6 @@ macro_rules! is_match {
         });
         REGEX.is_match($text)
     }};
-}
-
-/// Returns a warning for each unrecognized string format in these `openAPIV3Schema` values.
-pub(crate) fn warn_unknown_formats(mut pending: Vec<&Value>) -> Vec<String> {
-    let mut names = BTreeSet::new();
-    while let Some(node) = pending.pop() {
-        if text(node, "type") == "string" {
-            names.extend(node["format"].as_str().filter(|name| find(name).is_none()));
-        }
-        pending.extend(entries(&node["properties"]).map(|(_, property)| property));
-        pending.extend(node.get("items").into_iter().chain(node.get("additionalProperties")));
-    }
-    let names = names.into_iter().take(MAX_REPORTED_FIELDS);
-    names.map(|name| format!("unrecognized format {:?}", abbreviate(name))).collect()
 }
 
 /// Looks up a format. Dashes in its name are ignored.
