@@ -7,7 +7,7 @@ use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
     options::Scope,
-    run::{
+    submission::{
         AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, OutputOptions, RerunSelection,
     },
 };

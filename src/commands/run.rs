@@ -18,7 +18,7 @@ use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     JobQuery, ServerFlags,
     job_options::CommandOptions,
-    run::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory},
+    submission::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory},
     terminal::Terminal,
 };
 use piecework_client::untyped::ApiClient;
@@ -199,7 +199,7 @@ async fn follow(
 ) -> u8 {
     match dashboard {
         Some(dashboard) => dashboard.run(client, workload, request, interrupts).await,
-        None => run::run(client, workload, request, interrupts).await,
+        None => submission::run(client, workload, request, interrupts).await,
     }
 }
 
@@ -210,7 +210,7 @@ async fn follow(
 /// Fails if the input is invalid or there is no server.
 pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Result<u8> {
     let SubmitOptions { files, schedule, fields, target, job, server } = options;
-    if !target.dry_run && !matches!(target.output, None | Some(run::ManifestFormat::Json)) {
+    if !target.dry_run && !matches!(target.output, None | Some(submission::ManifestFormat::Json)) {
         return Err(RunError::rejected("this format needs --dry-run; use -o json").into());
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
@@ -263,7 +263,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     )
     .await?;
     let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
-    Ok(run::run(connection.client, workload, request, interrupts).await)
+    Ok(submission::run(connection.client, workload, request, interrupts).await)
 }
 
 /// Runs a Job again, on a temporary server if `options.temporary.directory` is set.
@@ -304,7 +304,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         );
     }
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
-    let preparing = run::prepare_rerun(client, &selection, &mut request);
+    let preparing = submission::prepare_rerun(client, &selection, &mut request);
     let Some(mut workload) = unless_interrupted(preparing, &mut interrupts).await? else {
         return Ok(COMPLETE);
     };
@@ -324,7 +324,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         _ if target.dry_run => print_manifest(workload, &target),
         Some(connection) => {
             let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
-            Ok(run::run(connection.client, workload, request, interrupts).await)
+            Ok(submission::run(connection.client, workload, request, interrupts).await)
         }
         None => {
             LocalHost::new(&temporary).check_devices(&workload)?;
@@ -613,7 +613,7 @@ async fn load(
     if files.files.is_empty() {
         target.reject_argument_count(&files.command_line).map_err(RunError::rejected)?;
     }
-    let mut workload = run::load_workload(files, job, caller.clone()).await?;
+    let mut workload = submission::load_workload(files, job, caller.clone()).await?;
     // Loading may have read it.
     caller.stdin = inspect_stdin();
     if !target.dry_run {
@@ -623,6 +623,10 @@ async fn load(
 }
 
 fn print_manifest(workload: Workload, target: &TargetOptions) -> anyhow::Result<u8> {
-    run::print_workload(workload, target.output.unwrap_or_default(), target.namespace.as_deref())?;
+    submission::print_workload(
+        workload,
+        target.output.unwrap_or_default(),
+        target.namespace.as_deref(),
+    )?;
     Ok(COMPLETE)
 }

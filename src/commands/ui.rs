@@ -10,7 +10,7 @@ use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::{SigSet, Signal};
 use piecework_cli::{
     JobAccess, JobQuery,
-    run::{self, RunRequest},
+    submission::{self, RunRequest},
     terminal::Terminal,
 };
 use piecework_client::path::escape;
@@ -122,7 +122,7 @@ pub struct RunDashboard {
 }
 
 impl RunDashboard {
-    /// Like [`run::run`], but serves the dashboard. On a terminal, it then waits for an interrupt.
+    /// Like [`submission::run`], but serves the dashboard. On a terminal, it then waits for an interrupt.
     pub async fn run(
         self,
         client: kube::Client,
@@ -154,7 +154,8 @@ impl RunDashboard {
         let mut command = vec!["piecework ui".to_owned()];
         command.extend(request.server_flags.to_arguments(None));
 
-        let code = run::run(client, workload, request, interrupts.by_ref().boxed_local()).await;
+        let code =
+            submission::run(client, workload, request, interrupts.by_ref().boxed_local()).await;
         if !matches!(code, COMPLETE | FAILED) {
             return code;
         }

@@ -6,7 +6,8 @@
 //! # Modules
 //!
 //! - [`options`]: command-line definitions.
-//! - `commands`: one module per subcommand, including [`run`] and [`image`].
+//! - `commands`: one module per subcommand, including [`image`].
+//! - [`submission`]: creates Jobs on a given server and follows them, for `piecework run`.
 //! - [`job_options`]: the flags that describe a Job, which [`piecework_jobs`] builds.
 //! - `target`: resource arguments. [`piecework_manifests`] reads and applies manifests.
 //! - `output`, `terminal`: tables and JSONPath, and the streams they go to.
@@ -40,6 +41,7 @@ pub mod options;
 pub mod output;
 mod server_flags;
 pub mod since;
+pub mod submission;
 mod target;
 pub mod terminal;
 #[cfg(test)]
@@ -54,7 +56,7 @@ use piecework_client::{
 };
 use terminal::Terminal;
 
-pub use commands::{image, run};
+pub use commands::image;
 pub use job_query::{JobAccess, JobQuery, JobReference};
 pub use server_flags::{ServerFlags, WithServer};
 pub use verb::Verb;

@@ -11,7 +11,6 @@ pub mod job_logs;
 pub mod logs;
 pub mod queue;
 pub mod results;
-pub mod run;
 pub mod select;
 pub mod suspend;
 pub mod top;

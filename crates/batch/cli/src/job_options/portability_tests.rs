@@ -23,7 +23,7 @@ use piecework_jobs::{
 use serde_json::json;
 
 use super::{CommandOptions, tests::build_objects};
-use crate::commands::run::OutputOptions;
+use crate::submission::OutputOptions;
 
 #[test]
 fn every_option_has_a_row_in_the_table_of_targets() {

@@ -2,6 +2,7 @@
 
 pub mod align;
 pub mod job_summary;
+pub(crate) mod progress_bar;
 pub mod sweep_cells;
 pub mod table;
 

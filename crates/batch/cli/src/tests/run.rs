@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::{CommandOutput, GAP_POD, LONG_LINE_POD, MALFORMED_JOB, TestServer, long_line};
 use crate::{
-    commands::run::{ManifestSources, RunRequest, load_workload, run_with_context},
     limits::INTERRUPT_TIMEOUT,
+    submission::{ManifestSources, RunRequest, load_workload, run_with_context},
 };
 
 async fn load(file: String) -> Result<Workload, RunError> {

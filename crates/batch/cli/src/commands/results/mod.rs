@@ -19,11 +19,12 @@ use piecework_logs::Stream;
 
 pub use self::table::TableFormat;
 use self::{directory::ItemFiles, printer::Printer, table::ResultTable};
-use super::{
-    run::{bar, files::show_progress},
-    select::resolve_namespace,
+use super::select::resolve_namespace;
+use crate::{
+    Context,
+    options::Scope,
+    output::progress_bar::{self, show_progress},
 };
-use crate::{Context, options::Scope};
 
 /// Options for `results`.
 #[derive(Debug, Clone, Args)]
@@ -78,7 +79,7 @@ pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), F
         let is_whole = !downloader.as_ref().is_some_and(Downloader::lacks_files);
         directory::record_files(root, partial, &paths, is_whole)?;
     }
-    let spinner = (downloader.is_some() && terminal.interactive).then(bar::create);
+    let spinner = (downloader.is_some() && terminal.interactive).then(progress_bar::create);
     let format = options.output.or(options.sort.as_ref().map(|_| TableFormat::Table));
     let sort = options.sort.as_deref().unwrap_or("index");
     let parameters = Parameters::from_job(&reader.job);

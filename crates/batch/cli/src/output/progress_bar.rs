@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use indicatif::{ProgressBar, ProgressState, ProgressStyle};
 use piecework_api::duration::format_human;
-use piecework_jobs::status::ItemCounts;
+use piecework_jobs::{collect::Downloader, status::ItemCounts};
 
 /// The redraw interval.
 pub const TICK: Duration = Duration::from_millis(120);
@@ -79,6 +79,21 @@ fn format_details(counts: ItemCounts, elapsed: Duration, columns: usize) -> Stri
         .map(|fields| Vec::from_iter(fields.iter().filter_map(|field| field.as_deref())).join(" "))
         .find(|text| text.chars().count() <= columns)
         .unwrap_or_default()
+}
+
+/// Awaits `work`, and periodically passes the progress of `downloader` to `show`.
+pub async fn show_progress<T>(
+    downloader: &Downloader,
+    work: impl Future<Output = T>,
+    mut show: impl FnMut(String),
+) -> T {
+    let mut work = Box::pin(work);
+    loop {
+        show(downloader.describe_progress());
+        if let Ok(result) = tokio::time::timeout(TICK, &mut work).await {
+            return result;
+        }
+    }
 }
 
 #[cfg(test)]

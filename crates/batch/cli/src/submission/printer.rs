@@ -10,8 +10,7 @@ use piecework_client::untyped::Failure;
 use piecework_jobs::status::ItemCounts;
 use tokio::sync::{mpsc, watch};
 
-use super::bar;
-use crate::terminal::Terminal;
+use crate::{output::progress_bar, terminal::Terminal};
 
 /// Larger output is cheaper to write on its own than to copy.
 const MAX_COALESCED_BYTES: usize = 64 << 10;
@@ -67,7 +66,7 @@ impl Printer {
     pub fn start(terminal: Terminal) -> io::Result<Self> {
         let ((queue, messages), backlog) = (mpsc::unbounded_channel(), watch::Sender::default());
         let writer = PrinterThread {
-            bar: (terminal.interactive && !terminal.is_quiet).then(bar::create),
+            bar: (terminal.interactive && !terminal.is_quiet).then(progress_bar::create),
             terminal,
             backlog: backlog.clone(),
             has_failed: false,
@@ -182,15 +181,18 @@ impl PrinterThread {
             (PrinterMessage::ErrorOutput(bytes), _) => {
                 self.write_above_spinner(|| self.terminal.write_stderr(&bytes))
             }
-            (PrinterMessage::Counts(counts), Some(bar)) => bar::show_counts(bar, counts),
+            (PrinterMessage::Counts(counts), Some(bar)) => progress_bar::show_counts(bar, counts),
             (PrinterMessage::Counts(_), None) => {}
-            (PrinterMessage::Status(text), Some(bar)) => bar::show_text(bar, text),
+            (PrinterMessage::Status(text), Some(bar)) => progress_bar::show_text(bar, text),
             (PrinterMessage::Status(text) | PrinterMessage::Note(text), _) => {
                 self.write_above_spinner(|| self.terminal.write_stderr_line(&text))
             }
             (PrinterMessage::Activity(text), _) => {
                 if !self.is_mid_line {
-                    bar::show_text(self.bar.get_or_insert_with(bar::create), text);
+                    progress_bar::show_text(
+                        self.bar.get_or_insert_with(progress_bar::create),
+                        text,
+                    );
                 }
             }
             (PrinterMessage::Finish, _) => {

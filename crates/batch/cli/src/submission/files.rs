@@ -8,8 +8,8 @@ use piecework_jobs::{
     submit::created::CreatedJob,
 };
 
-use super::{RunRequest, bar::TICK, progress::Progress};
-use crate::ServerFlags;
+use super::{RunRequest, progress::Progress};
+use crate::{ServerFlags, output::progress_bar::show_progress};
 
 /// The downloads of one Job.
 pub struct RunFiles {
@@ -76,20 +76,5 @@ impl RunFiles {
             _ => {}
         }
         problems.is_empty()
-    }
-}
-
-/// Awaits `work`, and periodically passes the progress of `downloader` to `show`.
-pub async fn show_progress<T>(
-    downloader: &Downloader,
-    work: impl Future<Output = T>,
-    mut show: impl FnMut(String),
-) -> T {
-    let mut work = Box::pin(work);
-    loop {
-        show(downloader.describe_progress());
-        if let Ok(result) = tokio::time::timeout(TICK, &mut work).await {
-            return result;
-        }
     }
 }

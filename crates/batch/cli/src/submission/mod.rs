@@ -3,9 +3,8 @@
 //! Only the containers' stdout goes to stdout. The exit code is `COMPLETE`, `FAILED`,
 //! `REJECTED`, `DETACHED`, `INTERRUPTED` or `CLOSED_PIPE`. Interrupting a run stops its Jobs.
 
-pub(super) mod bar;
 mod execute;
-pub(super) mod files;
+pub(crate) mod files;
 mod follow;
 mod interrupt;
 mod printer;
