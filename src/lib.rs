@@ -4,6 +4,7 @@
 //! `piecework-bench` binaries and has no stable API.
 //!
 //! - [`cli`] defines the command line, and [`commands`] implements it.
+//! - [`run`] has the options and the steps of `run`, `submit` and `rerun`.
 //! - [`config`] adds flags from variables and a configuration file.
 //! - [`control_plane`] starts the store, API server, controllers and an optional node agent.
 //! - `node` opens the container runtime and locks the data directory for one agent.
@@ -32,11 +33,13 @@ pub mod client;
 pub mod commands;
 pub mod config;
 pub mod control_plane;
+mod dashboard;
 pub mod data_dir;
 mod doctor;
 pub mod host;
 mod node;
 mod personal;
 pub mod process;
+pub mod run;
 mod team;
 mod transfer;

@@ -14,7 +14,6 @@ pub mod history;
 pub mod node;
 pub mod personal;
 pub mod registry;
-pub mod run;
 pub mod scheduling;
 pub mod store;
 pub mod ui;
@@ -38,6 +37,7 @@ use self::{
     registry::RegistryOptions,
     store::{StoreOptions, StoreToolOptions},
 };
+use crate::run::options::{RerunOptions, RunOptions, SubmitOptions};
 
 /// The default `spec.managedBy` value of the Jobs that `piecework controllers` manages.
 pub const EXTERNAL_MANAGER: &str = "piecework.dev/job-controller";
@@ -71,11 +71,11 @@ pub enum Command {
     #[command(after_help = help::examples::CONTROLLERS)]
     Controllers(ControllersOptions),
     /// Run a command or a manifest without a server, and exit with its result.
-    Run(Box<run::RunOptions>),
+    Run(Box<RunOptions>),
     /// Send a command or a manifest to a server, and print the Job's name.
-    Submit(Box<run::SubmitOptions>),
+    Submit(Box<SubmitOptions>),
     /// Run a finished Job again, or only its failed items.
-    Rerun(Box<run::RerunOptions>),
+    Rerun(Box<RerunOptions>),
     /// Run a program, such as a test suite, with KUBECONFIG set to a temporary server.
     With(Box<with::WithOptions>),
     /// Open the dashboard in a browser.
@@ -391,6 +391,16 @@ pub struct JobOptions {
     pub job_backoff_cap: Duration,
     #[command(flatten)]
     pub webhooks: webhook::WebhookFlags,
+}
+
+impl JobOptions {
+    pub fn to_controller_options(&self) -> piecework_controllers::Options {
+        piecework_controllers::Options {
+            job_backoff_cap: self.job_backoff_cap,
+            webhooks: self.webhooks.to_options(),
+            ..Default::default()
+        }
+    }
 }
 
 #[derive(Debug, Clone, Args)]

@@ -12,7 +12,6 @@ use piecework_client::{
 };
 use piecework_controllers::Scope;
 
-use super::build_controller_options;
 use crate::{
     cli::ControllersOptions,
     client::{
@@ -36,7 +35,7 @@ pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
         if options.all_jobs { Scope::Workloads } else { Scope::ManagedBy(options.managed_by) };
     let clock = Arc::new(SystemClock);
     let controllers =
-        piecework_controllers::Options { scope, ..build_controller_options(&options.jobs) };
+        piecework_controllers::Options { scope, ..options.jobs.to_controller_options() };
     // Use the unthrottled client, so that Lease renewals do not queue behind Job requests.
     let elector = options.leader_elect.then(|| {
         piecework_controllers::create_elector(

@@ -1,7 +1,6 @@
 //! Implements the subcommands, one per module.
 
 mod agent;
-mod check_host;
 mod completion;
 mod controllers;
 mod doctor;
@@ -10,7 +9,6 @@ mod image;
 mod kubeconfig;
 mod kubectl;
 mod personal;
-mod run;
 mod server;
 mod store;
 mod token;
@@ -25,13 +23,12 @@ use piecework_jobs::caller::Caller;
 use piecework_manifests::error::{COMPLETE, RunError};
 
 use crate::{
-    cli::{
-        Arguments, Command, JobOptions, config::LogFormat, node::RuntimeChoice, run::RerunOptions,
-    },
+    cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice},
     client::{job_location::locate, local_jobs::LocalHistory, personal_server},
     data_dir::{self, ephemeral::find_enclosing_data_dir},
     personal::launch,
     process::{self, Process, browser::BrowserLauncher},
+    run::{self, options::RerunOptions},
 };
 
 const QUIET_LOG_FILTER: &str = "piecework=warn,piecework_controllers::worker=error";
@@ -239,12 +236,4 @@ async fn dispatch(
         Command::Verb(verb) => return Ok(kubectl::execute(verb).await),
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn build_controller_options(options: &JobOptions) -> piecework_controllers::Options {
-    piecework_controllers::Options {
-        job_backoff_cap: options.job_backoff_cap,
-        webhooks: options.webhooks.to_options(),
-        ..Default::default()
-    }
 }

@@ -6,7 +6,6 @@ use std::io::Write;
 
 use piecework_apiserver::{HistoryMode, NodeLossTolerations};
 
-use super::build_controller_options;
 use crate::{
     cli::{ServerOptions, devices::read_visible_gpus},
     control_plane::{
@@ -71,7 +70,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
                 max_backfill_delay: options.max_backfill_delay,
             },
             storage_class_aliases: options.storage_class_alias.clone(),
-            ..build_controller_options(&options.jobs)
+            ..options.jobs.to_controller_options()
         }),
         node_name: name,
         audit_log: options.audit_log,

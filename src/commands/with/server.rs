@@ -16,7 +16,6 @@ use tokio::{io::AsyncReadExt, net::unix::pipe};
 use super::signals;
 use crate::{
     cli::with::{ChildRole, WithOptions},
-    commands::build_controller_options,
     control_plane::{
         ControlPlane, config::ControlPlaneConfig, history::HistoryConfig, store::StoreConfig,
     },
@@ -80,7 +79,7 @@ pub async fn run(options: WithOptions, role: ChildRole) -> anyhow::Result<ExitCo
 fn build_config(options: WithOptions, base: &Path, directory: &Path) -> ControlPlaneConfig {
     let controllers = piecework_controllers::Options {
         storage_class_aliases: options.storage_class_alias,
-        ..build_controller_options(&options.jobs)
+        ..options.jobs.to_controller_options()
     };
     ControlPlaneConfig {
         image_dir: base.join("images"),

@@ -12,8 +12,8 @@ use piecework_manifests::{
 };
 use piecework_telemetry::format_error_chain;
 
+use super::options::TemporaryServerOptions;
 use crate::{
-    cli::run::TemporaryServerOptions,
     client::{offline, print_note},
     data_dir,
     host::default_node_name,

@@ -4,6 +4,10 @@
 //! The exit code is 0 if the Job completed or was submitted, 1 if it failed or output is missing,
 //! 2 if it was rejected or cannot run here, 3 if it continues unobserved, and 130 if interrupted.
 
+mod check_host;
+mod dashboard;
+pub mod options;
+
 use std::{
     fs::File,
     path::{Path, PathBuf},
@@ -34,9 +38,12 @@ use piecework_manifests::{
 use piecework_runtime::linux::Lifetime;
 use piecework_telemetry::format_error_chain;
 
-use super::{build_controller_options, check_host::LocalHost, ui::RunDashboard};
+use self::{
+    check_host::LocalHost,
+    dashboard::RunDashboard,
+    options::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
+};
 use crate::{
-    cli::run::{RerunOptions, RunOptions, SubmitOptions, TargetOptions, TemporaryServerOptions},
     client::{
         job_location::locate,
         kubeconfig::load_config,
@@ -448,7 +455,7 @@ async fn run_on_temporary_server(
         ..ControlPlaneConfig::ephemeral(
             ephemeral.path().to_path_buf(),
             StoreConfig::Temporary,
-            build_controller_options(&options.jobs),
+            options.jobs.to_controller_options(),
         )
     };
     if options.history.no_history {

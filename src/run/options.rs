@@ -1,4 +1,6 @@
 //! The options of `run`, `submit` and `rerun`.
+// Doc comments here are `--help` text, which is not Markdown.
+#![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
 
 use std::{ffi::OsString, path::PathBuf};
 
@@ -12,7 +14,7 @@ use piecework_cli::{
     },
 };
 
-use super::{
+use crate::cli::{
     Arguments, JobOptions, devices::DeviceOptions, history::HistoryFlags,
     registry::RegistryOptions, ui::DashboardOptions,
 };
