@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # kubectl 1.34.3: the certificate of an https:// proxy is verified with the cluster's CA. A proxy
 # that the host trusts is rejected as soon as the cluster has a CA of its own. piecework verifies
-# the proxy with the host's CAs (docs/compat.md).
+# the proxy with the host's CAs (docs/reference/compat.md).
 #
 # Output seen:
 #   without a cluster CA: accepted

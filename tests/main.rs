@@ -1,4 +1,4 @@
-//! End-to-end tests of the built binary (docs/testing.md).
+//! End-to-end tests of the built binary (docs/development/testing.md).
 //!
 //! The suites share one test binary, so that generic code is compiled and linked once. `cluster`
 //! and `multi_node` are separate, because they move their process into a network namespace.

@@ -63,7 +63,7 @@ spec:
 
     // A rotated log is read as one stream. The container waits until its output is in the log
     // files, because Debian's containerd drops buffered output when a container exits
-    // (docs/compat.md).
+    // (docs/reference/compat.md).
     let verbose_script = "seq 300000; until [ -e /logs/*much*/*/0.log.1.zst ] && \
          grep -q more /logs/*much*/*/0.log; do yes more | head -n 30000; usleep 100000; done";
     k.apply(

@@ -13,7 +13,7 @@ pub fn render() -> String {
 {NOTICE}
 
 Every field is either accepted, or rejected at creation with an error that names it. A few accepted
-fields [have no effect](../compat.md#fields). `.**` includes all nested fields.
+fields [have no effect](compat.md#fields). `.**` includes all nested fields.
 
 ## Job
 

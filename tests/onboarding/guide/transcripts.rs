@@ -1,4 +1,4 @@
-//! Executes the code blocks of a page in one shell session (see docs/testing.md).
+//! Executes the code blocks of a page in one shell session (see docs/development/testing.md).
 
 use std::{
     fs,
@@ -153,12 +153,12 @@ fn readme_works_rootless() {
 
 #[host_test(Root)]
 fn tutorial_works_as_root() {
-    check_as_root("docs/tutorial.md", SHELL);
+    check_as_root("docs/tutorials/sweep.md", SHELL);
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn tutorial_works_rootless() {
-    check_rootless("docs/tutorial.md");
+    check_rootless("docs/tutorials/sweep.md");
 }
 
 #[host_test(Root)]

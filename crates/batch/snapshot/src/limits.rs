@@ -1,4 +1,4 @@
-//! The limits of a snapshot (docs/limits.md).
+//! The limits of a snapshot (docs/reference/limits.md).
 
 /// The most files, directories and links in a snapshot.
 pub const MAX_ENTRIES: usize = 200_000;

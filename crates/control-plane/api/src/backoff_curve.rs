@@ -1,4 +1,4 @@
-//! Annotations that customize a Job's initial and maximum retry delay (docs/compat.md).
+//! Annotations that customize a Job's initial and maximum retry delay (docs/reference/compat.md).
 //!
 //! The defaults are defined by the Job controller.
 

@@ -1,4 +1,4 @@
-//! The fields that describe a Job in the JSON of every command (docs/json.md).
+//! The fields that describe a Job in the JSON of every command (docs/reference/json.md).
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;

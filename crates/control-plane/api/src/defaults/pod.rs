@@ -66,7 +66,7 @@ fn apply_to_container(container: &mut Value) {
     set_default(container, "resources", Map::new());
     normalize_quantities(container["resources"].get_mut("limits"));
     normalize_quantities(container["resources"].get_mut("requests"));
-    // Host ports are not filled in on the host network (docs/compat.md).
+    // Host ports are not filled in on the host network (docs/reference/compat.md).
     for port in items_mut(container, "ports") {
         set_default_string(port, "protocol", "TCP");
     }

@@ -1,7 +1,7 @@
 //! Encodes JSON objects as `application/vnd.kubernetes.protobuf` (spec/api.md 1.1).
 //!
 //! Tables and discovery documents have no protobuf form. The newest fields have no field number in
-//! the schema and are omitted (docs/compat.md).
+//! the schema and are omitted (docs/reference/compat.md).
 
 use std::collections::BTreeMap;
 

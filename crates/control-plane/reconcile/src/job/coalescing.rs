@@ -1,4 +1,4 @@
-//! Coalesces Job status writes (docs/compat.md).
+//! Coalesces Job status writes (docs/reference/compat.md).
 //!
 //! Pods that succeed in quick succession are replaced immediately but counted in one write. Under
 //! load, a new Job's first status is also deferred until one of its Pods changes. A write waits at

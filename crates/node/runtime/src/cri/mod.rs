@@ -5,7 +5,7 @@
 //! at most once, because the CRI rejects a second container with the same name and attempt.
 //!
 //! Unlike with the built-in runtime, exits are detected within `RELIST_PERIOD` and the external
-//! runtime owns the Pod network. See `docs/compat.md`.
+//! runtime owns the Pod network. See `docs/reference/compat.md`.
 
 mod cdi;
 mod cgroups;
