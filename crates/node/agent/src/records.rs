@@ -18,9 +18,9 @@ use crate::{
 
 const SUFFIX: &str = ".json";
 
-/// Recognizes the leftover of an interrupted write. Older versions used the suffix `.draft`.
+/// Recognizes the leftover of an interrupted write.
 fn is_temporary(name: &str) -> bool {
-    name.starts_with(".tmp") || name.ends_with(".draft")
+    name.starts_with(".tmp")
 }
 
 /// Loads all records by UID and removes leftover temporary files. Call it before saving any record.
@@ -109,7 +109,6 @@ mod tests {
             serde_json::to_vec(&PodRecord::default()).unwrap(),
         )
         .unwrap();
-        std::fs::write(directory.path().join("cut-off.draft"), "").unwrap();
         std::fs::write(directory.path().join(".tmpAb12Cd"), "").unwrap();
         assert_eq!(
             load_all(directory.path().to_owned()).await.into_keys().collect::<Vec<_>>(),

@@ -413,20 +413,16 @@ async fn reboot_marks_containers_lost_without_rerunning() {
             .concat(),
         ),
         ("blank", vec![b' '; 4096]),
-        // Files from an earlier version. The second was renamed for reuse but still has its old
-        // content.
-        ("p-older-0.json", intent_for("p-older-0")),
-        ("p-third-0.json", intent_for("p-gone-0")),
     ];
     files.iter().for_each(|(name, content)| fs::write(intents.join(name), content).unwrap());
     let node = reopen(&root).await;
     let list = node.runtime.list().await.unwrap();
-    assert_eq!(Vec::from_iter(list[0].containers.keys()), ["p-older-0", "p-second-0"]);
+    assert_eq!(Vec::from_iter(list[0].containers.keys()), ["p-second-0"]);
     assert!(support::expect_exit(&list[0].containers["p-second-0"]).lost, "{list:?}");
     node.create_sandbox("p", true).await;
     assert!(support::expect_exit(&node.runtime.start_container(&spec).await.unwrap()).lost);
     assert_eq!(fs::read_to_string(root.join("volume/runs")).unwrap(), "ran\nran\n");
-    assert_eq!(fs::read_dir(&intents).unwrap().count(), 2);
+    assert_eq!(fs::read_dir(&intents).unwrap().count(), 1);
     assert_eq!(node.run(&node.container("p", "new", &["true"])).await.0.exit_code, 0);
     assert_eq!(
         Vec::from_iter(node.read_intents().into_iter().map(|(id, _)| id)),

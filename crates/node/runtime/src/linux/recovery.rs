@@ -23,10 +23,6 @@ use crate::{
     },
 };
 
-/// The name that earlier versions used for `Directories::cgroup_shared`. It is not a valid sandbox
-/// ID.
-const LEGACY_SHARED_CGROUP: &str = ".shared";
-
 /// Removes leaked resources and rebuilds the network state. Runs at startup, before any other
 /// operation.
 pub fn recover(
@@ -84,8 +80,7 @@ fn remove_leaked_cgroups(layout: &CgroupLayout, parent: &str, live: &BTreeSet<St
             remove_leaked_cgroups(layout, &path, live);
             continue;
         }
-        // Processes in the shared cgroup are also in their sandbox's.
-        if live.contains(&name) || name == LEGACY_SHARED_CGROUP {
+        if live.contains(&name) {
             continue;
         }
         tracing::info!(cgroup = path, "removing a cgroup leaked by an earlier crash");

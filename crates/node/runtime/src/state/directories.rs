@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 use super::identity::RootIdentity;
 use crate::Error;
 
-/// Letters that mark a veth's naming scheme. They differ because earlier versions delete
-/// address-named veths that they do not recognize.
+/// Letters that mark a veth's naming scheme.
 const BY_ADDRESS: char = 'v';
 const BY_NAMESPACE: char = 'n';
 /// Maximum ID length, leaving space for a suffix in a file name.
@@ -110,7 +109,7 @@ impl Directories {
     }
 
     /// Returns the cgroup shared by unprivileged containers. It is a sibling of `cgroup_root`,
-    /// because earlier versions kill unknown cgroups inside that.
+    /// because recovery kills unknown cgroups inside that.
     pub fn cgroup_shared(&self) -> String {
         format!("{}.shared", self.cgroup_root())
     }
@@ -185,7 +184,7 @@ pub fn validate_id(id: &str) -> Result<&str, Error> {
     }
 }
 
-/// Returns the ID that earlier versions used: the path's 64-bit FNV-1a hash.
+/// Returns the ID of a root without an identity: its path's 64-bit FNV-1a hash.
 pub(super) fn hash_path(root: &Path) -> u64 {
     root.as_os_str().as_encoded_bytes().iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -215,7 +214,7 @@ mod tests {
         assert_ne!(a.bridge(), b.bridge());
         assert!(
             !a.cgroup_shared().starts_with(&format!("{}/", a.cgroup_root())),
-            "earlier versions kill unknown child cgroups"
+            "recovery kills unknown child cgroups"
         );
         let first = a.namespace_veth(0xf000_0000);
         let second = a.namespace_veth(0xf0ff_ffff);

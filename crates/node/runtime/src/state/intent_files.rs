@@ -66,7 +66,7 @@ impl IntentFiles {
         for name in list_names(&self.directory)? {
             let path = self.directory.join(&name);
             match fs::read(&path)
-                .and_then(|content| parse_intent(&name, &content))
+                .and_then(|content| parse_intent(&content))
                 .context(|| format!("read {}", path.display()))?
             {
                 // Removal is not synced, so a reused ID can appear twice after a host crash.
@@ -181,12 +181,6 @@ impl IntentFile {
 }
 
 /// Returns `None` if the file is blank or torn.
-fn parse_intent(name: &str, content: &[u8]) -> io::Result<Option<StartIntent>> {
-    if let Some(text) = checksum::verify(content) {
-        return Ok(Some(serde_json::from_slice(text)?));
-    }
-    // Earlier versions wrote no checksum, and named the file after the container.
-    Ok(serde_json::from_slice::<StartIntent>(content)
-        .ok()
-        .filter(|intent| name.strip_suffix(".json") == Some(&intent.spec.id)))
+fn parse_intent(content: &[u8]) -> io::Result<Option<StartIntent>> {
+    Ok(checksum::verify(content).map(serde_json::from_slice).transpose()?)
 }

@@ -45,7 +45,7 @@ pub enum ShimStatus {
     /// The fd becomes readable when the last shim detaches.
     Attached(OwnedFd),
     Detached,
-    /// No shim has attached yet, or it is from an earlier version that exits with its container.
+    /// No shim has attached yet.
     Unknown,
 }
 

@@ -371,7 +371,7 @@ impl Network {
         &self,
         namespaces: impl IntoIterator<Item = u64>,
     ) -> Result<(), Error> {
-        // Earlier versions named every veth after its address.
+        // The veth of a CNI or CRI sandbox is named after its address.
         let mut expected: BTreeSet<String> =
             self.state.lock().used.iter().map(|address| self.directories.veth(*address)).collect();
         expected.extend(namespaces.into_iter().map(|inode| self.directories.namespace_veth(inode)));
