@@ -140,7 +140,7 @@ fuzz: ## Fuzz every decoder with libFuzzer (FUZZ_SECONDS=60 each)
 	scripts/fuzz $(or $(FUZZ_SECONDS),60)
 
 .PHONY: mutants
-mutants: ## Check that the tests catch mutations of crates/control-plane/reconcile (select with ONLY=batch)
+mutants: ## Check that the tests catch mutations of the reconcilers (select with ONLY=batch)
 	@scripts/setup build
 	command -v cargo-mutants >/dev/null || $(CARGO) install cargo-mutants --locked
 	$(CARGO) mutants --package piecework-reconcile --gitignore=true $(if $(ONLY),--re '$(ONLY)')

@@ -2,7 +2,8 @@
 # brush-parser 0.4.0 (Rust) reads some parentheses differently from bash 5.2. It ends a command
 # substitution at the first pattern of a `case`, and takes two nested subshells for arithmetic, both
 # without an error. It also rejects `for ((;;))` and a `case` that ends a subshell. piecework
-# therefore finds the quoting of placeholders itself (crates/batch/jobs/src/build/script/scanner.rs).
+# therefore finds the quoting of placeholders itself
+# (crates/batch/jobs/src/build/script/scanner.rs).
 #
 # Output seen, for scripts that all print "ok" in bash:
 #   substitution: case a in a

@@ -1,4 +1,5 @@
-# Permissions for `piecework controllers`. tests/control_plane/high_availability.rs checks that they suffice.
+# Permissions for `piecework controllers`. tests/control_plane/high_availability.rs checks that they
+# suffice.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -1,7 +1,7 @@
 //! Command-line definitions.
 //!
-//! Command and flag names are a stable interface (docs/reference/compat.md). After a rename, the old name
-//! must keep working.
+//! Command and flag names are a stable interface (docs/reference/stability.md). After a rename, the
+//! old name must keep working.
 // Doc comments here are `--help` text, which is not Markdown.
 #![allow(rustdoc::bare_urls, rustdoc::broken_intra_doc_links, rustdoc::invalid_html_tags)]
 

@@ -1,9 +1,9 @@
 //! Runs the acceptance commands of spec/api.md 13 with every installed kubectl against a server
 //! without an agent.
 //!
-//! Exit codes and normalised output must match `tests/control_plane/acceptance/kubectl-VERSION.golden`;
-//! `UPDATE_GOLDEN=1` rewrites those files. Commands that need running containers are in
-//! `tests/control_plane/kubectl.rs`.
+//! Exit codes and normalised output must match
+//! `tests/control_plane/acceptance/kubectl-VERSION.golden`; `UPDATE_GOLDEN=1` rewrites those files.
+//! Commands that need running containers are in `tests/control_plane/kubectl.rs`.
 
 use std::{
     fmt::Write as _,

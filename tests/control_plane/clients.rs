@@ -1,8 +1,8 @@
 //! Tests Python `kubernetes`, kopf, `@kubernetes/client-node` and kube-rs against a real server
 //! with real containers.
 //!
-//! The first three use self-checking scripts in `tests/control_plane/clients/`. `scripts/clients` installs their
-//! libraries.
+//! The first three use self-checking scripts in `tests/control_plane/clients/`. `scripts/clients`
+//! installs their libraries.
 
 use std::{
     fs,

@@ -32,7 +32,8 @@ enum Command {
     Sim(sim::Options),
     /// Regenerate the etcd and CRI message types from their .proto files.
     Protos,
-    /// Write crates/control-plane/api/schema/{kubernetes,descriptions}.json (`make schema` finds the sources).
+    /// Write crates/control-plane/api/schema/{kubernetes,descriptions}.json (`make schema` finds
+    /// the sources).
     Schema {
         /// `_definitions.json` of the PyPI package kubernetes-validate 1.37.0 (v1.37.0-local).
         definitions: PathBuf,

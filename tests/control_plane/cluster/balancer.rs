@@ -1,4 +1,5 @@
-//! A TCP load balancer in front of the servers, as recommended in docs/operations.md.
+//! A TCP load balancer in front of the servers, as recommended in
+//! docs/operations/high-availability.md.
 //!
 //! The test supplies the servers' health. Like a real balancer, it closes connections to a server
 //! that becomes unhealthy.

@@ -1,5 +1,6 @@
-//! The cluster of docs/operations.md: three hosts with a server and an etcd member, four hosts with
-//! an agent, a load balancer, PostgreSQL and a bucket. Also injects failures into it.
+//! The cluster of docs/operations/high-availability.md: three hosts with a server and an etcd
+//! member, four hosts with an agent, a load balancer, PostgreSQL and a bucket. Also injects
+//! failures into it.
 
 use std::{
     fs,

@@ -24,8 +24,8 @@ pub fn trials() -> [Trial; 2] {
     [
         guard(
             Trial::test(
-                "control_plane::upstream::Kubernetes' scheduler and controllers complete an Indexed Job on \
-                 our server",
+                "control_plane::upstream::Kubernetes' scheduler and controllers complete an Indexed \
+                 Job on our server",
                 run_indexed_job,
             ),
             &[Requirement::Root],

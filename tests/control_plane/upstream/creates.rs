@@ -134,7 +134,8 @@ pub async fn send(client: &Client, method: Method, path: &str, object: &Value) -
         .get_all(header::WARNING)
         .iter()
         .map(|warning| warning.to_str().unwrap().to_owned());
-    // Warnings about fields that have no effect here (docs/reference/compat.md) have no upstream counterpart.
+    // Warnings about fields that have no effect here (docs/reference/compat.md) have no upstream
+    // counterpart.
     let warnings = warnings.filter(|warning| !warning.contains("piecework ")).collect();
     let mut body: Value = serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap();
     // Field ownership is not compared, because upstream also records zero values that the client

@@ -8,7 +8,7 @@ use piecework_json::Value;
 /// Prefix of the legacy per-container AppArmor annotation, followed by the container name.
 pub const APP_ARMOR_ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// Marks lines lost to rotation in a container log (docs/operations.md).
+/// Marks lines lost to rotation in a container log (docs/operations/storage.md).
 pub const LOG_GAP: &str = "piecework: here a part of this log was rotated away";
 /// Ends a container log of which some part could not be written.
 pub const LOG_LOSS: &str = "piecework: a part of this log was lost to a full or failing disk";

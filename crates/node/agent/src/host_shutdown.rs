@@ -1,4 +1,4 @@
-//! Graceful node shutdown (docs/operations.md, "Host shutdown and reboot").
+//! Graceful node shutdown (docs/operations/failures.md, "Host shutdown and reboot").
 //!
 //! Once [`HostShutdown::begin`] is called, the Node reports NotReady, no container starts, and each
 //! Pod worker terminates its containers and syncs their exits to the Pod's record.

@@ -77,7 +77,8 @@ pub struct JobRecord {
     /// The size of `status.failedIndexes`, if the Job has `backoffLimitPerIndex`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failed_items: Option<u32>,
-    /// Whether the first recorded success of each item is final ([`crate::batch::items::ItemRules`]).
+    /// Whether the first recorded success of each item is final
+    /// ([`crate::batch::items::ItemRules`]).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub succeeds_once: bool,
     pub totals: JobTotals,

@@ -1,8 +1,9 @@
 //! Default roles and bindings of kube-scheduler and kube-controller-manager.
 //!
 //! Names and permissions are those of Kubernetes 1.34, restricted to the resources served here;
-//! `tests/control_plane/upstream/control_plane.rs` compares them with kube-apiserver's. Controllers of kinds that
-//! have no objects need no role, because they only read through the manager's shared informers.
+//! `tests/control_plane/upstream/control_plane.rs` compares them with kube-apiserver's. Controllers
+//! of kinds that have no objects need no role, because they only read through the manager's shared
+//! informers.
 
 use piecework_json::{Value, json};
 

@@ -1,5 +1,5 @@
 //! Checks the status code that each type of caller gets over a real connection (see
-//! docs/operations.md).
+//! docs/spec/api.md).
 
 use jiff::ToSpan;
 

@@ -1,5 +1,5 @@
-//! Tests with protobuf bodies recorded from client-go (crates/control-plane/api/tests/data). Clients decode
-//! responses by their Content-Type (spec/api.md 1.1).
+//! Tests with protobuf bodies recorded from client-go (crates/control-plane/api/tests/data).
+//! Clients decode responses by their Content-Type (spec/api.md 1.1).
 
 use super::*;
 

@@ -1,4 +1,5 @@
-//! Finds what in a Job refers to its uploaded directory (docs/running-jobs.md). Everything blocks.
+//! Finds what in a Job refers to its uploaded directory (docs/concepts/files.md). Everything
+//! blocks.
 //!
 //! Each reference is either relocated to the item's copy or refused.
 

@@ -24,7 +24,8 @@ pub struct Notice {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<u32>,
     pub umask: u32,
-    /// The Secret with the caller's environment, as for [`crate::batch::host_process::CALLER_VARIABLE`].
+    /// The Secret with the caller's environment, as for
+    /// [`crate::batch::host_process::CALLER_VARIABLE`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<String>,
 }

@@ -165,7 +165,7 @@ fn parse_options(query: &Query, pod: &str) -> ApiResult<LogOptions> {
         }
         options.query.push(("sinceTime", text.to_owned()));
     }
-    // piecework extensions (docs/operations.md).
+    // piecework extensions (docs/spec/api.md).
     options.query.extend(
         ["attempt", "whole", "format", "packed", "offset"]
             .into_iter()
