@@ -45,9 +45,11 @@ test-dist: ## Install the results of `make dist` in minimal Debian roots and run
 
 check: lint unit ## Check formatting, lint and run the unit tests (no root needed)
 
-lint: $(if $(shell command -v actionlint),lint-workflows) ## Check formatting and run Clippy
-	@scripts/setup build
+lint: $(if $(shell command -v actionlint),lint-workflows) ## Run rustfmt, ShellCheck and Clippy
+	@scripts/setup build lint
 	$(CARGO) fmt --all --check
+	{ find tests -name '*.bash' -o -name '*.sh'; grep -rl '^#!/usr/bin/env bash' scripts; } |
+		xargs shellcheck --external-sources --severity warning
 	$(CARGO) clippy $(WORKSPACE) --all-targets -- -D warnings
 
 .PHONY: lint-workflows reference

@@ -166,8 +166,13 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns the relative path and text of each Rust file. Works without a git repository.
+/// Returns the relative path and text of each Rust file.
 fn read_sources() -> Vec<(PathBuf, String)> {
+    read_files(&["rs"])
+}
+
+/// Works without a git repository.
+fn read_files(extensions: &[&str]) -> Vec<(PathBuf, String)> {
     let is_generated =
         |name: &str| name.starts_with('.') || ["target", "node_modules"].contains(&name);
     let files: Vec<_> = walkdir::WalkDir::new(root())
@@ -176,7 +181,7 @@ fn read_sources() -> Vec<(PathBuf, String)> {
         .into_iter()
         .filter_entry(|entry| !is_generated(&entry.file_name().to_string_lossy()))
         .map(|entry| entry.unwrap().into_path())
-        .filter(|path| path.extension().is_some_and(|extension| extension == "rs"))
+        .filter(|path| extensions.iter().any(|name| path.extension() == Some(name.as_ref())))
         .map(|path| {
             (path.strip_prefix(root()).unwrap().to_owned(), fs::read_to_string(&path).unwrap())
         })
@@ -219,8 +224,9 @@ fn is_test(path: &Path) -> bool {
 /// Lists the lines of end-to-end tests that `is_violation` accepts, given the three before them.
 fn find_test_lines(is_violation: impl Fn(&[&str], &str) -> bool) -> Vec<String> {
     let mut violations = Vec::new();
-    for (path, text) in read_sources() {
-        if !path.starts_with("tests") || path == Path::new("tests/tidy.rs") {
+    for (path, text) in read_files(&["rs", "bash"]) {
+        let is_exempt = ["tests/tidy.rs", "tests/prelude.bash"].map(Path::new).contains(&&*path);
+        if !path.starts_with("tests") || is_exempt {
             continue;
         }
         let lines = Vec::from_iter(text.lines());

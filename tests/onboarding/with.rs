@@ -19,28 +19,7 @@ use tempfile::TempDir;
 const NOBODY: u32 = 65_534;
 
 /// Leaves a running Pod that has written to a claim.
-const START_POD: &str = r#"
-piecework image import layout >&2
-piecework apply -f - >&2 <<END
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: data}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
----
-apiVersion: v1
-kind: Pod
-metadata: {name: idle}
-spec:
-  volumes: [{name: data, persistentVolumeClaim: {claimName: data}}]
-  initContainers:
-  - name: write
-    image: busybox
-    command: [touch, /data/file]
-    volumeMounts: [{name: data, mountPath: /data}]
-  containers: [{name: main, image: busybox, command: [sleep, "600"]}]
-END
-piecework wait pod/idle --for=condition=Ready --timeout=120s >&2
-"#;
+const START_POD: &str = include_str!("with/start_pod.bash");
 
 /// A working directory with a copy of the binary, by which its processes can be recognized.
 struct WithEnv {
@@ -164,24 +143,7 @@ fn returns_the_exit_code_of_the_command() {
 
 #[host_test(Root)]
 fn stops_despite_finalizers_and_dead_webhooks() {
-    const BLOCK_DELETION: &str = r#"
-piecework apply -f - >&2 <<END
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: held, finalizers: [example.com/hold]}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingWebhookConfiguration
-metadata: {name: dead}
-webhooks:
-- name: dead.example.com
-  admissionReviewVersions: [v1]
-  sideEffects: None
-  clientConfig: {url: "https://127.0.0.1:1"}
-  rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: ["*"], resources: ["*/*"]}]
-END
-if piecework delete pod/idle --wait=false; then exit 1; fi
-"#;
+    const BLOCK_DELETION: &str = include_str!("with/block_deletion.bash");
     let env = WithEnv::new();
     let (code, stderr) = env.spawn(&format!("{START_POD}{BLOCK_DELETION}")).wait();
     assert_eq!(code, Some(0), "{stderr}");

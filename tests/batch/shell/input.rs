@@ -101,29 +101,8 @@ fn command_fails_when_its_client_dies() {
 
 #[host_test(Root)]
 fn command_fails_when_a_killed_server_cuts_its_input() {
-    Shell::new(Account::Root).check(
-        r#"
-        trap 'kill $(jobs -p) || true; wait' EXIT
-        start_server() {
-            piecework server --listen 127.0.0.1:0 --allow-host-processes &> server.log &
-            server=$!
-            eventually 'piecework get nodes | grep -w Ready'
-        }
-        start_server
-        mkfifo input; exec 3<> input; echo first >&3
-        piecework run --attach --name a --host -- sh -c 'cat > part; touch ended' < input &
-        client=$!
-        eventually grep first part
-        kill -KILL $server
-        exits 137 wait $server
-        kill -KILL $client || true
-        start_server
-        exits 1 timeout 60 piecework wait a
-        exits 1 piecework results a
-        [ ! -e ended ]
-        timeout 60 piecework delete job a --cascade=foreground
-        "#,
-    );
+    Shell::new(Account::Root)
+        .check(include_str!("input/command_fails_when_a_killed_server_cuts_its_input.bash"));
 }
 
 #[host_test(Root, Program("script"))]
@@ -142,28 +121,9 @@ fn prompts_and_loops_work_on_a_terminal() {
 
 #[host_test(Root)]
 fn piped_input_with_a_placeholder_needs_one_of_two_spellings() {
-    Shell::new(Account::Root).check(
-        r#"
-        printf 'a\nb\n' > list
-        exits 2 piecework run --host -j4 -- touch {}.done < <(cat list)
-        cat list | eval "$(grep -e --each-line err)"
-        [ "$(echo *.done)" = 'a.done b.done' ]
-
-        exits 2 piecework run --host -- xargs -I{} echo "{} @@" < list
-        cat list | eval "$(tail -1 err)" > once
-        [ "$(xargs < once)" = 'a @@ b @@' ]
-
-        for words in '-- echo {/.}' '-I % -- echo %' '-i -- echo {}' '--shell -- echo a{3}{}'; do
-            for verb in run submit; do
-                : | exits 2 piecework $verb --host $words
-                grep -e '--each-line -' err
-            done
-        done
-        piecework run --host -- echo '{print}' '{"a":{}}' '[0-9]{1}' '${A}' < list
-        piecework run --host -- find list -exec cat {} + > copy
-        cmp list copy
-        "#,
-    );
+    Shell::new(Account::Root).check(include_str!(
+        "input/piped_input_with_a_placeholder_needs_one_of_two_spellings.bash"
+    ));
 }
 
 #[host_test(Root)]

@@ -21,24 +21,7 @@ fn check(shell: &Shell, script: &str) {
 
 #[host_test(Root)]
 fn a_run_is_watched_to_its_end() {
-    let script = r#"
-        for option in --no-history ''; do
-            rm -f live.* follow
-            start live $option; run=$!
-            piecework wait live > waited & waiter=$!
-            piecework logs -f live > follow 2> follow.err & follower=$!
-            eventually 'grep "up a" follow && grep "up b" follow'
-            eventually 'piecework logs live | grep -c up | grep 2'
-            eventually 'piecework why live | grep "Running items: 0 (.*a), 1 (.*b)"'
-            eventually 'piecework top | grep ^live'
-            exits 0 piecework queue
-            exits 1 piecework results live
-            touch live.go
-            wait $run; wait $waiter; wait $follower
-            grep completed waited
-            sort follow | xargs | equals 'down a down b up a up b'
-        done
-    "#;
+    let script = include_str!("live_runs/a_run_is_watched_to_its_end.bash");
     check(&Shell::new(Account::Rootless), script);
 }
 
@@ -46,58 +29,14 @@ fn a_run_is_watched_to_its_end() {
 fn runs_are_steered_beside_a_server() {
     let shell = Shell::new(Account::Rootless);
     let _server = shell.start_server(Account::Rootless, &[]);
-    check(
-        &shell,
-        r#"
-        piecework submit --name queued --host -- sleep 600
-        start one; one=$!
-        start two --no-history; two=$!
-        start three; three=$!
-        eventually 'piecework top -o json | grep -cE "name.: .(one|two|three|queued)" | grep 4'
-        piecework queue | grep -c 'queue of a' | equals 3
-
-        piecework suspend one; rm one.a one.b
-        eventually '! piecework top job/one'
-        piecework resume one
-        eventually '[ -e one.a ] && [ -e one.b ]'
-
-        exits 0 piecework cancel one two
-        exits 1 wait $one; exits 1 wait $two
-        grep -i cancelled one.err
-        exits 0 piecework cancel --all
-        sort out | xargs | equals 'job/queued cancelled job/three cancelled'
-        exits 1 wait $three; exits 1 piecework wait queued
-        "#,
-    );
+    check(&shell, include_str!("live_runs/runs_are_steered_beside_a_server.bash"));
 }
 
 #[host_test(Root)]
 fn a_stopped_or_killed_run_fails_its_readers() {
     check(
         &Shell::new(Account::Rootless),
-        r#"
-        start live; run=$!
-        kill -STOP $run
-        eventually "grep 'State:.T' /proc/$run/status"
-        exits 2 piecework cancel live; grep "kill -CONT $run" err
-        exits 2 piecework cancel --all
-        exits 1 piecework logs -f live --all
-        exits 0 piecework why live
-        kill -CONT $run
-
-        piecework wait live 2> waiting & waiter=$!
-        piecework logs -f live > follow & follower=$!
-        eventually 'grep "up a" follow && grep Using waiting'
-        kill -KILL $run
-        exits 1 wait $follower
-        if wait $waiter; then false; fi
-
-        mkfifo pipe
-        piecework run --name input --host -i -- sh -c 'touch input; cat' <> pipe &
-        eventually '[ -e input ]'
-        exits 2 piecework suspend input; grep Ctrl-Z err
-        piecework cancel input; exits 1 wait $!
-        "#,
+        include_str!("live_runs/a_stopped_or_killed_run_fails_its_readers.bash"),
     );
 }
 

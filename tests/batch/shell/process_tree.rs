@@ -6,26 +6,9 @@ use super::{Account, Shell};
 
 #[host_test(Root)]
 fn interrupt_reaches_every_process_and_says_how_to_continue() {
-    Shell::with_busybox(Account::Root).check_all_modes(
-        r#"
-        echo '[ $1 = 1 -o -e again ] || sh inner; echo $1 >> sent' > outer
-        # The pause stands for slow cleanup, which must not be cut short.
-        echo 'for s in INT TERM; do trap "sleep 0.2; echo $s > got; exit 1" $s; done' > inner
-        echo 'sleep 999 & touch up; wait' >> inner
-        for signal in INT TERM; do
-            piecework run --name a $MODE --array 1-2 -j1 -- sh -e outer {} 2> log &
-            eventually test -e up
-            kill -$signal $!
-            exits 130 wait $!
-            grep $signal got
-            grep '1 of 2 succeeded; to continue: piecework rerun a --failed' log
-            touch again
-            piecework rerun a --failed
-            [ "$(xargs < sent)" = '1 2' ]
-            rm up again sent
-        done
-        "#,
-    );
+    Shell::with_busybox(Account::Root).check_all_modes(include_str!(
+        "process_tree/interrupt_reaches_every_process_and_says_how_to_continue.bash"
+    ));
 }
 
 /// A busy archive delays the response to the Job's creation, but not its Pods.

@@ -28,27 +28,7 @@ fn check_modes(modes: &[&str], script: &str) {
 
 #[host_test(Root)]
 fn lower_parallelism_lets_running_items_finish() {
-    let script = r#"
-        start $JOB --array 0-5 -j 3
-        eventually '[ $(wc -l < started) = 3 ]'
-        set -- $(sort -n started)
-        piecework update $JOB -j 1
-        if [[ $MODE = *batch* ]]; then
-            eventually "piecework get pods -l job-name=$JOB -o json |
-                grep -c '\"piecework.dev/batch-drain' | grep -x 3"
-        fi
-        touch go.$1 go.$2
-        eventually "piecework why $JOB | grep '2 of 6 succeeded, 1 active'"
-        started $*
-        piecework update $JOB -j 6
-        eventually '[ $(wc -l < started) -gt 3 ]'
-        touch go.{0..5}
-        piecework wait $JOB
-        started 0 1 2 3 4 5
-        [ ! -e stopped ]
-        exits 2 piecework update $JOB -j 2
-        grep 'already finished' err
-    "#;
+    let script = include_str!("steering/lower_parallelism_lets_running_items_finish.bash");
     check_modes(&["--host", "--host --batch 2"], script);
 }
 
@@ -83,32 +63,6 @@ fn a_running_item_outlives_its_original_timeout() {
 
 #[host_test(Root)]
 fn cancelled_items_stop_or_never_start_and_can_be_rerun() {
-    let script = r#"
-        touch go.1 go.4 go.6
-        start $JOB --array 1-6 -j 1 --retries 2 --max-fails 1
-        started 1 2
-        eventually "piecework why $JOB | grep '1 of 6 succeeded'"
-        exits 2 piecework cancel $JOB --index 7
-        grep 'has no item 7' err
-        piecework cancel $JOB --index 3 & other=$!
-        piecework cancel $JOB --index 5
-        wait $other
-        piecework cancel $JOB --index 1-2 | equals "job/$JOB item 2 cancelled"
-        exits 1 piecework wait $JOB
-        started 1 2 4 6
-        equals 2 < stopped
-        exits 0 piecework why $JOB
-        grep '3 of 6 succeeded, 3 cancelled' out
-        grep '3 items were cancelled: 2,3,5' out
-        piecework logs $JOB --all
-        exits 1 piecework results $JOB -o csv
-        cut -d, -f1,2 out | grep Cancelled | xargs | equals '2,Cancelled 3,Cancelled 5,Cancelled'
-
-        touch go.{1..6}
-        piecework rerun $JOB --failed
-        piecework wait $JOB
-        piecework results $JOB | xargs | equals '1 2 3 4 5 6'
-        started 1 2 2 3 4 5 6
-    "#;
+    let script = include_str!("steering/cancelled_items_stop_or_never_start_and_can_be_rerun.bash");
     check_modes(&["--host", "--image busybox --here --batch 4"], script);
 }

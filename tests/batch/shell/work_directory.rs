@@ -9,52 +9,17 @@ use super::{Account, Shell};
 #[host_test(Root)]
 fn every_item_starts_with_the_unchanged_upload() {
     for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account).check(
-            r#"
-            mkdir -p source/data source/out
-            echo a > source/data/changed; echo b > source/data/removed; echo c > source/kept
-            ln -s kept source/link
-            echo '[ "$(cat $PWD/data/* link | xargs)" = "a b c" ]
-                [ "$(ls -A . out | xargs)" = ".: data item kept link out out:" ]
-                echo x > data/changed; rm data/removed; ln -sf / link
-                mkdir -p __pycache__/a; touch __pycache__/a/b; chmod 500 __pycache__/a
-                pwd -P > out/$1' > source/item
-            for mode in {--host,'--image busybox'}\ --batch\ {off,2}; do
-                exits 0 env -C source timeout 60 piecework run $mode --upload . --collect 'out/*' \
-                    --array 0-1 -j1 -- sh -e item {}
-                [ $(grep -c '"data/changed" was not collected' err) = 1 ]
-                grep 'more items have discarded' err
-                [ "$(ls source/out | xargs)" = '0 1' ]
-                [ ! -e "$(dirname $(cat source/out/1))" ]
-                rm source/out/*
-            done
-            "#,
-        );
+        Shell::with_busybox(account)
+            .check(include_str!("work_directory/every_item_starts_with_the_unchanged_upload.bash"));
     }
 }
 
 #[host_test(Root)]
 fn items_share_a_cache_and_use_linked_data_in_place() {
     for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account).check(
-            r#"
-            mkdir set source; echo 1 > set/a; ln -s ../set source/data
-            item='echo >> "$PIECEWORK_CACHE/runs"; cat data/a; wc -l < "$PIECEWORK_CACHE/runs"'
-            for mode in {--host,"--image busybox --mount $PWD/set:$PWD/set"}\ --batch\ {off,2}; do
-                exits 0 piecework run $mode --upload source --array 0-1 -j1 -- sh -ec "$item"
-                xargs < out | equals '1 1 1 2'
-                grep 'used in place.*data -> /' err
-            done
-            exits 2 piecework run --image busybox --upload source -- true
-            grep -e --mount err
-            exits 0 piecework run --name linked --host --upload source -- true
-            mv set moved
-            exits 1 piecework rerun linked
-            grep 'which this node cannot read' err
-            ln -sfn .. source/data
-            exits 2 piecework run --host --upload source -- true
-            "#,
-        );
+        Shell::with_busybox(account).check(include_str!(
+            "work_directory/items_share_a_cache_and_use_linked_data_in_place.bash"
+        ));
     }
 }
 
@@ -122,29 +87,7 @@ fn transfer_resumes_after_the_server_is_killed() {
     let start = || shell.start_server(Account::Root, &["--allow-host-processes"]);
     let mut server = start();
     fs::write(shell.path("home/work/pid"), server.pid().to_string()).unwrap();
-    shell.check(
-        r#"
-        head -c 100000000 /dev/urandom > original
-        mkdir source; touch source/input
-        for batch in 1 2; do
-            piecework submit --name j$batch --host --cpus 0.1 --array 0-0 --collect copy \
-                --upload source $([ $batch = 1 ] || echo --batch 2) -- timeout 60 sh -c \
-                "cp $PWD/original copy; pwd >> $PWD/ran; until [ -e $PWD/go ]; do sleep 0.01; done"
-        done
-        eventually '[ $(wc -l < ran) = 2 ]'
-        trap '[ $? = 0 ] || kill -CONT $(cat pid)' EXIT
-        kill -STOP $(cat pid)
-        touch go
-        count() { head -qc4 ../data/node/volumes/*/batch.d/$1 | tr -d '\0' | wc -c; }
-        export -f count
-        eventually '[ $(count request) = 2 ]'
-        # The server runs for one short pause at a time, until it has stored a part of the file.
-        step() { kill -CONT $(cat pid); sleep 0.01; kill -STOP $(cat pid); }
-        export -f step
-        eventually 'step; find ../data -path "*/blobs/*" -size +1M | grep .'
-        [ $(count receipt) = 0 ]
-        "#,
-    );
+    shell.check(include_str!("work_directory/transfer_resumes_after_the_server_is_killed.bash"));
     server.kill();
     let mut server = start();
     shell.check(

@@ -82,29 +82,9 @@ fn a_member_learns_who_held_or_cancelled_their_work_and_cannot_undo_it() {
 #[host_test(Root)]
 fn a_drain_and_a_removal_end_although_a_member_resists() {
     let team = Team::start(&NODE);
-    team.alice.ok(r#"
-        piecework kubeconfig
-        stubborn='trap "" TERM; [ -e $0 ] && exit; touch $0; sleep 600'
-        submit='piecework submit --cpus 0.1 --retries 0 --grace-period 1s'
-        $submit --name a --host -- sh -c "$stubborn" a
-        $submit --name b --image busybox --here -- sh -c "$stubborn" b
-        kubectl apply -f - <<END
-        apiVersion: v1
-        kind: Pod
-        metadata: {name: hook}
-        spec:
-          terminationGracePeriodSeconds: 1
-          containers:
-          - name: main
-            image: busybox
-            imagePullPolicy: Never
-            command: [sleep, "600"]
-            lifecycle: {preStop: {exec: {command: [sleep, "600"]}}}
-END
-        kubectl wait pod/hook --for condition=Ready --timeout 60s
-        until [ -e a -a -e b ]; do sleep 0.05; done
-        kubectl create configmap kept
-    "#);
+    team.alice.ok(include_str!(
+        "administration/a_drain_and_a_removal_end_although_a_member_resists.bash"
+    ));
     for object in ["pod hook", "configmap kept"] {
         let patch = r#"{"metadata": {"finalizers": ["batch.kubernetes.io/job-tracking"]}}"#;
         let error = team.alice.fails(&format!("kubectl patch {object} -p '{patch}'"));

@@ -71,80 +71,12 @@ const NAMES_A_MISSING_SHELL: &str = r#"
     grep 'has no `sh`' err
 "#;
 
-const REPORTS_A_ROTATED_LOG: &str = r#"
-    script='echo " "; until [ -e /go ]; do sleep 1; done
-        yes $(seq -s: 99) | head -c 11000000; touch /full; until [ -e /end ]; do sleep 1; done'
-    piecework submit --name big --image busybox -- sh -c "$script"
-    : > out
-    attach 1 unchecked --env PATH=/none -- /bin/sh -c "PATH=/bin:/usr/bin; $script" &
-    timeout 90 sh -c 'until [ -s out ] && kubectl exec job/big -- touch /go; do sleep 1; done'
-    kubectl exec job/unchecked -- /bin/touch /go
-    for job in job/big job/unchecked; do
-        timeout 90 sh -c 'until kubectl exec $0 -- /bin/ls /full &&
-            kubectl logs $0 --limit-bytes=1 > first && ! grep -q " " first; do sleep 1; done' $job
-        kubectl exec $job -- /bin/touch /end || true
-    done
-    wait $!
-    grep 'is truncated' err
-    exits 0 piecework wait job/big
-    exits 1 piecework results big
-    grep 'item 0 does not match its checksum' err
-"#;
+const REPORTS_A_ROTATED_LOG: &str = include_str!("portable_jobs/reports_a_rotated_log.bash");
 
-const REPORTS_CHANGED_OUTPUT: &str = r#"
-    piecework submit --name daemon --image busybox -- sh -c 'echo started; sleep 999 &'
-    # The pause keeps these Pods from ending the moment that they start.
-    attach 1 changed -k --array 0-2 --shell -- \
-        'sleep 2; echo own > /dev/termination-log; [ {} = 1 ] && printf "a\r\n" || printf "b\0\377"'
-    grep 'item 1 .*does not match its checksum.*files-on-kubernetes' err
-    grep -c 'its checksum\|unverified' err | equals 1
-    exits 1 piecework results changed
-    grep 'of item 1 does not match its checksum' err
-    # The pause lets the client follow a running Pod.
-    attach 1 live -- sh -c 'printf "a\r\n"; sleep 2'
-    grep 'does not match its checksum' err
-    exits 0 piecework wait job/daemon
-    exits 0 piecework results daemon
-    grep -x started out
-    grep unverified err
-"#;
+const REPORTS_CHANGED_OUTPUT: &str = include_str!("portable_jobs/reports_changed_output.bash");
 
 /// Through a hangup, an eviction and an interrupt. Also runs with a bucket.
-pub const KEEPS_FINISHED_ITEMS: &str = r#"
-    context=$(kubectl config current-context)
-    find_item() { kubectl get pods -l job-name=$1,batch.kubernetes.io/job-completion-index=1 -o name; }
-    export -f find_item
-    wait_for_item() { eventually "kubectl exec \$(find_item $1) -- ls /up"; }
-    follow() {
-        : > out
-        env --default-signal piecework $1 --attach --context "$context" "${@:2}" > out 2> err &
-    }
-    follow run --name away --image busybox --array 0-1 --shell -- \
-        'echo {}; [ {}$T != 1 ] || { touch /up; sleep 999; }'
-    eventually grep -x 0 out
-    wait_for_item away
-    kill -HUP $!
-    wait $! || [ $? = 3 ]
-    grep "piecework results away --context" err
-    pod=$(find_item away)
-    echo '{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "'${pod#*/}'"}}' |
-        kubectl create --raw /api/v1/namespaces/default/pods/${pod#*/}/eviction -f -
-    kubectl wait --for=delete $pod
-    wait_for_item away
-    kubectl get job/away -o jsonpath='{.status.active} {.status.failed}' | equals '1 '
-    exits 0 piecework cancel away
-    exits 1 piecework wait job/away
-
-    follow rerun away
-    eventually grep -x 0 out
-    wait_for_item away-rerun-1
-    kill -INT $!
-    wait $! || [ $? = 130 ]
-    cat err >&2
-    grep '1 of 2 succeeded; to continue: piecework rerun away --failed' err
-    exits 0 piecework rerun away --failed --attach --env T=0
-    piecework results away | equals $'0\n1'
-"#;
+pub const KEEPS_FINISHED_ITEMS: &str = include_str!("portable_jobs/keeps_finished_items.bash");
 
 const SETS_FIELDS_OF_A_SUBMISSION: &str = r#"
     pod=job:spec.template.spec

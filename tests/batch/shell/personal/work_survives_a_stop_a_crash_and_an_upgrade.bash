@@ -1,0 +1,27 @@
+piecework submit --name a --host --array 1-2 -j1 -- sh -c "echo {} >> runs; $gate"
+eventually '[ -e started ]'
+exits 0 piecework server --stop
+grep 'Running items go on' err
+exits 0 piecework why a
+grep 'stopped.*server --start' err
+exits 2 piecework cancel a
+has_ended $(server_pid)
+piecework server --start
+
+kill -KILL $(server_pid)
+eventually 'has_ended $(server_pid)'
+exits 0 piecework why a
+grep 'has been restarted' err
+
+old=$(server_pid)
+cp ../../bin/piecework ../../bin/new
+mv ../../bin/new ../../bin/piecework
+piecework wait $(piecework submit --host -- true)
+server_pid | equals $old
+sed -i 's/"version":"[^"]*"/"version":"0.0.0"/' ../data/server.json
+piecework wait $(piecework submit --host -- true)
+has_ended $old
+
+touch go
+piecework wait a
+xargs < runs | equals '1 2'
