@@ -384,23 +384,12 @@ fn crates_depend_in_one_direction() {
 fn docs_reference_existing_files() {
     let mut violations = Vec::new();
     let mut references = 0;
-    for page in [
-        "README.md",
-        "ARCHITECTURE.md",
-        "docs/reference/compat.md",
-        "docs/reference/limits.md",
-        "docs/operations.md",
-        "docs/how-to/existing-cluster.md",
-        "docs/how-to/several-hosts.md",
-        "docs/reference/performance.md",
-        "docs/development/extending.md",
-        "docs/development/hostile-input.md",
-        "docs/development/jobs-page.md",
-        "docs/development/testing.md",
-        "CONTRIBUTING.md",
-        "SECURITY.md",
-    ] {
-        let text = fs::read_to_string(root().join(page)).unwrap();
+    for (page, text) in read_files(&["md"]) {
+        // The examples name files of their own.
+        if page.starts_with("examples") {
+            continue;
+        }
+        let page = page.display();
         for word in text.split('`').skip(1).step_by(2) {
             let path = word.trim_end_matches('/');
             if [

@@ -7,7 +7,7 @@ is not part of the book becomes its text, followed by the file's path.
 import json
 import re
 import sys
-from os.path import basename, dirname, exists, isfile, join, normpath, relpath
+from os.path import basename, dirname, exists, join, normpath, relpath
 
 # Code comes first, so that text that looks like a link within it is left alone.
 CODE_OR_LINK = re.compile(
@@ -38,7 +38,7 @@ def rewrite_links(source, chapters):
             sys.exit(f"book: broken link in {source}: {url}")
         if linked := chapters.get(path) or chapters.get(join(path, "README.md")):
             target = linked["path"]
-        elif path.startswith("docs/") and isfile(path):
+        elif path.startswith("docs/images/"):
             target = relpath(path, "docs")
         else:
             return f"`{path}`" if path.endswith(text.strip("`/")) else f"{text} (`{path}`)"

@@ -1,9 +1,6 @@
 //! Checks the links between the repository's files. `make book` checks the rendered book.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
-};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use piecework_fixture::repository;
 use piecework_harness::host_test;
@@ -43,15 +40,18 @@ fn links_and_anchors_exist() {
 }
 
 #[host_test]
-fn summary_lists_every_page() {
-    let summary = Page::read("docs/SUMMARY.md");
-    let listed: BTreeSet<_> =
-        summary.links.iter().filter_map(|link| resolve(&summary, link)).collect();
-    let missing: Vec<_> = Page::read_all()
-        .into_iter()
-        .filter(|page| page.path.starts_with("docs/") && page.path != summary.path)
-        .filter(|page| !listed.contains(&locate(page)))
-        .map(|page| page.path)
-        .collect();
-    assert!(missing.is_empty(), "add these pages to docs/SUMMARY.md: {missing:#?}");
+fn every_page_is_in_one_table_of_contents() {
+    let mut missing = Vec::new();
+    for page in Page::read_all().into_iter().filter(|page| page.path.starts_with("docs/")) {
+        let contents = Page::read(match page.path.split('/').nth(1) {
+            Some("adr") => "docs/adr/README.md",
+            Some("spec") => "docs/spec/README.md",
+            _ => "docs/SUMMARY.md",
+        });
+        let mut listed = contents.links.iter().filter_map(|link| resolve(&contents, link));
+        if page.path != contents.path && !listed.any(|file| file == locate(&page)) {
+            missing.push(format!("{} in {}", page.path, contents.path));
+        }
+    }
+    assert!(missing.is_empty(), "list these pages: {missing:#?}");
 }

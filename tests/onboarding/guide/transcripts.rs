@@ -22,6 +22,21 @@ const USER: u32 = 65_534;
 /// The shell for pages that need no running server.
 const SHELL: &str = "bash";
 const SHELL_WITH_SERVER: &str = "piecework with --allow-host-image -- bash";
+/// The pages in docs/how-to that another test runs from their first command on.
+const GUIDES_WITH_OWN_TESTS: [&str; 12] = [
+    "administration",
+    "ci",
+    "cron",
+    "environments",
+    "files",
+    "gnu-parallel",
+    "operators",
+    "queue",
+    "resume",
+    "shared-host",
+    "slurm",
+    "sweeps",
+];
 
 /// Shell code and the output shown for it.
 struct Step {
@@ -72,11 +87,16 @@ fn create_workspace() -> TempDir {
     directory
 }
 
-/// Runs a page in a private mount namespace, with `launcher` in front of the shell.
-fn check_page(page: &str, shell: &str, workspace: &Path, launcher: &[&str]) {
+/// Returns the blocks of a page that are meant to run.
+fn read_blocks(page: &str) -> Vec<CodeBlock> {
     let (skipped, blocks): (Vec<_>, Vec<_>) =
         Page::read(page).blocks.into_iter().partition(|block| block.is_skipped);
     assert!(skipped.len() <= MAX_SKIPPED_BLOCKS, "{page} skips {} blocks", skipped.len());
+    blocks
+}
+
+/// Runs `blocks` in a private mount namespace, with `launcher` in front of the shell.
+fn check_in_workspace(blocks: &[CodeBlock], shell: &str, workspace: &Path, launcher: &[&str]) {
     let setup = format!(
         "piecework image import image >&2 && mkdir ~/work && ln -s \"$PWD/examples\" ~/work && \
          cd ~/work && exec {shell} -c \"$0\""
@@ -92,7 +112,7 @@ fn check_page(page: &str, shell: &str, workspace: &Path, launcher: &[&str]) {
         .env("PIECEWORK_CONFIG", "/dev/null")
         .env("PATH", format!("{}:/usr/bin:/bin:/usr/sbin", workspace.display()))
         .stdin(Stdio::null());
-    check_blocks(&blocks, &mut command);
+    check_blocks(blocks, &mut command);
 }
 
 /// Runs `blocks` and compares their output. `shell` takes a Bash script as its next argument.
@@ -125,10 +145,14 @@ fn check_transcript(steps: &[Step], transcript: &str) {
 }
 
 fn check_as_root(page: &str, shell: &str) {
+    check_blocks_as_root(&read_blocks(page), shell);
+}
+
+fn check_blocks_as_root(blocks: &[CodeBlock], shell: &str) {
     let workspace = create_workspace();
     // Keeps the default data directory inside the workspace.
     let isolate = "mkdir state && mount --bind state /var/lib && exec \"$@\"";
-    check_page(page, shell, workspace.path(), &["sh", "-c", isolate, "sh"]);
+    check_in_workspace(blocks, shell, workspace.path(), &["sh", "-c", isolate, "sh"]);
 }
 
 fn check_rootless(page: &str) {
@@ -138,7 +162,8 @@ fn check_rootless(page: &str) {
     fs::create_dir(path.join("tun")).unwrap();
     chown(path.join("home"), Some(USER), Some(USER)).unwrap();
     let launcher = repository().join("testing/fixture/unprivileged-user");
-    check_page(page, SHELL, path, &[launcher.to_str().unwrap(), path.to_str().unwrap()]);
+    let launcher = [launcher.to_str().unwrap(), path.to_str().unwrap()];
+    check_in_workspace(&read_blocks(page), SHELL, path, &launcher);
 }
 
 #[host_test(Root, Program("kubectl"))]
@@ -152,13 +177,40 @@ fn readme_works_rootless() {
 }
 
 #[host_test(Root)]
-fn tutorial_works_as_root() {
+fn sweep_tutorial_works_as_root() {
     check_as_root("docs/tutorials/sweep.md", SHELL);
 }
 
 #[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
-fn tutorial_works_rootless() {
+fn sweep_tutorial_works_rootless() {
     check_rootless("docs/tutorials/sweep.md");
+}
+
+#[host_test(Root, Program("kubectl"))]
+fn manifest_tutorial_works() {
+    check_as_root("docs/tutorials/manifest.md", SHELL);
+}
+
+#[host_test(Root, Program("kubectl"))]
+fn every_guide_begins_with_a_command_that_works() {
+    let mut guides = Page::read_all();
+    guides.retain(|page| {
+        let name = page.path.strip_prefix("docs/how-to/").and_then(|name| name.strip_suffix(".md"));
+        name.is_some_and(|name| !GUIDES_WITH_OWN_TESTS.contains(&name))
+    });
+    assert!(!guides.is_empty());
+    for Page { path, blocks, .. } in guides {
+        println!("{path}");
+        // The blocks before it create files.
+        let first = blocks.iter().position(|block| block.language != "yaml").unwrap();
+        assert!(!blocks[first].is_skipped, "{path} begins with a command that is not run");
+        check_blocks_as_root(&blocks[..=first], SHELL);
+    }
+}
+
+#[host_test(Root)]
+fn resume_guide_works() {
+    check_as_root("docs/how-to/resume.md", SHELL);
 }
 
 #[host_test(Root)]
