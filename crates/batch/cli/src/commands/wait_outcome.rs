@@ -64,6 +64,22 @@ impl AwaitedJob {
         Ok(())
     }
 
+    /// Withdraws a completion that the Job's Pods do not prove, or that cannot be checked.
+    async fn confirm(&mut self, context: &Context, limit: Duration) -> Result<(), Failure> {
+        let result = timeout(limit, confirm_successes(&context.client, &self.job))
+            .await
+            .unwrap_or_else(|_| Err(build_timeout_error()));
+        match &result {
+            Ok(()) => {}
+            Err(Failure::Incomplete(_)) => self.outcome = JobOutcome::Interrupted,
+            Err(failure) => {
+                self.outcome = JobOutcome::Active;
+                self.problem = Some(failure.to_string());
+            }
+        }
+        result
+    }
+
     fn summarize(&self) -> JobSummary {
         JobSummary::from_job(&self.job, self.outcome)
     }
@@ -148,7 +164,7 @@ pub async fn wait(
     let lookup_limit = limit.map_or(Duration::MAX, |limit| limit.max(WAIT_LOOKUP_TIMEOUT));
     let jobs = timeout(lookup_limit, find_jobs(context, options))
         .await
-        .unwrap_or_else(|_| Err(Failure::Connection("timed out waiting for the server".into())))
+        .unwrap_or_else(|_| Err(build_timeout_error()))
         .inspect_err(|failure| {
             if !matches!(failure, Failure::Usage(_)) {
                 report_unreachable(&context.terminal, options, &failure.to_string());
@@ -162,12 +178,8 @@ pub async fn wait(
             result = timeout(left, wait_for_end(context, job)).await.unwrap_or_else(|_| {
                 Err(Failure::usage(format!("timed out waiting for job/{}", object.name)))
             });
-            if job.outcome == JobOutcome::Complete
-                && !job.has_history
-                && let Err(failure) = confirm_successes(&context.client, &job.job).await
-            {
-                job.outcome = JobOutcome::Interrupted;
-                result = Err(failure);
+            if job.outcome == JobOutcome::Complete && !job.has_history {
+                result = job.confirm(context, lookup_limit).await;
             }
         }
         (object, found, result)
@@ -207,6 +219,10 @@ pub async fn wait(
         }
     }
     Failure::combine(failures).map(|()| code)
+}
+
+fn build_timeout_error() -> Failure {
+    Failure::Connection("timed out waiting for the server".into())
 }
 
 /// Returns the arguments without a leading resource type.
