@@ -186,7 +186,8 @@ impl Mirror {
         known.job = job.clone();
         self.record(&job, exists)?;
         if exists && (is_news || self.bucket.find(&build_job_key(&job)).await?.is_none()) {
-            self.warn_if_unsaved(&job, self.save(&job).await);
+            // The client that created it may have been killed before it could.
+            self.save_and_link(&job).await;
         } else if is_news {
             // This only spares later listings from reading its records.
             let _ = self.save(&job).await;
@@ -211,13 +212,20 @@ impl Mirror {
         Ok(false)
     }
 
-    /// Saves a new Job, and names it in the execution that it follows.
-    pub async fn save_created(&self, job: &Job) {
+    /// Saves a Job, and names it in the execution that it follows. A failure only warns, because a
+    /// reader may be unable to write.
+    pub async fn save_and_link(&self, job: &Job) {
         let saving = async {
             self.save(job).await?;
             self.link_previous(job).await
         };
-        self.warn_if_unsaved(job, saving.await);
+        if let Err(error) = saving.await {
+            print_note(&format!(
+                "Warning: cannot save job/{} in {}: {error:#}",
+                job.name_any(),
+                self.url
+            ));
+        }
     }
 
     async fn link_previous(&self, rerun: &Job) -> anyhow::Result<()> {
@@ -253,15 +261,6 @@ impl Mirror {
             return Ok(());
         }
         Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
-    }
-
-    /// A failure only warns, because a reader may be unable to write.
-    fn warn_if_unsaved(&self, job: &Job, result: anyhow::Result<()>) {
-        if let Err(error) = result {
-            let name = job.name_any();
-            let url = &self.url;
-            print_note(&format!("Warning: cannot save job/{name} in {url}: {error:#}"));
-        }
     }
 
     /// Adds a Job without its attempts, unless it is known.
@@ -401,7 +400,9 @@ mod tests {
         rerun.metadata.name = Some("a-rerun-1".into());
         rerun.metadata.uid = Some("2".into());
         rerun.annotations_mut().insert(RERUN_OF_ANNOTATION.into(), "1".into());
-        client.save_created(&rerun).await;
+        rerun.status = None;
+        // Its creator was killed, so this reader has to link it.
+        client.read_attempts(rerun.clone(), true).await.unwrap();
         assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Complete, vec!["a".into()]));
 
         bucket.delete(&build_job_key(&rerun)).await.unwrap();

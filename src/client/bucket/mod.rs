@@ -132,7 +132,7 @@ impl Adapter {
         } else if let Some(job) = self.translate(&mut object, true).await
             && parts.status == StatusCode::CREATED
         {
-            self.mirror.lock().await.save_created(&job).await;
+            self.mirror.lock().await.save_and_link(&job).await;
         }
         Ok(Response::from_parts(parts, object.to_string().into()))
     }
