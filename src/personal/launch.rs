@@ -10,10 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
-use nix::{
-    fcntl::{FcntlArg, FdFlag, fcntl},
-    sys::signal::Signal,
-};
+use nix::sys::signal::Signal;
 use piecework_fs::is_network_directory;
 use piecework_runtime::host::process::wait_exit;
 
@@ -143,7 +140,7 @@ async fn spawn(data_dir: &Path) -> anyhow::Result<()> {
     // A pipe or a lock that this process has inherited must not stay open in the server.
     for entry in fs::read_dir("/proc/self/fd")? {
         if let Ok(descriptor @ 3..) = entry?.file_name().to_string_lossy().parse::<i32>() {
-            let _ = fcntl(descriptor, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC));
+            let _ = piecework_runner::set_close_on_exec(descriptor);
         }
     }
     let is_inherited = |(name, _): &(OsString, OsString)| {

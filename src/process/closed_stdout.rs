@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use nix::fcntl::{FcntlArg, fcntl};
+use rustix::{io::fcntl_getfd, stdio::stdout};
 
 static WAS_CLOSED: AtomicBool = AtomicBool::new(false);
 
@@ -17,7 +17,7 @@ static WAS_CLOSED: AtomicBool = AtomicBool::new(false);
 static DETECT: extern "C" fn() = detect;
 
 extern "C" fn detect() {
-    WAS_CLOSED.store(fcntl(rustix::stdio::raw_stdout(), FcntlArg::F_GETFD).is_err(), Relaxed);
+    WAS_CLOSED.store(fcntl_getfd(stdout()).is_err(), Relaxed);
 }
 
 /// Makes writes to standard output fail if the process was started without one.

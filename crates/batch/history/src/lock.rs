@@ -5,7 +5,7 @@
 use std::{
     fs::{File, TryLockError},
     io::{self, ErrorKind},
-    os::{fd::AsRawFd, unix::fs::OpenOptionsExt},
+    os::unix::fs::OpenOptionsExt,
     path::Path,
     time::Duration,
 };
@@ -84,7 +84,7 @@ fn try_acquire(file: &File, mode: Mode) -> Result<(), TryLockError> {
     }
     // On an NFS server, the `flock` of a client is a byte-range lock.
     let range = libc::flock { l_type: kind as i16, l_whence: 0, l_start: 0, l_len: 0, l_pid: 0 };
-    match fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&range)) {
+    match fcntl(file, FcntlArg::F_OFD_SETLK(&range)) {
         Err(Errno::EAGAIN | Errno::EACCES) => Err(TryLockError::WouldBlock),
         // A filesystem that lacks such locks cannot grant them to clients either.
         _ => Ok(()),

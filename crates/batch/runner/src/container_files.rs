@@ -8,7 +8,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use piecework_runtime::HostProcess;
 
 use crate::{DIRECTORY, exit::MAX_MESSAGE_LENGTH};
@@ -26,7 +25,7 @@ impl PassedFiles {
         let list = std::env::var(HostProcess::FILES_VARIABLE).unwrap_or_default();
         let take = |entry: &str| {
             let (name, descriptor) = entry.split_once('=')?;
-            fcntl(descriptor.parse().ok()?, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC)).ok()?;
+            crate::set_close_on_exec(descriptor.parse().ok()?).ok()?;
             Some((name.to_owned(), Path::new("/proc/self/fd").join(descriptor)))
         };
         Self(list.split(',').filter_map(take).collect())

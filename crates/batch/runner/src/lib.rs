@@ -36,6 +36,8 @@ use std::{
     io::{self, Write},
 };
 
+pub use sys::set_close_on_exec;
+
 /// The first argument that makes the binary a runner. The items' command follows it.
 pub const COMMAND: &str = "item-runner";
 /// Where the runner's files are mounted. Mount points in `/dev` leave the image unmodified.

@@ -4,7 +4,7 @@ use std::{
     ffi::OsString,
     fs::File,
     io,
-    os::fd::{AsFd, AsRawFd, BorrowedFd},
+    os::fd::{AsFd, BorrowedFd},
     path::Path,
 };
 
@@ -210,8 +210,8 @@ fn capture_item(
     // Writes to `/proc/1/fd/1` are a part of a command's output too.
     let redirect = |outputs: [BorrowedFd<'_>; 2]| -> io::Result<()> {
         if plan.is_command {
-            nix::unistd::dup2(outputs[0].as_raw_fd(), libc::STDOUT_FILENO)?;
-            nix::unistd::dup2(outputs[1].as_raw_fd(), libc::STDERR_FILENO)?;
+            rustix::stdio::dup2_stdout(outputs[0])?;
+            rustix::stdio::dup2_stderr(outputs[1])?;
         }
         Ok(())
     };

@@ -7,7 +7,7 @@ use std::{
     io,
     mem::zeroed,
     os::{
-        fd::{AsRawFd, BorrowedFd},
+        fd::{AsRawFd, BorrowedFd, RawFd},
         unix::ffi::OsStrExt,
     },
     path::PathBuf,
@@ -15,6 +15,15 @@ use std::{
 };
 
 use nix::sys::signal::SigSet;
+
+/// Keeps programs from inheriting a descriptor that is known only by its number.
+pub fn set_close_on_exec(descriptor: RawFd) -> io::Result<()> {
+    // SAFETY: The call takes no pointer, and fails if the descriptor is not open.
+    match unsafe { libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) } {
+        -1 => Err(io::Error::last_os_error()),
+        _ => Ok(()),
+    }
+}
 
 /// Starts a program as a session leader with default signal handling, like a container's first
 /// process. `std::process::Command` has no safe way to do either. With `takes_terminal`, stdin

@@ -138,7 +138,7 @@ impl Machine {
         let mut size = 0;
         let mut chunk = DISK_BYTES.cast_signed();
         while chunk >= BLOCK_BYTES {
-            match fallocate(filler.as_raw_fd(), FallocateFlags::empty(), size, chunk) {
+            match fallocate(&filler, FallocateFlags::empty(), size, chunk) {
                 Ok(()) => size += chunk,
                 Err(Errno::ENOSPC) => chunk /= 2,
                 Err(error) => return Err(error).context("failed to fill the disk"),

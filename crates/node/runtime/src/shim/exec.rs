@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
     path::Path,
@@ -91,7 +91,7 @@ fn claim_lingering_slot(record: &Path) -> Option<File> {
             l_len: 1,
             l_pid: 0,
         };
-        fcntl(file.as_raw_fd(), FcntlArg::F_OFD_SETLK(&lock)).is_ok()
+        fcntl(&file, FcntlArg::F_OFD_SETLK(&lock)).is_ok()
     });
     is_claimed.then_some(file)
 }

@@ -29,12 +29,7 @@ pub(crate) mod stdio;
 mod supervise;
 pub(crate) mod user_namespace;
 
-use std::{
-    ffi::OsString,
-    io::Write,
-    os::fd::{AsFd, AsRawFd},
-    path::PathBuf,
-};
+use std::{ffi::OsString, io::Write, os::fd::AsFd, path::PathBuf};
 
 pub use crate::host::confinement::DeviceRule;
 pub use process::command::{DEFAULT_PATH, find_executable, format_errno};
@@ -94,9 +89,7 @@ const MAX_LOG_BYTES: libc::off_t = 4 << 20;
 /// Truncates instead of rotating, because all shims, including those of previous servers, hold the
 /// log open.
 fn truncate_if_full(log: impl AsFd) {
-    if nix::sys::stat::fstat(log.as_fd().as_raw_fd())
-        .is_ok_and(|file| file.st_size >= MAX_LOG_BYTES)
-    {
+    if nix::sys::stat::fstat(log.as_fd()).is_ok_and(|file| file.st_size >= MAX_LOG_BYTES) {
         let _ = nix::unistd::ftruncate(log, 0);
     }
 }
@@ -122,7 +115,7 @@ mod tests {
             let log = tempfile::tempfile()?;
             nix::unistd::ftruncate(&log, before)?;
             truncate_if_full(&log);
-            assert_eq!(nix::sys::stat::fstat(log.as_raw_fd())?.st_size, after);
+            assert_eq!(nix::sys::stat::fstat(&log)?.st_size, after);
         }
         Ok(())
     }

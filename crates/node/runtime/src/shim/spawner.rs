@@ -23,7 +23,7 @@ use nix::unistd::ForkResult;
 
 use super::{
     control, exec, pause, pod_namespaces, process::signals,
-    rootfs::empty_namespace::EmptyNamespace, run, seccomp, stdio,
+    rootfs::empty_namespace::EmptyNamespace, run, seccomp,
 };
 use crate::{
     host::{
@@ -69,7 +69,7 @@ fn prepare(option: &str, is_host: bool) -> io::Result<OwnedFd> {
         // SAFETY: this runs first in `main`, so the other descriptors have no owner.
         unsafe { sys::process::close_all_but(socket.as_fd()) }?;
     }
-    stdio::redirect_fd(&File::open("/dev/null")?, libc::STDIN_FILENO)?;
+    rustix::stdio::dup2_stdin(File::open("/dev/null")?)?;
     // Fails only if this process is already a group leader.
     let _ = nix::unistd::setsid();
     std::env::set_current_dir("/")?;

@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    os::fd::{AsFd, AsRawFd, OwnedFd},
+    os::fd::{AsFd, OwnedFd},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -50,7 +50,7 @@ impl AsyncRead for PseudoTerminal {
             let mut guard = ready!(self.0.poll_read_ready(context))?;
             let read = guard.try_io(|fd| {
                 let unfilled = buffer.initialize_unfilled();
-                nix::unistd::read(fd.as_raw_fd(), unfilled).map_err(io::Error::from)
+                rustix::io::read(fd.get_ref(), unfilled).map_err(io::Error::from)
             });
             match read {
                 Ok(Ok(count)) => {
@@ -78,7 +78,7 @@ impl AsyncWrite for PseudoTerminal {
         loop {
             let mut guard = ready!(self.0.poll_write_ready(context))?;
             let written =
-                guard.try_io(|fd| nix::unistd::write(fd.get_ref(), bytes).map_err(io::Error::from));
+                guard.try_io(|fd| rustix::io::write(fd.get_ref(), bytes).map_err(io::Error::from));
             match written {
                 Ok(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {}
                 Ok(result) => return Poll::Ready(result),

@@ -136,7 +136,7 @@ fn check_executable(path: &Path) -> io::Result<()> {
         return Err(io::Error::from_raw_os_error(libc::EACCES));
     }
     Ok(nix::unistd::faccessat(
-        None,
+        nix::fcntl::AT_FDCWD,
         path,
         nix::unistd::AccessFlags::X_OK,
         nix::fcntl::AtFlags::AT_EACCESS,

@@ -1,10 +1,7 @@
 //! Makes a container's files belong to the IDs of its user namespace.
 
 use std::{
-    os::{
-        fd::{AsFd, AsRawFd},
-        unix::fs::chown,
-    },
+    os::{fd::AsFd, unix::fs::chown},
     path::Path,
 };
 
@@ -32,7 +29,7 @@ pub fn map_rootfs(users: &UserNamespace, intent: &StartIntent, root: &Rootfs) ->
     let gid = users.gids.root();
     // The scratch cannot be idmapped, because the shim has a file in it open for writing.
     for (name, target) in &root.scratch.files {
-        let scratch = Some(root.scratch.tree.as_raw_fd());
+        let scratch = &root.scratch.tree;
         unistd::fchownat(scratch, name, Some(uid.into()), Some(gid.into()), AtFlags::empty())
             .context(|| format!("chown {target}"))?;
     }

@@ -9,7 +9,7 @@ use std::{
     fs::{self, File, Metadata},
     io::{self, Read, Seek, SeekFrom},
     os::{
-        fd::{AsRawFd, OwnedFd},
+        fd::{AsFd, AsRawFd, OwnedFd},
         unix::fs::{MetadataExt, lchown, symlink},
     },
     path::{Path, PathBuf},
@@ -84,7 +84,7 @@ impl ImageVolume {
 /// other container can modify during the copy.
 fn locate_in_image(directory: &OwnedFd) -> io::Result<Option<PathBuf>> {
     // Check the descriptor: another container can replace a path in the Pod's `/dev/shm`.
-    if fstat(directory.as_raw_fd())?.st_dev != fs::metadata("/")?.dev() {
+    if fstat(directory.as_fd())?.st_dev != fs::metadata("/")?.dev() {
         return Ok(None);
     }
     let path = fs::read_link(descriptor_path(directory))?;
@@ -142,11 +142,11 @@ fn copy_content(from: &Path, to: &Path, metadata: &Metadata) -> io::Result<()> {
     // Holes stay holes: a small layer can hold a sparse file of many GiB.
     let mut end = 0;
     loop {
-        let start = match lseek(from.as_raw_fd(), end, Whence::SeekData) {
+        let start = match lseek(from.as_fd(), end, Whence::SeekData) {
             Err(Errno::ENXIO) => return to.set_len(metadata.len()),
             result => result?,
         };
-        end = lseek(from.as_raw_fd(), start, Whence::SeekHole)?;
+        end = lseek(from.as_fd(), start, Whence::SeekHole)?;
         from.seek(SeekFrom::Start(start as u64))?;
         to.seek(SeekFrom::Start(start as u64))?;
         io::copy(&mut (&from).take((end - start) as u64), &mut to)?;
@@ -167,7 +167,7 @@ fn copy_metadata(from: &Path, to: &Path, metadata: &Metadata) -> io::Result<()> 
     }
     let accessed = TimeSpec::new(metadata.atime(), metadata.atime_nsec());
     let modified = TimeSpec::new(metadata.mtime(), metadata.mtime_nsec());
-    Ok(utimensat(None, to, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
+    Ok(utimensat(nix::fcntl::AT_FDCWD, to, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?)
 }
 
 #[cfg(test)]

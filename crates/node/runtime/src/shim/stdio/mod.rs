@@ -8,7 +8,7 @@ use std::{
     fs::File,
     io,
     os::{
-        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
+        fd::{AsFd, BorrowedFd, OwnedFd},
         unix::net::UnixStream,
     },
 };
@@ -16,6 +16,7 @@ use std::{
 use rustix::{
     fs::{OFlags, fcntl_setfl},
     pipe::{PipeFlags, pipe_with},
+    stdio::{self, dup2_stderr, dup2_stdin, dup2_stdout},
 };
 
 use super::control;
@@ -111,11 +112,11 @@ impl InstalledStdio {
     ) -> Result<Self, Error> {
         let step = || "set standard input and output".into();
         match stdin {
-            Some(stdin) => redirect_fd(stdin, 0).context(step)?,
-            None => redirect_fd(&open_null_stdin().context(step)?, 0).context(step)?,
+            Some(stdin) => dup2_stdin(stdin).context(step)?,
+            None => dup2_stdin(open_null_stdin().context(step)?).context(step)?,
         }
-        redirect_fd(stdout, 1).context(step)?;
-        redirect_fd(stderr, 2).context(step)?;
+        dup2_stdout(stdout).context(step)?;
+        dup2_stderr(stderr).context(step)?;
         Ok(InstalledStdio { owns_stdin: stdin.is_some() })
     }
 
@@ -124,16 +125,17 @@ impl InstalledStdio {
         let (master, slave) = terminal::open_controlling()?;
         control::send_descriptors(socket, &[master.as_fd()])
             .context(|| "send the PTY master".into())?;
-        (0..3)
-            .try_for_each(|fd| redirect_fd(&slave, fd))
+        dup2_stdin(&slave)
+            .and_then(|()| dup2_stdout(&slave))
+            .and_then(|()| dup2_stderr(&slave))
             .context(|| "connect the terminal".into())?;
         Ok(InstalledStdio { owns_stdin: true })
     }
 
     /// Changes the owner of stdio, because opening `/dev/stdout` checks the pipe's owner.
     pub fn chown(&self, uid: u32, gid: Option<u32>) -> nix::Result<()> {
-        let first = if self.owns_stdin { libc::STDIN_FILENO } else { libc::STDOUT_FILENO };
-        (first..=libc::STDERR_FILENO)
+        (self.owns_stdin.then(stdio::stdin).into_iter())
+            .chain([stdio::stdout(), stdio::stderr()])
             .try_for_each(|fd| nix::unistd::fchown(fd, Some(uid.into()), gid.map(Into::into)))
     }
 }
@@ -191,9 +193,4 @@ fn open_null_stdin() -> io::Result<OwnedFd> {
 
 fn set_nonblocking(fd: BorrowedFd<'_>) -> Result<(), Error> {
     fcntl_setfl(fd, OFlags::NONBLOCK).context(|| "prepare the streams".into())
-}
-
-/// Duplicates `from` onto the fd `to`.
-pub fn redirect_fd(from: &impl AsRawFd, to: i32) -> io::Result<()> {
-    nix::unistd::dup2(from.as_raw_fd(), to).map(|_| ()).map_err(io::Error::from)
 }
