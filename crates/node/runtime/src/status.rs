@@ -81,8 +81,6 @@ pub struct Exit {
     pub finished_at: Timestamp,
     /// At most 4096 bytes.
     pub termination_message: String,
-    /// Absent in records from earlier versions.
-    #[serde(default)]
     pub usage: ExitUsage,
 }
 
@@ -145,16 +143,3 @@ impl Exit {
 pub const START_ERROR_EXIT_CODE: i32 = 128;
 /// Exit code of a lost container, as the kubelet reports it (`ContainerStatusUnknown`).
 pub const LOST_EXIT_CODE: i32 = 137;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn decodes_exit_records_without_usage() {
-        let exit = Exit::lost(None, Timestamp::UNIX_EPOCH);
-        let mut record = serde_json::to_value(&exit).unwrap();
-        record.as_object_mut().unwrap().remove("usage").unwrap();
-        assert_eq!(serde_json::from_value::<Exit>(record).unwrap(), exit);
-    }
-}

@@ -14,8 +14,6 @@ use serde::{Deserialize, Serialize};
 
 /// The archive's limits. They are outside the database, so that its damage cannot reset them.
 pub(crate) const LIMITS_FILE: &str = "limits.json";
-/// Where earlier versions kept the limits, next to the archive's directory.
-const LEGACY_LIMITS_FILE: &str = "history-limits.json";
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// How much history to keep.
@@ -45,15 +43,11 @@ impl Default for Retention {
 impl Retention {
     /// Reads the limits of the archive in `directory`, or returns the defaults if it has none.
     pub fn load(directory: &Path) -> io::Result<Self> {
-        for path in [directory.join(LIMITS_FILE), directory.with_file_name(LEGACY_LIMITS_FILE)] {
-            if let Some(text) = private::read(&path)? {
-                let stored: RetentionOverrides = serde_json::from_str(&text).map_err(|error| {
-                    io::Error::other(format!("{} is invalid: {error}", path.display()))
-                })?;
-                return Ok(stored.apply(Retention::default()));
-            }
-        }
-        Ok(Retention::default())
+        let path = directory.join(LIMITS_FILE);
+        let Some(text) = private::read(&path)? else { return Ok(Retention::default()) };
+        let stored: RetentionOverrides = serde_json::from_str(&text)
+            .map_err(|error| io::Error::other(format!("{} is invalid: {error}", path.display())))?;
+        Ok(stored.apply(Retention::default()))
     }
 
     /// Durably stores the limits with the archive in `directory`.

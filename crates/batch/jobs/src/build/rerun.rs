@@ -299,11 +299,5 @@ fn copy_definition(earlier: &Job) -> Job {
     }
     remove_keys(&mut metadata.labels, &[RERUN_OF_LABEL]);
     remove_keys(&mut metadata.annotations, &STALE_ANNOTATIONS);
-    if let Some(annotations) = metadata.annotations.as_mut().filter(|_| uses_host(earlier)) {
-        // The record may have one that only an earlier version accepted.
-        annotations.retain(|key, _| {
-            !key.starts_with(extensions::PREFIX) || extensions::JOB_ANNOTATIONS.contains(&&**key)
-        });
-    }
     Job { metadata, spec: Some(spec), status: None }
 }

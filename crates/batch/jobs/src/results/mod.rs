@@ -145,7 +145,7 @@ impl<'a> ResultReader<'a> {
         let reads_logs = cursors.iter().any(|cursor| cursor.sources.archive.is_none());
         let mut reader = Self {
             expects_checksums: reads_logs && !is_piecework(client).await?,
-            listing: sweep.read_listing().await?,
+            listing: sweep.newest.clone(),
             sweep,
             indexes,
             job,

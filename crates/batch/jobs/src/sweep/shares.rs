@@ -3,16 +3,13 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::batch::{
-    items::{ItemIndexes, ItemRow, LINES_KEY, Parameters, Position},
-    sweep::SWEEP_ANNOTATION,
-};
+use piecework_api::batch::items::{ItemIndexes, ItemRow, LINES_KEY, Parameters, Position};
 use piecework_client::untyped::Failure;
 use tokio::task::JoinSet;
 
 use super::{Execution, Sweep};
 use crate::{
-    access::{find_annotation, job_spec},
+    access::job_spec,
     history::HistoryClient,
     limits::{ITEM_PAGE_ROWS, ITEM_PAGES_AHEAD},
 };
@@ -95,27 +92,9 @@ impl Share {
 }
 
 impl Sweep {
-    /// Returns the execution that has the current items and all their lines.
-    pub async fn read_listing(&self) -> Result<Execution, Failure> {
-        self.complete_listing(&self.newest).await
-    }
-
-    /// The reruns of earlier versions have only their own part of the original's list.
-    async fn complete_listing(&self, execution: &Execution) -> Result<Execution, Failure> {
-        let is_partial = execution.place.number > 0
-            && find_annotation(&execution.job, SWEEP_ANNOTATION).is_none();
-        if !is_partial {
-            return Ok(execution.clone());
-        }
-        match self.reader.get(&self.uids[&0]).await {
-            Err(failure) if failure.is_not_found() => Ok(execution.clone()),
-            original => original,
-        }
-    }
-
     /// Returns the current items, and the share of each execution of [`Self::read_chain`].
     pub async fn read_shares(&self) -> Result<(ItemIndexes, Vec<Share>), Failure> {
-        let mut items = ItemList::from_execution(&self.read_listing().await?);
+        let mut items = ItemList::from_execution(&self.newest);
         let shares = self.divide(&mut items).await?;
         Ok((items.indexes, shares))
     }
@@ -154,9 +133,8 @@ impl Sweep {
 
     /// Returns the items of the sweep as of `execution`, with their lines.
     pub(crate) async fn read_list(&self, execution: &Execution) -> Result<ItemList, Failure> {
-        let listing = self.complete_listing(execution).await?;
-        let lines = self.reader.read_lines(&listing).await?;
-        Ok(ItemList { lines, ..ItemList::from_execution(&listing) })
+        let lines = self.reader.read_lines(execution).await?;
+        Ok(ItemList { lines, ..ItemList::from_execution(execution) })
     }
 }
 

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PodSpec, Volume};
-use piecework_api::volume_binding::{self, PROVISIONER, is_accessible_from, is_reserved_for};
+use piecework_api::volume_binding::{self, is_accessible_from, is_reserved_for};
 
 use super::{
     ConfigError, ResolveError,
@@ -138,16 +138,7 @@ fn plan_directory(
             .annotations
             .as_ref()
             .and_then(|annotations| annotations.get(PROVISIONED_BY));
-        let kind = match parse_host_path_kind(source.type_.as_deref())? {
-            // Older versions wrote this type for directories that already existed. Creating one
-            // would present an empty directory as the claim's data.
-            HostPathKind::DirectoryOrCreate
-                if provisioner.is_some_and(|provisioner| provisioner == PROVISIONER) =>
-            {
-                HostPathKind::Directory
-            }
-            kind => kind,
-        };
+        let kind = parse_host_path_kind(source.type_.as_deref())?;
         let preparation = if provisioner.is_some() {
             shared(&path, kind)
         } else {
@@ -170,6 +161,8 @@ mod tests {
     use k8s_openapi::api::core::v1::Pod;
     use piecework_runtime::Mount;
     use serde_json::{Value, json};
+
+    use piecework_api::volume_binding::PROVISIONER;
 
     use super::*;
     use crate::resolve::{
@@ -243,10 +236,9 @@ mod tests {
             ),
             (
                 json!({"hostPath": {"path": "/p", "type": "Directory"}}),
-                provisioned.clone(),
+                provisioned,
                 shared(HostPathKind::Directory),
             ),
-            (or_create.clone(), provisioned, shared(HostPathKind::Directory)),
             (or_create, externally_provisioned, shared(HostPathKind::DirectoryOrCreate)),
             (json!({"local": {"path": "/p"}}), json!({}), shared(HostPathKind::Local)),
         ];

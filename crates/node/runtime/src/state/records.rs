@@ -131,9 +131,7 @@ pub enum ShimClaim {
 pub struct RunningRecord {
     pub init: ProcessIdentity,
     pub started_at: Timestamp,
-    /// Whether its cgroup restricts device access. Absent in records from earlier versions, which
-    /// did so only on v1.
-    #[serde(default)]
+    /// Whether its cgroup restricts device access.
     pub restricts_devices: bool,
 }
 

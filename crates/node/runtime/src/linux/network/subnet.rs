@@ -11,8 +11,6 @@ use crate::forwarding::{AddressRange, PodNetwork};
 
 /// The prefix length of new Pod networks. Its 1021 Pod addresses nearly fill a bridge's 1023 ports.
 pub const PREFIX: u8 = 22;
-/// The prefix length of old records that do not store one.
-const LEGACY_PREFIX: u8 = 24;
 /// The number of /22 networks in 10.0.0.0/8.
 const CANDIDATES: u64 = 1 << (PREFIX - 8);
 /// Routes with at least this prefix length are never overlapped.
@@ -22,12 +20,7 @@ const MIN_RESPECTED_PREFIX: u32 = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Subnet {
     pub network: Ipv4Addr,
-    #[serde(default = "recorded_without_prefix")]
     pub prefix: u8,
-}
-
-fn recorded_without_prefix() -> u8 {
-    LEGACY_PREFIX
 }
 
 impl Subnet {
@@ -220,11 +213,5 @@ mod tests {
             used.remove(&address(77));
             assert_eq!(subnet.allocate(&used, previous), Some(address(77)));
         }
-    }
-
-    #[test]
-    fn a_record_without_prefix_keeps_its_network() {
-        let subnet: Subnet = serde_json::from_str(r#"{"network":"10.1.4.0"}"#).unwrap();
-        assert_eq!((subnet.prefix, subnet.capacity()), (24, 253));
     }
 }
