@@ -8,6 +8,7 @@ use std::{
 };
 
 use clap::Subcommand;
+use piecework_api::quantity::format_size;
 use piecework_images::{
     ImageStore, Naming, PinCheck,
     server::{NamespaceImages, Progress, SHARED_NAMESPACE},
@@ -279,35 +280,10 @@ fn format_short_id(id: &str) -> String {
     id.rsplit(':').next().unwrap_or(id).chars().filter(char::is_ascii_hexdigit).take(12).collect()
 }
 
-/// Formats a size in decimal units, as Docker does.
-fn format_size(bytes: u64) -> String {
-    let mut value = bytes as f64;
-    for unit in ["B", "kB", "MB", "GB"] {
-        if value < 1000.0 {
-            return if unit == "B" { format!("{bytes}B") } else { format!("{value:.1}{unit}") };
-        }
-        value /= 1000.0;
-    }
-    format!("{value:.1}TB")
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn formats_sizes() {
-        for (bytes, expected) in [
-            (0, "0B"),
-            (999, "999B"),
-            (1000, "1.0kB"),
-            (22_500_000, "22.5MB"),
-            (5_000_000_000_000, "5.0TB"),
-        ] {
-            assert_eq!(format_size(bytes), expected);
-        }
-    }
 
     #[tokio::test]
     async fn handles_empty_store() {

@@ -9,11 +9,11 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     batch::host_process::is_host_pod,
     pod::priority,
-    quantity::{Quantity, canonicalize},
+    quantity::{Quantity, canonicalize, format_bytes},
 };
 
 use super::{
-    signal::{Pressure, Signal, format_binary},
+    signal::{Pressure, Signal},
     state::Shortage,
 };
 use crate::pod::{
@@ -131,7 +131,7 @@ pub fn format_eviction_message(
                 "Container {} was using {}, request is {text}, has larger consumption of \
                  {resource}. ",
                 usage.container,
-                format_binary(usage.bytes)
+                format_bytes(usage.bytes)
             );
         }
     }

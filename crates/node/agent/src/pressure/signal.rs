@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use piecework_api::quantity::format_bytes;
+
 /// An eviction signal. Variants are in handling order: memory first and PIDs last, as upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
@@ -86,7 +88,7 @@ impl Signal {
 
     /// Formats an amount of this resource for messages.
     pub fn format_amount(self, amount: i64) -> String {
-        if self.is_bytes() { format_binary(amount) } else { amount.to_string() }
+        if self.is_bytes() { format_bytes(amount) } else { amount.to_string() }
     }
 }
 
@@ -101,20 +103,6 @@ impl Pressure {
     }
 }
 
-/// Formats bytes as a quantity with the largest binary suffix that divides them exactly.
-pub fn format_binary(bytes: i64) -> String {
-    let mut number = bytes;
-    let mut suffix = "";
-    for next in ["Ki", "Mi", "Gi", "Ti", "Pi"] {
-        if number == 0 || number % 1024 != 0 {
-            break;
-        }
-        number /= 1024;
-        suffix = next;
-    }
-    format!("{number}{suffix}")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -127,11 +115,11 @@ mod tests {
             (1024, "1Ki"),
             (1536, "1536"),
             (100 << 20, "100Mi"),
-            (3 << 40, "3Ti"),
+            (3_i64 << 40, "3Ti"),
             ((100 << 20) + 1024, "102401Ki"),
         ];
         for (bytes, text) in cases {
-            assert_eq!(format_binary(bytes), text);
+            assert_eq!(format_bytes(bytes), text);
         }
         assert_eq!(Signal::NodeInodesFree.format_amount(2048), "2048");
     }

@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
-use piecework_api::quantity::Quantity;
+use piecework_api::quantity::{Quantity, format_bytes};
 
-use super::signal::format_binary;
 use crate::pod::{
     resources::{compute_peak, get_quantity},
     spec,
@@ -79,7 +78,7 @@ pub fn check(pod: &Pod, usage: &StorageUsage) -> Option<String> {
         && exceeds(used, Quantity::from_value(total))
     {
         let total = if text.ends_with('i') {
-            format_binary(total)
+            format_bytes(total)
         } else {
             Quantity::from_value(total).to_string()
         };
