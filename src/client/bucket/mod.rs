@@ -23,7 +23,6 @@ use piecework_jobs::{
     fields::encode,
     requests::decode,
     status::determine_outcome,
-    submit::preflight::is_piecework,
 };
 use piecework_telemetry::format_error_chain;
 use serde_json::{Value, json};
@@ -43,7 +42,8 @@ struct Adapter {
     cluster: kube::Client,
     url: String,
     mirror: Mutex<Mirror>,
-    is_piecework: OnceCell<bool>,
+    /// The same server as `cluster`.
+    api: ApiClient,
     /// Serves the mirror's archive.
     history: OnceCell<kube::Client>,
 }
@@ -56,10 +56,10 @@ pub fn adapt(cluster: kube::Client) -> anyhow::Result<kube::Client> {
     let mirror =
         Mirror::new(ApiClient::new(cluster.clone(), Silent), url).context(BUCKET_VARIABLE)?;
     let adapter = Arc::new(Adapter {
+        api: ApiClient::new(cluster.clone(), Silent),
         cluster,
         url: url.into(),
         mirror: Mutex::new(mirror),
-        is_piecework: OnceCell::new(),
         history: OnceCell::new(),
     });
     let service = tower::service_fn(move |request| adapter.clone().route(request));
@@ -95,8 +95,7 @@ impl Adapter {
     }
 
     async fn is_kubernetes(&self) -> Result<bool, Failure> {
-        let client = ApiClient::new(self.cluster.clone(), Silent);
-        Ok(!*self.is_piecework.get_or_try_init(|| is_piecework(&client)).await?)
+        Ok(!self.api.is_piecework().await?)
     }
 
     async fn forward_jobs(

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_content::{ApiBlobs, BlobStore, Bucket, RetryingStore};
 
-use crate::{limits::MAX_STORE_OUTAGE, submit::preflight::is_piecework};
+use crate::limits::MAX_STORE_OUTAGE;
 
 /// Names the bucket that takes the place of the server's store on Kubernetes.
 pub const BUCKET_VARIABLE: &str = "PIECEWORK_BUCKET";
@@ -24,7 +24,7 @@ pub async fn open_store(
     client: &ApiClient,
     namespace: &str,
 ) -> Result<Arc<dyn BlobStore>, Failure> {
-    if is_piecework(client).await? {
+    if client.is_piecework().await? {
         return Ok(Arc::new(ApiBlobs::new(client.kube_client(), namespace)));
     }
     match std::env::var(BUCKET_VARIABLE) {

@@ -27,7 +27,7 @@ use crate::{
     control::ensure_not_held,
     fields::{find_inputs, reads_stdin},
     history::HistoryClient,
-    submit::{preflight::is_piecework, request::SubmitRequest},
+    submit::request::SubmitRequest,
     sweep::{Execution, ItemList, ItemSelection, Share, Sweep, SweepBase, is_here},
 };
 
@@ -58,7 +58,7 @@ pub async fn plan(
         let problem = "this server keeps no history; set PIECEWORK_BUCKET, or use `piecework rerun \
                        --failed`";
         return Err(refuse(&name, problem));
-    } else if !transfer::is_possible(job) && !is_piecework(client).await? {
+    } else if !transfer::is_possible(job) && !client.is_piecework().await? {
         return Err(refuse(&name, transfer::REQUIREMENT));
     }
     let mut items = ItemList::from_inputs(job, inputs);

@@ -113,7 +113,7 @@ impl<'a> Submission<'a> {
             client,
             request,
             resources: Resources::discover(client).await?,
-            is_on_kubernetes: !preflight::is_piecework(client).await?,
+            is_on_kubernetes: !client.is_piecework().await?,
             inputs: Vec::new(),
             transfer: None,
             has_upload: upload.is_some(),

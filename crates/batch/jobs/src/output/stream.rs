@@ -24,7 +24,6 @@ use super::checksum::verify;
 use crate::{
     history::HistoryClient,
     limits::{MAX_LOG_LINE_BYTES, MIN_ROTATED_OUTPUT_BYTES},
-    submit::preflight::is_piecework,
 };
 
 /// The output of one attempt. Stop reading at the first error.
@@ -206,7 +205,7 @@ async fn request_bytes(
     let has_records =
         piecework_logs::parse(&first_line).is_some_and(|line| line.timestamp().is_some());
     let is_cri =
-        options.item.is_some() || (has_records && is_piecework(client).await.unwrap_or(true));
+        options.item.is_some() || (has_records && client.is_piecework().await.unwrap_or(true));
     let source = Cursor::new(first_line).chain(source);
     let bytes = stream::try_unfold(source, move |mut source| async move {
         let bytes = source.fill_buf().await.map_err(describe)?.to_vec();

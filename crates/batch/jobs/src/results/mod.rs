@@ -31,7 +31,6 @@ use crate::{
         missing::{MissingOutput, NOT_RECORDED, describe_failure, describe_gap},
         stream::Chunk,
     },
-    submit::preflight::is_piecework,
     sweep::{Execution, Sweep},
 };
 
@@ -144,7 +143,7 @@ impl<'a> ResultReader<'a> {
         };
         let reads_logs = cursors.iter().any(|cursor| cursor.sources.archive.is_none());
         let mut reader = Self {
-            expects_checksums: reads_logs && !is_piecework(client).await?,
+            expects_checksums: reads_logs && !client.is_piecework().await?,
             listing: sweep.newest.clone(),
             sweep,
             indexes,

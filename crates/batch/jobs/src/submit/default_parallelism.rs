@@ -4,7 +4,6 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use piecework_api::quantity::Quantity;
 use piecework_client::untyped::{ApiClient, Failure};
 
-use super::preflight::is_piecework;
 use crate::{
     access::{job_spec, job_spec_mut, pod_spec},
     build::spec::CommandSpec,
@@ -23,7 +22,7 @@ pub async fn apply(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
     if !is_default || items <= 1 || pod_spec(job).node_selector.is_some() {
         return Ok(());
     }
-    let nodes = match is_piecework(client).await? {
+    let nodes = match client.is_piecework().await? {
         true => list_typed::<Node>(client, "/api/v1/nodes").await.unwrap_or_default(),
         false => Vec::new(),
     };
@@ -51,6 +50,8 @@ mod tests {
     use piecework_client::untyped::Silent;
     use serde_json::json;
 
+    use piecework_api::version::GIT_VERSION;
+
     use super::*;
     use crate::{
         build::{command::build, sources::Source},
@@ -65,9 +66,9 @@ mod tests {
         };
         let nodes = [node("16", "True"), node("4", "True"), node("64", "Unknown")];
         for (version, nodes, given, expected) in [
-            ("piecework", &nodes[..], None, 20),
-            ("piecework", &nodes[..], Some(2), 2),
-            ("piecework", &[], None, FALLBACK),
+            (GIT_VERSION, &nodes[..], None, 20),
+            (GIT_VERSION, &nodes[..], Some(2), 2),
+            (GIT_VERSION, &[], None, FALLBACK),
             ("v1.34.3", &nodes[..], None, FALLBACK),
         ] {
             let list = json!({"apiVersion": "v1", "kind": "NodeList", "items": nodes});

@@ -56,7 +56,7 @@ pub async fn check(
     is_generated: bool,
     sources: &[Source],
 ) -> Result<Option<String>, Failure> {
-    let is_piecework = is_piecework(client).await?;
+    let is_piecework = client.is_piecework().await?;
     if is_piecework {
         portability::restore(job);
     } else if find_bucket(job).is_some() {
@@ -151,7 +151,8 @@ pub fn record_warning(request: &SubmitRequest, warning: &str) -> bool {
 /// known about nodes that the user may not list, or that a Kubernetes cluster could add.
 pub async fn warn_about_capacity(client: &ApiClient, job: &Job) {
     let has_limits = main_container(job).resources.as_ref().is_some_and(|all| all.limits.is_some());
-    if !has_limits || !fields::is_command_job(job) || !is_piecework(client).await.unwrap_or(false) {
+    if !has_limits || !fields::is_command_job(job) || !client.is_piecework().await.unwrap_or(false)
+    {
         return;
     }
     let mut nodes = list_typed::<Node>(client, "/api/v1/nodes").await.unwrap_or_default();
@@ -191,12 +192,6 @@ pub async fn check_history(
         _ => return Ok(()),
     };
     Err(Failure::usage(format!("a command's results need the history: {failure}; {advice}")))
-}
-
-/// Tells a piecework server from another Kubernetes API server.
-pub async fn is_piecework(client: &ApiClient) -> Result<bool, Failure> {
-    let version = client.get("/version").await?;
-    Ok(version["gitVersion"].as_str().is_some_and(|version| version.contains("piecework")))
 }
 
 pub(super) fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {

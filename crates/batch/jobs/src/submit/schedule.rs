@@ -14,7 +14,6 @@ use serde_json::json;
 
 use super::{
     inputs::{CreatedInput, refers_to},
-    preflight::is_piecework,
     request::SubmitRequest,
 };
 use crate::{
@@ -39,7 +38,7 @@ pub async fn store(
 ) -> Result<CronJob, Failure> {
     let namespace = cron_job.namespace().unwrap_or_default();
     let name = cron_job.name_any();
-    if !is_piecework(client).await? {
+    if !client.is_piecework().await? {
         cron_job.annotations_mut().remove(DAYLIGHT_SAVING);
     }
     let earlier = match get_cron_job(client, &namespace, &name).await {

@@ -22,10 +22,7 @@ use piecework_client::{
 use piecework_content::BlobStore;
 use serde_json::json;
 
-use super::{
-    inputs::{CreatedInput, create_secret},
-    preflight::is_piecework,
-};
+use super::inputs::{CreatedInput, create_secret};
 use crate::{
     access::{
         find_annotation, main_container, pod_spec, pod_spec_mut, remove_annotations, set_annotation,
@@ -83,7 +80,7 @@ impl<'a> TransferSettings<'a> {
         let has_bucket = caller.and_then(|caller| find_variable(caller, BUCKET_VARIABLE)).is_some();
         // A schedule can outlast its objects in the bucket, so it has none unless it must.
         let is_preferred = has_bucket && (uses_batches(job) || (is_possible(job) && !is_scheduled));
-        if !(is_preferred || uses_work_directory(job)) || is_piecework(client).await? {
+        if !(is_preferred || uses_work_directory(job)) || client.is_piecework().await? {
             return Ok(None);
         }
         let caller = caller.ok_or_else(|| {

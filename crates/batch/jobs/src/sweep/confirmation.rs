@@ -15,7 +15,6 @@ use crate::{
     access::job_status,
     requests::list_typed,
     status::{is_false_success, lacks_launcher},
-    submit::preflight::is_piecework,
 };
 
 /// Checks that no success of `job` can be that of a stopped program.
@@ -25,7 +24,7 @@ use crate::{
 /// Fails with [`Failure::Incomplete`] if one can.
 pub async fn confirm_successes(client: &ApiClient, job: &Job) -> Result<(), Failure> {
     let counted = job_status(job).succeeded.unwrap_or(0).unsigned_abs() as usize;
-    if counted == 0 || !lacks_launcher(job) || is_piecework(client).await? {
+    if counted == 0 || !lacks_launcher(job) || client.is_piecework().await? {
         return Ok(());
     }
     let path = format!("/api/v1/namespaces/{}/pods", escape(&job.namespace().unwrap_or_default()));

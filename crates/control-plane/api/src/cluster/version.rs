@@ -3,6 +3,11 @@
 /// The Kubernetes release whose API is implemented. Helm checks a chart's `kubeVersion` against it.
 pub const GIT_VERSION: &str = concat!("v1.37.0+piecework.", env!("CARGO_PKG_VERSION"));
 
+/// Returns whether a server that reports `git_version` is piecework.
+pub fn is_piecework(git_version: &str) -> bool {
+    git_version.contains("+piecework")
+}
+
 /// Returns the major and minor version.
 pub fn release() -> (u32, u32) {
     let mut numbers =

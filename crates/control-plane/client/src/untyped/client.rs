@@ -10,8 +10,10 @@ use http::{Method, Request};
 use http_body_util::BodyExt;
 use kube::client::Body;
 use parking_lot::Mutex;
+use piecework_api::version;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
 use super::{Failure, Reporter};
 use crate::path::escape;
@@ -30,6 +32,7 @@ pub struct ApiClient {
     reporter: Arc<dyn Reporter + Send + Sync>,
     reported_warnings: Arc<Mutex<BTreeSet<String>>>,
     server_options: Arc<str>,
+    is_piecework: Arc<OnceCell<bool>>,
 }
 
 impl ApiClient {
@@ -40,6 +43,7 @@ impl ApiClient {
             reporter: Arc::new(reporter),
             reported_warnings: Arc::default(),
             server_options: Arc::default(),
+            is_piecework: Arc::default(),
         }
     }
 
@@ -61,7 +65,11 @@ impl ApiClient {
 
     /// Returns a client that collects its own [`Self::warnings`] and reports nothing.
     pub fn silence(&self) -> Self {
-        Self::new(self.client.clone(), super::Silent).with_server_options(&self.server_options)
+        Self {
+            reporter: Arc::new(super::Silent),
+            reported_warnings: Arc::default(),
+            ..self.clone()
+        }
     }
 
     /// Returns the destination of notes and warnings.
@@ -88,6 +96,16 @@ impl ApiClient {
     pub fn warnings(&self) -> Vec<String> {
         let warnings = self.reported_warnings.lock();
         warnings.iter().cloned().collect()
+    }
+
+    /// Tells a piecework server from another Kubernetes API server. A client and its clones ask
+    /// only once.
+    pub async fn is_piecework(&self) -> Result<bool, Failure> {
+        let ask = async || {
+            let response = self.get("/version").await?;
+            Ok(response["gitVersion"].as_str().is_some_and(version::is_piecework))
+        };
+        self.is_piecework.get_or_try_init(ask).await.copied()
     }
 
     /// Sends a GET request.
