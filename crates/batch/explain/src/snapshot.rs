@@ -9,7 +9,7 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     batch::{
-        extensions::COMMAND_ANNOTATION,
+        attempts::is_command,
         history::{FailureGroup, JobRecord},
         items::ItemIndexes,
         sweep::Continuation,
@@ -90,7 +90,7 @@ impl JobSnapshot {
 
     /// Returns whether the Job was made from options, so that its user does not know its fields.
     pub(crate) fn is_from_options(&self) -> bool {
-        self.annotation(COMMAND_ANNOTATION) == Some("true")
+        is_command(&self.job.metadata)
     }
 
     /// Returns the user's word for what the Job runs.

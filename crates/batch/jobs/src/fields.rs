@@ -28,7 +28,8 @@ pub fn is_job(object: &Value) -> bool {
         && object["apiVersion"].as_str().is_some_and(|v| v.starts_with("batch/"))
 }
 
-/// Returns whether the Job, or the one that it reruns, was built from a command line.
+/// Returns whether the Job, or the one that it reruns, was built from a command line. A manifest
+/// can ask for the rules of a command without that ([`piecework_api::batch::attempts::is_command`]).
 pub fn is_command_job(job: &Job) -> bool {
     job.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
 }

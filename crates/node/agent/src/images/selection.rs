@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, time::Duration};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use parking_lot::Mutex;
 use piecework_api::batch::{
-    extensions::COMMAND_ANNOTATION,
+    attempts::is_command,
     image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal, SUBRESOURCE},
 };
 use piecework_client::{Api, path::escape};
@@ -106,7 +106,7 @@ async fn query(
     images: &PodImages,
     reference: &str,
 ) -> Result<SelectedImage, Error> {
-    let is_command = find_annotation(pod, COMMAND_ANNOTATION) == Some("true");
+    let is_command = is_command(&pod.metadata);
     let mut exact =
         ImagePin::find(find_annotation(pod, IMAGE_ANNOTATION), reference).map(str::to_owned);
     if exact.is_none() && is_command {

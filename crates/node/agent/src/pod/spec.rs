@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{
 pub use piecework_api::pod::{has_terminated, phase};
 use piecework_api::{
     batch::{
-        attempts::needs_record,
-        extensions::{COMMAND_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+        attempts::{self, needs_record},
+        extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
         files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
         host_process::is_host_process,
         team::{ACCOUNT_ANNOTATION, AccountId},
@@ -285,7 +285,7 @@ pub fn find_annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
 pub fn is_command(pod: &Pod, container: &Container) -> bool {
     let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
     is_host_process(container)
-        || (has_flag(pod, COMMAND_ANNOTATION)
+        || (attempts::is_command(&pod.metadata)
             && first.is_some_and(|first| first.name == container.name))
 }
 
