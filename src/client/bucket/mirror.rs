@@ -18,7 +18,7 @@ use piecework_api::batch::{
 };
 use piecework_client::{
     clock::{Clock, SystemClock},
-    path::escape,
+    path::{cluster_path, namespace_path, object_path},
     untyped::{ApiClient, append_query, watcher::list},
 };
 use piecework_content::Bucket;
@@ -26,7 +26,7 @@ use piecework_history::{Archive, AttemptSource, JobSnapshot, Origin, Scope};
 use piecework_jobs::{
     access::find_annotation,
     fields::{encode, find_inputs},
-    requests::{decode, get_job, job_path, jobs_path},
+    requests::{decode, get_job},
     status::determine_outcome,
 };
 use serde_json::json;
@@ -108,7 +108,7 @@ impl Mirror {
         // The bucket comes first, so that no Job that is created meanwhile looks deleted.
         let directory = format!("jobs/{}", namespace.unwrap_or_default());
         let mut objects = self.bucket.list_below(&directory).await?;
-        let path = namespace.map_or("/apis/batch/v1/jobs".to_owned(), jobs_path);
+        let path = namespace.map_or_else(cluster_path::<Job>, namespace_path::<Job>);
         let path =
             append_query(&path, &[("labelSelector", "app.kubernetes.io/managed-by=piecework")]);
         for manifest in list(&self.cluster, &path).await?.0 {
@@ -244,7 +244,8 @@ impl Mirror {
         previous.annotations_mut().insert(NEXT_RERUN_ANNOTATION.into(), key.clone());
         self.bucket.write(&build_job_key(&previous), encode(&previous)?.to_string().into()).await?;
 
-        let path = job_path(&previous.namespace().unwrap_or_default(), &previous.name_any());
+        let path =
+            object_path::<Job>(&previous.namespace().unwrap_or_default(), &previous.name_any());
         let metadata = json!({"uid": previous.uid(), "annotations": {NEXT_RERUN_ANNOTATION: key}});
         match self.cluster.merge_patch(&path, &json!({"metadata": metadata})).await {
             // These mean that the Job is gone, or that another has its name.
@@ -301,7 +302,7 @@ fn find_chunk_key(job: &Job, number: usize) -> Option<String> {
 }
 
 async fn list_failed_pods(cluster: &ApiClient, job: &Job) -> anyhow::Result<Vec<Pod>> {
-    let path = format!("/api/v1/namespaces/{}/pods", escape(&job.namespace().unwrap_or_default()));
+    let path = namespace_path::<Pod>(&job.namespace().unwrap_or_default());
     let labels = format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default());
     let query = [("labelSelector", &*labels), ("fieldSelector", "status.phase=Failed")];
     let (pods, _) = list(cluster, &append_query(&path, &query)).await?;
@@ -358,7 +359,7 @@ mod tests {
             json!({"apiVersion": "batch/v1", "kind": "JobList", "metadata": {}, "items": []});
         let missing = json!({"kind": "Status", "reason": "NotFound", "code": 404});
         let router: Router = Router::new()
-            .route(&jobs_path("lab"), get(move || ready(list.to_string())))
+            .route(&namespace_path::<Job>("lab"), get(move || ready(list.to_string())))
             .fallback(move || ready((StatusCode::NOT_FOUND, missing.to_string())));
         Mirror {
             cluster: ApiClient::new(kube::Client::new(router, "lab"), Silent),

@@ -12,7 +12,7 @@ use piecework_api::batch::{
     team::{ACCOUNT_ANNOTATION, AccountId},
 };
 use piecework_client::{
-    path::escape,
+    path::{escape, namespace_path},
     untyped::{ApiClient, Failure},
 };
 use piecework_explain::text::neutralize;
@@ -22,7 +22,7 @@ use crate::{
     access::find_annotation,
     caller::Caller,
     fields::encode,
-    requests::{decode, jobs_path, list_typed},
+    requests::{decode, list_typed},
 };
 
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -55,7 +55,7 @@ pub async fn list_own_unfinished_jobs(
     namespace: &str,
     is_named: bool,
 ) -> Result<Vec<Arc<Job>>, Failure> {
-    let mut jobs = list_typed::<Job>(client, &jobs_path(namespace)).await?;
+    let mut jobs = list_typed::<Job>(client, &namespace_path::<Job>(namespace)).await?;
     jobs.retain(|job| !is_finished(job));
     if let Some(job) = jobs.iter().find(|job| find_annotation(job, SUBMITTER_ANNOTATION).is_none())
     {

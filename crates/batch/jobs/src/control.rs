@@ -1,6 +1,9 @@
 //! Cancels, suspends and resumes. Each change returns a line that describes its result.
 
-use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::ObjectMeta};
+use k8s_openapi::{
+    api::batch::v1::{CronJob, Job},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use kube::ResourceExt;
 use piecework_api::{
     batch::{
@@ -12,7 +15,10 @@ use piecework_api::{
     },
     custom_owner::CustomOwner,
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::object_path,
+    untyped::{ApiClient, Failure},
+};
 use piecework_explain::{
     kueue::WorkloadLookup,
     text::{format_title, neutralize},
@@ -71,7 +77,7 @@ pub async fn request_cancellation(
                 seconds.to_string().into();
         }
     }
-    let path = requests::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
     client.merge_patch(&path, &patch).await?;
     Ok(format!("{} cancelled", format_title(job)))
 }
@@ -136,7 +142,7 @@ pub async fn set_cron_job_suspended(
     name: &str,
     suspend: bool,
 ) -> Result<String, Failure> {
-    let path = requests::cron_job_path(namespace, name);
+    let path = object_path::<CronJob>(namespace, name);
     client.merge_patch(&path, &json!({"spec": {"suspend": suspend}})).await?;
     Ok(describe_suspension(&format!("cronjob.batch/{name}"), suspend))
 }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use futures::TryStreamExt;
+use k8s_openapi::api::core::v1::{Namespace, Node, Pod};
 use piecework_client::{
     informer::decoding::decode_full,
-    path::escape,
+    path::{cluster_path, escape},
     untyped::{
         ApiClient, Failure, JSON, append_query,
         paging::{ListPage, list_pages},
@@ -112,16 +113,18 @@ async fn read_scope(
 
     let mut nodes = Vec::new();
     let mut namespaces = Vec::new();
-    let capacity = visit(client, "/api/v1/nodes", "", |node| nodes.push(Arc::new(node))).await;
+    let capacity =
+        visit(client, &cluster_path::<Node>(), "", |node| nodes.push(Arc::new(node))).await;
     let mut add_namespace = |object| namespaces.push(Arc::new(object));
     let (weights, other_pods) = match namespace {
         Some(name) => {
             let object = client.get(&format!("/api/v1{scope}")).await;
             let fields = format!("{PLACED_PODS},metadata.namespace!={name}");
-            let pods = visit(client, "/api/v1/pods", &fields, |pod| builder.add_pod(&pod)).await;
+            let pods =
+                visit(client, &cluster_path::<Pod>(), &fields, |pod| builder.add_pod(&pod)).await;
             (object.and_then(|object| requests::decode(&object)).map(&mut add_namespace), pods)
         }
-        None => (visit(client, "/api/v1/namespaces", "", &mut add_namespace).await, Ok(())),
+        None => (visit(client, &cluster_path::<Namespace>(), "", &mut add_namespace).await, Ok(())),
     };
 
     let mut view = builder.finish(&nodes, &namespaces);

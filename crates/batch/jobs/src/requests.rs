@@ -1,4 +1,4 @@
-//! Paths and typed requests for Jobs and CronJobs, which need no discovery.
+//! Typed requests for Jobs and CronJobs, which need no discovery.
 
 use std::sync::Arc;
 
@@ -6,32 +6,12 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
 use piecework_api::batch::sweep::Continuation;
 use piecework_client::{
-    path::escape,
+    path::object_path,
     untyped::{ApiClient, Failure, watcher::list},
 };
 use piecework_codec::Codec;
 use piecework_reconcile::job::conditions::is_finished;
 use serde_json::{Value, json};
-
-/// Returns the path of a namespace's Jobs.
-pub fn jobs_path(namespace: &str) -> String {
-    format!("/apis/batch/v1/namespaces/{}/jobs", escape(namespace))
-}
-
-/// Returns the path of a Job.
-pub fn job_path(namespace: &str, name: &str) -> String {
-    format!("{}/{}", jobs_path(namespace), escape(name))
-}
-
-/// Returns the path of a namespace's CronJobs.
-pub fn cron_jobs_path(namespace: &str) -> String {
-    format!("/apis/batch/v1/namespaces/{}/cronjobs", escape(namespace))
-}
-
-/// Returns the path of a CronJob.
-pub fn cron_job_path(namespace: &str, name: &str) -> String {
-    format!("{}/{}", cron_jobs_path(namespace), escape(name))
-}
 
 /// Returns the name in a `CRONJOB` argument: `NAME` or `cronjob/NAME`.
 ///
@@ -50,7 +30,7 @@ pub fn parse_cron_job(argument: &str) -> Result<String, String> {
 
 /// Fetches a Job.
 pub async fn get_job(client: &ApiClient, namespace: &str, name: &str) -> Result<Job, Failure> {
-    decode(&client.get(&job_path(namespace, name)).await?)
+    decode(&client.get(&object_path::<Job>(namespace, name)).await?)
 }
 
 /// Fetches a CronJob.
@@ -59,7 +39,7 @@ pub async fn get_cron_job(
     namespace: &str,
     name: &str,
 ) -> Result<CronJob, Failure> {
-    decode(&client.get(&cron_job_path(namespace, name)).await?)
+    decode(&client.get(&object_path::<CronJob>(namespace, name)).await?)
 }
 
 /// Merges `spec` into the spec of an unfinished Job.
@@ -74,7 +54,7 @@ pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Resul
             "job/{name} has already finished; `piecework rerun` runs it again"
         )));
     }
-    let path = job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
     let patch = json!({"metadata": {"uid": job.metadata.uid}, "spec": spec});
     client.merge_patch(&path, &patch).await.map(drop)
 }
@@ -87,7 +67,7 @@ pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Resul
 pub async fn delete_job(client: &ApiClient, job: &Job) -> Result<(), Failure> {
     let options =
         json!({"propagationPolicy": "Background", "preconditions": {"uid": job.metadata.uid}});
-    let path = job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
     client.delete(&path, &options).await.map(drop)
 }
 

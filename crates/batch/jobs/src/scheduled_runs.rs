@@ -6,13 +6,16 @@ use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::{batch::history::JobRecord, owner::GroupKind};
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::namespace_path,
+    untyped::{ApiClient, Failure},
+};
 use piecework_reconcile::ownership;
 
 use crate::{
     build::schedule::find_command_line,
     history::{HistoryClient, parse_job},
-    requests::{get_cron_job, get_job, jobs_path, list_typed, parse_cron_job},
+    requests::{get_cron_job, get_job, list_typed, parse_cron_job},
 };
 
 /// What a command-line argument means.
@@ -143,7 +146,7 @@ pub async fn find_last_run(
     schedule: &str,
 ) -> Result<Option<String>, Failure> {
     // Jobs come first, because each is recorded before it is removed.
-    let jobs = list_typed::<Job>(client, &jobs_path(namespace)).await?;
+    let jobs = list_typed::<Job>(client, &namespace_path::<Job>(namespace)).await?;
     let existing = jobs.iter().filter_map(|job| {
         let owner = ownership::controller(&job.metadata)?;
         let is_run = GroupKind::CRON_JOB.matches(owner) && owner.name == schedule;

@@ -21,7 +21,10 @@ use piecework_api::{
     },
     gang::min_count,
 };
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::object_path,
+    untyped::{ApiClient, Failure},
+};
 use piecework_explain::text::format_title;
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::{Value, json};
@@ -186,7 +189,7 @@ pub async fn cancel_items(
 
 async fn send_patch(client: &ApiClient, job: &Job, mut patch: Value) -> Result<(), Failure> {
     patch["metadata"]["uid"] = json!(job.metadata.uid);
-    let path = requests::job_path(&job.namespace().unwrap_or_default(), &job.name_any());
+    let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
     client.merge_patch(&path, &patch).await.map(drop)
 }
 

@@ -6,7 +6,10 @@
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_client::untyped::{ApiClient, Failure, watcher};
+use piecework_client::{
+    path::namespace_path,
+    untyped::{ApiClient, Failure, watcher},
+};
 use piecework_reconcile::cron::trigger::{build_job, find_active_jobs, parse_number};
 use serde_json::{Value, json};
 
@@ -69,7 +72,7 @@ impl ManualRun<'_> {
 
     async fn start(&self) -> Result<Value, Failure> {
         let client = self.client;
-        let path = requests::jobs_path(self.namespace);
+        let path = namespace_path::<Job>(self.namespace);
         let jobs = self.list_jobs().await?;
         self.check_forbidden(&jobs)?;
         let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs, self.last_number))
@@ -111,7 +114,7 @@ impl ManualRun<'_> {
     }
 
     async fn list_jobs(&self) -> Result<Vec<Job>, Failure> {
-        let path = requests::jobs_path(self.namespace);
+        let path = namespace_path::<Job>(self.namespace);
         watcher::list(self.client, &path).await?.0.iter().map(requests::decode).collect()
     }
 

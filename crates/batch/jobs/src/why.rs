@@ -5,7 +5,7 @@ use std::{cmp::Reverse, sync::Arc};
 use futures::{AsyncReadExt, StreamExt};
 use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
-    core::v1::Pod,
+    core::v1::{Namespace, Node, Pod},
 };
 use piecework_api::{
     batch::{
@@ -19,7 +19,7 @@ use piecework_api::{
 };
 use piecework_client::{
     clock::Clock,
-    path::escape,
+    path::{cluster_path, escape, namespace_path, object_path},
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_codec::Codec;
@@ -95,9 +95,9 @@ pub async fn gather_cron_job(
 ) -> Result<CronJobSnapshot, Failure> {
     // A run that becomes due during the requests must not look overdue.
     let now = clock.now();
-    let object = client.get(&requests::cron_job_path(namespace, name)).await?;
+    let object = client.get(&object_path::<CronJob>(namespace, name)).await?;
     let cron_job: CronJob = requests::decode(&object)?;
-    let jobs = requests::list_typed(client, &requests::jobs_path(namespace)).await?;
+    let jobs = requests::list_typed(client, &namespace_path::<Job>(namespace)).await?;
     let mut reader = SnapshotReader { client, namespace, snapshot: JobSnapshot::default() };
     let fields = format!("involvedObject.uid={}", ownership::uid(&cron_job.metadata));
     let page = reader.list("Events", &reader.path("events"), &fields, WHY_MAX_OBJECTS).await;
@@ -357,16 +357,16 @@ impl SnapshotReader<'_> {
             self.snapshot.quotas = quotas.unwrap_or_default();
         }
         if self.snapshot.needs_nodes() {
-            self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
+            self.snapshot.nodes = self.list_all("nodes", &cluster_path::<Node>(), "").await;
             self.snapshot.holdings = self.read_holdings().await;
         } else if self.snapshot.may_have_lost_nodes() {
             // Any starting Pod leads here, so users who cannot list nodes get no note.
             let notes = self.snapshot.unreadable.len();
-            self.snapshot.nodes = self.list_all("nodes", "/api/v1/nodes", "").await;
+            self.snapshot.nodes = self.list_all("nodes", &cluster_path::<Node>(), "").await;
             self.snapshot.unreadable.truncate(notes);
         }
         if self.snapshot.holdings.as_ref().is_some_and(|view| !view.namespaces.is_empty()) {
-            let namespaces = self.list_all("share weights", "/api/v1/namespaces", "").await;
+            let namespaces = self.list_all("share weights", &cluster_path::<Namespace>(), "").await;
             self.snapshot.namespaces = namespaces.unwrap_or_default();
         }
     }
@@ -377,7 +377,7 @@ impl SnapshotReader<'_> {
             return Some(view);
         }
         let mut builder = QueueBuilder::new(0);
-        for pod in self.list_all::<Pod>("node usage", "/api/v1/pods", PLACED_PODS).await? {
+        for pod in self.list_all::<Pod>("node usage", &cluster_path::<Pod>(), PLACED_PODS).await? {
             builder.add_pod(&pod);
         }
         let nodes = Vec::from_iter(self.snapshot.nodes.iter().flatten().cloned().map(Arc::new));

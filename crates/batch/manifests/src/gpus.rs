@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PodSpec};
-use piecework_client::untyped::{ApiClient, Failure, Reporter, watcher::list};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure, Reporter, watcher::list},
+};
 use piecework_jobs::{
     build::gpus::{self, DEFAULT_KIND, DeviceSupply, GpuRequest},
     manifest::{read_job, write_job},
@@ -29,7 +32,7 @@ impl GpuSource {
         match self {
             Self::Machine(node) => supply.add_node(&node),
             Self::Server(client) => {
-                let nodes = match list(&client, "/api/v1/nodes").await {
+                let nodes = match list(&client, &cluster_path::<Node>()).await {
                     Err(failure) if failure.code() == 403 => return Ok(None),
                     result => result?.0,
                 };

@@ -7,14 +7,20 @@ use std::{
     pin::{Pin, pin},
 };
 
-use k8s_openapi::api::batch::v1::{CronJob, Job};
+use k8s_openapi::api::{
+    batch::v1::{CronJob, Job},
+    core::v1::Namespace,
+};
 use kube::ResourceExt;
 use piecework_api::batch::{
     items::batch::{BATCH_ANNOTATION, find_conflicts},
     sweep::find_original_uid,
 };
-use piecework_client::untyped::{
-    ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
+use piecework_client::{
+    path::cluster_path,
+    untyped::{
+        ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
+    },
 };
 use piecework_explain::text::format_command;
 use piecework_jobs::{
@@ -515,7 +521,7 @@ async fn create_namespaces(
         // The annotation avoids a warning when the manifest's own Namespace is applied.
         let metadata = json!({"name": name, "annotations": {LAST_APPLIED: "{}"}});
         let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});
-        match client.post("/api/v1/namespaces", &namespace).await {
+        match client.post(&cluster_path::<Namespace>(), &namespace).await {
             Err(failure) if failure.code() != 409 => return Err(failure),
             _ => {}
         }

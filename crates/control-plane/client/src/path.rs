@@ -1,7 +1,8 @@
-//! URL escaping and safe lookups of untrusted object names.
+//! Request paths, URL escaping and safe lookups of untrusted object names.
 
 use std::fmt::Debug;
 
+use k8s_openapi::{NamespaceResourceScope, Resource};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use piecework_codec::Codec;
 
@@ -16,6 +17,30 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// Percent-encodes one path segment or query value. Slashes are encoded too.
 pub fn escape(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
+}
+
+/// Returns the path of all objects of a kind, in every namespace if it has any.
+pub fn cluster_path<K: Resource>() -> String {
+    format_collection_path(K::API_VERSION, "", K::URL_PATH_SEGMENT)
+}
+
+/// Returns the path of the objects of a kind in one namespace.
+pub fn namespace_path<K: Resource<Scope = NamespaceResourceScope>>(namespace: &str) -> String {
+    let scope = format!("/namespaces/{}", escape(namespace));
+    format_collection_path(K::API_VERSION, &scope, K::URL_PATH_SEGMENT)
+}
+
+/// Returns the path of a namespaced object.
+pub fn object_path<K: Resource<Scope = NamespaceResourceScope>>(
+    namespace: &str,
+    name: &str,
+) -> String {
+    format!("{}/{}", namespace_path::<K>(namespace), escape(name))
+}
+
+fn format_collection_path(api_version: &str, scope: &str, plural: &str) -> String {
+    let root = if api_version.contains('/') { "apis" } else { "api" };
+    format!("/{root}/{api_version}{scope}/{plural}")
 }
 
 /// Gets an object by an untrusted name, such as a reference in another object.
@@ -39,7 +64,7 @@ pub fn escape_name(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use k8s_openapi::api::core::v1::Pod;
+    use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 
     use super::*;
 
@@ -66,6 +91,13 @@ mod tests {
                 expected.map(|name| format!("/api/v1/namespaces/n/pods/{name}"))
             );
         }
+    }
+
+    #[test]
+    fn builds_paths_of_core_and_grouped_kinds() {
+        assert_eq!(cluster_path::<Pod>(), "/api/v1/pods");
+        assert_eq!(namespace_path::<Job>("a b"), "/apis/batch/v1/namespaces/a%20b/jobs");
+        assert_eq!(object_path::<Pod>("n", "a/b"), "/api/v1/namespaces/n/pods/a%2Fb");
     }
 
     #[test]

@@ -3,9 +3,10 @@
 use std::{cell::Cell, pin::pin};
 
 use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
+use k8s_openapi::api::core::v1::Pod;
 use piecework_api::workload;
 use piecework_client::{
-    path::escape,
+    path::{escape, object_path},
     untyped::{
         ApiClient, Failure, append_query,
         discovery::{Resource, Resources},
@@ -104,7 +105,7 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
 
 /// Returns whether a Pod may have this name. As in kubectl, it comes before a Job.
 async fn is_pod(context: &Context, namespace: &str, name: &str) -> bool {
-    let pod = format!("/api/v1/namespaces/{}/pods/{}", escape(namespace), escape(name));
+    let pod = object_path::<Pod>(namespace, name);
     !name.contains('/')
         && !context.client.get(&pod).await.is_err_and(|failure| matches!(failure.code(), 403 | 404))
 }

@@ -3,9 +3,10 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
+use k8s_openapi::api::core::v1::Node;
 use piecework_api::{batch::history::PARENT_JOB_LABEL, metrics::Usage, quantity::Quantity};
 use piecework_client::{
-    path::escape,
+    path::{cluster_path, escape},
     untyped::{Failure, append_query},
 };
 use piecework_manifests::json::format_pretty;
@@ -195,7 +196,7 @@ async fn read_rows(
         }
     }
     if subject == Subject::Nodes {
-        match context.client.get(&append_query("/api/v1/nodes", &query)).await {
+        match context.client.get(&append_query(&cluster_path::<Node>(), &query)).await {
             // The `view` role can read the metrics of Nodes, but not the Nodes.
             Err(failure) if failure.code() == 403 => {}
             nodes => add_percentages(&mut rows, &nodes?),

@@ -8,12 +8,15 @@ use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::batch::{attempts::is_command, history::JobOutcome};
-use piecework_client::untyped::{
-    Failure, append_query,
-    discovery::Resources,
-    limits::RECONNECT_DELAY,
-    object::SelectedObject,
-    watcher::{Change, follow},
+use piecework_client::{
+    path::namespace_path,
+    untyped::{
+        Failure, append_query,
+        discovery::Resources,
+        limits::RECONNECT_DELAY,
+        object::SelectedObject,
+        watcher::{Change, follow},
+    },
 };
 use piecework_explain::text::format_title;
 use piecework_jobs::{
@@ -336,7 +339,8 @@ async fn wait_for_update(context: &Context, awaited: &mut AwaitedJob) -> Result<
         [awaited.job.namespace(), awaited.job.uid()].map(Option::unwrap_or_default);
     if awaited.exists {
         let selector = format!("metadata.name={name}");
-        let path = append_query(&requests::jobs_path(&namespace), &[("fieldSelector", &selector)]);
+        let path =
+            append_query(&namespace_path::<Job>(&namespace), &[("fieldSelector", &selector)]);
         let mut changes = pin!(follow(&context.client, &path));
         while let Some(change) = changes.next().await {
             let (job, otherwise) = match change? {

@@ -21,7 +21,10 @@ use piecework_api::{
     },
     duration::format_human,
 };
-use piecework_client::untyped::{ApiClient, Failure, Reporter};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure, Reporter},
+};
 use piecework_explain::{
     Cause, describe_operator_hold, describe_unready_nodes,
     startup::find_pod_blocker,
@@ -172,7 +175,7 @@ impl JobFollower {
         while !self.has_finished() && (self.missing_program.is_none() || self.logs.is_live()) {
             progress.wait_for_capacity().await?;
             if self.should_report_nodes {
-                let nodes = list_typed::<Node>(&self.client, "/api/v1/nodes").await;
+                let nodes = list_typed::<Node>(&self.client, &cluster_path::<Node>()).await;
                 let notes = describe_unready_nodes(nodes.iter().flatten().map(|node| &**node));
                 notes.iter().for_each(|note| progress.inform(note));
                 self.should_report_nodes = false;

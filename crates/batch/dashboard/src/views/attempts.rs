@@ -7,12 +7,13 @@ use axum::{
     extract::{Path, Query, State},
     routing::get,
 };
+use k8s_openapi::api::core::v1::Event;
 use piecework_api::batch::{
     history::{Attempt, JobOutcome},
     items::{Parameters, batch::BatchSize},
 };
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_jobs::history::AttemptFilter;
@@ -215,7 +216,7 @@ async fn add_pull_starts(client: &ApiClient, namespace: &str, attempts: &mut [Ob
         return;
     }
     let path = append_query(
-        &format!("/api/v1/namespaces/{}/events", escape(namespace)),
+        &namespace_path::<Event>(namespace),
         &[("fieldSelector", "reason=Pulling"), ("limit", &MAX_PODS.to_string())],
     );
     let events = client.get(&path).await.unwrap_or_default();

@@ -1,8 +1,9 @@
 //! The manifest for the submit form: the Job that `piecework submit` would build.
 
 use axum::{Json, Router, extract::State, routing::post};
+use k8s_openapi::api::core::v1::Node;
 use piecework_api::batch::items::ItemIndexes;
-use piecework_client::untyped::ApiClient;
+use piecework_client::{path::cluster_path, untyped::ApiClient};
 use piecework_jobs::{
     build::{
         command,
@@ -59,7 +60,7 @@ async fn render_manifest(
 }
 
 async fn choose_gpu(client: &ApiClient, count: u16) -> Result<String, ApiError> {
-    let nodes = match client.get("/api/v1/nodes").await {
+    let nodes = match client.get(&cluster_path::<Node>()).await {
         Err(failure) if failure.code() == 403 => return Ok(gpus::DEFAULT_KIND.into()),
         result => result?,
     };

@@ -10,7 +10,7 @@ use piecework_api::{
     pod::has_terminated,
 };
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_jobs::{
@@ -91,7 +91,7 @@ pub async fn sample_pods(
     }
     let name = filter.pod.as_ref().map(|name| format!("metadata.name={name}"));
     let path = append_query(
-        &format!("/api/v1/namespaces/{}/pods", escape(&job.namespace)),
+        &namespace_path::<Pod>(&job.namespace),
         &[
             ("labelSelector", &format_selector(&selector).unwrap_or_default()),
             ("fieldSelector", name.as_deref().unwrap_or(field_selector)),

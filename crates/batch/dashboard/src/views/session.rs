@@ -8,8 +8,12 @@ use axum::{
     routing::get,
 };
 use futures::{StreamExt, TryStreamExt};
+use k8s_openapi::api::core::v1::Namespace;
 use piecework_api::batch::history;
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure},
+};
 use piecework_jobs::history::HistoryClient;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -63,9 +67,10 @@ pub fn routes() -> Router<Gateway> {
 async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, ApiError> {
     let client = gateway.api();
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let all_namespaces = cluster_path::<Namespace>();
     let (review, list) = tokio::join!(
         client.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review),
-        client.get("/api/v1/namespaces"),
+        client.get(&all_namespaces),
     );
     let review = ignore_refusal(review)?;
     let list = ignore_refusal(list)?;

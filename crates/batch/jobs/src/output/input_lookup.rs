@@ -1,11 +1,11 @@
 //! Finds the input lines of attempts on Kubernetes, whose Pods do not carry them.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_api::batch::{
     history::Attempt,
     items::{InputChunk, Inputs},
 };
-use piecework_client::{path::escape, untyped::ApiClient};
+use piecework_client::{path::object_path, untyped::ApiClient};
 use tokio::sync::Mutex;
 
 use crate::{fields::find_inputs, requests::decode};
@@ -38,7 +38,7 @@ impl InputLookup {
         if chunk.as_ref().is_none_or(|chunk| chunk.line(index).is_none()) {
             let number = inputs.find_chunk(index)?;
             let name = inputs.chunk_name(number);
-            let path = format!("/api/v1/namespaces/{}/configmaps/{name}", escape(&self.namespace));
+            let path = object_path::<ConfigMap>(&self.namespace, &name);
             let object = client.get(&path).await.ok()?;
             *chunk = inputs.decode_chunk(number, &decode(&object).ok()?).ok();
         }

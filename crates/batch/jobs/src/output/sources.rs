@@ -1,13 +1,13 @@
 //! Locates a Job's output among the server's Pods and in its history.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::batch::{
     history::JobRecord,
     items::{ItemIndexes, has_item_records},
 };
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
 use serde_json::json;
@@ -16,7 +16,6 @@ use crate::{
     access::{job_spec, pod_spec},
     fields::{format_selector, uses_batches},
     history::{AttemptFilter, HistoryClient},
-    requests::jobs_path,
 };
 
 /// The places that can hold a Job's output.
@@ -92,13 +91,13 @@ impl JobSources {
     /// Returns the path of a list that holds only the Job.
     pub fn build_watch_path(&self) -> String {
         let selector = format!("metadata.name={}", self.name);
-        append_query(&jobs_path(&self.namespace), &[("fieldSelector", &selector)])
+        append_query(&namespace_path::<Job>(&self.namespace), &[("fieldSelector", &selector)])
     }
 
     /// Returns the path of the list of the Job's Pods.
     pub fn build_pods_path(&self) -> String {
         let selector = format_selector(&json!(job_spec(&self.job).selector)).unwrap_or_default();
-        let path = format!("/api/v1/namespaces/{}/pods", escape(&self.namespace));
+        let path = namespace_path::<Pod>(&self.namespace);
         append_query(&path, &[("labelSelector", &selector)])
     }
 

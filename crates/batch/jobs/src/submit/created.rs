@@ -12,7 +12,7 @@ use piecework_api::batch::{
 };
 use piecework_client::{
     clock::{Clock, SystemClock},
-    path::escape,
+    path::{namespace_path, object_path},
     untyped::{
         ApiClient, Failure, append_query, discovery::Resources, object::SelectedObject,
         watcher::list,
@@ -61,7 +61,7 @@ impl CreatedJob {
             .map(|field| stored["metadata"][field].as_str().unwrap_or_default().to_owned());
         let selector = format_selector(&stored["spec"]["selector"])
             .unwrap_or_else(|| format!("batch.kubernetes.io/job-name={name}"));
-        let pods = format!("/api/v1/namespaces/{}/pods", escape(&namespace));
+        let pods = namespace_path::<Pod>(&namespace);
         let resource = resources.find_for_object(&stored)?.clone();
         let job = decode(&stored)?;
         Ok(Self {
@@ -97,7 +97,7 @@ impl CreatedJob {
     /// Returns the API path of one of the Job's Pods.
     pub fn pod_path(&self, pod: &Pod) -> String {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
-        format!("/api/v1/namespaces/{}/pods/{}", escape(&self.object.namespace), escape(name))
+        object_path::<Pod>(&self.object.namespace, name)
     }
 
     /// Lists the Pods that the Job owns. An empty `field_selector` matches all.

@@ -2,7 +2,10 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Node};
 use piecework_api::quantity::Quantity;
-use piecework_client::untyped::{ApiClient, Failure};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure},
+};
 
 use crate::{
     access::{job_spec, job_spec_mut, pod_spec},
@@ -23,7 +26,7 @@ pub async fn apply(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
         return Ok(());
     }
     let nodes = match client.is_piecework().await? {
-        true => list_typed::<Node>(client, "/api/v1/nodes").await.unwrap_or_default(),
+        true => list_typed::<Node>(client, &cluster_path::<Node>()).await.unwrap_or_default(),
         false => Vec::new(),
     };
     let cpus = nodes.iter().filter_map(|node| count_cpus(node)).reduce(i32::saturating_add);

@@ -6,10 +6,10 @@ use std::{
     ops::Range,
 };
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Service};
 use kube::ResourceExt;
 use piecework_client::{
-    path::escape,
+    path::{escape, namespace_path},
     untyped::{ApiClient, Failure, watcher::list},
 };
 use piecework_reconcile::job::conditions::is_finished;
@@ -20,7 +20,7 @@ use crate::{
     access::{find_variable, main_container},
     build::gang::{PORT_VARIABLE, build_service, update_variable, uses_gang},
     fields::{MANAGED_BY_LABEL, MANAGER, uses_host},
-    requests::{decode, jobs_path},
+    requests::decode,
 };
 
 /// Below torchrun's default, node ports and the kernel's ephemeral ports.
@@ -35,7 +35,8 @@ pub async fn assign_port(client: &ApiClient, job: &mut Job) -> Result<(), Failur
     if !uses_gang(job) || !uses_host(job) {
         return Ok(());
     }
-    let (others, _) = list(client, &jobs_path(&job.namespace().unwrap_or_default())).await?;
+    let (others, _) =
+        list(client, &namespace_path::<Job>(&job.namespace().unwrap_or_default())).await?;
     let others = others.iter().filter_map(|other| decode::<Job>(other).ok());
     let taken: BTreeSet<u16> =
         others.filter(|other| !is_finished(other)).filter_map(|other| find_port(&other)).collect();
@@ -68,7 +69,7 @@ pub async fn create_service(client: &ApiClient, created: &CreatedJob) -> Result<
     service["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid}]);
     let name = service["metadata"]["name"].as_str().unwrap_or_default();
-    let collection = format!("/api/v1/namespaces/{}/services", escape(&object.namespace));
+    let collection = namespace_path::<Service>(&object.namespace);
     let path = format!("{collection}/{}", escape(name));
     // The garbage collector may be about to delete the Service of an earlier Job of this name.
     let removal = match client.get(&path).await {

@@ -1,9 +1,12 @@
 //! Creates the objects that hold input lines and environments, and makes their Jobs own them.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{ConfigMap, Secret},
+};
 use piecework_api::{batch::items::INPUTS_LABEL, names};
 use piecework_client::{
-    path::escape,
+    path::{escape, namespace_path},
     untyped::{ApiClient, Failure},
 };
 use serde_json::{Value, json};
@@ -41,7 +44,7 @@ pub async fn create(
     created: &mut Vec<CreatedInput>,
 ) -> Result<(), Failure> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let collection = format!("/api/v1/namespaces/{}/configmaps", escape(namespace));
+    let collection = namespace_path::<ConfigMap>(namespace);
     let path = format!("{collection}/{}", escape(&text(&chunk["metadata"]["name"])));
     match client.get(&path).await {
         Ok(existing) if existing["data"] == chunk["data"] => return Ok(()),
@@ -112,7 +115,7 @@ pub(super) async fn create_secret(
     created: &mut Vec<CreatedInput>,
 ) -> Result<String, Failure> {
     let namespace = job.metadata.namespace.clone().unwrap_or_default();
-    let collection = format!("/api/v1/namespaces/{}/secrets", escape(&namespace));
+    let collection = namespace_path::<Secret>(&namespace);
     let prefix = format!("{}-env-", job.metadata.name.as_deref().unwrap_or("job"));
     let name = names::generate(&prefix, draw_name_suffix());
     let secret =

@@ -5,6 +5,7 @@ use kube::ResourceExt;
 use piecework_api::batch::extensions::{NOTICE_FINALIZER, Notice, ON_FAILURE_ANNOTATION};
 use piecework_client::{
     clock::SystemClock,
+    path::namespace_path,
     untyped::{ApiClient, Failure, Reporter},
 };
 use piecework_explain::{explain, text::neutralize};
@@ -17,7 +18,7 @@ use crate::{
     build::notice,
     fields::{HOSTNAME_LABEL, encode},
     limits::WEBHOOK_POLL_INTERVAL,
-    requests::{decode, get_job, jobs_path},
+    requests::{decode, get_job},
     why,
 };
 
@@ -48,7 +49,8 @@ pub async fn check(
     let checking = async {
         let is_ephemeral = request.is_ephemeral_server;
         preflight::check(client, &mut command, Some(caller), is_ephemeral, true, &[]).await?;
-        let path = format!("{}?dryRun=All", jobs_path(&job.namespace().unwrap_or_default()));
+        let path =
+            format!("{}?dryRun=All", namespace_path::<Job>(&job.namespace().unwrap_or_default()));
         client.post(&path, &encode(&command)?).await
     };
     let refuse = |reason: String| {

@@ -14,7 +14,7 @@ use piecework_api::{
     quantity::Quantity,
 };
 use piecework_client::{
-    path::escape,
+    path::{cluster_path, namespace_path},
     untyped::{ApiClient, Failure, watcher::list},
 };
 
@@ -35,7 +35,7 @@ pub(super) const HOST_REFUSED: &str = "--host is not allowed on this server; use
 /// Returns whether a LimitRange has the effect of `--cpus` on the Job's Pods.
 async fn has_default_cpu_limit(client: &ApiClient, job: &Job) -> bool {
     let namespace = job.namespace().unwrap_or_default();
-    let path = format!("/api/v1/namespaces/{}/limitranges", escape(&namespace));
+    let path = namespace_path::<LimitRange>(&namespace);
     let ranges = list_typed::<LimitRange>(client, &path).await.unwrap_or_default();
     let limits = ranges.iter().flat_map(|range| &range.spec).flat_map(|spec| &spec.limits);
     limits.flat_map(|limit| &limit.default).any(|default| default.contains_key("cpu"))
@@ -99,7 +99,7 @@ pub async fn check(
     if !fields::is_command_job(job) || (local.is_none() && !is_ephemeral_server) {
         return Ok(None);
     }
-    let (nodes, _) = list(client, "/api/v1/nodes").await.map_err(|failure| match flag {
+    let (nodes, _) = list(client, &cluster_path::<Node>()).await.map_err(|failure| match flag {
         Some(flag) if failure.code() == 403 => Failure::usage(format!(
             "{flag} needs permission to list nodes, to find this machine; ask for it, or use \
              --image with --mount and --workdir"
@@ -155,7 +155,7 @@ pub async fn warn_about_capacity(client: &ApiClient, job: &Job) {
     {
         return;
     }
-    let mut nodes = list_typed::<Node>(client, "/api/v1/nodes").await.unwrap_or_default();
+    let mut nodes = list_typed::<Node>(client, &cluster_path::<Node>()).await.unwrap_or_default();
     let selector = pod_spec(job).node_selector.iter().flatten();
     nodes.retain(|node| selector.clone().all(|(key, value)| read_label(node, key) == value));
     let shortages: Option<Vec<_>> = nodes.iter().map(|node| find_shortage(job, node)).collect();

@@ -6,7 +6,7 @@ use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
 use piecework_api::{batch::items::INPUTS_LABEL, cron::annotations::DAYLIGHT_SAVING};
 use piecework_client::{
-    path::escape,
+    path::{escape, namespace_path, object_path},
     untyped::{ApiClient, Failure, Reporter, append_query, watcher::list},
 };
 use piecework_explain::text::neutralize;
@@ -20,7 +20,7 @@ use crate::{
     authorship::find_other_user,
     build::schedule::{find_command_line, read_template},
     fields::{MANAGED_BY_LABEL, MANAGER, encode},
-    requests::{cron_job_path, cron_jobs_path, decode, get_cron_job, jobs_path, list_typed},
+    requests::{decode, get_cron_job, list_typed},
 };
 
 /// Stores `cron_job`, and returns the server's version. Leaves `inputs` in place only if no CronJob
@@ -62,8 +62,8 @@ pub async fn store(
     let object = encode(&cron_job)?;
     let used = std::mem::take(inputs);
     let result = match earlier {
-        Some(_) => client.put(&cron_job_path(&namespace, &name), &object).await,
-        None => client.post(&cron_jobs_path(&namespace), &object).await,
+        Some(_) => client.put(&object_path::<CronJob>(&namespace, &name), &object).await,
+        None => client.post(&namespace_path::<CronJob>(&namespace), &object).await,
     };
     let stored: CronJob = match result {
         Err(failure) if (400..500).contains(&failure.code()) => {
@@ -124,7 +124,7 @@ async fn delete_unused_inputs(
         inputs.extend(found.into_iter().map(|input| (path.clone(), input["metadata"].clone())));
     }
     let cron_job = get_cron_job(client, namespace, name).await?;
-    let mut users = list_typed::<Job>(client, &jobs_path(namespace)).await?;
+    let mut users = list_typed::<Job>(client, &namespace_path::<Job>(namespace)).await?;
     users.push(read_template(&cron_job).into());
     for (path, metadata) in inputs {
         let object_name = metadata["name"].as_str().unwrap_or_default();

@@ -5,7 +5,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::{batch::launcher, pod::has_terminated};
 use piecework_client::{
-    path::escape,
+    path::{escape, namespace_path},
     untyped::{ApiClient, Failure, append_query, watcher::list},
 };
 use serde_json::{Value, json};
@@ -14,14 +14,14 @@ use crate::{
     access::{main_container_mut, pod_spec, pod_spec_mut},
     fields::encode,
     limits::{SHELL_PROBE_INTERVAL, SHELL_PROBE_TIMEOUT},
-    requests::{decode, jobs_path},
+    requests::decode,
     status::{find_main_state, find_startup_problems},
 };
 
 /// Returns whether the launcher of a translated Job is known to be unable to start.
 pub(super) async fn lacks_shell(client: &ApiClient, job: &Job) -> bool {
     let namespace = job.namespace().unwrap_or_default();
-    let path = jobs_path(&namespace);
+    let path = namespace_path::<Job>(&namespace);
     let Ok(probe) = build_probe(job.clone()) else { return false };
     // Creating the real Job reports what is wrong.
     let Ok(created) = client.post(&path, &probe).await else { return false };
@@ -62,7 +62,7 @@ fn build_probe(mut job: Job) -> Result<Value, Failure> {
 
 /// Returns the Pod of the Job `name` once it has ended or cannot start.
 async fn wait_for_pod(client: &ApiClient, namespace: &str, name: &str) -> Result<Pod, Failure> {
-    let path = format!("/api/v1/namespaces/{}/pods", escape(namespace));
+    let path = namespace_path::<Pod>(namespace);
     let path = append_query(&path, &[("labelSelector", format!("job-name={name}").as_str())]);
     loop {
         tokio::time::sleep(SHELL_PROBE_INTERVAL).await;

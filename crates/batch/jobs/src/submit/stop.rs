@@ -6,7 +6,10 @@ use futures::StreamExt;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::{batch::extensions::STOP_SIGNAL_ANNOTATION, pod::has_terminated};
-use piecework_client::untyped::{ApiClient, Failure, append_query, object::wait_for_deletion};
+use piecework_client::{
+    path::namespace_path,
+    untyped::{ApiClient, Failure, append_query, object::wait_for_deletion},
+};
 use piecework_reconcile::job::conditions::is_finished;
 use serde_json::json;
 
@@ -15,7 +18,6 @@ use crate::{
     control::{can_cancel, request_cancellation},
     fields::{is_command_job, owns},
     limits::MAX_CONCURRENT_DELETES,
-    requests::jobs_path,
     watch::{Update, watch},
 };
 
@@ -67,7 +69,10 @@ pub async fn stop_jobs_and_wait(
 
 async fn wait_for_end(client: &ApiClient, created: &CreatedJob) -> Result<(), Failure> {
     let selector = format!("metadata.name={}", created.object.name);
-    let path = append_query(&jobs_path(&created.object.namespace), &[("fieldSelector", &selector)]);
+    let path = append_query(
+        &namespace_path::<Job>(&created.object.namespace),
+        &[("fieldSelector", &selector)],
+    );
     let is_active = |job: &Job| job.uid().as_ref() == Some(&created.uid) && !is_finished(job);
     let mut changes = watch::<Job>(client, &path);
     while let Some(change) = changes.next().await {

@@ -5,7 +5,10 @@
 use std::{ffi::OsStr, time::Duration};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use k8s_openapi::{
+    api::{batch::v1::Job, core::v1::ConfigMap},
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
 use kube::ResourceExt;
 use piecework_api::batch::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, parse_patterns},
@@ -16,7 +19,7 @@ use piecework_api::batch::{
     },
 };
 use piecework_client::{
-    path::escape,
+    path::object_path,
     untyped::{ApiClient, Failure, Reporter},
 };
 use piecework_content::BlobStore;
@@ -179,7 +182,7 @@ impl<'a> TransferSettings<'a> {
         let inputs = find_inputs(job);
         for name in inputs.iter().flat_map(|all| (0..all.chunk_count()).map(|n| all.chunk_name(n)))
         {
-            let path = format!("/api/v1/namespaces/{}/configmaps/{name}", escape(&namespace));
+            let path = object_path::<ConfigMap>(&namespace, &name);
             let chunk = client.get(&path).await?.to_string();
             let written = bucket.write(&build_chunk_key(&namespace, &name), chunk.into()).await;
             written.map_err(|error| self.describe_error(&error))?;

@@ -11,7 +11,7 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod},
 };
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
 
@@ -37,7 +37,7 @@ pub fn watch_jobs(client: &ApiClient, jobs: &[CreatedJob]) -> WatchUpdates {
     let mut updates = WatchUpdates::new();
     let mut warnings = BTreeSet::new();
     for (index, job) in jobs.iter().enumerate() {
-        let path = format!("/api/v1/namespaces/{}/events", escape(&job.object.namespace));
+        let path = namespace_path::<Event>(&job.object.namespace);
         let events = |fields: &str| {
             let events = watch(client, &append_query(&path, &[("fieldSelector", fields)]));
             events.filter(|update| ready(update.is_ok())).map_ok(Update::into_existing)

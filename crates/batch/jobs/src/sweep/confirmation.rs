@@ -7,7 +7,7 @@ use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::{batch::sweep::Continuation, pod::phase};
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
 
@@ -27,7 +27,7 @@ pub async fn confirm_successes(client: &ApiClient, job: &Job) -> Result<(), Fail
     if counted == 0 || !lacks_launcher(job) || client.is_piecework().await? {
         return Ok(());
     }
-    let path = format!("/api/v1/namespaces/{}/pods", escape(&job.namespace().unwrap_or_default()));
+    let path = namespace_path::<Pod>(&job.namespace().unwrap_or_default());
     let selector = format!("batch.kubernetes.io/controller-uid={}", job.uid().unwrap_or_default());
     let path = append_query(&path, &[("labelSelector", &selector)]);
     let mut pods = list_typed::<Pod>(client, &path).await?;

@@ -18,7 +18,7 @@ use piecework_api::{
     index_set::{CompletionIndexes, Position},
 };
 use piecework_client::{
-    path::escape,
+    path::{cluster_path, escape, namespace_path, object_path},
     untyped::{ApiClient, Failure, watcher::list},
 };
 use piecework_explain::text::neutralize;
@@ -31,7 +31,7 @@ use crate::{
     fields,
     history::{AttemptFilter, HistoryClient, identify_record},
     output::sources::{JobSources, find_record},
-    requests::{decode, job_path, jobs_path},
+    requests::decode,
     status::determine_outcome,
 };
 
@@ -109,10 +109,11 @@ impl ExecutionReader {
         if let Some(known) = self.existing.lock().get(reference) {
             return Ok(known.clone());
         }
-        let mut missing = match self.client.get(&job_path(&self.namespace, reference)).await {
-            Err(failure) if matches!(failure.code(), 403 | 404) => failure,
-            manifest => return self.add_existing(manifest?),
-        };
+        let mut missing =
+            match self.client.get(&object_path::<Job>(&self.namespace, reference)).await {
+                Err(failure) if matches!(failure.code(), 403 | 404) => failure,
+                manifest => return self.add_existing(manifest?),
+            };
         if let Some(history) = &self.history {
             match history.get(&self.namespace, reference).await {
                 Err(failure) if failure.code() == 403 => {}
@@ -123,7 +124,7 @@ impl ExecutionReader {
         if !reference.split('-').map(str::len).eq([8, 4, 4, 4, 12]) {
             return Err(missing);
         }
-        let (jobs, _) = list(&self.client, &jobs_path(&self.namespace)).await?;
+        let (jobs, _) = list(&self.client, &namespace_path::<Job>(&self.namespace)).await?;
         let manifest = jobs.into_iter().find(|job| job["metadata"]["uid"] == reference);
         self.add_existing(manifest.ok_or(missing)?)
     }
@@ -135,7 +136,7 @@ impl ExecutionReader {
     ) -> Result<Execution, Failure> {
         let name = record.metadata.name.clone();
         if record.deleted_at.is_none()
-            && let Ok(manifest) = self.client.get(&job_path(&self.namespace, &name)).await
+            && let Ok(manifest) = self.client.get(&object_path::<Job>(&self.namespace, &name)).await
             && manifest["metadata"]["uid"] == *record.metadata.uid
         {
             return self.add_existing(manifest);
@@ -232,7 +233,7 @@ pub fn recount_successes(
 ) -> LocalBoxFuture<'static, Result<Vec<String>, Failure>> {
     Box::pin(async move {
         let Some(history) = HistoryClient::discover(&client).await? else { return Ok(Vec::new()) };
-        let (jobs, _) = list(&client, "/apis/batch/v1/jobs").await?;
+        let (jobs, _) = list(&client, &cluster_path::<Job>()).await?;
         let mut jobs: Vec<Job> = jobs.iter().map(decode).collect::<Result<_, _>>()?;
         for job in jobs.iter_mut().filter(|job| !is_finished(job)) {
             let [namespace, name, uid] = [job.namespace(), job.metadata.name.clone(), job.uid()]

@@ -1,6 +1,6 @@
 //! Makes a new Job the next execution of a sweep.
 
-use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_api::batch::{
     history::JobOutcome,
@@ -12,7 +12,7 @@ use piecework_api::batch::{
     transfer::find_bucket,
 };
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query, watcher::list},
 };
 use piecework_explain::text::count;
@@ -77,7 +77,7 @@ impl Sweep {
         if self.newest.outcome != JobOutcome::Interrupted {
             return Ok(false);
         }
-        let path = format!("/api/v1/namespaces/{}/pods", escape(&self.reader.namespace));
+        let path = namespace_path::<Pod>(&self.reader.namespace);
         let selector = format!("batch.kubernetes.io/controller-uid={}", self.newest.uid());
         let phases = "status.phase!=Succeeded,status.phase!=Failed";
         let path = append_query(&path, &[("labelSelector", &selector), ("fieldSelector", phases)]);

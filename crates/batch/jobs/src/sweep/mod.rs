@@ -10,13 +10,17 @@ mod tests;
 use std::collections::BTreeMap;
 
 use futures::TryStreamExt;
+use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use piecework_api::batch::{
     history::JobRecord,
     items::raw_bytes,
     sweep::{Continuation, NAME_INFIX, RERUN_OF_LABEL, SweepStatus, find_original_uid},
 };
-use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
+use piecework_client::{
+    path::namespace_path,
+    untyped::{ApiClient, Failure, append_query, watcher::list},
+};
 use piecework_explain::text::neutralize;
 
 pub use self::{
@@ -25,7 +29,7 @@ pub use self::{
     extension::{ItemSelection, SweepBase},
     shares::{ItemList, Share, ShareRows},
 };
-use crate::{history::HistoryClient, requests::jobs_path};
+use crate::history::HistoryClient;
 
 /// A Job and its reruns.
 pub struct Sweep {
@@ -194,8 +198,10 @@ async fn find_by_reruns(
     name: &str,
 ) -> Result<Option<Execution>, Failure> {
     let Some(history) = &reader.history else {
-        let path =
-            append_query(&jobs_path(&reader.namespace), &[("labelSelector", RERUN_OF_LABEL)]);
+        let path = append_query(
+            &namespace_path::<Job>(&reader.namespace),
+            &[("labelSelector", RERUN_OF_LABEL)],
+        );
         let (jobs, _) = list(&reader.client, &path).await.unwrap_or_default();
         let reruns = jobs.into_iter().filter_map(|job| reader.add_existing(job).ok());
         let reruns = reruns.filter(|rerun| rerun.place.name == name && is_here(rerun.directory()));
@@ -215,7 +221,8 @@ async fn list_executions(
     original_uid: &str,
 ) -> Result<BTreeMap<u32, String>, Failure> {
     let selector = format!("{RERUN_OF_LABEL}={original_uid}");
-    let path = append_query(&jobs_path(&reader.namespace), &[("labelSelector", &selector)]);
+    let path =
+        append_query(&namespace_path::<Job>(&reader.namespace), &[("labelSelector", &selector)]);
     // Jobs come first, because each is recorded before it is removed.
     let existing = ignore_denial(list(&reader.client, &path).await.map(|(jobs, _)| jobs))?;
     let records = list_records(reader, &format!("rerunOf={original_uid}")).await?;

@@ -1,9 +1,9 @@
 //! Sends the Pods of a template through the admission of the scratch server.
 
-use k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::core::v1::{Pod, PodSpec, ResourceQuota};
 use piecework_api::{admission::quota::compute_usage, kinds, quantity::Quantity};
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query},
 };
 use piecework_codec::Codec;
@@ -20,7 +20,7 @@ pub async fn admit(
     template: &mut Template,
     is_valid: bool,
 ) -> Result<Vec<Blocker>, Failure> {
-    let path = format!("/api/v1/namespaces/{}/pods", escape(template.namespace()));
+    let path = namespace_path::<Pod>(template.namespace());
     let path = append_query(&path, &[("dryRun", if template.is_resident { "" } else { "All" })]);
     let mut blockers = Vec::new();
     let mut admitted = Vec::new();
@@ -60,7 +60,7 @@ async fn check_gang_quota(
 ) -> Result<Option<Blocker>, Failure> {
     let Some(kind) = kinds::by_kind("v1", "Pod") else { return Ok(None) };
     let usage = compute_usage(kind, &encode(&template.pod).into());
-    let path = format!("/api/v1/namespaces/{}/resourcequotas", escape(template.namespace()));
+    let path = namespace_path::<ResourceQuota>(template.namespace());
     let list = client.get(&path).await?;
     let count = template.replicas;
     let mut quotas = list["items"].as_array().into_iter().flatten().filter(|quota| {

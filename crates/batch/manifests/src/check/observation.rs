@@ -2,13 +2,19 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Event, Pod},
+};
 use piecework_api::{
     batch::extensions::DEPENDENCIES_MET_CONDITION,
     owner::GroupKind,
     pod::{node, phase},
 };
-use piecework_client::untyped::{ApiClient, Failure, append_query, watcher::list};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure, append_query, watcher::list},
+};
 use piecework_explain::{Blocker, Cause, describe_operator_hold, kueue::WorkloadLookup, startup};
 use piecework_jobs::{
     kueue,
@@ -71,7 +77,9 @@ impl Observation {
         }
         let unfinished = [("fieldSelector", "status.phase!=Succeeded,status.phase!=Failed")];
         let mut groups: BTreeMap<Owner, Vec<Arc<Pod>>> = BTreeMap::new();
-        for pod in list_typed::<Pod>(client, &append_query("/api/v1/pods", &unfinished)).await? {
+        for pod in
+            list_typed::<Pod>(client, &append_query(&cluster_path::<Pod>(), &unfinished)).await?
+        {
             let service =
                 ownership::controller(&pod.metadata).and_then(|owner| services.get(&owner.uid));
             let owner = service.map_or_else(|| find_pod_owner(&pod), |(owner, _)| owner.clone());
@@ -88,7 +96,7 @@ impl Observation {
                 activity.blocked = read_event_blocker(client, &uid, &owner.kind).await?;
             }
         }
-        for job in list_typed(client, "/apis/batch/v1/jobs").await? {
+        for job in list_typed(client, &cluster_path::<Job>()).await? {
             observation.observe_job(client, &job).await?;
         }
         if observation.finished_pods == 0 {
@@ -183,7 +191,8 @@ async fn read_event_blocker(
     // The scheduler's Events can be stored after the node's.
     let selector = format!("involvedObject.uid={uid},reason!=Scheduled,reason!=FailedScheduling");
     let (events, _) =
-        list(client, &append_query("/api/v1/events", &[("fieldSelector", &selector)])).await?;
+        list(client, &append_query(&cluster_path::<Event>(), &[("fieldSelector", &selector)]))
+            .await?;
     // Timestamps have whole seconds, whereas the revisions of this server are ordered.
     let revision =
         |event: &&Value| event["metadata"]["resourceVersion"].as_str()?.parse::<u64>().ok();

@@ -4,9 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::{
+    core::v1::{ConfigMap, Namespace, PersistentVolume, Pod, Secret},
+    storage::v1::StorageClass,
+};
 use piecework_api::batch::extensions::JobExtensions;
-use piecework_client::untyped::{ApiClient, Failure, discovery::Resources, watcher::list};
+use piecework_client::{
+    path::cluster_path,
+    untyped::{ApiClient, Failure, discovery::Resources, watcher::list},
+};
 use piecework_explain::{Blocker, Cause, Placement, startup::find_job_blockers, text::neutralize};
 use piecework_jobs::{
     fields::is_job,
@@ -127,7 +133,7 @@ impl Rehearsal<'_> {
         let documents = self.documents;
         // On a real server, the volume controller does this.
         let class = encode(&build_default_class());
-        self.client.post("/apis/storage.k8s.io/v1/storageclasses", &class).await?;
+        self.client.post(&cluster_path::<StorageClass>(), &class).await?;
         let resources = Resources::discover(self.client).await?;
         let mut creator = Creator {
             client: self.client,
@@ -145,7 +151,8 @@ impl Rehearsal<'_> {
             if documents[index].kind() != "Namespace" && namespaces.insert(name.to_owned()) {
                 let namespace =
                     json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
-                if let Err(failure) = self.client.post("/api/v1/namespaces", &namespace).await
+                if let Err(failure) =
+                    self.client.post(&cluster_path::<Namespace>(), &namespace).await
                     && failure.code() != 409
                 {
                     let message = read_message(&failure);
@@ -215,7 +222,7 @@ impl Rehearsal<'_> {
     }
 
     async fn check_placement(&mut self, templates: &[Template]) -> Result<(), Failure> {
-        let namespaces = list_typed(self.client, "/api/v1/namespaces").await?;
+        let namespaces = list_typed(self.client, &cluster_path::<Namespace>()).await?;
         let pods = Vec::from_iter(templates.iter().map(|template| &template.pod));
         let priority = |pod: &Pod| pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0);
         let mut residents: Vec<&Pod> = Vec::new();
@@ -256,8 +263,8 @@ impl Rehearsal<'_> {
     }
 
     async fn check_startup(&mut self, templates: &[Template]) -> Result<(), Failure> {
-        let config_maps = list_typed(self.client, "/api/v1/configmaps").await?;
-        let secrets = list_typed(self.client, "/api/v1/secrets").await?;
+        let config_maps = list_typed(self.client, &cluster_path::<ConfigMap>()).await?;
+        let secrets = list_typed(self.client, &cluster_path::<Secret>()).await?;
         let (classes, _) = list(self.client, "/apis/node.k8s.io/v1/runtimeclasses").await?;
         for template in templates {
             let name =

@@ -2,9 +2,15 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::{
+    core::v1::{PersistentVolume, PersistentVolumeClaim},
+    storage::v1::StorageClass,
+};
 use piecework_api::volume_binding;
-use piecework_client::{path::escape, untyped::Failure};
+use piecework_client::{
+    path::{cluster_path, escape},
+    untyped::Failure,
+};
 use piecework_explain::{Blocker, Cause, predict_bindings};
 use piecework_jobs::requests::{self, list_typed};
 use serde_json::{Value, json};
@@ -39,8 +45,8 @@ impl Rehearsal<'_> {
         if used.is_empty() {
             return Ok(());
         }
-        let volumes = list_typed(self.client, "/api/v1/persistentvolumes").await?;
-        let classes = list_typed(self.client, "/apis/storage.k8s.io/v1/storageclasses").await?;
+        let volumes = list_typed(self.client, &cluster_path::<PersistentVolume>()).await?;
+        let classes = list_typed(self.client, &cluster_path::<StorageClass>()).await?;
         let claims = Vec::from_iter(used.iter().map(|used| used.claim.clone()));
         let bindings = predict_bindings(&claims, volumes, &classes, self.host.node());
         for (UsedClaim { claim, name, document, prefix }, binding) in used.iter().zip(bindings) {

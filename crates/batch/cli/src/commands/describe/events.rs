@@ -1,8 +1,9 @@
 //! The Events section of `describe`.
 
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Event;
 use piecework_client::{
-    path::escape,
+    path::namespace_path,
     untyped::{ApiClient, Failure, append_query, watcher::list},
 };
 use serde_json::Value;
@@ -23,10 +24,8 @@ pub async fn list_for_object(client: &ApiClient, object: &Value) -> Result<Vec<V
     if metadata["namespace"].is_string() {
         terms.push(format!("involvedObject.namespace={namespace}"));
     }
-    let path = append_query(
-        &format!("/api/v1/namespaces/{}/events", escape(namespace)),
-        &[("fieldSelector", &terms.join(","))],
-    );
+    let path =
+        append_query(&namespace_path::<Event>(namespace), &[("fieldSelector", &terms.join(","))]);
     let (mut events, _) = list(client, &path).await?;
     events.sort_by_key(|event| {
         (last_seen(event).to_string(), format_scalar(&event["metadata"]["name"]))

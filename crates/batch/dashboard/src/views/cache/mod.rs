@@ -7,8 +7,12 @@ mod watch;
 use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
-use k8s_openapi::api::batch::v1::CronJob;
-use piecework_client::{informer::decoding::decode_full, path::escape, untyped::ApiClient};
+use k8s_openapi::api::{batch::v1::CronJob, core::v1::Node};
+use piecework_client::{
+    informer::decoding::decode_full,
+    path::{cluster_path, escape},
+    untyped::ApiClient,
+};
 use piecework_explain::queue::{QueueView, UNFINISHED_PODS};
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
@@ -67,7 +71,7 @@ impl Caches {
         client: &ApiClient,
     ) -> Result<Vec<Arc<NodeRow>>, ApiError> {
         self.nodes
-            .list(client, "/api/v1/nodes", "", |node| decode_full(node).map(NodeRow::new))
+            .list(client, &cluster_path::<Node>(), "", |node| decode_full(node).map(NodeRow::new))
             .await
     }
 
