@@ -548,7 +548,9 @@ async fn start_apiserver(
     }
     if let Some(controllers) = &config.controllers {
         let policy = controllers.webhooks.to_policy();
-        apiserver.restrict_webhooks(move |webhook| policy.check(webhook).err());
+        apiserver.restrict_webhooks(move |webhook| {
+            policy.check(webhook).err().map(|refusal| refusal.to_string())
+        });
     }
     if let Some(tolerations) = config.tolerations {
         apiserver.tolerate_lost_nodes(tolerations);

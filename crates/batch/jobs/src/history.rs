@@ -7,13 +7,17 @@ use futures::{
     stream::{self, BoxStream},
 };
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{
-    history::{
-        Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION,
+use piecework_api::{
+    InvalidValue,
+    batch::{
+        history::{
+            Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE,
+            VERSION,
+        },
+        items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
+        statistics::JobStatistics,
+        transfer::{BUCKET_DISCOVERY_FIELD, find_bucket},
     },
-    items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
-    statistics::JobStatistics,
-    transfer::{BUCKET_DISCOVERY_FIELD, find_bucket},
 };
 use piecework_client::{
     path::escape,
@@ -32,13 +36,15 @@ use crate::{content::open_store, limits::ITEM_PAGE_ROWS};
 /// # Errors
 ///
 /// Returns a message if the argument names another type or is malformed.
-pub fn parse_job(argument: &str) -> Result<String, String> {
+pub fn parse_job(argument: &str) -> Result<String, InvalidValue> {
     let (kind, name) = argument.split_once('/').unwrap_or(("job", argument));
     let kind = kind.to_ascii_lowercase();
     let (resource, group) = kind.split_once('.').unwrap_or((&kind, "batch"));
     let is_job = matches!((resource, group), ("job" | "jobs", "batch" | "v1.batch"));
     if !is_job || matches!(name, "" | "." | "..") || name.contains('/') {
-        return Err(format!("{argument:?} is not a Job: expected NAME, job/NAME or a Job's UID"));
+        return Err(InvalidValue::new(format!(
+            "{argument:?} is not a Job: expected NAME, job/NAME or a Job's UID"
+        )));
     }
     Ok(name.to_owned())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::batch::sweep::Continuation;
+use piecework_api::{InvalidValue, batch::sweep::Continuation};
 use piecework_client::{
     path::object_path,
     untyped::{ApiClient, Failure, watcher::list},
@@ -18,12 +18,12 @@ use serde_json::{Value, json};
 /// # Errors
 ///
 /// Returns a message if the argument names another type or is malformed.
-pub fn parse_cron_job(argument: &str) -> Result<String, String> {
+pub fn parse_cron_job(argument: &str) -> Result<String, InvalidValue> {
     let (kind, name) = argument.split_once('/').unwrap_or(("cronjob", argument));
     let kind = kind.to_ascii_lowercase();
     let is_cron_job = matches!(kind.trim_end_matches(".batch"), "cronjob" | "cronjobs" | "cj");
     if !is_cron_job || !piecework_api::names::validate_dns_subdomain(name).is_empty() {
-        return Err("expected NAME or cronjob/NAME".into());
+        return Err(InvalidValue::new("expected NAME or cronjob/NAME"));
     }
     Ok(name.to_owned())
 }

@@ -5,7 +5,7 @@
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::{batch::history::JobRecord, owner::GroupKind};
+use piecework_api::{InvalidValue, batch::history::JobRecord, owner::GroupKind};
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure},
@@ -32,10 +32,10 @@ pub enum Named {
 /// # Errors
 ///
 /// Returns a message if the argument names another type or is malformed.
-pub fn check_argument(argument: &str) -> Result<String, &'static str> {
+pub fn check_argument(argument: &str) -> Result<String, InvalidValue> {
     let parsed = parse_job(argument).or_else(|_| parse_cron_job(argument));
     parsed.map(|_| argument.to_owned()).map_err(|_| {
-        "expected NAME, job/NAME or cronjob/NAME; `piecework history` lists Jobs and their owners"
+        InvalidValue::new("expected NAME, job/NAME or cronjob/NAME; `piecework history` lists Jobs and their owners")
     })
 }
 
@@ -52,9 +52,9 @@ pub async fn resolve(
 ) -> Result<Named, Failure> {
     if argument.contains('/') {
         let schedule = parse_cron_job(argument).map(Named::Schedule);
-        return schedule.or_else(|_| parse_job(argument).map(Named::Job)).map_err(Failure::usage);
+        return schedule.or_else(|_| Ok(Named::Job(parse_job(argument)?)));
     }
-    let name = parse_job(argument).map_err(Failure::usage)?;
+    let name = parse_job(argument)?;
     // The lookup of the Job reports any failure.
     let client = &client.silence();
     let cron_job = get_cron_job(client, namespace, &name).await.ok();

@@ -165,7 +165,7 @@ pub async fn cancel_items(
     if open.is_empty() {
         return Ok(format!("{title} has already finished these items"));
     }
-    parse_cancelled(&open.to_string()).map_err(refuse)?;
+    parse_cancelled(&open.to_string()).map_err(|error| refuse(error.to_string()))?;
     loop {
         let before = list_cancelled(&job.metadata);
         let all: ItemIndexes = before.iter().chain(open.iter()).collect();

@@ -82,7 +82,7 @@ pub mod webhook;
 pub mod workload;
 
 pub use cluster::{bootstrap_token, node_labels, node_lease, rbac, version};
-pub use primitives::{duration, names, quantity, text, time};
+pub use primitives::{duration, invalid_value::InvalidValue, names, quantity, text, time};
 pub use scheduling::{
     affinity, gang, host_port, huge_pages, quality_of_service, share_weight, time_limit,
     toleration, volume_binding,

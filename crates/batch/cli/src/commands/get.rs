@@ -364,7 +364,7 @@ fn print_object(
             context.terminal.write(json::format_pretty(&strip_managed_fields(object)).as_bytes())
         }
         OutputFormat::JsonPath(template) => {
-            let text = template.render(&object.clone().into()).map_err(Failure::Usage)?;
+            let text = template.render(&object.clone().into())?;
             if stream {
                 context.terminal.write_line(&text)
             } else {

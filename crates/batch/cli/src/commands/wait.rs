@@ -67,7 +67,7 @@ impl WaitGoal {
                     None if value.is_empty() => None,
                     None => return Err(Failure::usage(format!("unrecognized condition {text:?}"))),
                 };
-                Ok(Self::Path(Template::parse_relaxed(path).map_err(Failure::Usage)?, value))
+                Ok(Self::Path(Template::parse_relaxed(path)?, value))
             }
             _ => Err(Failure::usage(format!(
                 "unrecognized condition {text:?}: use condition=NAME[=VALUE], delete, create or \
@@ -104,7 +104,7 @@ impl WaitGoal {
             }
             Self::Path(template, expected) => {
                 let object = object.clone().into();
-                let values = template.select_values(&object, usize::MAX).map_err(Failure::Usage)?;
+                let values = template.select_values(&object, usize::MAX)?;
                 let first = values.first().map(|value| Value::from(*value));
                 Ok(match (&first, expected) {
                     (None | Some(Value::Null), _) => false,

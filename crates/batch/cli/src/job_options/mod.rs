@@ -9,7 +9,7 @@ mod tests;
 use std::{os::unix::fs::FileTypeExt, path::PathBuf, time::Duration};
 
 use clap::Args;
-use piecework_api::names;
+use piecework_api::{InvalidValue, names};
 use piecework_images::reference::Reference;
 use piecework_jobs::{
     build::{
@@ -179,10 +179,12 @@ impl PolicyOptions {
     }
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+fn parse_name(text: &str) -> Result<String, InvalidValue> {
     let name = parse_job(text)?;
     if name.len() > names::MAX_LABEL_BYTES || !names::validate_dns_subdomain(&name).is_empty() {
-        return Err("use at most 63 lowercase letters, digits and hyphens, such as my-job".into());
+        return Err(InvalidValue::new(
+            "use at most 63 lowercase letters, digits and hyphens, such as my-job",
+        ));
     }
     Ok(name)
 }
@@ -216,7 +218,7 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
     Ok(Mount {
         source,
         kind: kind.into(),
-        destination: parse_container_path(destination)?,
+        destination: parse_container_path(destination).map_err(|error| error.to_string())?,
         is_read_only,
     })
 }

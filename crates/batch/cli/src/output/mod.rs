@@ -48,14 +48,12 @@ impl OutputFormat {
             Some("name") => Self::Name,
             Some(other) => match other.split_once('=') {
                 Some(("jsonpath", template)) => {
-                    Self::JsonPath(jsonpath::Template::parse(template).map_err(Failure::Usage)?)
+                    Self::JsonPath(jsonpath::Template::parse(template)?)
                 }
                 Some(("jsonpath-file", path)) => {
                     let template = std::fs::read_to_string(path)
                         .map_err(|e| Failure::usage(format!("failed to read {path}: {e}")))?;
-                    Self::JsonPath(
-                        jsonpath::Template::parse(template.trim_end()).map_err(Failure::Usage)?,
-                    )
+                    Self::JsonPath(jsonpath::Template::parse(template.trim_end())?)
                 }
                 _ => {
                     return Err(Failure::usage(format!(

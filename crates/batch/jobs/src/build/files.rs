@@ -40,7 +40,7 @@ pub(super) fn apply(job: &mut Job, options: &CommandSpec) -> Result<(), Failure>
     if !options.collect.is_empty() {
         let reject = |reason: String| Failure::usage(format!("--collect: {reason}"));
         let patterns = json!(options.collect).to_string();
-        parse_patterns(&patterns).map_err(reject)?;
+        parse_patterns(&patterns).map_err(|error| reject(error.to_string()))?;
         Patterns::new(&options.collect).map_err(|error| reject(error.to_string()))?;
         set_annotation(job, COLLECT_ANNOTATION, patterns);
     }

@@ -6,7 +6,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Container, Node},
 };
-use piecework_api::{batch::usage::is_gpu, names, quantity::Quantity};
+use piecework_api::{InvalidValue, batch::usage::is_gpu, names, quantity::Quantity};
 use piecework_client::untyped::Failure;
 
 use super::gang;
@@ -24,7 +24,7 @@ pub struct GpuRequest {
 }
 
 impl FromStr for GpuRequest {
-    type Err = &'static str;
+    type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (kind, count) = text.split_once('=').map_or((None, text), |(k, n)| (Some(k), n));
@@ -34,7 +34,9 @@ impl FromStr for GpuRequest {
             Ok(count) if kind.is_none_or(is_valid) => {
                 Ok(Self { kind: kind.map(str::to_owned), count })
             }
-            _ => Err("expected a whole number or KIND=N, such as 1 or amd.com/gpu=2"),
+            _ => Err(InvalidValue::new(
+                "expected a whole number or KIND=N, such as 1 or amd.com/gpu=2",
+            )),
         }
     }
 }

@@ -25,10 +25,9 @@ impl CommandSpec {
     /// # Errors
     ///
     /// Fails with the reason why `job` has none, which continues "because".
-    pub fn from_job(job: &Job) -> Result<Self, &'static str> {
-        let text = find_annotation(job, OPTIONS_ANNOTATION).ok_or(
-            "it comes from a manifest or an earlier version, or its command exceeds 64 KiB",
-        )?;
+    pub(crate) fn from_job(job: &Job) -> Result<Self, &'static str> {
+        let text = find_annotation(job, OPTIONS_ANNOTATION)
+            .ok_or("it comes from a manifest, or its command exceeds 64 KiB")?;
         let options: Self =
             serde_json::from_str(text).map_err(|_| "this version cannot read its options")?;
         let is_true = is_command_job(job) && options.host == uses_host(job);

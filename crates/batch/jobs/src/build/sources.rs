@@ -2,7 +2,11 @@
 //!
 //! A value that cannot be passed as an argument rejects the whole input.
 
-use std::{collections::BTreeSet, fs::File, io::Read};
+use std::{
+    collections::BTreeSet,
+    fs::File,
+    io::{self, Read},
+};
 
 use piecework_api::batch::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
@@ -130,7 +134,7 @@ impl Grid {
     /// Fails if a source is unreadable or malformed, a name is repeated, or the grid is too large.
     pub fn load(
         sources: &[Source],
-        read: &dyn Fn(&str) -> Result<Vec<u8>, String>,
+        read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
     ) -> Result<Option<Self>, Failure> {
         if matches!(sources, [] | [Source::Array(_)]) {
             return Ok(None);
@@ -237,16 +241,24 @@ impl Grid {
 /// # Errors
 ///
 /// Returns a message if it is unreadable or too large.
-pub fn read_file(file: &str) -> Result<Vec<u8>, String> {
+pub fn read_file(file: &str) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut read_from =
         |source: &mut dyn Read| source.take(MAX_INPUT_BYTES as u64 + 1).read_to_end(&mut bytes);
     let result = match file {
-        "-" => read_from(&mut std::io::stdin()),
+        "-" => read_from(&mut io::stdin()),
         _ => File::open(file).and_then(|mut file| read_from(&mut file)),
     };
-    result.map_err(|error| format!("{error}; pass a readable file, or - for standard input"))?;
-    if bytes.len() > MAX_INPUT_BYTES { Err(describe_excess("the input")) } else { Ok(bytes) }
+    result.map_err(|error| {
+        io::Error::new(
+            error.kind(),
+            format!("{error}; pass a readable file, or - for standard input"),
+        )
+    })?;
+    if bytes.len() > MAX_INPUT_BYTES {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, describe_excess("the input")));
+    }
+    Ok(bytes)
 }
 
 fn describe_excess(subject: &str) -> String {
@@ -255,7 +267,7 @@ fn describe_excess(subject: &str) -> String {
 
 fn load_table(
     source: &Source,
-    read: &dyn Fn(&str) -> Result<Vec<u8>, String>,
+    read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
 ) -> Result<Table, String> {
     match source {
         Source::Array(indexes) => {
@@ -274,9 +286,11 @@ fn load_table(
             Ok(table)
         }
         Source::Lines { file, is_null_separated } => read(file)
+            .map_err(|error| error.to_string())
             .and_then(|bytes| parse_lines(&bytes, *is_null_separated))
             .map_err(|problem| format!("--each-line {file}: {problem}")),
         Source::Rows { file } => read(file)
+            .map_err(|error| error.to_string())
             .and_then(|bytes| parse_rows(&bytes, file))
             .map_err(|problem| format!("--each-row {file}: {problem}")),
     }

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use piecework_api::{batch::items::batch::BatchSize, duration, quantity::Quantity};
+use piecework_api::{InvalidValue, batch::items::batch::BatchSize, duration, quantity::Quantity};
 use serde::{Deserialize, Serialize};
 
 use super::{gpus::GpuRequest, sources::Source};
@@ -83,12 +83,15 @@ pub enum Batching {
 }
 
 impl std::str::FromStr for Batching {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
         match text {
             "off" => Ok(Self::Off),
-            _ => text.parse().map(Self::On).map_err(|error| format!("{error}, or \"off\"")),
+            _ => text
+                .parse()
+                .map(Self::On)
+                .map_err(|error| InvalidValue::new(format!("{error}, or \"off\""))),
         }
     }
 }
@@ -128,9 +131,11 @@ pub struct Mount {
 /// # Errors
 ///
 /// Returns a message unless it is absolute.
-pub fn parse_container_path(text: &str) -> Result<String, String> {
+pub fn parse_container_path(text: &str) -> Result<String, InvalidValue> {
     if !text.starts_with('/') {
-        return Err(format!("a path in the container must be absolute, such as /{text}"));
+        return Err(InvalidValue::new(format!(
+            "a path in the container must be absolute, such as /{text}"
+        )));
     }
     Ok(text.to_owned())
 }
@@ -140,10 +145,12 @@ pub fn parse_container_path(text: &str) -> Result<String, String> {
 /// # Errors
 ///
 /// Returns a message unless it is a quantity of at least 1Mi.
-pub fn parse_memory(text: &str) -> Result<String, String> {
+pub fn parse_memory(text: &str) -> Result<String, InvalidValue> {
     match Quantity::parse(text) {
         Ok(bytes) if bytes.value() >= MIN_MEMORY_BYTES => Ok(text.to_owned()),
-        _ => Err("expected a size of at least 1Mi with its unit, such as 512Mi or 8Gi".into()),
+        _ => Err(InvalidValue::new(
+            "expected a size of at least 1Mi with its unit, such as 512Mi or 8Gi",
+        )),
     }
 }
 
@@ -152,10 +159,10 @@ pub fn parse_memory(text: &str) -> Result<String, String> {
 /// # Errors
 ///
 /// Returns a message unless it is a positive quantity.
-pub fn parse_cpus(text: &str) -> Result<String, String> {
+pub fn parse_cpus(text: &str) -> Result<String, InvalidValue> {
     match Quantity::parse(text) {
         Ok(cpus) if cpus.milli() > 0 => Ok(text.to_owned()),
-        _ => Err("expected a number above zero, such as 2 or 0.5".into()),
+        _ => Err(InvalidValue::new("expected a number above zero, such as 2 or 0.5")),
     }
 }
 
@@ -164,9 +171,11 @@ pub fn parse_cpus(text: &str) -> Result<String, String> {
 /// # Errors
 ///
 /// Returns a message unless it is a positive duration in whole seconds.
-pub fn parse_timeout(text: &str) -> Result<Duration, String> {
+pub fn parse_timeout(text: &str) -> Result<Duration, InvalidValue> {
     duration::parse(text)
         .and_then(|timeout| Duration::try_from(timeout).ok())
         .filter(|timeout| !timeout.is_zero() && timeout.subsec_nanos() == 0)
-        .ok_or_else(|| "expected whole seconds with a unit, such as 30s, 5m or 1h30m".into())
+        .ok_or_else(|| {
+            InvalidValue::new("expected whole seconds with a unit, such as 30s, 5m or 1h30m")
+        })
 }

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use piecework_api::schema::Type;
+use piecework_api::{InvalidValue, schema::Type};
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 
@@ -28,16 +28,19 @@ impl FieldOverride {
 }
 
 impl FromStr for FieldOverride {
-    type Err = &'static str;
+    type Err = InvalidValue;
 
     /// A value that is not JSON is a string.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        const USAGE: &str = "expected KIND/NAME:FIELD=VALUE, as in job/pi:spec.parallelism=2";
-        let (target, value) = text.split_once('=').ok_or(USAGE)?;
+        let usage =
+            || InvalidValue::new("expected KIND/NAME:FIELD=VALUE, as in job/pi:spec.parallelism=2");
+        let (target, value) = text.split_once('=').ok_or_else(usage)?;
         let (objects, field) =
-            target.rsplit_once(':').filter(|(_, field)| !field.is_empty()).ok_or(USAGE)?;
+            target.rsplit_once(':').filter(|(_, field)| !field.is_empty()).ok_or_else(usage)?;
         if matches!(field, "kind" | "apiVersion" | "metadata") {
-            return Err("kind, apiVersion and metadata as a whole cannot be set; edit the file");
+            return Err(InvalidValue::new(
+                "kind, apiVersion and metadata as a whole cannot be set; edit the file",
+            ));
         }
         Ok(Self {
             text: value.to_owned(),

@@ -6,7 +6,7 @@ mod tests;
 
 use std::{collections::BTreeSet, fmt, str::FromStr};
 
-use piecework_api::kinds::served_kinds;
+use piecework_api::{InvalidValue, kinds::served_kinds};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 
@@ -20,12 +20,12 @@ pub struct ObjectPattern {
 }
 
 impl FromStr for ObjectPattern {
-    type Err = &'static str;
+    type Err = InvalidValue;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (kind, name) = text.split_once('/').map_or((text, None), |(k, name)| (k, Some(name)));
         if kind.is_empty() || name == Some("") {
-            return Err("expected KIND or KIND/NAME, such as job/migrate");
+            return Err(InvalidValue::new("expected KIND or KIND/NAME, such as job/migrate"));
         }
         Ok(Self { kind: kind.to_lowercase(), name: name.map(str::to_owned) })
     }

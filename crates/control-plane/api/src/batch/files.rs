@@ -1,5 +1,7 @@
 //! The annotations that give each item a working directory and collect files from it (ADR 0061).
 
+use crate::InvalidValue;
+
 /// The digest of the snapshot that each item's working directory starts with.
 pub const UPLOAD_ANNOTATION: &str = "piecework.dev/upload";
 /// The absolute path of the uploaded directory on the client.
@@ -31,9 +33,10 @@ pub(crate) fn check_digest(text: &str) -> Result<(), &'static str> {
 /// # Errors
 ///
 /// Fails if it is too long or not an array of strings.
-pub fn parse_patterns(text: &str) -> Result<Vec<String>, String> {
+pub fn parse_patterns(text: &str) -> Result<Vec<String>, InvalidValue> {
     if text.len() > MAX_PATTERNS_BYTES {
-        return Err(format!("must have at most {MAX_PATTERNS_BYTES} bytes"));
+        return Err(InvalidValue::new(format!("must have at most {MAX_PATTERNS_BYTES} bytes")));
     }
-    serde_json::from_str(text).map_err(|_| r#"must be a JSON array, such as ["out/*"]"#.into())
+    serde_json::from_str(text)
+        .map_err(|_| InvalidValue::new(r#"must be a JSON array, such as ["out/*"]"#))
 }

@@ -7,6 +7,7 @@ use super::{
     history::{JobOutcome, JobRecord},
     items::{ItemIndexes, RERUN_OF_ANNOTATION},
 };
+use crate::InvalidValue;
 
 /// On a rerun: its [`Continuation`] as JSON.
 pub const SWEEP_ANNOTATION: &str = "piecework.dev/sweep";
@@ -49,14 +50,14 @@ impl Continuation {
     /// # Errors
     ///
     /// Fails if it is malformed, or if `previous` is not an earlier Job.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         let is_valid = |parsed: &Self| {
             parsed.previous < Some(parsed.number)
                 && crate::names::validate_dns_subdomain(&parsed.name).is_empty()
                 && parsed.indexes.as_deref().is_none_or(|text| ItemIndexes::parse(text).is_ok())
         };
         let parsed = serde_json::from_str(text).ok().filter(is_valid);
-        parsed.ok_or("is set by `piecework rerun`: remove it")
+        parsed.ok_or_else(|| InvalidValue::new("is set by `piecework rerun`: remove it"))
     }
 
     /// Returns the place of any Job. One without reruns is a sweep of its own.

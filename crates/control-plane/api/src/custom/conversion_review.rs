@@ -5,7 +5,7 @@
 use piecework_json::{Value, json};
 
 use super::GROUP;
-use crate::{decode, validation::meta::metadata};
+use crate::{InvalidValue, decode, validation::meta::metadata};
 
 /// One call of a conversion webhook.
 #[derive(Debug, Clone, Copy)]
@@ -41,7 +41,11 @@ impl ConversionReview<'_> {
     /// # Errors
     ///
     /// Returns the webhook's message if it reports a failure, or else why the response is invalid.
-    pub fn parse_response(&self, body: &[u8]) -> Result<Vec<Value>, String> {
+    pub fn parse_response(&self, body: &[u8]) -> Result<Vec<Value>, InvalidValue> {
+        self.read_objects(body).map_err(InvalidValue::new)
+    }
+
+    fn read_objects(&self, body: &[u8]) -> Result<Vec<Value>, String> {
         let (review, _) = decode::parse_json(body).map_err(|_| "the response is not valid JSON")?;
         let response = &review["response"];
         if !response.is_object() {
@@ -136,7 +140,7 @@ mod tests {
         *body["response"].pointer_mut(pointer).unwrap() = value;
         let objects = &[object("a.io/v1")];
         ConversionReview { review_version, uid: "u", desired_api_version: "a.io/v2", objects }
-            .parse_response(body.to_string().as_bytes())
+            .read_objects(body.to_string().as_bytes())
     }
 
     #[test]

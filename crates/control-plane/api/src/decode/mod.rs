@@ -152,7 +152,7 @@ fn decode_kind(
             EmptyValues::Drop => custom.schema.prune(&mut object),
             EmptyValues::Keep => custom.schema.prune_apply_configuration(&mut object),
         };
-        let checked = unknown.map(|unknown| (object, unknown));
+        let checked = unknown.map(|unknown| (object, unknown)).map_err(|error| error.to_string());
         return report_fields((&kind.kind, &kind.version), checked, &duplicates, mode, json);
     }
     let Some(definition) = schema::definition(kind.definition) else {

@@ -52,10 +52,14 @@ pub struct Expression {
     used_variables: Vec<String>,
 }
 
-#[derive(Debug)]
-pub(crate) enum CompileError {
+/// Why a condition does not compile. The messages are upstream's.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CompileError {
+    /// The expression is malformed or too costly.
+    #[error("compilation failed: {0}")]
     Invalid(String),
     /// The expression has this type instead of the expected one.
+    #[error("must evaluate to bool but got {0}")]
     WrongType(&'static str),
 }
 
@@ -92,12 +96,13 @@ impl Expression {
     /// # Errors
     ///
     /// Returns the detail of a field error, with the position of the mistake.
-    pub fn compile(source: &str, variables: &[&str], budget: &mut Budget) -> Result<Self, String> {
+    pub fn compile(
+        source: &str,
+        variables: &[&str],
+        budget: &mut Budget,
+    ) -> Result<Self, CompileError> {
         let variables: Vec<_> = variables.iter().map(|name| (*name, StaticType::Dynamic)).collect();
-        Self::compile_typed(source, &variables, "bool", budget).map_err(|error| match error {
-            CompileError::Invalid(message) => format!("compilation failed: {message}"),
-            CompileError::WrongType(name) => format!("must evaluate to bool but got {name}"),
-        })
+        Self::compile_typed(source, &variables, "bool", budget)
     }
 
     pub(crate) fn compile_typed(

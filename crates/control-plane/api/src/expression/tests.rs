@@ -224,5 +224,5 @@ fn expressions_share_a_limit_on_pattern_memory() {
     let mut budget = Budget::default();
     Expression::compile(&source, &["x"], &mut budget).unwrap();
     let error = (0..64).find_map(|_| Expression::compile(&source, &["x"], &mut budget).err());
-    assert!(error.unwrap().contains("patterns are too large"));
+    assert!(error.unwrap().to_string().contains("patterns are too large"));
 }

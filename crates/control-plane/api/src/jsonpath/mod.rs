@@ -15,6 +15,17 @@ use self::evaluate::{PathError, Visits};
 /// The maximum path length, and nesting depth of ranges and filters.
 pub const MAX_STEPS: usize = 64;
 
+/// Why a template cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JsonPathError {
+    /// The template is malformed.
+    #[error("{0}")]
+    Syntax(String),
+    /// It does not fit the object, or visits too much of it.
+    #[error("{0}")]
+    Evaluation(String),
+}
+
 /// A parsed template.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Template {
@@ -72,8 +83,8 @@ impl Template {
     /// # Errors
     ///
     /// Returns a message with the position of the syntax error.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        parse::parse_template(text).map(|nodes| Self { nodes })
+    pub fn parse(text: &str) -> Result<Self, JsonPathError> {
+        parse::parse_template(text).map(|nodes| Self { nodes }).map_err(JsonPathError::Syntax)
     }
 
     /// Like [`Self::parse`], but the braces and leading dot are optional, as in `kubectl wait`.
@@ -81,7 +92,7 @@ impl Template {
     /// # Errors
     ///
     /// Returns a message with the position of the syntax error.
-    pub fn parse_relaxed(text: &str) -> Result<Self, String> {
+    pub fn parse_relaxed(text: &str) -> Result<Self, JsonPathError> {
         let inner = text.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or(text);
         let dotted = if inner.starts_with(['.', '[', '$', '@']) {
             inner.to_string()
@@ -96,8 +107,8 @@ impl Template {
     /// # Errors
     ///
     /// Fails on an out-of-bounds index, an invalid slice step or oversized output.
-    pub fn render(&self, value: &Value) -> Result<String, String> {
-        evaluate::render(&self.nodes, value)
+    pub fn render(&self, value: &Value) -> Result<String, JsonPathError> {
+        evaluate::render(&self.nodes, value).map_err(JsonPathError::Evaluation)
     }
 
     /// Returns the values selected by the template's first path, or none if an index is out of
@@ -110,7 +121,7 @@ impl Template {
         &self,
         value: &'a Value,
         max_visits: usize,
-    ) -> Result<Vec<&'a Value>, String> {
+    ) -> Result<Vec<&'a Value>, JsonPathError> {
         let found = self.nodes.iter().find_map(|node| match node {
             TemplateNode::Path(steps) => {
                 Some(evaluate::find(steps, value, value, &mut Visits(max_visits)))
@@ -119,7 +130,7 @@ impl Template {
         });
         match found {
             None | Some(Err(PathError::OutOfBounds { .. })) => Ok(Vec::new()),
-            Some(values) => values.map_err(|error| error.to_string()),
+            Some(values) => values.map_err(|error| JsonPathError::Evaluation(error.to_string())),
         }
     }
 }

@@ -108,12 +108,12 @@ fn rejects_invalid_templates() {
     ] {
         let result = Template::parse(template);
         assert!(
-            result.as_ref().is_err_and(|message| message.contains(expected)),
+            result.as_ref().is_err_and(|error| error.to_string().contains(expected)),
             "{template}: {result:?}"
         );
     }
     let printed = Template::parse("{.items[9].x}").and_then(|t| t.render(&list()));
-    assert!(printed.is_err_and(|message| message.contains("out of bounds")));
+    assert!(printed.is_err_and(|error| error.to_string().contains("out of bounds")));
 }
 
 #[test]
@@ -129,7 +129,10 @@ fn accepts_relaxed_syntax() {
 fn limits_visited_values() {
     let template = Template::parse("{..name}").unwrap();
     assert_eq!(template.select_values(&list(), 1_000).unwrap().len(), 3);
-    assert_eq!(template.select_values(&list(), 10).unwrap_err(), "the path visits too many values");
+    assert_eq!(
+        template.select_values(&list(), 10).unwrap_err().to_string(),
+        "the path visits too many values"
+    );
 }
 
 proptest! {

@@ -147,8 +147,8 @@ fn validate_condition(
     let source = text(condition, "expression").trim();
     if source.is_empty() {
         errors.push(FieldError::required(format!("{path}.expression"), ""));
-    } else if let Err(message) = Expression::compile(source, &VARIABLES, budget) {
-        errors.push(FieldError::invalid(format!("{path}.expression"), source, message));
+    } else if let Err(error) = Expression::compile(source, &VARIABLES, budget) {
+        errors.push(FieldError::invalid(format!("{path}.expression"), source, error.to_string()));
     }
     check_format(condition, path, "name", names::validate_qualified_name, errors);
 }

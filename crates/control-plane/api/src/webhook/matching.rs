@@ -9,7 +9,7 @@ use super::{
     AdmissionRequest, ClientConfig, GroupVersion, MAX_COMPILE_COST, REVIEW_VERSIONS, VARIABLES,
 };
 use crate::{
-    expression::{Budget, Expression},
+    expression::{Budget, CompileError, Expression},
     meta,
     selector::LabelSelector,
     validation::meta::fields::{list, text},
@@ -42,7 +42,7 @@ pub struct Webhook {
     matches_equivalent: bool,
     rules: Vec<ResourceRule>,
     /// Each source with its program. One that another release stored may not compile.
-    conditions: Vec<(String, Result<Expression, String>)>,
+    conditions: Vec<(String, Result<Expression, CompileError>)>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -71,6 +71,14 @@ impl ResourceRule {
                 covers(resource, &request.kind.plural) && covers(subresource, request.subresource)
             })
     }
+}
+
+/// A match condition that cannot be evaluated.
+#[derive(Debug, thiserror::Error)]
+#[error("expression '{expression}' resulted in error: {reason}")]
+pub struct ConditionError {
+    expression: String,
+    reason: String,
 }
 
 impl Webhook {
@@ -148,20 +156,20 @@ impl Webhook {
     /// # Errors
     ///
     /// Describes the first condition that failed to evaluate, unless another one is false.
-    pub fn check_conditions(&self, review: &Value) -> Result<bool, String> {
+    pub fn check_conditions(&self, review: &Value) -> Result<bool, ConditionError> {
         let request = &review["request"];
         let [object, old] = ["object", "oldObject"].map(|name| (name, &request[name]));
         let mut budget = Budget::default();
         let mut outcome = Ok(true);
         for (source, expression) in &self.conditions {
-            let result = expression.as_ref().map_err(String::clone).and_then(|expression| {
+            let result = expression.as_ref().map_err(ToString::to_string).and_then(|expression| {
                 let result = expression.evaluate(&[object, old, ("request", request)], &mut budget);
                 result.map_err(|error| error.to_string())
             });
             match result {
                 Ok(false) => return Ok(false),
-                Err(error) if outcome.is_ok() => {
-                    outcome = Err(format!("expression '{source}' resulted in error: {error}"));
+                Err(reason) if outcome.is_ok() => {
+                    outcome = Err(ConditionError { expression: source.clone(), reason });
                 }
                 _ => {}
             }

@@ -13,9 +13,9 @@ pub use client_config::{ClientConfig, ServiceReference};
 pub(crate) use configuration::{
     apply_mutating_defaults, apply_validating_defaults, has_changed, validate,
 };
-pub use matching::{Phase, Webhook};
+pub use matching::{ConditionError, Phase, Webhook};
 pub use request::{AdmissionRequest, GroupVersion, Operation};
-pub use response::{AdmissionResponse, MAX_RESPONSE_BYTES};
+pub use response::{AdmissionResponse, MAX_RESPONSE_BYTES, ResponseError};
 
 /// The API group of webhook configurations.
 pub const GROUP: &str = "admissionregistration.k8s.io";

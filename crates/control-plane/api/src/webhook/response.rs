@@ -62,22 +62,32 @@ pub struct AdmissionResponse {
     patch: Vec<Value>,
 }
 
+/// Why a webhook's answer cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ResponseError {
+    /// The body is not the `AdmissionReview` that answers the request.
+    #[error("received invalid webhook response: {}", abbreviate(.0))]
+    Invalid(String),
+    /// Its patch is not a JSON patch in Base64.
+    #[error("received undecodable patch in webhook response: {}", abbreviate(.0))]
+    UndecodablePatch(String),
+    /// Its patch does not apply, or gives an object that is not allowed.
+    #[error("cannot apply its patch: {}", abbreviate(.0))]
+    InapplicablePatch(String),
+}
+
 impl AdmissionResponse {
     /// Parses the answer of `webhook` to the review with this `uid`.
     ///
     /// # Errors
     ///
     /// Returns the reason why the call counts as failed.
-    pub fn parse(webhook: &Webhook, uid: &str, body: &[u8]) -> Result<Self, String> {
-        let response = decode(webhook, uid, body).map_err(|reason| {
-            format!("received invalid webhook response: {}", abbreviate(&reason))
-        })?;
+    pub fn parse(webhook: &Webhook, uid: &str, body: &[u8]) -> Result<Self, ResponseError> {
+        let response = decode(webhook, uid, body).map_err(ResponseError::Invalid)?;
         let is_allowed = response.allowed == Some(true);
         let patch = match response.patch.filter(|_| is_allowed && webhook.phase == Phase::Mutating)
         {
-            Some(patch) => decode_patch(&patch).map_err(|reason| {
-                format!("received undecodable patch in webhook response: {}", abbreviate(&reason))
-            })?,
+            Some(patch) => decode_patch(&patch).map_err(ResponseError::UndecodablePatch)?,
             None => Vec::new(),
         };
         let mut audit_annotations = response.audit_annotations.unwrap_or_default();
@@ -97,24 +107,32 @@ impl AdmissionResponse {
     /// # Errors
     ///
     /// Returns the reason if the patch does not apply or exceeds a limit.
-    pub fn apply_patch(self, object: &Value) -> Result<Option<Value>, String> {
+    pub fn apply_patch(self, object: &Value) -> Result<Option<Value>, ResponseError> {
         if self.patch.is_empty() {
             return Ok(None);
         }
         if object.is_null() {
-            return Err("modifying the object is not supported for this operation".into());
+            return Err(ResponseError::InapplicablePatch(
+                "modifying the object is not supported for this operation".into(),
+            ));
         }
         let sent = empty_structs::add(object);
         let mut patched = patch::apply("", sent.clone(), PatchType::Json, Value::Array(self.patch))
             .map_err(|status| {
                 let cause = status.details.and_then(|mut details| details.causes.pop());
-                abbreviate(&cause.map_or(status.message, |cause| cause.message)).into_owned()
+                ResponseError::InapplicablePatch(
+                    cause.map_or(status.message, |cause| cause.message),
+                )
             })?;
         if ["apiVersion", "kind"].into_iter().any(|field| patched[field] != object[field]) {
-            return Err("apiVersion and kind must not change".into());
+            return Err(ResponseError::InapplicablePatch(
+                "apiVersion and kind must not change".into(),
+            ));
         }
         if patched.to_string().len() > MAX_PATCHED_BYTES {
-            return Err(format!("the object would exceed {MAX_PATCHED_BYTES} bytes"));
+            return Err(ResponseError::InapplicablePatch(format!(
+                "the object would exceed {MAX_PATCHED_BYTES} bytes"
+            )));
         }
         empty_structs::remove(&mut patched, &sent, object);
         Ok(Some(patched))

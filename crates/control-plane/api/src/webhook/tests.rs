@@ -40,6 +40,7 @@ fn respond(response: Value) -> Result<AdmissionResponse, String> {
         "response": response,
     });
     AdmissionResponse::parse(&build_webhook(json!({})), "u", review.to_string().as_bytes())
+        .map_err(|error| error.to_string())
 }
 
 #[test]

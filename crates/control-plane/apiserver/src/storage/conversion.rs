@@ -203,7 +203,10 @@ pub(crate) async fn convert(
         let limit = 2 * body.len() + CONVERSION_GROWTH_BYTES;
         let response = client.post_review(storage, client_config, body, limit).await?;
         converted = response
-            .and_then(|body| offload::compute(body.len(), || review.parse_response(&body)))
+            .and_then(|body| {
+                let parsed = offload::compute(body.len(), || review.parse_response(&body));
+                parsed.map_err(|error| error.to_string())
+            })
             .map_err(|reason| build_webhook_error(kind, &review.objects[0], &reason))?;
     }
     for (index, mut object) in pending.into_iter().zip(converted) {

@@ -1,5 +1,6 @@
 //! The error type of the client commands, formatted like kubectl's errors.
 
+use piecework_api::{InvalidValue, jsonpath::JsonPathError};
 use piecework_telemetry::format_error_chain;
 use serde_json::Value;
 
@@ -116,6 +117,18 @@ impl Failure {
                 }
             })
             .collect()
+    }
+}
+
+impl From<InvalidValue> for Failure {
+    fn from(error: InvalidValue) -> Self {
+        Self::Usage(error.to_string())
+    }
+}
+
+impl From<JsonPathError> for Failure {
+    fn from(error: JsonPathError) -> Self {
+        Self::Usage(error.to_string())
     }
 }
 

@@ -192,8 +192,7 @@ fn create_reader<'a>(
 ///
 /// Fails if the Job, index or container does not exist, or if output is missing.
 pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<(), Failure> {
-    let name =
-        parse_job(options.target.as_deref().unwrap_or_default()).map_err(Failure::Rejected)?;
+    let name = parse_job(options.target.as_deref().unwrap_or_default())?;
     SweepSources::find(context, options, &name).await?.print(context, options).await
 }
 

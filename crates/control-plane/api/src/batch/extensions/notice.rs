@@ -4,7 +4,7 @@ use k8s_openapi::api::batch::v1::Job;
 use serde::{Deserialize, Serialize};
 
 use super::ON_FAILURE_ANNOTATION;
-use crate::names;
+use crate::{InvalidValue, names};
 
 /// The value of [`ON_FAILURE_ANNOTATION`], which describes a host command.
 ///
@@ -41,9 +41,10 @@ impl Notice {
     /// # Errors
     ///
     /// Returns a message that names the invalid field.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let notice: Self = serde_json::from_str(text)
-            .map_err(|error| format!("must be JSON as --on-failure writes it: {error}"))?;
+    pub fn parse(text: &str) -> Result<Self, InvalidValue> {
+        let notice: Self = serde_json::from_str(text).map_err(|error| {
+            InvalidValue::new(format!("must be JSON as --on-failure writes it: {error}"))
+        })?;
         let is_name = |name: &String| names::validate_dns_subdomain(name).is_empty();
         let problems = [
             (notice.command.trim().is_empty(), "the command must not be empty"),
@@ -52,7 +53,7 @@ impl Notice {
             (!notice.secret.iter().all(is_name), "the secret must be the name of a Secret"),
         ];
         match problems.into_iter().find(|(applies, _)| *applies) {
-            Some((_, problem)) => Err(problem.into()),
+            Some((_, problem)) => Err(InvalidValue::new(problem)),
             None => Ok(notice),
         }
     }

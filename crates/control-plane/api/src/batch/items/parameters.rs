@@ -6,6 +6,7 @@
 use k8s_openapi::api::batch::v1::Job;
 
 use super::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION, raw_bytes};
+use crate::InvalidValue;
 
 /// The names of the values that each item of a Job has.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,9 +35,11 @@ impl Parameters {
     /// # Errors
     ///
     /// Fails unless it is a JSON array with at least one string.
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
+    pub fn parse(text: &str) -> Result<Self, InvalidValue> {
         let names = decode_row(text).filter(|names| !names.is_empty());
-        let names = names.ok_or(r#"must be a JSON array of names, such as ["rate","seed"]"#)?;
+        let names = names.ok_or_else(|| {
+            InvalidValue::new(r#"must be a JSON array of names, such as ["rate","seed"]"#)
+        })?;
         Ok(Self { names, has_rows: true })
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 
 use super::{ItemIndexes, batch::ITEM_TIMEOUT_ANNOTATION};
-use crate::validation::MANY_COMPLETIONS;
+use crate::{InvalidValue, validation::MANY_COMPLETIONS};
 
 /// On a command or one of its batches: the items that must stop or never start. It only grows.
 pub const CANCELLED_ITEMS_ANNOTATION: &str = "piecework.dev/cancelled-items";
@@ -19,10 +19,12 @@ pub const BATCH_DRAIN_ANNOTATION: &str = "piecework.dev/batch-drain";
 /// # Errors
 ///
 /// Returns a message if it is malformed, or lists more items than a Job's status can.
-pub fn parse_cancelled(text: &str) -> Result<ItemIndexes, String> {
-    let items = ItemIndexes::parse(text).map_err(|error| error.to_string())?;
+pub fn parse_cancelled(text: &str) -> Result<ItemIndexes, InvalidValue> {
+    let items = ItemIndexes::parse(text).map_err(|error| InvalidValue::new(error.to_string()))?;
     if i64::from(items.len()) > MANY_COMPLETIONS {
-        return Err(format!("at most {MANY_COMPLETIONS} items can be cancelled separately"));
+        return Err(InvalidValue::new(format!(
+            "at most {MANY_COMPLETIONS} items can be cancelled separately"
+        )));
     }
     Ok(items)
 }
@@ -32,10 +34,10 @@ pub fn parse_cancelled(text: &str) -> Result<ItemIndexes, String> {
 /// # Errors
 ///
 /// Returns a message unless it is in the range of `activeDeadlineSeconds`.
-pub fn parse_timeout(text: &str) -> Result<Duration, &'static str> {
+pub fn parse_timeout(text: &str) -> Result<Duration, InvalidValue> {
     match text.parse::<i32>() {
         Ok(seconds @ 1..) => Ok(Duration::from_secs(seconds.unsigned_abs().into())),
-        _ => Err("must be a number of seconds from 1 to 2147483647"),
+        _ => Err(InvalidValue::new("must be a number of seconds from 1 to 2147483647")),
     }
 }
 

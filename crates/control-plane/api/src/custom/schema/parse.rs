@@ -377,7 +377,7 @@ impl SchemaParser {
             match schema.prune_apply_configuration(&mut default) {
                 Ok(unknown) if unknown.is_empty() => None,
                 Ok(_) => Some("must not have unknown fields".to_owned()),
-                Err(reason) => Some(reason),
+                Err(reason) => Some(reason.to_string()),
             }
         };
         // Upstream accepts any default within a map. Objects that receive it are still validated.

@@ -7,6 +7,7 @@ use super::{
     path::{FieldPath, ROOT},
 };
 use crate::{
+    InvalidValue,
     decode::{self, MAX_OBJECTS, MAX_REPORTED_FIELDS},
     status::FieldError,
 };
@@ -23,8 +24,8 @@ impl Schema {
     ///
     /// Returns the reason for a 400 status if metadata is malformed, or if the object is nested too
     /// deeply or contains too many objects. The rest of it is pruned even then.
-    pub fn prune(&self, object: &mut Value) -> Result<Vec<String>, String> {
-        Pruner::default().run(self, object)
+    pub fn prune(&self, object: &mut Value) -> Result<Vec<String>, InvalidValue> {
+        Pruner::default().run(self, object).map_err(InvalidValue::new)
     }
 
     /// Like [`Schema::prune`], but keeps nulls and empty metadata fields, which an applier owns.
@@ -32,8 +33,13 @@ impl Schema {
     /// # Errors
     ///
     /// Fails in the same cases as [`Schema::prune`].
-    pub fn prune_apply_configuration(&self, object: &mut Value) -> Result<Vec<String>, String> {
-        Pruner { keeps_empty: true, ..Pruner::default() }.run(self, object)
+    pub fn prune_apply_configuration(
+        &self,
+        object: &mut Value,
+    ) -> Result<Vec<String>, InvalidValue> {
+        Pruner { keeps_empty: true, ..Pruner::default() }
+            .run(self, object)
+            .map_err(InvalidValue::new)
     }
 }
 

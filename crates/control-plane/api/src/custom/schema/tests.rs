@@ -138,7 +138,7 @@ fn pruning_reports_unknown_fields() {
         "list": [{"kind": "A", "metadata": {}}],
     });
     assert_eq!(value, expected);
-    let error = schema.prune(&mut json!({"list": [{"kind": 1}]})).unwrap_err();
+    let error = schema.prune(&mut json!({"list": [{"kind": 1}]})).unwrap_err().to_string();
     assert_eq!(error, "list[0].kind: Invalid value: 1: must be a string");
     assert!(schema.prune(&mut json!({"metadata": {"labels": 1}})).is_err());
 }
@@ -260,7 +260,7 @@ fn schemas_and_objects_are_bounded() {
 
     let free = parse_field(&json!({"x-kubernetes-preserve-unknown-fields": true})).unwrap();
     for value in [(0..100).fold(json!(1), |inner, _| json!([inner])), wide] {
-        assert!(free.prune(&mut wrap(&value)).unwrap_err().starts_with("more than"));
+        assert!(free.prune(&mut wrap(&value)).unwrap_err().to_string().starts_with("more than"));
         assert_eq!(free.validate(&wrap(&value), None).errors.len(), 1);
     }
 }

@@ -4,7 +4,7 @@ use piecework_api::{
     messages::WebhookRejection,
     meta,
     status::Status,
-    webhook::{AdmissionResponse, GroupVersion, MAX_RESPONSE_BYTES, Webhook},
+    webhook::{AdmissionResponse, GroupVersion, MAX_RESPONSE_BYTES, ResponseError, Webhook},
 };
 use piecework_json::Value;
 use tokio::time::Instant;
@@ -48,15 +48,17 @@ impl WebhookChain<'_> {
         match offload::compute(cost, || webhook.check_conditions(&review)) {
             Ok(true) => {}
             Err(reason) if !webhook.fails_open => {
-                return Err(Status::forbidden(request.kind, request.name, &reason).into());
+                return Err(
+                    Status::forbidden(request.kind, request.name, &reason.to_string()).into()
+                );
             }
             _ => return Ok(None),
         }
         let Some(response) = self.post(webhook, &uid, &review).await? else {
             return Ok(Some(object.clone()));
         };
-        let reject = |reason: String| {
-            let reason = &format!("cannot apply its patch: {reason}");
+        let reject = |error: ResponseError| {
+            let reason = &error.to_string();
             Status::internal(
                 WebhookRejection::CallFailed { webhook: &webhook.name, reason }.to_string(),
             )
@@ -65,7 +67,10 @@ impl WebhookChain<'_> {
             return Ok(Some(object.clone()));
         };
         let restored = versions::restore(storage, &request, patched, version).await;
-        Ok(Some(restored.map_err(|error| reject(error.to_string()))?))
+        Ok(Some(
+            restored
+                .map_err(|error| reject(ResponseError::InapplicablePatch(error.to_string())))?,
+        ))
     }
 
     /// Returns a response that allows the request, or `None` for a failure that is to be ignored.
@@ -87,7 +92,7 @@ impl WebhookChain<'_> {
                 if body.len() >= offload::LARGE_BYTES {
                     offload::enable().await;
                 }
-                AdmissionResponse::parse(webhook, uid, &body)
+                AdmissionResponse::parse(webhook, uid, &body).map_err(|error| error.to_string())
             }
             Err(error @ CallError::Overloaded) => {
                 return Err(

@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use piecework_api::InvalidValue;
 use url::Url;
 
 /// An origin and a leading part of the path.
@@ -9,15 +10,37 @@ use url::Url;
 pub struct UrlPrefix(Url);
 
 impl FromStr for UrlPrefix {
-    type Err = String;
+    type Err = InvalidValue;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let url = parse_url(text)?;
+    fn from_str(text: &str) -> Result<Self, InvalidValue> {
+        let url = parse_url(text).map_err(InvalidValue::new)?;
         if url.query().is_some() || url.fragment().is_some() || text.contains('*') {
-            return Err("a URL prefix cannot have a query, a fragment or wildcards".into());
+            return Err(InvalidValue::new(
+                "a URL prefix cannot have a query, a fragment or wildcards",
+            ));
         }
         Ok(UrlPrefix(url))
     }
+}
+
+/// Why a Job's webhook is not sent.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WebhookRefusal {
+    /// The URL is malformed.
+    #[error("{0}")]
+    InvalidUrl(String),
+    /// No prefix allows the URL, which has this origin. Its path may contain a token.
+    #[error(
+        "this webhook URL at {0} is not allowed; the operator can allow it with \
+         --webhook-allow URL-PREFIX"
+    )]
+    NotAllowed(String),
+    /// Neither the Job nor the server has a key.
+    #[error(
+        "the webhook has no signing key; name a Secret in the annotation \
+         piecework.dev/webhook-secret, or start piecework with --webhook-secret-file"
+    )]
+    NoSigningKey,
 }
 
 impl UrlPrefix {
@@ -46,16 +69,11 @@ pub struct Destination {
 /// # Errors
 ///
 /// Returns a message for the Job's author if the URL is invalid or not allowed.
-pub fn check_destination(allowed: &[UrlPrefix], url: &str) -> Result<Destination, String> {
-    let url = parse_url(url)?;
+pub fn check_destination(allowed: &[UrlPrefix], url: &str) -> Result<Destination, WebhookRefusal> {
+    let url = parse_url(url).map_err(WebhookRefusal::InvalidUrl)?;
     match allowed.iter().position(|prefix| prefix.contains(&url)) {
         Some(prefix) => Ok(Destination { url, prefix }),
-        // The path may contain a token.
-        None => Err(format!(
-            "this webhook URL at {} is not allowed; the operator can allow it with \
-             --webhook-allow URL-PREFIX",
-            url.origin().ascii_serialization()
-        )),
+        None => Err(WebhookRefusal::NotAllowed(url.origin().ascii_serialization())),
     }
 }
 

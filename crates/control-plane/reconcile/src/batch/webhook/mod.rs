@@ -7,7 +7,7 @@ mod allowlist;
 #[cfg(test)]
 mod tests;
 
-pub use allowlist::{Destination, UrlPrefix, check_destination};
+pub use allowlist::{Destination, UrlPrefix, WebhookRefusal, check_destination};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::batch::v1::{Job, JobCondition},
@@ -83,12 +83,10 @@ impl WebhookPolicy {
     /// # Errors
     ///
     /// Returns a message for the Job's author if the URL is not allowed or there is no key.
-    pub fn check(&self, webhook: &Webhook) -> Result<Destination, String> {
+    pub fn check(&self, webhook: &Webhook) -> Result<Destination, WebhookRefusal> {
         let destination = check_destination(&self.allowed, webhook.url.as_str())?;
         if webhook.secret.is_none() && !self.has_default_key {
-            return Err("the webhook has no signing key; name a Secret in the annotation \
-                 piecework.dev/webhook-secret, or start piecework with --webhook-secret-file"
-                .into());
+            return Err(WebhookRefusal::NoSigningKey);
         }
         Ok(destination)
     }
@@ -121,7 +119,7 @@ pub fn decide(job: &Job, policy: &WebhookPolicy, now: Timestamp) -> Option<Webho
     }
     Some(match policy.check(&webhook) {
         Ok(destination) => WebhookAction::Send { destination, secret: webhook.secret },
-        Err(message) => WebhookAction::Refuse(message),
+        Err(refusal) => WebhookAction::Refuse(refusal.to_string()),
     })
 }
 
