@@ -8,6 +8,7 @@ use k8s_openapi::api::{
     core::v1::{Namespace, Node, Pod},
 };
 use piecework_api::{
+    admission::quota::QuotaError,
     batch::{
         extensions::JobExtensions,
         history::{Attempt, FailureGroup, JobRecord},
@@ -351,8 +352,8 @@ impl SnapshotReader<'_> {
     }
 
     async fn read_capacity(&mut self) {
-        let mut events = self.snapshot.events.iter();
-        if events.any(|event| event.message.as_ref().is_some_and(|text| text.contains("quota"))) {
+        let mut messages = self.snapshot.events.iter().filter_map(|event| event.message.as_deref());
+        if messages.any(|message| QuotaError::parse_exceeded_quota(message).is_some()) {
             let quotas = self.list_all("quotas", &self.path("resourcequotas"), "").await;
             self.snapshot.quotas = quotas.unwrap_or_default();
         }

@@ -1,6 +1,6 @@
 //! The admission and conversion webhooks that a manifest brings with it.
 
-use piecework_api::messages::WebhookRejection;
+use piecework_api::messages::{WebhookRejection, rejection};
 use piecework_client::untyped::Failure;
 use piecework_explain::Blocker;
 use serde_json::Value;
@@ -29,9 +29,9 @@ pub fn is_call_failure(failure: &Failure) -> bool {
     matches!(WebhookRejection::parse(&message), Some(WebhookRejection::CallFailed { .. }))
 }
 
-/// Returns whether a request failed because of a conversion webhook. The wording is upstream's.
+/// Returns whether a request failed because of a conversion webhook.
 pub fn is_conversion_failure(failure: &Failure) -> bool {
-    failure.code() == 500 && failure.to_string().contains("conversion webhook for ")
+    failure.code() == 500 && rejection::is_conversion_failure(&failure.to_string())
 }
 
 /// Finds a webhook of a stored configuration that every Job or Pod must pass, and whose Service is

@@ -253,7 +253,6 @@ fn ignore_denial<T>(listed: Result<Vec<T>, Failure>) -> Result<Vec<T>, Failure> 
 
 /// Rewords a 404, and keeps what the history has added about dropped records.
 fn describe_missing(reference: &str, failure: &Failure) -> Failure {
-    let text = failure.to_string();
-    let gaps = text.split_once(" not found").map_or("", |(_, rest)| rest);
-    Failure::NotFound(format!("job/{reference} was not found{gaps}"))
+    let missing = format!("job/{reference} was not found");
+    Failure::NotFound([vec![missing], failure.causes()].concat().join("; "))
 }

@@ -1,9 +1,11 @@
 //! Decides whether a Pod is able to provide what another one is waiting for.
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     kinds::{self, Kind},
-    messages::kubelet::HOST_PATH_MISMATCH,
+    messages::kubelet::parse_mismatched_host_path,
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::{Blocker, Cause};
@@ -50,8 +52,9 @@ pub async fn can_provide(
         }
         Cause::UnusableVolume { .. } => {
             let mut paths = spec.volumes.iter().flatten().flat_map(|volume| &volume.host_path);
+            let missing = parse_mismatched_host_path(&blocker.message);
             return Ok(paths.any(|source| {
-                blocker.message.contains(&format!("{HOST_PATH_MISMATCH}{}", source.path))
+                missing.is_some_and(|path| Path::new(path).starts_with(&source.path))
             }));
         }
         _ => return Ok(false),

@@ -32,6 +32,8 @@ pub struct ManifestReader {
     /// What was skipped, and why.
     pub notes: Vec<String>,
     pub errors: Vec<String>,
+    /// Whether `errors` has one for an unrendered chart, which stands for all its files.
+    pub has_unrendered_chart: bool,
 }
 
 impl ManifestReader {
@@ -126,7 +128,7 @@ impl ManifestReader {
             let has_logic =
                 self.allows_variables && parsed.documents.iter().any(has_template_logic);
             if has_helm_action(&text) && (has_logic || !parsed.errors.is_empty()) {
-                if !self.errors.iter().any(|error| error.ends_with(UNRENDERED)) {
+                if !std::mem::replace(&mut self.has_unrendered_chart, true) {
                     self.errors.push(format!("{name} {UNRENDERED}"));
                 }
                 return;

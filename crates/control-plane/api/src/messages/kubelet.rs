@@ -1,13 +1,24 @@
 //! The messages with which a node says why a Pod or container does not run.
 
+use std::fmt::Display;
+
 use jiff::SignedDuration;
 
 use crate::duration;
 
 /// Starts the `status.message` of a Pod that its node did not admit. The reasons vary.
 pub const POD_REJECTED: &str = "Pod was rejected";
-/// Precedes the path of a `hostPath` volume that is missing or has the wrong type.
-pub const HOST_PATH_MISMATCH: &str = "hostPath type check failed: ";
+const HOST_PATH_MISMATCH: &str = "hostPath type check failed: ";
+
+/// Formats the reason for a `hostPath` volume that is missing or is not what is `expected`.
+pub fn format_host_path_mismatch(path: impl Display, expected: &str) -> String {
+    format!("{HOST_PATH_MISMATCH}{path} is not {expected}")
+}
+
+/// Returns the path from a message that quotes [`format_host_path_mismatch`].
+pub fn parse_mismatched_host_path(message: &str) -> Option<&str> {
+    Some(message.split_once(HOST_PATH_MISMATCH)?.1.rsplit_once(" is not ")?.0)
+}
 
 /// Formats the message of a `FailedMount` Event. `step` is a stage such as `SetUp`.
 pub fn format_mount_failure(step: &str, volume: &str, reason: &str) -> String {

@@ -7,6 +7,7 @@ pub const POD_SECURITY_VIOLATION: &str = "violates PodSecurity";
 /// The detail for a change of an Indexed Job's `completions` alone.
 pub(crate) const TIED_TO_PARALLELISM: &str = "can only be modified in tandem with spec.parallelism";
 const IMMUTABLE: &str = "is immutable";
+const CONVERSION_FAILED: &str = "conversion webhook for ";
 
 /// Why the API server rejected an object or one of its fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,4 +45,14 @@ pub fn requires_recreation(cause: &str) -> bool {
 /// Returns the Pod Security level that a rejection or a warning names.
 pub fn parse_violated_level(message: &str) -> Option<Level> {
     Level::parse(message.split_once(" PodSecurity \"")?.1.split_once(':')?.0)
+}
+
+/// Formats the failure to convert an object from `source`, which is `GROUP/VERSION, Kind=KIND`.
+pub fn format_conversion_failure(source: &str, reason: &str) -> String {
+    format!("{CONVERSION_FAILED}{source} failed: {reason}")
+}
+
+/// Returns whether a message quotes [`format_conversion_failure`].
+pub fn is_conversion_failure(message: &str) -> bool {
+    message.contains(CONVERSION_FAILED)
 }

@@ -9,6 +9,7 @@ use futures::future::BoxFuture;
 use piecework_api::{
     custom::{Conversion, conversion_review::ConversionReview},
     kinds::Kind,
+    messages::rejection::format_conversion_failure,
     meta,
     status::Status,
     webhook::ClientConfig,
@@ -218,7 +219,7 @@ pub(crate) async fn convert(
 
 fn build_webhook_error(kind: &Kind, object: &Value, reason: &str) -> ApiError {
     let source = format!("{}/{}, Kind={}", kind.group, parse_version(object), kind.kind);
-    Status::failure(500, "", format!("conversion webhook for {source} failed: {reason}")).into()
+    Status::failure(500, "", format_conversion_failure(&source, reason)).into()
 }
 
 /// Sets the `apiVersion` and drops the fields that `version` does not have.

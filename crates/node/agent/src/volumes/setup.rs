@@ -9,7 +9,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::PodSpec;
-use piecework_api::messages::kubelet::HOST_PATH_MISMATCH;
+use piecework_api::messages::kubelet::format_host_path_mismatch;
 use piecework_fs::remove_tree;
 use piecework_runtime::{account::PodAccount, mounts};
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount_change, unmount};
@@ -203,7 +203,7 @@ pub fn prepare_host_path(
     // Upstream uses this message for missing paths too.
     let require = |check: fn(&fs::FileType) -> bool, description: &str| match &existing {
         Ok(file_type) if check(file_type) => Ok(()),
-        _ => Err(format!("{HOST_PATH_MISMATCH}{} is not {description}", path.display())),
+        _ => Err(format_host_path_mismatch(path.display(), description)),
     };
     match kind {
         // A bind mount needs something to bind; as container engines do, an absent path becomes a
