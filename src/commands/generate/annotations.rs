@@ -328,6 +328,7 @@ const CONDITIONS: Section = Section {
                    annotations.",
     rows: &[
         (extensions::DEPENDENCIES_MET_CONDITION, "`False` while the Job waits for other Jobs."),
+        (extensions::DEPENDENCIES_PARTLY_MET_CONDITION, "The message lists those that are met."),
         ("piecework.dev/PodCreationBlocked", "A Job with a start deadline cannot create any Pod."),
         (piecework_api::gang::FINISHING_CONDITION, "A gang has successes that do not count yet."),
         (piecework_api::gang::STOPPING_CONDITION, "A gang is being stopped as a whole, and why."),

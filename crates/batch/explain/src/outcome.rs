@@ -14,7 +14,7 @@ use piecework_api::{
     validation::MANY_COMPLETIONS_LIMIT,
 };
 use piecework_reconcile::{
-    batch::{dependencies::parse_blamed, notice},
+    batch::{dependencies::find_unmet, notice},
     job::conditions::{COMPLETE, FAILED, is_finished},
 };
 use piecework_scheduler::diagnosis::Diagnosis;
@@ -142,9 +142,10 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         waiting::explain_failed_creation(snapshot, explanation);
     }
     if reason == DEPENDENCY_FAILED {
-        let blamed = parse_blamed(failure.message.as_deref().unwrap_or_default());
-        let mut names = snapshot.dependencies.iter().map(|job| Continuation::from_job(job).name);
-        if let Some(name) = names.find(|name| blamed.contains(&name.as_str())) {
+        let unmet = find_unmet(&snapshot.job);
+        let finished = snapshot.dependencies.iter().filter(|job| is_finished(job));
+        let mut names = finished.map(|job| Continuation::from_job(job).name);
+        if let Some(name) = names.find(|name| unmet.iter().any(|each| each.name == *name)) {
             explanation.suggest(snapshot.format_command(&["why", &name]));
         }
     }

@@ -6,7 +6,7 @@ use piecework_api::{
     messages::WebhookRejection, status::Status,
 };
 use piecework_reconcile::{
-    batch::dependencies::{find_unmet_dependencies, parse_waiting},
+    batch::dependencies::{find_unmet, find_unmet_dependencies},
     job::BUILTIN_MANAGER,
 };
 use piecework_scheduler::{
@@ -120,8 +120,9 @@ impl Wait {
         if spec.suspend == Some(true) {
             return Some(Self::new(WaitReason::Suspension, "resume (suspended)"));
         }
-        if let Some(message) = find_unmet_dependencies(job) {
-            let names = parse_waiting(message).map_or_else(|| message.into(), |all| all.join(", "));
+        if find_unmet_dependencies(job).is_some() {
+            let names =
+                Vec::from_iter(find_unmet(job).into_iter().map(|unmet| unmet.name)).join(", ");
             return Some(Self::new(WaitReason::Dependency, format!("dependency: {names}")));
         }
         (spec.parallelism == Some(0)).then(|| Self::new(WaitReason::Other, "a parallelism above 0"))

@@ -1,7 +1,7 @@
 //! Holds a Job until the Jobs that it depends on have finished (spec/extensions.md).
 //!
-//! The message of the `DependenciesMet` condition lists the dependencies that are still pending.
-//! One that has left the list is never examined again, so it can be deleted or recreated.
+//! The `DependenciesPartlyMet` condition lists the dependencies that are met while others are not.
+//! They are never examined again, so they can be deleted or recreated.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -11,7 +11,8 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use piecework_api::batch::extensions::{
-    DEPENDENCIES_MET_CONDITION, Dependency, DependencyKind, JobExtensions, reason,
+    DEPENDENCIES_MET_CONDITION, DEPENDENCIES_PARTLY_MET_CONDITION, Dependency, DependencyKind,
+    JobExtensions, reason,
 };
 
 use crate::job::{
@@ -22,7 +23,6 @@ use crate::job::{
 
 /// The most Jobs that one search for a cycle visits.
 pub const MAX_CYCLE_SEARCH_JOBS: usize = 10_000;
-const WAITING_PREFIX: &str = "Waiting for Jobs: ";
 
 /// Whether a Job's dependencies allow it to start.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub fn find_pending(job: &Job) -> Vec<Dependency> {
 }
 
 /// Returns the dependencies that the status does not show as satisfied.
-fn find_unmet(job: &Job) -> Vec<Dependency> {
+pub fn find_unmet(job: &Job) -> Vec<Dependency> {
     let mut conditions = job.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let condition = conditions.find(|condition| condition.type_ == DEPENDENCIES_MET_CONDITION);
     let has_dependencies = job.metadata.annotations.as_ref().is_some_and(|annotations| {
@@ -50,9 +50,10 @@ fn find_unmet(job: &Job) -> Vec<Dependency> {
         return Vec::new();
     }
     let mut dependencies = JobExtensions::from_job(job).dependencies;
-    let message = condition.and_then(|condition| condition.message.as_deref());
-    if let Some(names) = message.and_then(parse_waiting) {
-        dependencies.retain(|dependency| names.contains(&dependency.name.as_str()));
+    let partly_met = (job.status.as_ref())
+        .and_then(|status| conditions::find_true(status, DEPENDENCIES_PARTLY_MET_CONDITION));
+    if let Some(names) = partly_met.and_then(|condition| condition.message.as_deref()) {
+        dependencies.retain(|dependency| names.split(',').all(|name| name != dependency.name));
     }
     dependencies
 }
@@ -120,6 +121,7 @@ pub(crate) fn update(
         }
         waiting.push(name.as_str());
     }
+    record_met(job, &waiting, status, now);
     let mut set_condition = |value: &str, reason: &str, message: &str| {
         conditions::set(status, DEPENDENCIES_MET_CONDITION, value, reason, message, now);
     };
@@ -133,31 +135,39 @@ pub(crate) fn update(
         set_condition("True", "DependenciesMet", "All dependencies have finished");
         return Readiness::Ready;
     } else {
-        set_condition("False", waiting_reason, &format_waiting(&waiting));
+        set_condition(
+            "False",
+            waiting_reason,
+            &format!("Waiting for Jobs: {}", waiting.join(", ")),
+        );
         return Readiness::Waiting;
     };
     set_condition("False", reason, &message);
     Readiness::Never(JobOutcome::failure(reason, &message))
 }
 
-fn format_waiting(names: &[&str]) -> String {
-    format!("{WAITING_PREFIX}{}", names.join(", "))
-}
-
-/// Returns the Jobs named by a `DependenciesMet` message, or `None` if it is not about waiting.
-pub fn parse_waiting(message: &str) -> Option<Vec<&str>> {
-    Some(message.strip_prefix(WAITING_PREFIX)?.split(", ").collect())
+fn record_met(job: &Job, unmet: &[&str], status: &mut JobStatus, now: Timestamp) {
+    let all = JobExtensions::from_job(job).dependencies;
+    let names = all.iter().map(|dependency| dependency.name.as_str());
+    let met = Vec::from_iter(names.filter(|name| !unmet.contains(name)));
+    if !met.is_empty() && !unmet.is_empty() {
+        let names = met.join(",");
+        conditions::set(
+            status,
+            DEPENDENCIES_PARTLY_MET_CONDITION,
+            "True",
+            "PartlyMet",
+            &names,
+            now,
+        );
+    } else if let Some(all) = &mut status.conditions {
+        all.retain(|condition| condition.type_ != DEPENDENCIES_PARTLY_MET_CONDITION);
+    }
 }
 
 fn format_problems(problems: &[(&str, String)]) -> String {
     let parts = problems.iter().map(|(name, problem)| format!("Dependency {name} {problem}"));
     Vec::from_iter(parts).join("; ")
-}
-
-/// Returns the Jobs named by the message of a `DependencyFailed` or `DependencyMissing` failure.
-pub fn parse_blamed(message: &str) -> Vec<&str> {
-    let parts = message.split("; ").filter_map(|part| part.strip_prefix("Dependency "));
-    parts.filter_map(|part| part.split(' ').next()).collect()
 }
 
 /// Returns the message that names the Jobs for which this one still waits.
@@ -166,18 +176,4 @@ pub fn find_unmet_dependencies(job: &Job) -> Option<&str> {
         condition.type_ == DEPENDENCIES_MET_CONDITION && condition.status == "False"
     })?;
     Some(unmet.message.as_deref().unwrap_or_default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_round_trip_through_messages() {
-        let names = ["a.b", "c-1"];
-        assert_eq!(parse_waiting(&format_waiting(&names)), Some(names.to_vec()));
-        let failure = format_problems(&names.map(|name| (name, "failed".to_owned())));
-        assert_eq!(parse_blamed(&failure), names);
-        assert_eq!(parse_waiting(&failure), None);
-    }
 }

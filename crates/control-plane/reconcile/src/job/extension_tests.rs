@@ -58,9 +58,11 @@ fn satisfied_dependency_is_remembered_across_restarts() {
     cluster.crash();
     observe(&mut cluster, "a", DependencyState::Missing(String::new()));
     assert!(cluster.pods.is_empty());
+    assert_eq!(cluster.conditions(), ["piecework.dev/DependenciesPartlyMet/PartlyMet"]);
     observe(&mut cluster, "b", DependencyState::Complete);
     observe(&mut cluster, "b", DependencyState::Failed);
     assert_eq!(cluster.active().len(), 1);
+    assert_eq!(cluster.conditions(), ["piecework.dev/DependenciesMet/DependenciesMet"]);
 }
 
 #[test]

@@ -147,6 +147,8 @@ pub const JOB_ANNOTATIONS: &[&str] = &[
 
 /// The Job condition that is `False` while the Job waits for its dependencies.
 pub const DEPENDENCIES_MET_CONDITION: &str = "piecework.dev/DependenciesMet";
+/// Exists while only some dependencies are met. Its message is their names, separated by commas.
+pub const DEPENDENCIES_PARTLY_MET_CONDITION: &str = "piecework.dev/DependenciesPartlyMet";
 /// The Job condition that shows the result of the latest webhook attempt.
 pub const WEBHOOK_DELIVERED_CONDITION: &str = "piecework.dev/WebhookDelivered";
 /// The finalizer that keeps a Job until its webhook is delivered or abandoned.
