@@ -13,8 +13,10 @@ exits() {
 # COMMAND | equals TEXT: unlike `[ "$(COMMAND)" = TEXT ]`, this fails if the command does.
 equals() { [ "$(cat)" = "$1" ]; }
 
-# eventually SCRIPT: repeats it until it succeeds, for up to a minute.
+# eventually SCRIPT: repeats it until it succeeds, for up to a minute. The pauses grow from 0.05
+# to 0.5 seconds, which leaves the CPU to other tests.
 eventually() {
   # shellcheck disable=SC2016
-  timeout 60 bash -o pipefail -c 'until eval "$0"; do sleep 0.05; done' "$*"
+  local pause='sleep "${_ms:=50}e-3"; _ms=$((_ms < 400 ? _ms * 5 / 4 : 500))'
+  timeout 60 bash -o pipefail -c "until eval \"\$0\"; do $pause; done" "$*"
 }
