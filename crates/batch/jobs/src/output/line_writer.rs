@@ -122,9 +122,12 @@ impl LineWriter {
             return self.queue.send(LogItem::Output(stream, bytes.to_vec())).await;
         }
         // Without a prefix, all whole lines are one piece.
-        let last = bytes.iter().rposition(|byte| *byte == b'\n').filter(|_| self.prefix.is_empty());
+        let last = memchr::memrchr(b'\n', bytes).filter(|_| self.prefix.is_empty());
         let (lines, rest) = bytes.split_at(last.map_or(0, |last| last + 1));
-        for piece in [lines].into_iter().chain(rest.split_inclusive(|byte| *byte == b'\n')) {
+        let mut start = 0;
+        let ends = memchr::memchr_iter(b'\n', rest).map(|newline| newline + 1).chain([rest.len()]);
+        let pieces = ends.map(|end| &rest[std::mem::replace(&mut start, end)..end]);
+        for piece in [lines].into_iter().chain(pieces.filter(|piece| !piece.is_empty())) {
             let line = &mut self.partial_lines[stream as usize];
             let end = piece.strip_suffix(b"\n");
             line.extend_from_slice(end.unwrap_or(piece));
