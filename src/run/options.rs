@@ -4,7 +4,7 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Args, CommandFactory, builder::Resettable, parser::ValueSource};
+use clap::{Arg, Args, CommandFactory, builder::Resettable, parser::ValueSource};
 use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
@@ -22,9 +22,13 @@ use crate::cli::{
 const PLACEHOLDERS: &str = "\
 Placeholders in COMMAND, for the value data/a.csv:
   {}   data/a.csv    {/}   a.csv    {//}  data
-  {.}  data/a        {/.}  a        {#}   the item's index, from 0
+  {.}  data/a        {/.}  a        {#}   the item's index, from 0 or from --array
 {NAME} or {1} is one of several values, also as {NAME.} or {1/}. {{}} is a literal {}.
 Without a placeholder, values are appended, except for --array alone. Try --dry-run -o commands.";
+
+const SETTINGS: &str = "\
+The flags of `piecework server` for registries, devices and the history, such as --no-history, also
+work here. Their variables and server.toml do not. The guide's page \"Configuration\" lists them.";
 
 const RUN_EXAMPLES: &str = "\
 Examples:
@@ -61,7 +65,8 @@ Examples:
   piecework rerun train -f secrets.yaml";
 
 #[derive(Debug, Clone, Args)]
-#[command(after_help = format!("{PLACEHOLDERS}\n\n{RUN_EXAMPLES}"))]
+#[command(after_help = format!("{PLACEHOLDERS}\n\n{RUN_EXAMPLES}\n\n{SETTINGS}"))]
+#[command(mut_args(TemporaryServerOptions::hide_from_help()))]
 #[command(mut_group("DashboardOptions", |group| group.requires("ui")))]
 pub struct RunOptions {
     #[command(flatten)]
@@ -121,7 +126,8 @@ pub struct SubmitOptions {
 }
 
 #[derive(Debug, Clone, Args)]
-#[command(after_help = RERUN_EXAMPLES)]
+#[command(after_help = format!("{RERUN_EXAMPLES}\n\n{SETTINGS}"))]
+#[command(mut_args(TemporaryServerOptions::hide_from_help()))]
 pub struct RerunOptions {
     /// Follow the new Job to its end even if there is a server.
     #[arg(long)]
@@ -185,8 +191,8 @@ impl TargetOptions {
     }
 }
 
+// The settings that `run` shares with `server`. docs/reference/configuration.md lists them.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Temporary server")]
 pub struct TemporaryServerOptions {
     /// Allow a manifest to use the image piecework.dev/host, a copy-on-write view of the host's
     /// root filesystem.
@@ -213,12 +219,25 @@ pub struct TemporaryServerOptions {
 }
 
 impl TemporaryServerOptions {
+    /// Returns a command that has only these flags.
+    pub fn build_command() -> clap::Command {
+        Self::augment_args(clap::Command::new("temporary"))
+    }
+
+    fn hide_from_help() -> impl Fn(Arg) -> Arg {
+        let settings = Self::build_command();
+        move |flag| match settings.get_arguments().any(|each| each.get_id() == flag.get_id()) {
+            true => flag.hide(true),
+            false => flag,
+        }
+    }
+
     /// Returns one of these flags if `args` contains any. The arguments are parsed again to tell
     /// explicit flags from defaults.
     pub fn find_explicit_flag(args: impl IntoIterator<Item = OsString>) -> Option<String> {
         let matches = Arguments::command().try_get_matches_from(args).ok()?;
         let (_, matches) = matches.subcommand()?;
-        Self::augment_args(clap::Command::new("temporary"))
+        Self::build_command()
             .get_arguments()
             .find(|flag| {
                 matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)

@@ -1,4 +1,5 @@
 use super::*;
+use crate::run::options::TemporaryServerOptions;
 
 const MAX_OPTIONS_PER_HEADING: usize = 12;
 
@@ -73,10 +74,27 @@ fn every_example_parses() {
 #[test]
 fn long_option_lists_have_headings() {
     for command in list_commands(&build_command()) {
-        let headings: Vec<_> = command.get_arguments().map(clap::Arg::get_help_heading).collect();
+        let headings: Vec<_> = (command.get_arguments().filter(|flag| !flag.is_hide_set()))
+            .map(clap::Arg::get_help_heading)
+            .collect();
         for heading in &headings {
             let count = headings.iter().filter(|other| *other == heading).count();
             assert!(count <= MAX_OPTIONS_PER_HEADING, "{command}: {count} under {heading:?}");
+        }
+    }
+}
+
+#[test]
+fn settings_of_the_temporary_server_are_on_the_configuration_page_instead_of_in_the_help() {
+    let page = include_str!("../../../docs/reference/configuration.md");
+    let root = build_documented_command();
+    for setting in TemporaryServerOptions::build_command().get_arguments() {
+        let long = setting.get_long();
+        assert!(page.contains(&format!("`--{}`", long.unwrap())), "{long:?}");
+        for (name, is_hidden) in [("run", true), ("rerun", true), ("server", false)] {
+            let mut flags = root.find_subcommand(name).unwrap().get_arguments();
+            let flag = flags.find(|flag| flag.get_long() == long).unwrap();
+            assert_eq!(flag.is_hide_set(), is_hidden, "{name} {flag}");
         }
     }
 }
