@@ -6,7 +6,7 @@ use piecework_apiserver::SignInError;
 use piecework_cli::{
     Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
-use piecework_manifests::error::{REJECTED, RunError};
+use piecework_manifests::error::{FAILED, REJECTED, RunError};
 use piecework_telemetry::format_error_chain;
 
 use crate::{
@@ -83,12 +83,15 @@ async fn execute_on_run(verb: &Verb, run: &LiveRun) -> anyhow::Result<Option<u8>
         biased;
         code = run_verb(open_run(run).await?, verb.clone(), None) => Ok(Some(code)),
         () = run.wait_for_end() => {
-            anyhow::ensure!(
-                matches!(verb, Verb::Wait(_)),
-                "{} ended before this command did; repeat it to read the history",
+            if matches!(verb, Verb::Wait(_)) {
+                return Ok(None);
+            }
+            let message = format!(
+                "error: {} ended before this command did; repeat it to read the history",
                 run.describe()
             );
-            Ok(None)
+            let lacks_output = matches!(verb, Verb::Logs(_) | Verb::Results(_));
+            Err(RunError { message, exit_code: if lacks_output { FAILED } else { REJECTED } }.into())
         }
     }
 }
@@ -133,7 +136,7 @@ async fn open_run(run: &LiveRun) -> anyhow::Result<Context> {
 fn report(verb: &Verb, error: anyhow::Error) -> u8 {
     let (message, code) = match error.downcast::<RunError>() {
         Ok(error) => (error.message, error.exit_code),
-        Err(error) => (format!("piecework: {}", format_error_chain(&*error)), verb.error_code()),
+        Err(error) => (format!("piecework: {}", format_error_chain(&*error)), REJECTED),
     };
     if let Verb::Wait(wait) = verb {
         report_unreachable(&Terminal::standard(), &wait.options, &message);

@@ -20,7 +20,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::ensure;
 use piecework_cli::JobAccess;
 use piecework_jobs::caller::Caller;
-use piecework_manifests::error::{COMPLETE, RunError};
+use piecework_manifests::error::{COMPLETE, REJECTED, RunError};
 
 use crate::{
     cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice},
@@ -52,6 +52,9 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
         _ => LogFormat::Text,
     };
     let mut process = Process::with_logging("piecework", arguments.verbose, log_filter, log_format);
+    if !is_service(&arguments.command) {
+        process.error_code = REJECTED;
+    }
     for warning in &arguments.warnings {
         tracing::warn!("{warning}");
     }
@@ -63,6 +66,13 @@ pub fn execute(mut arguments: Arguments) -> ExitCode {
     match prepare_process(&mut process, &mut arguments.command) {
         Ok(()) => process.run(dispatch(arguments.command, caller, browser)),
         Err(error) => run::report(Err(error)).unwrap_or_else(|error| process.report_error(&error)),
+    }
+}
+
+fn is_service(command: &Command) -> bool {
+    match command {
+        Command::Server(options) => !options.personal.is_control(),
+        _ => matches!(command, Command::Agent(_) | Command::Controllers(_)),
     }
 }
 
@@ -131,7 +141,7 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
     {
         process.enter_rootless(directory)?;
     }
-    if matches!(command, Command::Server(_) | Command::Agent(_) | Command::Controllers(_)) {
+    if is_service(command) {
         process.start_log_thread();
     }
     Ok(())

@@ -19,6 +19,7 @@ use nix::sys::{
     resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit},
     stat::{Mode, umask},
 };
+use piecework_manifests::error::{FAILED, INTERRUPTED};
 use piecework_runtime::linux::rootless_session::{self, RootlessSession};
 use piecework_telemetry::{LogQueue, format_error_chain};
 
@@ -95,6 +96,8 @@ pub struct Process {
     log: LogQueue,
     log_format: LogFormat,
     rootless: Option<RootlessSession>,
+    /// The exit code after [`Self::report_error`].
+    pub error_code: u8,
 }
 
 impl Process {
@@ -115,7 +118,7 @@ impl Process {
     ) -> Self {
         let log = LogQueue::default();
         logging::init(verbosity, filter, log_format, log.clone());
-        Self { name, log, log_format, rootless: None }
+        Self { name, log, log_format, rootless: None, error_code: FAILED }
     }
 
     /// Enters the user namespace of the data directory, unless the process runs as root.
@@ -149,7 +152,7 @@ impl Process {
             LogFormat::Json => logging::format_json_line(tracing::Level::ERROR, &message),
         };
         let _ = self.log.write_all(line.as_bytes());
-        ExitCode::FAILURE
+        self.error_code.into()
     }
 
     /// Runs `command` on a new tokio runtime, cleans up, and returns the exit code.
@@ -174,7 +177,7 @@ impl Process {
             );
         }
         self.log.finish();
-        if code == piecework_manifests::error::INTERRUPTED.into() {
+        if code == INTERRUPTED.into() {
             signals::repeat_terminal_interrupt();
         }
         code

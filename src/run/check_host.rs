@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use piecework_agent::{DeviceConfig, find_host_limitations, preview};
 use piecework_manifests::{
     check::host::{CheckHost, PodReferences},
-    error::{FAILED, RunError},
+    error::RunError,
     workload::Workload,
 };
 use piecework_telemetry::format_error_chain;
@@ -71,12 +71,11 @@ impl CheckHost for LocalHost {
         Box::pin(async move {
             let history =
                 Some(self.data_dir.as_path()).filter(|path| with_history && path.is_dir());
-            offline::serve_scratch(history).await.map_err(|error| RunError {
-                message: format!(
-                    "error: cannot check the manifest: {}",
+            offline::serve_scratch(history).await.map_err(|error| {
+                RunError::rejected(format!(
+                    "cannot check the manifest: {}",
                     format_error_chain(&*error)
-                ),
-                exit_code: FAILED,
+                ))
             })
         })
     }

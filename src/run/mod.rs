@@ -1,8 +1,5 @@
 //! `piecework run`, `submit` and `rerun`: create a Job on a running server, or on a temporary
 //! control plane that is then removed with its containers.
-//!
-//! The exit code is 0 if the Job completed or was submitted, 1 if it failed or output is missing,
-//! 2 if it was rejected or cannot run here, 3 if it continues unobserved, and 130 if interrupted.
 
 mod check_host;
 mod dashboard;
@@ -31,7 +28,7 @@ use piecework_jobs::{build::gpus::GpuRequest, caller::Caller, submit::request::S
 use piecework_manifests::{
     adapt::Adaptations,
     check::{Check, host::CheckHost},
-    error::{COMPLETE, INTERRUPTED, RunError},
+    error::{COMPLETE, FAILED, INTERRUPTED, RunError},
     gpus::GpuSource,
     workload::Workload,
 };
@@ -489,12 +486,12 @@ async fn run_on_temporary_server(
     }
     let code = tokio::select! {
         biased;
-        Some(Err(error)) = forwarding => return Err(error.into()),
+        Some(Err(error)) = forwarding => return Err(fail_run(error.into())),
         never = reserve::hold(ephemeral.path().into()) => match never {},
         never = reserve::hold(base.clone()), if is_network_directory(&base) => match never {},
         code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
-        error = control_plane.wait_for_failure() => return Err(error),
+        error = control_plane.wait_for_failure() => return Err(fail_run(error)),
     };
     let _closed = live_run::wait_for_readers(ephemeral.path()).await;
     let owners = ClaimOwners::read(client, jobs.get().cloned().unwrap_or_default()).await;
@@ -510,6 +507,12 @@ async fn run_on_temporary_server(
     };
     cleanup.await.unwrap_or_else(ephemeral::warn_about_leftovers);
     Ok(code)
+}
+
+/// Turns an error that has ended a run midway into a failure of its Job.
+fn fail_run(error: anyhow::Error) -> anyhow::Error {
+    let message = format!("piecework: {}", format_error_chain(&*error));
+    RunError { message, exit_code: FAILED }.into()
 }
 
 /// Cleans up after killed runs, and returns the data directory.

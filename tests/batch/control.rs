@@ -187,9 +187,9 @@ fn apply_force_recreates_only_a_valid_job() {
     let original = uid();
     w.expect("apply -f j.yaml --force", 0, &["unchanged"]);
     write(job("j", "", "Always", "echo new"));
-    w.expect("apply -f j.yaml --force", 1, &["restartPolicy"]);
+    w.expect("apply -f j.yaml --force", 2, &["restartPolicy"]);
     write(job("j", "", "Never", "echo new"));
-    w.expect("apply -f j.yaml", 1, &["add --force"]);
+    w.expect("apply -f j.yaml", 2, &["add --force"]);
     w.expect("apply -f j.yaml --force --dry-run=server", 0, &["recreated (server dry run)"]);
     assert_eq!(uid(), original);
     w.expect("apply -f j.yaml --force", 0, &["recreated"]);
@@ -213,13 +213,13 @@ fn named_data_directory_does_not_fall_through_to_another_server() {
     fs::copy(other.server.kubeconfig(), w.home.path().join(".kube/config")).unwrap();
     fs::copy(w.server.kubeconfig(), w.home.path().join("stale")).unwrap();
 
-    w.expect("delete job/remote", 1, &["piecework server --data-dir data", &w.server.url]);
-    for (line, code) in [("delete job/remote", 1), ("cancel remote", 2), ("history --purge", 2)] {
+    w.expect("delete job/remote", 2, &["piecework server --data-dir data", &w.server.url]);
+    for (line, code) in [("delete job/remote", 2), ("cancel remote", 2), ("history --purge", 2)] {
         w.expect(&format!("{line} --kubeconfig .kube/config"), code, &["refusing"]);
     }
     w.expect("why remote", 2, &["--kubeconfig"]);
     w.expect("get job/remote --kubeconfig .kube/config", 0, &["--data-dir data is not used"]);
-    w.expect("get jobs --kubeconfig stale", 1, &[&w.server.url]);
+    w.expect("get jobs --kubeconfig stale", 2, &[&w.server.url]);
     expect(w.command("why local").env("KUBECONFIG", ".kube/config"), 0, &["is complete"]);
     w.expect("why local --kubeconfig .kube/config", 2, &["without --kubeconfig"]);
     expect(w.command("why local").env("KUBECONFIG", "data/kubeconfig"), 0, &["is complete"]);

@@ -181,7 +181,7 @@ fn a_server_on_this_host_comes_first_while_it_runs() {
     expect(&mut submit("--name later"), 0, &[&user.team.url, "is stopped"]);
     user.expect("cancel later", 0, &[&user.team.url]);
     user.expect("wait earlier", 0, &[LOCAL]);
-    user.expect("delete jobs --all", 1, &["refusing", "--kubeconfig"]);
+    user.expect("delete jobs --all", 2, &["refusing", "--kubeconfig"]);
 }
 
 #[host_test(Root)]
@@ -191,5 +191,5 @@ fn logs_prefers_a_pod_to_a_job_of_the_same_name() {
     user.k.ok(&["run", "exp", "--image=busybox", "--restart=Never", "--", "echo", "from a Pod"]);
     user.k.wait("jsonpath={.status.phase}=Succeeded", "pod/exp");
     user.expect("logs exp", 0, &["from a Pod"]);
-    user.expect("logs typo", 1, &["typo"]);
+    user.expect("logs typo", 2, &["typo"]);
 }

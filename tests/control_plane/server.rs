@@ -269,7 +269,7 @@ fn handles_write_errors_on_stdout() {
     let backup = directory.path().join("backup");
     // A command whose output is only informational still succeeds.
     for (arguments, code, lines) in
-        [(vec!["kubeconfig"], 1, 1), (vec!["store", "backup", backup.to_str().unwrap()], 0, 0)]
+        [(vec!["kubeconfig"], 2, 1), (vec!["store", "backup", backup.to_str().unwrap()], 0, 0)]
     {
         let full = fs::OpenOptions::new().write(true).open("/dev/full").unwrap();
         let output = Command::new(binary_path())

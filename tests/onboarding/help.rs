@@ -54,7 +54,7 @@ fn completion_ignores_a_closed_pipe_but_reports_a_full_disk() {
     let full = fs::File::options().write(true).open("/dev/full").unwrap();
     let output =
         Command::new(binary_path()).args(["completion", "bash"]).stdout(full).output().unwrap();
-    assert_eq!(output.status.code(), Some(1), "{}", text(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", text(&output));
 }
 
 #[host_test]

@@ -119,7 +119,7 @@ fn cancelling_everything_fails_if_the_server_is_stopped() {
 fn a_configured_server_is_never_replaced() {
     let shell = Shell::new(Account::Rootless);
     let mut server = shell.start_server(Account::Rootless, &[]);
-    shell.check("exits 1 piecework server --stop; grep 'not a personal one' err");
+    shell.check("exits 2 piecework server --stop; grep 'not a personal one' err");
     server.stop();
     let script = r#"
         exits 2 piecework submit --host -- true
@@ -129,7 +129,7 @@ fn a_configured_server_is_never_replaced() {
         echo 'listen = "127.0.0.1:1"' > server.toml
         exits 2 env PIECEWORK_CONFIG=server.toml piecework submit --host -- true
         test ! -e fresh/server.json
-        exits 1 piecework server --start --listen 127.0.0.1:1
+        exits 2 piecework server --start --listen 127.0.0.1:1
         grep -e '--listen cannot be used' err
 
         piecework server --start

@@ -22,7 +22,7 @@ fn a_rerun_is_not_purged_before_the_results_that_it_supersedes() {
     shell.check(script);
     let _server = shell.start_server(Account::Root, &[]);
     let script = r#"
-        exits 1 piecework delete jobrecord p-rerun-1
+        exits 2 piecework delete jobrecord p-rerun-1
         grep 'supersedes the results of an earlier run' err
         exits 1 piecework wait p
         piecework history --purge

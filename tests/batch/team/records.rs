@@ -142,7 +142,7 @@ fn root_runs_nothing_from_a_users_own_data_directory() {
         r#"
         exits 2 piecework rerun a --data-dir home/eve/own
         grep 'belongs to user 42003' err
-        PIECEWORK_DATA_DIR=home/eve/own exits 1 piecework get jobs
+        PIECEWORK_DATA_DIR=home/eve/own exits 2 piecework get jobs
         grep 'belongs to user 42003' err
         cp -r home/eve/own copied
         exits 2 piecework rerun a --data-dir copied

@@ -219,7 +219,7 @@ fn a_sweep_survives_the_loss_of_a_server_and_a_restore() {
         expect(shared, 0, &format!("store backup {name}.db --data-dir=second {store} {database}"));
         expect(shared, 0, &format!("store restore {name}.db --data-dir={name}"));
     };
-    expect(&shared, 1, &format!("store backup partial.db --data-dir=second {store}"));
+    expect(&shared, 2, &format!("store backup partial.db --data-dir=second {store}"));
     backup(&shared, "midway");
     first.kill();
     fs::remove_dir_all(path("first")).unwrap();

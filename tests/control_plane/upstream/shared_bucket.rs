@@ -83,7 +83,7 @@ async fn check_backup() {
     let (_server, old) = start_server(&data.path().join("old"), &bucket, &[&old_flag]).await;
     let [root, blob] = put_root(&old, "saved").await;
     old.set_tag("sim:1", &root).await.unwrap();
-    let denied = run(Some("wrong"), "store backup denied.db --data-dir old", 1);
+    let denied = run(Some("wrong"), "store backup denied.db --data-dir old", 2);
     assert!(denied.contains("without the files"), "{denied}");
     run(None, "store backup backup.db --data-dir old", 0);
     run(None, "store restore backup.db --data-dir new", 0);

@@ -1,7 +1,8 @@
 //! The client commands: a subset of kubectl, `piecework run` and `piecework image`.
 //!
 //! [`run_verb`] executes a [`Verb`] against any [`kube::Client`]. Where kubectl has the same
-//! command, options, output and error messages follow it.
+//! command, options, output and error messages follow it. Exit codes are those of all piecework
+//! commands.
 //!
 //! # Modules
 //!
@@ -33,7 +34,6 @@
 //! ```
 
 pub mod commands;
-mod exit_code;
 pub mod job_options;
 mod job_query;
 pub mod limits;
@@ -54,6 +54,7 @@ use piecework_client::{
     clock::{Clock, SystemClock},
     untyped::{ApiClient, Failure},
 };
+use piecework_manifests::error::classify;
 use terminal::Terminal;
 
 pub use commands::image;
@@ -113,7 +114,6 @@ pub(crate) async fn run_with_context(
     verb: Verb,
     not_found_hint: Option<String>,
 ) -> u8 {
-    let error_code = verb.error_code();
     let reads_history = verb.works_offline();
     match Box::pin(verb.execute(context)).await {
         Ok(code) => code,
@@ -124,11 +124,7 @@ pub(crate) async fn run_with_context(
             if let Some(hint) = not_found_hint.filter(|_| reads_history && failure.is_not_found()) {
                 context.terminal.write_stderr_line(&hint);
             }
-            match failure {
-                Failure::Rejected(_) => exit_code::EXIT_REJECTED,
-                Failure::Incomplete(_) => exit_code::EXIT_FAILED,
-                _ => error_code,
-            }
+            classify(&failure)
         }
     }
 }

@@ -21,7 +21,6 @@ use crate::{
         wait, wait_outcome,
         why::{self, WhyOptions},
     },
-    exit_code::{EXIT_FAILED, EXIT_REJECTED},
     options::{ApplyOptions, DeleteOptions, DescribeOptions, GetOptions, LogsOptions, WaitOptions},
 };
 
@@ -155,18 +154,6 @@ impl Verb {
             Self::Apply(verb) => verb.options.force,
             Self::History(verb) => verb.options.purge,
             _ => matches!(self, Self::Delete(_) | Self::Cancel(_)),
-        }
-    }
-
-    /// Returns the exit code for an error: 1 for the command lines that kubectl has, otherwise 2.
-    pub fn error_code(&self) -> u8 {
-        match self {
-            Self::Logs(verb) if verb.options.job.is_set() => EXIT_REJECTED,
-            Self::Get(_) | Self::Describe(_) | Self::Logs(_) | Self::Apply(_) | Self::Delete(_) => {
-                EXIT_FAILED
-            }
-            Self::Wait(verb) if verb.options.condition.is_some() => EXIT_FAILED,
-            _ => EXIT_REJECTED,
         }
     }
 

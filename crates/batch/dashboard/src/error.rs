@@ -79,7 +79,7 @@ impl From<Failure> for ApiError {
                 )
             },
             Failure::NotFound(message) => Self::new(StatusCode::NOT_FOUND, "NotFound", message),
-            Failure::Usage(message) | Failure::Rejected(message) => Self::bad_request(message),
+            Failure::Usage(message) => Self::bad_request(message),
             Failure::Multiple(failures) => {
                 let combined = failures.into_iter().map(Self::from).reduce(|mut all, next| {
                     all.message = format!("{}\n{}", all.message, next.message);

@@ -1,14 +1,15 @@
-//! The error of a run, and the exit codes that classify it.
+//! The exit codes of all commands (docs/reference/exit-codes.md), and the error of a run.
 
 use piecework_client::untyped::Failure;
 
 /// All Jobs completed.
 pub const COMPLETE: u8 = 0;
 
-/// A Job failed, some output is missing, or the server could not be reached.
+/// A Job failed, or some of its results are missing.
 pub const FAILED: u8 = 1;
 
-/// The manifest is unreadable or was rejected, or cannot run here.
+/// The command could not be carried out: its input was rejected, a name is unknown, the server is
+/// unreachable, or the Job cannot run here.
 pub const REJECTED: u8 = 2;
 
 /// The Jobs continue, but a hangup or expired credentials have ended the run that followed them.
@@ -19,6 +20,11 @@ pub const INTERRUPTED: u8 = 130;
 
 /// The reader of standard output has gone (128 + SIGPIPE).
 pub const CLOSED_PIPE: u8 = 141;
+
+/// Returns the exit code of a command that ends with `failure`.
+pub fn classify(failure: &Failure) -> u8 {
+    if failure.is_incomplete() { FAILED } else { REJECTED }
+}
 
 /// A failed submission, with the exit code for the process.
 #[derive(Debug, thiserror::Error)]
@@ -37,15 +43,7 @@ impl RunError {
 
 impl From<Failure> for RunError {
     fn from(failure: Failure) -> Self {
-        let exit_code = match &failure {
-            Failure::Connection(_) | Failure::Incomplete(_) | Failure::ClosedPipe => FAILED,
-            Failure::Status(_)
-                if failure.code() == 401 || failure.code() == 429 || failure.code() >= 500 =>
-            {
-                FAILED
-            }
-            _ => REJECTED,
-        };
+        let exit_code = classify(&failure);
         let mut message = failure.to_string();
         // A single cause is already part of the message.
         for cause in Some(failure.causes())

@@ -1,13 +1,13 @@
 mkdir ../.kube
 echo '{"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
     "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}]}' > ../.kube/config
-exits 1 piecework submit --image busybox -- true
+exits 2 piecework submit --image busybox -- true
 test ! -e ../data/server.json
 piecework submit --name a --host -- sh -c 'echo kept; test -e repaired'
 eventually 'has_ended $(server_pid)'
-exits 1 piecework get jobs
+exits 2 piecework get jobs
 exits 1 grep Warning <<< "$(cat err)"
-exits 1 piecework delete jobs --all
+exits 2 piecework delete jobs --all
 grep 'refusing.*has just exited' err
 
 exits 1 piecework wait a

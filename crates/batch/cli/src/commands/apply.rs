@@ -94,5 +94,5 @@ fn check_extensions(object: &Value) -> Result<(), Failure> {
         return Ok(());
     }
     let errors = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-    Err(Failure::Rejected(format!("{kind} {} is invalid: {errors}", object["metadata"]["name"])))
+    Err(Failure::Usage(format!("{kind} {} is invalid: {errors}", object["metadata"]["name"])))
 }

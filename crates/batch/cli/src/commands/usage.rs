@@ -57,7 +57,7 @@ pub struct UsageOptions {
 pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failure> {
     if HistoryClient::discover_on_server(&context.client).await?.is_none() {
         let message = "this server records no usage, because it keeps no Job history";
-        return Err(Failure::Rejected(message.into()));
+        return Err(Failure::Usage(message.into()));
     }
     let terminal = &context.terminal;
     let now = context.clock.now();

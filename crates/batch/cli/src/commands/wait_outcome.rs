@@ -27,7 +27,7 @@ use piecework_jobs::{
     status::determine_outcome,
     sweep::{Sweep, confirm_successes, is_here},
 };
-use piecework_manifests::json::format_pretty;
+use piecework_manifests::{error::FAILED, json::format_pretty};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -37,7 +37,6 @@ use super::{
 };
 use crate::{
     Context, JobAccess, JobQuery, ServerFlags,
-    exit_code::EXIT_FAILED,
     limits::{MAX_CONCURRENT_WAITS, RECORD_POLL_INTERVAL, WAIT_LOOKUP_TIMEOUT},
     options::WaitOptions,
     output::job_summary::JobSummary,
@@ -208,7 +207,7 @@ pub async fn wait(
         let summary = job.summarize();
         let has_ended = job.outcome != JobOutcome::Active;
         if summary.state != JobOutcome::Complete {
-            code = EXIT_FAILED;
+            code = FAILED;
         }
         if options.output.is_some() {
             context.terminal.write_result(&job.format_json(options.stranded.contains(&name)))?;

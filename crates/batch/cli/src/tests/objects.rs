@@ -121,7 +121,7 @@ async fn apply_reports_errors_and_continues() {
     let output = harness.run(&format!("apply -f {path}")).await;
     assert_eq!(
         (output.code, output.out.as_str()),
-        (1, "configmap/a created\nconfigmap/b created\n")
+        (2, "configmap/a created\nconfigmap/b created\n")
     );
     assert!(
         output.err.contains("error: no matches for kind \"Nonsense\" in version \"v1\""),
@@ -191,7 +191,7 @@ async fn get_supports_all_output_formats() {
         ),
     ] {
         let output = harness.run(line).await;
-        assert_eq!((output.code, output.err.as_str()), (1, expected), "{line}");
+        assert_eq!((output.code, output.err.as_str()), (2, expected), "{line}");
     }
     assert_eq!(harness.run_ok("get job none --ignore-not-found").await, "");
 }
@@ -240,7 +240,7 @@ async fn describe_shows_the_job_and_its_events_only() {
     let output = harness.run("describe job q").await;
     assert_eq!(
         (output.code, output.err.as_str()),
-        (1, "Error from server (NotFound): jobs.batch \"q\" not found\n")
+        (2, "Error from server (NotFound): jobs.batch \"q\" not found\n")
     );
     assert!(harness.run_ok("describe namespace default").await.contains("Kind:         Namespace"));
 }
@@ -282,11 +282,11 @@ async fn delete_by_name_file_and_label() {
     let output = harness.run("delete job pi").await;
     assert_eq!(
         (output.code, output.err.as_str()),
-        (1, "Error from server (NotFound): jobs.batch \"pi\" not found\n")
+        (2, "Error from server (NotFound): jobs.batch \"pi\" not found\n")
     );
     harness.run_ok("delete job pi --ignore-not-found").await;
     let output = harness.run("delete jobs").await;
-    assert!(output.code == 1 && output.err.contains("no name was specified"), "{output:?}");
+    assert!(output.code == 2 && output.err.contains("no name was specified"), "{output:?}");
 }
 
 #[tokio::test]
@@ -310,7 +310,7 @@ async fn delete_timeout_covers_all_objects() {
     }
     let output = harness.run("delete configmap a b --timeout=10ms").await;
     assert_eq!(output.out, "configmap \"a\" deleted\nconfigmap \"b\" deleted\n");
-    assert_eq!((output.code, output.err.matches("timed out").count()), (1, 1), "{output:?}");
+    assert_eq!((output.code, output.err.matches("timed out").count()), (2, 1), "{output:?}");
 }
 
 /// Simulates stdout after a reader such as `head` has exited.
@@ -336,7 +336,7 @@ async fn commands_finish_despite_broken_pipe() {
     for (line, code, expected_count) in [
         (format!("apply -f {maps}"), 0, 2),
         // Only the first object meets the condition.
-        ("wait --for=jsonpath={.metadata.name}=a configmap/a configmap/b --timeout=0".into(), 1, 2),
+        ("wait --for=jsonpath={.metadata.name}=a configmap/a configmap/b --timeout=0".into(), 2, 2),
         (format!("delete -f {maps}"), 0, 0),
     ] {
         let output = harness.run(&line).await;

@@ -43,7 +43,7 @@ async fn waits_for_condition() {
         ("wait --for=condition=complete jobs -l a=b", "error: no matching resources found\n"),
     ] {
         let output = harness.run(line).await;
-        assert_eq!((output.code, output.err.as_str()), (1, expected), "{line}");
+        assert_eq!((output.code, output.err.as_str()), (2, expected), "{line}");
     }
 }
 
@@ -83,7 +83,7 @@ async fn delete_returns_when_the_object_is_gone() {
     let output = harness.run("delete configmap c --timeout=50ms").await;
     assert_eq!(
         (output.code, output.err.as_str()),
-        (1, "error: timed out waiting for the deletion of configmap/c\n")
+        (2, "error: timed out waiting for the deletion of configmap/c\n")
     );
     let release = json!({"metadata": {"finalizers": null}});
     let release = async {
@@ -147,7 +147,7 @@ async fn prints_pod_and_job_logs() {
     let output = harness.run("logs pi-1 --tail=-5").await;
     assert_eq!(
         (output.code, output.err.as_str()),
-        (1, "error: --tail must be greater than or equal to -1\n")
+        (2, "error: --tail must be greater than or equal to -1\n")
     );
     assert_eq!(
         harness.run_ok("logs job/pi --tail=5 --timestamps").await,
@@ -179,6 +179,6 @@ async fn prints_pod_and_job_logs() {
     let output = harness.run("logs none").await;
     assert_eq!(
         (output.code, output.err.as_str()),
-        (1, "Error from server (NotFound): pods \"none\" not found\n")
+        (2, "Error from server (NotFound): pods \"none\" not found\n")
     );
 }

@@ -60,9 +60,9 @@ impl JobSources {
     ///
     /// # Errors
     ///
-    /// Returns [`Failure::Rejected`] if it does not.
+    /// Returns [`Failure::Usage`] if it does not.
     pub fn validate(&self, filter: &AttemptFilter) -> Result<(), Failure> {
-        let reject = |problem| Err(Failure::Rejected(format!("job/{} {problem}", self.name)));
+        let reject = |problem| Err(Failure::Usage(format!("job/{} {problem}", self.name)));
         let pod = pod_spec(&self.job);
         let containers = pod.init_containers.iter().flatten().chain(&pod.containers);
         let names = Vec::from_iter(containers.map(|container| container.name.clone()));

@@ -182,8 +182,7 @@ impl Upload {
             Error::Changed(_) => format!("{error}; try again, or list it in {IGNORE_FILE}"),
             _ => error.to_string(),
         };
-        let message = describe_failure(&self.directory, &reason);
-        if error.is_transient() { Failure::Incomplete(message) } else { Failure::usage(message) }
+        Failure::usage(describe_failure(&self.directory, &reason))
     }
 }
 
@@ -240,7 +239,7 @@ pub async fn reuse(
 fn describe_unusable(root: &Digest, error: &Error) -> Failure {
     let message = format!("cannot use snapshot {}: {error}", abbreviate(&root.to_string()));
     if error.is_transient() {
-        return Failure::Incomplete(message);
+        return Failure::usage(message);
     }
     Failure::usage(format!("{message}; take a new one with --upload DIR"))
 }

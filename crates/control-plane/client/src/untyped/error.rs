@@ -19,10 +19,7 @@ pub enum Failure {
     /// Invalid input or another client-side error.
     #[error("error: {0}")]
     Usage(String),
-    /// Bad input that exits with code 2 even from a kubectl-style command.
-    #[error("error: {0}")]
-    Rejected(String),
-    /// Output that was asked for is missing. Every command exits with code 1.
+    /// Output that was asked for is missing.
     #[error("error: {0}")]
     Incomplete(String),
     /// Multiple failures, printed one per line.
@@ -67,6 +64,14 @@ impl Failure {
             0 => Ok(()),
             1 => Err(failures.remove(0)),
             _ => Err(Failure::Multiple(failures)),
+        }
+    }
+
+    /// Returns whether a request has worked, but its output is missing or could not be delivered.
+    pub fn is_incomplete(&self) -> bool {
+        match self {
+            Self::Multiple(all) => all.iter().all(Self::is_incomplete),
+            _ => matches!(self, Self::Incomplete(_) | Self::ClosedPipe),
         }
     }
 

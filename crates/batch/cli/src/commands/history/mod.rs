@@ -98,7 +98,7 @@ impl HistoryOptions {
 /// Fails if the server keeps no history, the record does not exist or a request fails.
 pub async fn history(context: &Context, options: HistoryOptions) -> Result<(), Failure> {
     let history = HistoryClient::discover(&context.client).await?.ok_or_else(|| {
-        Failure::Rejected(
+        Failure::Usage(
             "this server keeps no Job history; `piecework get jobs` lists existing Jobs".into(),
         )
     })?;

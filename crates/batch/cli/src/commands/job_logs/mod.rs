@@ -77,7 +77,7 @@ impl SweepSources {
                 None => items,
                 Some(index) if items.contains(index) => ItemIndexes::from_iter([index]),
                 Some(index) => {
-                    return Err(Failure::Rejected(format!(
+                    return Err(Failure::Usage(format!(
                         "job/{name} has no index {index}: its indexes are {items}"
                     )));
                 }
@@ -148,7 +148,7 @@ impl SweepSources {
     }
 }
 
-/// Returns [`Failure::Rejected`] if the options are malformed or do not fit the Job.
+/// Returns [`Failure::Usage`] if the options are malformed or do not fit the Job.
 fn create_reader<'a>(
     context: &'a Context,
     options: &LogsOptions,
@@ -165,7 +165,7 @@ fn create_reader<'a>(
     sources.validate(&filter)?;
     let since = match &options.since_time {
         Some(text) => Some(text.parse().map_err(|_| {
-            Failure::Rejected(format!(
+            Failure::Usage(format!(
                 "invalid --since-time {text:?}: expected a time such as 2030-01-31T12:00:00Z"
             ))
         })?),
@@ -234,7 +234,7 @@ pub async fn print_if_archived(
         return Ok(false);
     }
     if options.all_pods && options.previous {
-        return Err(Failure::Rejected(format!(
+        return Err(Failure::Usage(format!(
             "job/{name} has no Pods left: use --all instead of --all-pods --previous"
         )));
     } else if options.all_pods {

@@ -139,7 +139,7 @@ fn persist(file: NamedTempFile, path: &Path) -> io::Result<()> {
 }
 
 fn describe_conflict(path: &Path) -> Failure {
-    Failure::Rejected(format!(
+    Failure::Usage(format!(
         "{} exists and does not match this Job's results; remove the earlier files or choose \
          another --dir",
         neutralize(&path.to_string_lossy())

@@ -122,7 +122,7 @@ impl<'a> ResultTable<'a> {
         let Some(sorted) = self.columns.find(self.sort) else {
             let name = self.sort;
             let known = neutralize(&self.columns.names.join(", "));
-            return Err(Failure::Rejected(format!("cannot sort by {name:?}; choose from {known}")));
+            return Err(Failure::Usage(format!("cannot sort by {name:?}; choose from {known}")));
         };
         let mut rows = std::mem::take(&mut self.rows);
         rows.sort_by(|a, b| a.key.compare(&b.key, self.descends));
