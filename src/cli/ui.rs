@@ -2,7 +2,7 @@
 
 use clap::Args;
 use piecework_cli::{ServerFlags, options::Scope};
-use piecework_jobs::history::parse_job;
+use piecework_jobs::scheduled_runs::check_argument;
 
 const EXAMPLES: &str = "\
 Without a server, the dashboard shows the history of earlier runs. A link signs in one browser;
@@ -16,8 +16,9 @@ Examples:
 #[derive(Debug, Clone, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct UiOptions {
-    /// The Job to show, as NAME, job/NAME or a UID [default: the list of Jobs].
-    #[arg(value_parser = parse_job)]
+    /// The Job to show, as NAME, job/NAME or a UID. A schedule means its last run [default: the
+    /// list of Jobs].
+    #[arg(value_parser = check_argument)]
     pub job: Option<String>,
     #[command(flatten)]
     pub scope: Scope,

@@ -19,7 +19,7 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::ensure;
 use piecework_cli::JobAccess;
-use piecework_jobs::caller::Caller;
+use piecework_jobs::{caller::Caller, history::parse_job};
 use piecework_manifests::error::{COMPLETE, REJECTED, RunError};
 
 use crate::{
@@ -183,9 +183,10 @@ fn needs_namespaces(command: &Command) -> bool {
 
 fn reruns_on_host(options: &RerunOptions) -> bool {
     let namespace = options.target.namespace.as_deref().unwrap_or("default");
+    let name = parse_job(&options.selection.job).ok();
     let history = options.temporary.directory.as_deref().and_then(LocalHistory::open);
     let job =
-        history.and_then(|history| history.find_job(namespace, &options.selection.job).ok()?);
+        history.zip(name).and_then(|(history, name)| history.find_job(namespace, &name).ok()?);
     let changes = &options.selection.changes;
     changes.host || (changes.image.is_none() && job.is_some_and(|job| job.uses_host))
 }

@@ -2,8 +2,13 @@
 
 use futures::{StreamExt, future::OptionFuture};
 use piecework_cli::{JobAccess, JobQuery, terminal::Terminal};
-use piecework_client::path::escape;
+use piecework_client::{
+    path::escape,
+    untyped::{ApiClient, Failure},
+};
 use piecework_dashboard::{Gateway, Mode};
+use piecework_jobs::{scheduled_runs::resolve_to_job, sweep::Sweep};
+use piecework_manifests::error::RunError;
 
 use crate::{
     cli::ui::UiOptions,
@@ -22,15 +27,18 @@ use crate::{
 ///
 /// # Errors
 ///
-/// Fails if there is neither a server nor a history, if the Job's name is ambiguous, or if the port
-/// is taken.
+/// Fails if there is neither a server nor a history, if the Job is unknown or its name is
+/// ambiguous, or if the port is taken.
 pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> anyhow::Result<()> {
     let query = JobQuery::new(JobAccess::Read, &options.scope, &options.job);
     let Source { client, mode, server, run } = Source::choose(&options, &query).await?;
     let namespace = options.scope.namespace.as_deref();
     let default_namespace = namespace.unwrap_or(client.default_namespace()).to_owned();
     let page = match (&options.job, namespace) {
-        (Some(job), _) => format_job_page(&default_namespace, job),
+        (Some(job), _) => {
+            let job = find_job(&client, &default_namespace, job).await.map_err(RunError::from)?;
+            format_job_page(&default_namespace, &job)
+        }
         (None, Some(namespace)) => format!("/?namespace={}", escape(namespace)),
         (None, None) => "/".to_owned(),
     };
@@ -51,6 +59,20 @@ pub async fn execute(options: UiOptions, browser: Option<BrowserLauncher>) -> an
         }
     }
     Ok(())
+}
+
+/// Returns the name or UID that `argument` means. The dashboard waits for an unreachable server.
+async fn find_job(
+    client: &kube::Client,
+    namespace: &str,
+    argument: &str,
+) -> Result<String, Failure> {
+    let client = ApiClient::new(client.clone(), Terminal::standard());
+    let job = resolve_to_job(&client, namespace, argument).await?;
+    match Sweep::find(&client.silence(), namespace, &job).await {
+        Err(failure) if failure.is_not_found() => Err(failure),
+        _ => Ok(job),
+    }
 }
 
 /// What a dashboard shows.

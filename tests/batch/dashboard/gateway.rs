@@ -181,6 +181,8 @@ fn rejects_strangers_and_other_sites() {
 #[host_test(Root, Program("bash"))]
 fn link_on_the_browser_command_line_is_useless_to_other_users() {
     let (directory, server, _) = start_server();
+    let mut submit = build_command("submit", &server.data);
+    assert!(submit.args(["--name=a", "--image=busybox", "--", "true"]).status().unwrap().success());
     let file = directory.path().join("link");
     // This browser fails, so a second link is printed once it has run.
     let browser = format!("echo %s > {} && false", file.display());

@@ -50,8 +50,12 @@ impl JobQuery {
         Self { access, jobs: jobs.collect() }
     }
 
-    /// Collects the Jobs in `TYPE NAME...` or `TYPE/NAME...`. The command reports invalid ones.
+    /// Collects the Jobs in `JOB`, `TYPE NAME...` or `TYPE/NAME...`. The command reports invalid
+    /// ones.
     pub(crate) fn from_targets(access: JobAccess, scope: &Scope, targets: &[String]) -> Self {
+        if matches!(targets, [word] if target::may_name_job(word)) {
+            return Self::new(access, scope, targets);
+        }
         let targets = target::parse(targets).unwrap_or_default();
         let arguments = targets
             .iter()

@@ -19,7 +19,7 @@ pub struct Scope {
   piecework get pods -l job-name=sweep --watch
   piecework get job/sweep -o 'jsonpath={.status.succeeded}'")]
 pub struct GetOptions {
-    /// The objects to show, as `TYPE[,TYPE] [NAME...]` or `TYPE/NAME...`.
+    /// The objects to show, as `TYPE[,TYPE] [NAME...]`, `TYPE/NAME...` or the name of a Job.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
     pub targets: Vec<String>,
     #[command(flatten)]
@@ -53,11 +53,11 @@ pub struct GetOptions {
 /// Options for `describe`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
-  piecework describe job/sweep
+  piecework describe sweep
   piecework describe pods -l job-name=sweep
   piecework describe nodes")]
 pub struct DescribeOptions {
-    /// The objects to describe, as `TYPE [NAME...]` or `TYPE/NAME...`.
+    /// The objects to describe, as `TYPE [NAME...]`, `TYPE/NAME...` or the name of a Job.
     #[arg(required = true, value_name = "TYPE[/NAME]")]
     pub targets: Vec<String>,
     #[command(flatten)]
@@ -179,11 +179,12 @@ pub struct ApplyOptions {
 /// Options for `delete`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
-  piecework delete job/sweep
+  piecework delete sweep
   piecework delete jobs -l team=physics
   piecework delete -f cronjob.yaml --ignore-not-found")]
 pub struct DeleteOptions {
-    /// The objects to delete, as `TYPE NAME...` or `TYPE/NAME...`.
+    /// The objects to delete, as `TYPE NAME...` or `TYPE/NAME...`. The bare name of a Job includes
+    /// its reruns.
     #[arg(value_name = "TYPE[/NAME]", required_unless_present = "filenames")]
     pub targets: Vec<String>,
     /// Delete the objects in this manifest file, directory or URL.

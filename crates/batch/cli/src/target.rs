@@ -1,6 +1,17 @@
-//! Parses `TYPE[,TYPE] [NAME...]` and `TYPE/NAME...` arguments.
+//! Parses `TYPE[,TYPE] [NAME...]`, `TYPE/NAME...` and `JOB` arguments.
 
-use piecework_client::untyped::Failure;
+use kube::ResourceExt;
+use piecework_api::{
+    kinds::{self, Kind},
+    names,
+};
+use piecework_client::untyped::{Failure, discovery::Resources};
+use piecework_jobs::{
+    scheduled_runs::{Named, resolve},
+    sweep::Sweep,
+};
+
+use crate::{Context, commands::select::resolve_namespace, options::Scope};
 
 /// A resource type with object names. An empty list means all objects.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -8,6 +19,74 @@ pub struct ResourceTarget {
     /// The resource type as typed, such as `po` or `jobs.batch`.
     pub kind: String,
     pub names: Vec<String>,
+}
+
+/// Returns the only word of `args`, unless it is a resource type. A misspelled type thus never makes
+/// Jobs of the words after it.
+pub fn find_bare_name<'a>(resources: &Resources, args: &'a [String]) -> Option<&'a str> {
+    match args {
+        [word] if is_name(word) && resources.find_all(word).is_err() => Some(word),
+        _ => None,
+    }
+}
+
+/// Replaces a bare name by what it means in other commands, as `TYPE/NAME`: a schedule, or the last
+/// run of a Job. `with_earlier_runs` adds the others.
+///
+/// # Errors
+///
+/// Fails with a 404 if the server has none of them, or if a request fails.
+pub async fn qualify(
+    context: &Context,
+    resources: &Resources,
+    scope: &Scope,
+    args: &[String],
+    with_earlier_runs: bool,
+) -> Result<Vec<String>, Failure> {
+    let Some(name) = find_bare_name(resources, args) else { return Ok(args.to_vec()) };
+    let namespace = resolve_namespace(context, scope);
+    if let Named::Schedule(name) = resolve(&context.client, namespace, name).await? {
+        return Ok(vec![format!("cronjobs.batch/{name}")]);
+    }
+    let sweep = match Sweep::find(&context.client, namespace, name).await {
+        Err(failure) if failure.is_not_found() => {
+            let message =
+                format!("the server doesn't have a resource type or a Job named {name:?}");
+            return Err(Failure::NotFound(message));
+        }
+        sweep => sweep?,
+    };
+    let mut runs = vec![sweep.newest.clone()];
+    // The name of a rerun means only that Job.
+    if with_earlier_runs && sweep.name() == name {
+        for uid in sweep.uids.values().filter(|uid| *uid != sweep.newest.uid()) {
+            match sweep.reader.get(uid).await {
+                Err(failure) if failure.is_not_found() => {}
+                run => runs.push(run?),
+            }
+        }
+    }
+    // Another Job may have taken the name of one that is gone.
+    runs.retain(|run| run.exists);
+    if runs.is_empty() {
+        return Err(Failure::NotFound(format!(
+            "job/{name} is only in the history; see `piecework history {name}`"
+        )));
+    }
+    Ok(runs.iter().map(|run| format!("jobs.batch/{}", run.job.name_any())).collect())
+}
+
+/// Returns whether [`qualify`] may take `word` for a Job. Only the server knows its custom types.
+pub fn may_name_job(word: &str) -> bool {
+    let has_name = |kind: &Kind| {
+        [&kind.plural, &kind.singular].iter().any(|name| *name == word)
+            || kind.short_names.iter().chain(kind.categories).any(|name| *name == word)
+    };
+    is_name(word) && !kinds::served_kinds().any(has_name)
+}
+
+fn is_name(word: &str) -> bool {
+    names::validate_dns_subdomain(word).is_empty()
 }
 
 /// Parses the positional arguments of `get`, `describe`, `delete` and `wait`.

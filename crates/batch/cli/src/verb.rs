@@ -105,6 +105,9 @@ impl Verb {
                 let WaitOptions { scope, targets, filenames, .. } = options;
                 let query = match options.condition.as_deref() {
                     None => JobQuery::new(Outcome, scope, wait_outcome::list_names(options)),
+                    Some(_) if options.all || options.selector.is_some() => {
+                        JobQuery { access: Control, jobs: Vec::new() }
+                    }
                     Some("create" | "delete") => JobQuery::from_targets(Object, scope, targets),
                     Some(_) => JobQuery::from_targets(Control, scope, targets),
                 };

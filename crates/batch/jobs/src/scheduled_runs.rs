@@ -124,10 +124,12 @@ pub async fn require_job(
         Named::Job(name) => return Ok(name),
         Named::Schedule(name) => name,
     };
-    get_cron_job(client, namespace, &name).await?;
     let run = match find_last_run(client, namespace, &name).await? {
         Some(run) => format!("; to act on its last run, write job/{run}"),
-        None => " that has no run yet".into(),
+        None => {
+            get_cron_job(client, namespace, &name).await?;
+            " that has no run yet".into()
+        }
     };
     Err(Failure::usage(format!(
         "{name} is a schedule{run}. Submit it again to change it, or remove it with `piecework \

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::select::{Selection, select};
-use crate::{Context, options::DeleteOptions};
+use crate::{Context, options::DeleteOptions, target};
 
 /// Deletes the selected objects and prints one line for each.
 ///
@@ -25,8 +25,13 @@ use crate::{Context, options::DeleteOptions};
 pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Failure> {
     let body = build_delete_options(&options)?;
     let resources = Resources::discover(&context.client).await?;
+    let qualifying = target::qualify(context, &resources, &options.scope, &options.targets, true);
+    let targets = match qualifying.await {
+        Err(failure) if options.ignore_not_found && failure.is_not_found() => return Ok(()),
+        targets => targets?,
+    };
     let selection = Selection {
-        targets: &options.targets,
+        targets: &targets,
         filenames: &options.filenames,
         selector: options.selector.as_deref(),
         all: options.all,

@@ -38,8 +38,13 @@ struct WatchStart {
 /// Prints the requested objects.
 pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> {
     let format = OutputFormat::parse(options.output.as_deref())?;
-    let targets = target::parse(&options.targets)?;
     let resources = Resources::discover(&context.client).await?;
+    let qualifying = target::qualify(context, &resources, &options.scope, &options.targets, false);
+    let targets = match qualifying.await {
+        Err(failure) if options.ignore_not_found && failure.is_not_found() => return Ok(()),
+        targets => targets?,
+    };
+    let targets = target::parse(&targets)?;
     let mut queries = Vec::new();
     for target in &targets {
         for resource in resources.find_all(&target.kind)? {

@@ -37,6 +37,9 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     if options.tail.is_some_and(|tail| tail < -1) {
         return Err(Failure::usage("--tail must be greater than or equal to -1"));
     }
+    if options.target.as_deref() == Some("") {
+        return Err(Failure::usage("the name of the Pod or Job is empty"));
+    }
     let namespace = resolve_namespace(context, &options.scope).to_string();
     if let Some(target) = &mut options.target
         && check_argument(target).is_ok()

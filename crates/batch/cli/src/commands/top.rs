@@ -9,6 +9,7 @@ use piecework_client::{
     path::{cluster_path, escape},
     untyped::{Failure, append_query},
 };
+use piecework_jobs::scheduled_runs::{check_argument, resolve_to_job};
 use piecework_manifests::json::format_pretty;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -33,7 +34,7 @@ Examples:
   piecework top pods -l job-name=sweep --sort-by memory
   piecework top nodes -o json")]
 pub struct TopOptions {
-    /// What to show: jobs, pods or nodes.
+    /// What to show: jobs, pods, nodes, or one Job by its name.
     #[arg(value_name = "TYPE[/NAME]", default_value = "jobs", value_parser = parse_target)]
     target: (Subject, Option<String>),
     /// Show only the object of this name.
@@ -101,13 +102,14 @@ struct UsageRow {
 
 fn parse_target(text: &str) -> Result<(Subject, Option<String>), String> {
     let (kind, name) = text.split_once('/').map_or((text, None), |(kind, name)| (kind, Some(name)));
-    let subject = match kind {
-        "job" | "jobs" | "job.batch" => Subject::Jobs,
-        "po" | "pod" | "pods" => Subject::Pods,
-        "no" | "node" | "nodes" => Subject::Nodes,
-        _ => return Err("expected jobs, pods, nodes or one object, such as job/NAME".into()),
-    };
-    Ok((subject, name.map(str::to_owned)))
+    let name = name.map(str::to_owned);
+    match kind {
+        "job" | "jobs" | "job.batch" if name.is_none() => Ok((Subject::Jobs, None)),
+        "po" | "pod" | "pods" => Ok((Subject::Pods, name)),
+        "no" | "node" | "nodes" => Ok((Subject::Nodes, name)),
+        _ if check_argument(text).is_ok() => Ok((Subject::Jobs, Some(text.to_owned()))),
+        _ => Err("expected jobs, pods, nodes or one object, such as job/NAME".into()),
+    }
 }
 
 /// Prints the current usage.
@@ -120,8 +122,13 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     let terminal = &context.terminal;
     let name = match (&options.target.1, &options.name) {
         (Some(_), Some(_)) => return Err(Failure::usage("give either TYPE/NAME or TYPE NAME")),
-        (first, second) => first.as_ref().or(second.as_ref()),
+        (Some(job), None) if subject == Subject::Jobs => {
+            let namespace = resolve_namespace(context, &options.scope);
+            Some(resolve_to_job(&context.client, namespace, job).await?)
+        }
+        (first, second) => first.clone().or(second.clone()),
     };
+    let name = name.as_ref();
     let mut rows = Vec::new();
     let mut failures = Vec::new();
     // Every run has this host as its node.

@@ -16,6 +16,7 @@ use super::select::{Selection, select};
 use crate::{
     Context,
     options::{WaitOptions, parse_duration},
+    target,
 };
 
 /// The default timeout with `--for`, as in kubectl.
@@ -153,6 +154,13 @@ pub async fn wait(
     let goal = WaitGoal::parse(condition)?;
     let timeout = options.timeout.as_deref().map_or(Ok(DEFAULT_TIMEOUT), parse_timeout)?;
     let resources = Resources::discover(&context.client).await?;
+    // The condition of one Job says nothing about the items of its reruns.
+    if let Some(name) = target::find_bare_name(&resources, &options.targets) {
+        return Err(Failure::usage(format!(
+            "{name:?} is not a resource type; remove --for to wait for a Job and its reruns, or write \
+             job/{name} for exactly that object"
+        )));
+    }
     let selection = Selection {
         targets: &options.targets,
         filenames: &options.filenames,

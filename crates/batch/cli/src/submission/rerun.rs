@@ -5,8 +5,8 @@ use futures::future::LocalBoxFuture;
 use piecework_api::batch::items::ItemIndexes;
 use piecework_jobs::{
     collect::collects_files,
-    history::parse_job,
     rerun::RerunSpec,
+    scheduled_runs::{check_argument, require_job},
     sweep::{ItemSelection, Sweep},
 };
 use piecework_manifests::{error::RunError, rerun::prepare, workload::Workload};
@@ -19,7 +19,7 @@ use crate::{Context, job_options::CommandOptions};
 #[command(mut_args = describe_as_change)]
 pub struct RerunSelection {
     /// The Job, as NAME or job/NAME. It may have been deleted.
-    #[arg(value_parser = parse_job)]
+    #[arg(value_parser = check_argument)]
     pub job: String,
     /// Run only the items that have not succeeded in the Job or its reruns.
     #[arg(long, help_heading = "Items")]
@@ -70,8 +70,9 @@ pub fn prepare_rerun<'a>(
             None if failed => ItemSelection::Unsuccessful,
             None => ItemSelection::All,
         };
-        let spec = RerunSpec { job, selection, changes: changes.into() };
         let client = Context::new(client, request.output.open_terminal()).client;
+        let job = require_job(&client, &request.submit.namespace, &job).await?;
+        let spec = RerunSpec { job, selection, changes: changes.into() };
         let workload =
             prepare(&client, &spec, filename, &mut request.submit).await.map_err(|failure| {
                 let hint = request.not_found_hint.as_ref().filter(|_| failure.is_not_found());

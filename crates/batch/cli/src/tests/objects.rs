@@ -174,7 +174,10 @@ async fn get_supports_all_output_formats() {
     assert_eq!(harness.run_ok("get jobs -l job-name=pi -o name").await, "job.batch/pi\n");
     for (line, expected) in [
         ("get job none", "Error from server (NotFound): jobs.batch \"none\" not found\n"),
-        ("get nonsense", "error: the server doesn't have a resource type \"nonsense\"\n"),
+        (
+            "get nonsense",
+            "error: the server doesn't have a resource type or a Job named \"nonsense\"\n",
+        ),
         (
             "get job pi --field-selector status.successful=1",
             "error: selectors and names cannot be combined\n",

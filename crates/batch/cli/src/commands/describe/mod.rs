@@ -21,7 +21,7 @@ use piecework_client::untyped::{
 use serde_json::Value;
 
 use super::select::{Selection, select};
-use crate::{Context, options::DescribeOptions, output::align::align};
+use crate::{Context, options::DescribeOptions, output::align::align, target};
 
 /// Describes the selected objects.
 ///
@@ -30,12 +30,12 @@ use crate::{Context, options::DescribeOptions, output::align::align};
 /// Fails if the selection is invalid, an object is not found or a request fails.
 pub async fn describe(context: &Context, options: DescribeOptions) -> Result<(), Failure> {
     let resources = Resources::discover(&context.client).await?;
+    let targets =
+        target::qualify(context, &resources, &options.scope, &options.targets, false).await?;
     let selection = Selection {
-        targets: &options.targets,
+        targets: &targets,
         selector: options.selector.as_deref(),
-        all: options.selector.is_none()
-            && options.targets.len() == 1
-            && !options.targets[0].contains('/'),
+        all: options.selector.is_none() && targets.len() == 1 && !targets[0].contains('/'),
         all_namespaces: options.all_namespaces,
         ..Selection::default()
     };
