@@ -66,6 +66,9 @@ use crate::{
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
+/// What `--check` can say of a running server, whose capacity and objects others may change.
+const VALIDATED: &str = "no invalid objects found";
+
 type Interrupts = LocalBoxStream<'static, Signal>;
 
 /// Converts the result of one of these commands to an exit code, printing a [`RunError`].
@@ -173,7 +176,7 @@ pub async fn run(
     let deferred = verdict?;
     if check.is_standalone {
         match deferred {
-            0 if attach => print_note("no invalid objects found"),
+            0 if attach => print_note(VALIDATED),
             0 => print_note("no blockers found"),
             _ => print_note(&format!(
                 "found {deferred} blocker{} that a Pod of the run has to remove; --strict makes \
@@ -213,7 +216,7 @@ async fn follow(
 ///
 /// Fails if the input is invalid or there is no server.
 pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Result<u8> {
-    let SubmitOptions { files, schedule, fields, target, job, server } = options;
+    let SubmitOptions { files, schedule, check, fields, target, job, server } = options;
     if !target.dry_run && !matches!(target.output, None | Some(submission::ManifestFormat::Json)) {
         return Err(RunError::rejected("this format needs --dry-run; use -o json").into());
     }
@@ -250,7 +253,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         options: &Adaptations { overrides: fields.overrides, ..Adaptations::default() },
         command_line: &[],
         namespace: &request.submit.namespace,
-        is_standalone: false,
+        is_standalone: check,
         is_strict: false,
         reporter: Arc::new(Terminal::standard()),
     };
@@ -266,6 +269,10 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         &mut interrupts,
     )
     .await?;
+    if check.is_standalone {
+        print_note(VALIDATED);
+        return Ok(COMPLETE);
+    }
     let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
     Ok(submission::run(connection.client, workload, request, interrupts).await)
 }

@@ -71,7 +71,7 @@ Examples:
 pub struct RunOptions {
     #[command(flatten)]
     pub files: ManifestSources,
-    /// Run the Job on a running server instead of a temporary one.
+    /// Run and follow the Job on a running server, instead of on a temporary one.
     #[arg(long, conflicts_with_all = ["adapt", "volumes", "secrets", "config_maps"])]
     pub attach: bool,
     /// List what would keep the Job from running, and start nothing. Needs no privileges.
@@ -115,6 +115,9 @@ pub struct SubmitOptions {
     #[arg(conflicts_with_all = ["files", "resume", "after", "after_failure", "after_any"])]
     #[arg(conflicts_with_all = ["interactive", "tty", "gang"])]
     pub schedule: Option<String>,
+    /// List what the server would reject, and start no Job.
+    #[arg(long, conflicts_with = "dry_run")]
+    pub check: bool,
     #[command(flatten)]
     pub fields: FieldOptions,
     #[command(flatten)]
@@ -129,7 +132,7 @@ pub struct SubmitOptions {
 #[command(after_help = format!("{RERUN_EXAMPLES}\n\n{SETTINGS}"))]
 #[command(mut_args(TemporaryServerOptions::hide_from_help()))]
 pub struct RerunOptions {
-    /// Follow the new Job to its end even if there is a server.
+    /// Run and follow the Job on a running server, instead of only submitting it there.
     #[arg(long)]
     pub attach: bool,
     #[command(flatten)]

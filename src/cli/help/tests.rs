@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::run::options::TemporaryServerOptions;
 
@@ -95,6 +97,31 @@ fn settings_of_the_temporary_server_are_on_the_configuration_page_instead_of_in_
             let mut flags = root.find_subcommand(name).unwrap().get_arguments();
             let flag = flags.find(|flag| flag.get_long() == long).unwrap();
             assert_eq!(flag.is_hide_set(), is_hidden, "{name} {flag}");
+        }
+    }
+}
+
+#[test]
+fn an_option_is_written_the_same_way_in_every_command() {
+    // These also have the form of kubectl or docker: `apply --dry-run=server`, `logs --since` beside
+    // `--since-time`, `logs -f` and `image import -t`.
+    const BORROWED: [(&str, &str); 4] =
+        [("apply", "dry-run"), ("logs", "since"), ("logs", "follow"), ("import", "name")];
+    let root = build_documented_command();
+    let mut forms = BTreeMap::new();
+    let mut letters = BTreeMap::new();
+    for command in list_commands(&root) {
+        for flag in command.get_arguments() {
+            let name = command.get_name();
+            let Some(long) = flag.get_long().filter(|long| !BORROWED.contains(&(name, long)))
+            else {
+                continue;
+            };
+            let form = (flag.get_short(), flag.to_string());
+            assert_eq!(*forms.entry(long).or_insert(form.clone()), form, "{name}");
+            if let Some(letter) = flag.get_short() {
+                assert_eq!(*letters.entry(letter).or_insert(long), long, "{name} -{letter}");
+            }
         }
     }
 }

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 
+use crate::since::parse_age;
+
 /// The namespace option shared by all subcommands.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Scope {
@@ -102,11 +104,11 @@ pub struct LogsOptions {
     /// Prefix each line with its timestamp.
     #[arg(long)]
     pub timestamps: bool,
-    /// Show only lines newer than this duration, e.g. `5s`, `2m` or `3h`.
+    /// Show only lines newer than this duration, e.g. `5s`, `3h` or `7d`.
     #[arg(
         long,
         value_name = "DURATION",
-        value_parser = parse_duration,
+        value_parser = |text: &str| parse_duration(text).or_else(|_| parse_age(text)),
         conflicts_with = "since_time"
     )]
     pub since: Option<Duration>,
@@ -146,7 +148,7 @@ impl LogsOptions {
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
   piecework apply -f cronjob.yaml
-  piecework apply -f k8s/ --dry-run server
+  piecework apply -f k8s/ --dry-run
   helm template ./chart | piecework apply -f -")]
 pub struct ApplyOptions {
     /// The manifest file, directory or URL to apply, or `-` for standard input.
@@ -157,8 +159,9 @@ pub struct ApplyOptions {
     /// The output format: `name`, `json` or `yaml`.
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<String>,
-    /// Use `server` to validate the changes on the server without saving them.
+    /// Validate the changes on the server without saving them.
     #[arg(long, value_name = "MODE", value_parser = ["none", "server"], default_value = "none")]
+    #[arg(num_args = 0..=1, default_missing_value = "server")]
     pub dry_run: String,
     /// How to handle unknown fields.
     #[arg(
@@ -214,8 +217,9 @@ pub struct DeleteOptions {
         action = clap::ArgAction::Set
     )]
     pub wait: bool,
-    /// Seconds to allow for graceful termination. A negative value uses each Pod's own setting.
-    #[arg(long, allow_hyphen_values = true, default_value_t = -1, value_name = "SECONDS")]
+    /// Time to exit, such as 30s, or a number of seconds. A negative one uses each Pod's setting.
+    #[arg(long, allow_hyphen_values = true, default_value_t = -1, value_name = "DURATION")]
+    #[arg(value_parser = parse_grace_seconds)]
     pub grace_period: i64,
     /// Delete Pods immediately, without waiting for the node to confirm that they stopped.
     #[arg(long)]
@@ -239,7 +243,7 @@ pub struct DeleteOptions {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "0s")]
     pub timeout: Duration,
     /// The output format.
-    #[arg(short, long, value_parser = ["name"])]
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["name"])]
     pub output: Option<String>,
 }
 
@@ -267,7 +271,7 @@ pub struct WaitOptions {
     #[arg(long = "for", value_name = "CONDITION")]
     pub condition: Option<String>,
     /// Print the outcome of each Job in this format.
-    #[arg(short, long, value_parser = ["json"], conflicts_with = "condition")]
+    #[arg(short, long, value_name = "FORMAT", value_parser = ["json"], conflicts_with = "condition")]
     pub output: Option<String>,
     /// How long to wait, e.g. `30s` or `5m`. Use 0 to check once, or a negative duration to wait a
     /// week. Defaults to 30s with `--for`, and otherwise to no limit.
@@ -296,6 +300,11 @@ pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
     let parsed =
         piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
     parsed.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))
+}
+
+/// Also accepts kubectl's plain number.
+fn parse_grace_seconds(text: &str) -> Result<i64, ParseError> {
+    text.parse().or_else(|_| Ok(parse_duration(text)?.as_secs_f64().ceil() as i64))
 }
 
 /// An invalid option value.

@@ -48,7 +48,7 @@ pub struct TopOptions {
     #[arg(short = 'l', long, value_name = "LABELS")]
     selector: Option<String>,
     /// The order of rows.
-    #[arg(long, value_name = "COLUMN", default_value = "cpu")]
+    #[arg(long, alias = "sort", value_name = "COLUMN", default_value = "cpu")]
     sort_by: SortKey,
     /// Omit the header row.
     #[arg(long)]

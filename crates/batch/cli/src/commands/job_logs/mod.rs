@@ -33,9 +33,9 @@ pub struct JobLogsOptions {
     /// With --follow, then show output as it arrives until the Job ends.
     #[arg(long)]
     pub all: bool,
-    /// Like --all, for the item with this index only.
-    #[arg(long, value_name = "N")]
-    pub index: Option<u32>,
+    /// Like --all, for these items only, such as 3,7-9.
+    #[arg(long, value_name = "INDEXES")]
+    pub index: Option<ItemIndexes>,
     /// Like --all, for failed attempts only.
     #[arg(long)]
     pub failed: bool,
@@ -55,6 +55,8 @@ impl JobLogsOptions {
 /// The executions of a sweep that have the selected items.
 struct SweepSources {
     sweep: Sweep,
+    /// The selected item, if it is not all.
+    index: Option<u32>,
     /// Newest first, and never empty. One without a share is read as a whole.
     executions: Vec<(JobSources, Option<Share>)>,
     /// The selected items whose execution is gone.
@@ -62,7 +64,12 @@ struct SweepSources {
 }
 
 impl SweepSources {
-    async fn find(context: &Context, options: &LogsOptions, name: &str) -> Result<Self, Failure> {
+    async fn find(
+        context: &Context,
+        options: &LogsOptions,
+        name: &str,
+        index: Option<u32>,
+    ) -> Result<Self, Failure> {
         let namespace = resolve_namespace(context, &options.scope);
         let (sweep, failure) = Sweep::find_available(&context.client, namespace, name).await?;
         if let Some(failure) = failure.filter(|_| has_item_records(&sweep.newest.job)) {
@@ -73,7 +80,7 @@ impl SweepSources {
         let mut unrecorded = ItemIndexes::default();
         if sweep.newest.place.previous.is_some() {
             let (items, shares) = sweep.read_shares().await?;
-            unrecorded = match options.job.index {
+            unrecorded = match index {
                 None => items,
                 Some(index) if items.contains(index) => ItemIndexes::from_iter([index]),
                 Some(index) => {
@@ -103,7 +110,7 @@ impl SweepSources {
         } else if executions.is_empty() {
             executions.push((sweep.reader.locate_output(&sweep.newest).await?, None));
         }
-        Ok(Self { sweep, executions, unrecorded })
+        Ok(Self { sweep, index, executions, unrecorded })
     }
 
     async fn print(&self, context: &Context, options: &LogsOptions) -> Result<(), Failure> {
@@ -112,7 +119,14 @@ impl SweepSources {
         let mut readers = Vec::new();
         let mut leases = Vec::new();
         for (sources, share) in &self.executions {
-            readers.push(create_reader(context, options, sources, share.as_ref(), &printer)?);
+            readers.push(create_reader(
+                context,
+                options,
+                sources,
+                share.as_ref(),
+                self.index,
+                &printer,
+            )?);
             if let Some((_, record)) = sources.archive.as_ref().filter(|_| sources.has_records()) {
                 leases.push(ReaderLease::acquire(&context.client, record).await);
             }
@@ -154,10 +168,11 @@ fn create_reader<'a>(
     options: &LogsOptions,
     sources: &'a JobSources,
     share: Option<&Share>,
+    index: Option<u32>,
     printer: &'a Printer<'a>,
 ) -> Result<JobLogReader<'a, Printer<'a>>, Failure> {
     let filter = AttemptFilter {
-        index: options.job.index.map(|index| share.map_or(index, |own| own.find_own_index(index))),
+        index: index.map(|index| share.map_or(index, |own| own.find_own_index(index))),
         container: options.named_container().cloned(),
         failed: options.job.failed,
         ..AttemptFilter::default()
@@ -193,7 +208,21 @@ fn create_reader<'a>(
 /// Fails if the Job, index or container does not exist, or if output is missing.
 pub async fn print_selected(context: &Context, options: &LogsOptions) -> Result<(), Failure> {
     let name = parse_job(options.target.as_deref().unwrap_or_default())?;
-    SweepSources::find(context, options, &name).await?.print(context, options).await
+    let print = async |index| {
+        SweepSources::find(context, options, &name, index).await?.print(context, options).await
+    };
+    let Some(indexes) = &options.job.index else { return print(None).await };
+    if indexes.is_empty() || (options.follow && indexes.len() > 1) {
+        return Err(Failure::usage("--index needs an index, and with --follow only one"));
+    }
+    let mut missing = Vec::new();
+    for index in indexes.iter() {
+        match print(Some(index)).await {
+            Err(failure @ Failure::Incomplete(_)) => missing.push(failure),
+            result => result?,
+        }
+    }
+    Failure::combine(missing)
 }
 
 /// Serves a plain `logs job/NAME` from the history if the Job has no Pods left. Returns `false` if
@@ -208,7 +237,7 @@ pub async fn print_if_archived(
 ) -> Result<bool, Failure> {
     let target = options.target.as_deref().filter(|target| target.contains('/'));
     let Some(Ok(name)) = target.map(parse_job) else { return Ok(false) };
-    let found = SweepSources::find(context, options, &name).await?;
+    let found = SweepSources::find(context, options, &name, None).await?;
     let (sources, _) = &found.executions[0];
     options.target = Some(format!("job/{}", sources.name));
     let options = &*options;
@@ -241,7 +270,7 @@ pub async fn print_if_archived(
         return found.print(context, options).await.map(|()| true);
     }
     let printer = Printer::new(&context.terminal, options, Parameters::from_job(&sources.job));
-    let reader = create_reader(context, options, sources, None, &printer)?;
+    let reader = create_reader(context, options, sources, None, None, &printer)?;
     let attempts = list_example_pod(history, record).await?;
     let containers =
         select_containers(context, options, &encode(&sources.job)?["spec"]["template"])?;

@@ -50,7 +50,7 @@ pub struct ResultsOptions {
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<TableFormat>,
     /// Sort the table by a field, a parameter or another column. --sort=-FIELD descends.
-    #[arg(long, value_name = "FIELD", allow_hyphen_values = true)]
+    #[arg(long, alias = "sort-by", value_name = "FIELD", allow_hyphen_values = true)]
     pub sort: Option<String>,
 }
 
