@@ -226,7 +226,11 @@ pub(crate) fn find(db: &Connection, scope: &Scope, reference: &str) -> Result<Op
     let Some(id) = db.query_first(&sql, params, |row| row.get(0))? else { return Ok(None) };
     // An older record with the same name must not stand in for an undecodable one.
     let Some(job) = load_by_id(db, id)? else { return Ok(None) };
-    let mut record = JobRecord { recorded_at: Some(job.recorded_at), ..job.snapshot.record };
+    let mut record = JobRecord {
+        recorded_at: Some(job.recorded_at),
+        ends_with_job: job.snapshot.ends_with_job,
+        ..job.snapshot.record
+    };
     record.job = read_manifest(db, job.id)?.as_deref().map(decode_manifest).transpose()?;
     Ok(Some(record))
 }

@@ -37,7 +37,7 @@ use piecework_jobs::{
         created::{self, CreatedJob, delete},
         dependencies, gang,
         inputs::{self, CreatedInput},
-        notice, preflight,
+        name_reuse, notice, preflight,
         request::SubmitRequest,
         schedule,
         transfer::TransferSettings,
@@ -87,6 +87,8 @@ pub struct Submission<'a> {
     has_upload: bool,
     /// Set if the only Job continues a sweep.
     base: Option<SweepBase>,
+    /// The finished Job whose name a command takes.
+    predecessor: Option<Box<Job>>,
     /// Set if the only Job becomes the template of a CronJob.
     schedule: Option<Schedule>,
     /// That CronJob, once it is stored.
@@ -125,6 +127,7 @@ impl<'a> Submission<'a> {
             has_upload: upload.is_some(),
             base: base.take(),
             schedule: schedule.take(),
+            predecessor: None,
             cron_job: None,
             all_jobs: Vec::new(),
             jobs: Vec::new(),
@@ -189,10 +192,18 @@ impl<'a> Submission<'a> {
                 if let Some(base) = &submission.base {
                     resume::report_changes(client, base, &typed).await;
                 }
+                let continues = submission.base.as_ref().is_some_and(|base| base.newest.is_some());
+                if *is_generated && !(continues || is_scheduled || request.is_ephemeral_server) {
+                    submission.predecessor =
+                        name_reuse::find_predecessor(client, request, &typed).await?.map(Box::new);
+                }
                 write_job(job, &typed)?;
             }
-            if needs_dry_run
+            // Servers detect a name conflict last, after admission and validation.
+            let replaces = submission.predecessor.is_some();
+            if (needs_dry_run || replaces)
                 && let Err(failure) = submission.post(job, "All").await
+                && !(replaces && failure.has_reason("AlreadyExists"))
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))
             {
                 return Err(submission.describe_rejection(job, failure));
@@ -309,6 +320,9 @@ impl<'a> Submission<'a> {
         reporter: &dyn Reporter,
     ) -> Result<(), RunError> {
         let client = self.client;
+        if let Some(earlier) = self.predecessor.take() {
+            name_reuse::release(client, &earlier).await?;
+        }
         if let Some(mut typed) = read_job(&job) {
             if self.schedule.is_some() {
                 // A Job of the schedule's own name must not fail the dry run.

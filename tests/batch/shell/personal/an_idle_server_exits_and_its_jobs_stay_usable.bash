@@ -24,10 +24,15 @@ idle
 piecework submit --name b --after a --host -- true
 piecework wait b
 idle
-exits 2 piecework submit --name b --host -- true
+piecework submit --dry-run --name b --host -- true >b.yaml
+exits 2 piecework submit b.yaml --data-dir ../data
 idle
 grep -o 'piecework delete job/b[^`]*' err > suggestion
 bash suggestion
+piecework submit --name b --host -- true
+piecework wait b
+idle
+piecework delete job/b
 piecework submit --name b --host -- true
 piecework wait b
 idle

@@ -6,6 +6,7 @@ pub mod dependencies;
 pub mod gang;
 mod host_nodes;
 pub mod inputs;
+pub mod name_reuse;
 mod namespace_policy;
 pub mod notice;
 pub mod preflight;

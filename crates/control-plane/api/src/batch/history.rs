@@ -81,6 +81,9 @@ pub struct JobRecord {
     /// ([`crate::batch::items::ItemRules`]).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub succeeds_once: bool,
+    /// Whether the record is removed with its Job, as under `--no-history`. Omitted in lists.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ends_with_job: bool,
     pub totals: JobTotals,
     pub dropped: DroppedData,
     /// The Job with its status, as last recorded. Omitted in lists.
