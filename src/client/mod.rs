@@ -4,6 +4,7 @@ mod bucket;
 pub(crate) mod interactive;
 pub(crate) mod job_location;
 pub mod kubeconfig;
+pub(crate) mod last_job;
 pub(crate) mod local_jobs;
 pub(crate) mod offline;
 pub(crate) mod personal_server;

@@ -12,6 +12,7 @@ use piecework_telemetry::format_error_chain;
 use crate::{
     client::{
         job_location::locate,
+        last_job,
         local_jobs::LocalHistory,
         print_note,
         run_location::{self, find_run, list_runs},
@@ -21,7 +22,17 @@ use crate::{
 };
 
 /// Runs a client subcommand and returns its exit code.
-pub async fn execute(verb: Verb) -> ExitCode {
+pub async fn execute(mut verb: Verb) -> ExitCode {
+    let flags = verb.server().clone();
+    if let Some((scope, job)) = verb.find_omitted_job() {
+        match last_job::find(&flags, scope).await {
+            Ok(last) => {
+                print_note(&format!("Your last Job is job/{}.", last.name));
+                *job = Some(format!("job/{}", last.reference));
+            }
+            Err(error) => return report(&verb, error).into(),
+        }
+    }
     let mut code = 0;
     for verb in split_among_runs(verb) {
         code = code.max(dispatch(&verb).await.unwrap_or_else(|error| report(&verb, error)));

@@ -81,8 +81,8 @@ pub struct DescribeOptions {
   piecework logs pod/web -c proxy --tail 20")]
 pub struct LogsOptions {
     /// The Pod or Job to read logs from, as `NAME`, `pod/NAME` or `job/NAME`. A schedule, as `NAME`
-    /// or `cronjob/NAME`, means its last run.
-    #[arg(value_name = "NAME | TYPE/NAME", required_unless_present = "selector")]
+    /// or `cronjob/NAME`, means its last run [default: your last Job].
+    #[arg(value_name = "NAME | TYPE/NAME")]
     pub target: Option<String>,
     /// The container to read logs from. Equivalent to `--container`.
     #[arg(value_name = "CONTAINER")]
@@ -364,6 +364,7 @@ mod tests {
             "get po -l a=b -n x --no-headers",
             "describe jobs/pi",
             "describe job pi",
+            "logs",
             "logs pi-x",
             "logs job/pi -f --tail=5",
             "logs -f pi-x -c c --previous --timestamps",
@@ -392,7 +393,6 @@ mod tests {
         }
         for line in [
             "get",
-            "logs",
             "apply",
             "delete",
             "wait job/pi --for=delete -o json",

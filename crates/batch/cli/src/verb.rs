@@ -21,7 +21,9 @@ use crate::{
         wait, wait_outcome,
         why::{self, WhyOptions},
     },
-    options::{ApplyOptions, DeleteOptions, DescribeOptions, GetOptions, LogsOptions, WaitOptions},
+    options::{
+        ApplyOptions, DeleteOptions, DescribeOptions, GetOptions, LogsOptions, Scope, WaitOptions,
+    },
 };
 
 /// A client subcommand with its options.
@@ -86,6 +88,22 @@ impl Verb {
         }
     }
 
+    /// Returns the Job argument if the command only reads and the user has left it out.
+    ///
+    /// `wait` has no default, because `wait $(piecework submit ...)` would then succeed for an earlier
+    /// Job when the submission fails.
+    pub fn find_omitted_job(&mut self) -> Option<(&Scope, &mut Option<String>)> {
+        let (scope, job) = match self {
+            Self::Why(WithServer { options, .. }) => (&options.scope, &mut options.workload),
+            Self::Results(WithServer { options, .. }) => (&options.scope, &mut options.job),
+            Self::Logs(WithServer { options, .. }) if options.selector.is_none() => {
+                (&options.scope, &mut options.target)
+            }
+            _ => return None,
+        };
+        job.is_none().then_some((scope, job))
+    }
+
     /// Returns the Jobs that the command names.
     pub fn build_job_query(&self) -> JobQuery {
         use JobAccess::{Control, Object, Outcome, Purge, Read};
@@ -118,7 +136,7 @@ impl Verb {
                 &options.scope,
                 &options.job,
             ),
-            Self::Results(verb) => JobQuery::new(Read, &verb.options.scope, [&verb.options.job]),
+            Self::Results(verb) => JobQuery::new(Read, &verb.options.scope, &verb.options.job),
             Self::Why(verb) => verb.options.build_job_query(),
             Self::Suspend(verb) | Self::Resume(verb) => verb.options.build_job_query(),
             Self::Cancel(verb) => JobQuery::new(Control, &verb.options.scope, &verb.options.jobs),

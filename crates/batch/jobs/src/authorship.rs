@@ -81,7 +81,7 @@ async fn belongs_to_member(client: &ApiClient, namespace: &str) -> Result<bool, 
     }
 }
 
-async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {
+pub(crate) async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {
     let review = client.post(REVIEW_PATH, &encode(&SelfSubjectReview::default())?).await?;
     let status = decode::<SelfSubjectReview>(&review)?.status;
     Ok(status.and_then(|status| status.user_info).unwrap_or_default())

@@ -19,6 +19,7 @@ pub mod fields;
 pub mod history;
 pub mod image;
 pub mod kueue;
+pub mod last_job;
 pub mod lease;
 pub mod limits;
 pub mod manifest;

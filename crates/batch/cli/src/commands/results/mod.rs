@@ -34,9 +34,10 @@ use crate::{
   piecework results sweep -o table --sort=-accuracy
   piecework results sweep -o csv > sweep.csv")]
 pub struct ResultsOptions {
-    /// The Job: NAME, job/NAME or a UID. Its reruns are included. A schedule means its last run.
+    /// The Job: NAME, job/NAME or a UID. Its reruns are included. A schedule means its last run
+    /// [default: your last Job].
     #[arg(value_name = "JOB", value_parser = check_argument)]
-    pub job: String,
+    pub job: Option<String>,
     #[command(flatten)]
     pub scope: Scope,
     /// Write DIR/INDEX/stdout and DIR/INDEX/stderr, and download the files of --collect to DIR.
@@ -63,7 +64,9 @@ pub struct ResultsOptions {
 pub async fn results(context: &Context, options: ResultsOptions) -> Result<(), Failure> {
     let terminal = &context.terminal;
     let namespace = resolve_namespace(context, &options.scope);
-    let job = resolve_to_job(&context.client, namespace, &options.job).await?;
+    let job =
+        resolve_to_job(&context.client, namespace, options.job.as_deref().unwrap_or_default())
+            .await?;
     let mut reader = ResultReader::open(&context.client, namespace, &job).await?;
     let partial = options.dir.as_ref().map(|path| directory::prepare(path, &reader.indexes));
     let partial = partial.transpose()?;

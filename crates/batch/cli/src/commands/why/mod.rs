@@ -22,15 +22,15 @@ use crate::{
 /// Options for `why`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Examples:
-  piecework why sweep
+  piecework why
   piecework wait job/sweep || piecework why sweep
   piecework why job/sweep -o json
   piecework why cronjob/nightly")]
 pub struct WhyOptions {
     /// The Job, as `NAME` or `job/NAME`, which may have been deleted, or a schedule, as `NAME` or
-    /// `cronjob/NAME`.
+    /// `cronjob/NAME` [default: your last Job].
     #[arg(value_name = "JOB", value_parser = check_argument)]
-    workload: String,
+    pub(crate) workload: Option<String>,
     #[command(flatten)]
     pub scope: Scope,
     /// The output format.
@@ -40,12 +40,12 @@ pub struct WhyOptions {
 
 impl WhyOptions {
     pub(crate) fn names_job(&self) -> bool {
-        parse_job(&self.workload).is_ok()
+        self.workload.iter().all(|workload| parse_job(workload).is_ok())
     }
 
     pub(crate) fn build_job_query(&self) -> JobQuery {
         let access = if self.names_job() { JobAccess::Read } else { JobAccess::Object };
-        JobQuery::new(access, &self.scope, [&self.workload])
+        JobQuery::new(access, &self.scope, &self.workload)
     }
 }
 
@@ -57,7 +57,8 @@ pub async fn why(
 ) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
     let arguments = server.to_arguments(options.scope.namespace.as_deref());
-    let named = scheduled_runs::resolve(&context.client, namespace, &options.workload).await?;
+    let workload = options.workload.as_deref().unwrap_or_default();
+    let named = scheduled_runs::resolve(&context.client, namespace, workload).await?;
     let (text, object) = match &named {
         Named::Job(name) => render_job(&read_job(context, namespace, name, &arguments).await?),
         Named::Schedule(name) => render_cron_job(context, namespace, name, &arguments).await?,
