@@ -2,14 +2,17 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
-    io::ErrorKind,
+    fs::{self, Permissions},
+    io::{self, ErrorKind},
+    os::unix::fs::{MetadataExt, PermissionsExt, lchown},
     path::{Path, PathBuf},
 };
 
 use anyhow::Context;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use piecework_client::Api;
+use piecework_explain::text::quote;
+use rustix::process::{getegid, geteuid};
 
 /// Lists [`ClaimOwners::jobs`] beside the kept volumes. No claim can have this name.
 const JOBS_FILE: &str = ".jobs";
@@ -45,13 +48,14 @@ pub fn find_kept(data_dir: &Path, job_uid: &str) -> Vec<PathBuf> {
 }
 
 /// Moves the non-empty volumes of `DATA_DIR/run-ID` to `DATA_DIR/claims/run-ID`, and returns a
-/// message for each.
+/// message for each. Without root, their files then belong to the user.
 ///
 /// # Errors
 ///
 /// Fails if a volume cannot be moved. The run's directory must then be left in place.
 pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>> {
     let target = run_dir.with_file_name("claims").join(run_dir.file_name().unwrap_or_default());
+    let is_rootless = crate::host::find_rootless_account().is_some();
     let move_volumes = || {
         let mut messages = Vec::new();
         let volumes = match fs::read_dir(run_dir.join("volumes")) {
@@ -71,10 +75,34 @@ pub fn keep(run_dir: &Path, owners: &ClaimOwners) -> anyhow::Result<Vec<String>>
             let _ = fs::write(target.join(JOBS_FILE), owners.jobs.join("\n"));
             fs::rename(volume.path(), &path)?;
             messages.push(format!("kept the contents of claim {claim} in {}", path.display()));
+            if is_rootless && let Err(error) = hand_over(&path) {
+                messages.push(format!(
+                    "Warning: you may not own all of them ({error}); to delete them, run \
+                     `unshare --map-auto --map-root-user rm -rf {}`",
+                    quote(&path.to_string_lossy())
+                ));
+            }
         }
-        std::io::Result::Ok(messages)
+        io::Result::Ok(messages)
     };
     move_volumes().with_context(|| {
         format!("failed to move the volumes in {} to {}", run_dir.display(), target.display())
     })
+}
+
+/// Gives a tree that containers wrote under subordinate IDs to the user, who can then delete it
+/// outside the user namespace. No container may still use it.
+fn hand_over(root: &Path) -> io::Result<()> {
+    let mut pending = vec![root.to_owned()];
+    while let Some(path) = pending.pop() {
+        lchown(&path, Some(geteuid().as_raw()), Some(getegid().as_raw()))?;
+        let metadata = fs::symlink_metadata(&path)?;
+        if metadata.is_dir() {
+            fs::set_permissions(&path, Permissions::from_mode(metadata.mode() | 0o700))?;
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        }
+    }
+    Ok(())
 }
