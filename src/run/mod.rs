@@ -322,7 +322,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
     if !target.dry_run && request.submit.caller.is_some() {
         // A list of items may have come from it.
         let caller = Caller { stdin: inspect_stdin(), ..caller };
-        workload.connect_caller(&caller, true, &Terminal::standard())?;
+        workload.connect_caller(&caller, true, &printing.open_terminal())?;
     }
     request.submit.detach &= !workload.reads_stdin();
     let gpus = workload.gpus.take();

@@ -389,7 +389,8 @@ impl Workload {
                 warn(&warning);
             }
             if !self.is_generated && host::runs_as(job, caller) {
-                warn("this Job runs on the host as you, with the variables of this shell");
+                reporter
+                    .inform("this Job runs on the host as you, with the variables of this shell");
             }
             if let Some(notice) = notice::find_own(job, caller).filter(|_| !self.is_generated) {
                 warn(&format!("if this Job fails, this runs as you: {}", notice.command));

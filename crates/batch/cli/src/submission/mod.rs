@@ -67,7 +67,8 @@ impl OutputOptions {
         flags.into_iter().find_map(|(is_set, flag)| is_set.then_some(flag))
     }
 
-    fn open_terminal(self) -> Terminal {
+    /// Returns a terminal that honours `--quiet`.
+    pub fn open_terminal(self) -> Terminal {
         let mut terminal = Terminal::standard();
         terminal.is_quiet = self.quiet;
         terminal
