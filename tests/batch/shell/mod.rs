@@ -1,6 +1,7 @@
 //! Tests that a command does under piecework what it does in a shell.
 
 mod allocations;
+mod conventions;
 mod copies;
 mod disks;
 mod effects;
