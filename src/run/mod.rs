@@ -66,9 +66,6 @@ use crate::{
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
-/// What `--check` can say of a running server, whose capacity and objects others may change.
-const VALIDATED: &str = "no invalid objects found";
-
 type Interrupts = LocalBoxStream<'static, Signal>;
 
 /// Converts the result of one of these commands to an exit code, printing a [`RunError`].
@@ -175,8 +172,10 @@ pub async fn run(
     }
     let deferred = verdict?;
     if check.is_standalone {
+        if let Some(connection) = connection {
+            return check_submission(connection, workload, request, &mut interrupts).await;
+        }
         match deferred {
-            0 if attach => print_note(VALIDATED),
             0 => print_note("no blockers found"),
             _ => print_note(&format!(
                 "found {deferred} blocker{} that a Pod of the run has to remove; --strict makes \
@@ -195,6 +194,19 @@ pub async fn run(
         }
         None => run_on_temporary_server(workload, request, temporary, dashboard, interrupts).await,
     }
+}
+
+/// Applies `--check` to a running server. Its capacity is not checked, because others can change it.
+async fn check_submission(
+    connection: Connection,
+    workload: Workload,
+    request: RunRequest,
+    interrupts: &mut Interrupts,
+) -> anyhow::Result<u8> {
+    let checking = submission::check(connection.client, workload, request.submit);
+    unless_interrupted(checking, interrupts).await?;
+    print_note("no invalid objects found");
+    Ok(COMPLETE)
 }
 
 async fn follow(
@@ -270,8 +282,7 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     )
     .await?;
     if check.is_standalone {
-        print_note(VALIDATED);
-        return Ok(COMPLETE);
+        return check_submission(connection, workload, request, &mut interrupts).await;
     }
     let _lock = lock_sweep(&workload, &request, &mut interrupts).await?;
     Ok(submission::run(connection.client, workload, request, interrupts).await)

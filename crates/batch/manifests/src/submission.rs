@@ -116,7 +116,16 @@ impl<'a> Submission<'a> {
         workload: &mut Workload,
         reporter: &dyn Reporter,
     ) -> Result<Self, RunError> {
-        let Workload { documents, is_generated, sources, upload, base, schedule, .. } = workload;
+        let Workload {
+            documents,
+            is_generated,
+            is_only_checked,
+            sources,
+            upload,
+            base,
+            schedule,
+            ..
+        } = workload;
         let mut submission = Self {
             client,
             request,
@@ -139,7 +148,7 @@ impl<'a> Submission<'a> {
         if request.is_ephemeral_server {
             create_namespaces(client, request, documents).await?;
         }
-        let needs_dry_run = documents.len() > 1;
+        let needs_dry_run = documents.len() > 1 || *is_only_checked;
         let creates_namespace = documents.iter().any(|document| document.kind() == "Namespace");
         let is_manifest = documents.iter().any(|document| document.origin.has_source());
         let key_owner = request.caller.as_ref().filter(|_| !is_manifest);
@@ -200,8 +209,8 @@ impl<'a> Submission<'a> {
                 write_job(job, &typed)?;
             }
             // Servers detect a name conflict last, after admission and validation.
-            let replaces = submission.predecessor.is_some();
-            if (needs_dry_run || replaces)
+            let replaces = submission.predecessor.is_some() || submission.schedule.is_some();
+            if (needs_dry_run || submission.predecessor.is_some())
                 && let Err(failure) = submission.post(job, "All").await
                 && !(replaces && failure.has_reason("AlreadyExists"))
                 && !(creates_namespace && matches!(failure.code(), 403 | 404))

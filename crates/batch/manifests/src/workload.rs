@@ -100,6 +100,8 @@ pub struct Workload {
     pub upload: Option<Upload>,
     /// Set for `--resume`, which [`Self::resume`] applies.
     pub resumes: bool,
+    /// Whether nothing will be created, so that only a dry run can find what the server rejects.
+    pub is_only_checked: bool,
     /// Set if the only Job was planned from the state of a sweep.
     pub(crate) base: Option<SweepBase>,
     /// The `--gpus` that a rerun has yet to request.

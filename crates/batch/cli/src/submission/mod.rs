@@ -21,12 +21,13 @@ use std::{
 };
 
 use execute::submit_and_follow;
-use futures::{Stream, StreamExt, stream};
+use futures::{Stream, StreamExt, future::LocalBoxFuture, stream};
 use nix::sys::signal::Signal;
 use piecework_client::untyped::{ApiClient, Reporter, object::SelectedObject};
 use piecework_jobs::{output::readers::OutputOrder, submit::request::SubmitRequest};
 use piecework_manifests::{
-    error::{COMPLETE, FAILED, INTERRUPTED},
+    error::{COMPLETE, FAILED, INTERRUPTED, RunError},
+    submission::Submission,
     workload::Workload,
 };
 use progress::Progress;
@@ -169,4 +170,25 @@ pub(crate) async fn run_with_context(
         _ = interrupts.next() => INTERRUPTED,
         () = tokio::time::sleep(INTERRUPTED_OUTPUT_TIMEOUT), if code == INTERRUPTED => code,
     }
+}
+
+/// Takes the steps of a submission to a running server up to the creation of its objects.
+///
+/// # Errors
+///
+/// Fails if the submission would.
+pub fn check(
+    client: kube::Client,
+    mut workload: Workload,
+    mut request: SubmitRequest,
+) -> LocalBoxFuture<'static, Result<(), RunError>> {
+    Box::pin(async move {
+        let terminal = Terminal::standard();
+        let client = ApiClient::new(client, terminal.clone());
+        workload.is_only_checked = true;
+        // A resume must not wait for a running Job.
+        request.detach |= !workload.reads_stdin();
+        workload.resume(&client, &request, |_| {}).await?;
+        Submission::prepare(&client, &request, &mut workload, &terminal).await.map(drop)
+    })
 }
