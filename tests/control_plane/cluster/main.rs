@@ -85,6 +85,7 @@ impl TestCluster {
             let jobs = load::generate_jobs(seed);
             let clients = topology.build_clients().await;
             load::create(&clients[(seed % 3) as usize], &jobs).await;
+            observer.wait_for_jobs(jobs.len()).await;
             let (heartbeat, heartbeats) = watch::channel(0);
             observer.heartbeat = heartbeat;
             let registers = registers::start_clients(seed, &clients, &heartbeats).await;

@@ -109,6 +109,14 @@ impl Observer {
         }
     }
 
+    /// Audits the changes up to the creation of `count` Jobs. Earlier Lease renewals would otherwise
+    /// cut a failure short, and a cluster without Jobs would count as settled.
+    pub async fn wait_for_jobs(&mut self, count: usize) {
+        while self.audit.count(JOBS) < count {
+            self.process_batch().await;
+        }
+    }
+
     /// Waits until every Job and Pod has finished.
     pub async fn wait_until_settled(&mut self) {
         self.wait_until(Audit::describe_pending_work).await;
