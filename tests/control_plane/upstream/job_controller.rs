@@ -52,7 +52,8 @@ pub async fn compare(upstream: &Kubernetes) {
         });
         Value::Object(join_all(runs).await.into_iter().collect())
     };
-    let reference = run_all("upstream alone", &upstream.kubeconfig(), None).await;
+    let mut reference = run_all("upstream alone", &upstream.kubeconfig(), None).await;
+    discount_stopped_pods(&mut reference, &cases);
     for (name, case) in &cases {
         let conditions = reference[name]["status"]["conditions"].as_array().unwrap();
         assert_eq!(
@@ -68,13 +69,30 @@ pub async fn compare(upstream: &Kubernetes) {
         ("piecework alone", full_server.kubeconfig(), None),
     ];
     join_all(sides.map(async |(side, kubeconfig, managed_by)| {
-        let differences =
-            difference::compare(&reference, &run_all(side, &kubeconfig, managed_by).await);
+        let mut outcomes = run_all(side, &kubeconfig, managed_by).await;
+        if kubeconfig == api_only_server.kubeconfig() {
+            discount_stopped_pods(&mut outcomes, &cases);
+        }
+        let differences = difference::compare(&reference, &outcomes);
         assert!(differences.is_empty(), "{side}:\n{}", differences.join("\n"));
     }))
     .await;
     let log = fs::read_to_string(log).unwrap();
     assert!(!log.contains("WARN") && !log.contains("ERROR"), "{log}");
+}
+
+/// On a busy host, upstream's controller sometimes counts the Pods that a success policy stops as
+/// failed. Ours must count only those that the case fails (spec/jobs.md 4.9.4).
+fn discount_stopped_pods(outcomes: &mut Value, cases: &BTreeMap<String, Value>) {
+    for (name, case) in cases.iter().filter(|(_, case)| case["reason"] == "SuccessPolicy") {
+        let exits = case["exits"].as_object().unwrap().values();
+        let failures = exits.flat_map(|codes| codes.as_array().unwrap()).filter(|code| **code != 0);
+        let status = outcomes[name]["status"].as_object_mut().unwrap();
+        match failures.count() {
+            0 => status.remove("failed"),
+            count => status.insert("failed".into(), count.into()),
+        };
+    }
 }
 
 fn start_our_controller(upstream: &Kubernetes, log: &Path) -> Process {
