@@ -34,7 +34,7 @@ export function ItemGrid({ job, indexes, onDrawn }: ItemGridProps) {
   const [cursor, setCursor] = useState(0);
   const sets = useMemo(() => parseSets(indexes), Object.values(indexes));
   // The Job may have been scaled down since the user zoomed in.
-  const zoom = zooms.findLast(({ start, length }) => start + length <= sets.all.size);
+  const zoom = zooms.filter(({ start, length }) => start + length <= sets.all.size).at(-1);
   const visible = summarize(sets, zoom ?? { start: 0, length: sets.all.size });
   const grid = useMemo(() => layOutGrid(sets, visible, width), [sets, zoom, width]);
   const { cells, columns, rows, pitch, itemsPerCell } = grid;

@@ -110,7 +110,7 @@ export function ResultPlot({ job, list, field, onFieldChange }: ResultPlotProps)
       <Choice label="Colour" none="none" names={parameters} value={colour} onChange={setColour} />
     </>
   );
-  const ranked = points.toSorted((a, b) => a.value - b.value);
+  const ranked = [...points].sort((a, b) => a.value - b.value);
   const total = job.completions ?? points.length;
   const scope = points.length < total ? " of these" : "";
   return (

@@ -43,7 +43,7 @@ export function buildNumericAxis(values: number[], maxTicks: number): Axis {
 
 /** The seeds 1 to 1,000 span decades too, but their median is not near the low end. */
 function isEvenlySpread(values: number[]): boolean {
-  const sorted = values.toSorted((a, b) => a - b);
+  const sorted = [...values].sort((a, b) => a - b);
   return sorted[(sorted.length - 1) >> 1]! > sorted.at(-1)! / 4;
 }
 
