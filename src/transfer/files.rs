@@ -30,7 +30,7 @@ use piecework_runner::{
 };
 use piecework_snapshot::{Bundle, Snapshot, store_bundle};
 
-use super::records::Record;
+use super::{links::wait_for_links, records::Record};
 
 /// A short outage of the bucket must not cost an item its work.
 const MAX_OUTAGE: Duration = Duration::from_secs(300);
@@ -60,7 +60,7 @@ impl PodStore {
     }
 
     /// Saves the Job unless a client has, so that readers find its records after Kubernetes has
-    /// removed it. `template` is [`Transfer::job_template`].
+    /// removed it. A rerun first waits for its links. `template` is [`Transfer::job_template`].
     pub async fn save_job(&self, template: &str, name: &str, uid: &str) -> anyhow::Result<()> {
         let digest = template.parse()?;
         // Looking for it also renews it.
@@ -71,6 +71,7 @@ impl PodStore {
         job.metadata.name = Some(name.into());
         job.metadata.uid = Some(uid.into());
         job.metadata.creation_timestamp = Some(Time(SystemClock.now()));
+        wait_for_links(&self.bucket, &job, MAX_OUTAGE).await?;
         let key = build_job_key(&job);
         if self.blobs.retry(|| self.bucket.find(&key)).await?.is_none() {
             let json = encode(&job)?.to_string();

@@ -7,6 +7,7 @@ mod batch;
 mod files;
 mod install;
 mod item;
+pub(crate) mod links;
 pub(crate) mod records;
 
 use std::{ffi::OsString, io::Write};

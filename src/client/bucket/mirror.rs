@@ -13,7 +13,6 @@ use k8s_openapi::{
 use kube::ResourceExt;
 use piecework_api::batch::{
     history::{AttemptEntry, JobOutcome},
-    sweep::{Continuation, find_original_uid},
     transfer::{NEXT_RERUN_ANNOTATION, build_chunk_key, build_job_key, find_bucket},
 };
 use piecework_client::{
@@ -34,7 +33,10 @@ use serde_json::json;
 use super::status;
 use crate::{
     client::print_note,
-    transfer::records::{CONCURRENT_READS, RecordLog, Tallies},
+    transfer::{
+        links::{self, read_number},
+        records::{CONCURRENT_READS, RecordLog, Tallies},
+    },
 };
 
 struct MirroredJob {
@@ -43,6 +45,8 @@ struct MirroredJob {
     tallies: Tallies,
     /// Set once the Job has finished and all its records have been read.
     is_final: bool,
+    /// Set once its records have been read for the first time.
+    has_been_read: bool,
 }
 
 /// The part of a bucket's history that this process has needed. Its methods can be cancelled.
@@ -139,9 +143,7 @@ impl Mirror {
 
     /// Returns `None` if the Job or its inputs, which are older, have expired.
     async fn read_stored(&self, key: String) -> anyhow::Result<Option<Job>> {
-        let Some(json) = self.bucket.read(&key).await? else { return Ok(None) };
-        let describe = || format!("{key} is damaged; delete it to forget that Job");
-        let job: Job = decode(&serde_json::from_slice(&json).with_context(describe)?)?;
+        let Some(job) = links::read_job(&self.bucket, &key).await? else { return Ok(None) };
         let Some(key) = find_chunk_key(&job, 0) else { return Ok(Some(job)) };
         Ok(self.bucket.find(&key).await?.map(|_| job))
     }
@@ -183,9 +185,10 @@ impl Mirror {
         status::apply_records(&mut job, tallies, exists, Time(SystemClock.now()));
         let was_final = std::mem::replace(is_final, determine_outcome(&job).is_some());
         let is_news = known.is_final && !was_final;
+        let is_first_read = !std::mem::replace(&mut known.has_been_read, true);
         known.job = job.clone();
         self.record(&job, exists)?;
-        if exists && (is_news || self.bucket.find(&build_job_key(&job)).await?.is_none()) {
+        if exists && (is_first_read || is_news) {
             // The client that created it may have been killed before it could.
             self.save_and_link(&job).await;
         } else if is_news {
@@ -212,53 +215,50 @@ impl Mirror {
         Ok(false)
     }
 
-    /// Saves a Job, and names it in the execution that it follows. A failure only warns, because a
+    /// Saves a Job, and names it in the executions that it follows. A failure only warns, because a
     /// reader may be unable to write.
     pub async fn save_and_link(&self, job: &Job) {
         let saving = async {
             self.save(job).await?;
-            self.link_previous(job).await
+            self.link_earlier(job).await
         };
-        if let Err(error) = saving.await {
-            print_note(&format!(
-                "Warning: cannot save job/{} in {}: {error:#}",
-                job.name_any(),
-                self.url
-            ));
+        let Err(error) = saving.await else { return };
+        let name = job.name_any();
+        print_note(&format!("Warning: cannot save job/{name} in {}: {error:#}", self.url));
+        if read_number(job) > 0 && determine_outcome(job).is_none() {
+            print_note(&format!("its items may not start; `piecework why {name}` tries again"));
         }
     }
 
-    async fn link_previous(&self, rerun: &Job) -> anyhow::Result<()> {
-        let earlier = self.jobs.values().map(|known| &known.job).filter(|job| {
-            find_original_uid(job) == find_original_uid(rerun)
-                && read_number(job) < read_number(rerun)
-        });
-        let Some(mut previous) = earlier.max_by_key(|job| read_number(job)).cloned() else {
-            return Ok(());
-        };
-        // A link to an expired rerun stays, or the results that it superseded would return.
-        if find_annotation(&previous, NEXT_RERUN_ANNOTATION).is_some() {
-            return Ok(());
-        }
+    async fn link_earlier(&self, rerun: &Job) -> anyhow::Result<()> {
         let key = build_job_key(rerun);
-        previous.annotations_mut().insert(NEXT_RERUN_ANNOTATION.into(), key.clone());
-        self.bucket.write(&build_job_key(&previous), encode(&previous)?.to_string().into()).await?;
-
-        let path =
-            object_path::<Job>(&previous.namespace().unwrap_or_default(), &previous.name_any());
-        let metadata = json!({"uid": previous.uid(), "annotations": {NEXT_RERUN_ANNOTATION: key}});
-        match self.cluster.merge_patch(&path, &json!({"metadata": metadata})).await {
-            // These mean that the Job is gone, or that another has its name.
-            Err(failure) if !matches!(failure.code(), 404 | 409 | 422) => Err(failure.into()),
-            _ => Ok(()),
+        for mut job in links::list_unlinked(&self.bucket, rerun).await? {
+            let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
+            let metadata = json!({"uid": job.uid(), "annotations": {NEXT_RERUN_ANNOTATION: key}});
+            match self.cluster.merge_patch(&path, &json!({"metadata": metadata})).await {
+                // These mean that the Job is gone, or that another has its name.
+                Err(failure) if !matches!(failure.code(), 404 | 409 | 422) => {
+                    return Err(failure.into());
+                }
+                _ => {}
+            }
+            // This comes last, because it lets the Pods of the rerun begin.
+            job.annotations_mut().insert(NEXT_RERUN_ANNOTATION.into(), key.clone());
+            self.bucket.write(&build_job_key(&job), encode(&job)?.to_string().into()).await?;
         }
+        Ok(())
     }
 
-    /// Writes a Job to the bucket, unless that has its outcome.
+    /// Writes a Job to the bucket if it is missing or damaged there, or to add its outcome.
     async fn save(&self, job: &Job) -> anyhow::Result<()> {
         let key = build_job_key(job);
-        let stored = self.read_stored(key.clone()).await.ok().flatten();
-        if stored.is_some_and(|stored| determine_outcome(&stored).is_some()) {
+        let stored = match links::read_job(&self.bucket, &key).await {
+            // Writing without having read could remove a link.
+            Err(error) if error.is::<piecework_content::Error>() => return Err(error),
+            stored => stored.ok().flatten(),
+        };
+        let has_outcome = |job: &Job| determine_outcome(job).is_some();
+        if stored.is_some_and(|stored| has_outcome(&stored) || !has_outcome(job)) {
             return Ok(());
         }
         Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
@@ -269,9 +269,14 @@ impl Mirror {
         let uid = job.uid().unwrap_or_default();
         if !self.jobs.contains_key(&uid) {
             self.record(job, exists)?;
-            let log = RecordLog::new(self.bucket.clone(), &uid, None);
-            let tallies = Tallies::default();
-            self.jobs.insert(uid, MirroredJob { job: job.clone(), log, tallies, is_final: false });
+            let mirrored = MirroredJob {
+                job: job.clone(),
+                log: RecordLog::new(self.bucket.clone(), &uid, None),
+                tallies: Tallies::default(),
+                is_final: false,
+                has_been_read: false,
+            };
+            self.jobs.insert(uid, mirrored);
         }
         Ok(())
     }
@@ -293,10 +298,6 @@ impl Mirror {
     }
 }
 
-fn read_number(job: &Job) -> u32 {
-    Continuation::from_job(job).number
-}
-
 fn find_chunk_key(job: &Job, number: usize) -> Option<String> {
     Some(build_chunk_key(&job.namespace()?, &find_inputs(job)?.chunk_name(number)))
 }
@@ -312,7 +313,7 @@ async fn list_failed_pods(cluster: &ApiClient, job: &Job) -> anyhow::Result<Vec<
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use std::future::ready;
+    use std::{future::ready, time::Duration};
 
     use axum::{Router, http::StatusCode, routing::get};
     use piecework_api::batch::{
@@ -392,16 +393,46 @@ mod tests {
         assert_eq!(read(&mut connect(&bucket)).await, (outcome, pods));
     }
 
+    /// Returns a rerun as the cluster has it before its creator has saved it.
+    async fn build_rerun(client: &mut Mirror, number: u32) -> Job {
+        let mut rerun = client.read_job("lab", "a").await.unwrap().unwrap();
+        rerun.metadata.name = Some(format!("a-rerun-{number}"));
+        rerun.metadata.uid = Some((number + 1).to_string());
+        rerun.annotations_mut().insert(RERUN_OF_ANNOTATION.into(), "1".into());
+        rerun.status = None;
+        rerun
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rerun_runs_no_item_until_all_earlier_jobs_name_a_rerun() {
+        let bucket = save_job().await;
+        let mut client = connect(&bucket);
+        let first = build_rerun(&mut client, 1).await;
+        let second = build_rerun(&mut client, 2).await;
+        let limit = Duration::from_secs(60);
+
+        // The creator of the first was killed before it could link it.
+        client.save(&first).await.unwrap();
+        let error = links::wait_for_links(&bucket, &first, limit).await.unwrap_err();
+        assert!(error.to_string().contains("job/a-rerun-1 was interrupted"), "{error}");
+
+        // So was that of the second, which a reader links.
+        client.save(&second).await.unwrap();
+        let reader = async {
+            tokio::time::sleep(limit / 2).await;
+            assert_eq!(links::list_unlinked(&bucket, &second).await.unwrap().len(), 2);
+            client.read_attempts(second.clone(), true).await.unwrap();
+        };
+        let (result, ()) = tokio::join!(links::wait_for_links(&bucket, &second, limit), reader);
+        result.unwrap();
+    }
+
     #[tokio::test]
     async fn a_result_does_not_return_when_its_rerun_expires_first() {
         let bucket = save_job().await;
         record_attempt(&bucket, "a", 0).await;
         let mut client = connect(&bucket);
-        let mut rerun = client.read_job("lab", "a").await.unwrap().unwrap();
-        rerun.metadata.name = Some("a-rerun-1".into());
-        rerun.metadata.uid = Some("2".into());
-        rerun.annotations_mut().insert(RERUN_OF_ANNOTATION.into(), "1".into());
-        rerun.status = None;
+        let rerun = build_rerun(&mut client, 1).await;
         // Its creator was killed, so this reader has to link it.
         client.read_attempts(rerun.clone(), true).await.unwrap();
         assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Complete, vec!["a".into()]));

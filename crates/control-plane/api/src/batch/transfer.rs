@@ -143,9 +143,15 @@ pub fn build_chunk_key(namespace: &str, name: &str) -> String {
 /// Returns the key of the object that has a Job's last saved state as JSON. One listing finds it
 /// by its name, its UID or that of its original.
 pub fn build_job_key(job: &Job) -> String {
-    let [namespace, name, uid] = [&job.metadata.namespace, &job.metadata.name, &job.metadata.uid]
-        .map(|part| part.as_deref().unwrap_or_default());
-    format!("jobs/{namespace}/{}/{name}/{uid}", find_original_uid(job))
+    let name = job.metadata.name.as_deref().unwrap_or_default();
+    let uid = job.metadata.uid.as_deref().unwrap_or_default();
+    format!("{}/{name}/{uid}", build_sweep_directory(job))
+}
+
+/// Returns the directory that has the keys of all Jobs in the sweep of `job`.
+pub fn build_sweep_directory(job: &Job) -> String {
+    let namespace = job.metadata.namespace.as_deref().unwrap_or_default();
+    format!("jobs/{namespace}/{}", find_original_uid(job))
 }
 
 /// Returns the URL of the bucket that has the records of `job`, if there is one.
