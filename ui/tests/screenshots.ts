@@ -22,15 +22,13 @@ async function save(page: Page, name: string, height: number) {
 test("jobs and logs", async ({ page, open }) => {
   await open("/");
   await expect(link(page, "sweep")).toBeVisible();
-  await save(page, "jobs", 720);
+  await save(page, "jobs", 770);
 
   await link(page, "sweep").click();
   await expect(page.getByText("back-off")).toBeVisible();
   await expect(button(page, "Delete")).toBeEnabled();
   const items = (await region(page, "Items").boundingBox())!;
   await save(page, "overview", Math.ceil(items.y + items.height) + 12);
-  const lastChart = (await region(page, "Peak memory").boundingBox())!;
-  await save(page, "job", Math.ceil(lastChart.y + lastChart.height) + 12);
 
   await page.emulateMedia({ colorScheme: "dark" });
   await link(page, "Open log").first().click();

@@ -1,6 +1,6 @@
 // A temporary data directory, and the commands and server that use it.
 
-import { existsSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
@@ -14,21 +14,32 @@ export class Installation {
   private server?: BackgroundProcess;
   private hasAgent = false;
 
-  constructor(readonly directory = mkdtempSync(join(tmpdir(), "piecework-ui-"))) {}
+  /** The working directory of commands, which the dashboard shows beside each Job. */
+  readonly project: string;
 
-  /** Runs a command, given as words separated by spaces, and returns its output. */
+  constructor(readonly directory = mkdtempSync(join(tmpdir(), "piecework-ui-"))) {
+    this.project = join(directory, "survey");
+    mkdirSync(this.project, { recursive: true });
+  }
+
+  /**
+   * Runs a command, given as words separated by spaces, and returns its output. A program after
+   * `--` runs in the busybox image.
+   */
   run(command: string, input?: string): Promise<string> {
-    return runPiecework(this.buildArguments(command), input);
+    return runPiecework(this.buildArguments(command), input, this.project);
   }
 
   /** Runs `submit` or `run` for a shell script in the busybox image. */
   runScript(command: string, script: string, input?: string): Promise<string> {
-    return runPiecework(this.buildArguments(command, script), input);
+    return runPiecework(this.buildArguments(command, script), input, this.project);
   }
 
   buildArguments(command: string, script?: string): string[] {
-    const container = script ? ["--image", "busybox", "--", "sh", "-c", script] : [];
-    return [...command.split(" "), "--data-dir", this.directory, ...container];
+    const [options, program] = command.split(" -- ") as [string, string?];
+    const words = script ? ["sh", "-c", script] : program?.split(" ");
+    const container = words ? ["--image", "busybox", "--", ...words] : [];
+    return [...options.split(" "), "--data-dir", this.directory, ...container];
   }
 
   async apply(manifest: object): Promise<void> {

@@ -16,8 +16,8 @@ const ENVIRONMENT = {
 };
 
 /** Runs a command to its end and returns its standard output. Throws if it fails. */
-export async function runPiecework(args: string[], input?: string): Promise<string> {
-  const result = promisify(execFile)(BINARY, args, { env: ENVIRONMENT });
+export async function runPiecework(args: string[], input?: string, cwd?: string): Promise<string> {
+  const result = promisify(execFile)(BINARY, args, { env: ENVIRONMENT, cwd });
   result.child.stdin?.end(input);
   return (await result).stdout;
 }

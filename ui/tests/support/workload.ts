@@ -1,5 +1,8 @@
 // The Jobs and CronJobs that the tests and screenshots show. Tests must not change them.
 
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+
 import type { Installation } from "./installation";
 
 export const FAILING_LINE = "checksum mismatch in block 12";
@@ -8,7 +11,7 @@ export const FAILING_LINE = "checksum mismatch in block 12";
 const SWEEP = String.raw`
 i=$PIECEWORK_INDEX
 info() { printf '\033[32mINFO\033[0m  %s\n' "$*"; }
-info "reading $PIECEWORK_INPUT"
+info "reading $1"
 case $i in 8) size=40 ;; 11) size=200 ;; *) size=$((4 + i * 7 % 9 + i % 5)) ;; esac
 for block in $(seq 11); do info "block $block: $((9000 + (i + 3) * block * 37 % 900)) rows"; done
 sleep 0.$((2 + i * 7 % 5 + i % 3))$((i * 3 % 10))
@@ -47,8 +50,8 @@ export function buildCronJob(namespace: string, name: string, spec: object, scri
 
 /** Creates the workload, and waits until the state of each Job is stable. */
 export async function seedWorkload(server: Installation, sweepItems = 32): Promise<void> {
-  const submit = (flags: string, script: string, input?: string) =>
-    server.runScript(`submit --name ${flags}`, script, input);
+  const submit = (flags: string, script: string) =>
+    server.runScript(`submit --name ${flags}`, script);
   const wait = (condition: string) => server.run(`wait ${condition} --timeout 5m`);
 
   await seedCronJobs(server);
@@ -57,10 +60,10 @@ export async function seedWorkload(server: Installation, sweepItems = 32): Promi
   await submit("render --cpus 2000", "echo rendered");
   await submit("train --array 0-11 -j 2 --cpus 0.1 --memory 256Mi", TRAIN);
   await submit("evaluate --after train", "echo evaluated");
-  await submit(
-    "sweep --after prepare --each-line - -j 6 --retries 1 --cpus 0.2 --memory 32Mi " +
-      "--max-memory 64Mi",
-    SWEEP,
+  writeFileSync(join(server.project, "sort-rows.sh"), SWEEP);
+  await server.run(
+    "submit --name sweep --after prepare --each-line - -j 6 --retries 1 --cpus 0.2 --memory 32Mi " +
+      "--max-memory 64Mi --upload . -- sh sort-rows.sh {}",
     Array.from({ length: sweepItems }, (_, index) => `samples/batch-${index}.csv\n`).join(""),
   );
 
