@@ -143,7 +143,11 @@ impl Mirror {
 
     /// Returns `None` if the Job or its inputs, which are older, have expired.
     async fn read_stored(&self, key: String) -> anyhow::Result<Option<Job>> {
-        let Some(job) = links::read_job(&self.bucket, &key).await? else { return Ok(None) };
+        let Some(first) = links::read_job(&self.bucket, &key).await? else { return Ok(None) };
+        let link = find_annotation(&first, NEXT_RERUN_ANNOTATION).map(String::from);
+        let finished = links::read_job(&self.bucket, &build_outcome_key(&first)).await?;
+        let mut job = finished.unwrap_or(first);
+        job.annotations_mut().extend(link.map(|link| (NEXT_RERUN_ANNOTATION.into(), link)));
         let Some(key) = find_chunk_key(&job, 0) else { return Ok(Some(job)) };
         Ok(self.bucket.find(&key).await?.map(|_| job))
     }
@@ -249,19 +253,24 @@ impl Mirror {
         Ok(())
     }
 
-    /// Writes a Job to the bucket if it is missing or damaged there, or to add its outcome.
+    /// Saves a Job, and its outcome if it has one. The outcome is an object of its own, because a
+    /// late write to the Job's could remove a link.
     async fn save(&self, job: &Job) -> anyhow::Result<()> {
-        let key = build_job_key(job);
-        let stored = match links::read_job(&self.bucket, &key).await {
-            // Writing without having read could remove a link.
-            Err(error) if error.is::<piecework_content::Error>() => return Err(error),
-            stored => stored.ok().flatten(),
-        };
-        let has_outcome = |job: &Job| determine_outcome(job).is_some();
-        if stored.is_some_and(|stored| has_outcome(&stored) || !has_outcome(job)) {
-            return Ok(());
+        self.write_if_missing(&build_job_key(job), job).await?;
+        if determine_outcome(job).is_some() {
+            self.write_if_missing(&build_outcome_key(job), job).await?;
         }
-        Ok(self.bucket.write(&key, encode(job)?.to_string().into()).await?)
+        Ok(())
+    }
+
+    /// Also replaces a damaged object.
+    async fn write_if_missing(&self, key: &str, job: &Job) -> anyhow::Result<()> {
+        match links::read_job(&self.bucket, key).await {
+            Ok(Some(_)) => Ok(()),
+            // Writing without having read could remove a link.
+            Err(error) if error.is::<piecework_content::Error>() => Err(error),
+            _ => Ok(self.bucket.write(key, encode(job)?.to_string().into()).await?),
+        }
     }
 
     /// Adds a Job without its attempts, unless it is known.
@@ -296,6 +305,11 @@ impl Mirror {
             JobSnapshot { record, origin, revision: self.revision, ends_with_job: false };
         Ok(self.archive.record_job(&snapshot, created)?)
     }
+}
+
+/// Returns the key of the object that has `job` as it was when it had finished.
+fn build_outcome_key(job: &Job) -> String {
+    format!("outcomes/{}", job.uid().unwrap_or_default())
 }
 
 fn find_chunk_key(job: &Job, number: usize) -> Option<String> {
@@ -437,6 +451,23 @@ mod tests {
         client.read_attempts(rerun.clone(), true).await.unwrap();
         assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Complete, vec!["a".into()]));
 
+        bucket.delete(&build_job_key(&rerun)).await.unwrap();
+        assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Failed, vec![]));
+    }
+
+    #[tokio::test]
+    async fn an_outcome_that_is_saved_late_keeps_the_link_to_a_rerun() {
+        let bucket = save_job().await;
+        let mut client = connect(&bucket);
+        let rerun = build_rerun(&mut client, 1).await;
+        let mut finished = client.read_job("lab", "a").await.unwrap().unwrap();
+        let status =
+            json!({"succeeded": 1, "conditions": [{"type": "Complete", "status": "True"}]});
+        finished.status = serde_json::from_value(status).unwrap();
+        record_attempt(&bucket, "a", 0).await;
+
+        client.save_and_link(&rerun).await;
+        client.save(&finished).await.unwrap();
         bucket.delete(&build_job_key(&rerun)).await.unwrap();
         assert_eq!(read(&mut connect(&bucket)).await, (JobOutcome::Failed, vec![]));
     }

@@ -140,8 +140,8 @@ pub fn build_chunk_key(namespace: &str, name: &str) -> String {
     format!("inputs/{namespace}/{name}")
 }
 
-/// Returns the key of the object that has a Job's last saved state as JSON. One listing finds it
-/// by its name, its UID or that of its original.
+/// Returns the key of the object that has a Job as JSON. One listing finds it by its name, its UID
+/// or that of its original.
 pub fn build_job_key(job: &Job) -> String {
     let name = job.metadata.name.as_deref().unwrap_or_default();
     let uid = job.metadata.uid.as_deref().unwrap_or_default();
