@@ -1,16 +1,21 @@
 // Runs the piecework binary under test.
 
 import { execFile, spawn } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 
 export const REPOSITORY = fileURLToPath(new URL("../../..", import.meta.url));
 const BINARY = process.env.PIECEWORK ?? `${REPOSITORY}target/debug/piecework`;
-// Keeps the commands away from the developer's own cluster and browser.
+const HOME = mkdtempSync(join(tmpdir(), "piecework-ui-home-"));
+process.once("exit", () => rmSync(HOME, { recursive: true, force: true }));
+// Keeps the commands away from the developer's own cluster, cache and browser.
 const ENVIRONMENT = {
   PATH: process.env.PATH,
-  HOME: "/nonexistent",
+  HOME,
   BROWSER: "true",
   PIECEWORK_CONFIG: "/dev/null",
 };
