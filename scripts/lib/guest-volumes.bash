@@ -103,5 +103,7 @@ check_huge_pages() {
   piecework delete job pages sized unrequested
   retry has_no_mounts hugetlbfs
   retry grep -E 'HugePages_Free: +8$' /proc/meminfo
+  # Huge pages reduce the allocatable memory, all of which the `team` scenario needs.
+  sysctl vm.nr_hugepages=0
   echo "ok huge pages"
 }
