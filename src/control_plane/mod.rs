@@ -298,6 +298,9 @@ impl ControlPlane {
         let options = piecework_agent::Options {
             node_name: config.node_name,
             data_dir: self.node_data_dir.clone(),
+            // The directories of a data directory's temporary servers have the same parent.
+            runner_cache: matches!(config.store, StoreConfig::Temporary)
+                .then(|| config.state_dir.with_file_name("runner-cache")),
             cluster: Some(cluster),
             tls,
             registration: Registration {

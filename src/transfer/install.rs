@@ -12,8 +12,9 @@ const IMAGE_CERTIFICATES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 /// Fills [`DIRECTORY`]. The kubelet may repeat this.
 pub fn install() -> anyhow::Result<()> {
-    let command = piecework_runner::install::install(&Path::new(DIRECTORY).join(PROGRAM_DIRECTORY))
-        .with_context(|| format!("cannot copy piecework to {DIRECTORY}"))?;
+    let command =
+        piecework_runner::install::install(&Path::new(DIRECTORY).join(PROGRAM_DIRECTORY), None)
+            .with_context(|| format!("cannot copy piecework to {DIRECTORY}"))?;
     fs::copy(IMAGE_CERTIFICATES, CERTIFICATES)
         .with_context(|| format!("cannot copy {IMAGE_CERTIFICATES}"))?;
     let _ = fs::remove_file(LOADER);

@@ -271,6 +271,7 @@ fn build_node_options(
     Ok(piecework_agent::Options {
         node_name: name.to_owned(),
         data_dir: state_dir.join("node"),
+        runner_cache: None,
         cluster: Some(ClusterNetwork { api: joined.api, service_range }),
         tls: Pki::build_joined_agent_config(
             &joined.membership.ca_pem,

@@ -132,6 +132,7 @@ impl SimulatedNodes {
             let options = piecework_agent::Options {
                 node_name: name.clone(),
                 data_dir: root.join(&name),
+                runner_cache: None,
                 cluster: None,
                 tls: tls.clone(),
                 registration: Default::default(),

@@ -340,6 +340,7 @@ impl SimulatedCluster {
         let options = NodeOptions {
             node_name: name.into(),
             data_dir: self.disk.path(name),
+            runner_cache: None,
             cluster: None,
             tls: self.fixture.agent_tls.clone(),
             registration: Default::default(),

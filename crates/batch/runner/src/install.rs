@@ -6,10 +6,11 @@
 use std::{
     fs::{self, File, Permissions},
     io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
 };
 
+use piecework_runtime::host::process::boot_id;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 use crate::{COMMAND, DIRECTORY, add_path, sys};
@@ -20,7 +21,9 @@ const EXECUTABLE: &str = "piecework";
 
 /// Fills `directory`, and returns the command that starts the runner in a container. Runners that
 /// were started from earlier copies are not affected.
-pub fn install(directory: &Path) -> io::Result<Vec<String>> {
+///
+/// All directories with the same `cache` share one copy of the executable.
+pub fn install(directory: &Path, cache: Option<&Path>) -> io::Result<Vec<String>> {
     fs::create_dir_all(directory)?;
     fs::set_permissions(directory, Permissions::from_mode(0o755))?;
     if statvfs(directory)?.f_flag.contains(StatVfsMountFlags::NOEXEC) {
@@ -41,9 +44,36 @@ pub fn install(directory: &Path) -> io::Result<Vec<String>> {
             command = vec![loader, "--library-path".into(), mounted.clone()];
         }
     }
-    copy_file(Path::new("/proc/self/exe"), &directory.join(EXECUTABLE))?;
+    let source = Path::new("/proc/self/exe");
+    match cache {
+        Some(cache) => link_or_copy(source, &directory.join(EXECUTABLE), cache)?,
+        None => copy_file(source, &directory.join(EXECUTABLE))?,
+    }
     command.extend([format!("{mounted}/{EXECUTABLE}"), COMMAND.into()]);
     Ok(command)
+}
+
+/// Makes `target` a hard link to the cached copy of `source`, or else a new copy that replaces the
+/// cached one. A server of another build keeps its own link, so no lock is needed.
+fn link_or_copy(source: &Path, target: &Path, cache: &Path) -> io::Result<()> {
+    let file = fs::metadata(source)?;
+    let build = format!(
+        "{}-{}-{}-{}.{}",
+        file.dev(),
+        file.ino(),
+        file.len(),
+        file.mtime(),
+        file.mtime_nsec()
+    );
+    // A copy is not synced, so it can be trusted only until the next boot.
+    let cached = cache.join(format!("{}-{build}", boot_id()));
+    if fs::hard_link(&cached, target).is_err() {
+        let _ = fs::remove_dir_all(cache);
+        copy_file(source, target)?;
+        // If this fails, the next server makes another copy.
+        let _ = fs::create_dir_all(cache).and_then(|()| fs::hard_link(target, &cached));
+    }
+    Ok(())
 }
 
 fn copy_file(source: &Path, target: &Path) -> io::Result<()> {
@@ -54,4 +84,29 @@ fn copy_file(source: &Path, target: &Path) -> io::Result<()> {
     io::copy(&mut original, &mut copy).inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     copy.set_permissions(Permissions::from_mode(0o755))?;
     fs::rename(temporary, target)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_share_one_copy_until_the_executable_changes() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        let install = |name: &str| {
+            link_or_copy(&path("original"), &path(name), &path("cache")).unwrap();
+            fs::metadata(path(name)).unwrap().ino()
+        };
+        fs::write(path("original"), "old").unwrap();
+        let first = install("first");
+        assert_ne!(first, fs::metadata(path("original")).unwrap().ino());
+        assert_eq!(install("second"), first);
+
+        fs::write(path("original"), "newer").unwrap();
+        install("third");
+        let contents = ["first", "third"].map(|name| fs::read_to_string(path(name)).unwrap());
+        assert_eq!(contents, ["old", "newer"]);
+        assert_eq!(fs::read_dir(path("cache")).unwrap().count(), 1);
+    }
 }

@@ -11,6 +11,9 @@ pub struct Options {
     pub node_name: String,
     /// Directory for Pod logs, volumes and the agent's records.
     pub data_dir: PathBuf,
+    /// Where agents with a short life share one copy of the runner's executable. It must be on the
+    /// filesystem of `data_dir`.
+    pub runner_cache: Option<PathBuf>,
     /// `None` disables Services, cluster DNS and API server access for Pods.
     pub cluster: Option<network::ClusterNetwork>,
     /// TLS configuration of the log and streaming server, including client certificate

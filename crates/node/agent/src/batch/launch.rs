@@ -262,8 +262,9 @@ fn pass_file(spec: &mut ContainerSpec, path: PathBuf, name: &str, read_only: boo
 
 async fn install_runner(context: &Context) -> Result<Vec<String>, String> {
     let directory = context.paths.runner();
+    let cache = context.runner_cache.clone();
     let copy = move || {
-        install(&directory).map_err(|error| {
+        install(&directory, cache.as_deref()).map_err(|error| {
             format!("failed to install the runner in {}: {error}", directory.display())
         })
     };

@@ -7,7 +7,7 @@ pub mod server_latency;
 mod shared_reads;
 pub mod status_delay;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use permits::Permits;
@@ -56,6 +56,7 @@ pub struct Context {
     pub history: Reporter,
     /// The command that starts the runner in a container. It is installed on first use.
     pub runner_command: OnceCell<Vec<String>>,
+    pub runner_cache: Option<PathBuf>,
     pub paths: Paths,
     /// Backing storage for volumes populated from API objects.
     pub tmpfs: Tmpfs,
@@ -127,6 +128,7 @@ impl Context {
             item_caches: ItemCaches::new(paths.clone()),
             charges: Charges::default(),
             runner_command: OnceCell::new(),
+            runner_cache: options.runner_cache.clone(),
             devices: DeviceManager::new(paths.clone(), options.devices.clone()),
             client,
             runtime,

@@ -85,6 +85,7 @@ impl TestCluster {
         let options = Options {
             node_name: NODE.into(),
             data_dir: self.directory.path().join("node"),
+            runner_cache: None,
             cluster: None,
             tls,
             registration: Default::default(),
