@@ -27,6 +27,7 @@ use piecework_fixture::{
 use piecework_harness::{Requirement, guard};
 
 fn main() {
+    piecework_harness::fail_on_leaks();
     let arguments = Arguments::from_args();
     if Requirement::Root.is_met() && !arguments.list {
         // The namespace must be entered while the process is single-threaded.

@@ -17,43 +17,50 @@
 //! }
 //! ```
 //!
-//! Suites that build their list of tests at run time call [`guard`] on each one, and pass them to
-//! [`run_with`].
+//! A test whose parameter is a [`Variant`] becomes one test for each variant. [`extended_test`]
+//! declares a test that only `make test-all` runs. Suites that build their list of tests at run time
+//! use [`build_trial`] or [`build_variants`], and pass the tests to [`run_with`].
+//!
+//! A test binary also fails if its tests leave a process running. cargo-nextest runs the binary
+//! once for each test, so it blames the right one.
 
+mod leaks;
 mod port;
 mod postgres;
 mod requirement;
+mod tier;
 
-use std::{env, panic, thread};
+use std::{env, panic, sync::LazyLock, thread};
 
 #[doc(hidden)]
 pub use inventory;
+pub use leaks::fail_on_leaks;
 use libtest_mimic::{Arguments, Trial};
-pub use piecework_harness_macros::host_test;
+pub use piecework_harness_macros::{extended_test, host_test};
 pub use port::reserve_port;
 pub use postgres::Postgres;
 pub use requirement::Requirement;
+pub use tier::{Variant, build_variants, mark_extended};
 
-/// A test that [`host_test`] has registered.
+/// Builds the tests of one function with [`host_test`] or [`extended_test`].
 #[doc(hidden)]
-pub struct Registration {
-    pub path: &'static str,
-    pub requirements: &'static [Requirement],
-    pub body: fn(),
-}
+pub struct Registration(pub fn() -> Vec<Trial>);
 
 inventory::collect!(Registration);
 
-impl Registration {
-    fn to_trial(&'static self) -> Trial {
-        let name = self.path.split_once("::").map_or(self.path, |(_crate, name)| name);
-        let trial = Trial::test(name, move || {
-            // Tests change their thread's namespaces and credentials, so threads are not reused.
-            let outcome = thread::Builder::new().name(name.to_owned()).spawn(self.body)?.join();
-            outcome.map_err(|payload| panic::resume_unwind(payload))
-        });
-        guard(trial, self.requirements)
-    }
+/// Returns a test that fails if `body` panics, and is [guarded](guard) by `requirements`.
+pub fn build_trial(
+    name: impl Into<String>,
+    requirements: &[Requirement],
+    body: impl FnOnce() + Send + 'static,
+) -> Trial {
+    let name = name.into();
+    let trial = Trial::test(name.clone(), move || {
+        // Tests change their thread's namespaces and credentials, so threads are not reused.
+        let outcome = thread::Builder::new().name(name).spawn(body)?.join();
+        outcome.map_err(|payload| panic::resume_unwind(payload))
+    });
+    guard(trial, requirements)
 }
 
 /// Runs the [`host_test`]s that the command line selects, then exits the process.
@@ -75,7 +82,8 @@ pub fn run_serially() {
 }
 
 fn run(arguments: &Arguments, mut trials: Vec<Trial>) {
-    trials.extend(inventory::iter::<Registration>().map(Registration::to_trial));
+    fail_on_leaks();
+    trials.extend(inventory::iter::<Registration>().flat_map(|registration| registration.0()));
     trials.sort_by(|left, right| left.name().cmp(right.name()));
     libtest_mimic::run(arguments, trials).exit();
 }
@@ -85,6 +93,9 @@ fn run(arguments: &Arguments, mut trials: Vec<Trial>) {
 /// Otherwise returns an ignored test and prints the reason, or a failing test if `CI` is set and
 /// a privilege or program is missing.
 pub fn guard(trial: Trial, requirements: &[Requirement]) -> Trial {
+    if is_excluded(trial.name()) {
+        return trial;
+    }
     let missing: Vec<_> = requirements.iter().filter(|requirement| !requirement.is_met()).collect();
     if missing.is_empty() {
         return trial;
@@ -96,9 +107,19 @@ pub fn guard(trial: Trial, requirements: &[Requirement]) -> Trial {
     let in_ci = env::var_os("CI").is_some_and(|value| !value.is_empty());
     if in_ci && missing.iter().any(|requirement| requirement.is_mandatory_in_ci()) {
         return Trial::test(trial.name(), move || {
-            Err(format!("{reason}; CI must run `make test` as root").into())
+            Err(format!("{reason}; CI must run `make test-all` as root").into())
         });
     }
     eprintln!("skipping {}: {reason}", trial.name());
     trial.with_ignored_flag(true)
+}
+
+/// Returns whether the command line selects a single other test. cargo-nextest does that for every
+/// test, which must not pay for checking the requirements of all the rest.
+fn is_excluded(name: &str) -> bool {
+    static SELECTED: LazyLock<Option<String>> = LazyLock::new(|| {
+        let arguments = Arguments::from_args();
+        arguments.filter.filter(|_| arguments.exact)
+    });
+    SELECTED.as_ref().is_some_and(|selected| selected != name)
 }

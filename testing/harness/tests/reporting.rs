@@ -1,12 +1,13 @@
 //! Runs this binary again in a degraded environment, and checks what the harness reports.
 #![allow(clippy::unwrap_used)]
 
-use std::{env, process::Command};
+use std::{env, path::Path, process::Command};
 
 use piecework_harness::{host_test, main};
 
 const DISABLE_FEATURE: &str = "HARNESS_TEST_DISABLE_FEATURE";
 const PANIC: &str = "HARNESS_TEST_PANIC";
+const LEAK: &str = "HARNESS_TEST_LEAK";
 
 const PASSED: &str = "ok. 1 passed; 0 failed; 0 ignored";
 const FAILED: &str = "FAILED. 0 passed; 1 failed; 0 ignored";
@@ -51,4 +52,25 @@ fn a_test_that_did_not_run_never_passes() {
             assert_eq!(output.status.success(), expected != FAILED, "CI={ci} {wrapper}: {text}");
         }
     }
+}
+
+#[host_test(Program("setsid"))]
+fn detached_processes_can_be_started() {
+    let program = if env::var_os(LEAK).is_some() { "sleep 3600" } else { "true" };
+    let script = format!(r#"echo "PID $(setsid -f sh -c 'echo $$; exec {program} >&-')""#);
+    assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
+}
+
+#[host_test(Program("setsid"))]
+fn a_leaked_process_fails_its_test_and_is_killed() {
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", "detached_processes_can_be_started"]);
+    let output = command.env(LEAK, "1").env("HARNESS_GRACE_SECONDS", "0").output().unwrap();
+    let [stdout, stderr] =
+        [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+    let pid = stdout.split("PID ").nth(1).and_then(|rest| rest.lines().next()).unwrap();
+    assert!(!output.status.success(), "{stdout}{stderr}");
+    assert!(stderr.contains("left these processes running"), "{stderr}");
+    assert!(stderr.contains(&format!("\n  {pid} ")), "{stderr}");
+    assert!(!Path::new("/proc").join(pid).exists());
 }

@@ -26,6 +26,7 @@ use topology::Topology;
 const SCHEDULES: u64 = 6;
 
 fn main() {
+    piecework_harness::fail_on_leaks();
     let mut arguments = Arguments::from_args();
     if Requirement::Root.is_met() && !arguments.list {
         // The namespace must be entered while the process is single-threaded.
