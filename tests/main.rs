@@ -10,6 +10,7 @@ mod node;
 mod onboarding;
 
 use crate::{
+    batch::shell::{everyday, gnu_parallel},
     control_plane::{acceptance, clients, job_scenarios, jobs, kubectl, upstream},
     node::{pods, reboot},
     onboarding::examples,
@@ -19,7 +20,9 @@ fn main() {
     let tables = [
         acceptance::list_trials(),
         clients::list_trials(),
+        everyday::list_trials(),
         examples::list_trials(),
+        gnu_parallel::list_trials(),
         job_scenarios::list_trials(),
         jobs::list_trials(),
         kubectl::list_trials(),

@@ -17,6 +17,6 @@ mod results;
 mod run;
 mod runner;
 mod sharing;
-mod shell;
+pub mod shell;
 mod team;
 mod upload;

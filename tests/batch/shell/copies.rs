@@ -12,7 +12,7 @@ pub enum Difference {
     Equals(&'static str),
 }
 
-/// Returns a description of any difference that `known` does not list by a part of `line`.
+/// Fails on any difference that `known` does not list by a part of `line`.
 /// `observe` runs a line with additional options for piecework.
 pub fn compare(
     line: &str,
@@ -20,7 +20,7 @@ pub fn compare(
     project: &Path,
     known: &[(&str, Difference)],
     observe: impl Fn(&str, &str) -> (Effects, String),
-) -> String {
+) {
     let difference = known.iter().find(|(part, _)| line.contains(part)).map(|(_, found)| found);
     if let Some(Difference::Equals(other)) = difference {
         expected = observe(other, "").0;
@@ -35,11 +35,11 @@ pub fn compare(
             _ => actual == expected,
         };
         if is_right {
-            return String::new();
+            return;
         }
         report += &format!("{line}\n{messages}{}\n\n", actual.describe_changes(&expected));
     }
-    report
+    panic!("{report}");
 }
 
 /// Replaces the path of the project or its copy at the end of each line of escaped `output`.

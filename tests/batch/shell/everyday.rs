@@ -1,8 +1,12 @@
 //! Runs everyday commands directly and through `run --host`, and compares all of their effects.
 
-use std::{fs, io::Write, net::TcpListener, os::unix::fs::PermissionsExt, path::Path};
+use std::{fs, io::Write, net::TcpListener, os::unix::fs::PermissionsExt};
 
-use piecework_harness::host_test;
+use libtest_mimic::Trial;
+use piecework_harness::{
+    Requirement::{Program, Root},
+    Variant, build_variants,
+};
 
 use super::{
     Account, Shell,
@@ -47,89 +51,100 @@ const IN_A_COPY: &[(&str, Difference)] = &[
     ("echo partial", Fails("piecework-failed")),
 ];
 
-/// Calls `check` with each line, a function that runs a line with a `$RUN`, and the project's path.
-fn visit_lines(
+/// How piecework runs a line.
+#[derive(Clone, Copy)]
+struct Setting {
     account: Account,
-    mut check: impl FnMut(&str, &dyn Fn(&str, &str) -> (Effects, String), &Path),
-) {
-    let shell = Shell::new(account);
-    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-    fs::set_permissions(&memory, fs::Permissions::from_mode(0o777)).unwrap();
-    let other = memory.path().join("other");
-    let service = TcpListener::bind("127.0.0.1:0").unwrap();
-    let port = service.local_addr().unwrap().port();
-    std::thread::spawn(move || {
-        service.incoming().try_for_each(|client| writeln!(client?, "hello"))
-    });
-    let observe = |line: &str, prefix: &str| {
-        let mut command = shell.enter(account);
-        command.env("RUN", prefix).env("OTHER", &other).env("PORT", port.to_string());
-        command.args(["bash", "-c", &format!("{SETUP}{line}\nexit")]);
-        Effects::observe(command, &[shell.path("home/work"), other.clone()])
+    options: &'static str,
+    /// Whether the command works in an uploaded copy of the directory.
+    is_in_copy: bool,
+}
+
+impl Variant for Setting {
+    const ALL: &[(&str, Self)] = {
+        let root = Self { account: Account::Root, options: "", is_in_copy: false };
+        let rootless = Self { account: Account::Rootless, ..root };
+        let options = "--array 1 --batch 2";
+        &[
+            ("root", root),
+            ("root_in_a_batch", Self { options, ..root }),
+            ("root_in_a_batch_in_a_copy", Self { options, is_in_copy: true, ..root }),
+            ("rootless", rootless),
+            ("rootless_in_a_batch", Self { options, ..rootless }),
+            ("rootless_in_a_copy", Self { is_in_copy: true, ..rootless }),
+        ]
     };
-    let lines = include_str!("everyday.commands").lines();
-    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        check(line, &observe, &shell.path("home/work/case/project"));
+}
+
+/// Returns a test for each line of `everyday.commands` in each [`Setting`].
+pub fn list_trials() -> Vec<Trial> {
+    let requirements = [Root, Program("git"), Program("make"), Program("/usr/bin/python3")];
+    let rows = include_str!("everyday.commands").lines();
+    rows.filter(|row| !row.is_empty() && !row.starts_with('#'))
+        .flat_map(|row| {
+            let (name, line) = row.split_once(": ").unwrap();
+            let check = move |setting: Setting| match setting.is_in_copy {
+                true => compare_copy_with_shell(line, setting),
+                false => compare_with_shell(line, setting),
+            };
+            build_variants(&format!("batch::shell::everyday::{name}"), &requirements, check)
+        })
+        .collect()
+}
+
+/// A shell with the second filesystem and the TCP service that some lines use.
+struct Testbed {
+    shell: Shell,
+    memory: tempfile::TempDir,
+    port: u16,
+}
+
+impl Testbed {
+    fn new(account: Account) -> Self {
+        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        fs::set_permissions(&memory, fs::Permissions::from_mode(0o777)).unwrap();
+        let service = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = service.local_addr().unwrap().port();
+        std::thread::spawn(move || {
+            service.incoming().try_for_each(|client| writeln!(client?, "hello"))
+        });
+        Self { shell: Shell::new(account), memory, port }
+    }
+
+    /// Runs `line` with `$RUN` set to `prefix`, and returns its effects and its stderr.
+    fn observe(&self, line: &str, prefix: &str) -> (Effects, String) {
+        let other = self.memory.path().join("other");
+        let mut command = self.shell.enter(self.shell.account);
+        command.env("RUN", prefix).env("OTHER", &other).env("PORT", self.port.to_string());
+        command.args(["bash", "-c", &format!("{SETUP}{line}\nexit")]);
+        Effects::observe(command, &[self.shell.path("home/work"), other])
     }
 }
 
-fn compare_copy_with_shell(account: Account, options: &str) {
-    let mut differences = String::new();
-    visit_lines(account, |line, observe, project| {
-        let run = |line: &str, files: &str| {
-            let (mut effects, messages) =
-                observe(line, &format!("piecework run --host {options} {files} --"));
-            effects.stdout = copies::hide_directory(&effects.stdout);
-            (effects, messages)
-        };
-        let (mut expected, _) = observe(line, "");
-        expected.stdout = copies::hide_directory(&expected.stdout);
-        differences += &copies::compare(line, expected, project, IN_A_COPY, run);
-    });
-    assert!(differences.is_empty(), "{differences}");
+fn compare_copy_with_shell(line: &str, Setting { account, options, .. }: Setting) {
+    let testbed = Testbed::new(account);
+    let run = |line: &str, files: &str| {
+        let (mut effects, messages) =
+            testbed.observe(line, &format!("piecework run --host {options} {files} --"));
+        effects.stdout = copies::hide_directory(&effects.stdout);
+        (effects, messages)
+    };
+    let (mut expected, _) = testbed.observe(line, "");
+    expected.stdout = copies::hide_directory(&expected.stdout);
+    let project = testbed.shell.path("home/work/case/project");
+    copies::compare(line, expected, &project, IN_A_COPY, run);
 }
 
-fn compare_with_shell(account: Account, options: &str) {
-    visit_lines(account, |line, observe, _| {
-        let (expected, errors) = observe(line, "");
-        let (actual, messages) = observe(line, &format!("piecework run --host {options} --"));
-        assert!(expected.has_succeeded != line.ends_with(MUST_FAIL), "{line}\n{errors}");
-        assert_eq!(actual, expected, "{line}\n{messages}");
-        assert!(
-            messages.contains(" created\n") && messages.contains(&errors),
-            "{line}\n{errors}\n{messages}"
-        );
-        let is_expected = |text: &str| text.starts_with("job/") || errors.contains(text);
-        assert!(!actual.has_succeeded || messages.lines().all(is_expected), "{line}\n{messages}");
-    });
-}
-
-#[host_test(Root, Program("git"), Program("make"), Program("/usr/bin/python3"))]
-fn same_effects_as_root() {
-    compare_with_shell(Account::Root, "");
-}
-
-#[host_test(Root, Program("git"), Program("make"), Program("/usr/bin/python3"))]
-fn same_effects_as_root_in_a_batch() {
-    compare_with_shell(Account::Root, "--array 1 --batch 2");
-}
-
-#[host_test(Root, Program("git"), Program("make"), Program("/usr/bin/python3"))]
-fn same_effects_without_root() {
-    compare_with_shell(Account::Rootless, "");
-}
-
-#[host_test(Root, Program("git"), Program("make"), Program("/usr/bin/python3"))]
-fn same_effects_without_root_in_a_batch() {
-    compare_with_shell(Account::Rootless, "--array 1 --batch 2");
-}
-
-#[host_test(Root, Program("git"), Program("make"), Program("/usr/bin/python3"))]
-fn same_effects_in_a_copy_without_root() {
-    compare_copy_with_shell(Account::Rootless, "");
-}
-
-#[host_test(Root, Program("git"), Program("make"), Program("/usr/bin/python3"))]
-fn same_effects_in_a_copy_as_root_in_a_batch() {
-    compare_copy_with_shell(Account::Root, "--array 1 --batch 2");
+fn compare_with_shell(line: &str, Setting { account, options, .. }: Setting) {
+    let testbed = Testbed::new(account);
+    let (expected, errors) = testbed.observe(line, "");
+    let (actual, messages) = testbed.observe(line, &format!("piecework run --host {options} --"));
+    assert!(expected.has_succeeded != line.ends_with(MUST_FAIL), "{line}\n{errors}");
+    assert_eq!(actual, expected, "{line}\n{messages}");
+    assert!(
+        messages.contains(" created\n") && messages.contains(&errors),
+        "{line}\n{errors}\n{messages}"
+    );
+    let is_expected = |text: &str| text.starts_with("job/") || errors.contains(text);
+    assert!(!actual.has_succeeded || messages.lines().all(is_expected), "{line}\n{messages}");
 }

@@ -1,6 +1,10 @@
 //! Runs sweeps with GNU parallel and with `run --host`, and compares their output and files.
 
-use piecework_harness::host_test;
+use libtest_mimic::Trial;
+use piecework_harness::{
+    Requirement::{Program, Root},
+    Variant, build_variants,
+};
 
 use super::{
     Account, Shell,
@@ -35,44 +39,52 @@ fn observe(shell: &Shell, line: &str, options: &str) -> (Effects, String) {
     Effects::observe(command, &[shell.path("home/work")])
 }
 
-/// Returns the lines for GNU parallel and for piecework.
-fn list_sweeps() -> impl Iterator<Item = [&'static str; 2]> {
-    include_str!("gnu_parallel.commands").split("\n\n").skip(1).map(|sweep| {
-        let [_title, theirs, ours] = Vec::from_iter(sweep.lines())[..] else { panic!("{sweep}") };
-        [theirs, ours]
-    })
+/// How piecework runs a sweep.
+#[derive(Clone, Copy)]
+enum Setting {
+    Options(&'static str),
+    /// Each item works in an uploaded copy of the directory.
+    Copies,
 }
 
-fn compare_with_parallel(options: &str) {
+impl Variant for Setting {
+    const ALL: &[(&str, Self)] = &[
+        ("default", Self::Options("")),
+        ("without_batches", Self::Options("--batch off")),
+        ("in_copies", Self::Copies),
+    ];
+}
+
+/// Returns a test for each sweep of `gnu_parallel.commands` in each [`Setting`].
+pub fn list_trials() -> Vec<Trial> {
+    let sweeps = include_str!("gnu_parallel.commands").split("\n\n").skip(1);
+    sweeps
+        .flat_map(|sweep| {
+            let [title, theirs, ours] = Vec::from_iter(sweep.lines())[..] else {
+                panic!("{sweep}")
+            };
+            let words = title.split(|letter: char| !letter.is_ascii_alphanumeric());
+            let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("_");
+            let name = format!("batch::shell::gnu_parallel::{}", name.to_lowercase());
+            let check = move |setting| compare_with_parallel(theirs, ours, setting);
+            build_variants(&name, &[Root, Program("parallel")], check)
+        })
+        .collect()
+}
+
+fn compare_with_parallel(theirs: &str, ours: &str, setting: Setting) {
     let shell = Shell::new(Account::Root);
-    let mut differences = String::new();
-    for [theirs, ours] in list_sweeps() {
-        let (expected, errors) = observe(&shell, theirs, "");
-        let (actual, messages) = observe(&shell, ours, options);
-        assert!(expected.has_succeeded, "{theirs}\n{errors}");
-        if actual != expected {
-            differences += &format!("{ours}\n{messages}{}\n", actual.describe_changes(&expected));
+    let (expected, errors) = observe(&shell, theirs, "");
+    assert!(expected.has_succeeded, "{theirs}\n{errors}");
+    match setting {
+        Setting::Options(options) => {
+            let (actual, messages) = observe(&shell, ours, options);
+            assert!(actual == expected, "{ours}\n{messages}{}", actual.describe_changes(&expected));
+        }
+        Setting::Copies => {
+            let run =
+                |line: &str, files: &str| observe(&shell, line, &format!("--timeout 15s {files}"));
+            copies::compare(ours, expected, &shell.path("home/work/case"), IN_A_COPY, run);
         }
     }
-    assert!(differences.is_empty(), "{differences}");
-}
-
-#[host_test(Root, Program("parallel"))]
-fn same_bytes_and_files() {
-    compare_with_parallel("");
-}
-
-#[host_test(Root, Program("parallel"))]
-fn same_bytes_and_files_in_batches() {
-    compare_with_parallel("--batch 2");
-}
-
-#[host_test(Root, Program("parallel"))]
-fn same_bytes_and_files_in_copies() {
-    let shell = Shell::new(Account::Root);
-    let run = |line: &str, files: &str| observe(&shell, line, &format!("--timeout 15s {files}"));
-    let differences = String::from_iter(list_sweeps().map(|[theirs, ours]| {
-        copies::compare(ours, run(theirs, "").0, &shell.path("home/work/case"), IN_A_COPY, run)
-    }));
-    assert!(differences.is_empty(), "{differences}");
 }

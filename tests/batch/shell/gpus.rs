@@ -28,11 +28,9 @@ fn start_server(shell: &Shell, visible: &str, specs: &str) -> Server {
 }
 
 #[host_test(Root)]
-fn host_items_divide_the_visible_gpus_without_a_spec() {
-    for account in [Account::Root, Account::Rootless] {
-        prepare(account)
-            .check(include_str!("gpus/host_items_divide_the_visible_gpus_without_a_spec.bash"));
-    }
+fn host_items_divide_the_visible_gpus_without_a_spec(account: Account) {
+    prepare(account)
+        .check(include_str!("gpus/host_items_divide_the_visible_gpus_without_a_spec.bash"));
 }
 
 #[host_test(Root)]

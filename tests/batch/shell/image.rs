@@ -5,18 +5,16 @@ use piecework_harness::host_test;
 use super::{Account, Shell, TEAM_GROUP};
 
 #[host_test(Root)]
-fn writes_beside_the_directory_fail_or_are_rescued() {
-    for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account)
-            .check(include_str!("image/writes_beside_the_directory_fail_or_are_rescued.bash"));
-    }
+fn writes_beside_the_directory_fail_or_are_rescued(account: Account) {
+    Shell::with_busybox(account)
+        .check(include_str!("image/writes_beside_the_directory_fail_or_are_rescued.bash"));
 }
 
 #[host_test(Root)]
-fn files_moved_into_the_image_are_rescued() {
-    for (account, batch) in [(Account::Root, "--batch 2"), (Account::Rootless, "")] {
-        Shell::with_busybox(account).check(&format!(
-            r#"
+fn files_moved_into_the_image_are_rescued(account: Account) {
+    let batch = if account == Account::Root { "--batch 2" } else { "" };
+    Shell::with_busybox(account).check(&format!(
+        r#"
         run="piecework run --image busybox --here --array 1 {batch}"
         mkdir -p tree/deep; echo 1 > a; echo 22 > tree/deep/b; echo 333 > c; ln -s /etc link
         exits 0 $run -- sh -c 'cp -p a /etc; tar c tree | tar x -C /etc; mv c /etc; mv /etc/c d'
@@ -33,8 +31,19 @@ fn files_moved_into_the_image_are_rescued() {
         exits 1 $run -- mv large/data/{{}}.csv /etc
         grep last rescued-*/etc/1.csv
         "#
-        ));
-    }
+    ));
+}
+
+#[host_test(Root)]
+fn runs_share_one_copy_of_the_executable(account: Account) {
+    Shell::with_busybox(account).check(
+        r#"
+        for _ in 1 2; do
+            piecework run --image busybox -- stat -c %i /dev/piecework/bin/piecework >> inodes
+        done
+        stat -c %i ~/data/runner-cache/* ~/data/runner-cache/* | cmp - inodes
+        "#,
+    );
 }
 
 #[host_test(Root)]
@@ -74,14 +83,12 @@ fn missing_mount_source_is_never_created() {
 }
 
 #[host_test(Root)]
-fn shared_memory_follows_the_memory_limit() {
-    for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account).check(
-            r#"
+fn shared_memory_follows_the_memory_limit(account: Account) {
+    Shell::with_busybox(account).check(
+        r#"
         piecework run --image busybox --memory 1Gi -- dd if=/dev/zero of=/dev/shm/a bs=1M count=100
         "#,
-        );
-    }
+    );
 }
 
 #[host_test(Root)]

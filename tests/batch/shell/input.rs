@@ -1,26 +1,34 @@
 //! Standard input, terminals and live output.
 
-use piecework_harness::host_test;
+use piecework_harness::{Variant, host_test};
 
 use super::{Account, Shell};
 
-/// Runs a script with `$RUN` set to `--host` and `--image`, on a temporary and a running server.
-fn check_everywhere(script: &str) {
+/// The options that choose the host or an image, and a temporary or a running server.
+#[derive(Clone, Copy)]
+struct Place(&'static str);
+
+impl Variant for Place {
+    const ALL: &[(&str, Self)] = &[
+        ("host", Self("--host")),
+        ("host_on_a_server", Self("--attach --host")),
+        ("image", Self("--image busybox --here")),
+        ("image_on_a_server", Self("--attach --image busybox --here")),
+    ];
+}
+
+/// Runs a script with `$RUN` set to `piecework run` and the options of `place`.
+fn check_in_place(place: Place, script: &str) {
     let shell = Shell::with_busybox(Account::Root);
     let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
-    for place in ["--host", "--image busybox --here"] {
-        for attach in ["", "--attach"] {
-            shell.check(&format!(
-                "cd $(mktemp -d -p .); export RUN='piecework run {attach} {place}'\n{script}"
-            ));
-        }
-    }
+    shell.check(&format!("export RUN='piecework run {}'\n{script}", place.0));
     server.stop();
 }
 
 #[host_test(Root)]
-fn piped_input_reaches_every_attempt_of_a_single_item() {
-    check_everywhere(
+fn piped_input_reaches_every_attempt_of_a_single_item(place: Place) {
+    check_in_place(
+        place,
         r#"
         head -c 3000000 /dev/urandom > random
         cat random | $RUN -- cat > copy
@@ -41,8 +49,9 @@ fn piped_input_reaches_every_attempt_of_a_single_item() {
 }
 
 #[host_test(Root)]
-fn unfinished_lines_are_live() {
-    check_everywhere(
+fn unfinished_lines_are_live(place: Place) {
+    check_in_place(
+        place,
         r#"
         mkfifo gate
         $RUN -- sh -c 'printf "Name: "; printf "\r10%%" >&2; cat gate
@@ -57,8 +66,9 @@ fn unfinished_lines_are_live() {
 }
 
 #[host_test(Root, Program("script"))]
-fn terminal_has_its_size_and_job_control() {
-    check_everywhere(
+fn terminal_has_its_size_and_job_control(place: Place) {
+    check_in_place(
+        place,
         r#"
         type_keys() {
             eventually grep -q ready: screen

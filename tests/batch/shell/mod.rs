@@ -5,8 +5,8 @@ mod conventions;
 mod copies;
 mod disks;
 mod effects;
-mod everyday;
-mod gnu_parallel;
+pub mod everyday;
+pub mod gnu_parallel;
 mod gpus;
 mod host;
 mod image;
@@ -37,6 +37,7 @@ use std::{
 };
 
 use piecework_fixture::{Server, busybox_layout, copy_program, repository, text};
+use piecework_harness::Variant;
 
 /// The UID and GID of `nobody`.
 const NOBODY: u32 = 65_534;
@@ -57,6 +58,23 @@ enum Account {
     WithoutUserNamespaces,
     /// Root in an unprivileged container.
     WithoutCapabilities,
+}
+
+impl Variant for Account {
+    const ALL: &[(&str, Self)] = &[("root", Self::Root), ("rootless", Self::Rootless)];
+}
+
+/// The options that say where a command runs, and whether in batches.
+#[derive(Clone, Copy)]
+struct Mode(&'static str);
+
+impl Variant for Mode {
+    const ALL: &[(&str, Self)] = &[
+        ("host", Self("--host --batch off")),
+        ("host_in_batches", Self("--host --batch 2")),
+        ("image", Self("--image busybox --here --batch off")),
+        ("image_in_batches", Self("--image busybox --here --batch 2")),
+    ];
 }
 
 /// A user's shell, in `home/work`, with `piecework` in its `PATH`.
@@ -126,14 +144,10 @@ impl Shell {
         assert!(output.status.success(), "{account:?}: {}", text(&output));
     }
 
-    /// Runs a script with `$MODE` set to each of `--host` and `--image`, with and without batches.
+    /// Runs a script with the options of `mode` in `$MODE`.
     #[track_caller]
-    fn check_all_modes(&self, script: &str) {
-        for place in ["--host", "--image busybox --here"] {
-            for batch in ["--batch off", "--batch 2"] {
-                self.check(&format!("cd $(mktemp -d -p .); MODE='{place} {batch}'\n{script}"));
-            }
-        }
+    fn check_in_mode(&self, mode: Mode, script: &str) {
+        self.check(&format!("MODE='{}'\n{script}", mode.0));
     }
 
     fn start_server(&self, account: Account, arguments: &[&str]) -> Server {

@@ -1,14 +1,15 @@
 //! Signals and background processes, on the host and in images, with and without batches.
 
-use piecework_harness::host_test;
+use piecework_harness::{extended_test, host_test};
 
-use super::{Account, Shell};
+use super::{Account, Mode, Shell};
 
 #[host_test(Root)]
-fn interrupt_reaches_every_process_and_says_how_to_continue() {
-    Shell::with_busybox(Account::Root).check_all_modes(include_str!(
-        "process_tree/interrupt_reaches_every_process_and_says_how_to_continue.bash"
-    ));
+fn interrupt_reaches_every_process_and_says_how_to_continue(mode: Mode) {
+    Shell::with_busybox(Account::Root).check_in_mode(
+        mode,
+        include_str!("process_tree/interrupt_reaches_every_process_and_says_how_to_continue.bash"),
+    );
 }
 
 /// A busy archive delays the response to the Job's creation, but not its Pods.
@@ -34,8 +35,9 @@ fn interrupt_reaches_an_item_that_starts_before_its_job_is_confirmed() {
 }
 
 #[host_test(Root)]
-fn grace_period_bounds_the_stop() {
-    Shell::with_busybox(Account::Root).check_all_modes(
+fn grace_period_bounds_the_stop(mode: Mode) {
+    Shell::with_busybox(Account::Root).check_in_mode(
+        mode,
         r#"
         exits 1 piecework run $MODE --array 3,999 -j2 --timeout 2s --grace-period 6s \
             -- sh -c 'trap "sleep {}; echo saved {}" TERM; sleep 999 & wait'
@@ -45,8 +47,9 @@ fn grace_period_bounds_the_stop() {
 }
 
 #[host_test(Root)]
-fn background_processes_finish_or_are_reported() {
-    Shell::with_busybox(Account::Rootless).check_all_modes(
+fn background_processes_finish_or_are_reported(mode: Mode) {
+    Shell::with_busybox(Account::Rootless).check_in_mode(
+        mode,
         r#"
         # The pause lets the child outlive its parent.
         exits 0 piecework run $MODE --array 1-2 -- sh -c '(sleep 0.3; echo {} | tee {}) &'
@@ -65,10 +68,19 @@ fn background_processes_finish_or_are_reported() {
 }
 
 #[host_test(Root)]
-fn programs_end_with_a_killed_run() {
-    for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account).check_all_modes(
-            r#"
+fn programs_end_with_a_killed_run(mode: Mode) {
+    check_killed_run(Account::Root, mode);
+}
+
+#[extended_test(Root)]
+fn programs_end_with_a_killed_rootless_run(mode: Mode) {
+    check_killed_run(Account::Rootless, mode);
+}
+
+fn check_killed_run(account: Account, mode: Mode) {
+    Shell::with_busybox(account).check_in_mode(
+        mode,
+        r#"
         piecework run --name a $MODE --array 1-2 -j1 \
             -- sh -c "[ -e again ] && exit; trap '' TERM; (setsid sleep 9$$ &); sleep 9$$" &
         eventually "pgrep -cfx 'sleep 9$$' | grep 2"
@@ -79,13 +91,13 @@ fn programs_end_with_a_killed_run() {
         piecework history a | grep Stopped
         exits 2 ls -d ~/data/run-*
         "#,
-        );
-    }
+    );
 }
 
 #[host_test(Root)]
-fn stop_and_user_signals_reach_the_item() {
-    Shell::with_busybox(Account::Root).check_all_modes(
+fn stop_and_user_signals_reach_the_item(mode: Mode) {
+    Shell::with_busybox(Account::Root).check_in_mode(
+        mode,
         r#"
         piecework run $MODE --array 1 -- sh -c "trap 'touch saved' USR1; sleep 9$$; true" &
         eventually "pgrep -fx 'sleep 9$$'"

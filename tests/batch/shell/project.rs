@@ -11,12 +11,10 @@ fn arguments_values_and_variables_lead_to_the_snapshot() {
 }
 
 #[host_test(Root, Program("/usr/bin/python3"))]
-fn python_imports_the_snapshot_with_the_environment_in_the_project() {
-    for account in [Account::Root, Account::Rootless] {
-        Shell::new(account).check(include_str!(
-            "project/python_imports_the_snapshot_with_the_environment_in_the_project.bash"
-        ));
-    }
+fn python_imports_the_snapshot_with_the_environment_in_the_project(account: Account) {
+    Shell::new(account).check(include_str!(
+        "project/python_imports_the_snapshot_with_the_environment_in_the_project.bash"
+    ));
 }
 
 #[host_test(Root, Program("git"))]

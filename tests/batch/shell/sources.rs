@@ -2,11 +2,12 @@
 
 use piecework_harness::host_test;
 
-use super::{Account, Shell};
+use super::{Account, Mode, Shell};
 
 #[host_test(Root)]
-fn any_file_name_passes_through_a_pipeline() {
-    Shell::with_busybox(Account::Root).check_all_modes(
+fn any_file_name_passes_through_a_pipeline(mode: Mode) {
+    Shell::with_busybox(Account::Root).check_in_mode(
+        mode,
         r#"
         names=("it's; a" $'two\nlines' $'caf\xe9')
         for name in "${names[@]}"; do echo text > "$name.txt"; done
@@ -18,8 +19,9 @@ fn any_file_name_passes_through_a_pipeline() {
 }
 
 #[host_test(Root)]
-fn failure_by_sigpipe_shows_remedies_that_work() {
-    Shell::with_busybox(Account::Root).check_all_modes(
+fn failure_by_sigpipe_shows_remedies_that_work(mode: Mode) {
+    Shell::with_busybox(Account::Root).check_in_mode(
+        mode,
         r#"
         run="piecework run $MODE --array 1 --shell --"
         exits 1 $run 'yes | head -1'

@@ -2,11 +2,12 @@
 
 use piecework_harness::host_test;
 
-use super::{Account, Shell};
+use super::{Account, Mode, Shell};
 
 #[host_test(Root)]
-fn peak_memory_sums_processes_and_omits_the_page_cache() {
-    Shell::with_busybox(Account::Root).check_all_modes(
+fn peak_memory_sums_processes_and_omits_the_page_cache(mode: Mode) {
+    Shell::with_busybox(Account::Root).check_in_mode(
+        mode,
         r#"
         truncate -s 200M sparse
         # The pause holds the memory for several sampling periods.

@@ -7,20 +7,16 @@ use piecework_harness::host_test;
 use super::{Account, Shell};
 
 #[host_test(Root)]
-fn every_item_starts_with_the_unchanged_upload() {
-    for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account)
-            .check(include_str!("work_directory/every_item_starts_with_the_unchanged_upload.bash"));
-    }
+fn every_item_starts_with_the_unchanged_upload(account: Account) {
+    Shell::with_busybox(account)
+        .check(include_str!("work_directory/every_item_starts_with_the_unchanged_upload.bash"));
 }
 
 #[host_test(Root)]
-fn items_share_a_cache_and_use_linked_data_in_place() {
-    for account in [Account::Root, Account::Rootless] {
-        Shell::with_busybox(account).check(include_str!(
-            "work_directory/items_share_a_cache_and_use_linked_data_in_place.bash"
-        ));
-    }
+fn items_share_a_cache_and_use_linked_data_in_place(account: Account) {
+    Shell::with_busybox(account).check(include_str!(
+        "work_directory/items_share_a_cache_and_use_linked_data_in_place.bash"
+    ));
 }
 
 #[host_test(Root)]
