@@ -11,7 +11,7 @@ mod onboarding;
 
 use crate::{
     batch::shell::{everyday, gnu_parallel},
-    control_plane::{acceptance, clients, job_scenarios, jobs, kubectl, upstream},
+    control_plane::{acceptance, clients, jobs, kubectl, upstream},
     node::{pods, reboot},
     onboarding::examples,
 };
@@ -23,7 +23,6 @@ fn main() {
         everyday::list_trials(),
         examples::list_trials(),
         gnu_parallel::list_trials(),
-        job_scenarios::list_trials(),
         jobs::list_trials(),
         kubectl::list_trials(),
         pods::list_trials(),

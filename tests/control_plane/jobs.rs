@@ -11,7 +11,7 @@ use libtest_mimic::Trial;
 use piecework_fixture::{
     Kubectl, Server, job,
     objects::{get_job_conditions, get_object, list_job_pods, parse_time, terminated_state},
-    repository, suite, text,
+    repository, suite, text, with_host_path,
 };
 use serde_json::Value;
 
@@ -37,6 +37,7 @@ const CHECKS: &[(&str, Check)] = &[
     ("indexed with a fail index rule", fail_index),
     ("success policy", success_policy),
     ("failure policy", failure_policy),
+    ("an ignored disruption does not count", ignored_disruption),
     ("ttl after finished", ttl_after_finished),
     ("ttl zero leaves time for kubectl wait", ttl_zero_stays_visible),
     ("custom backoff", custom_backoff),
@@ -182,6 +183,7 @@ fn custom_backoff(k: &Kubectl) {
         })
         .collect();
     assert_eq!(gaps.len(), 3);
+    assert!(pods.iter().all(|pod| terminated_state(pod)["exitCode"] == 1));
     // 2 s, then 4 s and 8 s capped at 3 s. The upper bound allows for a busy host but excludes the
     // default delays.
     assert!(
@@ -289,6 +291,22 @@ fn failure_policy(k: &Kubectl) {
         )
     );
     assert_eq!((pods.len(), get_job_conditions(k, "fatal")[1].1.as_str()), (1, "PodFailurePolicy"));
+}
+
+/// The node must keep the condition of an eviction when it reports the Pod's end.
+fn ignored_disruption(k: &Kubectl) {
+    let shared = tempfile::tempdir().unwrap();
+    let spec = "  backoffLimit: 0\n  podFailurePolicy:\n    rules:\n    \
+         - {action: Ignore, onPodConditions: [{type: DisruptionTarget}]}\n";
+    let script = "mkdir /shared/first && exec sleep 1000; exit 0";
+    k.apply(&with_host_path(shared.path(), "/shared", &job("patient", spec, "Never", script)));
+    k.wait("jsonpath={.status.ready}=1", "job/patient");
+    let pod = list_job_pods(k, "patient")[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    let condition = r#"{"status":{"conditions":[{"type":"DisruptionTarget","status":"True"}]}}"#;
+    k.ok(&["patch", "pod", &pod, "--subresource=status", "-p", condition]);
+    k.ok(&["delete", "pod", &pod]);
+    k.wait("condition=complete", "job/patient");
+    assert_eq!(k.jsonpath(&["job", "patient"], "{.status.succeeded}/{.status.failed}"), "1/");
 }
 
 const STATE_VOLUME: &str = "      volumes: [{name: state, emptyDir: {}}]\n      \

@@ -5,7 +5,6 @@ pub mod clients;
 mod crash;
 mod cron_jobs;
 mod high_availability;
-pub mod job_scenarios;
 pub mod jobs;
 pub mod kubectl;
 mod server;

@@ -111,6 +111,7 @@ fn prometheus_metrics_cover_the_queue_nodes_and_process() {
     let one = 1.0..=1.0;
     let positive = f64::MIN_POSITIVE..=f64::MAX;
     let expected = [
+        ("job_controller_job_pods_creation_total", "\"succeeded\"", &positive),
         ("scheduler_pending_pods", "\"unschedulable\"", &one),
         ("scheduler_schedule_attempts_total", "\"scheduled\"", &one),
         ("scheduler_pod_scheduling_sli_duration_seconds_count", "", &one),

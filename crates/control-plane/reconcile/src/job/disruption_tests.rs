@@ -87,6 +87,21 @@ fn an_ignored_disruption_between_failures_leaves_the_back_off_unchanged() {
     }
 }
 
+/// Worked case 13.
+#[test]
+fn a_disruption_counts_without_a_rule() {
+    let mut cluster = TestCluster::with_job(|spec| spec.backoff_limit = Some(0));
+    cluster.settle();
+    let uid = cluster.active().pop().unwrap();
+    cluster.start(&uid);
+    evict(&mut cluster, &uid);
+    cluster.settle();
+    cluster.finish_pod(&uid, 137);
+    cluster.settle();
+    assert_eq!(cluster.counts(), (0, 1, 0, 0));
+    assert_eq!(cluster.conditions()[1], "Failed/BackoffLimitExceeded");
+}
+
 #[test]
 fn counted_disruptions_and_ignored_exit_codes_still_back_off() {
     for mut cluster in start_jobs(&on_disruption("Count")) {
