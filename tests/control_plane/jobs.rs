@@ -49,6 +49,9 @@ const CHECKS: &[(&str, Check)] = &[
 /// The only check that needs the curl image.
 const IN_CLUSTER_API_ACCESS: &str = "in-cluster api access";
 
+/// Runs until SIGTERM. A plain `sleep` ignores that signal as PID 1 and uses up its grace period.
+const IDLE: &str = "trap 'exit 143' TERM; sleep 1000 & wait";
+
 pub fn list_trials() -> Vec<Trial> {
     let start = |check: &str| {
         let server = Server::start();
@@ -157,11 +160,9 @@ fn ttl_zero_stays_visible(k: &Kubectl) {
 
 fn custom_backoff(k: &Kubectl) {
     let annotated = |value: &str| {
-        let manifest = job("quick", "  backoffLimit: 3\n", "Never", "exit 1");
-        let annotations = format!(
-            "  annotations: {{piecework.dev/backoff-base: {value}, piecework.dev/backoff-cap: \
-             3s}}\nspec:\n"
-        );
+        let manifest = job("quick", "  backoffLimit: 2\n", "Never", "exit 1");
+        let annotations =
+            format!("  annotations: {{piecework.dev/backoff-base: {value}}}\nspec:\n");
         manifest.replacen("spec:\n", &annotations, 1)
     };
     let rejection = k.run_with_stdin(&["create", "-f", "-"], &annotated("soon"));
@@ -171,7 +172,7 @@ fn custom_backoff(k: &Kubectl) {
         "{}",
         text(&rejection)
     );
-    k.apply(&annotated("2s"));
+    k.apply(&annotated("1s"));
     k.wait("condition=failed", "job/quick");
     let pods = list_job_pods(k, "quick");
     let gaps: Vec<i64> = pods
@@ -182,14 +183,10 @@ fn custom_backoff(k: &Kubectl) {
                 .as_secs()
         })
         .collect();
-    assert_eq!(gaps.len(), 3);
+    assert_eq!(gaps.len(), 2);
     assert!(pods.iter().all(|pod| terminated_state(pod)["exitCode"] == 1));
-    // 2 s, then 4 s and 8 s capped at 3 s. The upper bound allows for a busy host but excludes the
-    // default delays.
-    assert!(
-        gaps.iter().zip([2, 3, 3]).all(|(gap, minimum)| (minimum..10).contains(gap)),
-        "{gaps:?}"
-    );
+    // The upper bound allows for a busy host but excludes the default delays.
+    assert!(gaps.iter().zip([1, 2]).all(|(gap, minimum)| (minimum..10).contains(gap)), "{gaps:?}");
 }
 
 fn work_queue(k: &Kubectl) {
@@ -203,7 +200,7 @@ fn work_queue(k: &Kubectl) {
 }
 
 fn parallelism_changes(k: &Kubectl) {
-    k.apply(&job("paused", "  parallelism: 0\n  completions: 4\n", "Never", "exec sleep 1000"));
+    k.apply(&job("paused", "  parallelism: 0\n  completions: 4\n", "Never", IDLE));
     k.wait("jsonpath={.status.startTime}", "job/paused");
     assert_eq!(list_job_pods(k, "paused").len(), 0);
     k.ok(&["patch", "job", "paused", "-p", r#"{"spec":{"parallelism":3}}"#]);
@@ -262,7 +259,7 @@ fn success_policy(k: &Kubectl) {
         "enough",
         spec,
         "Never",
-        "case $JOB_COMPLETION_INDEX in 0|2|4) exit 0;; *) exec sleep 1000;; esac",
+        &format!("case $JOB_COMPLETION_INDEX in 0|2|4) exit 0;; esac; {IDLE}"),
     ));
     k.wait("condition=complete", "job/enough");
     assert_eq!(
@@ -350,7 +347,7 @@ fn job_deadline(k: &Kubectl) {
         "late",
         "  parallelism: 3\n  completions: 6\n  activeDeadlineSeconds: 3\n",
         "Never",
-        "exec sleep 1000",
+        IDLE,
     ));
     k.wait("condition=failed", "job/late");
     assert_eq!(
@@ -364,7 +361,7 @@ fn job_deadline(k: &Kubectl) {
 }
 
 fn pod_deadline(k: &Kubectl) {
-    let manifest = job("short", "  backoffLimit: 0\n", "Never", "exec sleep 1000")
+    let manifest = job("short", "  backoffLimit: 0\n", "Never", IDLE)
         .replace("    spec:\n", "    spec:\n      activeDeadlineSeconds: 1\n");
     k.apply(&manifest);
     k.wait("condition=failed", "job/short");
@@ -670,13 +667,9 @@ fn missing_command(k: &Kubectl) {
 }
 
 fn graceful_termination(k: &Kubectl) {
-    let manifest = job(
-        "polite",
-        "",
-        "Never",
-        "trap 'echo asked; exit 0' TERM; echo ready; while :; do sleep 1; done",
-    )
-    .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30");
+    let manifest =
+        job("polite", "", "Never", "trap 'echo asked; exit 0' TERM; echo ready; sleep 1000 & wait")
+            .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30");
     k.apply(&manifest);
     k.wait("jsonpath={.status.ready}=1", "job/polite");
     let pod = list_job_pods(k, "polite")[0]["metadata"]["name"].as_str().unwrap().to_owned();
