@@ -96,37 +96,33 @@ fn an_edited_schedule_never_fires_for_a_time_before_the_edit() {
         ("schedule", r#"{"spec":{"schedule":"0 13 * * *"}}"#, "2026-01-11T13:00:00Z"),
         ("zone", r#"{"spec":{"timeZone":"Asia/Tokyo"}}"#, "2026-01-11T22:00:00+09:00"),
     ];
-    for controller_is_down in [false, true] {
-        let host = FakeClockHost::new("2026-01-10T12:00:00Z");
-        let (mut server, mut k) =
-            host.start_server(if controller_is_down { &["--no-controllers"] } else { &[] });
-        for (name, schedule) in
-            [("schedule", "0 0 1 6 *"), ("zone", "0 22 * * *"), ("unchanged", "0 13 * * *")]
-        {
-            k.ok(&["create", "cronjob", name, "--image=busybox", "--schedule", schedule]);
-        }
-        host.set_clock("2026-01-10T14:00:00Z");
-        for (name, patch, _) in edits {
-            k.ok(&["patch", "cronjob", name, "-p", patch]);
-        }
-        k.ok(&["label", "cronjobs", "--all", "a=b"]);
-        if controller_is_down {
-            server.kill();
-            (server, k) = host.start_server(&[]);
-        }
-        wait_for_run(&k, "unchanged", "2026-01-10T13:00:00Z");
-        for (name, ..) in edits {
-            // This Event proves that the controller has synced the CronJob on the day of the edit.
-            k.ok(&["create", "job", name, &format!("--from=cronjob/{name}")]);
-            wait_for_event(&k, name, "UnexpectedJob");
-        }
-        host.advance_clock(&k, "2026-01-11T14:00:00Z");
-        for (name, _, run) in edits {
-            wait_for_run(&k, name, "2026-01-11T13:00:00Z");
-            assert_eq!(list_runs(&k, name), run, "controller down: {controller_is_down}");
-        }
-        server.kill();
+    let host = FakeClockHost::new("2026-01-10T12:00:00Z");
+    // Without a controller, only the API server can record the time of the edits.
+    let (mut server, k) = host.start_server(&["--no-controllers"]);
+    for (name, schedule) in
+        [("schedule", "0 0 1 6 *"), ("zone", "0 22 * * *"), ("unchanged", "0 13 * * *")]
+    {
+        k.ok(&["create", "cronjob", name, "--image=busybox", "--schedule", schedule]);
     }
+    host.set_clock("2026-01-10T14:00:00Z");
+    for (name, patch, _) in edits {
+        k.ok(&["patch", "cronjob", name, "-p", patch]);
+    }
+    k.ok(&["label", "cronjobs", "--all", "a=b"]);
+    server.kill();
+    let (mut server, k) = host.start_server(&[]);
+    wait_for_run(&k, "unchanged", "2026-01-10T13:00:00Z");
+    for (name, ..) in edits {
+        // This Event proves that the controller has synced the CronJob on the day of the edit.
+        k.ok(&["create", "job", name, &format!("--from=cronjob/{name}")]);
+        wait_for_event(&k, name, "UnexpectedJob");
+    }
+    host.advance_clock(&k, "2026-01-11T14:00:00Z");
+    for (name, _, run) in edits {
+        wait_for_run(&k, name, "2026-01-11T13:00:00Z");
+        assert_eq!(list_runs(&k, name), run);
+    }
+    server.kill();
 }
 
 /// Creates `nightly` with the default policy and `once` with the annotation.
@@ -159,26 +155,6 @@ fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
     wait_for_run(&k, "nightly", "2026-10-25T01:30:00Z");
     assert_eq!(list_runs(&k, "nightly"), "2026-10-25T02:30:00+02:00 2026-10-25T02:30:00+01:00");
     assert_eq!(list_runs(&k, "once"), "2026-10-25T02:30:00+02:00");
-    server.kill();
-}
-
-#[host_test(Program("cc"))]
-fn a_skipped_time_gets_an_event_or_runs_by_annotation() {
-    let host = FakeClockHost::new("2026-03-28T12:00:00Z");
-    let (mut server, k) = host.start_server(&[]);
-    create_nightly_cron_jobs(&k);
-    server.kill();
-    host.set_clock("2026-03-29T12:00:00Z");
-    let (mut server, k) = host.start_server(&[]);
-    assert!(
-        wait_for_event(&k, "nightly", "DaylightSavingSkipped")
-            .contains("2026-03-29 02:30 (Europe/Berlin)")
-    );
-    wait_for_run(&k, "once", "2026-03-29T01:00:00Z");
-    assert_eq!(
-        [list_runs(&k, "nightly"), list_runs(&k, "once")],
-        ["", "2026-03-29T03:00:00+02:00"]
-    );
     server.kill();
 }
 

@@ -93,6 +93,27 @@ fn fixed_hours_around_a_clock_change() {
 }
 
 #[test]
+fn a_time_that_is_skipped_during_downtime_is_reported_or_runs() {
+    let now: Timestamp = "2026-03-29T12:00:00Z".parse().unwrap();
+    for (policy, reason, run) in [
+        ("wall-clock", "DaylightSavingSkipped", None),
+        ("once-a-day", "DaylightSavingAdjusted", Some("2026-03-29T01:00:00Z")),
+    ] {
+        let status = json!({"lastScheduleTime": "2026-03-28T01:30:00Z"});
+        let mut cron = cron_job("30 2 * * *", json!({"timeZone": "Europe/Berlin"}), status);
+        cron.metadata.annotations = Some([(DAYLIGHT_SAVING.to_owned(), policy.to_owned())].into());
+        let plan = reconcile(&cron, &[], &BTreeSet::new(), &settings(), now);
+        let event = plan.events.iter().find(|event| event.reason == reason).unwrap();
+        assert!(event.message.contains("2026-03-29 02:30 (Europe/Berlin)"), "{}", event.message);
+        let started = match plan.stages.last() {
+            Some(Stage::Start(start)) => Some(start.planned.to_string()),
+            _ => None,
+        };
+        assert_eq!(started.as_deref(), run, "{policy}");
+    }
+}
+
+#[test]
 fn hourly_schedules_and_intervals_are_unaffected() {
     for (schedule, runs) in [("30 * * * *", 24), ("@every 1h", 23)] {
         for from in ["03-28T12:00", "10-24T12:00"] {
