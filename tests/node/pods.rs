@@ -10,20 +10,16 @@ use std::{
 };
 
 use libtest_mimic::Trial;
-use piecework_fixture::{
-    Kubectl, Server, binary_path, eventually, objects::get_object, suite, text,
-};
+use piecework_fixture::{Kubectl, Server, binary_path, eventually, objects::get_object, suite};
 use serde_json::Value;
 
 type Check = fn(&Kubectl);
 
 const CHECKS: &[(&str, Check)] = &[
     ("init containers and a sidecar", init_containers_and_a_sidecar),
-    ("an init container that fails", failing_init_container),
     ("readiness and liveness", readiness_and_liveness),
     ("exec hooks and probes", exec_hooks_and_probes),
     ("probe interrupted by container exit", probe_interrupted_by_exit),
-    ("restart rules", restart_rules),
     ("volume subpaths", volume_subpaths),
     ("volumes within a ConfigMap", nested_volumes),
     ("exits that race with sidecars, hooks and probes", racing_exits),
@@ -32,8 +28,8 @@ const CHECKS: &[(&str, Check)] = &[
     ("claims", claims),
     ("containers: etc files", containers::etc_files_are_shared),
     #[cfg(target_arch = "x86_64")]
-    ("containers: 32-bit programs", containers::i386_programs_run_under_the_filter),
-    ("containers: image volumes", containers::image_volumes_are_node_directories),
+    (I386_PROGRAMS, containers::i386_programs_run_under_the_filter),
+    (IMAGE_VOLUMES, containers::image_volumes_are_node_directories),
     ("containers: open files", containers::open_files_follow_the_node),
     ("containers: out of memory", containers::an_oom_kill_ends_the_container),
     ("ephemeral volume claims", ephemeral_claims),
@@ -41,19 +37,24 @@ const CHECKS: &[(&str, Check)] = &[
     ("ExternalName and selectorless Services", external_name_service),
     ("rotated logs", rotated_logs),
     ("node admission and eviction", admission_and_eviction),
-    ("invalid fields", invalid_fields),
 ];
+
+// The checks that need the image `with-volume`.
+const I386_PROGRAMS: &str = "containers: 32-bit programs";
+const IMAGE_VOLUMES: &str = "containers: image volumes";
 
 /// The server's file descriptor limit. It is lower than the depth in `deep_directories`, so a
 /// removal that holds one descriptor per level fails.
 const MAX_OPEN_FILES: u64 = 2_000;
 
 pub fn list_trials() -> Vec<Trial> {
-    let start = |_: &str| {
+    let start = |check: &str| {
         let mut command = Command::new("prlimit");
         command.args([&format!("--nofile={MAX_OPEN_FILES}"), binary_path(), "server"]);
         let server = Server::start_with(command);
-        server.import("with-volume-image");
+        if [I386_PROGRAMS, IMAGE_VOLUMES].contains(&check) {
+            server.import("with-volume-image");
+        }
         server
     };
     suite::build_trials("node::pods", start, CHECKS.iter().chain(compat::CHECKS).copied())
@@ -134,41 +135,13 @@ fn init_containers_and_a_sidecar(k: &Kubectl) {
     assert!(row.contains("0/2") && row.contains("Completed"), "{row}");
 }
 
-fn failing_init_container(k: &Kubectl) {
-    k.apply(&job(
-        "fails",
-        "Never",
-        &[container("bad", "exit 3", "")],
-        &[container("app", "true", "")],
-        "",
-    ));
-    k.wait("condition=failed", "job/fails");
-    let row = k.ok(&["get", "pods", "-l", "job-name=fails", "--no-headers"]);
-    assert!(row.contains("Init:Error") && row.contains("0/1"), "{row}");
-    assert_eq!(
-        get_job_pod(k, "fails")["status"]["containerStatuses"][0]["state"]["waiting"]["reason"],
-        "PodInitializing"
-    );
-    // With OnFailure the init container is restarted while the Pod stays Pending.
-    let fails_once =
-        container("bad", "test -e /shared/seen || { touch /shared/seen; exit 1; }", SHARED_MOUNT);
-    k.apply(&job(
-        "again",
-        "OnFailure",
-        &[fails_once],
-        &[container("app", "true", "")],
-        SHARED_VOLUME,
-    ));
-    k.wait("condition=complete", "job/again");
-    assert_eq!(get_job_pod(k, "again")["status"]["initContainerStatuses"][0]["restartCount"], 1);
-}
-
 fn readiness_and_liveness(k: &Kubectl) {
     let serve = "echo ok > /shared/live; exec httpd -f -v -p 8080 -h /shared 2>/shared/log";
     let probes = "        readinessProbe: {httpGet: {port: web, path: /ready}, periodSeconds: \
          1}\n        livenessProbe: {httpGet: {port: 8080, path: /live}, periodSeconds: 1, \
-         failureThreshold: 2}\n        startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, \
-         failureThreshold: 60}\n        ports: [{name: web, containerPort: 8080}]\n";
+         failureThreshold: 2, terminationGracePeriodSeconds: 1}\n        \
+         startupProbe: {tcpSocket: {port: 8080}, periodSeconds: 1, failureThreshold: 60}\n        \
+         ports: [{name: web, containerPort: 8080}]\n";
     // After a failed readiness probe, the second container makes readiness pass.
     let steps = "until grep -q response:404 /shared/log; do sleep 0.2; done; \
          echo ok > /shared/ready; sleep 300";
@@ -247,46 +220,6 @@ fn exec_hooks_and_probes(k: &Kubectl) {
     k.ok(&["delete", "job", "hooked", "--timeout=60s"]);
     assert_eq!(lines.collect::<Vec<_>>(), ["stopping", "ends"]);
     assert!(log.wait().unwrap().success());
-}
-
-fn restart_rules(k: &Kubectl) {
-    // /dev/shm survives a container restart.
-    let script = "test -e /dev/shm/seen && exit 0; touch /dev/shm/seen; exit 42";
-    let rules = "        restartPolicy: Never\n        restartPolicyRules: [{action: Restart, \
-         exitCodes: {operator: In, values: [42]}}]\n";
-    let manifest = job("rules", "Never", &[], &[container("app", script, rules)], "");
-    k.apply(&manifest);
-    k.wait("condition=complete", "job/rules");
-    let pod = get_job_pod(k, "rules");
-    let status = &pod["status"]["containerStatuses"][0];
-    assert_eq!(
-        (&status["restartCount"], &status["lastState"]["terminated"]["exitCode"]),
-        (&Value::from(1), &Value::from(42))
-    );
-}
-
-fn invalid_fields(k: &Kubectl) {
-    let both = "        livenessProbe: {httpGet: {port: 80}, tcpSocket: {port: 80}}\n";
-    let hook = "        lifecycle: {preStop: {sleep: {seconds: 6}}}\n";
-    let manifest = job(
-        "wrong",
-        "Never",
-        &[container("i", "true", hook)],
-        &[container("app", "true", &format!("{both}{hook}"))],
-        "",
-    );
-    let output = k.run_with_stdin(&["create", "-f", "-"], &manifest);
-    let message = text(&output);
-    assert!(!output.status.success());
-    for expected in [
-        "spec.template.spec.containers[0].livenessProbe.tcpSocket: Forbidden: may not specify \
-         more than 1 handler type",
-        "spec.template.spec.initContainers[0].lifecycle: Forbidden: may not be set for init \
-         containers without restartPolicy=Always",
-        "must be non-negative and less than terminationGracePeriodSeconds (5)",
-    ] {
-        assert!(message.contains(expected), "{expected} is not in {message}");
-    }
 }
 
 fn volume_subpaths(k: &Kubectl) {

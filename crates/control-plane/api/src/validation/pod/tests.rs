@@ -322,6 +322,32 @@ fn reports_invalid_fields() {
     assert_eq!(error_strings(validate_create(kind(), &pod())), Vec::<String>::new());
 }
 
+#[track_caller]
+fn assert_reports(changes: &[(&str, Value)], expected: &[&str]) {
+    let errors = error_strings(check_api_rules(kind(), &with_changes(pod(), changes), None));
+    for part in expected {
+        assert!(errors.iter().any(|error| error.contains(*part)), "no {part:?} in {errors:#?}");
+    }
+}
+
+#[test]
+fn hooks_need_a_long_running_container_and_fit_the_grace_period() {
+    let hook = || json!({"preStop": {"sleep": {"seconds": 6}}});
+    assert_reports(
+        &[
+            ("/spec/terminationGracePeriodSeconds", json!(5)),
+            ("/spec/initContainers", json!([{"name": "i", "image": "busybox"}])),
+            ("/spec/initContainers/0/lifecycle", hook()),
+            ("/spec/containers/0/lifecycle", hook()),
+        ],
+        &[
+            "spec.initContainers[0].lifecycle: Forbidden: may not be set for init containers \
+             without restartPolicy=Always",
+            "must be non-negative and less than terminationGracePeriodSeconds (5)",
+        ],
+    );
+}
+
 /// A Pod created from the example Job's template is valid and fully supported.
 #[test]
 fn example_job_pod_is_valid() {
