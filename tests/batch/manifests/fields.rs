@@ -3,7 +3,7 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
-use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl, text};
+use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl};
 use piecework_harness::host_test;
 use serde_json::{Value, json};
 
@@ -143,20 +143,4 @@ fn unavailable_features_are_named_and_block_no_other_pod() {
     wait_for_event(&k, "FailedMount", "127.0.0.1:/no");
     wait_for_event(&k, "FailedScheduling", "Insufficient hugepages-2Mi");
     k.wait("jsonpath={.status.reason}=OutOfhugepages-2Mi", "pod/bound");
-}
-
-#[host_test(Root)]
-fn invalid_fields_are_rejected() {
-    let server = Server::start();
-    let k = Kubectl::new(&newest_kubectl(), &server, "invalid");
-    let spec = json!({
-        "hostUsers": false,
-        "hostNetwork": true,
-        "volumes": [{"name": "v", "nfs": {"server": "s", "path": "relative"}}],
-    });
-    let container = json!({"resources": {"limits": {"hugepages-2Mi": "3Mi", "memory": "64Mi"}}});
-    let output = text(&k.run_with_stdin(&["create", "-f", "-"], &build_pod("p", spec, container)));
-    for expected in ["spec.hostNetwork: Forbidden", "nfs.path: Invalid", "3Mi is not positive"] {
-        assert!(output.contains(expected), "{output}");
-    }
 }

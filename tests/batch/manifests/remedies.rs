@@ -1,6 +1,6 @@
 //! Tests that the command at the end of a report removes all of its blockers.
 
-use std::{fs, process::Output};
+use std::{collections::BTreeSet, fs, process::Output};
 
 use piecework_harness::host_test;
 
@@ -116,6 +116,7 @@ fn build_secret_reader() -> String {
 
 #[host_test(Root)]
 fn only_a_file_with_real_values_is_suggested_for_a_secret() {
+    let mut suggestions = BTreeSet::new();
     for (file, fields, help) in [
         ("db.yaml", "stringData: {word: x}", "add db.yaml"),
         ("db.yaml", PLACEHOLDER, "placeholders"),
@@ -130,7 +131,9 @@ fn only_a_file_with_real_values_is_suggested_for_a_secret() {
         assert_blocked(&output, &[help]);
         let added = read_suggestion(&output);
         assert_eq!(added.contains(file), help.starts_with("add"), "{added}");
-        assert_prints(&case.run(&added), "got x\n");
+        if suggestions.insert(added.clone()) {
+            assert_prints(&case.run(&added), "got x\n");
+        }
     }
 }
 

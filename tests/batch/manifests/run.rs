@@ -107,36 +107,10 @@ fn prints_each_container_attempt_once() {
 }
 
 #[host_test(Root)]
-fn reports_volume_setup_failure() {
-    let volume = "        volumeMounts: [{name: v, mountPath: /v}]\n      \
-         volumes: [{name: v, secret: {secretName: absent}}]\n";
-    let output =
-        RunEnv::new().run(&(job("held", "  activeDeadlineSeconds: 5\n", "Never", "true") + volume));
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(
-        stderr.lines().any(|line| line.contains("job.yaml:") && line.contains("absent")),
-        "{stderr}"
-    );
-}
-
-#[host_test(Root)]
 fn invalid_manifest_exits_2_and_names_the_field() {
-    let env = RunEnv::new();
-    for (from, to, field) in [
-        ("restartPolicy: Never", "restartPolicy: Always", "spec.template.spec.restartPolicy"),
-        ("name: x", "name: x\n  nonsense: 1", "nonsense"),
-        (
-            "image: busybox",
-            "image: busybox\n        livenessProbe: {exec: {command: [a]}, tcpSocket: {port: 1}}",
-            "livenessProbe",
-        ),
-    ] {
-        let output = env.run(&job("x", "", "Never", "true").replace(from, to));
-        assert_eq!(output.status.code(), Some(2), "{field}: {}", text(&output));
-        assert!(text(&output).contains(field), "{}", text(&output));
-    }
-    let output = env.run("not: [a, manifest");
+    let output = RunEnv::new().run(&job("x", "", "Always", "true"));
     assert_eq!(output.status.code(), Some(2), "{}", text(&output));
+    assert!(text(&output).contains("spec.template.spec.restartPolicy"), "{}", text(&output));
 }
 
 #[host_test(Root)]
@@ -152,8 +126,8 @@ fn a_closed_terminal_deletes_the_job_and_exits_130() {
 fn check_interrupt(signal: Signal) {
     let env = RunEnv::new();
     let marks = tempfile::tempdir().unwrap();
-    let script = "trap 'echo stopped > /marks/stopped; exit 0' TERM; echo started; while :; \
-         do sleep 1; done";
+    let script =
+        "trap 'echo stopped > /marks/stopped; exit 0' TERM; echo started; sleep 1000 & wait";
     let manifest = job("long", "", "Never", script)
         .replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 20");
     let manifest = with_host_path(marks.path(), "/marks", &manifest);

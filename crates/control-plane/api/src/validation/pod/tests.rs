@@ -348,6 +348,21 @@ fn hooks_need_a_long_running_container_and_fit_the_grace_period() {
     );
 }
 
+#[test]
+fn validates_user_namespaces_nfs_paths_and_huge_pages() {
+    let volume = json!([{"name": "v", "nfs": {"server": "s", "path": "relative"}}]);
+    let resources = json!({"limits": {"hugepages-2Mi": "3Mi", "memory": "64Mi"}});
+    assert_reports(
+        &[
+            ("/spec/hostUsers", json!(false)),
+            ("/spec/hostNetwork", json!(true)),
+            ("/spec/volumes", volume),
+            ("/spec/containers/0/resources", resources),
+        ],
+        &["spec.hostNetwork: Forbidden", "nfs.path: Invalid", "3Mi is not positive"],
+    );
+}
+
 /// A Pod created from the example Job's template is valid and fully supported.
 #[test]
 fn example_job_pod_is_valid() {
