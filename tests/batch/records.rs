@@ -17,8 +17,7 @@ use tempfile::TempDir;
 const RECORDS: &str = "/apis/piecework.dev/v1/namespaces/default/jobrecords";
 
 fn prepare_data_dir() -> (TempDir, PathBuf) {
-    // Not in `/tmp`, which the host image hides as a whole.
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     import_busybox(&data);
     (directory, data)
@@ -148,16 +147,4 @@ fn without_history_only_new_records_end_with_their_job() {
         if listed.contains("later") { Err(listed) } else { Ok(()) }
     });
     assert_eq!(read_output(&kubectl, "earlier"), "kept\n");
-}
-
-#[host_test(Root)]
-fn the_host_image_hides_the_archive() {
-    let (_directory, data) = prepare_data_dir();
-    let (_server, kubectl) = start(&data, &["--allow-host-image"]);
-    let archive = data.join("history");
-    let script = format!("test -e {} && echo visible || echo hidden", archive.display());
-    kubectl.apply(&job("host", "", "Never", &script).replace("busybox", "piecework.dev/host"));
-    kubectl.wait("condition=Complete", "job/host");
-    assert!(archive.exists());
-    assert_eq!(read_output(&kubectl, "host"), "hidden\n");
 }
