@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
 use anyhow::Context;
-use piecework_api::batch::team::AccountId;
+use piecework_batch_api::team::AccountId;
 use piecework_client::clock::{Clock, SystemClock};
 
 /// Returns the account that runs this process on the host, unless that is root.

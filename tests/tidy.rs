@@ -32,17 +32,19 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("proxy", &["telemetry", "tls"]),
     ("streaming", &[]),
     ("api", &["codec", "json"]),
-    ("reconcile", &["api", "codec", "json"]),
-    ("scheduler", &["api", "codec"]),
-    ("explain", &["api", "reconcile", "scheduler"]),
+    ("batch-api", &["api", "codec", "json"]),
+    ("reconcile", &["api", "batch-api", "codec", "json"]),
+    ("scheduler", &["api", "batch-api", "codec"]),
+    ("explain", &["api", "batch-api", "reconcile", "scheduler"]),
     ("store", &["telemetry"]),
     ("content", &["fs", "proxy", "telemetry", "tls"]),
-    ("history", &["api", "codec", "content", "fs", "logs", "telemetry", "tls"]),
+    ("history", &["api", "batch-api", "codec", "content", "fs", "logs", "telemetry", "tls"]),
     (
         "apiserver",
         &[
             "accounts",
             "api",
+            "batch-api",
             "codec",
             "content",
             "explain",
@@ -62,6 +64,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "controllers",
         &[
             "api",
+            "batch-api",
             "client",
             "codec",
             "fairness",
@@ -82,6 +85,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "accounts",
             "api",
+            "batch-api",
             "cdi",
             "client",
             "codec",
@@ -103,6 +107,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "jobs",
         &[
             "api",
+            "batch-api",
             "client",
             "codec",
             "content",
@@ -118,6 +123,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "manifests",
         &[
             "api",
+            "batch-api",
             "client",
             "codec",
             "explain",
@@ -134,6 +140,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "dashboard",
         &[
             "api",
+            "batch-api",
             "client",
             "codec",
             "content",
@@ -148,11 +155,23 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "cli",
-        &["api", "client", "explain", "images", "jobs", "json", "logs", "manifests", "streaming"],
+        &[
+            "api",
+            "batch-api",
+            "client",
+            "explain",
+            "images",
+            "jobs",
+            "json",
+            "logs",
+            "manifests",
+            "streaming",
+        ],
     ),
 ];
 /// Crates that must not depend on anything that performs I/O.
-const PURE_CRATES: &[&str] = &["api", "cdi", "codec", "explain", "json", "reconcile", "scheduler"];
+const PURE_CRATES: &[&str] =
+    &["api", "batch-api", "cdi", "codec", "explain", "json", "reconcile", "scheduler"];
 const IO_CRATES: &[&str] = &[
     "tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest",
     "tempfile", "libc",

@@ -6,7 +6,7 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimeParser};
-use piecework_api::batch::history::{JobOutcome, JobRecord};
+use piecework_batch_api::history::{JobOutcome, JobRecord};
 use piecework_cli::{JobAccess, JobQuery, JobReference, ServerFlags};
 use piecework_client::{
     clock::{Clock, SystemClock},

@@ -10,7 +10,7 @@ use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{ResourceExt, client::Body};
-use piecework_api::batch::history::{JobOutcome, JobRecord, RecordMetadata};
+use piecework_batch_api::history::{JobOutcome, JobRecord, RecordMetadata};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
 use piecework_history::{Archive, Origin, PageRequest, RecordQuery, Retention, Scope};

@@ -1,6 +1,6 @@
 //! Finds the `piecework run` in progress that a command means, and connects to its server.
 
-use piecework_api::batch::history::JobOutcome;
+use piecework_batch_api::history::JobOutcome;
 use piecework_cli::{JobAccess, JobQuery, JobReference, ServerFlags};
 use piecework_manifests::error::RunError;
 

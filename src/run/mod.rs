@@ -14,8 +14,8 @@ use std::{
 
 use futures::{StreamExt, future::OptionFuture, stream::LocalBoxStream};
 use nix::sys::signal::Signal;
-use piecework_api::batch::items::raw_bytes;
 use piecework_apiserver::HistoryMode;
+use piecework_batch_api::items::raw_bytes;
 use piecework_cli::{
     JobQuery, ServerFlags,
     job_options::CommandOptions,

@@ -4,7 +4,7 @@ use std::env;
 
 use anyhow::{Context, ensure};
 use piecework_agent::JournalReader;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, STOPPED_REASON},
     items::{InputChunk, Inputs, ItemIndexes},
     transfer::{INTERRUPTED_EXIT_CODE, POD_VARIABLES, Transfer, select_batch},

@@ -14,7 +14,7 @@ use std::{
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use k8s_openapi::{api::batch::v1::Job, apimachinery::pkg::apis::meta::v1::Time};
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, MAX_INLINE_OUTPUT_BYTES},
     items::{InputChunk, Inputs},
     transfer::{DIRECTORY, Transfer, build_chunk_key, build_job_key},

@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::symlink, path::Path, process::Command};
 
 use anyhow::Context;
-use piecework_api::batch::transfer::{DIRECTORY, LOADER, LOADER_ARGUMENTS};
+use piecework_batch_api::transfer::{DIRECTORY, LOADER, LOADER_ARGUMENTS};
 use piecework_runner::install::PROGRAM_DIRECTORY;
 
 /// The user's image may have no CA certificates.

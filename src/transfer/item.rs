@@ -20,7 +20,7 @@ use nix::{
     unistd::Pid,
 };
 use piecework_agent::JournalReader;
-use piecework_api::batch::{
+use piecework_batch_api::{
     files::WORK_DIRECTORY,
     items::{COMPLETION_INDEX_VARIABLE, Placeholder, raw_bytes},
     transfer::{

@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     sweep::Continuation,
     transfer::{NEXT_RERUN_ANNOTATION, build_sweep_directory},
 };

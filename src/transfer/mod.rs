@@ -1,5 +1,5 @@
 //! Runs a command's items in a Pod on Kubernetes, where no agent moves their files or records them.
-//! [`piecework_api::batch::transfer`] describes that Pod.
+//! [`piecework_batch_api::transfer`] describes that Pod.
 //!
 //! The container exits with 0 only after the bucket has a record of each item's success.
 
@@ -12,7 +12,7 @@ pub(crate) mod records;
 
 use std::{ffi::OsString, io::Write};
 
-use piecework_api::batch::transfer::{INSTALL_COMMAND, RUN_COMMAND};
+use piecework_batch_api::transfer::{INSTALL_COMMAND, RUN_COMMAND};
 
 /// Runs one of the Pod's containers and returns its exit code, or `None` if `arguments` select
 /// another command.

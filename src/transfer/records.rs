@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use piecework_api::batch::history::{Attempt, AttemptEntry, OutputState};
+use piecework_batch_api::history::{Attempt, AttemptEntry, OutputState};
 use piecework_content::{BlobStore, Bucket, Digest, Result};
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{AttemptEntry, JobOutcome},
     transfer::{NEXT_RERUN_ANNOTATION, build_chunk_key, build_job_key, find_bucket},
 };
@@ -330,7 +330,7 @@ mod tests {
     use std::{future::ready, time::Duration};
 
     use axum::{Router, http::StatusCode, routing::get};
-    use piecework_api::batch::{
+    use piecework_batch_api::{
         history::Attempt,
         items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
     };

@@ -13,7 +13,7 @@ use axum::{body::Body, extract::Query};
 use futures::{AsyncBufReadExt, TryStreamExt};
 use http::{Method, Request, Response, StatusCode, header::CONTENT_LENGTH};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{GROUP, RESOURCE},
     transfer::{BUCKET_ANNOTATION, BUCKET_DISCOVERY_FIELD, find_bucket},
 };

@@ -11,14 +11,12 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use kube::ResourceExt;
-use piecework_api::{
-    batch::{
-        attempts::derive_attempts,
-        history::{Attempt, ContainerRole, JobOutcome, OutputState},
-        items::ItemIndexes,
-        transfer::{find_batch_size, select_batch},
-    },
-    index_set::CompletionIndexes,
+use piecework_api::index_set::CompletionIndexes;
+use piecework_batch_api::{
+    attempts::derive_attempts,
+    history::{Attempt, ContainerRole, JobOutcome, OutputState},
+    items::ItemIndexes,
+    transfer::{find_batch_size, select_batch},
 };
 use piecework_jobs::{
     access::{job_spec, job_status, main_container},

@@ -4,15 +4,15 @@
 //! the page with the sources in both directions.
 
 use piecework_api::{
-    admission::{network_policy, quota, run_time},
-    backoff_curve,
-    batch::{
-        extensions::{self, intervention},
-        files,
-        items::{self, PathPart, Placeholder, batch, steering},
-        sweep, team,
-    },
+    admission::{network_policy, quota},
     cron, driver_volume, node_labels, share_weight, volume_binding,
+};
+use piecework_batch_api::{
+    backoff_curve,
+    extensions::{self, intervention},
+    files,
+    items::{self, PathPart, Placeholder, batch, steering},
+    run_time, sweep, team,
 };
 
 use super::NOTICE;
@@ -133,7 +133,7 @@ const JOB: Section = Section {
             "If `\"true\"`, a Pod that is stopped by its deletion fails even if it exits with 0.",
         ),
         (
-            piecework_api::batch::image_pin::IMAGE_ANNOTATION,
+            piecework_batch_api::image_pin::IMAGE_ANNOTATION,
             "`IMAGE=REPOSITORY@DIGEST`: the version that containers with this image run. Set for \
              every Job made with `--image`.",
         ),
@@ -155,11 +155,11 @@ const JOB: Section = Section {
             "The uploaded directory on the client. Flag: `--upload`.",
         ),
         (
-            piecework_api::batch::transfer::BUCKET_ANNOTATION,
+            piecework_batch_api::transfer::BUCKET_ANNOTATION,
             "On Kubernetes, the bucket that has a command's records. From `PIECEWORK_BUCKET`.",
         ),
         (
-            piecework_api::batch::transfer::NEXT_RERUN_ANNOTATION,
+            piecework_batch_api::transfer::NEXT_RERUN_ANNOTATION,
             "The next rerun in that bucket. Once it has expired, so have this Job's results.",
         ),
         (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
@@ -275,7 +275,7 @@ const POLICY: Section = Section {
             "LimitRange: the longest time limit. The server also sets it on Jobs and Pods.",
         ),
         (
-            piecework_api::batch::usage::storage::BUDGET_RESOURCE,
+            piecework_api::reserved::BUDGET_RESOURCE,
             "ResourceQuota, as an entry of `spec.hard`: a member's storage budget in bytes.",
         ),
     ],
@@ -294,7 +294,7 @@ const NODE: Section = Section {
             "Comma-separated names given to `--volume-driver`. Set by the agent.",
         ),
         (
-            piecework_api::batch::usage::storage::NODE_ANNOTATION,
+            piecework_batch_api::usage::storage::NODE_ANNOTATION,
             "The bytes that the node holds for each team member, as JSON. Set by the agent.",
         ),
     ],
@@ -317,8 +317,8 @@ const LABELS: Section = Section {
              rootless.",
         ),
         (items::INPUTS_LABEL, "ConfigMap: the name of the inputs that it is a part of."),
-        (piecework_api::batch::history::PARENT_JOB_LABEL, "Pod: the Job whose Pod owns it."),
-        (piecework_api::batch::history::PARENT_JOB_UID_LABEL, "Pod: the UID of that Job."),
+        (piecework_batch_api::history::PARENT_JOB_LABEL, "Pod: the Job whose Pod owns it."),
+        (piecework_batch_api::history::PARENT_JOB_UID_LABEL, "Pod: the UID of that Job."),
     ],
 };
 
@@ -348,7 +348,7 @@ const OTHER_NAMES: Section = Section {
             "The image that is a copy-on-write view of the node's root filesystem.",
         ),
         (
-            piecework_api::batch::host_process::IMAGE,
+            piecework_batch_api::host_process::IMAGE,
             "The image name that runs a program on the host itself. Flag: `--host`.",
         ),
         (
@@ -356,7 +356,7 @@ const OTHER_NAMES: Section = Section {
             "The Pod annotation through which `run` passes on a signal such as `SIGINT`.",
         ),
         (
-            piecework_api::batch::attempts::INTERRUPTED_CONDITION,
+            piecework_batch_api::attempts::INTERRUPTED_CONDITION,
             "The Pod condition that tells an interrupted command from a failed one.",
         ),
         (batch::PROGRESS_CONDITION, "The Pod condition that lists a batch's finished items."),
@@ -398,11 +398,11 @@ const INTERNAL: Section = Section {
             "Pod: how many ignored failures of its index were disruptions.",
         ),
         (
-            piecework_api::batch::attempts::FAIL_ON_FAULT_ANNOTATION,
+            piecework_batch_api::attempts::FAIL_ON_FAULT_ANNOTATION,
             "Pod: a node fault fails its item.",
         ),
         (
-            piecework_api::batch::attempts::FAILED_PLACEMENTS_ANNOTATION,
+            piecework_batch_api::attempts::FAILED_PLACEMENTS_ANNOTATION,
             "Pod: the nodes and devices on which its items have failed.",
         ),
         ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::batch::attempts::is_command;
+use piecework_batch_api::attempts::is_command;
 
 use crate::audit::TRACKING_FINALIZER;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use kube::Client;
-use piecework_api::batch::history::{Attempt, JobOutcome, JobRecord, OutputState, Page};
+use piecework_batch_api::history::{Attempt, JobOutcome, JobRecord, OutputState, Page};
 use tokio::time::Instant;
 
 use crate::{

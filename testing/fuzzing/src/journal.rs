@@ -11,7 +11,7 @@ use std::{
 };
 
 use piecework_agent::{JournalReader, limits::STATUS_TEXT_BYTES};
-use piecework_api::batch::{history::Attempt, items::batch::Progress};
+use piecework_batch_api::{history::Attempt, items::batch::Progress};
 use piecework_logs::{Checksum, Stream};
 use piecework_runner::{
     exit::ItemExit,

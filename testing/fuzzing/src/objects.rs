@@ -9,6 +9,7 @@ use piecework_api::{
     kinds::{self, Kind},
     protobuf, strategy, table, validation,
 };
+use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_json::{Value, json};
 
 pub(crate) fn fuzz_json(bytes: &[u8]) {
@@ -63,8 +64,8 @@ fn check_object(value: &Value, duplicates: &[String]) {
     defaults::apply(kind, &mut object);
     assert_eq!(object, defaulted, "defaulting is not idempotent");
     let _ = strategy::prepare_create(kind, &mut object, Timestamp::UNIX_EPOCH);
-    let _ = validation::validate_create(kind, &object);
-    let _ = validation::validate_update(kind, &object, &defaulted);
+    let _ = validation::validate_create(kind, &object, EXTRA_RULES);
+    let _ = validation::validate_update(kind, &object, &defaulted, EXTRA_RULES);
     let _ = table::build_row(kind, &object, Timestamp::UNIX_EPOCH);
 }
 

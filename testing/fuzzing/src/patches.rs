@@ -13,6 +13,7 @@ use piecework_api::{
     patch::{self, PatchType},
     validation,
 };
+use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_json::{Value, json};
 
 use crate::objects::{resolve_kind, sample_objects};
@@ -90,7 +91,7 @@ pub(crate) fn process_update(kind: &Kind, patched: Value, old: &Value) -> Option
     let author = Author { manager: "fuzz", subresource: "", time: "2026-01-01T00:00:00Z" };
     let sent = object["metadata"].get("managedFields").cloned();
     managed_fields::record_update(kind, &mut object, old, sent.as_ref(), &author);
-    let _ = validation::validate_update(kind, &object, old);
+    let _ = validation::validate_update(kind, &object, old, EXTRA_RULES);
     Some(object)
 }
 
@@ -165,7 +166,7 @@ pub(crate) fn fuzz_apply(bytes: &[u8]) {
             reapplied.write_managed_fields(&mut second, Some(&object), &author("a"));
             // Invalid objects, such as those with duplicate list keys, need not reach a fixed
             // point.
-            if validation::validate_create(kind, &object).is_empty() {
+            if validation::validate_create(kind, &object, EXTRA_RULES).is_empty() {
                 assert_eq!(second, object, "apply is not idempotent");
             }
         }
@@ -208,7 +209,7 @@ pub(crate) fn fuzz_field_paths(bytes: &[u8]) {
     let mut object = stored.clone();
     object["spec"]["containers"][0]["env"] =
         json!([{"name": "A", "valueFrom": {"fieldRef": {"fieldPath": text}}}]);
-    let _ = validation::validate_create(pod, &object);
+    let _ = validation::validate_create(pod, &object, EXTRA_RULES);
     for operation in ["test", "add", "remove", "replace", "copy", "move"] {
         let patch = json!([{"op": operation, "path": text, "from": text, "value": 1}]);
         let _ = patch::apply(pod.definition, stored.clone(), PatchType::Json, patch);

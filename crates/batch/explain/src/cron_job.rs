@@ -7,10 +7,8 @@ use k8s_openapi::api::{
     batch::v1::{CronJob, Job},
     core::v1::Event,
 };
-use piecework_api::{
-    batch::extensions::intervention::find_holder,
-    cron::{Pattern, mentions_zone},
-};
+use piecework_api::cron::{Pattern, mentions_zone};
+use piecework_batch_api::extensions::intervention::find_holder;
 use piecework_reconcile::cron::{
     self, Settings, Stage, child::is_controlled, daylight_saving, history::has_succeeded,
     schedule::SEARCH_YEARS,

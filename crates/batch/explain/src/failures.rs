@@ -1,19 +1,16 @@
 //! Summarizes failed attempts and suggests how to run them again.
 
-use piecework_api::{
-    admission::run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    batch::{
-        extensions::{
-            DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions,
-            intervention::{ITEMS_CANCELLED_BY_ANNOTATION, format_by},
-            reason::CANCELLED,
-        },
-        history::{Attempt, FailureGroup, JobOutcome, OutputState},
-        items::{ItemIndexes, Parameters, steering},
-        sweep::{Continuation, SweepStatus},
+use piecework_api::{custom_owner::CustomOwner, gang};
+use piecework_batch_api::{
+    extensions::{
+        DEPENDENCIES_MET_CONDITION, DISABLED_DEVICES_ANNOTATION, JobExtensions,
+        intervention::{ITEMS_CANCELLED_BY_ANNOTATION, format_by},
+        reason::CANCELLED,
     },
-    custom_owner::CustomOwner,
-    gang,
+    history::{Attempt, FailureGroup, JobOutcome, OutputState},
+    items::{ItemIndexes, Parameters, steering},
+    run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
+    sweep::{Continuation, SweepStatus},
 };
 
 use crate::{

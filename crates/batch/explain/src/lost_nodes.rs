@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::{
-        attempts::identify_pod,
-        items::{
-            ItemIndexes,
-            batch::{Assignment, Progress},
-        },
+use piecework_api::pod::{has_terminated, node};
+use piecework_batch_api::{
+    attempts::identify_pod,
+    items::{
+        ItemIndexes,
+        batch::{Assignment, Progress},
     },
-    pod::{has_terminated, node},
 };
 use piecework_reconcile::node::{Readiness, readiness};
 

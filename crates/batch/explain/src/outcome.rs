@@ -1,17 +1,14 @@
 //! Determines a Job's state, and explains how it ended.
 
-use piecework_api::{
-    batch::{
-        extensions::{
-            is_cancelled_by_deadline,
-            reason::{CANCELLED, DEPENDENCY_FAILED},
-        },
-        history::JobOutcome,
-        items::{ItemIndexes, batch::BatchSize},
-        sweep::{Continuation, SweepStatus},
+use piecework_api::{pod::container_statuses, validation::MANY_COMPLETIONS_LIMIT};
+use piecework_batch_api::{
+    extensions::{
+        is_cancelled_by_deadline,
+        reason::{CANCELLED, DEPENDENCY_FAILED},
     },
-    pod::container_statuses,
-    validation::MANY_COMPLETIONS_LIMIT,
+    history::JobOutcome,
+    items::{ItemIndexes, batch::BatchSize},
+    sweep::{Continuation, SweepStatus},
 };
 use piecework_reconcile::{
     batch::{dependencies::find_unmet, notice},

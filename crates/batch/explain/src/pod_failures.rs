@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::{ItemState, PodItems, derive_attempts, identify_pod, is_interrupted},
     history::{Attempt, FailureGroup},
     items::ItemIndexes,

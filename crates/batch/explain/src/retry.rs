@@ -10,10 +10,8 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ContainerStatus, Pod},
 };
-use piecework_api::{
-    batch::items::batch::BatchSize, gang, index_set::CompletionIndexes,
-    messages::kubelet::parse_restart_delay,
-};
+use piecework_api::{gang, index_set::CompletionIndexes, messages::kubelet::parse_restart_delay};
+use piecework_batch_api::items::batch::BatchSize;
 use piecework_reconcile::job::{
     ItemLedger, Settings, backoff, failure_policy, indexed::IndexProgress, per_index, pods,
     state::BackoffRecord,

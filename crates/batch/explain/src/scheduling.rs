@@ -1,10 +1,8 @@
 //! Explains why a Pod has no node, adding names and numbers to the scheduler's message.
 
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec};
-use piecework_api::{
-    affinity, batch::extensions::reason::START_DEADLINE_EXCEEDED, pod::condition,
-    quantity::Quantity,
-};
+use piecework_api::{affinity, pod::condition, quantity::Quantity};
+use piecework_batch_api::extensions::reason::START_DEADLINE_EXCEEDED;
 use piecework_reconcile::{
     batch::deadlines::parse_scheduler_message, job::placement::build_example_pod,
 };

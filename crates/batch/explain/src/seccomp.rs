@@ -3,7 +3,7 @@
 //! The filter only returns an error number, so the program's last words are the only evidence.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{history::FailureGroup, host_process::is_host_process};
+use piecework_batch_api::{history::FailureGroup, host_process::is_host_process};
 
 /// How programs report the filter's error numbers, in lower case.
 const DENIALS: [&str; 5] =

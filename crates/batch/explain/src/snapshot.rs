@@ -7,14 +7,12 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobCondition},
     core::v1::{Event, Namespace, Node, Pod, ResourceQuota},
 };
-use piecework_api::{
-    batch::{
-        attempts::is_command,
-        history::{FailureGroup, JobRecord},
-        items::ItemIndexes,
-        sweep::Continuation,
-    },
-    pod::{has_terminated, is_ready, node, phase},
+use piecework_api::pod::{has_terminated, is_ready, node, phase};
+use piecework_batch_api::{
+    attempts::is_command,
+    history::{FailureGroup, JobRecord},
+    items::ItemIndexes,
+    sweep::Continuation,
 };
 use piecework_reconcile::job::conditions;
 

@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    batch::history::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
     pod::{has_terminated, phase},
+    reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
 };
 
 use crate::{Explanation, JobSnapshot, text::count};

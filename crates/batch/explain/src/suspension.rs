@@ -1,7 +1,8 @@
 //! Explains who resumes a suspended Job: its user, an administrator, Kueue or its operator.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{batch::extensions::intervention::find_holder, custom_owner::CustomOwner};
+use piecework_api::custom_owner::CustomOwner;
+use piecework_batch_api::extensions::intervention::find_holder;
 
 use crate::{
     Explanation, JobSnapshot,

@@ -1,7 +1,7 @@
 //! Table-driven tests of [`explain`].
 #![allow(clippy::unwrap_used)]
 
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::COMMAND_ANNOTATION,
     items::{INPUTS_ANNOTATION, PARAMETERS_ANNOTATION},
 };

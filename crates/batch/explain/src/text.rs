@@ -2,11 +2,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
+use piecework_api::duration::format_human;
 pub use piecework_api::quantity::format_size as format_bytes;
-use piecework_api::{
-    batch::{attempts::is_command, sweep::Continuation},
-    duration::format_human,
-};
+use piecework_batch_api::{attempts::is_command, sweep::Continuation};
 
 /// Entries of a list that are spelled out.
 pub(crate) const MAX_LISTED: usize = 5;

@@ -3,15 +3,15 @@
 use k8s_openapi::api::core::v1::{Event, Pod, ResourceQuota};
 use piecework_api::{
     admission::quota::QuotaError,
-    batch::{
-        attempts::{PodItems, identify_pod},
-        extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
-        items::Parameters,
-        sweep::Continuation,
-    },
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
     status::Status,
+};
+use piecework_batch_api::{
+    attempts::{PodItems, identify_pod},
+    extensions::{RUN_DEADLINE_ANNOTATION, START_DEADLINE_ANNOTATION},
+    items::Parameters,
+    sweep::Continuation,
 };
 use piecework_reconcile::{
     batch::dependencies::find_unmet_dependencies,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, FailureGroup, JobRecord, Page},
     statistics::JobStatistics,
 };

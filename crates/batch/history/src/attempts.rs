@@ -1,7 +1,7 @@
 //! Attempts, and the totals that they contribute to their record.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use piecework_api::batch::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
+use piecework_batch_api::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
 use rusqlite::{ToSql, params};
 use serde_json::json;
 use sha2::{Digest, Sha256};

@@ -6,7 +6,7 @@ use std::{
 };
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, ContainerRole, FailureGroup, OutputState, Page},
     items::{ItemIndexes, Parameters},
 };

@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
-    batch::{
-        history::{Attempt, ContainerRole, OutputState},
-        items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
-    },
-    index_set::CompletionIndexes,
+use piecework_api::index_set::CompletionIndexes;
+use piecework_batch_api::{
+    history::{Attempt, ContainerRole, OutputState},
+    items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
 };
 
 use crate::{

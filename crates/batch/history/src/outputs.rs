@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use piecework_api::batch::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
+use piecework_batch_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
 use tempfile::NamedTempFile;
 
 use crate::{

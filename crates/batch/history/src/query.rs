@@ -1,6 +1,6 @@
 //! Arguments and results of archive operations.
 
-use piecework_api::batch::history::{JobOutcome, JobRecord, Page, PageMetadata};
+use piecework_batch_api::history::{JobOutcome, JobRecord, Page, PageMetadata};
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};

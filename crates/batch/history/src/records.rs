@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, io};
 
 use jiff::Timestamp;
-use piecework_api::batch::history::{DroppedData, JobOutcome, JobRecord, JobTotals, Page};
+use piecework_batch_api::history::{DroppedData, JobOutcome, JobRecord, JobTotals, Page};
 use rusqlite::params;
 use serde_json::json;
 

@@ -5,7 +5,7 @@
 use std::fs;
 
 use jiff::Timestamp;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::SUBMITTER_ANNOTATION,
     history::{JobOutcome, JobRecord, JobTotals},
     items::RERUN_OF_ANNOTATION,

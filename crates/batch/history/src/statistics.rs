@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::Attempt,
     statistics::{JobStatistics, StatisticsBuilder},
 };

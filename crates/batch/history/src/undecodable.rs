@@ -2,7 +2,7 @@
 //!
 //! A newer version may have written them, so only a purge removes them.
 
-use piecework_api::batch::history::Attempt;
+use piecework_batch_api::history::Attempt;
 
 use crate::{JobSnapshot, Result, Scope, connection::Connection, database::Database, sql::Json};
 

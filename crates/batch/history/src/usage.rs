@@ -1,7 +1,7 @@
 //! The usage ledger: totals by hour, namespace and user, which nothing removes (ADR 0058).
 
 use jiff::Timestamp;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::Attempt,
     usage::{HOUR_SECONDS, ReportBuilder, UsageReport, UsageRow, charge_attempt},
 };

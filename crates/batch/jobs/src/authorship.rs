@@ -7,7 +7,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
 };
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::SUBMITTER_ANNOTATION,
     team::{ACCOUNT_ANNOTATION, AccountId},
 };

@@ -5,15 +5,13 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
 use kube::ResourceExt;
-use piecework_api::{
-    batch::{
-        extensions::{
-            CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX, intervention::find_holder,
-        },
-        history::JobOutcome,
-        sweep::Continuation,
+use piecework_api::custom_owner::CustomOwner;
+use piecework_batch_api::{
+    extensions::{
+        CANCEL_ANNOTATION, ORIGINAL_DEADLINE_ANNOTATION, PREFIX, intervention::find_holder,
     },
-    custom_owner::CustomOwner,
+    history::JobOutcome,
+    sweep::Continuation,
 };
 use piecework_client::{
     path::object_path,

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
     items::{INPUTS_ANNOTATION, Inputs, batch::BATCH_ANNOTATION},
 };
@@ -29,7 +29,7 @@ pub fn is_job(object: &Value) -> bool {
 }
 
 /// Returns whether the Job, or the one that it reruns, was built from a command line. A manifest
-/// can ask for the rules of a command without that ([`piecework_api::batch::attempts::is_command`]).
+/// can ask for the rules of a command without that ([`piecework_batch_api::attempts::is_command`]).
 pub fn is_command_job(job: &Job) -> bool {
     job.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
 }
@@ -52,7 +52,7 @@ pub fn uses_here(job: &Job) -> bool {
 /// Returns whether a command Job was built with `--host`.
 pub fn uses_host(job: &Job) -> bool {
     is_command_job(job)
-        && main_container(job).image.as_deref() == Some(piecework_api::batch::host_process::IMAGE)
+        && main_container(job).image.as_deref() == Some(piecework_batch_api::host_process::IMAGE)
 }
 
 /// Returns whether the Job's items start with a snapshot.
@@ -79,7 +79,7 @@ pub fn count_retries(job: &Job) -> u32 {
 /// Returns whether a failed item can run again, as with `--retries` or `--max-memory`.
 pub fn has_retries(job: &Job) -> bool {
     count_retries(job) > 0
-        || find_annotation(job, piecework_api::batch::extensions::OOM_MEMORY_CAP_ANNOTATION)
+        || find_annotation(job, piecework_batch_api::extensions::OOM_MEMORY_CAP_ANNOTATION)
             .is_some()
 }
 

@@ -7,17 +7,14 @@ use futures::{
     stream::{self, BoxStream},
 };
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
-    InvalidValue,
-    batch::{
-        history::{
-            Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE,
-            VERSION,
-        },
-        items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
-        statistics::JobStatistics,
-        transfer::{BUCKET_DISCOVERY_FIELD, find_bucket},
+use piecework_api::InvalidValue;
+use piecework_batch_api::{
+    history::{
+        Attempt, AttemptEntry, FailureGroup, GROUP, JobRecord, OutputState, Page, RESOURCE, VERSION,
     },
+    items::{ItemChanges, ItemIndexes, ItemRow, ItemSummary},
+    statistics::JobStatistics,
+    transfer::{BUCKET_DISCOVERY_FIELD, find_bucket},
 };
 use piecework_client::{
     path::escape,

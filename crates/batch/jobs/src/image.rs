@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::FutureExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, ContainerRole},
     image_pin::{IMAGE_ANNOTATION, ImagePin},
     items::ItemIndexes,

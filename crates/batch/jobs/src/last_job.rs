@@ -4,7 +4,7 @@ use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::JobRecord,
     sweep::{Continuation, DIRECTORY_ANNOTATION},
 };

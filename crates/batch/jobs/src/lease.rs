@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use parking_lot::Mutex;
-use piecework_api::batch::{history::JobRecord, items::ItemIndexes};
+use piecework_batch_api::{history::JobRecord, items::ItemIndexes};
 use piecework_client::untyped::ApiClient;
 use serde_json::json;
 use tokio::{

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::{InvalidValue, batch::sweep::Continuation};
+use piecework_api::InvalidValue;
+use piecework_batch_api::sweep::Continuation;
 use piecework_client::{
     path::object_path,
     untyped::{ApiClient, Failure, watcher::list},

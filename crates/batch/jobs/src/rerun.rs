@@ -1,7 +1,8 @@
 //! Plans a Job that runs a finished sweep again, in whole or in part and with any changes.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::{batch::history::JobOutcome, custom_owner::CustomOwner};
+use piecework_api::custom_owner::CustomOwner;
+use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use serde_json::Value;

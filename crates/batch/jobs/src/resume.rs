@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::JobExtensions,
     files::UPLOAD_ANNOTATION,
     history::JobOutcome,

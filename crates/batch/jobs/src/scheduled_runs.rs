@@ -5,7 +5,8 @@
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::{InvalidValue, batch::history::JobRecord, owner::GroupKind};
+use piecework_api::{InvalidValue, owner::GroupKind};
+use piecework_batch_api::history::JobRecord;
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure},

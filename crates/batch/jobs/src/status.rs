@@ -4,15 +4,13 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobCondition},
     core::v1::{ContainerState, Pod},
 };
-use piecework_api::{
-    batch::{
-        attempts::is_command,
-        history::JobOutcome,
-        launcher::reports_checksum,
-        sweep::{Continuation, SweepStatus},
-        transfer::find_bucket,
-    },
-    pod::{condition, container_statuses, phase},
+use piecework_api::pod::{condition, container_statuses, phase};
+use piecework_batch_api::{
+    attempts::is_command,
+    history::JobOutcome,
+    launcher::reports_checksum,
+    sweep::{Continuation, SweepStatus},
+    transfer::find_bucket,
 };
 use piecework_explain::startup::find_scheduling_holds;
 

@@ -5,21 +5,17 @@ use std::time::Duration;
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::{
-    batch::{
-        extensions::PREFIX,
-        history::JobOutcome,
-        items::{
-            ItemIndexes,
-            batch::ITEM_TIMEOUT_ANNOTATION,
-            has_item_records,
-            steering::{
-                CANCELLED_ITEMS_ANNOTATION, list_cancelled, parse_cancelled, parse_timeout,
-            },
-        },
-        sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
+use piecework_api::gang::min_count;
+use piecework_batch_api::{
+    extensions::PREFIX,
+    history::JobOutcome,
+    items::{
+        ItemIndexes,
+        batch::ITEM_TIMEOUT_ANNOTATION,
+        has_item_records,
+        steering::{CANCELLED_ITEMS_ANNOTATION, list_cancelled, parse_cancelled, parse_timeout},
     },
-    gang::min_count,
+    sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
 };
 use piecework_client::{
     path::object_path,

@@ -1,7 +1,7 @@
 //! A typed client for the usage API (docs/spec/usage.md).
 
 use jiff::Timestamp;
-use piecework_api::batch::usage::{
+use piecework_batch_api::usage::{
     PATH, UsageReport,
     storage::{self, StorageReport},
 };

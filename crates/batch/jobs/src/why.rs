@@ -9,14 +9,14 @@ use k8s_openapi::api::{
 };
 use piecework_api::{
     admission::quota::QuotaError,
-    batch::{
-        extensions::JobExtensions,
-        history::{Attempt, FailureGroup, JobRecord},
-        items::{ItemIndexes, ItemRules, Parameters, has_item_records},
-        sweep::Continuation,
-    },
     messages::WebhookRejection,
     pod::{container_statuses, node, phase},
+};
+use piecework_batch_api::{
+    extensions::JobExtensions,
+    history::{Attempt, FailureGroup, JobRecord},
+    items::{ItemIndexes, ItemRules, Parameters, has_item_records},
+    sweep::Continuation,
 };
 use piecework_client::{
     clock::Clock,

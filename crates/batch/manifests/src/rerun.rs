@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::batch::{files::UPLOAD_ANNOTATION, items::INPUTS_LABEL};
+use piecework_batch_api::{files::UPLOAD_ANNOTATION, items::INPUTS_LABEL};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{
     authorship::find_other_user,

@@ -12,7 +12,7 @@ use k8s_openapi::api::{
     core::v1::Namespace,
 };
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     items::batch::{BATCH_ANNOTATION, find_conflicts},
     sweep::find_original_uid,
 };

@@ -3,13 +3,11 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::{
-    batch::{
-        extensions::{Notice, OOM_MEMORY_CAP_ANNOTATION},
-        items::{ItemIndexes, RERUN_OF_ANNOTATION},
-        sweep::{Continuation, DIRECTORY_ANNOTATION},
-    },
-    kinds::explain_unsupported,
+use piecework_api::kinds::explain_unsupported;
+use piecework_batch_api::{
+    extensions::{Notice, OOM_MEMORY_CAP_ANNOTATION},
+    items::{ItemIndexes, RERUN_OF_ANNOTATION},
+    sweep::{Continuation, DIRECTORY_ANNOTATION},
 };
 use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_explain::{
@@ -331,7 +329,7 @@ impl Workload {
 
     /// Returns whether the output of every Job is read from its records, and none from logs.
     pub fn has_item_records(&self) -> bool {
-        self.jobs().all(|job| piecework_api::batch::items::has_item_records(&job))
+        self.jobs().all(|job| piecework_batch_api::items::has_item_records(&job))
     }
 
     /// Returns whether a Job was built with `--host`.

@@ -41,7 +41,7 @@ pub(crate) fn find_required_fields(volume_type: &str) -> Option<&'static [&'stat
 }
 
 /// Returns whether a field of a volume is one of the types that need a driver.
-pub(crate) fn needs_driver(volume_type: &str) -> bool {
+pub fn needs_driver(volume_type: &str) -> bool {
     find_required_fields(volume_type).is_some()
 }
 

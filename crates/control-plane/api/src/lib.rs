@@ -13,7 +13,7 @@
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Pod status | [`pod`] |
-//! | What piecework adds to the API | [`batch`] |
+//! | Names that the batch product reserves | [`reserved`] |
 //!
 //! # Examples
 //!
@@ -34,14 +34,12 @@
 //! defaults::apply(kind, &mut job);
 //! strategy::prepare_create(kind, &mut job, jiff::Timestamp::UNIX_EPOCH);
 //!
-//! assert!(validation::validate_create(kind, &job).is_empty());
+//! assert!(validation::check_api_rules(kind, &job, None).is_empty());
 //! assert_eq!(job["spec"]["backoffLimit"].as_i64(), Some(6));
 //! ```
 
 pub mod admission;
 pub mod autoscaler;
-pub mod backoff_curve;
-pub mod batch;
 pub mod certificates;
 mod cluster;
 pub mod cron;
@@ -68,6 +66,7 @@ mod pattern;
 pub mod pod;
 mod primitives;
 pub mod protobuf;
+pub mod reserved;
 mod scheduling;
 pub mod schema;
 pub mod selector;
@@ -84,7 +83,7 @@ pub mod workload;
 pub use cluster::{bootstrap_token, node_labels, node_lease, rbac, version};
 pub use primitives::{duration, invalid_value::InvalidValue, names, quantity, text, time};
 pub use scheduling::{
-    affinity, gang, host_port, huge_pages, quality_of_service, share_weight, time_limit,
-    toleration, volume_binding,
+    affinity, gang, host_port, huge_pages, quality_of_service, share_weight, toleration,
+    volume_binding,
 };
 pub use service::{cluster_ip, node_port};

@@ -335,7 +335,7 @@ const JOB_ORPHAN_WARNING: &str = "child pods are preserved by default when jobs 
 fn protect_system_namespaces(name: &str) -> Option<&'static str> {
     matches!(
         name,
-        "default" | "kube-system" | "kube-public" | piecework_api::batch::team::policy::NAMESPACE
+        "default" | "kube-system" | "kube-public" | piecework_batch_api::team::policy::NAMESPACE
     )
     .then_some("this namespace may not be deleted")
 }
@@ -502,14 +502,7 @@ mod tests {
         for (group, name, strategy) in STRATEGIES {
             let mut served = kinds::served_kinds()
                 .chain(kinds::create_only_kinds())
-                .chain([
-                    &kinds::JOB_RECORD,
-                    &kinds::QUEUE,
-                    &kinds::STORAGE,
-                    &kinds::USAGE,
-                    &kinds::BLOB,
-                    &kinds::TAG,
-                ])
+                .chain(piecework_batch_api::kinds::ALL)
                 .chain(&kinds::METRICS_KINDS);
             let kind = served.find(|kind| kind.group == *group && kind.kind == *name).expect(name);
             assert!(

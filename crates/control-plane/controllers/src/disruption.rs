@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::Client;
 use piecework_api::{
-    batch::items::COMPLETION_INDEX_ANNOTATION,
     pod::is_ready,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
+use piecework_batch_api::items::COMPLETION_INDEX_ANNOTATION;
 use piecework_client::{
     Api,
     clock::Clock,

@@ -9,7 +9,8 @@ use k8s_openapi::{
     api::core::v1::NamespaceCondition,
     apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time},
 };
-use piecework_api::{batch::team::ACCOUNT_ANNOTATION, time::truncate_to_seconds};
+use piecework_api::time::truncate_to_seconds;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 
 use crate::ownership::TRACKING_FINALIZER;
 

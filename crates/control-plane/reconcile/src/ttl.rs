@@ -3,7 +3,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::extensions::{JobExtensions, NOTICE_FINALIZER};
+use piecework_batch_api::extensions::{JobExtensions, NOTICE_FINALIZER};
 
 use crate::{
     job::conditions::{self, COMPLETE, FAILED},

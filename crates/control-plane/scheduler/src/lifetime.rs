@@ -2,7 +2,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-pub use piecework_api::time_limit::time_limit;
+pub use piecework_batch_api::time_limit::time_limit;
 
 /// Returns whether the Pod runs until it is deleted.
 pub fn is_service(pod: &Pod) -> bool {

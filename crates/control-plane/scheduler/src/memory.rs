@@ -7,7 +7,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::usage::UsageReport;
+use piecework_batch_api::usage::UsageReport;
 
 use crate::{
     FairPolicy, Snapshot,

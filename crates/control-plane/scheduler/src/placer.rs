@@ -4,7 +4,7 @@
 use std::{cell::LazyCell, cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::attempts::FailedPlacement;
+use piecework_batch_api::attempts::FailedPlacement;
 
 use crate::{
     NodeView, SchedulingDecision, Snapshot, blockers,

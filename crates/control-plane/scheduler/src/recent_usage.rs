@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, f64::consts::LN_2, time::Duration};
 
 use jiff::Timestamp;
-use piecework_api::batch::usage::ResourceSeconds;
+use piecework_batch_api::usage::ResourceSeconds;
 
 /// The number of namespaces beyond which the one that has been idle longest is forgotten.
 const MAX_NAMESPACES: usize = 4096;

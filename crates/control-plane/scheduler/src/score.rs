@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{affinity, batch::attempts::FailedPlacement};
+use piecework_api::affinity;
+use piecework_batch_api::attempts::FailedPlacement;
 
 use crate::{
     filter::{self, NodeInfo},

@@ -2,7 +2,8 @@
 //! eviction.
 
 use k8s_openapi::api::core::v1::{Node, PodSpec, Taint};
-use piecework_api::{batch::host_process::is_host_pod, toleration};
+use piecework_api::toleration;
+use piecework_batch_api::host_process::is_host_pod;
 
 /// The taint key of a node that is not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";

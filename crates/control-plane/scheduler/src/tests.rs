@@ -129,7 +129,7 @@ fn a_retry_prefers_the_node_with_the_fewest_failures() {
         (&["a"], "4", "p on a"),
     ] {
         let failed = Value::from_iter(failed.iter().map(|on| json!({"node": on, "devices": []})));
-        let key = piecework_api::batch::attempts::FAILED_PLACEMENTS_ANNOTATION;
+        let key = piecework_batch_api::attempts::FAILED_PLACEMENTS_ANNOTATION;
         let patch = json!({"metadata": {"annotations": {key: failed.to_string()}}});
         let decisions = schedule(&nodes, &[], &[pod("p", cpu, "1Mi", patch)], &no_namespaces());
         assert_eq!(describe(&decisions), [expected], "{failed}");

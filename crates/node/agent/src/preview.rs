@@ -6,7 +6,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, Node, Pod, PodSpec, ProjectedVolumeSource, Secret, Volume,
 };
-use piecework_api::{batch::host_process::is_host_pod, driver_volume::DriverVolume};
+use piecework_api::driver_volume::DriverVolume;
+use piecework_batch_api::host_process::is_host_pod;
 use piecework_images::{host::is_reserved, reference::Reference};
 use piecework_runtime::packet_filter::find_unsupported_reason;
 use tokio::sync::SetOnce;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use piecework_api::batch::history::Attempt;
+use piecework_batch_api::history::Attempt;
 use serde::Deserialize;
 use tokio::{
     process::Command,

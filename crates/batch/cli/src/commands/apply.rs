@@ -1,6 +1,6 @@
 //! The `apply` command.
 
-use piecework_api::batch::extensions;
+use piecework_batch_api::extensions;
 use piecework_client::untyped::{Failure, discovery::Resources};
 use piecework_manifests::{
     apply::apply_object, definitions, json, read::read_all, recreate::is_immutable_job_change, yaml,

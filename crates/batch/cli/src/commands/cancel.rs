@@ -1,7 +1,7 @@
 //! The `cancel` command: fails a Job without deleting it.
 
 use clap::Args;
-use piecework_api::batch::items::ItemIndexes;
+use piecework_batch_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     authorship::list_own_unfinished_jobs,

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use piecework_api::{batch::history::JobOutcome, custom};
+use piecework_api::custom;
+use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{
     Failure,
     discovery::Resources,

@@ -4,7 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use k8s_openapi::api::core::v1::Node;
-use piecework_api::{batch::history::PARENT_JOB_LABEL, metrics::Usage, quantity::Quantity};
+use piecework_api::{metrics::Usage, quantity::Quantity};
+use piecework_batch_api::history::PARENT_JOB_LABEL;
 use piecework_client::{
     path::{cluster_path, escape},
     untyped::{Failure, append_query},

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use piecework_api::batch::usage::{
+use piecework_batch_api::usage::{
     HOUR_SECONDS, UsageRow, is_gpu,
     storage::{MemberStorage, StorageKind},
 };

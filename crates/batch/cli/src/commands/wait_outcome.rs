@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, pin::pin, time::Duration};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{attempts::is_command, history::JobOutcome};
+use piecework_batch_api::{attempts::is_command, history::JobOutcome};
 use piecework_client::{
     path::namespace_path,
     untyped::{

@@ -4,7 +4,7 @@ use clap::{
     Arg, ArgMatches, Args, Command, FromArgMatches, builder::NonEmptyStringValueParser,
     error::ErrorKind,
 };
-use piecework_api::batch::items::ItemIndexes;
+use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::build::sources::Source;
 
 /// Options of GNU parallel, and what to use instead.

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, process::Command};
 
 use clap::Args;
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::derive_attempts,
     items::{LINES_KEY, PathPart, Placeholder, raw_bytes},
     launcher::{CHECKSUM_VARIABLE, INPUTS_DIRECTORY, LogChecksum},

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{JobOutcome, JobRecord},
     sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, SweepStatus, find_original_uid},
 };

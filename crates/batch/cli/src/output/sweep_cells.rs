@@ -1,7 +1,7 @@
 //! The name, total and command that lists show for the sweep of a Job.
 
 use futures::{StreamExt, stream};
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::JobOutcome,
     sweep::{COMMAND_LINE_ANNOTATION, SweepStatus},
 };

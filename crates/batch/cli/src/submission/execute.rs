@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use nix::sys::signal::Signal;
-use piecework_api::batch::history::JobOutcome;
+use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::{Failure, Reporter};
 use piecework_jobs::{
     collect::collects_files,

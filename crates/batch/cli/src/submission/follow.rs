@@ -10,16 +10,17 @@ use k8s_openapi::api::{
     core::v1::{Event, Node, Pod},
 };
 use piecework_api::{
-    batch::{
-        attempts::derive_attempts,
-        extensions::{DEPENDENCIES_MET_CONDITION, Notice},
-        history::{FAILED_TRANSFER_REASON, JobOutcome, WAITING_TO_STORE_REASON},
-        items::ItemIndexes,
-        launcher,
-        sweep::{Continuation, SweepStatus},
-        team::WAITING_FOR_ACCOUNT_REASON,
-    },
     duration::format_human,
+    reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON},
+};
+use piecework_batch_api::{
+    attempts::derive_attempts,
+    extensions::{DEPENDENCIES_MET_CONDITION, Notice},
+    history::JobOutcome,
+    items::ItemIndexes,
+    launcher,
+    sweep::{Continuation, SweepStatus},
+    team::WAITING_FOR_ACCOUNT_REASON,
 };
 use piecework_client::{
     path::cluster_path,

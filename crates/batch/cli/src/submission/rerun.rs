@@ -2,7 +2,7 @@
 
 use clap::{Arg, Args};
 use futures::future::LocalBoxFuture;
-use piecework_api::batch::items::ItemIndexes;
+use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::{
     collect::collects_files,
     rerun::RerunSpec,

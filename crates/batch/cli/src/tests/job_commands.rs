@@ -1,6 +1,6 @@
 //! Tests `why` and `wait` against a server without history.
 
-use piecework_api::batch::sweep::{RERUN_OF_LABEL, SWEEP_ANNOTATION};
+use piecework_batch_api::sweep::{RERUN_OF_LABEL, SWEEP_ANNOTATION};
 use serde_json::{Deserializer, Value, json};
 
 use super::TestServer;

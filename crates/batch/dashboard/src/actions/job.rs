@@ -3,7 +3,7 @@
 use axum::extract::{Path, Query, State};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::sweep::Continuation;
+use piecework_batch_api::sweep::Continuation;
 use piecework_client::untyped::ApiClient;
 use piecework_jobs::{
     control::{self, request_cancellation},

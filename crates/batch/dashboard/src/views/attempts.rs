@@ -8,7 +8,7 @@ use axum::{
     routing::get,
 };
 use k8s_openapi::api::core::v1::Event;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, JobOutcome},
     items::{Parameters, batch::BatchSize},
 };

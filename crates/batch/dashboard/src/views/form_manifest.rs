@@ -2,7 +2,7 @@
 
 use axum::{Json, Router, extract::State, routing::post};
 use k8s_openapi::api::core::v1::Node;
-use piecework_api::batch::items::ItemIndexes;
+use piecework_batch_api::items::ItemIndexes;
 use piecework_client::{path::cluster_path, untyped::ApiClient};
 use piecework_jobs::{
     build::{

@@ -1,7 +1,7 @@
 //! Groups the items of an Indexed Job by state.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::batch::items::{ItemIndexes, Position, batch::Progress};
+use piecework_batch_api::items::{ItemIndexes, Position, batch::Progress};
 use piecework_explain::JobSnapshot;
 use piecework_reconcile::job::pods::{self, parse_pod_index};
 use serde::Serialize;
@@ -107,7 +107,7 @@ fn select_items(all: &ItemIndexes, completion_indexes: &str) -> ItemIndexes {
 
 #[cfg(test)]
 mod tests {
-    use piecework_api::batch::items::INDEXES_ANNOTATION;
+    use piecework_batch_api::items::INDEXES_ANNOTATION;
     use serde_json::json;
 
     use super::*;

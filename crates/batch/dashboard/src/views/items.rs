@@ -9,7 +9,7 @@ use axum::{
 };
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{ContainerRole, JobOutcome},
     items::{ItemChanges, ItemIndexes, Parameters, has_item_records},
 };

@@ -11,13 +11,11 @@ use axum::{
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Event};
-use piecework_api::{
-    batch::{
-        extensions::{JobExtensions, PREFIX},
-        history::JobRecord,
-        sweep::Continuation,
-    },
-    pod::phase,
+use piecework_api::pod::phase;
+use piecework_batch_api::{
+    extensions::{JobExtensions, PREFIX},
+    history::JobRecord,
+    sweep::Continuation,
 };
 use piecework_client::clock::{Clock as _, SystemClock};
 use piecework_explain::{Explanation, JobSnapshot, JobState, explain};

@@ -1,7 +1,7 @@
 //! Resolves the name or UID in a request path to a Job and its record.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::history::JobRecord;
+use piecework_batch_api::history::JobRecord;
 use piecework_client::untyped::ApiClient;
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{history::HistoryClient, requests};

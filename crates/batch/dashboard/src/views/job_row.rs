@@ -5,18 +5,18 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::{
-    batch::{
-        extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
-        history::{JobOutcome, JobRecord},
-        items::ItemIndexes,
-        sweep::{
-            COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, RERUN_OF_LABEL,
-            SweepStatus, find_original_uid,
-        },
-    },
     custom_owner::CustomOwner,
     owner::GroupKind,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+};
+use piecework_batch_api::{
+    extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
+    history::{JobOutcome, JobRecord},
+    items::ItemIndexes,
+    sweep::{
+        COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, RERUN_OF_LABEL, SweepStatus,
+        find_original_uid,
+    },
 };
 use piecework_explain::{JobSnapshot, JobState, describe_operator_hold, determine_state};
 use piecework_jobs::access::find_annotation;

@@ -216,7 +216,7 @@ fn build_list(
 
 #[cfg(test)]
 mod tests {
-    use piecework_api::batch::history::{JobOutcome, JobRecord};
+    use piecework_batch_api::history::{JobOutcome, JobRecord};
     use piecework_jobs::requests::decode;
     use serde_json::json;
 

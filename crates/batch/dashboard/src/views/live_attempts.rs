@@ -1,13 +1,11 @@
 //! Reads attempts from a bounded number of a Job's Pods.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::{
-        attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
-        history::{Attempt, ContainerRole},
-        items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
-    },
-    pod::has_terminated,
+use piecework_api::pod::has_terminated;
+use piecework_batch_api::{
+    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
+    history::{Attempt, ContainerRole},
+    items::{COMPLETION_INDEX_ANNOTATION, ItemIndexes, batch::BatchSize},
 };
 use piecework_client::{
     path::namespace_path,

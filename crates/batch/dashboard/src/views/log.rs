@@ -13,12 +13,10 @@ use axum::{
 };
 use futures::TryStreamExt;
 use http::{HeaderValue, header::CONTENT_TYPE};
-use piecework_api::{
-    batch::{
-        history::{AttemptEntry, ContainerRole, OutputState},
-        items::{batch::BatchSize, has_item_records},
-    },
-    pod::{LOG_GAP, LOG_LOSS},
+use piecework_api::pod::{LOG_GAP, LOG_LOSS};
+use piecework_batch_api::{
+    history::{AttemptEntry, ContainerRole, OutputState},
+    items::{batch::BatchSize, has_item_records},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_jobs::{

@@ -1,7 +1,7 @@
 //! Divides the life of an attempt into consecutive phases. Pure.
 
 use jiff::Timestamp;
-use piecework_api::batch::history::{Attempt, ContainerRole};
+use piecework_batch_api::history::{Attempt, ContainerRole};
 use serde::Serialize;
 
 use super::live_attempts::ObservedAttempt;

@@ -7,7 +7,7 @@ use axum::{
     extract::{Query, State, rejection::QueryRejection},
     routing::get,
 };
-use piecework_api::kinds::QUEUE;
+use piecework_batch_api::kinds::QUEUE;
 use piecework_client::untyped::append_query;
 use piecework_explain::queue::QueueView;
 use piecework_jobs::queue::read_queue;

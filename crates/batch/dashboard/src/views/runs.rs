@@ -9,7 +9,7 @@ use axum::{
 };
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{items::ItemIndexes, sweep::find_original_uid};
+use piecework_batch_api::{items::ItemIndexes, sweep::find_original_uid};
 use piecework_jobs::sweep::{Share, Sweep};
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use axum::{
 };
 use futures::{StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::Namespace;
-use piecework_api::batch::history;
+use piecework_batch_api::history;
 use piecework_client::{
     path::cluster_path,
     untyped::{ApiClient, Failure},

@@ -8,10 +8,8 @@ use axum::{
     routing::get,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
-use piecework_api::{
-    batch::statistics::{ContainerStatistics, JobStatistics, StatisticsBuilder},
-    quantity::Quantity,
-};
+use piecework_api::quantity::Quantity;
+use piecework_batch_api::statistics::{ContainerStatistics, JobStatistics, StatisticsBuilder};
 use piecework_jobs::history::AttemptFilter;
 use serde::Serialize;
 

@@ -8,7 +8,7 @@ use axum::{
     routing::get,
 };
 use jiff::Timestamp;
-use piecework_api::batch::usage::{ResourceSeconds, UsageRow, is_gpu};
+use piecework_batch_api::usage::{ResourceSeconds, UsageRow, is_gpu};
 use serde::{Deserialize, Serialize};
 
 use crate::{ApiError, Gateway};

@@ -8,10 +8,10 @@ use axum::{
     routing::get,
 };
 use piecework_api::{
-    batch::host_process,
     metrics::Usage,
     pod::{container_statuses, has_terminated, node},
 };
+use piecework_batch_api::host_process;
 use piecework_client::untyped::append_query;
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{

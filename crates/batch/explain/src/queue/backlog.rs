@@ -13,10 +13,8 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use piecework_api::{
-    batch::extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION},
-    pod::{has_terminated, node},
-};
+use piecework_api::pod::{has_terminated, node};
+use piecework_batch_api::extensions::{SUBMITTED_AT_ANNOTATION, SUBMITTER_ANNOTATION};
 use piecework_reconcile::{batch::deadlines::find_job_deadline, job::conditions, ownership};
 use piecework_scheduler::requests::Demand;
 

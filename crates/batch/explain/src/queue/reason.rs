@@ -1,10 +1,8 @@
 //! Classifies what a Job or Pod waits for.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{
-    admission::quota::QuotaError, batch::extensions::intervention::find_holder,
-    messages::WebhookRejection, status::Status,
-};
+use piecework_api::{admission::quota::QuotaError, messages::WebhookRejection, status::Status};
+use piecework_batch_api::extensions::intervention::find_holder;
 use piecework_reconcile::{
     batch::dependencies::{find_unmet, find_unmet_dependencies},
     job::BUILTIN_MANAGER,

@@ -2,9 +2,9 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, owner::GroupKind, pod::node,
-    time_limit::sum_timeouts,
+use piecework_api::{owner::GroupKind, pod::node};
+use piecework_batch_api::{
+    extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION, time_limit::sum_timeouts,
 };
 use piecework_reconcile::{batch::deadlines::find_first_start, ownership};
 use piecework_scheduler::{

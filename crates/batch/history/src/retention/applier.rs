@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use piecework_api::batch::{history::JobOutcome, sweep::Continuation};
+use piecework_batch_api::{history::JobOutcome, sweep::Continuation};
 use serde::Deserialize;
 
 use super::{

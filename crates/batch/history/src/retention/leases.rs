@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::batch::{history::RecordMetadata, items::ItemIndexes};
+use piecework_batch_api::{history::RecordMetadata, items::ItemIndexes};
 use serde::Deserialize;
 
 use super::applier::{OwnLimits, drop_outputs};

@@ -22,7 +22,7 @@ use std::{
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use jiff::Timestamp;
-use piecework_api::batch::history::*;
+use piecework_batch_api::history::*;
 use tempfile::TempDir;
 
 use crate::*;

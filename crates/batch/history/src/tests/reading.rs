@@ -1,6 +1,6 @@
 //! Newest-first lists and statistics.
 
-use piecework_api::batch::items::{ItemIndexes, ItemRules};
+use piecework_batch_api::items::{ItemIndexes, ItemRules};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! The usage ledger.
 
-use piecework_api::batch::usage::UsageRow;
+use piecework_batch_api::usage::UsageRow;
 
 use super::*;
 

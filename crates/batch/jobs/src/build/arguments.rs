@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
-use piecework_api::batch::{
+use piecework_batch_api::{
     items::{PathPart, Placeholder},
     launcher,
 };

@@ -10,16 +10,14 @@ use k8s_openapi::api::{
     },
 };
 use kube::{ResourceExt, core::ObjectMeta};
-use piecework_api::{
-    batch::{
-        extensions, host_process,
-        items::{
-            COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes,
-            PARAMETERS_ANNOTATION, Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
-        },
-        sweep::DIRECTORY_ANNOTATION,
+use piecework_api::names;
+use piecework_batch_api::{
+    extensions, host_process,
+    items::{
+        COMPLETION_INDEX_ANNOTATION, INPUTS_ANNOTATION, Inputs, ItemIndexes, PARAMETERS_ANNOTATION,
+        Parameters, Placeholder, batch::BATCH_ANNOTATION, raw_bytes,
     },
-    names,
+    sweep::DIRECTORY_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
 

@@ -7,19 +7,19 @@ use k8s_openapi::api::{
     core::v1::{Container, EnvVar},
 };
 use piecework_api::{
-    backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
-    batch::{
-        extensions::{
-            OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
-            TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
-        },
-        items::{
-            INDEXES_ANNOTATION, ItemIndexes,
-            batch::{BATCH_ANNOTATION, BatchSize},
-        },
-    },
     quantity::Quantity,
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
+};
+use piecework_batch_api::{
+    backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
+    extensions::{
+        OOM_MEMORY_CAP_ANNOTATION, OOM_MEMORY_FACTOR_ANNOTATION,
+        TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+    },
+    items::{
+        INDEXES_ANNOTATION, ItemIndexes,
+        batch::{BATCH_ANNOTATION, BatchSize},
+    },
 };
 use piecework_client::untyped::Failure;
 

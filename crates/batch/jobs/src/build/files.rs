@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::EnvVar};
-use piecework_api::batch::files::{
+use piecework_batch_api::files::{
     COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, WORK_DIRECTORY,
     parse_patterns,
 };

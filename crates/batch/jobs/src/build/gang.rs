@@ -5,7 +5,8 @@ use k8s_openapi::api::{
     core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
 use kube::ResourceExt;
-use piecework_api::{batch::items::COMPLETION_INDEX_ANNOTATION, pod::condition};
+use piecework_api::pod::condition;
+use piecework_batch_api::items::COMPLETION_INDEX_ANNOTATION;
 use piecework_client::untyped::Failure;
 use serde_json::{Value, json};
 

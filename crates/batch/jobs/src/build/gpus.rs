@@ -6,7 +6,8 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Container, Node},
 };
-use piecework_api::{InvalidValue, batch::usage::is_gpu, names, quantity::Quantity};
+use piecework_api::{InvalidValue, names, quantity::Quantity};
+use piecework_batch_api::usage::is_gpu;
 use piecework_client::untyped::Failure;
 
 use super::gang;

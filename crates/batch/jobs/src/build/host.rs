@@ -16,7 +16,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{EnvVarSource, SecretKeySelector},
 };
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::{DependencyKind, PROGRAM_ANNOTATION},
     host_process::{CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY},
 };

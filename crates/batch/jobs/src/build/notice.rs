@@ -1,7 +1,7 @@
 //! Records the command of `--on-failure` in a Job, with the place and user to run it with.
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::extensions::{Notice, ON_FAILURE_ANNOTATION};
+use piecework_batch_api::extensions::{Notice, ON_FAILURE_ANNOTATION};
 use piecework_client::untyped::Failure;
 
 use crate::{access::set_annotation, caller::Caller};

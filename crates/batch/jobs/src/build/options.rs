@@ -1,7 +1,7 @@
 //! Records a command's options in its Job, so that they can be compared and changed (ADR 0066).
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{
+use piecework_batch_api::{
     items::raw_bytes,
     sweep::{COMMAND_LINE_ANNOTATION, OPTIONS_ANNOTATION},
 };

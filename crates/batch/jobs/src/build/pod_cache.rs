@@ -4,7 +4,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{EnvVar, Volume},
 };
-use piecework_api::batch::files::{CACHE_DIRECTORY, CACHE_VARIABLE};
+use piecework_batch_api::files::{CACHE_DIRECTORY, CACHE_VARIABLE};
 
 use super::command::add_volume;
 use crate::access::{find_variable, main_container, main_container_mut, pod_spec_mut, retain};

@@ -8,25 +8,21 @@ use k8s_openapi::api::{
     },
     core::v1::{Container, EnvVar},
 };
-use piecework_api::{
-    admission::run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
+use piecework_batch_api::{
     backoff_curve::{BASE_ANNOTATION, CAP_ANNOTATION},
-    batch::{
-        extensions::{
-            AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION, SUBMITTER_ANNOTATION,
-        },
-        files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION},
-        items::{
-            INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, MAX_CHUNK_BYTES,
-            PARAMETERS_ANNOTATION, RERUN_OF_ANNOTATION,
-        },
-        launcher::{self, CHECKSUM_VARIABLE, Launcher},
-        sweep::{
-            COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION, SWEEP_ANNOTATION,
-        },
-        team::ACCOUNT_ANNOTATION,
-        transfer::{BUCKET_ANNOTATION, find_bucket},
+    extensions::{
+        AGENT_ANNOTATIONS, GUARD_PROGRAM, PREFIX, PROGRAM_ANNOTATION, SUBMITTER_ANNOTATION,
     },
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION},
+    items::{
+        INDEXES_ANNOTATION, INPUTS_ANNOTATION, ItemIndexes, MAX_CHUNK_BYTES, PARAMETERS_ANNOTATION,
+        RERUN_OF_ANNOTATION,
+    },
+    launcher::{self, CHECKSUM_VARIABLE, Launcher},
+    run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
+    sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION, SWEEP_ANNOTATION},
+    team::ACCOUNT_ANNOTATION,
+    transfer::{BUCKET_ANNOTATION, find_bucket},
 };
 use piecework_client::untyped::{Failure, Reporter};
 

@@ -1,7 +1,7 @@
 //! Shows the command of each item as it would be typed in a shell.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::batch::items::{InputChunk, ItemIndexes, Placeholder, raw_bytes};
+use piecework_batch_api::items::{InputChunk, ItemIndexes, Placeholder, raw_bytes};
 use piecework_client::untyped::Failure;
 
 use super::script;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::batch::{extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE};
+use piecework_batch_api::{extensions::WEBHOOK_SECRET_ANNOTATION, host_process::CALLER_VARIABLE};
 use serde_json::Value;
 
 /// The field that holds a reference, the field of its name, and the kind that it refers to.

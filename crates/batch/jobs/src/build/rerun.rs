@@ -6,22 +6,22 @@ use k8s_openapi::api::{
 };
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
-    admission::run_time::DEFAULT_RUN_TIME_ANNOTATION,
-    batch::{
-        extensions,
-        files::UPLOAD_ANNOTATION,
-        image_pin::IMAGE_ANNOTATION,
-        items::{
-            ItemIndexes, RERUN_OF_ANNOTATION,
-            batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
-            steering,
-        },
-        sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
-        transfer::NEXT_RERUN_ANNOTATION,
-    },
     gang::min_count,
     names::MAX_LABEL_BYTES,
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
+};
+use piecework_batch_api::{
+    extensions,
+    files::UPLOAD_ANNOTATION,
+    image_pin::IMAGE_ANNOTATION,
+    items::{
+        ItemIndexes, RERUN_OF_ANNOTATION,
+        batch::{BATCH_ANNOTATION, BatchSize, ITEM_TIMEOUT_ANNOTATION},
+        steering,
+    },
+    run_time::DEFAULT_RUN_TIME_ANNOTATION,
+    sweep::{Continuation, DIRECTORY_ANNOTATION, NAME_INFIX, RERUN_OF_LABEL, SWEEP_ANNOTATION},
+    transfer::NEXT_RERUN_ANNOTATION,
 };
 use piecework_client::untyped::Failure;
 

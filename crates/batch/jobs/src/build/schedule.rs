@@ -4,13 +4,13 @@ use jiff::{Timestamp, Zoned, tz::TimeZone};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec, Job, JobTemplateSpec};
 use kube::{ResourceExt, core::ObjectMeta};
 use piecework_api::{
-    batch::sweep::COMMAND_LINE_ANNOTATION,
     cron::{
         annotations::{DAYLIGHT_SAVING, DaylightSaving},
         crontab, find_zone,
     },
     validation::MAX_CRON_JOB_NAME_BYTES,
 };
+use piecework_batch_api::sweep::COMMAND_LINE_ANNOTATION;
 use piecework_client::untyped::Failure;
 use piecework_reconcile::cron::{Settings, resolve_run_times, schedule::RunTimes};
 

@@ -8,7 +8,7 @@ use std::{
     io::{self, Read},
 };
 
-use piecework_api::batch::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
+use piecework_batch_api::items::{ItemIndexes, MAX_LINE_BYTES, Parameters, raw_bytes};
 use piecework_client::untyped::Failure;
 
 use crate::limits::MAX_INPUT_BYTES;

@@ -2,7 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use piecework_api::{InvalidValue, batch::items::batch::BatchSize, duration, quantity::Quantity};
+use piecework_api::{InvalidValue, duration, quantity::Quantity};
+use piecework_batch_api::items::batch::BatchSize;
 use serde::{Deserialize, Serialize};
 
 use super::{gpus::GpuRequest, sources::Source};

@@ -1,6 +1,6 @@
 //! Finds the placeholders in the words of a command, and tells them from other uses of braces.
 
-use piecework_api::batch::items::{PathPart, Placeholder};
+use piecework_batch_api::items::{PathPart, Placeholder};
 
 use super::sources::{Column, ValueClass};
 

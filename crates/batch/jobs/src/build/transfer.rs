@@ -10,26 +10,23 @@ use k8s_openapi::api::{
     },
 };
 use kube::ResourceExt;
-use piecework_api::{
-    batch::{
-        attempts::identify_pod,
-        files::WORK_DIRECTORY,
-        history::{Attempt, ContainerRole},
-        items::{
-            COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INDEXES_ANNOTATION, ItemIndexes,
-            Placeholder,
-            batch::{BatchSize, ITEM_TIMEOUT_ANNOTATION},
-            has_item_records,
-            steering::find_annotated_timeout,
-        },
-        transfer::{
-            BUCKET_ANNOTATION, DIRECTORY, INSTALL_COMMAND, INSTALLER, INTERRUPTED_EXIT_CODE,
-            LOADER, LOADER_ARGUMENTS, POD_VARIABLES, RUN_COMMAND, TRANSFER_VARIABLE,
-            find_batch_size, find_bucket, format_reference, has_transfer, parse_reference,
-            select_batch,
-        },
+use piecework_api::validation::MANY_COMPLETIONS_LIMIT;
+use piecework_batch_api::{
+    attempts::identify_pod,
+    files::WORK_DIRECTORY,
+    history::{Attempt, ContainerRole},
+    items::{
+        COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INDEXES_ANNOTATION, ItemIndexes,
+        Placeholder,
+        batch::{BatchSize, ITEM_TIMEOUT_ANNOTATION},
+        has_item_records,
+        steering::find_annotated_timeout,
     },
-    validation::MANY_COMPLETIONS_LIMIT,
+    transfer::{
+        BUCKET_ANNOTATION, DIRECTORY, INSTALL_COMMAND, INSTALLER, INTERRUPTED_EXIT_CODE, LOADER,
+        LOADER_ARGUMENTS, POD_VARIABLES, RUN_COMMAND, TRANSFER_VARIABLE, find_batch_size,
+        find_bucket, format_reference, has_transfer, parse_reference, select_batch,
+    },
 };
 
 use crate::{

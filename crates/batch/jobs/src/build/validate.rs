@@ -6,6 +6,7 @@ use piecework_api::{
     decode::{FieldValidation, decode_object},
     defaults, kinds, strategy, validation,
 };
+use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_client::untyped::Failure;
 use piecework_codec::Codec;
 
@@ -33,6 +34,6 @@ pub(super) fn validate_as(kind: &str, job: &impl Codec) -> Result<(), Failure> {
         .object;
     defaults::apply(kind, &mut job);
     strategy::prepare_create(kind, &mut job, Timestamp::UNIX_EPOCH);
-    let errors = validation::validate_create(kind, &job);
+    let errors = validation::validate_create(kind, &job, EXTRA_RULES);
     Failure::combine(errors.iter().map(|error| Failure::usage(error.to_string())).collect())
 }

@@ -9,7 +9,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::derive_attempts,
     history::Attempt,
     items::{ItemIndexes, explains_success},

@@ -21,7 +21,7 @@ use std::{
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use piecework_api::batch::{
+use piecework_batch_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, parse_patterns},
     items::ItemIndexes,
     sweep::Continuation,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{items::ItemIndexes, sweep::Continuation};
+use piecework_batch_api::{items::ItemIndexes, sweep::Continuation};
 use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::{count, format_bytes, neutralize, shorten};
 

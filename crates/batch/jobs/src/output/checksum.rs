@@ -1,7 +1,7 @@
 //! Compares a kubelet's log with the checksum from its launcher (ADR 0062).
 
 use futures::{StreamExt, TryStreamExt, stream};
-use piecework_api::batch::launcher::LogChecksum;
+use piecework_batch_api::launcher::LogChecksum;
 use sha2::{Digest, Sha256};
 
 use super::stream::{Chunk, Gap, OutputStream};

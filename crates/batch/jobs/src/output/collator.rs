@@ -8,12 +8,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{
-    batch::{
-        history::Attempt,
-        items::{ItemIndexes, Position},
-    },
-    pod::{condition, phase},
+use piecework_api::pod::{condition, phase};
+use piecework_batch_api::{
+    history::Attempt,
+    items::{ItemIndexes, Position},
 };
 use piecework_logs::Stream;
 use tokio::sync::{mpsc, watch};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, ContainerRole},
     items::{Parameters, batch::Progress},
     launcher::LogChecksum,

@@ -1,7 +1,7 @@
 //! Finds the input lines of attempts on Kubernetes, whose Pods do not carry them.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::Attempt,
     items::{InputChunk, Inputs},
 };

@@ -9,15 +9,13 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{
-    batch::{
-        attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts, identify_pod},
-        history::{Attempt, AttemptEntry, OutputState},
-        items::ItemIndexes,
-        sweep::Continuation,
-        transfer::find_bucket,
-    },
-    pod::has_terminated,
+use piecework_api::pod::has_terminated;
+use piecework_batch_api::{
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts, identify_pod},
+    history::{Attempt, AttemptEntry, OutputState},
+    items::ItemIndexes,
+    sweep::Continuation,
+    transfer::find_bucket,
 };
 use piecework_client::untyped::{ApiClient, Failure, JSON, paging::list_pages};
 use piecework_explain::text::count;

@@ -1,7 +1,7 @@
 //! Reads one container attempt's output from its node, or from history if the Pod is gone.
 
 use futures::TryStreamExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, JobRecord},
     items::ItemIndexes,
 };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::Attempt,
     items::{ItemIndexes, explains_success, steering::list_cancelled},
     sweep::Continuation,

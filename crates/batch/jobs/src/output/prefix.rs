@@ -1,6 +1,6 @@
 //! The prefixes that name the source of each line of output.
 
-use piecework_api::batch::{history::Attempt, items::Parameters};
+use piecework_batch_api::{history::Attempt, items::Parameters};
 
 /// What a prefix consists of.
 #[derive(Clone, Copy, PartialEq, Eq)]

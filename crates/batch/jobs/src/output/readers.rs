@@ -11,15 +11,13 @@ use std::{
 use futures::TryStreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{
-    batch::{
-        attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
-        extensions::OOM_MEMORY_CAP_ANNOTATION,
-        history::{Attempt, ContainerRole, JobRecord, OutputState},
-        items::{ItemIndexes, Parameters},
-        transfer::find_bucket,
-    },
-    pod::has_terminated,
+use piecework_api::pod::has_terminated;
+use piecework_batch_api::{
+    attempts::{AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts},
+    extensions::OOM_MEMORY_CAP_ANNOTATION,
+    history::{Attempt, ContainerRole, JobRecord, OutputState},
+    items::{ItemIndexes, Parameters},
+    transfer::find_bucket,
 };
 use piecework_client::{
     path::escape,

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::JobRecord,
     items::{ItemIndexes, has_item_records},
 };

@@ -10,10 +10,8 @@ use futures::{
     stream::{self, BoxStream},
 };
 use jiff::Timestamp;
-use piecework_api::{
-    batch::history::{Attempt, AttemptEntry, JobRecord, OutputState},
-    pod::{LOG_GAP, LOG_LOSS},
-};
+use piecework_api::pod::{LOG_GAP, LOG_LOSS};
+use piecework_batch_api::history::{Attempt, AttemptEntry, JobRecord, OutputState};
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, append_query},

@@ -8,13 +8,11 @@ use std::collections::VecDeque;
 use futures::{TryStreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 
-pub use piecework_api::batch::items::ItemOutcome;
-use piecework_api::{
-    batch::{
-        history::{Attempt, AttemptEntry, JobOutcome},
-        items::{InputChunk, ItemIndexes},
-    },
-    index_set::Position,
+use piecework_api::index_set::Position;
+pub use piecework_batch_api::items::ItemOutcome;
+use piecework_batch_api::{
+    history::{Attempt, AttemptEntry, JobOutcome},
+    items::{InputChunk, ItemIndexes},
 };
 use piecework_client::untyped::{ApiClient, Failure};
 pub use piecework_logs::Stream;

@@ -11,13 +11,11 @@ use futures::{
     stream::{self, BoxStream, Peekable},
 };
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::{
-        attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
-        history::{AttemptEntry, JobOutcome, OutputState},
-        items::{ItemIndexes, ItemRow, ItemRules},
-    },
-    pod::phase,
+use piecework_api::pod::phase;
+use piecework_batch_api::{
+    attempts::{AttemptPhase, PodAttempt, PodItems, derive_attempts},
+    history::{AttemptEntry, JobOutcome, OutputState},
+    items::{ItemIndexes, ItemRow, ItemRules},
 };
 use piecework_client::untyped::{
     ApiClient, Failure, JSON, append_query, paging::list_pages, watcher::list,

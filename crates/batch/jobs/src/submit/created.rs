@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::SUBMITTED_AT_ANNOTATION,
     history::{GROUP, RESOURCE},
     items::has_item_records,

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::{DEPENDENCIES_MET_CONDITION, Dependency, DependencyKind, JobExtensions},
     history::JobOutcome,
     sweep::find_original_uid,

@@ -8,10 +8,10 @@ use k8s_openapi::api::{
     core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
 };
 use piecework_api::{
-    batch::extensions::SHARED_DIRECTORY_ANNOTATION,
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL},
     quantity::Quantity,
 };
+use piecework_batch_api::extensions::SHARED_DIRECTORY_ANNOTATION;
 use piecework_client::untyped::{Failure, Reporter};
 
 use super::preflight::{HOST_REFUSED, find_boot_id, read_label};
@@ -149,7 +149,7 @@ mod tests {
             let labels = json!({"app.kubernetes.io/managed-by": "piecework"});
             let mut job: Job = decode(&json!({"metadata": {"labels": labels}})).unwrap();
             main_container_mut(&mut job).image =
-                Some(piecework_api::batch::host_process::IMAGE.into());
+                Some(piecework_batch_api::host_process::IMAGE.into());
             host::set_secret(&mut job, Some("earlier"));
             command::set_user(&mut job, &caller.user);
             place(&mut job, nodes.into(), &caller, false, &Silent).unwrap();

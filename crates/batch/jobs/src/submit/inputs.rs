@@ -4,7 +4,8 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ConfigMap, Secret},
 };
-use piecework_api::{batch::items::INPUTS_LABEL, names};
+use piecework_api::names;
+use piecework_batch_api::items::INPUTS_LABEL;
 use piecework_client::{
     path::{escape, namespace_path},
     untyped::{ApiClient, Failure},

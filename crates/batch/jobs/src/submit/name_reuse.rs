@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::history::JobOutcome;
+use piecework_batch_api::history::JobOutcome;
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure},

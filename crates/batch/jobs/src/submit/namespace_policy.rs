@@ -5,9 +5,9 @@
 use k8s_openapi::api::{batch::v1::Job, core::v1::SeccompProfile};
 use piecework_api::{
     admission::pod_security::{self, Level, Mode},
-    batch::team,
     messages::rejection::parse_violated_level,
 };
+use piecework_batch_api::team;
 use piecework_client::{
     path::escape,
     untyped::{ApiClient, Failure, Reporter},

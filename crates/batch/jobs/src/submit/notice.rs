@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::extensions::{NOTICE_FINALIZER, Notice, ON_FAILURE_ANNOTATION};
+use piecework_batch_api::extensions::{NOTICE_FINALIZER, Notice, ON_FAILURE_ANNOTATION};
 use piecework_client::{
     clock::SystemClock,
     path::namespace_path,

@@ -9,10 +9,10 @@ use k8s_openapi::api::{
 };
 use kube::ResourceExt;
 use piecework_api::{
-    batch::{items::has_item_records, transfer::find_bucket},
     node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
     quantity::Quantity,
 };
+use piecework_batch_api::{items::has_item_records, transfer::find_bucket};
 use piecework_client::{
     path::{cluster_path, namespace_path},
     untyped::{ApiClient, Failure, watcher::list},

@@ -4,7 +4,8 @@
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use kube::ResourceExt;
-use piecework_api::{batch::items::INPUTS_LABEL, cron::annotations::DAYLIGHT_SAVING};
+use piecework_api::cron::annotations::DAYLIGHT_SAVING;
+use piecework_batch_api::items::INPUTS_LABEL;
 use piecework_client::{
     path::{escape, namespace_path, object_path},
     untyped::{ApiClient, Failure, Reporter, append_query, watcher::list},

@@ -3,7 +3,8 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{batch::launcher, pod::has_terminated};
+use piecework_api::pod::has_terminated;
+use piecework_batch_api::launcher;
 use piecework_client::{
     path::{escape, namespace_path},
     untyped::{ApiClient, Failure, append_query, watcher::list},

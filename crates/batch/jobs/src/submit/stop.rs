@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use futures::StreamExt;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{batch::extensions::STOP_SIGNAL_ANNOTATION, pod::has_terminated};
+use piecework_api::pod::has_terminated;
+use piecework_batch_api::extensions::STOP_SIGNAL_ANNOTATION;
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure, append_query, object::wait_for_deletion},

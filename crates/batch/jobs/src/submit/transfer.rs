@@ -10,7 +10,7 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION, parse_patterns},
     items::{INPUTS_ANNOTATION, ItemIndexes, steering::find_timeout},
     transfer::{

@@ -4,11 +4,9 @@
 
 use std::mem::replace;
 
-use piecework_api::{
-    batch::extensions::{
-        ORIGINAL_TTL_ANNOTATION, TTL_AFTER_FAILURE_ANNOTATION, TTL_AFTER_SUCCESS_ANNOTATION,
-    },
-    duration,
+use piecework_api::duration;
+use piecework_batch_api::extensions::{
+    ORIGINAL_TTL_ANNOTATION, TTL_AFTER_FAILURE_ANNOTATION, TTL_AFTER_SUCCESS_ANNOTATION,
 };
 use piecework_client::untyped::{ApiClient, Reporter};
 use serde_json::{Value, json};

@@ -11,7 +11,7 @@ use std::{
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
 use parking_lot::Mutex;
-use piecework_api::batch::files::{UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION};
+use piecework_batch_api::files::{UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION};
 use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_content::{Digest, check_root};
 use piecework_explain::text::{count, format_bytes, format_list, neutralize};

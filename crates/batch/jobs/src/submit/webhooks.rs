@@ -1,7 +1,7 @@
 //! Waits for the webhooks and notices of finished Jobs, before a temporary server stops.
 
 use kube::ResourceExt;
-use piecework_api::batch::extensions::{
+use piecework_batch_api::extensions::{
     ON_FAILURE_ANNOTATION, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
 };
 use piecework_client::untyped::{ApiClient, Reporter};

@@ -5,7 +5,8 @@
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
-use piecework_api::{batch::sweep::Continuation, pod::phase};
+use piecework_api::pod::phase;
+use piecework_batch_api::sweep::Continuation;
 use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure, append_query},

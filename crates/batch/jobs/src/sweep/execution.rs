@@ -7,15 +7,15 @@ use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kube::ResourceExt;
 use parking_lot::Mutex;
 use piecework_api::{
-    batch::{
-        extensions::restore_original_ttls,
-        history::{ContainerRole, JobOutcome, JobRecord},
-        items::{InputChunk, Inputs, ItemIndexes, ItemRules},
-        sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, find_original_uid},
-        transfer::find_bucket,
-    },
     gang::disrupts_all,
     index_set::{CompletionIndexes, Position},
+};
+use piecework_batch_api::{
+    extensions::restore_original_ttls,
+    history::{ContainerRole, JobOutcome, JobRecord},
+    items::{InputChunk, Inputs, ItemIndexes, ItemRules},
+    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, find_original_uid},
+    transfer::find_bucket,
 };
 use piecework_client::{
     path::{cluster_path, escape, namespace_path, object_path},

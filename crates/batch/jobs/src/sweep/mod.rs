@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use futures::TryStreamExt;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::JobRecord,
     items::raw_bytes,
     sweep::{Continuation, NAME_INFIX, RERUN_OF_LABEL, SweepStatus, find_original_uid},

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
-use piecework_api::batch::items::{ItemIndexes, ItemRow, LINES_KEY, Parameters, Position};
+use piecework_batch_api::items::{ItemIndexes, ItemRow, LINES_KEY, Parameters, Position};
 use piecework_client::untyped::Failure;
 use tokio::task::JoinSet;
 
@@ -17,7 +17,7 @@ use crate::{
 /// All items of a sweep at one time. A Job that is not Indexed has only the item 0.
 #[derive(Debug, Clone)]
 pub struct ItemList {
-    /// See [`piecework_api::batch::sweep::Continuation::list`].
+    /// See [`piecework_batch_api::sweep::Continuation::list`].
     pub number: u32,
     pub indexes: ItemIndexes,
     pub parameters: Parameters,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::http::{StatusCode, Uri};
 use k8s_openapi::api::batch::v1::Job;
 use parking_lot::Mutex;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{GROUP, JobOutcome},
     items::{ItemIndexes, Parameters},
     transfer::BUCKET_ANNOTATION,

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, mem::discriminant, time::Duration};
 
-use piecework_api::batch::extensions::START_DEADLINE_ANNOTATION;
+use piecework_batch_api::extensions::START_DEADLINE_ANNOTATION;
 use piecework_client::untyped::{ApiClient, Failure, discovery::Resources};
 use piecework_explain::{Blocker, Cause, text::neutralize};
 use piecework_images::ImageProblem;

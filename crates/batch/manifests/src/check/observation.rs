@@ -7,10 +7,10 @@ use k8s_openapi::api::{
     core::v1::{Event, Pod},
 };
 use piecework_api::{
-    batch::extensions::DEPENDENCIES_MET_CONDITION,
     owner::GroupKind,
     pod::{node, phase},
 };
+use piecework_batch_api::extensions::DEPENDENCIES_MET_CONDITION;
 use piecework_client::{
     path::cluster_path,
     untyped::{ApiClient, Failure, append_query, watcher::list},

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{batch::extensions::JobExtensions, gang};
+use piecework_api::gang;
+use piecework_batch_api::extensions::JobExtensions;
 use piecework_jobs::manifest::read_job;
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     core::v1::{ConfigMap, Namespace, PersistentVolume, Pod, Secret},
     storage::v1::StorageClass,
 };
-use piecework_api::batch::extensions::JobExtensions;
+use piecework_batch_api::extensions::JobExtensions;
 use piecework_client::{
     path::cluster_path,
     untyped::{ApiClient, Failure, discovery::Resources, watcher::list},

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{batch::extensions::JobExtensions, strategy::JOB_NAME_LABELS};
+use piecework_api::strategy::JOB_NAME_LABELS;
+use piecework_batch_api::extensions::JobExtensions;
 use piecework_jobs::requests;
 use serde_json::{Value, json};
 

@@ -9,7 +9,7 @@ pub(crate) mod hook_needs;
 mod tests;
 
 use annotations::{OrderAnnotations, Phase, Rank};
-use piecework_api::batch::extensions::JobExtensions;
+use piecework_batch_api::extensions::JobExtensions;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{fields::is_job, requests, submit::request::SubmitRequest};
 use serde_json::json;

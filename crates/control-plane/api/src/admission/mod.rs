@@ -9,6 +9,5 @@ pub mod pod_resources;
 pub mod pod_security;
 pub mod priority;
 pub mod quota;
-pub mod run_time;
 pub mod runtime_class;
 pub mod storage_class;

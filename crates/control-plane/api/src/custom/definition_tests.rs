@@ -34,7 +34,7 @@ fn create(fields: &Value) -> (Value, Vec<String>) {
     let mut crd = json!({"metadata": {"name": name}, "spec": spec});
     defaults::apply(kind, &mut crd);
     strategy::prepare_create(kind, &mut crd, Timestamp::UNIX_EPOCH);
-    let paths = validate_create(kind, &crd).into_iter().map(|error| error.path).collect();
+    let paths = validate_create(kind, &crd, &[]).into_iter().map(|error| error.path).collect();
     (crd, paths)
 }
 

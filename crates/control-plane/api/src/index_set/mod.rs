@@ -5,6 +5,7 @@
 mod completion;
 #[cfg(test)]
 mod completion_tests;
+mod job;
 
 use std::{fmt, str::FromStr};
 

@@ -9,10 +9,9 @@ use super::{
     create_only_kinds, served_kinds,
 };
 use crate::{
-    batch::history,
     custom::{self, lifecycle},
     defaults::api_extensions as defaults,
-    names,
+    names, reserved,
     status::FieldError,
     strategy::api_service,
     table::api_extensions as table,
@@ -103,7 +102,7 @@ fn reject_built_in_group(crd: &Value) -> Vec<FieldError> {
         return Vec::new();
     };
     let mut built_in = served_kinds().chain(create_only_kinds()).chain(&METRICS_KINDS);
-    let is_reserved = [history::GROUP, "meta.k8s.io"].contains(&group)
+    let is_reserved = [reserved::GROUP, "meta.k8s.io"].contains(&group)
         || built_in.any(|kind| kind.group == group);
     let detail = "is a built-in API group; choose a domain of your own";
     Vec::from_iter(is_reserved.then(|| FieldError::invalid("spec.group", group, detail)))

@@ -8,14 +8,11 @@
 
 mod api_extensions;
 mod autoscaling;
-mod content;
 mod create_only;
 mod custom;
 mod empty;
-mod job_record;
 mod metrics;
 mod networking;
-mod queue;
 mod set;
 mod stored;
 mod unsupported;
@@ -23,13 +20,10 @@ mod workloads;
 
 use std::borrow::Cow::Borrowed;
 
-pub use content::{BLOB, TAG};
 use create_only::CREATE_ONLY;
 pub use custom::from_definition;
 use empty::EMPTY_KINDS;
-pub use job_record::{JOB_RECORD, STORAGE, USAGE};
 pub use metrics::METRICS_KINDS;
-pub use queue::QUEUE;
 pub use set::{KindRef, KindSet};
 use stored::KINDS;
 pub use unsupported::{diagnose_unsupported, explain_unsupported};
@@ -48,7 +42,7 @@ const SCALE_SUBRESOURCE: Subresource =
     Subresource { name: "scale", response_kind: Some(("autoscaling", "v1", "Scale")), ..STATUS };
 
 /// Default values that each row overrides.
-const DEFAULT_KIND: Kind = Kind {
+pub const DEFAULT_KIND: Kind = Kind {
     group: Borrowed(""),
     version: Borrowed("v1"),
     kind: Borrowed(""),

@@ -6,6 +6,5 @@ pub mod host_port;
 pub mod huge_pages;
 pub mod quality_of_service;
 pub mod share_weight;
-pub mod time_limit;
 pub mod toleration;
 pub mod volume_binding;

@@ -10,7 +10,7 @@ use k8s_openapi::{
     apimachinery::pkg::{api::resource::Quantity as ApiQuantity, apis::meta::v1::ObjectMeta},
 };
 
-use crate::{affinity, batch::team::ACCOUNT_ANNOTATION, label_selector, quantity::Quantity};
+use crate::{affinity, label_selector, quantity::Quantity, reserved::ACCOUNT_ANNOTATION};
 
 /// Legacy storage class annotation, which takes precedence over `storageClassName`.
 pub const LEGACY_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";

@@ -65,7 +65,7 @@ fn a_job_without_a_spec_gets_an_empty_one() {
         "spec": null,
     });
     prepare_create(job(), &mut object, now());
-    let paths: Vec<String> = crate::validation::validate_create(job(), &object)
+    let paths: Vec<String> = crate::validation::validate_create(job(), &object, &[])
         .into_iter()
         .map(|error| error.path)
         .collect();

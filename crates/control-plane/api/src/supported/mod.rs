@@ -16,7 +16,7 @@ pub use rows::{
 use tree::RestrictionTree;
 
 use crate::{
-    batch::host_process, kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, status::FieldError,
+    kind::Kind, pod::APP_ARMOR_ANNOTATION_PREFIX, reserved::HOST_PROCESS_IMAGE, status::FieldError,
 };
 
 /// A rule that rejects an unsupported field or value.
@@ -136,7 +136,7 @@ fn check_pod_fields(spec: &Value, path: &str) -> Vec<FieldError> {
         .into_iter()
         .flatten()
         .flatten()
-        .any(|container| container["image"] == host_process::IMAGE)
+        .any(|container| container["image"] == HOST_PROCESS_IMAGE)
     {
         errors.extend(HOST_PROCESS_RULES.check(spec, path));
         // With the host's namespaces declared, any Pod Security admission treats it as privileged.

@@ -31,7 +31,7 @@ const NO_ISOLATION: &str = "cannot apply this to a host process: remove it, or u
 pub(super) const HOST_PROCESS: &[Restriction] = &[
     row(
         "containers[].image",
-        NotIn(&[crate::batch::host_process::IMAGE]),
+        NotIn(&[crate::reserved::HOST_PROCESS_IMAGE]),
         "cannot mix containers and host processes in one Pod",
     ),
     row("containers[].volumeMounts", Set, "cannot mount volumes for a host process"),

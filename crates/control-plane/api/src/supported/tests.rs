@@ -188,8 +188,8 @@ fn metadata_of_a_stored_object_can_always_change() {
     old["spec"]["os"] = json!({"name": "windows"});
     let mut new = old.clone();
     new["metadata"]["finalizers"] = json!([]);
-    assert_eq!(validation::validate_update(kind, &new, &old), vec![]);
-    assert!(!validation::validate_create(kind, &new).is_empty());
+    assert_eq!(validation::validate_update(kind, &new, &old, &[]), vec![]);
+    assert!(!validation::validate_create(kind, &new, &[]).is_empty());
 }
 
 /// Every schema field is supported or rejected, and every row names a schema field.

@@ -27,20 +27,41 @@ use piecework_json::Value;
 pub use crate::status::MAX_REPORTED_ERRORS;
 use crate::{kind::Kind, status::FieldError, supported};
 
+/// The checks that the batch product adds to a built-in kind.
+///
+/// The functions that validate a whole write require a list of these, so that no caller omits them
+/// by accident. Outside this crate's tests, it is `piecework_batch_api::validation::EXTRA_RULES`.
+#[derive(Debug)]
+pub struct ExtraRules {
+    /// The [`Kind::definition`] of the kind.
+    pub definition: &'static str,
+    /// Validates a create (`old` is `None`) or an update, before the kind's own rules.
+    pub before: fn(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>),
+    /// Like `before`, but runs after the kind's own rules.
+    pub after: fn(new: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>),
+    /// Validates a write to `/status`, before the kind's own rules.
+    pub status: fn(new: &Value, old: &Value, errors: &mut Vec<FieldError>),
+}
+
 /// Validates a new object and rejects unsupported fields.
-pub fn validate_create(kind: &Kind, object: &Value) -> Vec<FieldError> {
+pub fn validate_create(kind: &Kind, object: &Value, extra: &[ExtraRules]) -> Vec<FieldError> {
     if let Some(error) = check_list_limits(kind, object, None) {
         return vec![error];
     }
-    let mut errors = check_api_rules(kind, object, None);
+    let mut errors = check_rules(kind, object, None, extra, &mut Vec::new());
     errors.extend(supported::check_object(kind, object));
     dedup_errors(errors)
 }
 
 /// Validates an update. Unsupported fields are only rejected if the spec changed, so the metadata
 /// of a stored object stays editable.
-pub fn validate_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    validate_update_with_warnings(kind, new, old, &mut Vec::new())
+pub fn validate_update(
+    kind: &Kind,
+    new: &Value,
+    old: &Value,
+    extra: &[ExtraRules],
+) -> Vec<FieldError> {
+    validate_update_with_warnings(kind, new, old, extra, &mut Vec::new())
 }
 
 /// Like [`validate_update`]. Adds a warning for each tolerated violation in a custom object.
@@ -48,27 +69,30 @@ pub fn validate_update_with_warnings(
     kind: &Kind,
     new: &Value,
     old: &Value,
+    extra: &[ExtraRules],
     warnings: &mut Vec<String>,
 ) -> Vec<FieldError> {
     if let Some(error) = check_list_limits(kind, new, Some(old)) {
         return vec![error];
     }
-    let mut errors = check_rules(kind, new, Some(old), warnings);
+    let mut errors = check_rules(kind, new, Some(old), extra, warnings);
     if new["spec"] != old["spec"] {
         errors.extend(supported::check_object(kind, new));
     }
     dedup_errors(errors)
 }
 
-/// Applies the Kubernetes validation rules, without checking for unsupported fields.
+/// Applies the Kubernetes validation rules, without [`ExtraRules`] or the check for unsupported
+/// fields.
 pub fn check_api_rules(kind: &Kind, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    check_rules(kind, new, old, &mut Vec::new())
+    check_rules(kind, new, old, &[], &mut Vec::new())
 }
 
 fn check_rules(
     kind: &Kind,
     new: &Value,
     old: Option<&Value>,
+    extra: &[ExtraRules],
     warnings: &mut Vec<String>,
 ) -> Vec<FieldError> {
     let mut errors = vec![];
@@ -81,7 +105,10 @@ fn check_rules(
         warnings.extend(metadata::warn_about_finalizers(new, old.unwrap_or(&Value::Null)));
         return dedup_errors(errors);
     }
+    let extra = extra.iter().filter(|rules| rules.definition == kind.definition);
+    extra.clone().for_each(|rules| (rules.before)(new, old, &mut errors));
     (kind.strategy.validate)(new, old, &mut errors);
+    extra.for_each(|rules| (rules.after)(new, old, &mut errors));
     // Ignore errors in an unchanged spec, so that a newer rule cannot block removing a finalizer.
     if !errors.is_empty() && old.is_some_and(|old| old["spec"] == new["spec"]) {
         errors.retain(|error| !error.path.starts_with("spec."));
@@ -90,8 +117,13 @@ fn check_rules(
 }
 
 /// Validates a write to `/status`.
-pub fn validate_status_update(kind: &Kind, new: &Value, old: &Value) -> Vec<FieldError> {
-    validate_status_update_with_warnings(kind, new, old, &mut Vec::new())
+pub fn validate_status_update(
+    kind: &Kind,
+    new: &Value,
+    old: &Value,
+    extra: &[ExtraRules],
+) -> Vec<FieldError> {
+    validate_status_update_with_warnings(kind, new, old, extra, &mut Vec::new())
 }
 
 /// Like [`validate_status_update`]. Adds a warning for each tolerated violation in a custom object.
@@ -99,11 +131,14 @@ pub fn validate_status_update_with_warnings(
     kind: &Kind,
     new: &Value,
     old: &Value,
+    extra: &[ExtraRules],
     warnings: &mut Vec<String>,
 ) -> Vec<FieldError> {
     let mut errors = Vec::from_iter(check_list_limits(kind, new, Some(old)));
     metadata::validate(kind, new, Some(old), &mut errors);
     metadata::validate_update(kind, new, old, &mut errors);
+    let extra = extra.iter().filter(|rules| rules.definition == kind.definition);
+    extra.for_each(|rules| (rules.status)(new, old, &mut errors));
     match kind.custom() {
         Some(custom) => warnings.extend(custom.validate_status(new, old, &mut errors)),
         None => (kind.strategy.validate_status)(new, old, &mut errors),

@@ -177,7 +177,7 @@ mod tests {
             fields["metadata"]["namespace"] = json!("n");
         }
         defaults::apply(kind, &mut fields);
-        validate_create(kind, &fields)
+        validate_create(kind, &fields, &[])
             .iter()
             .map(|error| error.path.clone())
             .collect::<Vec<_>>()

@@ -99,8 +99,8 @@ fn metadata_on_create() {
     let kind = by_kind("v1", "ConfigMap").unwrap();
     for (pointer, value, expected) in rows {
         let object = with_changes(config_map(), &[(pointer, value)]);
-        let created = error_strings(validate_create(kind, &object));
-        let updated = error_strings(validate_update(kind, &object, &config_map()));
+        let created = error_strings(validate_create(kind, &object, &[]));
+        let updated = error_strings(validate_update(kind, &object, &config_map(), &[]));
         assert!(
             created.iter().all(|error| updated.contains(error)),
             "update skipped a create rule for {pointer}: {updated:?}"
@@ -114,7 +114,7 @@ fn metadata_on_create() {
         json!({"metadata": {"name": "a.b", "namespace": "x", "uid": "U"}}),
     );
     assert_errors(
-        error_strings(validate_create(namespace, &object)),
+        error_strings(validate_create(namespace, &object, &[])),
         &["metadata.name: Invalid", "metadata.namespace: Forbidden"],
         "namespace",
     );
@@ -134,6 +134,7 @@ fn metadata_on_update() {
             kind,
             &with_changes(config_map(), &[(&format!("/metadata/{field}"), value.clone())]),
             &config_map(),
+            &[],
         ));
         assert_errors(
             actual,
@@ -149,11 +150,15 @@ fn metadata_on_update() {
         ],
     );
     let fewer = with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/c"]))]);
-    assert_errors(error_strings(validate_update(kind, &fewer, &deleting)), &[], "removing one");
+    assert_errors(
+        error_strings(validate_update(kind, &fewer, &deleting, &[])),
+        &[],
+        "removing one",
+    );
     let more =
         with_changes(deleting.clone(), &[("/metadata/finalizers", json!(["a.io/b", "a.io/d"]))]);
     assert_errors(
-        error_strings(validate_update(kind, &more, &deleting)),
+        error_strings(validate_update(kind, &more, &deleting, &[])),
         &["metadata.finalizers: Forbidden: no new finalizers can be added if the object is \
              being deleted, found new finalizers []string{\"a.io/d\"}"],
         "adding one",
@@ -234,7 +239,7 @@ fn config_maps_and_secrets() {
     ];
     for (kind, object, expected) in rows {
         assert_errors(
-            error_strings(validate_create(by_kind("v1", kind).unwrap(), &object)),
+            error_strings(validate_create(by_kind("v1", kind).unwrap(), &object, &[])),
             &expected,
             kind,
         );
@@ -242,7 +247,7 @@ fn config_maps_and_secrets() {
     let old = secret(json!({"data": {"a": "eA=="}}));
     let new = with_changes(old.clone(), &[("/type", json!("x"))]);
     assert_errors(
-        error_strings(validate_update(by_kind("v1", "Secret").unwrap(), &new, &old)),
+        error_strings(validate_update(by_kind("v1", "Secret").unwrap(), &new, &old, &[])),
         &["type: Invalid value: \"x\": field is immutable"],
         "type",
     );
@@ -252,7 +257,7 @@ fn config_maps_and_secrets() {
     let expected =
         ["immutable: Forbidden: field is immutable when `immutable` is set", "data: Forbidden"];
     assert_errors(
-        error_strings(validate_update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen)),
+        error_strings(validate_update(by_kind("v1", "ConfigMap").unwrap(), &changed, &frozen, &[])),
         &expected,
         "immutable",
     );
@@ -402,7 +407,7 @@ fn small_kinds() {
     ];
     for (api_version, kind, object, expected) in rows {
         assert_errors(
-            error_strings(validate_create(by_kind(api_version, kind).unwrap(), &object)),
+            error_strings(validate_create(by_kind(api_version, kind).unwrap(), &object, &[])),
             &expected,
             kind,
         );
@@ -410,7 +415,7 @@ fn small_kinds() {
     let lease_kind = by_kind("coordination.k8s.io/v1", "Lease").unwrap();
     let without_version = json!({"metadata": {"name": "l", "namespace": "n"}});
     assert_errors(
-        error_strings(validate_update(lease_kind, &without_version, &without_version)),
+        error_strings(validate_update(lease_kind, &without_version, &without_version, &[])),
         &["metadata.resourceVersion: Invalid value: 0: must be specified for an update"],
         "lease",
     );
@@ -460,7 +465,7 @@ fn validates_claim_and_node_updates() {
     ];
     for (kind, old, new, expected) in rows {
         assert_errors(
-            error_strings(validate_update(by_kind("v1", kind).unwrap(), &new, &old)),
+            error_strings(validate_update(by_kind("v1", kind).unwrap(), &new, &old, &[])),
             &expected,
             kind,
         );
@@ -485,10 +490,10 @@ proptest! {
         for kind in kinds() {
             for base in [super::fixtures::job(), super::fixtures::pod()] {
                 let object = with_changes(base.clone(), &[(pointer, value.clone())]);
-                validate_create(kind, &object);
-                validate_update(kind, &object, &base);
-                validate_update(kind, &base, &object);
-                super::validate_status_update(kind, &object, &base);
+                validate_create(kind, &object, &[]);
+                validate_update(kind, &object, &base, &[]);
+                validate_update(kind, &base, &object, &[]);
+                super::validate_status_update(kind, &object, &base, &[]);
                 let mut prepared = object.clone();
                 crate::strategy::prepare_create(
                     kind,

@@ -4,15 +4,12 @@
 use std::sync::Arc;
 
 use piecework_api::{
-    admission::{
-        limit_range,
-        run_time::{RunTimes, read_timeout},
-    },
-    batch::team,
-    defaults, kinds, meta,
-    owner::GroupKind,
-    status::Status,
-    validation,
+    admission::limit_range, defaults, kinds, meta, owner::GroupKind, status::Status, validation,
+};
+use piecework_batch_api::{
+    run_time::{RunTimes, read_timeout},
+    team,
+    validation::EXTRA_RULES,
 };
 use piecework_json::Value;
 
@@ -89,7 +86,7 @@ pub(crate) async fn find_template_violations(
     limit_range::apply_defaults(&ranges, &mut pod);
     team::default_requests(&mut pod["spec"]);
     defaults::apply(kind, &mut pod);
-    let errors = validation::validate_create(kind, &pod).into_iter();
+    let errors = validation::validate_create(kind, &pod, EXTRA_RULES).into_iter();
     let conflicts = errors.filter(|error| error.path.contains(".resources"));
     let conflicts = conflicts.map(|error| format!("with the default limits, {error}"));
     Ok(conflicts.chain(limit_range::find_violations(&ranges, kind, &pod)).collect())

@@ -33,9 +33,9 @@ pub(crate) mod webhooks;
 use std::sync::{Arc, OnceLock};
 
 use piecework_api::{
-    batch::team::AccountId, defaults, kinds::Kind, node_port, status::Status,
-    strategy::apply_pod_admission_defaults,
+    defaults, kinds::Kind, node_port, status::Status, strategy::apply_pod_admission_defaults,
 };
+use piecework_batch_api::team::AccountId;
 use piecework_content::Repository;
 use piecework_json::Value;
 use piecework_store::{Expect, Op};

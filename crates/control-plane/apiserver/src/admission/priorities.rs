@@ -8,10 +8,10 @@ use piecework_api::{
         pod_security::{self, Level, Mode},
         priority,
     },
-    batch::team,
     meta,
     status::Status,
 };
+use piecework_batch_api::team;
 use piecework_json::{Value, json};
 
 use super::AdmissionReview;

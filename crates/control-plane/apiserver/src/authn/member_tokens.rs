@@ -4,7 +4,8 @@
 //! revokes all of their tokens.
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::{batch::team::AccountId, kinds, meta, status::Status};
+use piecework_api::{kinds, meta, status::Status};
+use piecework_batch_api::team::AccountId;
 use piecework_json::Value;
 use serde::{Deserialize, Serialize};
 

@@ -6,11 +6,8 @@ use std::{collections::BTreeMap, io, sync::Arc, thread, time::Duration};
 
 use parking_lot::Mutex;
 use piecework_accounts::{Account, find_group_id, has_expired};
-use piecework_api::{
-    batch::team::{AccountId, MEMBERS_GROUP, read_annotation},
-    kinds,
-    status::Status,
-};
+use piecework_api::{kinds, status::Status};
+use piecework_batch_api::team::{AccountId, MEMBERS_GROUP, read_annotation};
 use piecework_json::Value;
 use tokio::{
     sync::watch,

@@ -3,12 +3,8 @@
 //!
 //! Unauthenticated users get only `system:public-info-viewer` and the `cluster-info` ConfigMap.
 
-use piecework_api::{
-    batch::{history, team::MEMBERS_GROUP, usage},
-    bootstrap_token,
-    certificates::NODES,
-    metrics,
-};
+use piecework_api::{bootstrap_token, certificates::NODES, metrics};
+use piecework_batch_api::{history, team::MEMBERS_GROUP, usage};
 use piecework_json::{Value, json};
 
 use super::{Rule, control_plane_roles, default_metadata::build_metadata, rbac::GROUP, rule::READ};

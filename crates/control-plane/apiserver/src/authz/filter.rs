@@ -4,7 +4,8 @@
 //! unless a rule allows it.
 
 use http::Method;
-use piecework_api::{batch::team::MEMBERS_GROUP, kinds::Kind};
+use piecework_api::kinds::Kind;
+use piecework_batch_api::team::MEMBERS_GROUP;
 
 use super::{Attributes, Authorizer, ResourceAttributes};
 use crate::{

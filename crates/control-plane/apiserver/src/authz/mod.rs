@@ -21,7 +21,8 @@ use std::sync::{Arc, OnceLock};
 
 pub(crate) use attributes::{Attributes, ResourceAttributes};
 pub(crate) use escalation::check as check_escalation;
-use piecework_api::{batch::team::AccountId, kinds};
+use piecework_api::kinds;
+use piecework_batch_api::team::AccountId;
 pub(crate) use rule::Rule;
 
 use self::{follower::Follower, node_index::NodeIndex, rbac::Rbac};

@@ -5,13 +5,13 @@
 //! Requests that are not allowed here fall through to RBAC.
 
 use piecework_api::{
-    batch::{history, image_pin, usage::storage},
     kinds::{self, Kind},
     meta, node_labels,
     pod::is_terminal_json,
     selector::FieldSelector,
     status::Status,
 };
+use piecework_batch_api::{history, image_pin, usage::storage};
 use piecework_content::api::SHARED_NAMESPACE;
 use piecework_json::Value;
 

@@ -234,7 +234,7 @@ async fn route_resource(
             let namespace = path.namespace.as_deref().unwrap_or_default();
             return streams::connect(exchange, kind, namespace, name, subresource).await;
         }
-        Some(piecework_api::batch::image_pin::SUBRESOURCE) if verb == Verb::Create => {
+        Some(piecework_batch_api::image_pin::SUBRESOURCE) if verb == Verb::Create => {
             return Box::pin(image_pin::propose(exchange, path, name, body)).await;
         }
         Some("binding") if verb == Verb::Create => {

@@ -14,6 +14,7 @@ use piecework_api::{
     validation,
     webhook::{AdmissionRequest, Operation},
 };
+use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
@@ -391,7 +392,7 @@ fn prepare(registry: &Registry, kind: &Kind, object: &mut Value) -> Vec<String> 
 }
 
 fn validate(kind: &Kind, object: &Value) -> ApiResult<()> {
-    let errors = validation::validate_create(kind, object);
+    let errors = validation::validate_create(kind, object, EXTRA_RULES);
     if errors.is_empty() {
         Ok(())
     } else {

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use piecework_api::{
-    batch::team,
     defaults,
     kinds::Kind,
     managed_fields::{self, ApplyResult, Author},
@@ -15,6 +14,7 @@ use piecework_api::{
     validation,
     webhook::{AdmissionRequest, Operation},
 };
+use piecework_batch_api::{team, validation::EXTRA_RULES};
 use piecework_json::Value;
 use piecework_store::{Error as StoreError, Expect, Op, Revision, Transaction};
 
@@ -451,7 +451,13 @@ fn admit(
             write.apply_defaults(&mut new, old);
             let mut warnings = strategy::prepare_update(kind, &mut new, old);
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());
-            let errors = validation::validate_update_with_warnings(kind, &new, old, &mut warnings);
+            let errors = validation::validate_update_with_warnings(
+                kind,
+                &new,
+                old,
+                EXTRA_RULES,
+                &mut warnings,
+            );
             (warnings, errors)
         }
         ObjectPart::Status => {
@@ -461,8 +467,13 @@ fn admit(
             strategy::record_status_time(kind, &mut new, old, registry.storage.now());
             strategy::record_change_time(kind, &mut new, old, registry.storage.now());
             let mut warnings = Vec::new();
-            let errors =
-                validation::validate_status_update_with_warnings(kind, &new, old, &mut warnings);
+            let errors = validation::validate_status_update_with_warnings(
+                kind,
+                &new,
+                old,
+                EXTRA_RULES,
+                &mut warnings,
+            );
             (warnings, errors)
         }
         ObjectPart::Approval => {

@@ -175,8 +175,7 @@ fn parse_resource(served: &KindSet, group: &str, version: &str, rest: &[&str]) -
     }
     let unstored = kinds::METRICS_KINDS
         .iter()
-        .chain([&kinds::JOB_RECORD, &kinds::QUEUE, &kinds::STORAGE, &kinds::USAGE])
-        .chain([&kinds::BLOB, &kinds::TAG])
+        .chain(piecework_batch_api::kinds::ALL)
         .find(|kind| (&*kind.group, &*kind.version, &*kind.plural) == (group, version, *plural));
     let Some(kind) =
         unstored.map(KindRef::from).or_else(|| served.by_resource(group, version, plural))
@@ -197,7 +196,7 @@ fn parse_resource(served: &KindSet, group: &str, version: &str, rest: &[&str]) -
     let is_served = |name: &str| {
         kind.subresource(name).is_some()
             || (&*kind.group, &*kind.kind, name)
-                == ("", "Pod", piecework_api::batch::image_pin::SUBRESOURCE)
+                == ("", "Pod", piecework_batch_api::image_pin::SUBRESOURCE)
     };
     if !scope_matches || !subresource.as_deref().is_none_or(is_served) {
         return RequestTarget::Unknown;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use axum::{Router, extract::Request};
-use piecework_api::batch::team::AccountId;
+use piecework_batch_api::team::AccountId;
 use piecework_history::Archive;
 use tokio::{net::TcpListener, sync::watch};
 
@@ -177,7 +177,7 @@ impl ApiServer {
     /// effect.
     pub fn restrict_webhooks(
         &self,
-        check: impl Fn(&piecework_api::batch::extensions::Webhook) -> Option<String>
+        check: impl Fn(&piecework_batch_api::extensions::Webhook) -> Option<String>
         + Send
         + Sync
         + 'static,

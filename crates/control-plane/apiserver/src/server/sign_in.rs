@@ -5,11 +5,8 @@
 use std::sync::Arc;
 
 use jiff::Timestamp;
-use piecework_api::{
-    batch::team::{ACCOUNT_ANNOTATION, AccountId, policy},
-    kinds, meta, names,
-    status::Status,
-};
+use piecework_api::{kinds, meta, names, status::Status};
+use piecework_batch_api::team::{ACCOUNT_ANNOTATION, AccountId, policy};
 use piecework_json::{Value, json};
 use serde::{Deserialize, Serialize};
 

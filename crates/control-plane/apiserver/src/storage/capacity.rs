@@ -11,7 +11,8 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::{batch::team, kinds, status::Status};
+use piecework_api::{kinds, status::Status};
+use piecework_batch_api::team;
 use piecework_store::StoreUsage;
 
 use super::{Storage, keys, lookup, served_kinds};

@@ -4,7 +4,8 @@
 //! the selectors must still be applied.
 
 use memchr::{memchr, memmem};
-use piecework_api::{batch::sweep::RERUN_OF_LABEL, selector::Operator};
+use piecework_api::selector::Operator;
+use piecework_batch_api::sweep::RERUN_OF_LABEL;
 use piecework_store::{Page, Store};
 
 use super::{

@@ -1,6 +1,6 @@
 //! Tests of admission in a namespace that belongs to an account, and of granted priorities.
 
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::SUBMITTER_ANNOTATION,
     items::RERUN_OF_ANNOTATION,
     team::{ACCOUNT_ANNOTATION, read_annotation},

@@ -1,6 +1,6 @@
 //! Tests that the indexes for a long queue follow every write.
 
-use piecework_api::batch::sweep::RERUN_OF_LABEL;
+use piecework_batch_api::sweep::RERUN_OF_LABEL;
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Tests of access to content, and of its lifetime.
 
-use piecework_api::batch::files::UPLOAD_ANNOTATION;
+use piecework_batch_api::files::UPLOAD_ANNOTATION;
 use piecework_content::{ApiBlobs, BlobStore, Bucket, Digest, Error, stream_bytes};
 use piecework_history::{Archive, Retention};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use piecework_api::batch::items::{INPUTS_ANNOTATION, Inputs};
+use piecework_batch_api::items::{INPUTS_ANNOTATION, Inputs};
 use piecework_history::{Archive, Retention, Scope};
 
 use super::*;
@@ -547,7 +547,7 @@ async fn only_a_purge_of_everything_erases_the_damaged_copy() {
 
 #[tokio::test]
 async fn the_submitter_follows_controllers_and_cannot_be_forged() {
-    use piecework_api::batch::{extensions::SUBMITTER_ANNOTATION, usage::find_submitter};
+    use piecework_batch_api::{extensions::SUBMITTER_ANNOTATION, usage::find_submitter};
 
     let (server, _) = server_with_archive().await;
     server.bind_own_role("edit").await;
@@ -572,7 +572,7 @@ async fn the_submitter_follows_controllers_and_cannot_be_forged() {
 
 #[tokio::test]
 async fn usage_counts_each_bound_pod_once_despite_a_failing_archive() {
-    use piecework_api::batch::usage::{PATH, UsageReport};
+    use piecework_batch_api::usage::{PATH, UsageReport};
 
     let (server, _) = server_with_archive().await;
     for name in ["finished", "deleted", "running", "pending"] {
@@ -602,7 +602,7 @@ async fn usage_counts_each_bound_pod_once_despite_a_failing_archive() {
 
 #[tokio::test]
 async fn usage_never_falls_when_a_pod_ends_after_its_containers() {
-    use piecework_api::batch::usage::{PATH, UsageReport};
+    use piecework_batch_api::usage::{PATH, UsageReport};
 
     let (server, _) = server_with_archive().await;
     let mut pod = pod("p");

@@ -1,6 +1,6 @@
 //! Tests of holds, of the record of cancellations, and of members' finalizers.
 
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::{
         CANCEL_ANNOTATION,
         intervention::{CANCELLED_BY_ANNOTATION, HELD_BY_ANNOTATION},

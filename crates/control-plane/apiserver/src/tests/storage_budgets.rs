@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use piecework_api::batch::{
+use piecework_api::reserved::BUDGET_RESOURCE;
+use piecework_batch_api::{
     files::UPLOAD_ANNOTATION,
     items::batch::BATCH_INDEXES_ANNOTATION,
     team::{ACCOUNT_ANNOTATION, MEMBERS_GROUP},
-    usage::storage::{
-        BUDGET_RESOURCE, MemberStorage, NODE_ANNOTATION, PATH, StorageKind, StorageReport,
-    },
+    usage::storage::{MemberStorage, NODE_ANNOTATION, PATH, StorageKind, StorageReport},
 };
 use piecework_content::{ApiBlobs, BlobStore, Bucket, Digest, Error};
 use piecework_history::{Archive, Retention};

@@ -1,11 +1,9 @@
 //! Tests of the policy for all members, and of run times.
 
-use piecework_api::{
-    admission::run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    batch::{
-        items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
-        team::{ACCOUNT_ANNOTATION, policy::MEMBERS_ANNOTATION},
-    },
+use piecework_batch_api::{
+    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
+    team::{ACCOUNT_ANNOTATION, policy::MEMBERS_ANNOTATION},
 };
 
 use super::*;

@@ -5,7 +5,7 @@ use std::{convert::Infallible, time::Duration};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use piecework_api::batch::team::ACCOUNT_ANNOTATION;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use tokio::{net::TcpListener, sync::watch};
 use tokio_rustls::TlsAcceptor;
 

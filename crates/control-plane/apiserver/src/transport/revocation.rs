@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use piecework_api::batch::team::AccountId;
+use piecework_batch_api::team::AccountId;
 use tokio::{sync::watch, time::Instant};
 
 use super::pipeline::Pipeline;

@@ -4,7 +4,7 @@
 //! others. The values follow the kubelet's `--event-qps` and client-go's spam filter.
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::batch::history::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON};
+use piecework_api::reserved::{FAILED_TRANSFER_REASON, WAITING_TO_STORE_REASON};
 
 use super::{EventNote, EventType, bounded_map::BoundedMap, dedup::EventKey};
 

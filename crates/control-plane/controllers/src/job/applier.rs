@@ -11,7 +11,8 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use kube::{Client, api::PropagationPolicy};
-use piecework_api::{batch::extensions::JobExtensions, messages::WebhookRejection};
+use piecework_api::messages::WebhookRejection;
+use piecework_batch_api::extensions::JobExtensions;
 use piecework_client::{
     Api,
     clock::Clock,

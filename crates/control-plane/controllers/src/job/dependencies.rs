@@ -9,7 +9,7 @@ use kube::{
     api::{GetParams, ListParams},
     core::Request,
 };
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::is_command,
     history::{GROUP, JobRecord, Page, RESOURCE, VERSION},
     sweep::{Continuation, RERUN_OF_LABEL, find_original_uid},

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::Client;
 use parking_lot::Mutex;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::JobExtensions,
     items::{INPUTS_ANNOTATION, InputChunk, InputsError},
 };
@@ -144,7 +144,7 @@ impl ChunkCache {
 
 #[cfg(test)]
 mod tests {
-    use piecework_api::batch::items::{Inputs, MAX_LINE_BYTES};
+    use piecework_batch_api::items::{Inputs, MAX_LINE_BYTES};
 
     use super::*;
 

@@ -258,7 +258,7 @@ impl JobController {
                 // A member's Job resumes soon after an outage of the name service.
                 let annotations = job.metadata.annotations.as_ref();
                 let has_account = annotations.is_some_and(|all| {
-                    all.contains_key(piecework_api::batch::team::ACCOUNT_ANNOTATION)
+                    all.contains_key(piecework_batch_api::team::ACCOUNT_ANNOTATION)
                 });
                 if has_account && error.is_unavailable() {
                     self.queue.add_after(key.clone(), crate::limits::UNAVAILABLE_RETRY);

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use parking_lot::Mutex;
-use piecework_api::{admission::quota::QuotaError, batch::usage::storage::BUDGET_RESOURCE};
+use piecework_api::{admission::quota::QuotaError, reserved::BUDGET_RESOURCE};
 use piecework_client::{informer::Delta, workqueue::Workqueue};
 use piecework_reconcile::job::pods::has_terminated;
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use http::Request;
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::{Client, ResourceExt};
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, GROUP, Page, RESOURCE, VERSION},
     items::ItemRules,
 };

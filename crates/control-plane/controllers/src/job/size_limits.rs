@@ -13,7 +13,7 @@ use kube::{
     Client,
     api::{ApiResource, DynamicObject, ListParams},
 };
-use piecework_api::batch::extensions::OOM_MEMORY_CAP_ANNOTATION;
+use piecework_batch_api::extensions::OOM_MEMORY_CAP_ANNOTATION;
 use piecework_client::Api;
 use piecework_json::Value;
 use piecework_reconcile::job::{

@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::usage::{self, UsageReport},
-    pod::BACKFILL_OVERRUN_REASON,
-};
+use piecework_api::pod::BACKFILL_OVERRUN_REASON;
+use piecework_batch_api::usage::{self, UsageReport};
 use piecework_client::{Api, patch::is_not_found, recorder::EventType};
 use piecework_reconcile::ownership::ObjectRef;
 use piecework_scheduler::{Memory, SCHEDULER_NAME, SchedulingOrder};

@@ -15,7 +15,7 @@ use k8s_openapi::api::{
     core::v1::Secret,
 };
 use kube::Client;
-use piecework_api::batch::{extensions::WEBHOOK_FINALIZER, history::FailureGroup};
+use piecework_batch_api::{extensions::WEBHOOK_FINALIZER, history::FailureGroup};
 use piecework_client::{
     Api,
     clock::Clock,

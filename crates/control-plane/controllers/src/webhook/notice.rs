@@ -1,7 +1,7 @@
 //! Creates the Jobs that run `--on-failure` commands, and records how they end.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Secret};
-use piecework_api::batch::extensions::{NOTICE_FINALIZER, Notice};
+use piecework_batch_api::extensions::{NOTICE_FINALIZER, Notice};
 use piecework_client::{
     Api,
     informer::{Delta, object_key},

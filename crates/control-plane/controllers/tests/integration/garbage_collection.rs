@@ -9,7 +9,8 @@ use kube::{
     api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams},
     core::{ApiResource, DynamicObject},
 };
-use piecework_api::{batch::team::ACCOUNT_ANNOTATION, kinds};
+use piecework_api::kinds;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_client::{
     Api,
     clock::{Clock, SystemClock},

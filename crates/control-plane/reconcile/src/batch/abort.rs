@@ -2,7 +2,7 @@
 //! (spec/extensions.md).
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::{
         JobExtensions,
         intervention::{CANCELLED_BY_ANNOTATION, format_by},

@@ -7,10 +7,8 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobCondition},
     core::v1::{ContainerStatus, Pod},
 };
-use piecework_api::{
-    batch::extensions::{JobExtensions, reason},
-    pod::condition,
-};
+use piecework_api::pod::condition;
+use piecework_batch_api::extensions::{JobExtensions, reason};
 
 use crate::job::{
     conditions,

@@ -10,7 +10,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
-use piecework_api::batch::extensions::{
+use piecework_batch_api::extensions::{
     DEPENDENCIES_MET_CONDITION, DEPENDENCIES_PARTLY_MET_CONDITION, Dependency, DependencyKind,
     JobExtensions, reason,
 };

@@ -8,7 +8,7 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Pod, PodSpec},
 };
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::JobExtensions,
     items::{COMPLETION_INDEX_ANNOTATION, Placeholder, Position},
 };

@@ -6,12 +6,10 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use piecework_api::{
-    batch::{
-        attempts::{FAIL_ON_FAULT_ANNOTATION, is_interrupted},
-        extensions::reason,
-    },
-    pod::{condition, node},
+use piecework_api::pod::{condition, node};
+use piecework_batch_api::{
+    attempts::{FAIL_ON_FAULT_ANNOTATION, is_interrupted},
+    extensions::reason,
 };
 
 use crate::job::{

@@ -5,13 +5,11 @@ use k8s_openapi::{
     api::core::v1::{Pod, PodCondition},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{
-    batch::{
-        attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, needs_record},
-        history::Attempt,
-        items::batch::{PROGRESS_CONDITION, Progress, is_batch},
-    },
-    pod::{condition, node, phase},
+use piecework_api::pod::{condition, node, phase};
+use piecework_batch_api::{
+    attempts::{FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, needs_record},
+    history::Attempt,
+    items::batch::{PROGRESS_CONDITION, Progress, is_batch},
 };
 
 use crate::ownership::{TRACKING_FINALIZER, has_finalizer};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::{FailedPlacement, is_command},
     items::batch::{Assignment, Progress},
 };

@@ -3,21 +3,15 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::{
-    batch::{
-        attempts::is_command,
-        extensions::JobExtensions,
-        items::{
-            ItemIndexes,
-            batch::{Assignment, ITEM_TIMEOUT_ANNOTATION},
-            steering::{
-                BATCH_DRAIN_ANNOTATION, CANCELLED_ITEMS_ANNOTATION, find_annotated_timeout,
-            },
-        },
+use piecework_api::{gang, index_set::CompletionIndexes, pod::node};
+use piecework_batch_api::{
+    attempts::is_command,
+    extensions::JobExtensions,
+    items::{
+        ItemIndexes,
+        batch::{Assignment, ITEM_TIMEOUT_ANNOTATION},
+        steering::{BATCH_DRAIN_ANNOTATION, CANCELLED_ITEMS_ANNOTATION, find_annotated_timeout},
     },
-    gang,
-    index_set::CompletionIndexes,
-    pod::node,
 };
 
 use crate::{

@@ -1,7 +1,7 @@
 //! Jobs that are started outside a CronJob's schedule, but count for its concurrency policy.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use piecework_api::batch::extensions::{JobExtensions, TRIGGERED_ANNOTATION};
+use piecework_batch_api::extensions::{JobExtensions, TRIGGERED_ANNOTATION};
 
 use super::child;
 use crate::job::conditions::is_finished;

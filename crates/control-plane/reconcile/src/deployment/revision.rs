@@ -8,7 +8,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use piecework_api::batch::extensions::SUBMITTER_ANNOTATION;
+use piecework_batch_api::extensions::SUBMITTER_ANNOTATION;
 
 use super::Rollout;
 use crate::{ownership, workload};

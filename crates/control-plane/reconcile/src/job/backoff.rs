@@ -7,7 +7,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::backoff_curve;
+use piecework_batch_api::backoff_curve;
 
 use super::{
     pods,
@@ -59,8 +59,8 @@ fn count(failures: &[LastFailure]) -> u32 {
     u32::try_from(failures.len()).unwrap_or(u32::MAX)
 }
 
-/// Applies the Job's back-off annotations (`piecework_api::backoff_curve`) to `settings`. Invalid
-/// values, which validation normally rejects, are ignored.
+/// Applies the Job's back-off annotations (`piecework_batch_api::backoff_curve`) to `settings`.
+/// Invalid values, which validation normally rejects, are ignored.
 pub fn resolve_settings(job: &Job, settings: &Settings) -> Settings {
     let annotated_delay = |name: &str| {
         job.metadata

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use piecework_api::batch::items::Inputs;
+use piecework_batch_api::items::Inputs;
 
 use super::{observed::DependencyState, test_cluster::TestCluster};
 use crate::batch::dependencies::find_cycle;

@@ -10,10 +10,10 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use piecework_api::{
-    batch::attempts::is_interrupted,
     gang,
     pod::{condition, has_overrun_backfill},
 };
+use piecework_batch_api::attempts::is_interrupted;
 
 use super::pods;
 use crate::batch::oom_kill;

@@ -10,7 +10,7 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobStatus},
     core::v1::Pod,
 };
-use piecework_api::batch::{extensions::JobExtensions, items::COMPLETION_INDEX_ANNOTATION};
+use piecework_batch_api::{extensions::JobExtensions, items::COMPLETION_INDEX_ANNOTATION};
 
 use super::{count, pods};
 use crate::batch::steering;

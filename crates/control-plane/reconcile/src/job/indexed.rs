@@ -7,12 +7,10 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec, JobStatus},
     core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
 };
-use piecework_api::{
-    batch::{
-        attempts::{is_command, is_interrupted},
-        items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE},
-    },
-    index_set::CompletionIndexes,
+use piecework_api::index_set::CompletionIndexes;
+use piecework_batch_api::{
+    attempts::{is_command, is_interrupted},
+    items::{COMPLETION_INDEX_ANNOTATION, COMPLETION_INDEX_VARIABLE},
 };
 
 use super::{

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::PodCondition;
-use piecework_api::batch::attempts::{
+use piecework_batch_api::attempts::{
     FAIL_ON_FAULT_ANNOTATION, FailedPlacement, INTERRUPTED_CONDITION,
 };
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
-use piecework_api::batch::{history::JobOutcome, items::InputChunk, sweep::Continuation};
+use piecework_batch_api::{history::JobOutcome, items::InputChunk, sweep::Continuation};
 use piecework_json::Value;
 
 use super::conditions;

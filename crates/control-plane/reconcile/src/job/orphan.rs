@@ -2,7 +2,8 @@
 //! (spec/jobs.md 4.12).
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
-use piecework_api::{batch::team::ACCOUNT_ANNOTATION, owner::GroupKind};
+use piecework_api::owner::GroupKind;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 
 use super::{conditions, is_managed, state::Settings};
 use crate::{

@@ -5,7 +5,8 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use piecework_api::{batch::attempts::is_command, pod::node};
+use piecework_api::pod::node;
+use piecework_batch_api::attempts::is_command;
 
 use super::{pods, replacement, state::TrackedState};
 use crate::ownership::{self, ObjectRef, TRACKING_FINALIZER};

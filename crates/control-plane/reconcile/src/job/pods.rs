@@ -10,9 +10,9 @@ use k8s_openapi::{
 };
 pub use piecework_api::pod::{has_terminated, is_active, is_ready, phase};
 use piecework_api::{
-    batch::items::COMPLETION_INDEX_ANNOTATION, messages::kubelet::POD_REJECTED, pod::condition,
-    strategy::CONTROLLER_UID_LABELS,
+    messages::kubelet::POD_REJECTED, pod::condition, strategy::CONTROLLER_UID_LABELS,
 };
+use piecework_batch_api::items::COMPLETION_INDEX_ANNOTATION;
 
 use crate::ownership::{self, TRACKING_FINALIZER};
 

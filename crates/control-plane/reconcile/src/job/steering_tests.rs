@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::PodCondition;
-use piecework_api::batch::items::batch::PROGRESS_CONDITION;
+use piecework_batch_api::items::batch::PROGRESS_CONDITION;
 
 use super::{
     extension_tests::annotate,

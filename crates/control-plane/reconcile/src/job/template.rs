@@ -4,13 +4,11 @@ use k8s_openapi::{
     api::{batch::v1::Job, core::v1::Pod},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use piecework_api::{
-    batch::{
-        extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
-        launcher,
-        sweep::OPTIONS_ANNOTATION,
-    },
-    gang,
+use piecework_api::gang;
+use piecework_batch_api::{
+    extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
+    launcher,
+    sweep::OPTIONS_ANNOTATION,
 };
 
 use super::claim::build_owner_reference;

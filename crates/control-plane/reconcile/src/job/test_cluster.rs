@@ -131,7 +131,7 @@ impl TestCluster {
     }
 
     fn has_batches(&self) -> bool {
-        piecework_api::batch::items::batch::BatchSize::from_job(&self.job).is_some()
+        piecework_batch_api::items::batch::BatchSize::from_job(&self.job).is_some()
     }
 
     /// Returns whether the status accounts for a Pod that terminated with the finalizer.

@@ -8,7 +8,8 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{batch::extensions::SUBMITTED_AT_ANNOTATION, gang};
+use piecework_api::gang;
+use piecework_batch_api::extensions::SUBMITTED_AT_ANNOTATION;
 use piecework_codec::Codec;
 
 use crate::{claims, filter, lifetime, preemption, requests::Demand, unit::priority};
@@ -73,7 +74,7 @@ impl RequirementsHash {
                 spec.priority,
                 &spec.preemption_policy,
                 &spec.node_selector,
-                piecework_api::batch::host_process::is_host_pod(spec),
+                piecework_batch_api::host_process::is_host_pod(spec),
                 filter::find_unsupported_field(pod),
             )
                 .hash(&mut hasher);

@@ -3,13 +3,11 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
-use piecework_api::{
-    batch::{
-        files::COLLECT_ANNOTATION,
-        items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
-        usage::{UsageReport, UsageRow},
-    },
-    share_weight,
+use piecework_api::share_weight;
+use piecework_batch_api::{
+    files::COLLECT_ANNOTATION,
+    items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
+    usage::{UsageReport, UsageRow},
 };
 use serde_json::{Value, json};
 

@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use k8s_openapi::api::core::v1::Node;
-use piecework_api::batch::extensions::DISABLED_DEVICES_ANNOTATION;
+use piecework_batch_api::extensions::DISABLED_DEVICES_ANNOTATION;
 use piecework_cdi::Inventory;
 use piecework_client::{Api, recorder::EventType};
 use tokio::time::timeout;

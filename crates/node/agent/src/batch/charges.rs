@@ -18,7 +18,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use piecework_api::batch::usage::storage::{self, StorageReport};
+use piecework_batch_api::usage::storage::{self, StorageReport};
 use piecework_images::{Error, Meter};
 use tokio::sync::Notify;
 

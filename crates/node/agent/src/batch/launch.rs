@@ -9,7 +9,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
     files::{CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns},
     items::{Placeholder, batch::Assignment, raw_bytes},

@@ -8,7 +8,7 @@ use std::{
 
 use k8s_openapi::api::core::v1::PodSpec;
 use parking_lot::Mutex;
-use piecework_api::batch::host_process::is_host_pod;
+use piecework_batch_api::host_process::is_host_pod;
 use piecework_cdi::Inventory;
 use piecework_fs::{Durability, write_atomic};
 use piecework_runtime::{Devices, HostProcess};

@@ -12,7 +12,7 @@ use std::{
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::image_pin::IMAGE_ANNOTATION;
+use piecework_batch_api::image_pin::IMAGE_ANNOTATION;
 use piecework_client::informer::Cache;
 use piecework_images::Image;
 use tokio::sync::Mutex;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use piecework_api::batch::usage::storage::{
+use piecework_batch_api::usage::storage::{
     MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts, StorageKind, StorageReport,
 };
 use piecework_client::{

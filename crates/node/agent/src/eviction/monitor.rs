@@ -11,7 +11,7 @@ use std::{convert::Infallible, path::PathBuf, sync::Arc};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::attempts::is_command;
+use piecework_batch_api::attempts::is_command;
 use piecework_client::{informer::Cache, recorder::EventType};
 use piecework_runtime::SandboxUsage;
 

@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, fs};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::team::ACCOUNT_ANNOTATION;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_images::{
     Error, Image, host,
     server::{SHARED_NAMESPACE, ServerImage},

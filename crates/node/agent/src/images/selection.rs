@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use parking_lot::Mutex;
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::is_command,
     image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal, SUBRESOURCE},
 };

@@ -1,7 +1,7 @@
 //! Determines the signal used to stop a container gracefully.
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use piecework_api::batch::extensions::STOP_SIGNAL_ANNOTATION;
+use piecework_batch_api::extensions::STOP_SIGNAL_ANNOTATION;
 use piecework_images::ImageConfig;
 
 use super::Images;

@@ -5,7 +5,8 @@
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{batch::attempts::is_command, pod::phase};
+use piecework_api::pod::phase;
+use piecework_batch_api::attempts::is_command;
 use rustix::{
     fs::{Access, access},
     io::Errno,

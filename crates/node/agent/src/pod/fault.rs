@@ -3,7 +3,7 @@
 //! The Pod's condition, the attempt's reason and a batch's progress all derive from this decision.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::{attempts::is_command, extensions::FAIL_STOPPED_PODS_ANNOTATION};
+use piecework_batch_api::{attempts::is_command, extensions::FAIL_STOPPED_PODS_ANNOTATION};
 use piecework_runner::exit::ExitCause;
 use piecework_runtime::NodeFault;
 
@@ -84,7 +84,7 @@ pub fn find_eviction<'a>(pod: &Pod, observed: &'a ObservedPod) -> Option<&'a Pod
 
 #[cfg(test)]
 mod tests {
-    use piecework_api::batch::extensions::COMMAND_ANNOTATION;
+    use piecework_batch_api::extensions::COMMAND_ANNOTATION;
     use piecework_runtime::Exit;
     use serde_json::json;
 

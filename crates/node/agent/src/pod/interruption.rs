@@ -4,7 +4,7 @@
 //! this decision. A deletion that arrives after the exit does not change it.
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::attempts::{FAIL_ON_FAULT_ANNOTATION, is_command};
+use piecework_batch_api::attempts::{FAIL_ON_FAULT_ANNOTATION, is_command};
 
 use super::{attempt::AttemptState, fault, observed::ObservedPod, outcome, spec};
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::batch::items::batch::Progress;
+use piecework_batch_api::items::batch::Progress;
 
 use super::{
     attempt::{Attempt, AttemptState, HookState, Termination},

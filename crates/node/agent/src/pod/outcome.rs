@@ -3,15 +3,13 @@
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_api::{
-    admission::run_time::{self, MAX_RUN_TIME_ANNOTATION},
-    batch::{
-        attempts::is_command,
-        extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
-        files::TRANSFER_ALLOWANCE_SECONDS,
-        items::{batch::is_batch, steering::find_annotated_timeout},
-    },
-    messages::kubelet::POD_REJECTED,
+use piecework_api::messages::kubelet::POD_REJECTED;
+use piecework_batch_api::{
+    attempts::is_command,
+    extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
+    files::TRANSFER_ALLOWANCE_SECONDS,
+    items::{batch::is_batch, steering::find_annotated_timeout},
+    run_time::{self, MAX_RUN_TIME_ANNOTATION},
     time_limit::time_limit,
 };
 use piecework_runtime::Exit;

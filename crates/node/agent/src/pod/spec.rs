@@ -5,16 +5,13 @@ use k8s_openapi::api::core::v1::{
     Container, ContainerRestartRule, ContainerStatus, LifecycleHandler, Pod, PodSpec, PodStatus,
 };
 pub use piecework_api::pod::{has_terminated, phase};
-use piecework_api::{
-    batch::{
-        attempts::{self, needs_record},
-        extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
-        files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
-        host_process::is_host_process,
-        team::{ACCOUNT_ANNOTATION, AccountId},
-    },
-    defaults::TERMINATION_GRACE_PERIOD_SECONDS,
-    time::truncate_to_seconds,
+use piecework_api::{defaults::TERMINATION_GRACE_PERIOD_SECONDS, time::truncate_to_seconds};
+use piecework_batch_api::{
+    attempts::{self, needs_record},
+    extensions::TIMEOUT_EXCLUDES_STARTUP_ANNOTATION,
+    files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION},
+    host_process::is_host_process,
+    team::{ACCOUNT_ANNOTATION, AccountId},
 };
 
 /// A `restartPolicy` value (spec/jobs.md 9.3).

@@ -8,7 +8,7 @@ use k8s_openapi::{
     api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodSpec, PodStatus},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::{INTERRUPTED_CONDITION, is_command},
     items::batch::PROGRESS_CONDITION,
 };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::batch::usage::storage::{
+use piecework_batch_api::usage::storage::{
     MemberStorage, StorageAmounts, StorageReport, compute_default_budget,
 };
 
@@ -101,7 +101,7 @@ pub fn is_noticeable(old: &MemberStorage, new: &MemberStorage, node: &str) -> bo
 
 #[cfg(test)]
 mod tests {
-    use piecework_api::batch::usage::storage::StorageKind;
+    use piecework_batch_api::usage::storage::StorageKind;
 
     use super::*;
 

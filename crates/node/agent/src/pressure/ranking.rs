@@ -7,10 +7,10 @@ use std::cmp::Reverse;
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    batch::host_process::is_host_pod,
     pod::priority,
     quantity::{Quantity, canonicalize, format_bytes},
 };
+use piecework_batch_api::host_process::is_host_pod;
 
 use super::{
     signal::{Pressure, Signal},

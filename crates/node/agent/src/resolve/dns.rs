@@ -2,7 +2,7 @@
 //! and `hostAliases`.
 
 use k8s_openapi::api::core::v1::{Pod, PodDNSConfig, PodSpec};
-use piecework_api::batch::attempts::is_command;
+use piecework_batch_api::attempts::is_command;
 
 use crate::{network::ClusterDns, pod::spec::find_member};
 

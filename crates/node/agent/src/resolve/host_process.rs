@@ -3,7 +3,7 @@
 use std::ffi::CString;
 
 use k8s_openapi::api::core::v1::Container;
-use piecework_api::batch::host_process::{
+use piecework_batch_api::host_process::{
     CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY, is_host_process,
 };
 use piecework_images::ImageConfig;

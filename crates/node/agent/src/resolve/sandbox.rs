@@ -1,7 +1,7 @@
 //! Builds the runtime's `SandboxSpec` for a Pod.
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
-use piecework_api::batch::host_process::is_host_pod;
+use piecework_batch_api::host_process::is_host_pod;
 use piecework_runtime::SandboxSpec;
 
 use super::dns;

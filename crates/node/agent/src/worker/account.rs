@@ -4,7 +4,7 @@ use std::{io, pin::pin};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_accounts::{Account, check_group_sources};
-use piecework_api::batch::{
+use piecework_batch_api::{
     host_process::is_host_pod,
     team::{ACCOUNT_ANNOTATION, AccountId, WAITING_FOR_ACCOUNT_REASON, check_pod},
 };

@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::{
+use piecework_api::reserved::WAITING_TO_STORE_REASON;
+use piecework_batch_api::{
     extensions::FAIL_STOPPED_PODS_ANNOTATION,
-    history::{Attempt, STOPPED_REASON, WAITING_TO_STORE_REASON},
+    history::{Attempt, STOPPED_REASON},
     items::batch::Progress,
 };
 use piecework_client::{

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, sync::OnceLock};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
-use piecework_api::batch::team::ACCOUNT_ANNOTATION;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_client::{Api, path::find};
 use piecework_images::{
     Error, Image, PullSource,

@@ -345,7 +345,7 @@ mod tests {
             serde_json::from_value(pod).unwrap()
         };
         let member =
-            build(BTreeMap::from([(piecework_api::batch::team::ACCOUNT_ANNOTATION, "a:1")]));
+            build(BTreeMap::from([(piecework_batch_api::team::ACCOUNT_ANNOTATION, "a:1")]));
         let volumes = PodVolumes::default();
         let fits = |pod: &Pod, volume: &str, mebibytes: usize| {
             let content = vec![0; mebibytes << 20];

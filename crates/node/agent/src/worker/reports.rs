@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::{files::COLLECT_ANNOTATION, history::Attempt};
+use piecework_batch_api::{files::COLLECT_ANNOTATION, history::Attempt};
 use tokio::time::Instant;
 
 use super::{Worker, completions::Completion, image_pull::PullTimes, sandbox};

@@ -3,7 +3,7 @@
 use std::{io, path::Path, sync::Arc};
 
 use k8s_openapi::api::core::v1::{Container, Pod};
-use piecework_api::batch::attempts::FailedPlacement;
+use piecework_batch_api::attempts::FailedPlacement;
 use piecework_client::error_log::format_api_error;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus, account::PodAccount};
 

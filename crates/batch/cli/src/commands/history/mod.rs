@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, future::ready};
 
 use clap::Args;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{JobOutcome, JobRecord},
     items::Parameters,
     sweep::{Continuation, SweepStatus, find_original_uid},

@@ -3,14 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
-use piecework_api::{
-    batch::{
-        extensions::intervention::{CANCELLED_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION},
-        history::{Attempt, JobOutcome, JobRecord, OutputState},
-        items::Parameters,
-        sweep::{SweepStatus, find_original_uid},
-    },
-    duration::format_human,
+use piecework_api::duration::format_human;
+use piecework_batch_api::{
+    extensions::intervention::{CANCELLED_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION},
+    history::{Attempt, JobOutcome, JobRecord, OutputState},
+    items::Parameters,
+    sweep::{SweepStatus, find_original_uid},
 };
 use piecework_explain::text::{count, format_bytes, format_interval, neutralize, shorten};
 use piecework_jobs::{access::find_annotation, sweep::Sweep};

@@ -6,7 +6,7 @@ mod printer;
 
 use clap::Args;
 use futures::TryStreamExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, ContainerRole, JobOutcome, JobRecord},
     items::{ItemIndexes, Parameters, has_item_records},
 };

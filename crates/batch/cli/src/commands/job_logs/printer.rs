@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use futures::TryStreamExt;
 use jiff::Timestamp;
-use piecework_api::batch::{history::Attempt, items::Parameters};
+use piecework_batch_api::{history::Attempt, items::Parameters};
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use piecework_jobs::{

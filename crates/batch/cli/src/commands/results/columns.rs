@@ -2,7 +2,7 @@
 
 use console::{Alignment, measure_text_width, pad_str};
 use kube::ResourceExt;
-use piecework_api::batch::{
+use piecework_batch_api::{
     extensions::reason::CANCELLED,
     items::{Parameters, raw_bytes},
 };

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use piecework_api::batch::items::ItemIndexes;
+use piecework_batch_api::items::ItemIndexes;
 use piecework_client::untyped::Failure;
 use piecework_explain::text::neutralize;
 use piecework_jobs::{

@@ -8,7 +8,7 @@ pub(super) mod table;
 use std::path::PathBuf;
 
 use clap::Args;
-use piecework_api::batch::items::Parameters;
+use piecework_batch_api::items::Parameters;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
     collect::{Downloader, collects_files},

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use jiff::tz::TimeZone;
-use piecework_api::batch::history::JobOutcome;
+use piecework_batch_api::history::JobOutcome;
 use piecework_client::untyped::Failure;
 use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
 use piecework_jobs::{

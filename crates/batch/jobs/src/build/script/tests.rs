@@ -3,7 +3,7 @@
 
 use std::process::{Command, Output};
 
-use piecework_api::batch::items::Placeholder;
+use piecework_batch_api::items::Placeholder;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Delivers each byte of an attempt once, first from its journal and then from its record.
 
 use futures::{TryFutureExt, TryStreamExt};
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, JobRecord, OutputState},
     items::{ItemChanges, ItemRow},
 };

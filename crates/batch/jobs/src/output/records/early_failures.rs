@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use piecework_api::batch::{history::STOPPED_REASON, items::ItemRow};
+use piecework_batch_api::{history::STOPPED_REASON, items::ItemRow};
 
 /// How many items must have failed.
 const MIN_FAILED_ITEMS: usize = 5;

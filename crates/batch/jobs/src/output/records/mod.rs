@@ -15,7 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, AttemptEntry, NODE_LOST_REASON, OutputState},
     items::{ItemIndexes, ItemOutcome, ItemRow, Parameters, Position},
 };

@@ -1,7 +1,7 @@
 //! Detects a command whose containers take longer to start than its items to run.
 
 use jiff::SignedDuration;
-use piecework_api::batch::{history::Attempt, items::ItemRow};
+use piecework_batch_api::{history::Attempt, items::ItemRow};
 
 /// How many items are timed.
 const SAMPLE_ITEMS: u32 = 20;
@@ -48,7 +48,7 @@ impl StartupCost {
 #[cfg(test)]
 mod tests {
     use jiff::Timestamp;
-    use piecework_api::batch::{history::AttemptEntry, items::ItemOutcome};
+    use piecework_batch_api::{history::AttemptEntry, items::ItemOutcome};
 
     use super::*;
 

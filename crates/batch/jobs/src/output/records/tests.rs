@@ -10,7 +10,7 @@ use axum::{
 };
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use piecework_api::batch::items::{ItemChanges, ItemOutcome::*};
+use piecework_batch_api::items::{ItemChanges, ItemOutcome::*};
 use piecework_client::untyped::{ApiClient, Silent};
 use piecework_logs::{Checksum, RecordEncoder};
 use serde_json::json;

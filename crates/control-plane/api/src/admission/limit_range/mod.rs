@@ -8,7 +8,7 @@ use super::{
     pod_resources::{Amounts, compute_effective, parse_amounts},
     quota::format_amount,
 };
-use crate::{batch::team, kind::Kind, quantity::Quantity};
+use crate::{kind::Kind, quantity::Quantity, reserved::ACCOUNT_ANNOTATION};
 
 /// Annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
@@ -119,7 +119,7 @@ pub(crate) fn check_pod(item: &Value, object: &Value, violations: &mut Vec<Strin
             );
         }
         // A debug container has no limits of its own, and can use all of the Pod's.
-        if team::read_annotation(object).is_some() {
+        if object["metadata"]["annotations"][ACCOUNT_ANNOTATION].is_string() {
             for name in parse_amounts(&object["spec"]["resources"]["limits"]).keys() {
                 let mut bounds = json!({});
                 for field in ["max", "maxLimitRequestRatio"] {

@@ -10,11 +10,11 @@ use piecework_json::{Map, Value, json};
 
 use super::pod_resources::{self, Amounts};
 use crate::{
-    batch::usage::storage::BUDGET_RESOURCE,
     kind::{Kind, QuotaEvaluator},
     meta,
     quality_of_service::QualityOfService,
     quantity::{self, Quantity},
+    reserved::BUDGET_RESOURCE,
 };
 
 /// Core resources that a quota may name without the `count/` prefix.

@@ -23,7 +23,7 @@ fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
 
 #[test]
 fn a_plain_cron_job_is_valid_and_has_defaults() {
-    assert_eq!(error_strings(validate_create(kind(), &cron_job())), Vec::<String>::new());
+    assert_eq!(error_strings(validate_create(kind(), &cron_job(), &[])), Vec::<String>::new());
     let spec = &cron_job()["spec"];
     assert_eq!(spec["concurrencyPolicy"], "Allow");
     assert_eq!(
@@ -155,7 +155,7 @@ fn limits_name_length_on_create() {
         assert_eq!(actual.len(), errors, "{actual:?}");
         // Names are immutable, so updates skip the length check.
         let long = with_changes(cron_job(), &[("/metadata/name", json!("a".repeat(length)))]);
-        assert_eq!(error_strings(validate_update(kind(), &long, &long)), Vec::<String>::new());
+        assert_eq!(error_strings(validate_update(kind(), &long, &long, &[])), Vec::<String>::new());
     }
 }
 
@@ -184,7 +184,7 @@ fn accepts_edge_cases() {
 fn allows_existing_zone_prefix() {
     let stored = with_changes(cron_job(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
     let update_errors = |changes: &[(&str, Value)]| {
-        error_strings(validate_update(kind(), &with_changes(stored.clone(), changes), &stored))
+        error_strings(validate_update(kind(), &with_changes(stored.clone(), changes), &stored, &[]))
     };
     assert_eq!(
         update_errors(&[("/spec/schedule", json!("CRON_TZ=Europe/Paris 0 0 * * *"))]),
@@ -198,7 +198,7 @@ fn allows_existing_zone_prefix() {
     );
     let plain = cron_job();
     let zoned = with_changes(plain.clone(), &[("/spec/schedule", json!("TZ=UTC 0 0 * * *"))]);
-    assert_eq!(validate_update(kind(), &zoned, &plain).len(), 1);
+    assert_eq!(validate_update(kind(), &zoned, &plain, &[]).len(), 1);
 }
 
 #[test]
@@ -208,7 +208,8 @@ fn unknown_stored_zone_does_not_block_updates() {
         error_strings(validate_update(
             kind(),
             &with_changes(stored.clone(), &[("/spec/suspend", json!(true))]),
-            &stored
+            &stored,
+            &[]
         )),
         Vec::<String>::new()
     );
@@ -216,7 +217,8 @@ fn unknown_stored_zone_does_not_block_updates() {
         validate_update(
             kind(),
             &with_changes(stored.clone(), &[("/spec/timeZone", json!("Mars/Other"))]),
-            &stored
+            &stored,
+            &[]
         )
         .len(),
         1
@@ -235,7 +237,7 @@ fn updates_spec_and_status_separately() {
     );
     assert_eq!(strategy::prepare_update(kind(), &mut new, &stored), Vec::<String>::new());
     assert_eq!((&new["metadata"]["generation"], &new["status"]), (&json!(2), &stored["status"]));
-    assert_eq!(error_strings(validate_update(kind(), &new, &stored)), Vec::<String>::new());
+    assert_eq!(error_strings(validate_update(kind(), &new, &stored, &[])), Vec::<String>::new());
     let mut status = with_changes(
         stored.clone(),
         &[("/spec/schedule", json!("@hourly")), ("/status", json!({"active": []}))],
@@ -243,7 +245,7 @@ fn updates_spec_and_status_separately() {
     strategy::prepare_status_update(kind(), &mut status, &stored);
     assert_eq!((&status["spec"], &status["status"]), (&stored["spec"], &json!({"active": []})));
     assert_eq!(
-        error_strings(validate_status_update(kind(), &status, &stored)),
+        error_strings(validate_status_update(kind(), &status, &stored, &[])),
         Vec::<String>::new()
     );
 }
@@ -297,11 +299,11 @@ fn indexed_template_requires_valid_hostnames() {
         with_changes(cron_job(), &changes)
     };
     let long = "n".repeat(52);
-    assert_eq!(error_strings(validate_create(kind(), &indexed(&long, 10))), [""; 0]);
+    assert_eq!(error_strings(validate_create(kind(), &indexed(&long, 10), &[])), [""; 0]);
     for errors in [
-        validate_create(kind(), &indexed(&long, 11)),
-        validate_create(kind(), &indexed("a.b", 1)),
-        validate_update(kind(), &indexed(&long, 11), &indexed(&long, 10)),
+        validate_create(kind(), &indexed(&long, 11), &[]),
+        validate_create(kind(), &indexed("a.b", 1), &[]),
+        validate_update(kind(), &indexed(&long, 11), &indexed(&long, 10), &[]),
     ] {
         let errors = error_strings(errors);
         assert!(
@@ -313,7 +315,7 @@ fn indexed_template_requires_valid_hostnames() {
         );
     }
     assert_eq!(
-        error_strings(validate_update(kind(), &indexed(&long, 12), &indexed(&long, 11))),
+        error_strings(validate_update(kind(), &indexed(&long, 12), &indexed(&long, 11), &[])),
         [""; 0],
         "a stored CronJob stays editable"
     );
@@ -327,9 +329,9 @@ fn the_daylight_saving_annotation_is_validated() {
             &[("/metadata/annotations", json!({"piecework.dev/daylight-saving": value}))],
         );
         let actual = [
-            validate_create(kind(), &new),
-            validate_update(kind(), &new, &cron_job()),
-            validate_status_update(kind(), &new, &cron_job()),
+            validate_create(kind(), &new, &[]),
+            validate_update(kind(), &new, &cron_job(), &[]),
+            validate_status_update(kind(), &new, &cron_job(), &[]),
         ];
         assert_eq!(actual.map(|actual| actual.len()), [errors; 3], "{value}");
     }

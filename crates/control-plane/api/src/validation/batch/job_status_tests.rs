@@ -9,25 +9,6 @@ use crate::validation::{
 };
 
 #[test]
-fn status_update_rejects_invalid_backoff_annotation() {
-    let old = json!({
-        "metadata": {"name": "j", "namespace": "n", "resourceVersion": "1"},
-        "spec": {},
-        "status": {},
-    });
-    let new = with_changes(
-        old.clone(),
-        &[("/metadata/annotations", json!({"piecework.dev/backoff-base": "x"}))],
-    );
-    let is_rejected = |new: &Value, old: &Value| {
-        error_strings(validate_status_update(kind(), new, old))
-            .iter()
-            .any(|text| text.contains("backoff-base"))
-    };
-    assert!(is_rejected(&new, &old) && !is_rejected(&new, &new));
-}
-
-#[test]
 fn status_writes() {
     let start = "2026-11-23T17:00:00Z";
     let condition = |kind: &str| json!({"type": kind, "status": "True"});
@@ -238,7 +219,11 @@ fn status_writes() {
     for (case, before, after, expected) in rows {
         let old = with_changes(job(), &[("/status", before)]);
         let new = with_changes(job(), &[("/status", after)]);
-        assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
+        assert_errors(
+            error_strings(validate_status_update(kind(), &new, &old, &[])),
+            &expected,
+            case,
+        );
     }
     /// (case, completions, parallelism, old status, new status, expected error prefixes)
     type Row = (&'static str, i32, i32, Value, Value, Vec<&'static str>);
@@ -306,7 +291,11 @@ fn status_writes() {
         let indexed = with_changes(job(), &spec);
         let old = with_changes(indexed.clone(), &[("/status", before)]);
         let new = with_changes(indexed, &[("/status", after)]);
-        assert_errors(error_strings(validate_status_update(kind(), &new, &old)), &expected, case);
+        assert_errors(
+            error_strings(validate_status_update(kind(), &new, &old, &[])),
+            &expected,
+            case,
+        );
     }
     let suspended = with_changes(
         job(),
@@ -317,6 +306,7 @@ fn status_writes() {
             kind(),
             &with_changes(suspended.clone(), &[("/status", json!({}))]),
             &suspended,
+            &[],
         )),
         &[],
         "suspend clears startTime",

@@ -24,7 +24,7 @@ fn create_errors(changes: &[(&str, Value)]) -> Vec<String> {
 #[test]
 fn example_job_is_valid() {
     assert_eq!(
-        error_strings(crate::validation::validate_create(kind(), &job())),
+        error_strings(crate::validation::validate_create(kind(), &job(), &[])),
         Vec::<String>::new()
     );
 }
@@ -451,6 +451,7 @@ fn reports_unsupported_fields_with_validation_errors() {
                 ("/spec/scheduling", json!({"disruptionMode": {"all": {}}})),
             ],
         ),
+        &[],
     ));
     assert_errors(
         actual,
@@ -652,7 +653,7 @@ fn updates() {
         let errors = check_api_rules(kind(), &new, Some(&old));
         assert_errors(error_strings(errors), &expected, case);
     }
-    assert_eq!(validate_update(kind(), &job(), &job()), vec![]);
+    assert_eq!(validate_update(kind(), &job(), &job(), &[]), vec![]);
 }
 
 #[test]

@@ -118,7 +118,7 @@ mod tests {
             [("odd", "unconfined", 1), ("runtime/default", "unconfined", 0), ("odd", "odd", 0)]
         {
             let status_errors =
-                crate::validation::validate_status_update(kind, &pod(new), &pod(old));
+                crate::validation::validate_status_update(kind, &pod(new), &pod(old), &[]);
             assert_eq!(
                 status_errors.iter().filter(|error| error.path.contains(POD_SECCOMP)).count(),
                 expected,

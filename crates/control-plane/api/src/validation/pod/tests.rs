@@ -319,7 +319,7 @@ fn reports_invalid_fields() {
             &case,
         );
     }
-    assert_eq!(error_strings(validate_create(kind(), &pod())), Vec::<String>::new());
+    assert_eq!(error_strings(validate_create(kind(), &pod(), &[])), Vec::<String>::new());
 }
 
 #[track_caller]
@@ -390,10 +390,10 @@ fn example_job_pod_is_valid() {
         },
     });
     let created = crate::validation::fixtures::prepare("v1", "Pod", object);
-    assert_errors(error_strings(validate_create(kind(), &created)), &[], "pi-5rwd7");
+    assert_errors(error_strings(validate_create(kind(), &created, &[])), &[], "pi-5rwd7");
     let untracked = with_changes(created.clone(), &[("/metadata/finalizers", json!([]))]);
     assert_errors(
-        error_strings(crate::validation::validate_update(kind(), &untracked, &created)),
+        error_strings(crate::validation::validate_update(kind(), &untracked, &created, &[])),
         &[],
         "finalizer removed",
     );
@@ -511,7 +511,11 @@ fn terminated_container_restarts_only_if_policy_allows() {
         let base = with_changes(pod(), &[("/spec/restartPolicy", json!(policy))]);
         let old = with_changes(base.clone(), &[("/status", before)]);
         let new = with_changes(base, &[("/status", after)]);
-        assert_eq!(!validate_status_update(kind(), &new, &old).is_empty(), rejected, "{policy}");
+        assert_eq!(
+            !validate_status_update(kind(), &new, &old, &[]).is_empty(),
+            rejected,
+            "{policy}"
+        );
     }
     // A container's own rules and policy take precedence.
     let rules = json!([{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]);
@@ -534,7 +538,7 @@ fn terminated_container_restarts_only_if_policy_allows() {
         let old = with_changes(base.clone(), &[("/status", terminated)]);
         let new = with_changes(base, &[("/status", status(json!({"running": {}})))]);
         assert_eq!(
-            !validate_status_update(kind(), &new, &old).is_empty(),
+            !validate_status_update(kind(), &new, &old, &[]).is_empty(),
             rejected,
             "{overrides} {code}"
         );
@@ -570,6 +574,7 @@ fn validates_status_fields() {
             kind(),
             &with_changes(old.clone(), &[("/status", status.clone())]),
             &old,
+            &[],
         ));
         assert_errors(actual, &expected, &status.to_string());
     }

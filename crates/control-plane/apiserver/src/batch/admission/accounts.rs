@@ -4,14 +4,10 @@
 //! members. An update is checked only if it changes what the rules read, so that status writes and
 //! deletions always proceed.
 
-use piecework_api::{
-    admission::runtime_class,
-    batch::{
-        items::batch,
-        team::{self, ACCOUNT_ANNOTATION, AccountId},
-    },
-    gang, kinds, meta,
-    owner::GroupKind,
+use piecework_api::{admission::runtime_class, gang, kinds, meta, owner::GroupKind};
+use piecework_batch_api::{
+    items::batch,
+    team::{self, ACCOUNT_ANNOTATION, AccountId},
 };
 use piecework_json::Value;
 

@@ -2,18 +2,16 @@
 //!
 //! Values that the client sends are replaced, not rejected, so exported manifests can be applied.
 
-use piecework_api::{
-    batch::{
-        extensions::{
-            CANCEL_ANNOTATION,
-            intervention::{
-                CANCELLED_BY_ANNOTATION, HELD_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION,
-            },
+use piecework_api::meta::set_annotation;
+use piecework_batch_api::{
+    extensions::{
+        CANCEL_ANNOTATION,
+        intervention::{
+            CANCELLED_BY_ANNOTATION, HELD_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION,
         },
-        items::steering::CANCELLED_ITEMS_ANNOTATION,
-        usage::find_submitter,
     },
-    meta::set_annotation,
+    items::steering::CANCELLED_ITEMS_ANNOTATION,
+    usage::find_submitter,
 };
 use piecework_json::Value;
 

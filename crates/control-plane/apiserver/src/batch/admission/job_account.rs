@@ -2,13 +2,11 @@
 //!
 //! A rerun arrives with the account and the submitter of the earlier Job.
 
-use piecework_api::{
-    batch::{
-        items::RERUN_OF_ANNOTATION,
-        team::{ACCOUNT_ANNOTATION, AccountId, read_annotation},
-        usage::find_submitter,
-    },
-    meta::set_annotation,
+use piecework_api::meta::set_annotation;
+use piecework_batch_api::{
+    items::RERUN_OF_ANNOTATION,
+    team::{ACCOUNT_ANNOTATION, AccountId, read_annotation},
+    usage::find_submitter,
 };
 use piecework_json::Value;
 

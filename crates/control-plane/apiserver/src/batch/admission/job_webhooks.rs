@@ -1,9 +1,7 @@
 //! Rejects a Job or CronJob whose webhook this server's controllers would refuse to send.
 
-use piecework_api::{
-    batch::extensions::{JobExtensions, WEBHOOK_URL_ANNOTATION, Webhook},
-    status::Status,
-};
+use piecework_api::status::Status;
+use piecework_batch_api::extensions::{JobExtensions, WEBHOOK_URL_ANNOTATION, Webhook};
 use piecework_json::Value;
 
 use crate::{admission::AdmissionReview, error::ApiResult};

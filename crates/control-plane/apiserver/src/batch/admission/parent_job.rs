@@ -2,10 +2,8 @@
 //!
 //! Nodes cannot read the owners of a Pod, and those are often gone before the Pod is.
 
-use piecework_api::{
-    batch::history::{PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL},
-    kinds, meta,
-};
+use piecework_api::{kinds, meta};
+use piecework_batch_api::history::{PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL};
 use piecework_json::Value;
 
 use crate::{

@@ -1,11 +1,9 @@
 //! Keeps a team member who is over their storage budget from adding to it.
 
-use piecework_api::{
-    admission::quota::QuotaError,
-    batch::{
-        items::INPUTS_LABEL,
-        usage::storage::{MemberStorage, StorageKind},
-    },
+use piecework_api::admission::quota::QuotaError;
+use piecework_batch_api::{
+    items::INPUTS_LABEL,
+    usage::storage::{MemberStorage, StorageKind},
 };
 use piecework_json::Value;
 

@@ -3,12 +3,12 @@
 //! A value that the client sends is replaced, not rejected, so exported manifests can be applied.
 
 use piecework_api::{
-    admission::run_time::MAX_RUN_TIME_ANNOTATION,
-    batch::{
-        extensions::SUBMITTER_ANNOTATION, items::RERUN_OF_ANNOTATION, team, usage::find_submitter,
-    },
     kinds::{self, Kind},
     meta::{self, set_annotation},
+};
+use piecework_batch_api::{
+    extensions::SUBMITTER_ANNOTATION, items::RERUN_OF_ANNOTATION,
+    run_time::MAX_RUN_TIME_ANNOTATION, team, usage::find_submitter,
 };
 use piecework_json::Value;
 

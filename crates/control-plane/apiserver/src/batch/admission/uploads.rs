@@ -1,6 +1,6 @@
 //! Rejects a Job, CronJob or bare Pod whose upload is not stored, or whose files could not be.
 
-use piecework_api::batch::files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION};
+use piecework_batch_api::files::{COLLECT_ANNOTATION, UPLOAD_ANNOTATION};
 use piecework_content::{Digest, Error};
 use piecework_json::Value;
 

@@ -4,16 +4,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use piecework_api::{
-    admission::quota::parse_hard_limits,
-    batch::{
-        team::read_annotation,
-        usage::storage::{
-            BUDGET_RESOURCE, MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts,
-            StorageKind, StorageReport, compute_default_budget,
-        },
+use piecework_api::{admission::quota::parse_hard_limits, meta, reserved::BUDGET_RESOURCE};
+use piecework_batch_api::{
+    team::read_annotation,
+    usage::storage::{
+        MemberStorage, NODE_ANNOTATION, NodeStorage, StorageAmounts, StorageKind, StorageReport,
+        compute_default_budget,
     },
-    meta,
 };
 use piecework_content::{Allowance, BlobStore};
 use piecework_history::Archive;

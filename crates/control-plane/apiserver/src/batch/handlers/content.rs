@@ -7,7 +7,8 @@ use std::io;
 use axum::body::Body;
 use futures::{StreamExt, TryStreamExt, stream};
 use http::{Response, StatusCode, header::CONTENT_LENGTH};
-use piecework_api::{kinds::TAG, status::Status};
+use piecework_api::status::Status;
+use piecework_batch_api::kinds::TAG;
 use piecework_content::{
     Blob, BlobStore, BlobStream, Digest, Error, IDLE_TIMEOUT, Repository, Tag,
     api::{List, TagRequest},

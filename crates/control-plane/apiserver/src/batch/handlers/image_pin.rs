@@ -5,13 +5,10 @@
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::{
-    batch::{
-        extensions::COMMAND_ANNOTATION,
-        image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal},
-    },
-    kinds, meta,
-    status::Status,
+use piecework_api::{kinds, meta, status::Status};
+use piecework_batch_api::{
+    extensions::COMMAND_ANNOTATION,
+    image_pin::{IMAGE_ANNOTATION, ImagePin, PinProposal},
 };
 use piecework_json::Value;
 

@@ -4,7 +4,8 @@ use std::{collections::VecDeque, sync::Arc};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use piecework_api::{batch::history::AttemptEntry, meta};
+use piecework_api::meta;
+use piecework_batch_api::history::AttemptEntry;
 use piecework_history::{AttemptSource, Fence, Origin};
 use piecework_json::Value;
 use piecework_store::Revision;

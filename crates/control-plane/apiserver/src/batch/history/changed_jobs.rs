@@ -5,10 +5,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use piecework_api::{
-    batch::history::{JobOutcome, JobRecord, JobTotals},
-    meta,
-};
+use piecework_api::meta;
+use piecework_batch_api::history::{JobOutcome, JobRecord, JobTotals};
 use piecework_history::{Archive, Error, Scope};
 use piecework_store::{Change, Entry, Revision, Watch};
 

@@ -2,10 +2,8 @@
 //!
 //! Only a ConfigMap that the Job names and that has the matching label is copied.
 
-use piecework_api::{
-    batch::items::{INPUTS_ANNOTATION, INPUTS_LABEL, Inputs},
-    meta,
-};
+use piecework_api::meta;
+use piecework_batch_api::items::{INPUTS_ANNOTATION, INPUTS_LABEL, Inputs};
 use piecework_history::{Archive, Error, Scope};
 use piecework_json::Value;
 

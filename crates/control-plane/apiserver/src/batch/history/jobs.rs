@@ -3,17 +3,13 @@
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use piecework_api::{
-    batch::{
-        extensions::{COMMAND_ANNOTATION, restore_original_ttls},
-        history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
-        items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
-        sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
-        usage::find_submitter,
-    },
-    custom_owner::CustomOwner,
-    meta,
-    owner::GroupKind,
+use piecework_api::{custom_owner::CustomOwner, meta, owner::GroupKind};
+use piecework_batch_api::{
+    extensions::{COMMAND_ANNOTATION, restore_original_ttls},
+    history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
+    items::{ItemIndexes, ItemRules, RERUN_OF_ANNOTATION},
+    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
+    usage::find_submitter,
 };
 use piecework_history::{Archive, JobSnapshot, RecordQuery, Scope};
 use piecework_json::Value;

@@ -1,6 +1,6 @@
 //! Keeps a node that returns from changing outcomes that its Job has settled without it.
 
-use piecework_api::batch::history::{AttemptEntry, ContainerRole, JobOutcome, NODE_LOST_REASON};
+use piecework_batch_api::history::{AttemptEntry, ContainerRole, JobOutcome, NODE_LOST_REASON};
 use piecework_history::{Archive, Error};
 use piecework_json::Value;
 

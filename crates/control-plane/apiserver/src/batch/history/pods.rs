@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use jiff::SignedDuration;
-use piecework_api::{
-    batch::{
-        extensions::COMMAND_ANNOTATION,
-        history::{
-            Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
-            STOPPED_REASON,
-        },
+use piecework_api::{meta, owner::GroupKind};
+use piecework_batch_api::{
+    extensions::COMMAND_ANNOTATION,
+    history::{
+        Attempt, AttemptEntry, ContainerRole, PARENT_JOB_LABEL, PARENT_JOB_UID_LABEL,
+        STOPPED_REASON,
     },
-    meta,
-    owner::GroupKind,
 };
 use piecework_history::{AttemptSource, Error, Fence};
 use piecework_json::{

@@ -2,14 +2,11 @@
 //! (spec/history.md 2): why it was deleted and, for a manifest, whether that counts as a failure.
 
 use jiff::Timestamp;
-use piecework_api::{
-    batch::{
-        extensions::{COMMAND_ANNOTATION, reason::CANCELLED},
-        history::{Attempt, STOPPED_REASON, SUSPENDED_REASON},
-        items::batch::BATCH_INDEXES_ANNOTATION,
-    },
-    gang::RELEASE_REASON,
-    meta,
+use piecework_api::{gang::RELEASE_REASON, meta};
+use piecework_batch_api::{
+    extensions::{COMMAND_ANNOTATION, reason::CANCELLED},
+    history::{Attempt, STOPPED_REASON, SUSPENDED_REASON},
+    items::batch::BATCH_INDEXES_ANNOTATION,
 };
 use piecework_json::Value;
 

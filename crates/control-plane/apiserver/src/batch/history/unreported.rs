@@ -3,15 +3,14 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    batch::{
-        attempts::{
-            AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts, is_command,
-            is_interrupted,
-        },
-        history::{Attempt, ContainerRole, NODE_LOST_REASON, OutputState},
-    },
     pod::{condition, node, phase},
     status::Status,
+};
+use piecework_batch_api::{
+    attempts::{
+        AttemptPhase, ItemState, PodAttempt, PodItems, derive_attempts, is_command, is_interrupted,
+    },
+    history::{Attempt, ContainerRole, NODE_LOST_REASON, OutputState},
 };
 use piecework_json::Value;
 
@@ -152,7 +151,7 @@ fn has_reason(pod: &Pod) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use piecework_api::batch::items::batch::PROGRESS_CONDITION;
+    use piecework_batch_api::items::batch::PROGRESS_CONDITION;
     use piecework_json::json;
 
     use super::*;

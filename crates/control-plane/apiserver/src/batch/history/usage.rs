@@ -6,11 +6,8 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use piecework_api::{
-    batch::usage::{UsageReport, charge_pod, find_finish, holds_capacity},
-    kinds::Kind,
-    meta,
-};
+use piecework_api::{kinds::Kind, meta};
+use piecework_batch_api::usage::{UsageReport, charge_pod, find_finish, holds_capacity};
 use piecework_history::{Archive, PodCharge};
 use piecework_json::Value;
 use piecework_store::{Expect, Op, Transaction};

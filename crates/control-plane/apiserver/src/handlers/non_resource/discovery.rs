@@ -17,6 +17,7 @@ use piecework_api::{
     kinds::{self, Kind, KindSet},
     status::Status,
 };
+use piecework_batch_api::kinds::JOB_RECORD;
 use piecework_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
@@ -408,7 +409,7 @@ fn format_scope(namespaced: bool) -> &'static str {
 }
 
 fn list_kinds(kinds: &KindSet) -> impl Iterator<Item = &Kind> {
-    let built_in = kinds::served_kinds().chain([&kinds::JOB_RECORD]).chain(&kinds::METRICS_KINDS);
+    let built_in = kinds::served_kinds().chain([&JOB_RECORD]).chain(&kinds::METRICS_KINDS);
     built_in.map(|kind| kind as &Kind).chain(kinds.custom_kinds().map(|kind| &**kind))
 }
 
@@ -425,7 +426,7 @@ fn list_create_only_kinds<'a>(
 fn list_groups(catalog: &Catalog) -> Vec<&str> {
     let mut names = Vec::new();
     for name in kinds::served_kinds()
-        .chain(catalog.has_history.then_some(&kinds::JOB_RECORD))
+        .chain(catalog.has_history.then_some(&JOB_RECORD))
         .chain(&kinds::METRICS_KINDS)
         .map(|kind| &*kind.group)
         .chain(kinds::create_only_kinds().iter().map(|resource| &*resource.group))

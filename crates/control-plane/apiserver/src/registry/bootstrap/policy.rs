@@ -5,10 +5,10 @@
 
 use futures::future::BoxFuture;
 use piecework_api::{
-    batch::team::{self, AccountId, MEMBERS_GROUP, policy},
     kinds::{self, Kind},
     meta,
 };
+use piecework_batch_api::team::{self, AccountId, MEMBERS_GROUP, policy};
 use piecework_json::{Value, json};
 
 use super::{ensure_object, ignore_rejection, repair};

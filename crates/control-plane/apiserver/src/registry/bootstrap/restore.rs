@@ -11,10 +11,8 @@ use std::{
     time::Duration,
 };
 
-use piecework_api::{
-    batch::team::policy,
-    kinds::{self, Kind},
-};
+use piecework_api::kinds::{self, Kind};
+use piecework_batch_api::team::policy;
 use piecework_store::{Change, Error as StoreError, Watch};
 
 use crate::{

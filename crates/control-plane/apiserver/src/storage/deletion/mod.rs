@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use piecework_api::{
-    batch::team,
     custom,
     defaults::TERMINATION_GRACE_PERIOD_SECONDS,
     kinds::{Kind, Propagation},
     meta, strategy,
 };
+use piecework_batch_api::team;
 use piecework_json::{Value, json};
 
 use crate::strategy::KindStrategy;

@@ -7,16 +7,16 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use piecework_api::{
-    batch::{
-        extensions::JobExtensions,
-        items::{
-            COMPLETION_INDEX_VARIABLE,
-            batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
-            steering,
-        },
-    },
     index_set::{CompletionIndexes, Position},
     validation::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT},
+};
+use piecework_batch_api::{
+    extensions::JobExtensions,
+    items::{
+        COMPLETION_INDEX_VARIABLE,
+        batch::{Assignment, BatchSize, MAX_BATCH_BYTES},
+        steering,
+    },
 };
 
 use super::{

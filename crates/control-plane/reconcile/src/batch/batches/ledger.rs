@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
-use piecework_api::{
-    batch::items::batch::RETRIES_CONDITION, index_set::CompletionIndexes, time::truncate_to_seconds,
-};
+use piecework_api::{index_set::CompletionIndexes, time::truncate_to_seconds};
+use piecework_batch_api::items::batch::RETRIES_CONDITION;
 
 use super::BatchPod;
 use crate::job::{Settings, backoff, conditions, indexed::IndexProgress, per_index::IndexFailures};

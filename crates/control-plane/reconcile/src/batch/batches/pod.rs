@@ -4,13 +4,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
-use piecework_api::{
-    batch::{
-        attempts::is_interrupted,
-        extensions::{JobExtensions, reason},
-        items::batch::{Assignment, BATCH_ANNOTATION, Progress},
-    },
-    pod::node,
+use piecework_api::pod::node;
+use piecework_batch_api::{
+    attempts::is_interrupted,
+    extensions::{JobExtensions, reason},
+    items::batch::{Assignment, BATCH_ANNOTATION, Progress},
 };
 
 use crate::job::{

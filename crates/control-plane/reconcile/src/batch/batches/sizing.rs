@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use piecework_api::batch::items::batch::MAX_BATCH_ITEMS;
+use piecework_batch_api::items::batch::MAX_BATCH_ITEMS;
 
 use super::BatchPod;
 

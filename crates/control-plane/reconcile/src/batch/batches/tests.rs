@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::PodCondition};
-use piecework_api::batch::items::{
+use piecework_batch_api::items::{
     Inputs, ItemIndexes, MAX_LINE_BYTES,
     batch::{Assignment, PROGRESS_CONDITION, Progress},
 };
@@ -367,6 +367,6 @@ fn only_the_retry_of_a_failed_item_avoids_its_node() {
     cluster.change_spec(|spec| spec.parallelism = Some(4));
     let active = expect_batches(&mut cluster, &["0,1", "2,3", "0", "4,5"]);
     let count =
-        |uid| piecework_api::batch::attempts::FailedPlacement::read_all(&cluster.pods[uid]).len();
+        |uid| piecework_batch_api::attempts::FailedPlacement::read_all(&cluster.pods[uid]).len();
     assert_eq!(Vec::from_iter(active.iter().map(count)), [0, 0, 1, 0]);
 }

@@ -12,17 +12,17 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::Time,
 };
 use piecework_api::{
-    batch::{
-        extensions::{
-            COMMAND_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION, NOTICE_DELIVERED_CONDITION,
-            NOTICE_FINALIZER, Notice, UMASK_ANNOTATION, reason::CANCELLED,
-        },
-        host_process::{self, CALLER_VARIABLE, VARIABLES_KEY},
-        sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION},
-    },
     names,
     text::{hash, truncate},
     time::truncate_to_seconds,
+};
+use piecework_batch_api::{
+    extensions::{
+        COMMAND_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION, NOTICE_DELIVERED_CONDITION,
+        NOTICE_FINALIZER, Notice, UMASK_ANNOTATION, reason::CANCELLED,
+    },
+    host_process::{self, CALLER_VARIABLE, VARIABLES_KEY},
+    sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION},
 };
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Tests which Jobs get a notice, and that none gets two.
 #![allow(clippy::unwrap_used)]
 
-use piecework_api::batch::extensions::ON_FAILURE_ANNOTATION;
+use piecework_batch_api::extensions::ON_FAILURE_ANNOTATION;
 
 use super::*;
 use crate::ttl::{self, TtlDecision};

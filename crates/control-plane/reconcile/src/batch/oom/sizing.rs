@@ -8,10 +8,10 @@ use k8s_openapi::{
 };
 use piecework_api::{
     admission::{limit_range, pod_resources, quota},
-    batch::extensions::OomRetry,
     defaults, kinds,
     quantity::Quantity,
 };
+use piecework_batch_api::extensions::OomRetry;
 use piecework_json::Value;
 
 use super::{

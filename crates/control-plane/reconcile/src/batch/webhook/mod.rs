@@ -13,15 +13,13 @@ use k8s_openapi::{
     api::batch::v1::{Job, JobCondition},
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{
-    batch::{
-        extensions::{
-            JobExtensions, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
-            Webhook,
-        },
-        history::FailureGroup,
+use piecework_api::time::truncate_to_seconds;
+use piecework_batch_api::{
+    extensions::{
+        JobExtensions, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
+        Webhook,
     },
-    time::truncate_to_seconds,
+    history::FailureGroup,
 };
 use serde_json::json;
 

@@ -5,10 +5,10 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
-    batch::attempts::{is_command, is_interrupted},
     gang::{FINISHING_CONDITION, STOPPING_CONDITION},
     pod::condition,
 };
+use piecework_batch_api::attempts::{is_command, is_interrupted};
 
 use super::{JobSync, SyncDecision};
 use crate::{

@@ -18,11 +18,8 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::Time,
 };
-use piecework_api::{
-    batch::{attempts::is_command, extensions::JobExtensions},
-    gang,
-    time::truncate_to_seconds,
-};
+use piecework_api::{gang, time::truncate_to_seconds};
+use piecework_batch_api::{attempts::is_command, extensions::JobExtensions};
 
 use super::{
     Plan, Stage, TrackedState, backoff, conditions,

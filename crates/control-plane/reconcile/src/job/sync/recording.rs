@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobStatus;
-use piecework_api::batch::attempts::is_command;
+use piecework_batch_api::attempts::is_command;
 
 use super::{JobSync, SyncDecision};
 use crate::{

@@ -11,7 +11,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::files::{COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns};
+use piecework_batch_api::files::{COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns};
 use piecework_runner::handover::{
     OUTBOX_FILE, PendingItem, RECEIPT_FILE, REQUEST_FILE, read_number, write_number, write_receipt,
 };

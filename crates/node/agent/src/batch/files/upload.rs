@@ -3,7 +3,7 @@
 use std::{fs, io, path::PathBuf};
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::files::UPLOAD_ANNOTATION;
+use piecework_batch_api::files::UPLOAD_ANNOTATION;
 use piecework_content::{BlobStore, Digest};
 use piecework_images::Meter;
 use piecework_snapshot::{Error, Result, Snapshot};

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http_body_util::StreamBody;
 use hyper::{Request, Response, StatusCode, body::Frame, header::CONTENT_TYPE, http::request};
 use kube::{Client, client::Body, core::Status};
-use piecework_api::batch::history::{
+use piecework_batch_api::history::{
     Attempt, AttemptEntry, GROUP, Page, PageMetadata, RESOURCE, VERSION,
 };
 use piecework_client::{error_log::format_api_error, path::escape};

@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::history::{Attempt, ContainerRole, STOPPED_REASON},
-    text::truncate,
-};
+use piecework_api::text::truncate;
+use piecework_batch_api::history::{Attempt, ContainerRole, STOPPED_REASON};
 use piecework_runtime::Exit;
 
 use super::job_pod::{JobContainer, JobPod};

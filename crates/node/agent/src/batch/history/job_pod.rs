@@ -11,13 +11,11 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::{
-    batch::{
-        attempts::needs_record,
-        history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
-        items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
-    },
-    owner::GroupKind,
+use piecework_api::owner::GroupKind;
+use piecework_batch_api::{
+    attempts::needs_record,
+    history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
 };
 use piecework_fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};

@@ -15,7 +15,7 @@ mod spool;
 pub mod tests;
 
 pub use api::RequestError;
-use piecework_api::batch::history::Attempt;
+use piecework_batch_api::history::Attempt;
 use serde::{Deserialize, Serialize};
 
 /// An attempt and the Job that it belongs to.

@@ -5,7 +5,7 @@ use std::{
     path::Path,
 };
 
-use piecework_api::batch::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
+use piecework_batch_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
 
 use crate::logs::export::LogExport;
 

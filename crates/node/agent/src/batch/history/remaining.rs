@@ -7,7 +7,7 @@ use std::{
 
 use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::history::{Attempt, STOPPED_REASON};
+use piecework_batch_api::history::{Attempt, STOPPED_REASON};
 use piecework_client::Api;
 use piecework_runner::exit::ExitCause;
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, Runtime, SandboxStatus};

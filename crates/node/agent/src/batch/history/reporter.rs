@@ -4,7 +4,7 @@ use std::{convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use piecework_api::batch::history::Attempt;
+use piecework_batch_api::history::Attempt;
 use piecework_client::backoff::{Backoff, RetryLimits};
 use tokio::{
     sync::{Notify, Semaphore},

@@ -13,7 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use piecework_api::batch::history::OutputState;
+use piecework_batch_api::history::OutputState;
 use piecework_runtime::full_disk;
 
 use super::{Report, output::Output};

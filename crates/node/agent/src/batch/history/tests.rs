@@ -6,7 +6,7 @@ use std::{fs, sync::Arc, time::Duration};
 use hyper::{Method, Request, Response};
 use kube::client::Body;
 use parking_lot::Mutex;
-use piecework_api::batch::history::{Attempt, AttemptEntry, OutputState, Page};
+use piecework_batch_api::history::{Attempt, AttemptEntry, OutputState, Page};
 use tempfile::TempDir;
 use tokio::time::{Instant, timeout};
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::{
+use piecework_batch_api::{
     attempts::is_command,
     items::steering::{BATCH_DRAIN_ANNOTATION, find_annotated_timeout, list_cancelled},
 };

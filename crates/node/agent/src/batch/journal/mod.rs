@@ -14,7 +14,7 @@ mod tests;
 pub mod tracker;
 
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::items::batch::is_batch;
+use piecework_batch_api::items::batch::is_batch;
 
 /// Returns the name of the container that runs the items, if the Pod has a batch.
 pub fn find_container(pod: &Pod) -> Option<&str> {

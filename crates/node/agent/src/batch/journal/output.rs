@@ -7,7 +7,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_api::batch::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
+use piecework_batch_api::history::{Attempt, MAX_INLINE_OUTPUT_BYTES, OutputState};
 use piecework_logs::RecordEncoder;
 use piecework_runner::journal::{Frame, Journal};
 use piecework_runtime::log_rotation::COMPRESSION_LEVEL;

@@ -13,12 +13,10 @@ use std::{
 };
 
 use jiff::Timestamp;
-use piecework_api::{
-    batch::{
-        history::{Attempt, OutputState},
-        items::{ItemIndexes, batch::Progress},
-    },
-    text::truncate,
+use piecework_api::text::truncate;
+use piecework_batch_api::{
+    history::{Attempt, OutputState},
+    items::{ItemIndexes, batch::Progress},
 };
 use piecework_logs::Checksum;
 use piecework_runner::{

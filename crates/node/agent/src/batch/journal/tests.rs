@@ -9,7 +9,7 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use piecework_api::batch::history::{Attempt, AttemptEntry, OutputState};
+use piecework_batch_api::history::{Attempt, AttemptEntry, OutputState};
 use piecework_logs::{Stream, TextReader};
 use piecework_runner::{
     exit::ItemExit,

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use piecework_api::batch::{
+use piecework_batch_api::{
     history::{Attempt, OutputState},
     items::batch::Progress,
 };

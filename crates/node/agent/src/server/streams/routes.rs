@@ -13,7 +13,7 @@ use axum::{
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::batch::team::ACCOUNT_ANNOTATION;
+use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_runtime::ExecSpec;
 use piecework_streaming::{
     CommandOutcome, NegotiatedUpgrade, NegotiationError, PortForward, Protocol, RemoteCommand,

@@ -5,15 +5,7 @@ use std::collections::BTreeSet;
 use piecework_json::{Value, json};
 
 use crate::{
-    admission::{
-        quota::RELEASED_PODS_ANNOTATION,
-        run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    },
-    batch::{
-        extensions::PREFIX,
-        team::policy::{self, MEMBERS_ANNOTATION},
-    },
-    meta, names,
+    names,
     quantity::Quantity,
     status::FieldError,
     validation::meta::{
@@ -37,8 +29,6 @@ const POD_AMOUNTS: &[&str] =
 
 /// Validates a ResourceQuota's amounts and scopes.
 pub fn validate_resource_quota(quota: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    validate_policy_annotations(quota, &[MEMBERS_ANNOTATION, RELEASED_PODS_ANNOTATION], errors);
-    validate_copyable(quota, errors);
     let spec = &quota["spec"];
     validate_amounts(&spec["hard"], "spec.hard", errors);
     let scopes: Vec<&str> = list(spec, "scopes").iter().filter_map(Value::as_str).collect();
@@ -152,57 +142,8 @@ fn validate_amounts(map: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-/// A misspelled annotation would drop a limit, or apply an exception to all members.
-fn validate_policy_annotations(object: &Value, known: &[&str], errors: &mut Vec<FieldError>) {
-    for (name, _) in entries(&object["metadata"]["annotations"]) {
-        let detail = if name.starts_with(PREFIX) && !known.contains(&name.as_str()) {
-            format!("unknown annotation: use one of {}", known.join(", "))
-        } else if name == MEMBERS_ANNOTATION && meta::namespace(object) != policy::NAMESPACE {
-            format!("has an effect only in the namespace {}", policy::NAMESPACE)
-        } else {
-            continue;
-        };
-        errors.push(FieldError::forbidden(format!("metadata.annotations[{name}]"), detail));
-    }
-}
-
-/// Rejects a team's policy that could not be copied to members' namespaces.
-fn validate_copyable(object: &Value, errors: &mut Vec<FieldError>) {
-    if meta::namespace(object) != policy::NAMESPACE {
-        return;
-    }
-    if meta::name(object).len() > policy::MAX_NAME_LENGTH {
-        let detail = format!("must be no more than {} characters", policy::MAX_NAME_LENGTH);
-        errors.push(FieldError::invalid("metadata.name", meta::name(object), detail));
-    }
-    for name in ["resourcequotas", "count/resourcequotas", "count/limitranges"] {
-        if !object["spec"]["hard"][name].is_null() {
-            let detail = "could reject the copies of the policy; members cannot create this kind";
-            errors.push(FieldError::forbidden(format!("spec.hard[{name}]"), detail));
-        }
-    }
-}
-
-fn validate_run_times(range: &Value, errors: &mut Vec<FieldError>) {
-    let annotations = &range["metadata"]["annotations"];
-    let max = run_time::parse(text(annotations, MAX_RUN_TIME_ANNOTATION));
-    for name in [DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION] {
-        let Some(value) = annotations[name].as_str() else { continue };
-        let detail = match run_time::parse(value) {
-            None => "must be a duration of at least 1s, such as 90m or 168h",
-            Some(seconds) if max.is_some_and(|max| seconds > max) => "must not exceed the maximum",
-            Some(_) => continue,
-        };
-        errors.push(FieldError::invalid(format!("metadata.annotations[{name}]"), value, detail));
-    }
-}
-
 /// Validates a LimitRange.
 pub fn validate_limit_range(range: &Value, errors: &mut Vec<FieldError>) {
-    let known = [MEMBERS_ANNOTATION, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION];
-    validate_policy_annotations(range, &known, errors);
-    validate_copyable(range, errors);
-    validate_run_times(range, errors);
     let mut seen = BTreeSet::new();
     for (index, item) in list(&range["spec"], "limits").iter().enumerate() {
         let path = format!("spec.limits[{index}]");

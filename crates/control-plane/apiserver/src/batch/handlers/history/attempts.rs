@@ -2,7 +2,8 @@
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::{kinds::JOB_RECORD, status::Status};
+use piecework_api::status::Status;
+use piecework_batch_api::kinds::JOB_RECORD;
 use piecework_history::{Archive, AttemptQuery};
 
 use super::HistoryRequest;

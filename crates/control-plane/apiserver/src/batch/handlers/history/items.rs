@@ -7,12 +7,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::{
-    batch::{
-        history::{JobOutcome, Page, PageMetadata},
-        items::{ItemChanges, ItemIndexes, ItemRules},
-    },
-    status::Status,
+use piecework_api::status::Status;
+use piecework_batch_api::{
+    history::{JobOutcome, Page, PageMetadata},
+    items::{ItemChanges, ItemIndexes, ItemRules},
 };
 use piecework_codec::from_value;
 use piecework_history::{Archive, Cursor};

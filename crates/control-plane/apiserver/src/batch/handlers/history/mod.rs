@@ -14,10 +14,11 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::Response;
 use jiff::Timestamp;
-use piecework_api::{
-    batch::{history::JobRecord, usage::storage::StorageKind},
+use piecework_api::status::{Cause, Status};
+use piecework_batch_api::{
+    history::JobRecord,
     kinds::{JOB_RECORD, STORAGE, USAGE},
-    status::{Cause, Status},
+    usage::storage::StorageKind,
 };
 use piecework_history::{PageRequest, Scope};
 

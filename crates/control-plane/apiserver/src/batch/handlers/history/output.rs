@@ -10,10 +10,8 @@ use std::{
 use axum::body::{Body, BodyDataStream, Bytes};
 use futures::{StreamExt, stream};
 use http::{Response, StatusCode};
-use piecework_api::{
-    batch::history::{AttemptEntry, OutputState},
-    status::Status,
-};
+use piecework_api::status::Status;
+use piecework_batch_api::history::{AttemptEntry, OutputState};
 use piecework_history::{Archive, Fence};
 use piecework_logs::TextReader;
 use tokio::time::timeout;

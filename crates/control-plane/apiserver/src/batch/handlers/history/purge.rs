@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::{
-    batch::history::{JobOutcome, JobRecord, Page},
+use piecework_api::status::Status;
+use piecework_batch_api::{
+    history::{JobOutcome, JobRecord, Page},
     kinds::JOB_RECORD,
-    status::Status,
 };
 use piecework_history::{Archive, PageRequest, RecordQuery, Scope};
 use piecework_json::json;

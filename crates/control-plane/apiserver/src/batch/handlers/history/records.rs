@@ -3,11 +3,13 @@
 use axum::body::Body;
 use http::{Response, StatusCode};
 use piecework_api::{
-    batch::history::{JobRecord, Page},
     duration::format_human,
-    kinds::JOB_RECORD,
     selector::{FieldSelector, LabelSelector},
     status::Status,
+};
+use piecework_batch_api::{
+    history::{JobRecord, Page},
+    kinds::JOB_RECORD,
 };
 use piecework_history::{Archive, PageRequest, RecordQuery, Scope};
 use piecework_json::{Value, json};

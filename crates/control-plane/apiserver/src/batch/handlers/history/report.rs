@@ -4,16 +4,13 @@
 
 use axum::body::Body;
 use http::{Response, StatusCode};
-use piecework_api::{
-    batch::{
-        history::{Attempt, AttemptEntry, Page},
-        items::batch::BATCH_INDEXES_ANNOTATION,
-        team::read_annotation,
-        usage::holds_capacity,
-    },
+use piecework_api::{meta, status::Status};
+use piecework_batch_api::{
+    history::{Attempt, AttemptEntry, Page},
+    items::batch::BATCH_INDEXES_ANNOTATION,
     kinds::JOB_RECORD,
-    meta,
-    status::Status,
+    team::read_annotation,
+    usage::holds_capacity,
 };
 use piecework_history::{Archive, AttemptSource, Error, Fence};
 use piecework_json::Value;
