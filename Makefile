@@ -167,5 +167,5 @@ bench-ui: build ## Compare the dashboard's page for Jobs with 100 and with 100,0
 deny: ## Check dependency licences, sources and duplicates (requires cargo-deny)
 	$(CARGO) deny check licenses sources bans
 
-schema: ## Regenerate crates/control-plane/api/schema from published data (see NOTICE)
+schema: ## Regenerate the embedded Kubernetes schema from published data (see NOTICE)
 	scripts/schema

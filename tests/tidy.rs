@@ -33,6 +33,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("streaming", &[]),
     ("api", &["codec", "json"]),
     ("batch-api", &["api", "codec", "json"]),
+    ("serving", &["api", "json"]),
     ("reconcile", &["api", "batch-api", "codec", "json"]),
     ("scheduler", &["api", "batch-api", "codec"]),
     ("explain", &["api", "batch-api", "reconcile", "scheduler"]),
@@ -53,6 +54,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "history",
             "json",
             "logs",
+            "serving",
             "store",
             "streaming",
             "telemetry",
@@ -171,7 +173,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 ];
 /// Crates that must not depend on anything that performs I/O.
 const PURE_CRATES: &[&str] =
-    &["api", "batch-api", "cdi", "codec", "explain", "json", "reconcile", "scheduler"];
+    &["api", "batch-api", "cdi", "codec", "explain", "json", "reconcile", "scheduler", "serving"];
 const IO_CRATES: &[&str] = &[
     "tokio", "hyper", "axum", "kube", "nix", "rusqlite", "rand", "uuid", "tracing", "reqwest",
     "tempfile", "libc",

@@ -32,8 +32,8 @@ enum Command {
     Sim(sim::Options),
     /// Regenerate the etcd and CRI message types from their .proto files.
     Protos,
-    /// Write crates/control-plane/api/schema/{kubernetes,descriptions}.json (`make schema` finds
-    /// the sources).
+    /// Write the files in crates/control-plane/{api,serving}/schema (`make schema` finds the
+    /// sources).
     Schema {
         /// `_definitions.json` of the PyPI package kubernetes-validate 1.37.0 (v1.37.0-local).
         definitions: PathBuf,
@@ -60,11 +60,9 @@ fn generate_schema(definitions: PathBuf, numbers: PathBuf) -> Result<()> {
         serde_json::from_str(&text).context("parsing the definitions")?;
     let messages = field_numbers::read(&numbers)?;
     let output = prune::run(&document["$defs"], &messages)?;
-    let directory =
-        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../crates/control-plane/api/schema");
-    std::fs::create_dir_all(&directory)?;
-    std::fs::write(directory.join("kubernetes.json"), &output.structure)?;
-    std::fs::write(directory.join("descriptions.json"), &output.descriptions)?;
+    let directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../crates/control-plane");
+    std::fs::write(directory.join("api/schema/kubernetes.json"), &output.structure)?;
+    std::fs::write(directory.join("serving/schema/descriptions.json"), &output.descriptions)?;
     println!(
         "{} definitions, {} bytes of structure, {} bytes of descriptions",
         output.definition_count,

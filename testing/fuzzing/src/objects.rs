@@ -7,10 +7,11 @@ use piecework_api::{
     decode::{self, FieldValidation},
     defaults,
     kinds::{self, Kind},
-    protobuf, strategy, table, validation,
+    strategy, validation,
 };
 use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_json::{Value, json};
+use piecework_serving::{protobuf, table};
 
 pub(crate) fn fuzz_json(bytes: &[u8]) {
     if let Ok((value, duplicates)) = decode::parse_json(bytes) {
@@ -292,7 +293,7 @@ pub(crate) fn protobuf_seeds() -> Vec<Vec<u8>> {
             vec![
                 $(
                     include_bytes!(
-                        concat!("../../../crates/control-plane/api/tests/data/", $name, ".pb")
+                        concat!("../../../crates/control-plane/serving/tests/data/", $name, ".pb")
                     ).to_vec()
                 ),
                 *

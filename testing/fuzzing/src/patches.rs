@@ -9,12 +9,14 @@ use piecework_api::{
     decode::{self, FieldValidation},
     defaults,
     kinds::{self, Kind},
-    managed_fields::{self, Author},
-    patch::{self, PatchType},
     validation,
 };
 use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_json::{Value, json};
+use piecework_serving::{
+    managed_fields::{self, Author},
+    patch::{self, PatchType},
+};
 
 use crate::objects::{resolve_kind, sample_objects};
 

@@ -1,11 +1,9 @@
 //! The fuzz target for the responses of admission and conversion webhooks.
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use piecework_api::{
-    custom::conversion_review::ConversionReview,
-    webhook::{AdmissionResponse, Phase, Webhook},
-};
+use piecework_api::custom::conversion_review::ConversionReview;
 use piecework_json::{Value, json};
+use piecework_serving::webhook::{AdmissionResponse, Phase, Webhook};
 
 use crate::patches::{json_seeds, process_update, stored_objects};
 

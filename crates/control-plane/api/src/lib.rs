@@ -1,4 +1,4 @@
-//! Kubernetes API semantics as pure functions: decoding, defaulting, validation and patching.
+//! Kubernetes API semantics as pure functions: decoding, defaulting and validation.
 //!
 //! An object is a [`piecework_json::Value`] that was checked against the schema when it was
 //! decoded. The crate performs no I/O; callers pass in the current time and any related objects.
@@ -6,10 +6,9 @@
 //! | Area | Modules |
 //! |---|---|
 //! | Registry, one row per kind | [`kinds`] |
-//! | Schema and wire formats | [`schema`], [`openapi`], [`decode`], [`protobuf`], [`status`] |
+//! | Schema and wire formats | [`schema`], [`decode`], [`status`] |
 //! | Writes | [`defaults`], [`strategy`], [`validation`], [`supported`], [`admission`] |
-//! | Patches and server-side apply | [`patch`], [`managed_fields`] |
-//! | Reads | [`selector`], [`table`], [`jsonpath`], [`metrics`], [`messages`] |
+//! | Reads | [`selector`], [`jsonpath`], [`metrics`], [`messages`] |
 //! | Values | [`quantity`], [`duration`], [`names`], [`cron`], [`index_set`], [`certificates`] |
 //! | Placement | [`affinity`], [`toleration`], [`host_port`], [`volume_binding`] |
 //! | Pod status | [`pod`] |
@@ -55,17 +54,13 @@ pub mod jsonpath;
 mod kind;
 pub mod kinds;
 pub mod label_selector;
-pub mod managed_fields;
 pub mod messages;
 pub mod meta;
 pub mod metrics;
-pub mod openapi;
 pub mod owner;
-pub mod patch;
 mod pattern;
 pub mod pod;
 mod primitives;
-pub mod protobuf;
 pub mod reserved;
 mod scheduling;
 pub mod schema;
@@ -75,7 +70,6 @@ pub mod status;
 pub mod strategy;
 mod string_formats;
 pub mod supported;
-pub mod table;
 pub mod validation;
 pub mod webhook;
 pub mod workload;

@@ -20,11 +20,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn version_matches_schema() {
-        assert_eq!(GIT_VERSION.split('+').next(), Some(crate::openapi::SCHEMA_VERSION));
-    }
-
-    #[test]
     fn version_starts_with_release() {
         let (major, minor) = release();
         assert!(major > 0 && minor > 0 && GIT_VERSION.starts_with(&format!("v{major}.{minor}.")));

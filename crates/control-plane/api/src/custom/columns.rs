@@ -20,7 +20,7 @@ const FORMATS: &[&str] =
 #[derive(Debug, Clone)]
 pub struct PrinterColumn {
     /// The entry in a table's `columnDefinitions`.
-    pub(crate) definition: Value,
+    pub definition: Value,
     cell_type: Text,
     /// `None` if it is malformed, which upstream accepts.
     path: Option<Template>,
@@ -76,7 +76,7 @@ impl PrinterColumn {
     }
 
     /// Returns the first value that the path selects, or `None` if it does not suit the type.
-    pub(crate) fn build_cell(&self, object: &Value, now: Timestamp) -> Option<Value> {
+    pub fn build_cell(&self, object: &Value, now: Timestamp) -> Option<Value> {
         let value = *self.path.as_ref()?.select_values(object, MAX_CELL_VISITS).ok()?.first()?;
         Some(match (self.cell_type.as_str(), value) {
             (_, Value::Null) => return None,

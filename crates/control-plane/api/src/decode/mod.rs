@@ -15,8 +15,9 @@ mod tests;
 pub(crate) use check::{MAX_OBJECTS, decode_metadata};
 pub use numbers::normalize_integers;
 use piecework_json::Value;
+pub(crate) use scalars::exceeds_depth;
 pub use scalars::format_base64_error;
-pub(crate) use scalars::{exceeds_depth, json_kind};
+pub use scalars::json_kind;
 
 use crate::{
     kinds::Kind,

@@ -24,7 +24,7 @@ const EARLIEST_SECONDS: i64 = -62_167_219_200;
 pub const MAX_FREE_FORM_DEPTH: usize = 72;
 
 /// Returns the name of a value's JSON type for error messages.
-pub(crate) fn json_kind(value: &Value) -> &'static str {
+pub fn json_kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "bool",

@@ -1,14 +1,14 @@
 //! The types that describe a kind. The rows themselves are in [`crate::kinds`].
 //!
-//! Defaulting, validation and printing depend only on these types, and the registry depends on
-//! those modules, which keeps imports running one way.
+//! Defaulting and validation depend only on these types, and the registry depends on those
+//! modules, which keeps imports running one way.
 
 mod strategy;
 
 use std::{borrow::Cow, sync::Arc};
 
 pub use strategy::Strategy;
-pub(crate) use strategy::{Column, DEFAULT_STRATEGY, NAME_COLUMN, Printer, QuotaEvaluator};
+pub(crate) use strategy::{DEFAULT_STRATEGY, QuotaEvaluator};
 
 use crate::custom::{CustomDefinition, CustomVersion};
 
@@ -74,7 +74,7 @@ pub struct Kind {
     pub is_older_version: bool,
     /// Verbs of the main resource, in discovery order.
     pub verbs: &'static [&'static str],
-    /// Defaulting, validation, printing and other behaviour specific to this kind.
+    /// Defaulting, validation and other behaviour specific to this kind.
     pub strategy: &'static Strategy,
     /// Set for a custom kind, whose behaviour comes from its definition instead of `strategy`.
     pub custom: Option<Arc<CustomStrategy>>,
@@ -139,7 +139,8 @@ impl Kind {
             [&self.group, "/", &self.version].concat()
         }
     }
-    pub(crate) fn has_api_version(&self, api_version: &str) -> bool {
+    /// Like comparing with [`Self::api_version`], but does not allocate.
+    pub fn has_api_version(&self, api_version: &str) -> bool {
         if self.group.is_empty() {
             api_version == self.version
         } else {

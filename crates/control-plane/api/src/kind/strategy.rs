@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use piecework_json::{Value, json};
+use piecework_json::Value;
 
-use crate::{meta, names, quantity::Quantity, status::FieldError};
+use crate::{names, quantity::Quantity, status::FieldError};
 
 /// The behaviour specific to one kind. Generic code calls these hooks instead of comparing names.
 #[derive(Debug, Clone, Copy)]
@@ -39,18 +39,16 @@ pub struct Strategy {
     /// Returns an error for each valid field that piecework does not implement.
     pub(crate) check_supported: fn(object: &Value) -> Vec<FieldError>,
     /// Returns true if `managedFields` is recorded before the first server-side apply (ADR 0012).
-    pub(crate) tracks_fields_on_create: fn(object: &Value) -> bool,
+    pub tracks_fields_on_create: fn(object: &Value) -> bool,
     /// Selects the upstream message for unknown field labels that includes the kind name.
     pub(crate) names_kind_in_selector_errors: bool,
     /// Checks the object against one entry of a LimitRange's `spec.limits`.
     pub(crate) check_limit_range: fn(limit: &Value, object: &Value, violations: &mut Vec<String>),
     /// ResourceQuota accounting beyond the object count.
     pub(crate) quota: QuotaEvaluator,
-    /// Table output for `kubectl get`.
-    pub(crate) printer: Printer,
 }
 
-/// The strategy of kinds that are never stored, and the base that all other kinds override.
+/// The strategy of kinds without rules of their own, and the base that all other kinds override.
 pub(crate) static DEFAULT_STRATEGY: Strategy = Strategy {
     apply_defaults: |_| {},
     defaults_only_spec_and_labels: false,
@@ -70,9 +68,6 @@ pub(crate) static DEFAULT_STRATEGY: Strategy = Strategy {
     names_kind_in_selector_errors: false,
     check_limit_range: |_, _, _| {},
     quota: QuotaEvaluator { add_usage: |_, _| {}, is_measured: |_| false, has_pod_scopes: false },
-    printer: Printer::new(&[NAME_COLUMN, CREATED_AT_COLUMN], |object, _| {
-        vec![json!(meta::name(object)), object["metadata"]["creationTimestamp"].clone()]
-    }),
 };
 
 /// Measures objects of one kind for ResourceQuotas.
@@ -84,38 +79,4 @@ pub(crate) struct QuotaEvaluator {
     pub is_measured: fn(resource: &str) -> bool,
     /// Enables quota scopes and the check that containers specify the limited resources.
     pub has_pod_scopes: bool,
-}
-
-/// A table column: name, OpenAPI type, shown only with `-o wide`, and description.
-///
-/// A description of the form `DEFINITION#FIELD` refers to that field's schema description.
-pub(crate) type Column = (&'static str, &'static str, bool, &'static str);
-
-pub(crate) const NAME_COLUMN: Column =
-    ("Name", "string", false, "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#name");
-const CREATED_AT_COLUMN: Column = (
-    "Created At",
-    "date",
-    false,
-    "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta#creationTimestamp",
-);
-
-/// Renders objects of one kind as table rows.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Printer {
-    pub columns: &'static [Column],
-    /// Returns one cell per column.
-    pub cells: fn(object: &Value, now: Timestamp) -> Vec<Value>,
-    /// Returns the row's `conditions`, if any.
-    pub conditions: fn(object: &Value) -> Option<Value>,
-}
-
-impl Printer {
-    /// Creates a printer whose rows have no conditions.
-    pub const fn new(
-        columns: &'static [Column],
-        cells: fn(&Value, Timestamp) -> Vec<Value>,
-    ) -> Self {
-        Self { columns, cells, conditions: |_| None }
-    }
 }

@@ -14,7 +14,6 @@ use crate::{
     names, reserved,
     status::FieldError,
     strategy::api_service,
-    table::api_extensions as table,
     validation, webhook,
 };
 
@@ -29,7 +28,6 @@ const API_EXTENSION: Kind = Kind {
 static WEBHOOK_STRATEGY: Strategy = Strategy {
     has_spec_changed: webhook::has_changed,
     validate: webhook::validate,
-    printer: table::WEBHOOK_CONFIGURATION,
     ..DEFAULT_STRATEGY
 };
 
@@ -90,7 +88,6 @@ pub(super) const API_SERVICE: Kind = Kind {
         warn_on_create: api_service::warn,
         validate_name: names::validate_path_segment,
         validate: |new, _, errors| validation::cluster::api_service::validate(new, errors),
-        printer: table::API_SERVICE,
         ..DEFAULT_STRATEGY
     },
     ..API_EXTENSION

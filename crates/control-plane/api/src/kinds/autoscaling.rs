@@ -5,7 +5,7 @@ use std::borrow::Cow::Borrowed;
 use piecework_json::json;
 
 use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, STATUS, Strategy};
-use crate::{defaults, table, validation::policy::autoscaler};
+use crate::{defaults, validation::policy::autoscaler};
 
 const WARNING: &str = "the HorizontalPodAutoscaler is stored, but nothing acts on it: piecework \
     does not autoscale; set replicas or use kubectl scale";
@@ -16,7 +16,6 @@ const STRATEGY: Strategy = Strategy {
     warn_on_create: |_| vec![WARNING.to_owned()],
     warn_on_update: |_, spec_changed| Vec::from_iter(spec_changed.then(|| WARNING.to_owned())),
     validate: |new, _, errors| autoscaler::validate(new, errors),
-    printer: table::autoscaler::AUTOSCALER,
     ..DEFAULT_STRATEGY
 };
 

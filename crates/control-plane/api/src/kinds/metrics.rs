@@ -2,12 +2,8 @@
 
 use std::borrow::Cow::Borrowed;
 
-use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, Scope, Strategy};
-use crate::{
-    kind::{NAME_COLUMN, Printer},
-    meta,
-    metrics::{GROUP, Usage},
-};
+use super::{DEFAULT_KIND, Kind, Scope};
+use crate::metrics::GROUP;
 
 /// Describes the kinds for routing, authorization and discovery, preferred version first. Garbage
 /// collection, quotas and OpenAPI do not apply to them.
@@ -24,7 +20,6 @@ const POD_METRICS: Kind = Kind {
     plural: Borrowed("pods"),
     singular: Borrowed("podmetrics"),
     verbs: &["get", "list"],
-    strategy: &STRATEGY,
     ..DEFAULT_KIND
 };
 
@@ -34,25 +29,4 @@ const NODE_METRICS: Kind = Kind {
     singular: Borrowed("nodemetrics"),
     scope: Scope::Cluster,
     ..POD_METRICS
-};
-
-static STRATEGY: Strategy = Strategy {
-    printer: Printer::new(
-        &[
-            NAME_COLUMN,
-            ("cpu", "string", false, "Average CPU usage during the window."),
-            ("memory", "string", false, "The working set at the end of the window."),
-            ("Window", "string", false, "The length of the measurement."),
-        ],
-        |object, _| {
-            let total = Usage::from_object(object).to_resource_list();
-            vec![
-                meta::name(object).into(),
-                total["cpu"].clone(),
-                total["memory"].clone(),
-                object["window"].clone(),
-            ]
-        },
-    ),
-    ..DEFAULT_STRATEGY
 };

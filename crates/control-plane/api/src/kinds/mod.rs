@@ -1,8 +1,8 @@
 //! The registry of served kinds.
 //!
 //! Each kind is one row. Routes, discovery and OpenAPI follow from its [`Kind`] fields; defaulting,
-//! validation, table output and quota accounting follow from its [`Strategy`]. To add a kind, add a
-//! row to `stored.rs` and write the functions that it names.
+//! validation and quota accounting follow from its [`Strategy`]. To add a kind, add a row to
+//! `stored.rs` and write the functions that it names.
 //!
 //! The functions here know only the built-in kinds. A [`KindSet`] adds those of one server.
 
@@ -91,7 +91,7 @@ pub fn by_kind(api_version: &str, kind: &str) -> Option<&'static Kind> {
     kinds().iter().find(|k| k.kind == kind && k.has_api_version(api_version))
 }
 /// Returns true if `api_version` and `kind` name a kind that never has objects.
-pub(crate) fn is_always_empty(api_version: &str, kind: &str) -> bool {
+pub fn is_always_empty(api_version: &str, kind: &str) -> bool {
     EMPTY_KINDS.iter().any(|k| k.kind == kind && k.has_api_version(api_version))
 }
 
@@ -127,7 +127,8 @@ mod tests {
     fn every_writable_kind_has_its_own_strategy() {
         for kind in served_kinds() {
             let uses_default = std::ptr::eq(kind.strategy, &DEFAULT_STRATEGY);
-            assert_eq!(uses_default, kind.is_always_empty(), "{}", kind.qualified_resource());
+            let has_no_rules = kind.is_always_empty() || kind.kind == "ServiceAccount";
+            assert_eq!(uses_default, has_no_rules, "{}", kind.qualified_resource());
         }
     }
 

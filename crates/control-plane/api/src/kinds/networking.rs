@@ -7,7 +7,6 @@ use piecework_json::{Value, json};
 use super::{DEFAULT_KIND, DEFAULT_STRATEGY, Kind, STATUS, Scope, Strategy};
 use crate::{
     defaults::networking as defaults,
-    table::networking as table,
     validation::network::{ingress, network_policy},
 };
 
@@ -26,7 +25,6 @@ pub(super) const INGRESS: Kind = Kind {
         warn_on_create: |ingress| warn_no_controller(ingress, true),
         warn_on_update: warn_no_controller,
         validate: |new, _, errors| ingress::validate(new, errors),
-        printer: table::INGRESS,
         ..DEFAULT_STRATEGY
     },
     ..NETWORKING
@@ -43,7 +41,6 @@ pub(super) const INGRESS_CLASS: Kind = Kind {
         warn_on_create: |class| warn_no_controller(class, true),
         warn_on_update: warn_no_controller,
         validate: ingress::validate_class,
-        printer: table::INGRESS_CLASS,
         ..DEFAULT_STRATEGY
     },
     ..NETWORKING
@@ -58,7 +55,6 @@ pub(super) const NETWORK_POLICY: Kind = Kind {
     strategy: &Strategy {
         apply_defaults: defaults::apply_to_network_policy,
         validate: |new, _, errors| network_policy::validate(new, errors),
-        printer: table::NETWORK_POLICY,
         ..DEFAULT_STRATEGY
     },
     ..NETWORKING

@@ -10,7 +10,7 @@ use crate::{
     admission::{limit_range, quota},
     defaults, meta, names,
     strategy::{self, warnings},
-    supported, table,
+    supported,
     validation::{
         batch,
         cluster::{certificate_signing_request, event, lease, namespace, node},
@@ -36,11 +36,7 @@ pub(super) static KINDS: &[Kind] = &[
         singular: Borrowed("configmap"),
         short_names: &["cm"],
         definition: "io.k8s.api.core.v1.ConfigMap",
-        strategy: &Strategy {
-            validate: config::validate_config_map,
-            printer: table::simple::CONFIG_MAP,
-            ..DEFAULT_STRATEGY
-        },
+        strategy: &Strategy { validate: config::validate_config_map, ..DEFAULT_STRATEGY },
         ..DEFAULT_KIND
     },
     Kind {
@@ -53,7 +49,6 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_endpoints,
             validate: |new, _, errors| endpoints::validate_endpoints(new, errors),
-            printer: table::ENDPOINTS,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -85,7 +80,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate_name: names::validate_path_segment,
             validate: |new, _, errors| event::validate_core(new, errors),
             tracks_fields_on_create: |_| false,
-            printer: table::EVENT,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -125,7 +119,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate_name: names::validate_dns_label,
             validate: namespace::validate,
             validate_status: namespace::validate_status,
-            printer: table::simple::NAMESPACE,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -150,7 +143,6 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_node,
             validate: node::validate,
             validate_status: |new, old, errors| node::validate(new, Some(old), errors),
-            printer: table::NODE,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -173,7 +165,6 @@ pub(super) static KINDS: &[Kind] = &[
             check_supported: supported::check_claim,
             check_limit_range: limit_range::check_claim,
             quota: quota::CLAIM,
-            printer: table::CLAIM,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -195,7 +186,6 @@ pub(super) static KINDS: &[Kind] = &[
             warn_on_update: |volume, _| warnings::check_volume(volume),
             validate: storage::validate_volume,
             check_supported: supported::check_volume,
-            printer: table::VOLUME,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -270,7 +260,6 @@ pub(super) static KINDS: &[Kind] = &[
             tracks_fields_on_create: |pod| meta::controller(pod).is_none(),
             check_limit_range: limit_range::check_pod,
             quota: quota::POD,
-            printer: table::POD,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -288,7 +277,6 @@ pub(super) static KINDS: &[Kind] = &[
             warn_on_create: warnings::check_pod_template,
             warn_on_update: warnings::check_pod_template_update,
             validate: |new, _, errors| pod::validate_template(&new["template"], "template", errors),
-            printer: table::simple::POD_TEMPLATE,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -310,7 +298,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate_status: |new, old, errors| {
                 limits::validate_resource_quota(new, Some(old), errors)
             },
-            printer: table::simple::RESOURCE_QUOTA,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -326,7 +313,6 @@ pub(super) static KINDS: &[Kind] = &[
             warn_on_create: warnings::check_secret,
             warn_on_update: |secret, _| warnings::check_secret(secret),
             validate: config::validate_secret,
-            printer: table::simple::SECRET,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -343,7 +329,6 @@ pub(super) static KINDS: &[Kind] = &[
             response_kind: Some(("authentication.k8s.io", "v1", "TokenRequest")),
         }],
         delete_returns_object: true,
-        strategy: &Strategy { printer: table::simple::SERVICE_ACCOUNT, ..DEFAULT_STRATEGY },
         ..DEFAULT_KIND
     },
     Kind {
@@ -375,7 +360,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate_status: |new, _, errors| service::validate_status(new, errors),
             check_supported: supported::check_service,
             quota: quota::SERVICE,
-            printer: table::SERVICE,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -406,7 +390,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate_status: batch::job_status::validate,
             check_supported: supported::check_job,
             names_kind_in_selector_errors: true,
-            printer: table::JOB,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -430,7 +413,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate: batch::cron_job::validate_spec,
             validate_status: batch::validate_cron_job_status,
             check_supported: supported::check_cron_job,
-            printer: table::CRON_JOB,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -452,7 +434,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate_name: names::validate_path_segment,
             validate: certificate_signing_request::validate,
             validate_status: certificate_signing_request::validate_status,
-            printer: table::SIGNING_REQUEST,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -469,7 +450,6 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_lease,
             validate: lease::validate,
             tracks_fields_on_create: |_| false,
-            printer: table::simple::LEASE,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -497,7 +477,6 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             validate: event::validate_events_v1,
             tracks_fields_on_create: |_| false,
-            printer: table::EVENTS_V1_EVENT,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -517,7 +496,6 @@ pub(super) static KINDS: &[Kind] = &[
             prepare_create: strategy::policy::prepare_disruption_budget,
             validate: |new, _, errors| disruption::validate(new, errors),
             validate_status: |new, _, errors| disruption::validate_status(new, errors),
-            printer: table::simple::DISRUPTION_BUDGET,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -545,7 +523,6 @@ pub(super) static KINDS: &[Kind] = &[
             validate: |new, old, errors| {
                 rbac::validate_binding(Scope::Namespaced, new, old, errors)
             },
-            printer: table::simple::ROLE_BINDING,
             ..DEFAULT_STRATEGY
         },
         ..RBAC
@@ -573,7 +550,6 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_binding,
             validate_name: names::validate_path_segment,
             validate: |new, old, errors| rbac::validate_binding(Scope::Cluster, new, old, errors),
-            printer: table::simple::CLUSTER_ROLE_BINDING,
             ..DEFAULT_STRATEGY
         },
         ..RBAC
@@ -589,7 +565,6 @@ pub(super) static KINDS: &[Kind] = &[
             apply_defaults: defaults::apply_to_endpoint_slice,
             has_spec_changed: strategy::service::has_slice_changed,
             validate: endpoints::validate_slice,
-            printer: table::ENDPOINT_SLICE,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -609,7 +584,6 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_runtime_class,
             validate: runtime_class::validate,
-            printer: table::simple::RUNTIME_CLASS,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -626,7 +600,6 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_priority_class,
             validate: priority_class::validate,
-            printer: table::simple::PRIORITY_CLASS,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND
@@ -643,7 +616,6 @@ pub(super) static KINDS: &[Kind] = &[
         strategy: &Strategy {
             apply_defaults: defaults::apply_to_storage_class,
             validate: storage::validate_class,
-            printer: table::STORAGE_CLASS,
             ..DEFAULT_STRATEGY
         },
         ..DEFAULT_KIND

@@ -10,7 +10,6 @@ use crate::{
     meta, names,
     strategy::{self, warnings},
     supported,
-    table::workloads as table,
     validation::workloads::{self, controller_revision, deployment, replica_set, stateful_set},
 };
 
@@ -43,7 +42,6 @@ pub(super) const REPLICATION_CONTROLLER: Kind = Kind {
         apply_defaults: defaults::apply_to_replication_controller,
         prepare_create: strategy::workloads::prepare_replica_set,
         validate: |new, _, errors| replica_set::validate_replication_controller(new, errors),
-        printer: table::REPLICATION_CONTROLLER,
         ..WORKLOAD_STRATEGY
     },
     ..WORKLOAD
@@ -58,7 +56,6 @@ pub(super) const CONTROLLER_REVISION: Kind = Kind {
     strategy: &Strategy {
         apply_defaults: defaults::apply_to_controller_revision,
         validate: controller_revision::validate,
-        printer: table::CONTROLLER_REVISION,
         ..DEFAULT_STRATEGY
     },
     ..DEFAULT_KIND
@@ -79,7 +76,6 @@ pub(super) const DEPLOYMENT: Kind = Kind {
             new["spec"] != old["spec"] || meta::annotations(new) != meta::annotations(old)
         },
         validate: deployment::validate,
-        printer: table::DEPLOYMENT,
         ..WORKLOAD_STRATEGY
     },
     ..WORKLOAD
@@ -96,7 +92,6 @@ pub(super) const REPLICA_SET: Kind = Kind {
         apply_defaults: defaults::apply_to_replica_set,
         prepare_create: strategy::workloads::prepare_replica_set,
         validate: replica_set::validate,
-        printer: table::REPLICA_SET,
         ..WORKLOAD_STRATEGY
     },
     ..WORKLOAD
@@ -114,7 +109,6 @@ pub(super) const STATEFUL_SET: Kind = Kind {
         validate_name: names::validate_dns_label,
         validate: stateful_set::validate,
         check_supported: supported::check_stateful_set,
-        printer: table::STATEFUL_SET,
         ..WORKLOAD_STRATEGY
     },
     ..WORKLOAD
@@ -130,7 +124,6 @@ pub static SCALE: Kind = Kind {
     verbs: STATUS.verbs,
     strategy: &Strategy {
         validate: |new, _, errors| workloads::validate_replicas(&new["spec"], errors),
-        printer: table::SCALE,
         ..DEFAULT_STRATEGY
     },
     ..DEFAULT_KIND

@@ -5,7 +5,8 @@ use piecework_json::Value;
 
 use super::{clear_status, conditions};
 
-pub(crate) const AVAILABLE: &str = "Available";
+/// The type of an APIService's condition.
+pub const AVAILABLE: &str = "Available";
 const UNAVAILABLE: &str = "the APIService is stored, but nothing acts on it: piecework does not \
     forward requests to aggregated API servers";
 

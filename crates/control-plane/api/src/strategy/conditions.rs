@@ -7,7 +7,7 @@ use super::{ensure_map, time};
 use crate::validation::meta::fields::{list, text};
 
 /// Returns the condition of this type.
-pub(crate) fn find<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+pub fn find<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
     list(&object["status"], "conditions").iter().find(|condition| condition["type"] == name)
 }
 

@@ -4,10 +4,10 @@
 //! This covers status, generation and generated selectors and labels. The functions are
 //! deterministic and cannot fail. Some return messages for `Warning` headers.
 
-pub(crate) mod api_service;
+pub mod api_service;
 pub(crate) mod batch;
 pub(crate) mod cluster;
-pub(crate) mod conditions;
+pub mod conditions;
 mod label_keys;
 pub(crate) mod pod;
 mod pod_status;

@@ -21,7 +21,7 @@ pub use batch::cron_job::MAX_NAME_BYTES as MAX_CRON_JOB_NAME_BYTES;
 pub use batch::job::{MANY_COMPLETIONS, MANY_COMPLETIONS_LIMIT};
 use cluster::certificate_signing_request;
 use meta::metadata;
-pub use meta::{list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};
+pub use meta::{fields, list_limits::check_list_limits, metadata::MAX_ANNOTATIONS_BYTES};
 use piecework_json::Value;
 
 pub use crate::status::MAX_REPORTED_ERRORS;

@@ -504,7 +504,6 @@ proptest! {
                 crate::strategy::prepare_update(kind, &mut updated, &base);
                 crate::strategy::prepare_status_update(kind, &mut updated, &object);
                 crate::strategy::prepare_finalize(kind, &mut updated, &base);
-                crate::table::build_row(kind, &object, "2026-11-23T17:00:00Z".parse().unwrap());
                 check_api_rules(kind, &object, None);
             }
         }

@@ -13,8 +13,9 @@ use http::{
 };
 use http_body::Body as _;
 use http_body_util::BodyExt;
-use piecework_api::{decode, kinds::Kind, protobuf, status::Status};
+use piecework_api::{decode, kinds::Kind, status::Status};
 use piecework_json::Value;
+use piecework_serving::protobuf;
 
 use super::{
     json_error,

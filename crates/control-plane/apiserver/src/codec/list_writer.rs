@@ -6,8 +6,9 @@
 use axum::body::Body;
 use http::{Response, StatusCode};
 use jiff::Timestamp;
-use piecework_api::{kinds::Kind, protobuf, status::Status};
+use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::{Map, Value, json};
+use piecework_serving::protobuf;
 
 use super::{
     chunks::{ChunkWriter, Chunks},

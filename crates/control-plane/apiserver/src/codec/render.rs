@@ -8,9 +8,9 @@ use piecework_api::{
     kinds::Kind,
     meta,
     status::{FieldError, Status},
-    table,
 };
 use piecework_json::{Map, Value, json};
+use piecework_serving::table;
 
 use super::{negotiation::Representation, response::ResponseBody};
 use crate::{clock::Clock, error::ApiResult, request::query::Query, storage::cache::DecodedObject};

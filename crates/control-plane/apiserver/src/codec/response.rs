@@ -6,8 +6,9 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use http_body::Body as _;
-use piecework_api::{protobuf, status::Status};
+use piecework_api::status::Status;
 use piecework_json::Value;
+use piecework_serving::protobuf;
 use serde::Serialize;
 
 use super::negotiation::{self, Encoding, PROTOBUF, YAML};

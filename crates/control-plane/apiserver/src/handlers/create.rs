@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use piecework_api::{kinds::Kind, managed_fields, meta, status::Status};
+use piecework_api::{kinds::Kind, meta, status::Status};
 use piecework_json::Value;
+use piecework_serving::managed_fields;
 
 use super::{
     Exchange,

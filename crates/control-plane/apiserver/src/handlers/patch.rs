@@ -6,11 +6,14 @@ use axum::body::Body;
 use piecework_api::{
     decode::{self, FieldValidation},
     kinds::Kind,
-    managed_fields, meta,
-    patch::{self, PatchType},
+    meta,
     status::{FieldError, Status},
 };
 use piecework_json::Value;
+use piecework_serving::{
+    managed_fields,
+    patch::{self, PatchType},
+};
 
 use super::{
     Exchange, create, object_view,

@@ -7,15 +7,17 @@ use std::sync::Arc;
 use piecework_api::{
     defaults,
     kinds::Kind,
-    managed_fields::{self, ApplyResult, Author},
     meta, names,
     status::Status,
     strategy::{self, warnings},
     validation,
-    webhook::{AdmissionRequest, Operation},
 };
 use piecework_batch_api::validation::EXTRA_RULES;
 use piecework_json::Value;
+use piecework_serving::{
+    managed_fields::{self, ApplyResult, Author},
+    webhook::{AdmissionRequest, Operation},
+};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, bootstrap, update::MAX_WRITE_RETRIES};

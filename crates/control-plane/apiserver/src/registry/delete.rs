@@ -1,13 +1,9 @@
 //! Removes an object or marks it for deletion, as `deletion::plan` decides (spec/api.md 6.6).
 
 use jiff::Timestamp;
-use piecework_api::{
-    kinds::Kind,
-    meta,
-    status::Status,
-    webhook::{AdmissionRequest, Operation},
-};
+use piecework_api::{kinds::Kind, meta, status::Status};
 use piecework_json::Value;
+use piecework_serving::webhook::{AdmissionRequest, Operation};
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::{Registry, update::MAX_WRITE_RETRIES};

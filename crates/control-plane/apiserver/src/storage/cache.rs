@@ -14,9 +14,10 @@ use parking_lot::Mutex;
 use piecework_api::{
     events,
     kinds::{Kind, SchemaId},
-    meta, protobuf,
+    meta,
 };
 use piecework_json::Value;
+use piecework_serving::protobuf;
 use piecework_store::{Change, Entry, Revision};
 
 use super::{deletion, keys, object_json};

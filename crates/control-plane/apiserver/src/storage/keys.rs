@@ -5,8 +5,9 @@
 //! `/custom`, so no definition can reach a built-in object.
 
 use bytes::Bytes;
-use piecework_api::{autoscaler, defaults, events, kinds::Kind, managed_fields, status::Status};
+use piecework_api::{autoscaler, defaults, events, kinds::Kind, status::Status};
 use piecework_json::{Map, Value};
+use piecework_serving::managed_fields;
 use piecework_store::{Entry, Revision};
 
 use super::{

@@ -79,7 +79,7 @@ impl Reply {
     /// Decodes the body according to its Content-Type.
     pub(super) fn json(&self) -> Value {
         if self.headers["content-type"] == protobuf::PROTOBUF {
-            return piecework_api::protobuf::decode(&self.bytes).unwrap();
+            return piecework_serving::protobuf::decode(&self.bytes).unwrap();
         }
         serde_json::from_str(&self.text).unwrap_or_else(|error| panic!("{error}: {}", self.text))
     }

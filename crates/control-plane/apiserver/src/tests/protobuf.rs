@@ -1,4 +1,4 @@
-//! Tests with protobuf bodies recorded from client-go (crates/control-plane/api/tests/data).
+//! Tests with protobuf bodies recorded from client-go (crates/control-plane/serving/tests/data).
 //! Clients decode responses by their Content-Type (spec/api.md 1.1).
 
 use super::*;
@@ -16,7 +16,7 @@ const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMeta
 
 macro_rules! recorded {
     ($name:literal) => {
-        include_bytes!(concat!("../../../api/tests/data/", $name, ".pb")).to_vec()
+        include_bytes!(concat!("../../../serving/tests/data/", $name, ".pb")).to_vec()
     };
 }
 
@@ -30,10 +30,10 @@ pub(super) fn take_event(buffer: &mut Vec<u8>) -> Option<Value> {
     let frame: Vec<u8> = buffer.drain(..4 + length).skip(4).collect();
     let event = String::from_utf8(frame[2..2 + usize::from(frame[1])].to_vec()).unwrap();
     let envelope =
-        frame.windows(4).position(|window| window == piecework_api::protobuf::MAGIC).unwrap();
+        frame.windows(4).position(|window| window == piecework_serving::protobuf::MAGIC).unwrap();
     Some(json!({
         "type": event,
-        "object": piecework_api::protobuf::decode(&frame[envelope..]).unwrap(),
+        "object": piecework_serving::protobuf::decode(&frame[envelope..]).unwrap(),
     }))
 }
 

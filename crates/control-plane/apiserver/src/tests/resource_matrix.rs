@@ -374,7 +374,7 @@ impl ResourceClient<'_> {
         code: u16,
     ) -> ResponseSummary {
         let body = object.map(|object| match self.encoding {
-            PROTOBUF => piecework_api::protobuf::encode(object)
+            PROTOBUF => piecework_serving::protobuf::encode(object)
                 .unwrap_or_else(|| panic!("no protobuf message for {object}")),
             YAML => serde_saphyr::to_string(object).unwrap().into_bytes(),
             _ => object.to_string().into_bytes(),

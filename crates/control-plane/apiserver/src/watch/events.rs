@@ -6,8 +6,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
-use piecework_api::{kinds::KindRef, protobuf, status::Status};
+use piecework_api::{kinds::KindRef, status::Status};
 use piecework_json::{Map, Value, json};
+use piecework_serving::protobuf;
 use piecework_store::{Change, Entry, Error as StoreError, Revision, Store, Watch};
 use tokio_util::task::AbortOnDropHandle;
 

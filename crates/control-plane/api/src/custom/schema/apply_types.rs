@@ -13,7 +13,7 @@ use crate::{
 
 impl Schema {
     /// Returns a message for each value that cannot be merged because of its type. Nulls pass.
-    pub(crate) fn check_apply_types(&self, configuration: &Value) -> Vec<String> {
+    pub fn check_apply_types(&self, configuration: &Value) -> Vec<String> {
         let mut errors = Vec::new();
         check(self, configuration, ROOT, &mut errors);
         errors

@@ -1,12 +1,10 @@
 //! One call of an admission webhook, from its match conditions to its failure policy.
 
-use piecework_api::{
-    messages::WebhookRejection,
-    meta,
-    status::Status,
-    webhook::{AdmissionResponse, GroupVersion, MAX_RESPONSE_BYTES, ResponseError, Webhook},
-};
+use piecework_api::{messages::WebhookRejection, meta, status::Status};
 use piecework_json::Value;
+use piecework_serving::webhook::{
+    AdmissionResponse, GroupVersion, MAX_RESPONSE_BYTES, ResponseError, Webhook,
+};
 use tokio::time::Instant;
 
 use super::{WebhookChain, versions};

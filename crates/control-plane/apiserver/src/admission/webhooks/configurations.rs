@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use piecework_api::webhook::{Phase, Webhook};
+use piecework_serving::webhook::{Phase, Webhook};
 use piecework_store::Entry;
 
 use crate::{

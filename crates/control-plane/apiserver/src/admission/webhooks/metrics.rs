@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use piecework_api::webhook::{AdmissionResponse, Operation, Phase, Webhook};
+use piecework_serving::webhook::{AdmissionResponse, Operation, Phase, Webhook};
 use piecework_telemetry::metrics::{encode, register};
 use prometheus_client::{
     metrics::{counter::Counter, family::Family, histogram::Histogram},

@@ -10,11 +10,9 @@ mod versions;
 use std::sync::Arc;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use piecework_api::{
-    meta,
-    webhook::{self, AdmissionRequest, GroupVersion, Operation, Phase, Webhook},
-};
+use piecework_api::{meta, webhook};
 use piecework_json::{Value, json};
+use piecework_serving::webhook::{AdmissionRequest, GroupVersion, Operation, Phase, Webhook};
 
 use self::{configurations::Configurations, metrics::WebhookMetrics};
 use super::{Admission, AdmissionReview};

@@ -7,9 +7,9 @@ use piecework_api::{
     kinds::{self, Kind},
     status::Status,
     validation,
-    webhook::{AdmissionRequest, GroupVersion, Operation},
 };
 use piecework_json::Value;
+use piecework_serving::webhook::{AdmissionRequest, GroupVersion, Operation};
 
 use crate::{
     error::ApiResult,

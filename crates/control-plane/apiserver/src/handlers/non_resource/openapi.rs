@@ -9,7 +9,8 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use parking_lot::Mutex;
-use piecework_api::{kinds::KindSet, openapi, status::Status};
+use piecework_api::{kinds::KindSet, status::Status};
+use piecework_serving::openapi;
 
 use super::discovery::{Catalog, Document};
 use crate::{

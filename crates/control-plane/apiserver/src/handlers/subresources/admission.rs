@@ -1,11 +1,8 @@
 //! Calls admission webhooks for the subresources whose body is never stored.
 
-use piecework_api::{
-    kinds::Kind,
-    status::Status,
-    webhook::{AdmissionRequest, Operation},
-};
+use piecework_api::{kinds::Kind, status::Status};
 use piecework_json::{Value, json};
+use piecework_serving::webhook::{AdmissionRequest, Operation};
 
 use crate::{
     admission::webhooks,

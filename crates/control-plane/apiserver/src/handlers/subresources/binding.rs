@@ -7,9 +7,9 @@ use piecework_api::{
     meta,
     status::{FieldError, Status},
     validation,
-    webhook::Operation,
 };
 use piecework_json::{Value, json};
+use piecework_serving::webhook::Operation;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::admission::admit;

@@ -12,9 +12,9 @@ use piecework_api::{
     meta,
     selector::LabelSelector,
     status::{Cause, Status},
-    webhook::Operation,
 };
 use piecework_json::{Value, json};
+use piecework_serving::webhook::Operation;
 use piecework_store::{Error as StoreError, Expect, Op, Transaction};
 
 use super::admission::admit;

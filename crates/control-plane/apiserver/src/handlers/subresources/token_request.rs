@@ -10,9 +10,9 @@ use piecework_api::{
     meta,
     status::{FieldError, Status},
     strategy,
-    webhook::Operation,
 };
 use piecework_json::{Value, json};
+use piecework_serving::webhook::Operation;
 
 use super::admission::admit;
 use crate::{
