@@ -5,13 +5,14 @@
 //! the samples also decide whether a container exceeds its limit.
 
 use std::{
+    fs,
     path::PathBuf,
     time::{Duration, Instant},
 };
 
 use super::{
     cgroup::{CgroupLayout, usage},
-    process::read_proc_file,
+    process::{read_proc_file, read_stat},
     process_tree::{ProcessStat, list_cgroup_peers, list_own_descendants},
 };
 use crate::clock;
@@ -135,9 +136,12 @@ fn measure_processes(processes: &[ProcessStat]) -> u64 {
     let mut shares = 0;
     let mut largest_hidden = 0;
     for process in processes {
-        // Between vfork(2) and exec, a child reports the memory of its parent.
+        // Between vfork(2) and exec, a child reports the memory of its parent. A forked child can
+        // have the same size too, but its parent is not suspended.
         let is_alias = |parent: &ProcessStat| {
-            parent.pid == process.parent && parent.resident_bytes == process.resident_bytes
+            parent.pid == process.parent
+                && parent.resident_bytes == process.resident_bytes
+                && has_suspended_thread(parent.pid)
         };
         if processes.iter().any(is_alias) {
             continue;
@@ -154,6 +158,14 @@ fn measure_processes(processes: &[ProcessStat]) -> u64 {
     shares + largest_hidden
 }
 
+/// Returns whether a thread of the process is in an uninterruptible wait, as during vfork(2).
+fn has_suspended_thread(pid: i32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads
+        .filter_map(|thread| read_stat(thread.file_name().to_str()?.parse().ok()?).ok())
+        .any(|stat| stat.state == 'D')
+}
+
 /// Adds up two sizes in a file of `/proc/PID`, in bytes.
 fn sum_fields(pid: i32, file: &str, fields: [&str; 2]) -> Option<u64> {
     let text = read_proc_file(pid, file).ok()?;
@@ -166,6 +178,13 @@ fn sum_fields(pid: i32, file: &str, fields: [&str; 2]) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::{
+        io::Read,
+        process::{Command, Stdio},
+    };
+
     use super::*;
 
     #[test]
@@ -178,6 +197,27 @@ mod tests {
         for total in [101, 0] {
             sampler.record(total);
             assert!(sampler.has_exceeded_limit());
+        }
+    }
+
+    #[test]
+    fn counts_a_child_of_the_same_size_as_its_parent() {
+        let start = || {
+            let mut command = Command::new("sh");
+            command.args(["-c", "echo; read line"]).stdin(Stdio::piped()).stdout(Stdio::piped());
+            let mut shell = command.spawn().unwrap();
+            shell.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+            shell
+        };
+        let shells = [start(), start()];
+        let [parent, mut child] =
+            shells.each_ref().map(|shell| ProcessStat::from(read_stat(shell.id() as i32).unwrap()));
+        child.parent = parent.pid;
+        child.resident_bytes = parent.resident_bytes;
+        let alone = measure_processes(&[parent]);
+        assert!(measure_processes(&[parent, child]) > alone * 3 / 2);
+        for mut shell in shells {
+            shell.wait().unwrap();
         }
     }
 
