@@ -45,7 +45,7 @@ pub fn install(directory: &Path, cache: Option<&Path>) -> io::Result<Vec<String>
         }
     }
     let source = Path::new("/proc/self/exe");
-    match cache {
+    match cache.filter(|_| !boot_id().is_empty()) {
         Some(cache) => link_or_copy(source, &directory.join(EXECUTABLE), cache)?,
         None => copy_file(source, &directory.join(EXECUTABLE))?,
     }
