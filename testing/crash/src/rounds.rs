@@ -3,7 +3,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kube::Client;
 use rand::Rng;
 use tokio::time::{Instant, timeout};
@@ -105,6 +105,13 @@ impl CrashRun {
             .filter(|victim| agent == AgentMode::Separate || *victim != Victim::Agent)
             .collect();
         self.summary.crashes_by_point = points.iter().map(|point| (*point, 0)).collect();
+        // Otherwise a short run could end without having put any result at risk.
+        let client = self.start_and_connect().await?;
+        let deadline = Instant::now() + STALL_TIMEOUT;
+        while self.user.stats.pods == 0 {
+            ensure!(Instant::now() < deadline, "no Job finished before the first round");
+            self.work_briefly(&client).await?;
+        }
         for round in 0..rounds as usize {
             match round % 2 {
                 0 => self.kill(victims[round / 2 % victims.len()]).await?,
