@@ -76,13 +76,13 @@ book: ## Build the user guide in target/book and check its links
 chart: ## Regenerate the chart and table of results from testing/bench/results.json
 	scripts/chart
 
-test: ## Test every feature on one host, and run the demo
+test: ## Prove each feature once, and run the demo
 	@scripts/setup build check run test ui browser
-	scripts/test single-host
-
-test-all: ## Also test clusters, Kubernetes, the CRI, other clients and 200 simulation seeds
-	@scripts/setup build check run test test-all ui browser
 	scripts/test
+
+test-all: ## Run every test: also variants, fault searches, guides, clusters and Kubernetes
+	@scripts/setup build check run test test-all ui browser
+	scripts/test --all
 
 e2e: ## Run the tests that use real clients and containers
 	@scripts/setup build check run test test-all

@@ -13,7 +13,7 @@ use crate::{
     batch::shell::{everyday, gnu_parallel},
     control_plane::{acceptance, clients, jobs, kubectl, upstream},
     node::{pods, reboot},
-    onboarding::examples,
+    onboarding::{examples, guide::transcripts},
 };
 
 fn main() {
@@ -27,6 +27,7 @@ fn main() {
         kubectl::list_trials(),
         pods::list_trials(),
         reboot::list_trials(),
+        transcripts::list_trials(),
         upstream::list_trials(),
     ];
     piecework_harness::run_with(tables.into_iter().flatten().collect());

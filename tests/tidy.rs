@@ -560,7 +560,7 @@ fn no_test_is_dropped_by_a_custom_harness() {
         let dropped = if has_custom_harness {
             text.lines().any(is_test_attribute)
         } else {
-            text.contains("\n#[host_test")
+            text.contains("\n#[host_test") || text.contains("\n#[smoke_test")
         };
         if dropped {
             violations.push(path.display().to_string());

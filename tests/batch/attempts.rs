@@ -7,7 +7,7 @@ use piecework_fixture::{
     objects::{list_attempts, wait_for_attempts},
     with_host_path,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 fn start() -> (Server, Kubectl) {
@@ -44,7 +44,7 @@ fn failed_on_failure_job_keeps_every_attempt() {
     server.stop();
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn attempts_have_their_own_usage_and_output() {
     let (mut server, k) = start();
     let helpers = json!([

@@ -8,12 +8,12 @@ use std::{
 };
 
 use piecework_fixture::{Kubectl, Server, newest_kubectl};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::Value;
 
 use super::run::{Workspace, sort_lines};
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn each_item_has_its_own_exit_code_output_and_rerun() {
     let workspace = Workspace::new();
     workspace.write("lines", "a\nb\nc c\nd\n$(e)\n");

@@ -3,7 +3,7 @@
 use std::fs;
 
 use piecework_fixture::Server;
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::run::Workspace;
 
@@ -40,7 +40,7 @@ fn files_return_to_the_uploaded_directory_across_reruns() {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn files_arrive_while_other_items_run() {
     let workspace = Workspace::new();
     let mut server = Server::start_in(&workspace.path("data"), &[]);

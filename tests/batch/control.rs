@@ -14,7 +14,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
     text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use tempfile::TempDir;
 
 /// A server in `./data` of a temporary home directory.
@@ -99,7 +99,7 @@ fn a_hangup_stops_only_a_job_that_reads_input() {
     w.server.delete_workloads();
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn why_explains_waiting_jobs() {
     let w = Workspace::start(&[]);
     let large = "        resources: {requests: {memory: 900Ti}}\n";
@@ -121,7 +121,7 @@ fn why_explains_waiting_jobs() {
     w.expect("why retry", 0, &["next retry in", "exit code 1"]);
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn wait_follows_a_job_through_suspension_restart_and_cancellation() {
     let mut w = Workspace::start(&["--no-agent"]);
     w.k.apply(&job("done", "  completions: 0\n", "Never", "true"));
@@ -149,7 +149,7 @@ fn wait_follows_a_job_through_suspension_restart_and_cancellation() {
     w.expect("cancel foreign", 2, &["a.example/b", "piecework.dev/cancel"]);
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn trigger_respects_the_concurrency_policy() {
     let w = Workspace::start(&["--no-agent"]);
     let patch = |spec: &str| w.k.ok(&["patch", "cronjob/c", "-p", &format!("spec: {spec}")]);

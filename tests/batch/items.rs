@@ -6,7 +6,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
     text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::json;
 
 const TWO_ITEMS: &str = "  completionMode: Indexed\n  completions: 2\n  parallelism: 2\n";
@@ -30,7 +30,7 @@ fn assert_fails(k: &Kubectl, name: &str, reason: &str, detail: &str) {
     assert!(condition.contains(reason) && condition.contains(detail), "{name}: {condition}");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn containers_see_their_item_index_and_input() {
     let server = Server::start();
     let k = connect(&server);
@@ -71,7 +71,7 @@ fn containers_see_their_item_index_and_input() {
     assert_fails(&k, "malformed", "InputsUnavailable", "4 lines instead of 2");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn dependencies_and_cancellation_decide_which_jobs_run() {
     // The controller must not see half of the cycle, however slowly the Jobs are created.
     let directory = tempfile::tempdir().unwrap();

@@ -9,7 +9,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
     text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::Value;
 
 const THREE_ITEMS: &str =
@@ -103,7 +103,7 @@ fn check_history(cli: &Kubectl) {
     cli.ok(&split("history --purge -A"));
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn follows_all_items_until_the_job_ends() {
     with_server(&[], |k, cli| {
         let script = "mkfifo /go; echo start; cat /go; echo end";

@@ -8,7 +8,7 @@ use std::{
 };
 
 use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, job, newest_kubectl};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use tempfile::TempDir;
 
 use super::control::expect;
@@ -70,7 +70,7 @@ impl User {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn a_local_run_does_not_hide_a_later_submission() {
     let user = User::start(&[]);
     let url = &*user.team.url;

@@ -13,7 +13,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, newest_kubectl, objects::list_job_pods,
     repository, text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 const KEY: &str = "whsec_cGllY2V3b3JrIHRlc3Qga2V5IDAxMjM0NTY3ODk=";
@@ -38,7 +38,7 @@ fn wait_for_failure(k: &Kubectl, name: &str) -> String {
     k.jsonpath(&["job", name], r#"{.status.conditions[?(@.type=="Failed")]['reason','message']}"#)
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn deadlines_name_their_cause_and_ttls_follow_the_outcome() {
     let server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "deadlines");
@@ -74,7 +74,7 @@ fn deadlines_name_their_cause_and_ttls_follow_the_outcome() {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn oom_kills_are_retried_with_more_memory_within_the_quota() {
     let server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "memory");

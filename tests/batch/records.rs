@@ -10,7 +10,7 @@ use piecework_fixture::{
     Kubectl, Server, eventually, find_kubectls, import_busybox, job, newest_kubectl,
     objects::wait_for_record, text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -42,7 +42,7 @@ fn read_output(kubectl: &Kubectl, name: &str) -> String {
     kubectl.ok(&["get", "--raw", &format!("{RECORDS}/{name}/log?attempt={pod}.main.0&format=text")])
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn records_survive_ttl_deletion_and_sigkill() {
     let (_directory, data) = prepare_data_dir();
     let (mut server, kubectl) = start(&data, &[]);

@@ -3,12 +3,12 @@
 use std::fs;
 
 use piecework_fixture::{Kubectl, Server, newest_kubectl};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 use super::run::Workspace;
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn collects_one_result_for_each_item_across_reruns() {
     for batch in ["--batch off", "--batch 2"] {
         let workspace = Workspace::new();

@@ -15,7 +15,7 @@ use piecework_fixture::{
     text, try_eventually,
     usage::poll_output,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 /// A working directory and a data directory.
 pub struct Workspace {
@@ -85,7 +85,7 @@ fn input_lines_reach_the_command_unchanged() {
     assert!(err.ends_with("3 of 3 succeeded\n") && !err.contains("active"), "{err}");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn piped_output_is_exact_and_keeps_its_stream() {
     let workspace = Workspace::new();
     let (out, err) =
@@ -225,7 +225,7 @@ fn forced_quit_archives_output_and_the_original_ttl() {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn submit_and_rerun_use_the_local_server() {
     let workspace = Workspace::new();
     let server = Server::start_in(&workspace.path("data"), &[]);

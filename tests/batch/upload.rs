@@ -6,7 +6,7 @@ use std::{
 };
 
 use piecework_fixture::Server;
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::run::Workspace;
 
@@ -21,7 +21,7 @@ fn create_project() -> Workspace {
     workspace
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn a_rerun_keeps_its_snapshot_unless_given_a_new_one() {
     let workspace = create_project();
     let line = "run --name a --image busybox --upload . --each 'file=a b.csv' -- ./sim";

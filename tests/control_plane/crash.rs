@@ -1,7 +1,7 @@
 //! Runs a few rounds of testing/crash against the built server, and tests it with a failing disk
 //! and a jumping clock. For more rounds, use `cargo xtask crash` and `cargo xtask sweeps`.
 
-use std::{fs, os::unix::fs::symlink, path::Path, process::Command, time::Duration};
+use std::{fs, ops::Range, os::unix::fs::symlink, path::Path, process::Command, time::Duration};
 
 use nix::errno::Errno;
 use piecework_crash::{AgentMode, sweeps};
@@ -9,10 +9,17 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, busybox_layout, import_busybox, job, newest_kubectl,
     with_host_path,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 /// Fixes the random choices. The exact timing of a kill still varies.
 const SEED: u64 = 20261217;
+/// A round of sweeps with a power loss.
+const SMOKE_ROUND: u32 = 25;
+
+#[smoke_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
+fn survives_a_kill_and_a_crash_point() {
+    assert_eq!(run_crash_rounds(AgentMode::InServer, 2).servers_killed, 2);
+}
 
 #[host_test(Root, Feature("--features crash-points", || cfg!(feature = "crash-points")))]
 fn survives_crashes_with_embedded_agent() {
@@ -45,22 +52,33 @@ fn run_crash_rounds(agent: AgentMode, rounds: u32) -> piecework_crash::Summary {
     summary
 }
 
+#[smoke_test(Root, Program("mke2fs"), Program("nft"), Program("ss"), KernelFile("/dev/loop7"))]
+fn a_sweep_keeps_its_results_under_faults() {
+    assert!(!run_sweep_rounds(SMOKE_ROUND..SMOKE_ROUND + 1).faults.is_empty());
+}
+
 #[host_test(Root, Program("mke2fs"), Program("nft"), Program("ss"), KernelFile("/dev/loop7"))]
-fn sweeps_keep_their_results_under_faults() {
+fn sweeps_keep_their_results_under_every_kind_of_fault() {
+    let summary = run_sweep_rounds(25..38);
+    assert_eq!(summary.faults.len(), 7, "a kind of fault is missing: {summary}");
+}
+
+fn run_sweep_rounds(rounds: Range<u32>) -> sweeps::Summary {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let summary = sweeps::run(&sweeps::Options {
         program: binary_path().into(),
         directory: directory.path().to_owned(),
         // None of these rounds has a fault that takes minutes.
         seed: 1,
-        rounds: 25..38,
-        // A round takes up to two loop devices, and a container sees only the initial eight.
-        parallelism: 4,
+        rounds,
+        // A round takes up to two loop devices, and one other test can take two more
+        // (.config/nextest.toml).
+        parallelism: 3,
         timeout: Duration::from_secs(180),
         keep_going: false,
     });
     assert!(summary.violations.is_empty(), "{summary}\nsee {}", directory.keep().display());
-    assert_eq!(summary.faults.len(), 7, "a kind of fault is missing: {summary}");
+    summary
 }
 
 /// Starts a server on `DIRECTORY/data` with the fault that `variable` enables. The symlink

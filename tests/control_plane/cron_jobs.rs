@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::symlink, path::PathBuf, process::Command};
 
 use jiff::Timestamp;
 use piecework_fixture::{Kubectl, Server, binary_path, newest_kubectl};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 /// A data directory and the wall clock of the servers that run on it.
 struct FakeClockHost {
@@ -158,7 +158,7 @@ fn a_repeated_time_runs_twice_with_an_event_or_once_by_annotation() {
     server.kill();
 }
 
-#[host_test(Program("cc"))]
+#[smoke_test(Program("cc"))]
 fn a_frequent_indexed_cron_job_with_the_longest_name_gets_pods() {
     let host = FakeClockHost::new("2026-01-10T12:00:00Z");
     let (mut server, k) = host.start_server(&[]);

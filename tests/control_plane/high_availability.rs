@@ -12,7 +12,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, etcd::Etcd, etcd_certificates::write_certificates, eventually,
     import_busybox, job, newest_kubectl, repository, text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 fn store_flag(etcd: &Etcd) -> String {
     format!("--store=etcd={}", etcd.urls().join(","))
@@ -122,7 +122,7 @@ fn run_piecework(arguments: &[&str]) -> String {
 
 /// Backs up a running server, restores it, then copies the store to etcd and back. Resource
 /// versions keep increasing and credentials stay valid.
-#[host_test(Program("etcd"))]
+#[smoke_test(Program("etcd"))]
 fn backup_restore_and_copy_preserve_state() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();

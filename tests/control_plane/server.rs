@@ -13,7 +13,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, copy_program, import_busybox, job, newest_kubectl, text,
     with_host_path,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use piecework_runtime::state::checksum;
 
 /// Runs a server that must fail to start, and returns its one-line error.
@@ -306,7 +306,7 @@ fn the_data_directory_and_the_kubeconfig_are_private() {
     }
 }
 
-#[host_test]
+#[smoke_test]
 fn requires_a_trusted_client_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let server = Server::start_in(&directory.path().join("data"), &["--no-agent"]);
@@ -366,7 +366,7 @@ fn requires_a_trusted_client_certificate() {
 }
 
 /// Kills the server during a burst of creates. Every acknowledged object must exist afterwards.
-#[host_test]
+#[smoke_test]
 fn a_crash_loses_no_acknowledged_write() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
@@ -544,7 +544,7 @@ fn a_reboot_fails_pods_and_their_jobs_replace_them() {
     server.stop();
 }
 
-#[host_test]
+#[smoke_test]
 fn issued_kubeconfig_is_subject_to_rbac() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
     let data = directory.path().join("data");

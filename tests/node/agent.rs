@@ -14,7 +14,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::get_object,
     with_host_path,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use serde_json::Value;
 
@@ -365,7 +365,7 @@ fn works_when_no_thread_can_be_spawned() {
 
 /// The host image runs the host's binaries without modifying the host or exposing the data
 /// directory. It requires `--allow-host-image`.
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn runs_the_host_image() {
     let directory =
         tempfile::Builder::new().prefix("piecework-test-").tempdir_in("/var/tmp").unwrap();

@@ -15,17 +15,18 @@ use serde_json::Value;
 
 type Check = fn(&Kubectl);
 
+/// `make test` runs the checks whose names start with `smoke::`.
 const CHECKS: &[(&str, Check)] = &[
-    ("init containers and a sidecar", init_containers_and_a_sidecar),
+    ("smoke::init containers and a sidecar", init_containers_and_a_sidecar),
     ("readiness and liveness", readiness_and_liveness),
-    ("exec hooks and probes", exec_hooks_and_probes),
+    ("smoke::exec hooks and probes", exec_hooks_and_probes),
     ("probe interrupted by container exit", probe_interrupted_by_exit),
     ("volume subpaths", volume_subpaths),
     ("volumes within a ConfigMap", nested_volumes),
     ("exits that race with sidecars, hooks and probes", racing_exits),
     ("directories of any depth", deep_directories),
-    ("ConfigMap volume updates", config_map_volume_updates),
-    ("claims", claims),
+    ("smoke::ConfigMap volume updates", config_map_volume_updates),
+    ("smoke::claims", claims),
     ("containers: etc files", containers::etc_files_are_shared),
     #[cfg(target_arch = "x86_64")]
     (I386_PROGRAMS, containers::i386_programs_run_under_the_filter),

@@ -44,7 +44,7 @@ pub fn list_trials() -> Vec<Trial> {
         trial("agent", agent),
         trial("agent_with_unresponsive_server", agent_with_unresponsive_server),
         trial("agent_restarted_without_server", agent_restarted_without_server),
-        trial("power_loss", power_loss),
+        trial("smoke::power_loss", power_loss),
     ]
 }
 

@@ -13,7 +13,7 @@ use piecework_fixture::{
     Kubectl, Server, busybox_layout, copy_program, job, newest_kubectl, repository, text, usage,
     webhook,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use tempfile::TempDir;
 
 /// The UID of `nobody`, which exists on every host.
@@ -172,7 +172,7 @@ impl Drop for ExternalServer {
     }
 }
 
-#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+#[smoke_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn rootless_server_runs_containers_across_a_restart() {
     let env = RootlessEnv::new("nobody:200000:65536\n");
     let start = || Server::launch(env.piecework(&["server"]), &env.data_dir(), "127.0.0.1:0", &[]);

@@ -15,7 +15,7 @@ use nix::{
 use piecework_fixture::{
     binary_path, busybox_layout, copy_program, import_busybox, text, wrap_in_terminal,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -89,7 +89,7 @@ fn assert_json_log(log: &str, level: &str, expected: &str) {
     assert!(is_found, "{log}");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn commands_find_a_rootless_server_through_its_default_file() {
     let home = Home::new();
     home.configure(

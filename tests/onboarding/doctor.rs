@@ -8,7 +8,7 @@ use std::{
 
 use nix::sched::{CloneFlags, unshare};
 use piecework_fixture::{Server, copy_program, repository, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -88,7 +88,7 @@ impl Report {
     }
 }
 
-#[host_test(Root, Program("nft"))]
+#[smoke_test(Root, Program("nft"))]
 fn passes_beside_a_running_server() {
     let host = TestHost::new();
     let _server = Server::start_in(&host.directory.path().join("home/data"), &[]);

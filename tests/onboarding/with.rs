@@ -13,7 +13,7 @@ use nix::{
     unistd::Pid,
 };
 use piecework_fixture::{binary_path, busybox_layout, copy_program, repository, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use tempfile::TempDir;
 
 const NOBODY: u32 = 65_534;
@@ -77,7 +77,7 @@ impl WithEnv {
     }
 
     fn assert_no_leaks(&self) {
-        assert_eq!(self.run("ls -A data | grep -vx images || true"), "");
+        assert_eq!(self.run("ls -A data | grep -vx -e images -e runner-cache || true"), "");
         let mounts = fs::read_to_string("/proc/mounts").unwrap();
         assert!(!mounts.contains(self.path().to_str().unwrap()), "{mounts}");
         for entry in fs::read_dir("/proc").unwrap().flatten() {
@@ -122,7 +122,7 @@ impl RunningCommand {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn returns_the_exit_code_of_the_command() {
     let env = WithEnv::new();
     for (script, code, stdout, stderr) in [

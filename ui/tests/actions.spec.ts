@@ -19,7 +19,7 @@ spec:
 
 const confirm = (page: Page, label: string) => button(page.getByRole("dialog"), label).click();
 
-test("submits a Job from the form", async ({ page, open, server, namespace }) => {
+test("submits a Job from the form @smoke", async ({ page, open, server, namespace }) => {
   await open("/submit");
   await page.getByRole("combobox", { name: "Namespace" }).selectOption(namespace);
   await page.getByRole("textbox", { name: "Name" }).fill("quick");
@@ -87,7 +87,7 @@ test("suspends, resumes, scales, cancels and deletes", async ({
   expect(await read("metadata.name")).toBe("");
 });
 
-test("reruns only the failed items", async ({ page, open, server, namespace, gate }) => {
+test("reruns only the failed items @smoke", async ({ page, open, server, namespace, gate }) => {
   const script = "echo item $PIECEWORK_INDEX; [ $PIECEWORK_INDEX != 1 ] || [ -e /gate/open ]";
   await server.runScript(`submit -n ${namespace} --name some --array 0-2 ${gate.mount}`, script);
   await open(`/jobs/${namespace}/some`);

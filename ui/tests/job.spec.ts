@@ -5,14 +5,14 @@ import { NODE_NAME } from "./support/installation";
 import { button, explanation, heading, link, region, row } from "./support/locators";
 import { FAILING_LINE } from "./support/workload";
 
-test("reaches a failing log line in two clicks", async ({ page, open }) => {
+test("reaches a failing log line in two clicks @smoke", async ({ page, open }) => {
   await open("/");
   await link(page, "sweep").click();
   await link(page, "Open log").first().click();
   await expect(page.getByRole("log").getByText(FAILING_LINE)).toBeInViewport();
 });
 
-test("explains a failed Job and charts its attempts", async ({ page, open }) => {
+test("explains a failed Job and charts its attempts @smoke", async ({ page, open }) => {
   await open("/jobs/default/sweep");
   await expect(page.getByRole("region").first()).toHaveAccessibleName("Explanation");
   await expect(explanation(page).getByRole("heading", { level: 3 })).toHaveText([

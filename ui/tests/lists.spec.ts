@@ -4,7 +4,7 @@ import { test } from "./support/fixtures";
 import { NODE_NAME } from "./support/installation";
 import { button, explanation, heading, link, region, row } from "./support/locators";
 
-test("lists Jobs with their state and progress", async ({ page, open }) => {
+test("lists Jobs with their state and progress @smoke", async ({ page, open }) => {
   await open("/");
   await expect(row(page, "sweep")).toContainText(/Failed.*4 failed/);
   await expect(row(page, "train")).toContainText(/Running.*5 \/ 12 · 2 active/);
@@ -44,7 +44,10 @@ test("keeps the filters in the URL", async ({ page, open }) => {
   await expect(page.getByRole("searchbox")).toHaveValue("migr");
 });
 
-test("shows the outcomes of CronJobs and their next runs in local time", async ({ page, open }) => {
+test("shows the outcomes of CronJobs and their next runs in local time @smoke", async ({
+  page,
+  open,
+}) => {
   await open("/cronjobs");
   await expect(row(page, "backup")).toContainText(/Europe\/Berlin.*Complete.*04:30/);
   await expect(row(page, "invoices")).toContainText(/Asia\/Tokyo.*Failed.*09:15/);
@@ -55,7 +58,7 @@ test("shows the outcomes of CronJobs and their next runs in local time", async (
   await expect(explanation(page)).toContainText("exit code 1");
 });
 
-test("shows allocated, used and waiting resources", async ({ page, open }) => {
+test("shows allocated, used and waiting resources @smoke", async ({ page, open }) => {
   await open("/nodes");
   await expect(heading(page, NODE_NAME)).toBeVisible();
   await expect(page.getByRole("main")).toContainText(/Memory.*Allocated\s*512\sMiB.*Used\s*\d/);

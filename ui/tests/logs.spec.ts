@@ -5,7 +5,13 @@ import { expect } from "@playwright/test";
 import { test } from "./support/fixtures";
 import { button, link } from "./support/locators";
 
-test("follows, searches and downloads a log", async ({ page, open, server, namespace, gate }) => {
+test("follows, searches and downloads a log @smoke", async ({
+  page,
+  open,
+  server,
+  namespace,
+  gate,
+}) => {
   const script = `seq 1000; ${gate.wait}; seq 1001 2000; exec sleep 3600`;
   await server.runScript(`submit -n ${namespace} --name count ${gate.mount}`, script);
   await open(`/jobs/${namespace}/count/logs`);

@@ -38,7 +38,7 @@ test("shows shares, devices and waiting Jobs", async ({ page, installation, star
   await expect(page.getByRole("textbox", { name: "Manifest" })).toHaveValue(/nvidia.com\/gpu: "2"/);
 });
 
-test("a restricted user sees the start of their backlog", async ({
+test("a restricted user sees the start of their backlog @smoke", async ({
   page,
   installation,
   startGateway,

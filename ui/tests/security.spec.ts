@@ -3,7 +3,7 @@ import { expect } from "@playwright/test";
 import { signIn, test } from "./support/fixtures";
 import { button, explanation, heading, link } from "./support/locators";
 
-test("a link signs in one browser", async ({ page, browser, gateway }) => {
+test("a link signs in one browser @smoke", async ({ page, browser, gateway }) => {
   const url = await gateway.createLink();
   await page.goto(url);
   await expect(link(page, "sweep")).toBeVisible();

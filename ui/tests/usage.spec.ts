@@ -5,7 +5,7 @@ import { expect } from "@playwright/test";
 import { test } from "./support/fixtures";
 import { button } from "./support/locators";
 
-test("charts a chosen period and saves it as CSV", async ({ page, open }) => {
+test("charts a chosen period and saves it as CSV @smoke", async ({ page, open }) => {
   await open("/usage");
   await page.getByRole("combobox", { name: "Period" }).selectOption("7");
   await page.getByRole("combobox", { name: "Group by" }).selectOption("namespace");

@@ -1,8 +1,8 @@
-//! The `#[host_test]` and `#[extended_test]` attributes. Use them through `piecework-harness`.
+//! The `#[host_test]` and `#[smoke_test]` attributes. Use them through `piecework-harness`.
 
 use proc_macro::TokenStream;
 use quote::quote;
-use syn::{Expr, ItemFn, Token, parse_macro_input, parse_quote, punctuated::Punctuated};
+use syn::{Expr, Ident, ItemFn, Token, parse_macro_input, parse_quote, punctuated::Punctuated};
 
 /// Registers a function as a test. The arguments are variants of `piecework_harness::Requirement`.
 ///
@@ -11,16 +11,16 @@ use syn::{Expr, ItemFn, Token, parse_macro_input, parse_quote, punctuated::Punct
 /// each `piecework_harness::Variant` of its type.
 #[proc_macro_attribute]
 pub fn host_test(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    register(arguments, item, false)
+    register(arguments, item, parse_quote!(Full))
 }
 
-/// Like [`macro@host_test`], for a test that only `make test-all` runs.
+/// Like [`macro@host_test`], for an end-to-end test that `make test` runs too.
 #[proc_macro_attribute]
-pub fn extended_test(arguments: TokenStream, item: TokenStream) -> TokenStream {
-    register(arguments, item, true)
+pub fn smoke_test(arguments: TokenStream, item: TokenStream) -> TokenStream {
+    register(arguments, item, parse_quote!(Smoke))
 }
 
-fn register(arguments: TokenStream, item: TokenStream, is_extended: bool) -> TokenStream {
+fn register(arguments: TokenStream, item: TokenStream, tier: Ident) -> TokenStream {
     let requirements =
         parse_macro_input!(arguments with Punctuated::<Expr, Token![,]>::parse_terminated)
             .into_iter();
@@ -33,21 +33,25 @@ fn register(arguments: TokenStream, item: TokenStream, is_extended: bool) -> Tok
         function.attrs.push(parse_quote!(#[tokio::main(flavor = "current_thread")]));
     }
     let name = &function.sig.ident;
-    let tier = if is_extended { "extended::" } else { "" };
-    let path = format!("::{tier}{name}");
+    let test = name.to_string();
     let build = if function.sig.inputs.is_empty() {
-        quote!(vec![::piecework_harness::build_trial(path, requirements, #name)])
+        quote!(vec![harness::build_trial(tier.format_name(module, #test), requirements, #name)])
     } else {
-        quote!(::piecework_harness::build_variants(path, requirements, #name))
+        quote!({
+            let row = harness::Tier::Full.format_name(module, #test);
+            harness::build_variants(&row, tier, requirements, #name)
+        })
     };
     quote! {
         #function
         ::piecework_harness::inventory::submit! {
             ::piecework_harness::Registration(|| {
+                use ::piecework_harness as harness;
                 // The first component of the path is the crate.
-                let (_, path) = concat!(module_path!(), #path).split_once("::").unwrap_or_default();
-                let requirements: &[::piecework_harness::Requirement] =
-                    &[#(::piecework_harness::Requirement::#requirements),*];
+                let (_, module) = module_path!().split_once("::").unwrap_or_default();
+                let tier = harness::Tier::#tier;
+                let requirements: &[harness::Requirement] =
+                    &[#(harness::Requirement::#requirements),*];
                 #build
             })
         }

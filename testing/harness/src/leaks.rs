@@ -17,7 +17,7 @@ use libtest_mimic::Arguments;
 use nix::{
     sys::{
         prctl::set_child_subreaper,
-        signal::{Signal, kill},
+        signal::{SigSet, Signal, kill},
         wait::{WaitStatus, wait},
     },
     unistd::Pid,
@@ -29,6 +29,10 @@ const SUPERVISOR_VARIABLE: &str = "HARNESS_SUPERVISOR";
 const GRACE_PERIOD_VARIABLE: &str = "HARNESS_GRACE_SECONDS";
 /// How long processes that are already exiting may take after the last test.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The same after a signal. cargo-nextest kills this process ten seconds after its own signal.
+const INTERRUPTED_GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// A process that waits for a dead filesystem cannot be killed.
+const MAX_KILL_ROUNDS: usize = 50;
 /// The pause between two rounds of killing, in which the children of the killed are adopted.
 const KILL_INTERVAL: Duration = Duration::from_millis(100);
 /// The exit code of a failed test binary.
@@ -45,10 +49,14 @@ pub fn fail_on_leaks() {
     }
     set_child_subreaper(true).expect("failed to become a subreaper");
     let tests = spawn_tests();
-    let exit_code = loop {
+    // Ctrl-C and a timeout signal the whole process group. This process stays to clean up.
+    let _ = SigSet::from_iter([Signal::SIGINT, Signal::SIGTERM]).thread_block();
+    let (exit_code, grace_period) = loop {
         match wait().expect("failed to wait for the tests") {
-            WaitStatus::Exited(pid, code) if pid == tests => break code,
-            WaitStatus::Signaled(pid, signal, _) if pid == tests => break 128 + signal as i32,
+            WaitStatus::Exited(pid, code) if pid == tests => break (code, read_grace_period()),
+            WaitStatus::Signaled(pid, signal, _) if pid == tests => {
+                break (128 + signal as i32, INTERRUPTED_GRACE_PERIOD);
+            }
             _ => {}
         }
     };
@@ -60,12 +68,12 @@ pub fn fail_on_leaks() {
         drop(sender);
     });
     let has_descendants = |timeout| reaped.recv_timeout(timeout) == Err(RecvTimeoutError::Timeout);
-    if !has_descendants(read_grace_period()) {
+    if !has_descendants(grace_period) {
         process::exit(exit_code);
     }
     eprintln!("error: the tests left these processes running; stop them before a test ends:");
     let mut killed = Vec::new();
-    loop {
+    for _ in 0..MAX_KILL_ROUNDS {
         let adopted = Vec::from_iter(list_children().filter(|pid| !killed.contains(pid)));
         for pid in adopted {
             let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -74,9 +82,10 @@ pub fn fail_on_leaks() {
             killed.push(pid);
         }
         if !has_descendants(KILL_INTERVAL) {
-            process::exit(FAILURE);
+            break;
         }
     }
+    process::exit(FAILURE);
 }
 
 fn spawn_tests() -> Pid {

@@ -17,9 +17,9 @@
 //! }
 //! ```
 //!
-//! A test whose parameter is a [`Variant`] becomes one test for each variant. [`extended_test`]
-//! declares a test that only `make test-all` runs. Suites that build their list of tests at run time
-//! use [`build_trial`] or [`build_variants`], and pass the tests to [`run_with`].
+//! A test whose parameter is a [`Variant`] becomes one test for each variant. [`smoke_test`]
+//! declares a test in [`Tier::Smoke`]. Suites that build their list of tests at run time use
+//! [`build_trial`] or [`build_variants`], and pass the tests to [`run_with`].
 //!
 //! A test binary also fails if its tests leave a process running. cargo-nextest runs the binary
 //! once for each test, so it blames the right one.
@@ -36,13 +36,13 @@ use std::{env, panic, sync::LazyLock, thread};
 pub use inventory;
 pub use leaks::fail_on_leaks;
 use libtest_mimic::{Arguments, Trial};
-pub use piecework_harness_macros::{extended_test, host_test};
+pub use piecework_harness_macros::{host_test, smoke_test};
 pub use port::reserve_port;
 pub use postgres::Postgres;
 pub use requirement::Requirement;
-pub use tier::{Variant, build_variants, mark_extended};
+pub use tier::{Tier, Variant, build_variants};
 
-/// Builds the tests of one function with [`host_test`] or [`extended_test`].
+/// Builds the tests of one function with [`host_test`] or [`smoke_test`].
 #[doc(hidden)]
 pub struct Registration(pub fn() -> Vec<Trial>);
 

@@ -1,16 +1,24 @@
-//! Divides the tests between `make test` and `make test-all`, by their names.
-//!
-//! `.config/nextest.toml` leaves every test in a module `extended` out of `make test`.
+//! Divides the end-to-end tests between `make test` and `make test-all`, by their names.
 
 use libtest_mimic::Trial;
 
 use crate::{Requirement, build_trial};
 
-/// Turns `module::test` into `module::extended::test`, which only `make test-all` runs.
-pub fn mark_extended(name: &str) -> String {
-    match name.rsplit_once("::") {
-        Some((module, test)) => format!("{module}::extended::{test}"),
-        None => format!("extended::{name}"),
+/// The Make targets that run a test in `tests/`. A crate's own tests always run in both.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Tier {
+    /// `make test` and `make test-all`. The test is the one proof that its feature works.
+    Smoke,
+    /// Only `make test-all`.
+    Full,
+}
+
+impl Tier {
+    /// Returns the full name of a test. `.config/nextest.toml` selects by the component `smoke`.
+    pub fn format_name(self, module: &str, test: &str) -> String {
+        let marker = if self == Self::Smoke { "smoke" } else { "" };
+        Vec::from_iter([module, marker, test].into_iter().filter(|part| !part.is_empty()))
+            .join("::")
     }
 }
 
@@ -20,22 +28,21 @@ pub trait Variant: Copy + Send + 'static {
     const ALL: &[(&str, Self)];
 }
 
-/// Returns a test `ROW::VARIANT` for each variant, of which `make test` runs one.
+/// Returns a test `ROW::VARIANT` for each variant. One is in `tier`, and the rest in [`Tier::Full`].
 ///
-/// The row's name chooses that one. A table therefore uses all variants, and a new row does not
+/// The row's name chooses that one. That spreads a table over the variants, and a new row does not
 /// change the choice for the others.
 pub fn build_variants<V: Variant>(
     row: &str,
+    tier: Tier,
     requirements: &[Requirement],
     check: impl FnOnce(V) + Clone + Send + 'static,
 ) -> Vec<Trial> {
     let chosen = row.bytes().map(usize::from).sum::<usize>() % V::ALL.len();
-    let build = |(position, &(variant_name, variant)): (usize, &(&str, V))| {
-        let name = format!("{row}::{variant_name}");
-        let keeps_name = position == chosen || row.contains("extended::");
-        let name = if keeps_name { name } else { mark_extended(&name) };
+    let build = |(position, &(name, variant)): (usize, &(&str, V))| {
+        let tier = if position == chosen { tier } else { Tier::Full };
         let check = check.clone();
-        build_trial(name, requirements, move || check(variant))
+        build_trial(tier.format_name(row, name), requirements, move || check(variant))
     };
     V::ALL.iter().enumerate().map(build).collect()
 }
@@ -49,13 +56,13 @@ mod tests {
     }
 
     #[test]
-    fn each_row_has_all_variants_and_one_in_the_default_tier() {
-        let list_names = |row| {
-            let trials = build_variants(row, &[], |_: bool| {});
+    fn each_row_has_all_variants_and_at_most_one_smoke_test() {
+        let list_names = |row, tier| {
+            let trials = build_variants(row, tier, &[], |_: bool| {});
             Vec::from_iter(trials.iter().map(|trial| trial.name().to_owned()))
         };
-        assert_eq!(list_names("a"), ["a::extended::off", "a::on"]);
-        assert_eq!(list_names("b"), ["b::off", "b::extended::on"]);
-        assert_eq!(list_names("extended::b"), ["extended::b::off", "extended::b::on"]);
+        assert_eq!(list_names("a", Tier::Smoke), ["a::off", "a::smoke::on"]);
+        assert_eq!(list_names("b", Tier::Smoke), ["b::smoke::off", "b::on"]);
+        assert_eq!(list_names("b", Tier::Full), ["b::off", "b::on"]);
     }
 }

@@ -57,7 +57,7 @@ fn a_test_that_did_not_run_never_passes() {
 #[host_test(Program("setsid"))]
 fn detached_processes_can_be_started() {
     let program = if env::var_os(LEAK).is_some() { "sleep 3600" } else { "true" };
-    let script = format!(r#"echo "PID $(setsid -f sh -c 'echo $$; exec {program} >&-')""#);
+    let script = format!(r#"echo "PID $(setsid -f sh -c 'echo $$; exec {program} >&- 2>&-')""#);
     assert!(Command::new("sh").args(["-c", &script]).status().unwrap().success());
 }
 

@@ -9,7 +9,7 @@ use piecework_sim::{FIRST_BATCH_SEED, SimulationReport, fixture::Fixture, search
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of consecutive seeds in `make test`. Twenty reach every kind of added Job.
+/// The number of consecutive seeds that `make mutants` runs. Twenty reach every kind of added Job.
 const SEEDS: u64 = 20;
 
 fn fixture() -> Arc<Fixture> {
@@ -75,9 +75,13 @@ fn batch_seeds_uphold_all_invariants() {
 /// timestamp.
 #[test]
 fn simulation_is_deterministic() {
+    check_determinism(&[1, 2, 3, 4, 5, 7, 8, 11, FIRST_BATCH_SEED + 1]);
+}
+
+fn check_determinism(seeds: &[u64]) {
     let fixture = fixture();
     let mut compared = 0;
-    for seed in [1, 2, 3, 4, 5, 7, 8, 11, FIRST_BATCH_SEED + 1] {
+    for &seed in seeds {
         let first = simulate(&fixture, seed, None);
         let second = simulate(&fixture, seed, None);
         for (number, (left, right)) in first.journal.iter().zip(&second.journal).enumerate() {
@@ -87,10 +91,25 @@ fn simulation_is_deterministic() {
         assert_eq!(first.faults, second.faults, "seed {seed}");
         compared += first.journal.len();
     }
-    assert!(compared > 500, "only {compared} lines were compared");
+    assert!(compared > 55 * seeds.len(), "only {compared} lines were compared");
 }
 
-/// The further seeds of `make test-all`. `cargo xtask sim` runs any number.
+/// The part that `make test` runs.
+mod smoke {
+    use super::{FIRST_BATCH_SEED, check_determinism, check_invariants};
+
+    #[test]
+    fn a_seed_of_each_range_upholds_all_invariants() {
+        check_invariants([1, FIRST_BATCH_SEED]);
+    }
+
+    #[test]
+    fn a_seed_is_deterministic() {
+        check_determinism(&[2]);
+    }
+}
+
+/// Further seeds, which `make mutants` leaves out. `cargo xtask sim` runs any number.
 mod extended {
     use super::{SEEDS, check_invariants};
 

@@ -13,7 +13,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, objects::wait_for_record,
     text, wrap_in_terminal,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -141,7 +141,7 @@ pub fn start_server() -> (TempDir, Server, Kubectl) {
     (directory, server, kubectl)
 }
 
-#[host_test]
+#[smoke_test]
 fn rejects_strangers_and_other_sites() {
     let (_directory, server, _) = start_server();
     let mut ui = Session::open(&server.data);
@@ -277,7 +277,7 @@ fn creates_suspends_and_triggers_a_cron_job() {
     ui.post("cronjobs/rare/trigger", json!({}), 400);
 }
 
-#[host_test]
+#[smoke_test]
 fn viewer_cannot_change_anything() {
     let (directory, server, k) = start_server();
     k.apply(&job("a", "", "Never", "true"));

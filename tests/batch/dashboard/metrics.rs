@@ -6,7 +6,7 @@ use piecework_fixture::{
     Kubectl, Server, binary_path, find_kubectls, job, newest_kubectl, text,
     usage::{poll_output, wait_for_usage},
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 const MEBIBYTE: u64 = 1 << 20;
@@ -22,7 +22,7 @@ fn split(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn top_shows_what_containers_use() {
     let mut server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "default");

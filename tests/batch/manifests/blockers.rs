@@ -5,7 +5,7 @@ use std::{
     net::TcpListener,
 };
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::cases::{Case, assert_blocked, assert_prints};
 
@@ -56,7 +56,7 @@ pub fn check(parts: &[&str], expected: &[&str]) {
     assert_blocked(&Case::new(&parts.concat()).invoke("--check"), expected);
 }
 
-#[host_test]
+#[smoke_test]
 fn one_blocker_does_not_hide_the_others() {
     let pod = "serviceAccountName: account\npriorityClassName: urgent\nnodeSelector: {a: b}
 schedulingGates: [{name: gate}]\nvolumes:\n- {name: c, csi: {driver: d}}

@@ -7,7 +7,7 @@ use std::{
 };
 
 use piecework_fixture::{Server, binary_path, eventually, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{
     blockers::{MAKER, build, check},
@@ -72,7 +72,7 @@ fn a_kind_without_a_status_is_work_where_an_operator_may_run() {
     assert_blocked(&invoke(&server, "run --attach --check m.yaml", &manifest), &["piecework with"]);
 }
 
-#[host_test]
+#[smoke_test]
 fn the_check_validates_definitions_and_their_objects() {
     for (old, new, expected) in [
         ("size: 3", "size: 30", "too many colours"),

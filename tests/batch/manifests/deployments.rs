@@ -1,7 +1,7 @@
 //! Deployments, ReplicaSets and ReplicationControllers on real containers, through kubectl.
 
 use piecework_fixture::{Kubectl, Server, newest_kubectl};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 const WEB: &str = "deployment/web";
@@ -100,7 +100,7 @@ fn deployment_adopts_its_replica_set_or_avoids_the_name() {
     assert_eq!(kubectl.jsonpath(&[&objects[0]], "{.metadata.ownerReferences[*].name}"), "");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn replication_controller_restarts_containers_and_scales() {
     let (_server, kubectl) = start();
     let mut web = build_workload("ReplicationController");

@@ -12,7 +12,7 @@ use nix::{
     unistd::Pid,
 };
 use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 const SERVE: &str = "echo served > /tmp/index.html; exec httpd -f -p 8080 -h /tmp";
 
@@ -87,7 +87,7 @@ fn check(output: &Output, code: i32, notes: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn hooks_run_in_order_around_a_cron_job_until_one_fails() {
     let spec =
         |script| format!("containers: [{{name: c, image: busybox, command: [sh, -c, {script}]}}]");

@@ -6,7 +6,7 @@
 use std::{fs, net::Ipv4Addr, os::unix::fs::PermissionsExt, process::Command};
 
 use piecework_fixture::{Kubectl, Server, binary_path, import_busybox, newest_kubectl, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 /// Shell functions that take an address and a port.
@@ -98,7 +98,7 @@ fn ingress_follows_policies_and_labels() {
     exec(&other, "client", &format!("open {web} 81"));
 }
 
-#[host_test(Root, Program("nft"))]
+#[smoke_test(Root, Program("nft"))]
 fn egress_is_filtered_from_the_first_packet() {
     let server = Server::start();
     let k = Kubectl::new(&newest_kubectl(), &server, "default");

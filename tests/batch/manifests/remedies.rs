@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, process::Output};
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{
     blockers::{NEEDS_SECRET, build},
@@ -65,7 +65,7 @@ fn a_file_beside_the_manifest_is_suggested_with_what_it_lacks() {
     assert_prints(&adapted, "\"robot\" not found; add rest.yaml");
 }
 
-#[host_test]
+#[smoke_test]
 fn one_command_removes_blockers_of_many_kinds() {
     let pod = "runtimeClassName: sandbox\nnodeSelector: {a: b}
 volumes: [{name: h, hostPath: {path: /no/such/path, type: File}}]";

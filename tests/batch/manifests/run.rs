@@ -9,7 +9,7 @@ use std::{
 
 use nix::{sys::signal::Signal, unistd::Pid};
 use piecework_fixture::{binary_path, import_busybox, job, text, with_host_path};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 struct RunEnv {
     directory: tempfile::TempDir,
@@ -72,14 +72,14 @@ impl RunEnv {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn a_job_that_completes_exits_0_with_its_log() {
     let output = RunEnv::new().run(&job("hello", "", "Never", "echo hello; echo there"));
     assert_eq!(output.status.code(), Some(0), "{}", text(&output));
     assert_eq!(String::from_utf8_lossy(&output.stdout), "hello\nthere\n", "{}", text(&output));
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn a_job_that_fails_exits_1_with_the_reason_and_the_last_lines() {
     let output = RunEnv::new().run(&job(
         "bad",
@@ -113,7 +113,7 @@ fn invalid_manifest_exits_2_and_names_the_field() {
     assert!(text(&output).contains("spec.template.spec.restartPolicy"), "{}", text(&output));
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn ctrl_c_deletes_the_job_and_exits_130() {
     check_interrupt(Signal::SIGINT);
 }

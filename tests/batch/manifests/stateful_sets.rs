@@ -8,7 +8,7 @@ use std::{
 use piecework_fixture::{
     Kubectl, Server, binary_path, import_image, job, newest_kubectl, repository, text,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 /// Each Pod appends its hostname and version to a file on its claim, and serves that file.
 const WEB: &str = r#"
@@ -46,7 +46,7 @@ fn wait_for_rollout(kubectl: &Kubectl) {
     kubectl.ok(&["rollout", "status", "statefulset/web", "--timeout=120s"]);
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn pods_keep_their_names_and_data_through_update_and_undo() {
     let server = Server::start();
     let kubectl = Kubectl::new(&newest_kubectl(), &server, "default");

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use piecework_fixture::binary_path;
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 use super::cases::{Case, assert_blocked, assert_prints};
@@ -49,7 +49,7 @@ const IMPORT_LAYERS: &str = r#"
     tar -c manifest.json config 1.tar 2.tar | "$0" image import --data-dir "$PWD/state" -
 "#;
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn an_image_volume_merges_its_layers_and_hides_deleted_files() {
     let script = "echo files: $(ls -A /data/bin) $(cat /part/*)";
     let job = build_job("a", json!({"image": {"reference": "data:1"}}), script);

@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command};
 use piecework_fixture::{
     Kubectl, Server, binary_path, import_busybox, job, newest_kubectl, text, usage::poll_output,
 };
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 /// Writes a CDI spec with one GPU into `directory`, and returns the flag that selects it.
@@ -95,7 +95,7 @@ fn queue_and_why_show_who_holds_the_gpu() {
     server.delete_workloads();
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn run_and_rerun_use_the_local_gpu() {
     let [data, specs] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let data = data.path();

@@ -1,7 +1,7 @@
 //! The order in which namespaces and large Pods get freed capacity.
 
 use piecework_fixture::{Kubectl, Server, import_busybox, newest_kubectl};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -95,7 +95,7 @@ fn new_namespace_overtakes_backlog() {
     lab.stop();
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn large_pod_reserves_freed_capacity() {
     let lab = Lab::start(&[], 1);
     lab.compete(2);

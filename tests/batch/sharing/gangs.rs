@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use piecework_fixture::{binary_path, import_busybox, job, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 /// Runs a command in `directory`, and checks its exit code and output.
 #[track_caller]
@@ -76,7 +76,7 @@ until nc -w 2 "$PET_MASTER_ADDR" "$PET_MASTER_PORT" < /dev/null | grep one; do s
 test -n "$FIX"
 "#;
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn ranks_find_each_other_in_retries_and_reruns() {
     let directory = tempfile::tempdir().unwrap();
     let directory = directory.path();

@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use piecework_fixture::{repository, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, PRELUDE, Shell};
 use crate::onboarding::guide::page::Page;
@@ -25,7 +25,7 @@ END
     mkdir ~/waiting
 "#;
 
-#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+#[smoke_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn temporary_agents_hand_back_their_items() {
     let shell = Shell::new(Account::Rootless);
     let _server = shell.start_server(Account::Rootless, &["--no-agent"]);

@@ -5,7 +5,7 @@ use std::{fs, io::Write, net::TcpListener, os::unix::fs::PermissionsExt};
 use libtest_mimic::Trial;
 use piecework_harness::{
     Requirement::{Program, Root},
-    Variant, build_variants,
+    Tier, Variant, build_variants,
 };
 
 use super::{
@@ -51,45 +51,47 @@ const IN_A_COPY: &[(&str, Difference)] = &[
     ("echo partial", Fails("piecework-failed")),
 ];
 
-/// How piecework runs a line.
+const IN_A_BATCH: &str = "--array 1 --batch 2";
+
+/// The account and the options with which piecework runs a line.
 #[derive(Clone, Copy)]
-struct Setting {
-    account: Account,
-    options: &'static str,
-    /// Whether the command works in an uploaded copy of the directory.
-    is_in_copy: bool,
+struct InPlace(Account, &'static str);
+
+impl Variant for InPlace {
+    const ALL: &[(&str, Self)] = &[
+        ("root", Self(Account::Root, "")),
+        ("root_in_a_batch", Self(Account::Root, IN_A_BATCH)),
+        ("rootless", Self(Account::Rootless, "")),
+        ("rootless_in_a_batch", Self(Account::Rootless, IN_A_BATCH)),
+    ];
 }
 
-impl Variant for Setting {
-    const ALL: &[(&str, Self)] = {
-        let root = Self { account: Account::Root, options: "", is_in_copy: false };
-        let rootless = Self { account: Account::Rootless, ..root };
-        let options = "--array 1 --batch 2";
-        &[
-            ("root", root),
-            ("root_in_a_batch", Self { options, ..root }),
-            ("root_in_a_batch_in_a_copy", Self { options, is_in_copy: true, ..root }),
-            ("rootless", rootless),
-            ("rootless_in_a_batch", Self { options, ..rootless }),
-            ("rootless_in_a_copy", Self { is_in_copy: true, ..rootless }),
-        ]
-    };
+/// The same for a line that works in an uploaded copy of the directory.
+#[derive(Clone, Copy)]
+struct InCopy(Account, &'static str);
+
+impl Variant for InCopy {
+    const ALL: &[(&str, Self)] = &[
+        ("root_in_a_batch_in_a_copy", Self(Account::Root, IN_A_BATCH)),
+        ("rootless_in_a_copy", Self(Account::Rootless, "")),
+    ];
 }
 
-/// Returns a test for each line of `everyday.commands` in each [`Setting`].
+/// Returns a test for each line of `everyday.commands` in each variant.
 pub fn list_trials() -> Vec<Trial> {
     let requirements = [Root, Program("git"), Program("make"), Program("/usr/bin/python3")];
+    let mut trials = Vec::new();
     let rows = include_str!("everyday.commands").lines();
-    rows.filter(|row| !row.is_empty() && !row.starts_with('#'))
-        .flat_map(|row| {
-            let (name, line) = row.split_once(": ").unwrap();
-            let check = move |setting: Setting| match setting.is_in_copy {
-                true => compare_copy_with_shell(line, setting),
-                false => compare_with_shell(line, setting),
-            };
-            build_variants(&format!("batch::shell::everyday::{name}"), &requirements, check)
-        })
-        .collect()
+    for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
+        let (name, line) = row.split_once(": ").unwrap();
+        let name = format!("batch::shell::everyday::{name}");
+        let in_place = move |variant| compare_with_shell(line, variant);
+        trials.extend(build_variants(&name, Tier::Smoke, &requirements, in_place));
+        // Many lines are meant to differ in a copy, so it cannot stand in for the other variants.
+        let in_copy = move |variant| compare_copy_with_shell(line, variant);
+        trials.extend(build_variants(&name, Tier::Full, &requirements, in_copy));
+    }
+    trials
 }
 
 /// A shell with the second filesystem and the TCP service that some lines use.
@@ -121,7 +123,7 @@ impl Testbed {
     }
 }
 
-fn compare_copy_with_shell(line: &str, Setting { account, options, .. }: Setting) {
+fn compare_copy_with_shell(line: &str, InCopy(account, options): InCopy) {
     let testbed = Testbed::new(account);
     let run = |line: &str, files: &str| {
         let (mut effects, messages) =
@@ -135,7 +137,7 @@ fn compare_copy_with_shell(line: &str, Setting { account, options, .. }: Setting
     copies::compare(line, expected, &project, IN_A_COPY, run);
 }
 
-fn compare_with_shell(line: &str, Setting { account, options, .. }: Setting) {
+fn compare_with_shell(line: &str, InPlace(account, options): InPlace) {
     let testbed = Testbed::new(account);
     let (expected, errors) = testbed.observe(line, "");
     let (actual, messages) = testbed.observe(line, &format!("piecework run --host {options} --"));

@@ -3,7 +3,7 @@
 use libtest_mimic::Trial;
 use piecework_harness::{
     Requirement::{Program, Root},
-    Variant, build_variants,
+    Tier, Variant, build_trial, build_variants,
 };
 
 use super::{
@@ -39,52 +39,45 @@ fn observe(shell: &Shell, line: &str, options: &str) -> (Effects, String) {
     Effects::observe(command, &[shell.path("home/work")])
 }
 
-/// How piecework runs a sweep.
+/// The options that divide a sweep's items among Pods.
 #[derive(Clone, Copy)]
-enum Setting {
-    Options(&'static str),
-    /// Each item works in an uploaded copy of the directory.
-    Copies,
-}
+struct Batching(&'static str);
 
-impl Variant for Setting {
+impl Variant for Batching {
     const ALL: &[(&str, Self)] = &[
-        ("default", Self::Options("")),
-        ("without_batches", Self::Options("--batch off")),
-        ("in_copies", Self::Copies),
+        ("default", Self("")),
+        ("in_batches_of_two", Self("--batch 2")),
+        ("without_batches", Self("--batch off")),
     ];
 }
 
-/// Returns a test for each sweep of `gnu_parallel.commands` in each [`Setting`].
+/// Returns a test for each sweep of `gnu_parallel.commands` in each variant.
 pub fn list_trials() -> Vec<Trial> {
-    let sweeps = include_str!("gnu_parallel.commands").split("\n\n").skip(1);
-    sweeps
-        .flat_map(|sweep| {
-            let [title, theirs, ours] = Vec::from_iter(sweep.lines())[..] else {
-                panic!("{sweep}")
-            };
-            let words = title.split(|letter: char| !letter.is_ascii_alphanumeric());
-            let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("_");
-            let name = format!("batch::shell::gnu_parallel::{}", name.to_lowercase());
-            let check = move |setting| compare_with_parallel(theirs, ours, setting);
-            build_variants(&name, &[Root, Program("parallel")], check)
-        })
-        .collect()
+    let requirements = [Root, Program("parallel")];
+    let mut trials = Vec::new();
+    for sweep in include_str!("gnu_parallel.commands").split("\n\n").skip(1) {
+        let [title, theirs, ours] = Vec::from_iter(sweep.lines())[..] else { panic!("{sweep}") };
+        let words = title.split(|letter: char| !letter.is_ascii_alphanumeric());
+        let name = Vec::from_iter(words.filter(|word| !word.is_empty())).join("_");
+        let name = format!("batch::shell::gnu_parallel::{}", name.to_lowercase());
+        let in_place = move |batching| compare_with_parallel(theirs, ours, batching);
+        trials.extend(build_variants(&name, Tier::Smoke, &requirements, in_place));
+        let in_copies = move || compare_copies_with_parallel(theirs, ours);
+        trials.push(build_trial(format!("{name}::in_copies"), &requirements, in_copies));
+    }
+    trials
 }
 
-fn compare_with_parallel(theirs: &str, ours: &str, setting: Setting) {
+fn compare_with_parallel(theirs: &str, ours: &str, Batching(options): Batching) {
     let shell = Shell::new(Account::Root);
     let (expected, errors) = observe(&shell, theirs, "");
     assert!(expected.has_succeeded, "{theirs}\n{errors}");
-    match setting {
-        Setting::Options(options) => {
-            let (actual, messages) = observe(&shell, ours, options);
-            assert!(actual == expected, "{ours}\n{messages}{}", actual.describe_changes(&expected));
-        }
-        Setting::Copies => {
-            let run =
-                |line: &str, files: &str| observe(&shell, line, &format!("--timeout 15s {files}"));
-            copies::compare(ours, expected, &shell.path("home/work/case"), IN_A_COPY, run);
-        }
-    }
+    let (actual, messages) = observe(&shell, ours, options);
+    assert!(actual == expected, "{ours}\n{messages}{}", actual.describe_changes(&expected));
+}
+
+fn compare_copies_with_parallel(theirs: &str, ours: &str) {
+    let shell = Shell::new(Account::Root);
+    let run = |line: &str, files: &str| observe(&shell, line, &format!("--timeout 15s {files}"));
+    copies::compare(ours, run(theirs, "").0, &shell.path("home/work/case"), IN_A_COPY, run);
 }

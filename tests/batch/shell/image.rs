@@ -1,6 +1,6 @@
 //! Files, groups and defaults of commands in an image.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell, TEAM_GROUP};
 
@@ -34,7 +34,7 @@ fn files_moved_into_the_image_are_rescued(account: Account) {
     ));
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn runs_share_one_copy_of_the_executable(account: Account) {
     Shell::with_busybox(account).check(
         r#"

@@ -1,6 +1,6 @@
 //! Standard input, terminals and live output.
 
-use piecework_harness::{Variant, host_test};
+use piecework_harness::{Variant, host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -48,7 +48,7 @@ fn piped_input_reaches_every_attempt_of_a_single_item(place: Place) {
     );
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn unfinished_lines_are_live(place: Place) {
     check_in_place(
         place,
@@ -65,7 +65,7 @@ fn unfinished_lines_are_live(place: Place) {
     );
 }
 
-#[host_test(Root, Program("script"))]
+#[smoke_test(Root, Program("script"))]
 fn terminal_has_its_size_and_job_control(place: Place) {
     check_in_place(
         place,

@@ -1,10 +1,10 @@
 //! A command's result is whole, or its reader says how to get it again.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell, transfer_faults::run_with_small_disk};
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn a_damaged_output_fails_every_reader_and_can_be_computed_alone() {
     let script = include_str!(
         "item_records/a_damaged_output_fails_every_reader_and_can_be_computed_alone.bash"

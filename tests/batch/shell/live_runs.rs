@@ -1,6 +1,6 @@
 //! Tests that reach a `piecework run` from a second terminal.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -19,7 +19,7 @@ fn check(shell: &Shell, script: &str) {
     shell.check(&[START, script].concat());
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn a_run_is_watched_to_its_end() {
     let script = include_str!("live_runs/a_run_is_watched_to_its_end.bash");
     check(&Shell::new(Account::Rootless), script);

@@ -1,10 +1,10 @@
 //! The command of `--on-failure` runs once for each failure, as its caller.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
-#[host_test(Root, Program("newuidmap"))]
+#[smoke_test(Root, Program("newuidmap"))]
 fn run_waits_for_the_notice_and_keeps_its_exit_code() {
     let script = include_str!("notices/run_waits_for_the_notice_and_keeps_its_exit_code.bash");
     Shell::with_busybox(Account::Rootless).check(script);

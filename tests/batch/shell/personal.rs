@@ -1,6 +1,6 @@
 //! `submit` starts a server for a user who has none, and work goes on without that user.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -36,7 +36,7 @@ fn an_idle_server_exits_and_its_jobs_stay_usable() {
     check(&Shell::new(Account::Rootless), script);
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn work_survives_a_stop_a_crash_and_an_upgrade() {
     let script = include_str!("personal/work_survives_a_stop_a_crash_and_an_upgrade.bash");
     check(&Shell::new(Account::Rootless), script);

@@ -1,10 +1,10 @@
 //! Signals and background processes, on the host and in images, with and without batches.
 
-use piecework_harness::{extended_test, host_test};
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Mode, Shell};
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn interrupt_reaches_every_process_and_says_how_to_continue(mode: Mode) {
     Shell::with_busybox(Account::Root).check_in_mode(
         mode,
@@ -72,7 +72,7 @@ fn programs_end_with_a_killed_run(mode: Mode) {
     check_killed_run(Account::Root, mode);
 }
 
-#[extended_test(Root)]
+#[host_test(Root)]
 fn programs_end_with_a_killed_rootless_run(mode: Mode) {
     check_killed_run(Account::Rootless, mode);
 }

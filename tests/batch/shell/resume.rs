@@ -1,6 +1,6 @@
 //! `--resume` and `rerun` continue, extend and correct one piece of work.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -10,7 +10,7 @@ fn a_changed_command_is_refused_until_a_rerun_adopts_it() {
     Shell::new(Account::Root).check(script);
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn single_commands_and_arrays_resume_and_dropped_output_is_computed_again() {
     let script = r#"
         single() { piecework run --name a --resume --host --shell -- 'echo once | tee -a ran'; }

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fs};
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use proptest::{
     collection::{btree_set, vec},
     prelude::*,
@@ -105,6 +105,20 @@ fn run_step(shell: &Shell, options: &str, step: &Step, done: &mut BTreeSet<(u8, 
     }
 }
 
+/// Runs `steps`, and then a step with `list` and no faults.
+fn check_sequence(options: &str, steps: &[Step], list: Vec<u8>) {
+    let shell = Shell::new(Account::Root);
+    let start = || shell.start_server(Account::Root, &["--allow-host-processes"]);
+    let _server = options.contains("--attach").then(start);
+    fs::write(shell.path("home/item"), ITEM).unwrap();
+    let mut done = BTreeSet::new();
+    steps.iter().for_each(|step| run_step(&shell, options, step, &mut done));
+    if options.contains("--collect") {
+        shell.check("rm -rf made");
+    }
+    run_step(&shell, options, &Step { list, ..Step::default() }, &mut done);
+}
+
 fn check_sequences(options: &str) {
     let mut config =
         ProptestConfig { max_shrink_iters: 0, failure_persistence: None, ..Default::default() };
@@ -113,19 +127,19 @@ fn check_sequences(options: &str) {
     }
     let sequences = (vec(draw_step(), 2..5), vec(VALUES, 8..16));
     let result = TestRunner::new(config).run(&sequences, |(steps, list)| {
-        let shell = Shell::new(Account::Root);
-        let start = || shell.start_server(Account::Root, &["--allow-host-processes"]);
-        let _server = options.contains("--attach").then(start);
-        fs::write(shell.path("home/item"), ITEM).unwrap();
-        let mut done = BTreeSet::new();
-        steps.iter().for_each(|step| run_step(&shell, options, step, &mut done));
-        if options.contains("--collect") {
-            shell.check("rm -rf made");
-        }
-        run_step(&shell, options, &Step { list, ..Step::default() }, &mut done);
+        check_sequence(options, &steps, list);
         Ok(())
     });
     result.unwrap();
+}
+
+#[smoke_test(Root)]
+fn a_resume_after_a_failure_and_a_kill_equals_a_clean_run() {
+    let steps = [
+        Step { list: vec![1, 2, 3, 2], failing: [3].into(), signal: None },
+        Step { list: vec![4, 3, 1, 5, 6, 7, 8], signal: Some(("KILL", 4)), ..Step::default() },
+    ];
+    check_sequence("", &steps, vec![9, 2, 8, 7, 6, 5, 4, 3, 2, 1]);
 }
 
 #[host_test(Root)]

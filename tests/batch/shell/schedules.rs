@@ -1,6 +1,6 @@
 //! The runs of `submit --schedule` behave like the submitted command.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -11,7 +11,7 @@ const SCHEDULE: &str = r#"
     export -f count
 "#;
 
-#[host_test(Root, Program("newuidmap"))]
+#[smoke_test(Root, Program("newuidmap"))]
 fn runs_have_the_callers_files_directory_and_variables() {
     let script = include_str!("schedules/runs_have_the_callers_files_directory_and_variables.bash");
     let shell = Shell::new(Account::Rootless);

@@ -1,10 +1,10 @@
 //! Tests that values from every source reach the command exactly.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Mode, Shell};
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn any_file_name_passes_through_a_pipeline(mode: Mode) {
     Shell::with_busybox(Account::Root).check_in_mode(
         mode,

@@ -1,6 +1,6 @@
 //! `update` and `cancel --index` change a running command and leave its other items alone.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
@@ -26,7 +26,7 @@ fn check_modes(modes: &[&str], script: &str) {
     }
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn lower_parallelism_lets_running_items_finish() {
     let script = include_str!("steering/lower_parallelism_lets_running_items_finish.bash");
     check_modes(&["--host", "--host --batch 2"], script);

@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Account, Shell};
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn every_item_starts_with_the_unchanged_upload(account: Account) {
     Shell::with_busybox(account)
         .check(include_str!("work_directory/every_item_starts_with_the_unchanged_upload.bash"));

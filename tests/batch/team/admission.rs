@@ -1,10 +1,10 @@
 //! Jobs made from options, in a member's namespace and under Pod Security.
 
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::Team;
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn members_use_their_files_and_rerun_without_further_roles() {
     let team = Team::start(&[]);
     let output = team.alice.ok(r#"

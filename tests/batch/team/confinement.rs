@@ -3,7 +3,7 @@
 use std::{fs, os::unix::fs::MetadataExt, process::Command};
 
 use piecework_fixture::{Server, binary_path, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 use serde_json::{Value, json};
 
 use super::{Login, Team, run_checked};
@@ -126,7 +126,7 @@ fn host_paths_are_resolved_with_the_members_permissions() {
     assert_fails(&team.alice, &command, "alice cannot access");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn host_process_has_the_accounts_ids_and_runs_batches() {
     let team = Team::start(&[]);
     let show = "grep -E '^(Uid|Gid|Groups|Cap(Inh|Prm|Eff|Amb))' /proc/self/status";

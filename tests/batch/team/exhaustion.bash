@@ -10,26 +10,26 @@ store_results() {
   piecework wait old
 }
 
-# start_job ROW: runs a container until check_work lets it write its result.
+# Runs a container until check_work lets it write its result.
 start_job() {
-  mkdir "gate-$1"
-  piecework submit --name "running-$1" --image busybox --mount "./gate-$1:/gate" -- sh -c '
+  mkdir gate
+  piecework submit --name running --image busybox --mount ./gate:/gate -- sh -c '
     echo started >>/gate/starts
     until [ -e /gate/open ]; do sleep 0.1; done
     echo finished >/tmp/result && cat /tmp/result'
-  eventually "[ -e gate-$1/starts ]"
+  eventually "[ -e gate/starts ]"
 }
 
-# check_work ROW: a new Job starts, the running one finishes, and the old results are whole.
+# A new Job starts, the running one finishes, and the old results are whole.
 check_work() {
   piecework run --attach --image busybox --upload project -- cat data | cmp - project/data
-  touch "gate-$1/open"
-  piecework wait "running-$1"
-  piecework results "running-$1" | equals finished
-  equals started <"gate-$1/starts"
+  touch gate/open
+  piecework wait running
+  piecework results running | equals finished
+  equals started <gate/starts
   piecework results old | cmp - project/data
-  piecework results old --dir "results-$1"
-  cmp "$(find "results-$1" -name copy)" project/data
+  piecework results old --dir results
+  cmp "$(find results -name copy)" project/data
 }
 
 # The results fit the budget, but not together with the Pods' logs.

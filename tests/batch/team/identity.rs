@@ -6,7 +6,7 @@ use std::{
 };
 
 use piecework_fixture::{binary_path, eventually, text};
-use piecework_harness::host_test;
+use piecework_harness::{host_test, smoke_test};
 
 use super::{Login, Team, launch_server, run_checked};
 
@@ -27,7 +27,7 @@ fn assert_refused(login: &Login, script: &str, reason: &str) {
     assert!(error.contains(reason), "{script}: {error}");
 }
 
-#[host_test(Root)]
+#[smoke_test(Root)]
 fn members_get_a_namespace_and_private_credentials() {
     let team = Team::start(&["--no-agent"]);
     let Team { alice, bob, eve, .. } = &team;

@@ -7,8 +7,9 @@ use std::{
     process::{Command, Stdio},
 };
 
+use libtest_mimic::Trial;
 use piecework_fixture::{busybox_layout, copy_program, repository};
-use piecework_harness::host_test;
+use piecework_harness::{Requirement, build_trial, host_test, smoke_test};
 use tempfile::TempDir;
 
 use super::page::{CodeBlock, Page};
@@ -166,7 +167,7 @@ fn check_rootless(page: &str) {
     check_in_workspace(&read_blocks(page), SHELL, path, &launcher);
 }
 
-#[host_test(Root, Program("kubectl"))]
+#[smoke_test(Root, Program("kubectl"))]
 fn readme_works_as_root() {
     check_as_root("README.md", SHELL);
 }
@@ -181,31 +182,33 @@ fn sweep_tutorial_works_as_root() {
     check_as_root("docs/tutorials/sweep.md", SHELL);
 }
 
-#[host_test(Root, Program("newuidmap"), Program("slirp4netns"))]
+#[smoke_test(Root, Program("newuidmap"), Program("slirp4netns"))]
 fn sweep_tutorial_works_rootless() {
     check_rootless("docs/tutorials/sweep.md");
 }
 
-#[host_test(Root, Program("kubectl"))]
+#[smoke_test(Root, Program("kubectl"))]
 fn manifest_tutorial_works() {
     check_as_root("docs/tutorials/manifest.md", SHELL);
 }
 
-#[host_test(Root, Program("kubectl"))]
-fn every_guide_begins_with_a_command_that_works() {
-    let mut guides = Page::read_all();
-    guides.retain(|page| {
-        let name = page.path.strip_prefix("docs/how-to/").and_then(|name| name.strip_suffix(".md"));
-        name.is_some_and(|name| !GUIDES_WITH_OWN_TESTS.contains(&name))
+/// Returns a test of the first command of each guide that has no test of its own.
+pub fn list_trials() -> Vec<Trial> {
+    let files = fs::read_dir(repository().join("docs/how-to")).unwrap();
+    let names = files.filter_map(|file| {
+        Some(file.unwrap().file_name().to_str()?.strip_suffix(".md")?.to_owned())
     });
-    assert!(!guides.is_empty());
-    for Page { path, blocks, .. } in guides {
-        println!("{path}");
-        // The blocks before it create files.
-        let first = blocks.iter().position(|block| block.language != "yaml").unwrap();
-        assert!(!blocks[first].is_skipped, "{path} begins with a command that is not run");
-        check_blocks_as_root(&blocks[..=first], SHELL);
-    }
+    let build = |name: String| {
+        let test = format!("onboarding::guide::begins_with_a_command_that_works::{name}");
+        build_trial(test, &[Requirement::Root, Requirement::Program("kubectl")], move || {
+            let blocks = Page::read(&format!("docs/how-to/{name}.md")).blocks;
+            // The blocks before it create files.
+            let first = blocks.iter().position(|block| block.language != "yaml").unwrap();
+            assert!(!blocks[first].is_skipped, "it begins with a command that is not run");
+            check_blocks_as_root(&blocks[..=first], SHELL);
+        })
+    };
+    names.filter(|name| !GUIDES_WITH_OWN_TESTS.contains(&name.as_str())).map(build).collect()
 }
 
 #[host_test(Root)]
