@@ -19,7 +19,7 @@ const BENCH: &str = env!("CARGO_BIN_EXE_piecework-bench");
 async fn container_workload_reports_a_rate_and_cleans_up() {
     let data_dir = tempfile::tempdir().unwrap();
     let layout = repository().join("target/test-images/busybox-image");
-    assert!(layout.exists(), "{} is missing: run scripts/test-images", layout.display());
+    assert!(layout.exists(), "{} is missing: run scripts/setup test test-all", layout.display());
     ImageStore::open(&data_dir.path().join("images")).unwrap().import(&layout, None).await.unwrap();
     for image in ["busybox", "piecework.dev/host"] {
         let mut command = Command::new(BENCH);

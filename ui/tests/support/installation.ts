@@ -98,6 +98,6 @@ export class Installation {
 /** Returns the path of the OCI layout that `scripts/test-images` has built. */
 function findBusyboxImage(): string {
   const layout = join(REPOSITORY, "target/test-images/busybox-image");
-  if (!existsSync(layout)) throw new Error(`${layout} is missing: run scripts/test-images`);
+  if (!existsSync(layout)) throw new Error(`${layout} is missing: run scripts/setup browser`);
   return layout;
 }
