@@ -67,7 +67,8 @@ fn link_or_copy(source: &Path, target: &Path, cache: &Path) -> io::Result<()> {
     );
     // A copy is not synced, so it can be trusted only until the next boot.
     let cached = cache.join(format!("{}-{build}", boot_id()));
-    if fs::hard_link(&cached, target).is_err() {
+    let is_whole = fs::metadata(&cached).is_ok_and(|copy| copy.len() == file.len());
+    if !is_whole || fs::hard_link(&cached, target).is_err() {
         let _ = fs::remove_dir_all(cache);
         copy_file(source, target)?;
         // If this fails, the next server makes another copy.
@@ -108,5 +109,10 @@ mod tests {
         let contents = ["first", "third"].map(|name| fs::read_to_string(path(name)).unwrap());
         assert_eq!(contents, ["old", "newer"]);
         assert_eq!(fs::read_dir(path("cache")).unwrap().count(), 1);
+
+        // This truncates the cached copy too.
+        fs::write(path("third"), "").unwrap();
+        install("fourth");
+        assert_eq!(fs::read_to_string(path("fourth")).unwrap(), "newer");
     }
 }
