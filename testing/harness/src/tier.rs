@@ -28,7 +28,7 @@ pub trait Variant: Copy + Send + 'static {
     const ALL: &[(&str, Self)];
 }
 
-/// Returns a test `ROW::VARIANT` for each variant. One is in `tier`, and the rest in [`Tier::Full`].
+/// Returns a test `ROW::VARIANT` for each variant. One is in `tier`, the rest in [`Tier::Full`].
 ///
 /// The row's name chooses that one. That spreads a table over the variants, and a new row does not
 /// change the choice for the others.
