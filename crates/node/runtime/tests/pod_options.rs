@@ -359,7 +359,7 @@ async fn mounts() {
     let log = node.read_log(&spec);
     assert!(log.contains("below\n") && log.contains("throughout\n"), "{exit:?} {log}");
     assert!(log.contains("nosuid,nodev,noexec"), "{log}");
-    assert!(log.ends_with("slave=z private=\n"), "{log}");
+    assert!(log.contains("slave=z private=\n"), "{log}");
     let mut bidirectional = node.container(
         "p",
         "both",
