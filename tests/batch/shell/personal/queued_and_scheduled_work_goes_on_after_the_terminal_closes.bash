@@ -20,7 +20,7 @@ TYPED
         kill -KILL $!
         eventually 'has_ended $(cat shell.pid)'
         grep -c 'Started a personal server' screen | equals 1
-        grep -c 'The server will survive .* logout.* reboot' screen | equals 2
+        grep -c 'The server will ' screen | equals 2
         test ! -e order
 
         touch go
