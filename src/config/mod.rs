@@ -92,6 +92,12 @@ pub fn has_file(subcommand: &str, environment: &Environment) -> bool {
     !file::load(None, subcommand, environment).is_ok_and(|settings| settings.is_empty())
 }
 
+/// Returns the group in root's `server.toml`, if that file is readable and configures a team server.
+pub fn find_host_team() -> Option<String> {
+    let text = std::fs::read_to_string("/etc/piecework/server.toml").ok()?;
+    Some(text.parse::<toml::Table>().ok()?.get("team")?.as_str()?.into())
+}
+
 /// Returns the key of a flag, unless only the command line can set it.
 pub fn find_key(flag: &clap::Arg) -> Option<&str> {
     flag.get_long().filter(|_| flag.get_help_heading() != Some(crate::cli::personal::HEADING))

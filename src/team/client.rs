@@ -2,12 +2,14 @@
 
 use std::{
     io::{self, ErrorKind},
+    os::unix::fs::MetadataExt,
     path::Path,
     time::Duration,
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use kube::config::Kubeconfig;
+use piecework_accounts::{Account, find_group_id};
 use piecework_apiserver::SignInError;
 use serde_json::json;
 use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
@@ -15,22 +17,25 @@ use tokio::{io::AsyncReadExt, net::UnixStream, time::timeout};
 use super::{Login, Reply, find_socket_path};
 use crate::{
     client::{interactive::connect, kubeconfig::convert_kubeconfig},
-    data_dir,
+    config, data_dir,
     host::default_node_name,
 };
 
 const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(20);
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Returns the caller's credentials, or `None` if the host has no team server or the caller is
-/// root, who administers it through its data directory.
+/// Returns the caller's credentials, or `None` if the host has no team server, if a stopped one is
+/// not the caller's, or if the caller is root, who administers it through its data directory.
 ///
 /// # Errors
 ///
 /// Fails if the server refuses the caller, does not answer or does not run as root.
 pub async fn sign_in() -> Result<Option<Login>, SignInError> {
     let path = find_socket_path();
-    if data_dir::is_root() || matches!(path.try_exists(), Ok(false)) {
+    let is_absent = matches!(path.try_exists(), Ok(false));
+    // After a reboot, there is no socket until the server has started.
+    let configured = is_absent.then(config::find_host_team).flatten();
+    if data_dir::is_root() || (is_absent && configured.is_none()) {
         return Ok(None);
     }
     let attempts = async {
@@ -44,11 +49,28 @@ pub async fn sign_in() -> Result<Option<Login>, SignInError> {
     };
     let reason = match timeout(SIGN_IN_TIMEOUT, attempts).await {
         Ok(Ok(reply)) => return reply.map(Some),
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => "it is stopped".into(),
+        Ok(Err(error)) if is_absent || error.kind() == ErrorKind::ConnectionRefused => {
+            "it is stopped".into()
+        }
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it does not answer".into(),
     };
-    Err(SignInError::Unavailable(format!("{reason} ({})", path.display())))
+    let gid = match configured {
+        Some(group) => find_group_id(&group).ok().flatten(),
+        None => path.metadata().ok().map(|socket| socket.gid()),
+    };
+    if gid.is_some_and(is_outside_of) {
+        return Ok(None);
+    }
+    let advice = "ask an administrator, or use a server of your own with --data-dir";
+    Err(SignInError::Unavailable(format!("{reason} ({}); {advice}", path.display())))
+}
+
+/// Returns whether the caller is known not to be in a group. Root's stands for an unknown one.
+fn is_outside_of(gid: u32) -> bool {
+    let account = Account::find_by_uid(nix::unistd::geteuid().as_raw());
+    gid != 0
+        && account.is_ok_and(|account| account.is_none_or(|found| !found.groups.contains(&gid)))
 }
 
 /// Fails with `WouldBlock` if the server is busy.

@@ -7,7 +7,7 @@ use std::{
     convert::Infallible,
     fs::{self, DirBuilder, Permissions},
     io::ErrorKind,
-    os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, FileTypeExt, PermissionsExt, lchown},
     path::Path,
     time::Duration,
 };
@@ -31,7 +31,8 @@ const COOLDOWN: Duration = Duration::from_millis(20);
 /// Pause after a failed accept (out of file descriptors).
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The listening socket. Its file outlives it, which tells clients that the server is stopped.
+/// The listening socket. Its file outlives it and belongs to the team's group, which tells clients
+/// that the server is stopped, and whose it is.
 pub struct TeamListener(UnixListener);
 
 impl TeamListener {
@@ -41,15 +42,16 @@ impl TeamListener {
     ///
     /// Fails if the group does not exist, or if the socket is in use or cannot be created.
     pub async fn bind(group: &str) -> anyhow::Result<Self> {
-        match piecework_accounts::find_group_id(group) {
-            Ok(gid) => ensure!(
-                gid.is_some(),
-                "--team: there is no Unix group {group}; create it with `groupadd {group}`"
-            ),
-            Err(error) => tracing::warn!("--team: members wait for the group {group}: {error}"),
+        let gid = piecework_accounts::find_group_id(group);
+        ensure!(
+            !matches!(gid, Ok(None)),
+            "--team: there is no Unix group {group}; create it with `groupadd {group}`"
+        );
+        if let Err(error) = &gid {
+            tracing::warn!("--team: members wait for the group {group}: {error}");
         }
         let path = find_socket_path();
-        let listener = replace_socket(&path).await;
+        let listener = replace_socket(&path, gid.ok().flatten()).await;
         listener.map(Self).with_context(|| format!("--team: cannot listen on {}", path.display()))
     }
 
@@ -97,7 +99,7 @@ impl TeamListener {
     }
 }
 
-async fn replace_socket(path: &Path) -> anyhow::Result<UnixListener> {
+async fn replace_socket(path: &Path, gid: Option<u32>) -> anyhow::Result<UnixListener> {
     if let Some(directory) = path.parent() {
         DirBuilder::new().recursive(true).mode(0o755).create(directory)?;
     }
@@ -110,6 +112,7 @@ async fn replace_socket(path: &Path) -> anyhow::Result<UnixListener> {
         fs::remove_file(path)?;
     }
     let listener = UnixListener::bind(path)?;
+    lchown(path, None, gid.or(Some(0)))?;
     // A new member's running shells do not have the group yet, and outsiders get an explanation.
     fs::set_permissions(path, Permissions::from_mode(0o666))?;
     Ok(listener)
