@@ -432,7 +432,7 @@ pub struct ControllersOptions {
 #[derive(Debug, Clone, Args)]
 pub struct ImageOptions {
     /// Use the server in this kubeconfig file [default: chosen as for `piecework submit`].
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", global = true, conflicts_with = "data_dir")]
     pub kubeconfig: Option<PathBuf>,
     /// Use this context of --kubeconfig, $KUBECONFIG or ~/.kube/config.
     #[arg(long, value_name = "NAME", global = true, conflicts_with = "data_dir")]

@@ -6,7 +6,10 @@ use std::{ops::RangeInclusive, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use jiff::{SignedDuration, Timestamp, fmt::rfc2822::DateTimeParser};
-use piecework_batch_api::history::{JobOutcome, JobRecord};
+use piecework_batch_api::{
+    history::{JobOutcome, JobRecord},
+    sweep::DIRECTORY_ANNOTATION,
+};
 use piecework_cli::{JobAccess, JobQuery, JobReference, ServerFlags};
 use piecework_client::{
     clock::{Clock, SystemClock},
@@ -17,14 +20,11 @@ use piecework_jobs::{build::schedule::find_command_line, history::HistoryClient,
 use piecework_manifests::error::RunError;
 
 use super::{
-    local_jobs::{LocalHistory, LocalJob},
-    personal_server, print_note,
+    local_jobs::{LocalHistory, LocalJob, is_nearer},
+    print_note,
     selection::{self, Connection, Selection, Source},
 };
-use crate::{
-    data_dir::ephemeral::find_enclosing_server,
-    personal::record::{ServerState, read_state},
-};
+use crate::data_dir::ephemeral::find_enclosing_server;
 
 /// A server that does not answer a lookup within this time counts as unreachable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,26 +42,20 @@ pub async fn locate(flags: &ServerFlags, query: &JobQuery) -> anyhow::Result<Sel
     let source = Source::detect(flags);
     let history = selection::find_data_dir(flags).and_then(|path| LocalHistory::open(&path));
     let Some(history) = history.filter(|_| !is_isolated(flags)) else { return selected };
-    let locator = Locator { history, selected, source, access: query.access };
-    if locator.are_on_idle_server(query).await {
-        print_note(&format!(
-            "Using the personal server of {}.",
-            locator.history.data_dir.display()
-        ));
-        return selection::select_directory(locator.history.data_dir).await;
-    }
-    let is_local = match &query.jobs[..] {
-        [] => locator.lists_local_history().await,
-        jobs => locator.are_local(jobs).await,
+    let namespace = query.jobs.first().and_then(|job| job.namespace.clone());
+    let locator = Locator { history, selected, source, access: query.access, namespace };
+    let local = match &query.jobs[..] {
+        [] => locator.point_to_local_history().map(|()| Vec::new()),
+        jobs => locator.find_local(jobs).await,
     };
-    if is_local.map_err(|error| RunError::rejected(format!("{error:#}")))? {
-        return Ok(Selection::Directory {
-            path: locator.history.data_dir,
-            stopped_url: None,
-            team_error: None,
-        });
+    let local = local.map_err(|error| RunError::rejected(format!("{error:#}")))?;
+    let path = locator.history.data_dir;
+    match local.iter().any(|job| job.run_id.is_none()) {
+        _ if local.is_empty() => locator.selected,
+        // The directory's server may still be working on it.
+        true => selection::select_directory(path, false).await,
+        false => Ok(Selection::Directory { path, is_default: false }),
     }
-    locator.selected
 }
 
 /// Returns whether a command sees only the chosen server, and no local runs.
@@ -77,107 +71,82 @@ struct Locator {
     selected: anyhow::Result<Selection>,
     source: Source,
     access: JobAccess,
+    /// The namespace of the named Jobs, unless it is the default.
+    namespace: Option<String>,
 }
 
 /// The Job that a name means on the chosen server.
 pub(super) struct ServerJob {
     pub uid: String,
+    /// Where it was started, if it is a command.
+    directory: Option<String>,
     /// The earliest and latest possible start, by this host's clock.
-    pub start: RangeInclusive<Timestamp>,
+    start: RangeInclusive<Timestamp>,
+}
+
+impl ServerJob {
+    /// Returns whether a name means this Job rather than `local`, or `None` if the clocks cannot
+    /// tell.
+    pub(super) fn supersedes(&self, local: &LocalJob) -> Option<bool> {
+        let (here, there) = (local.directory.as_deref(), self.directory.as_deref());
+        if is_nearer(here, there) || is_nearer(there, here) {
+            return Some(is_nearer(there, here));
+        }
+        (!self.start.contains(&local.started_at)).then(|| *self.start.start() > local.started_at)
+    }
 }
 
 impl Locator {
-    /// Returns whether a command that names no Job falls back to the local history.
-    async fn lists_local_history(&self) -> anyhow::Result<bool> {
-        let Ok(selected) = &self.selected else { return Ok(false) };
-        if self.is_only_place() || self.source != Source::Default {
-            return Ok(false);
+    /// Tells the user of a command that names no Job that the local history has others.
+    fn point_to_local_history(&self) -> anyhow::Result<()> {
+        if self.is_only_place() || self.source == Source::DataDirFlag {
+            return Ok(());
         }
         let there = self.describe_server();
-        let here = self.describe_history();
         ensure!(
-            self.access != JobAccess::Purge,
-            "--purge could erase the Jobs {there} or those {here}; {}",
+            self.access != JobAccess::Purge || self.source != Source::Default,
+            "--purge could erase the Jobs {there} or those {}; {}",
+            self.describe_history(),
             self.describe_choice()
         );
-        if self.access != JobAccess::Read {
-            return Ok(false);
+        if self.access == JobAccess::Read {
+            print_note(&format!("Looking {there}. For local runs, add {}.", self.format_flag()));
         }
-        let is_reachable = match selected {
-            Selection::Server(server) => {
-                limit_lookup(measure_clock_offset(&server.client)).await.is_ok()
-            }
-            // This is the personal server's, beside a data directory on a network filesystem.
-            Selection::Directory { .. } => true,
-        };
-        print_note(&if is_reachable {
-            format!("Showing the Jobs {there}. For local runs, add {}.", self.format_flag())
-        } else {
-            format!("Warning: cannot reach the Jobs {there}; showing those {here}")
-        });
-        Ok(!is_reachable)
+        Ok(())
     }
 
-    /// Returns whether another server was chosen only because that of the named Jobs has exited.
-    async fn are_on_idle_server(&self, query: &JobQuery) -> bool {
-        let is_replaced = matches!(self.selected, Ok(Selection::Server(_)))
-            && self.source == Source::Default
-            && self.has_idle_server();
-        if !is_replaced || !personal_server::has_job(&self.history.data_dir, query) {
-            return false;
-        }
-        for reference in &query.jobs {
-            let last = self.find_last_if_local(reference).await;
-            if !matches!(last, Ok(Some(LocalJob { run_id: None, .. }))) {
-                return false;
-            }
-        }
-        true
-    }
-
-    fn has_idle_server(&self) -> bool {
-        read_state(&self.history.data_dir) == Some(ServerState::Idle)
-    }
-
-    async fn are_local(&self, jobs: &[JobReference]) -> anyhow::Result<bool> {
+    /// Returns the named Jobs if they are in the local history, and none if they are on the server.
+    async fn find_local(&self, references: &[JobReference]) -> anyhow::Result<Vec<LocalJob>> {
         let there = self.describe_server();
         let here = self.describe_history();
-        let mut local_name = None;
+        let mut local = Vec::new();
         let mut server_name = None;
-        for reference in jobs {
+        for reference in references {
             let name = &reference.name;
-            let local = self.find_last_if_local(reference).await;
-            if self.access == JobAccess::Object {
-                if let Ok(Some(_)) = local {
+            match (self.find_last_if_local(reference).await, self.access) {
+                (Ok(Some(_)), JobAccess::Object) => {
                     print_note(&format!("The last job/{name} is {here}, but this looks {there}."));
                 }
-                continue;
-            }
-            let choice = self.describe_choice();
-            match local {
-                Err(error) => bail!("cannot tell which job/{name} is meant: {error:#}; {choice}"),
-                Ok(Some(job)) if self.access == JobAccess::Control => {
-                    let state = match job.outcome {
-                        JobOutcome::Active if job.run_id.is_some() => {
-                            "its `piecework run` can be controlled only by naming it alone"
-                        }
-                        _ => "it is not running",
-                    };
+                (_, JobAccess::Object) => {}
+                (Err(error), _) => {
                     bail!(
-                        "the last job/{name} is {here}, not on a server; {state}. For a Job \
-                         {there}, add {}",
-                        self.format_kubeconfig_flag()
-                    );
+                        "cannot tell which job/{name} is meant: {error:#}; {}",
+                        self.describe_choice()
+                    )
                 }
-                Ok(Some(_)) => local_name = Some(name),
-                Ok(None) => server_name = Some(name),
+                (Ok(Some(job)), JobAccess::Control | JobAccess::Watch) => {
+                    bail!("the last job/{name} is {here}; {}", self.describe_refusal(&job))
+                }
+                (Ok(Some(job)), _) => local.push(job),
+                (Ok(None), _) => server_name = Some(name),
             }
         }
-        let names: Vec<_> = jobs.iter().map(|job| format!("job/{}", job.name)).collect();
+        let names = Vec::from_iter(references.iter().map(|job| format!("job/{}", job.name)));
         let names = names.join(", ");
-        match (local_name, server_name) {
-            (Some(local), Some(other)) => {
-                bail!("job/{local} is {here}, but job/{other} is not; use one command for each")
+        match (local.first(), server_name) {
+            (Some(LocalJob { metadata, .. }), Some(other)) => {
+                let name = &metadata.name;
+                bail!("job/{name} is {here}, but job/{other} is not; use one command for each")
             }
             (Some(_), None) => print_note(&format!("Using {names} {here}.")),
             (None, Some(_)) if self.selected.is_ok() && !self.is_only_place() => {
@@ -185,7 +154,22 @@ impl Locator {
             }
             (None, _) => {}
         }
-        Ok(local_name.is_some())
+        Ok(local)
+    }
+
+    /// Says why the chosen server cannot act on a local Job, and how to reach either Job.
+    fn describe_refusal(&self, job: &LocalJob) -> String {
+        let state = match (&job.run_id, job.outcome) {
+            (None, _) => format!("to use that directory's server, add {}", self.format_flag()),
+            (Some(_), JobOutcome::Active) => {
+                "its `piecework run` can be controlled only by naming it alone".into()
+            }
+            (Some(_), _) => "it is not running, and only `history --purge` erases it".into(),
+        };
+        match self.format_server_flag() {
+            Some(flag) => format!("{state}. For a Job {}, add {flag}", self.describe_server()),
+            None => state,
+        }
     }
 
     /// Returns the last Job of a name, unless that is also what the name means on the server.
@@ -215,15 +199,22 @@ impl Locator {
             return Ok(None);
         }
         match found {
+            // The server chooses among its own Jobs.
+            _ if local.run_id.is_none() && self.is_only_place() => return Ok(None),
             Ok(None) => {}
-            Ok(Some(job)) if job.uid == local.metadata.uid => return Ok(None),
-            Ok(Some(job)) if *job.start.start() > local.started_at => return Ok(None),
-            Ok(Some(job)) => ensure!(
-                *job.start.end() < local.started_at,
-                "the local one and the one {there} were started at about the same time"
-            ),
-            // While a personal server runs, no other one is even asked.
-            Err(_) if local.run_id.is_none() && self.has_idle_server() => {}
+            // A server can read the runs in its history, but they are not its own.
+            Ok(Some(job)) if job.uid == local.metadata.uid => {
+                if local.run_id.is_none() || self.access != JobAccess::Control {
+                    return Ok(None);
+                }
+            }
+            Ok(Some(job)) => match job.supersedes(&local) {
+                Some(true) => return Ok(None),
+                Some(false) => {}
+                None => {
+                    bail!("the local one and the one {there} were started at about the same time")
+                }
+            },
             // Nothing was submitted from here, but another client may have used the name.
             Err(error) if self.access == JobAccess::Read => print_note(&format!(
                 "Warning: there may be a later job/{} {there}: {error:#}",
@@ -235,14 +226,23 @@ impl Locator {
     }
 
     fn find_local_job(&self, reference: &JobReference) -> Option<LocalJob> {
-        let namespace = reference.namespace.as_deref().unwrap_or("default");
-        let job = self.history.find_job(namespace, &reference.name).unwrap_or_else(|error| {
-            // A broken archive must not block the commands for a server.
-            print_note(&format!("Warning: cannot look {}: {error:#}", self.describe_history()));
-            None
-        });
-        // The Jobs of the directory's server compete only if the user did not choose a server.
-        job.filter(|job| job.run_id.is_some() || self.source == Source::Default)
+        let find = |namespace| {
+            self.history.find_job(namespace, &reference.name).unwrap_or_else(|error| {
+                // A broken archive must not block the commands for a server.
+                print_note(&format!("Warning: cannot look {}: {error:#}", self.describe_history()));
+                None
+            })
+        };
+        match (&reference.namespace, &self.selected) {
+            (Some(namespace), _) => find(namespace),
+            // The manifest of a local run may have named the namespace of the kubeconfig.
+            (None, Ok(Selection::Server(server))) if self.access == JobAccess::Control => {
+                let found =
+                    ["default", server.client.default_namespace()].into_iter().flat_map(find);
+                found.max_by_key(|job| job.started_at)
+            }
+            (None, _) => find("default"),
+        }
     }
 
     async fn find_server_job(&self, reference: &JobReference) -> anyhow::Result<Option<ServerJob>> {
@@ -253,6 +253,7 @@ impl Locator {
                 let namespace = reference.namespace.as_deref().unwrap_or("default");
                 Ok(history.find_job(namespace, &reference.name)?.map(|job| ServerJob {
                     uid: job.metadata.uid,
+                    directory: job.directory,
                     start: job.started_at..=job.started_at,
                 }))
             }
@@ -270,7 +271,10 @@ impl Locator {
 
     fn describe_server(&self) -> String {
         match &self.selected {
-            Ok(Selection::Server(Connection { url: Some(url), .. })) => format!("on {url}"),
+            Ok(Selection::Server(connection)) if let Some(server) = &connection.server => server
+                .describe(
+                    self.namespace.as_deref().unwrap_or(connection.client.default_namespace()),
+                ),
             Ok(Selection::Directory { path, .. }) => format!("in {}", path.display()),
             _ => "on the server".into(),
         }
@@ -281,23 +285,24 @@ impl Locator {
     }
 
     fn describe_choice(&self) -> String {
-        format!(
-            "add {} for the local history, or {} for a server",
-            self.format_flag(),
-            self.format_kubeconfig_flag()
-        )
+        let server = self.format_server_flag().map(|flag| format!(", or {flag} for the server"));
+        format!("add {} for the local history{}", self.format_flag(), server.unwrap_or_default())
     }
 
-    /// The user of a personal server has never seen its file, so this names it.
-    fn format_kubeconfig_flag(&self) -> String {
-        let directory = self.selected.as_ref().ok().and_then(Selection::data_dir);
-        let file = directory.map(|path| path.join("kubeconfig")).filter(|file| file.exists());
-        let file = file.map_or("FILE".into(), |file| quote(&file.to_string_lossy()).to_string());
-        format!("--kubeconfig {file}")
+    /// Returns the option that makes a command see only the chosen server.
+    fn format_server_flag(&self) -> Option<String> {
+        let selected = self.selected.as_ref().ok()?;
+        match (selected, selected.data_dir()) {
+            (Selection::Server(connection), None) => connection.option.clone(),
+            (_, directory) => {
+                let file = Some(directory?.join("kubeconfig")).filter(|file| file.exists())?;
+                Some(format!("--kubeconfig {}", quote(&file.to_string_lossy())))
+            }
+        }
     }
 
     fn format_flag(&self) -> String {
-        format!("--data-dir {}", self.history.data_dir.display())
+        format!("--data-dir {}", quote(&self.history.data_dir.to_string_lossy()))
     }
 }
 
@@ -326,6 +331,12 @@ pub(super) async fn request_job(
         Err(failure) => return Err(failure.into()),
     };
     let mut precise = record.as_ref().and_then(JobRecord::find_precise_start);
+    let mut directory = match &job {
+        Some(job) => {
+            job.annotations.as_ref().and_then(|all| all.get(DIRECTORY_ANNOTATION)).cloned()
+        }
+        None => record.as_ref().and_then(|record| record.directory.clone()),
+    };
     let job = job.and_then(|job| Some((job.uid?, job.creation_timestamp?.0)));
     let recorded = record.map(|record| (record.metadata.uid, record.metadata.creation_timestamp));
     let mut last = job.or(recorded);
@@ -337,13 +348,13 @@ pub(super) async fn request_job(
         && last.as_ref().is_none_or(|(_, job_created)| *job_created < created.0)
     {
         last = Some((uid, created.0));
-        precise = None;
+        (precise, directory) = (None, None);
     }
     let Some((uid, created)) = last else { return Ok(None) };
     let offset = measure_clock_offset(&connection.client).await?;
     let earliest = precise.unwrap_or(created).checked_add(*offset.start())?;
     let latest = precise.unwrap_or(created.checked_add(SECOND)?).checked_add(*offset.end())?;
-    Ok(Some(ServerJob { uid, start: earliest..=latest }))
+    Ok(Some(ServerJob { uid, directory, start: earliest..=latest }))
 }
 
 /// Returns the bounds of how far this host's clock is ahead of the server's.

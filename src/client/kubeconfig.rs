@@ -1,9 +1,9 @@
 //! Loads client configuration from kubeconfig files.
 
-use std::{error::Error, net::Ipv4Addr, path::Path};
+use std::{ffi::OsStr, net::Ipv4Addr, path::Path};
 
 use anyhow::{Context, ensure};
-use kube::config::{Kubeconfig, KubeconfigError};
+use kube::config::Kubeconfig;
 
 use crate::host::detect_node_address;
 
@@ -18,9 +18,9 @@ pub fn to_external_url(server: &str) -> String {
 
 /// Loads the current context of a kubeconfig file.
 pub async fn load_config(path: &Path) -> anyhow::Result<kube::Config> {
-    let kubeconfig = Kubeconfig::read_from(path)
-        .with_context(|| format!("failed to load {}", path.display()))?;
-    convert_kubeconfig(kubeconfig).await.with_context(|| format!("kubeconfig {}", path.display()))
+    convert_kubeconfig(read_file(path)?)
+        .await
+        .with_context(|| format!("kubeconfig {}", path.display()))
 }
 
 /// Returns the configuration of the current context.
@@ -30,53 +30,45 @@ pub async fn convert_kubeconfig(kubeconfig: Kubeconfig) -> anyhow::Result<kube::
     Ok(strip_env_proxy(config, explicit_proxy))
 }
 
-/// Loads the configuration from `$KUBECONFIG`, `~/.kube/config` or the in-cluster environment.
-///
-/// # Errors
-///
-/// Fails if no configuration is found, or if it is invalid.
-pub async fn infer_config() -> anyhow::Result<kube::Config> {
-    let Some(merged) = read_variable_files()? else {
-        let explicit_proxy = Kubeconfig::read().is_ok_and(|kubeconfig| has_proxy_url(&kubeconfig));
-        return match kube::Config::infer().await {
-            Ok(config) => Ok(strip_env_proxy(config, explicit_proxy)),
-            // The outer message starts with the in-cluster failure. The source describes the
-            // kubeconfig, which is more useful.
-            Err(error) => Err(anyhow::Error::msg(
-                error.source().map_or_else(|| error.to_string(), ToString::to_string),
-            )),
-        };
-    };
-    convert_kubeconfig(merged).await
-}
-
-/// Loads a context of `file`, or else of `$KUBECONFIG` or `~/.kube/config`.
+/// Reads `file`, or else `$KUBECONFIG`, and makes `context` the current one. `~/.kube/config` is
+/// read only for a `context` without either.
 ///
 /// # Errors
 ///
 /// Fails if the kubeconfig is unreadable or invalid, or has no such context.
-pub async fn load_context(file: Option<&Path>, context: &str) -> anyhow::Result<kube::Config> {
-    let kubeconfig = match file {
-        Some(file) => Kubeconfig::read_from(file)?,
-        None => read_variable_files()?.map_or_else(Kubeconfig::read, Ok)?,
+pub fn read_kubeconfig(file: Option<&Path>, context: Option<&str>) -> anyhow::Result<Kubeconfig> {
+    let kubeconfig = match (file, std::env::var_os("KUBECONFIG").filter(|paths| !paths.is_empty()))
+    {
+        (Some(file), _) => read_file(file)?,
+        (None, Some(paths)) => merge_files(&paths)?,
+        (None, None) => {
+            ensure!(context.is_some(), "KUBECONFIG is not set");
+            Kubeconfig::read()?
+        }
     };
+    let Some(context) = context else { return Ok(kubeconfig) };
     let names = Vec::from_iter(kubeconfig.contexts.iter().map(|named| named.name.as_str()));
     ensure!(
         names.contains(&context),
         "the kubeconfig has no context {context:?}; choose from: {}",
         names.join(", ")
     );
-    convert_kubeconfig(Kubeconfig { current_context: Some(context.into()), ..kubeconfig }).await
+    Ok(Kubeconfig { current_context: Some(context.into()), ..kubeconfig })
+}
+
+fn read_file(path: &Path) -> anyhow::Result<Kubeconfig> {
+    Kubeconfig::read_from(path).with_context(|| format!("failed to load {}", path.display()))
 }
 
 /// Merges the files of `$KUBECONFIG`. Like kubectl, skips those that do not exist.
-fn read_variable_files() -> Result<Option<Kubeconfig>, KubeconfigError> {
-    let paths = std::env::var_os("KUBECONFIG").unwrap_or_default();
+fn merge_files(paths: &OsStr) -> anyhow::Result<Kubeconfig> {
     let mut merged = None::<Kubeconfig>;
-    for file in std::env::split_paths(&paths).filter(|file| file.exists()) {
-        merged = Some(merged.unwrap_or_default().merge(Kubeconfig::read_from(file)?)?);
+    for file in std::env::split_paths(paths).filter(|file| file.exists()) {
+        merged = Some(merged.unwrap_or_default().merge(read_file(&file)?)?);
     }
-    Ok(merged)
+    merged.with_context(|| {
+        format!("KUBECONFIG is {}, but no such file exists; correct or unset it", paths.display())
+    })
 }
 
 /// Keeps only a proxy that the kubeconfig sets. `kube` also takes `$HTTPS_PROXY`, even for

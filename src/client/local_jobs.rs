@@ -10,7 +10,10 @@ use http::{Method, Request, Response, StatusCode};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::{ResourceExt, client::Body};
-use piecework_batch_api::history::{JobOutcome, JobRecord, RecordMetadata};
+use piecework_batch_api::{
+    history::{JobOutcome, JobRecord, RecordMetadata},
+    sweep::DIRECTORY_ANNOTATION,
+};
 use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
 use piecework_history::{Archive, Origin, PageRequest, RecordQuery, Retention, Scope};
@@ -40,8 +43,8 @@ pub struct LocalJob {
     pub outcome: JobOutcome,
     /// The ID of the `piecework run` that started it, or `None` for the directory's server.
     pub run_id: Option<String>,
-    /// Whether it was started in the current directory, or is a manifest.
-    pub is_here: bool,
+    /// Where it was started, if it is a command.
+    pub directory: Option<String>,
     /// Whether it was made with `--host`.
     pub uses_host: bool,
 }
@@ -51,6 +54,8 @@ pub struct LocalJob {
 pub struct Submission {
     pub server_url: String,
     pub uid: String,
+    /// Where it was started, if it is a command.
+    directory: Option<String>,
     /// By this host's clock.
     pub time: Timestamp,
 }
@@ -85,7 +90,7 @@ impl LocalHistory {
                 Origin::Local(id) => Some(id),
                 Origin::Namespace(_) => None,
             },
-            is_here: is_here(record.directory.as_deref()),
+            directory: record.directory.clone(),
             started_at: record.find_precise_start().unwrap_or(record.metadata.creation_timestamp),
             uses_host: newest
                 .job
@@ -103,7 +108,9 @@ impl LocalHistory {
         let Some(text) = private::read(&path).with_context(describe)? else { return Ok(None) };
         let submission: Submission = serde_json::from_str(&text).with_context(describe)?;
         // A run with --no-history notes its own Job.
-        let is_later = submission.time > job.started_at && submission.uid != job.metadata.uid;
+        let is_later = submission.time > job.started_at
+            && submission.uid != job.metadata.uid
+            && !is_nearer(job.directory.as_deref(), submission.directory.as_deref());
         Ok(is_later.then_some(submission))
     }
 
@@ -143,7 +150,8 @@ impl LocalHistory {
         let job: Job = decode(&serde_json::from_slice(job)?)?;
         let namespace = job.namespace().unwrap_or_default();
         let uid = job.uid().unwrap_or_default();
-        let submission = Submission { server_url, uid, time: SystemClock.now() };
+        let directory = job.annotations().get(DIRECTORY_ANNOTATION).cloned();
+        let submission = Submission { server_url, uid, directory, time: SystemClock.now() };
         // Without --namespace, a name also refers to the local namespace `default`.
         let alias = (namespace == default_namespace && namespace != "default").then_some("default");
         for namespace in alias.into_iter().chain([&*namespace]) {
@@ -162,6 +170,11 @@ impl LocalHistory {
         let RecordMetadata { namespace, name, .. } = &job.metadata;
         self.data_dir.join(SUBMISSIONS_DIR).join(format!("{namespace}.{name}"))
     }
+}
+
+/// Returns whether a name means the Job from `directory`, even if that from `other` is later.
+pub fn is_nearer(directory: Option<&str>, other: Option<&str>) -> bool {
+    directory.is_some() && is_here(directory) && !is_here(other)
 }
 
 fn creates_job(request: &Request<Body>) -> bool {

@@ -7,7 +7,6 @@ pub mod kubeconfig;
 pub(crate) mod last_job;
 pub(crate) mod local_jobs;
 pub(crate) mod offline;
-pub(crate) mod personal_server;
 pub(crate) mod reconnect;
 pub(crate) mod retry;
 pub(crate) mod run_location;

@@ -3,14 +3,14 @@
 use std::{path::PathBuf, sync::Arc};
 
 use anyhow::Context;
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
 use kube::client::Body;
 use piecework_telemetry::format_error_chain;
 use tokio::sync::Mutex;
 use tower::BoxError;
 
 use super::{interactive::connect, kubeconfig::load_config};
-use crate::team::client::sign_in;
+use crate::{personal::launch, team::client::sign_in};
 
 /// Where a local server's current address and credentials are. A user's own kubeconfig is never
 /// reloaded, because its current context may now name another cluster.
@@ -21,8 +21,8 @@ pub enum LocalServer {
 }
 
 impl LocalServer {
-    /// Wraps `client` so that it is replaced after a connection error or a 401. Only the latter
-    /// request is repeated, because it had no effect.
+    /// Wraps `client` so that it is replaced after a connection error or a 401, and restarts a
+    /// personal server that has died. The request is repeated if it cannot have had an effect.
     pub fn follow(self, client: kube::Client) -> kube::Client {
         let namespace = client.default_namespace().to_owned();
         let current = Arc::new(Mutex::new(client));
@@ -35,12 +35,19 @@ impl LocalServer {
                 let client = current.lock().await.clone();
                 let mut result = client.send(Request::from_parts(head, body)).await;
                 let status = result.as_ref().ok().map(|response| response.status());
-                if status.is_none_or(|status| status == StatusCode::UNAUTHORIZED)
-                    && let Ok(client) = server.connect().await
-                {
-                    *current.lock().await = client.clone();
-                    if let (Some(_), Some(copy)) = (status, copy) {
-                        result = client.send(copy).await;
+                if status.is_none_or(|status| status == StatusCode::UNAUTHORIZED) {
+                    if let Self::DataDir(path) = server.clone() {
+                        // In a task, because a start that is given up would lead to a second one.
+                        let start = tokio::spawn(async move { launch::revive(&path).await });
+                        start.await?.map_err(|error| format!("{error:#}"))?;
+                    }
+                    if let Ok(client) = server.connect().await {
+                        *current.lock().await = client.clone();
+                        let copy =
+                            copy.filter(|copy| status.is_some() || copy.method() == Method::GET);
+                        if let Some(copy) = copy {
+                            result = client.send(copy).await;
+                        }
                     }
                 }
                 result.map_err(|error| {

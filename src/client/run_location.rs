@@ -2,6 +2,7 @@
 
 use piecework_batch_api::history::JobOutcome;
 use piecework_cli::{JobAccess, JobQuery, JobReference, ServerFlags};
+use piecework_jobs::sweep::is_here;
 use piecework_manifests::error::RunError;
 
 use super::{
@@ -66,7 +67,7 @@ async fn find_position(
     let namespace = reference.namespace.as_deref().unwrap_or("default");
     let job = (runs.iter().filter_map(open_scratch_history).chain(shared.clone()))
         .filter_map(|history| history.find_job(namespace, &reference.name).ok()?)
-        .max_by_key(|job| (job.is_here, job.started_at))?;
+        .max_by_key(|job| (is_here(job.directory.as_deref()), job.started_at))?;
     let position = runs.iter().position(|run| Some(&run.info.id) == job.run_id.as_ref())?;
     // The history can be read for longer than a server that is about to stop.
     if job.outcome != JobOutcome::Active && open_scratch_history(&runs[position]).is_none() {
@@ -86,7 +87,7 @@ async fn may_server_have_later(
 ) -> bool {
     let Ok(Selection::Server(server)) = selection::select(flags).await else { return false };
     let found = limit_lookup(request_job(&server, reference)).await.ok().flatten();
-    found.is_some_and(|job| job.uid != local.metadata.uid && *job.start.end() >= local.started_at)
+    found.is_some_and(|job| job.uid != local.metadata.uid && job.supersedes(local) != Some(false))
 }
 
 /// Returns the history of a run with `--no-history`, which ends with it.

@@ -1,66 +1,94 @@
 //! Chooses the server for a client command.
 //!
-//! The order is `--kubeconfig`, `--context` or `--data-dir`, `$KUBECONFIG`, the running server of
-//! the default data directory, the team server, `~/.kube/config`. It is the same for every command.
+//! The order is `--kubeconfig`, `--context` or `--data-dir`, then `$KUBECONFIG`, then the team
+//! server for its members, then the user's own data directory. It is the same for every command, and
+//! does not depend on which servers are running (docs/concepts/servers.md).
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, bail, ensure};
+use kube::config::Kubeconfig;
 use piecework_apiserver::SignInError;
 use piecework_cli::ServerFlags;
+use piecework_explain::text::quote;
+use piecework_jobs::submit::request::ServerName;
 
 use super::{
     bucket,
     interactive::connect,
-    kubeconfig::{infer_config, load_config, load_context},
+    kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig},
     local_jobs::LocalHistory,
-    offline, personal_server, print_note,
+    offline, print_note,
     reconnect::LocalServer,
 };
 use crate::{
-    data_dir,
+    data_dir::{self, ephemeral::find_enclosing_server},
     personal::{
-        self, launch,
-        record::{ServerRecord, ServerState, read_state},
+        self,
+        launch::{self, Purpose},
+        record::{ServerState, read_state},
     },
     team::{Login, client::sign_in},
 };
 
 /// A local server that neither answers nor refuses within this time is assumed to be busy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// For this long after a personal server's exit, its user may think that it still runs.
-const RECENT_EXIT: Duration = Duration::from_secs(3600);
-const SUBMIT_ADVICE: &str = "`piecework submit` starts one when it is needed. You can also run \
-    `piecework server`, or choose a server with --kubeconfig or --data-dir";
 
 /// A client and what it is connected to.
 pub struct Connection {
     pub client: kube::Client,
-    /// The server's URL, or `None` if the client reads the local history without a server.
-    pub url: Option<String>,
+    /// `None` if the client reads the local history without a server.
+    pub server: Option<ServerName>,
     /// The data directory, if the server or the history was found through one.
     pub data_dir: Option<PathBuf>,
+    /// The option with which a command ignores local runs of the same name, if there is one.
+    pub option: Option<String>,
+    /// Whether this command has started the server.
+    pub is_started: bool,
     /// Where else to look. Print it if a Job is not found.
     pub not_found_hint: Option<String>,
-    /// Why the user may have expected another server.
-    pub caveat: Option<String>,
     /// What the user should know before starting a Job there.
     pub submit_warning: Option<String>,
 }
 
-/// A server, or a history to read without one.
+impl Connection {
+    fn new(client: kube::Client, server: Option<ServerName>) -> Self {
+        Self {
+            client,
+            server,
+            data_dir: None,
+            option: None,
+            is_started: false,
+            not_found_hint: None,
+            submit_warning: None,
+        }
+    }
+
+    /// Makes the client note its Jobs in the local history, whose names they take over.
+    fn track_submissions(mut self) -> Self {
+        if let Some(server) = &self.server
+            && (self.data_dir.is_none() || self.data_dir != find_enclosing_server())
+            && let Some(history) =
+                data_dir::default_path().ok().as_deref().and_then(LocalHistory::open)
+        {
+            self.client = history.track_submissions(self.client, server.url.clone());
+        }
+        self
+    }
+}
+
+/// The chosen server.
 pub enum Selection {
-    Server(Connection),
-    /// A data directory without a running server.
+    Server(Box<Connection>),
+    /// A data directory whose server is not running, or is not needed.
     Directory {
         path: PathBuf,
-        /// The URL of its stopped server, if it had one.
-        stopped_url: Option<String>,
-        /// Why the host's team server is not used, if there is one.
-        team_error: Option<SignInError>,
+        /// Whether it is the user's own, as opposed to one that an option or `$KUBECONFIG` names.
+        is_default: bool,
     },
 }
 
@@ -73,54 +101,45 @@ impl Selection {
         }
     }
 
-    /// Returns the directory that [`Self::connect_to_history`] would read without a server.
-    pub fn find_offline_directory(&self) -> Option<PathBuf> {
-        match self {
-            Self::Directory { path, .. } => {
-                LocalHistory::open(path).map(|history| history.data_dir)
-            }
-            Self::Server(_) => None,
+    /// Returns `false` if the server is known to have no unfinished Job.
+    pub fn may_have_work(&self) -> bool {
+        let Self::Directory { path, .. } = self else { return true };
+        match read_state(path) {
+            Some(ServerState::Idle | ServerState::Stopped { has_work: false }) => false,
+            _ => path.join("kubeconfig").exists(),
         }
     }
 
-    /// Starts the directory's personal server if it has only exited for lack of work.
+    /// Connects to the server, after starting or replacing it if it is a personal one.
     ///
     /// # Errors
     ///
-    /// Fails if it cannot start.
-    pub async fn wake(self) -> anyhow::Result<Self> {
-        match self {
-            Self::Directory { path, stopped_url: Some(_), team_error: None }
-                if read_state(&path) == Some(ServerState::Idle) =>
-            {
-                launch::start(&path).await?;
-                probe_directory(path).await
+    /// Fails with instructions if the server is down and this command may not start it.
+    pub async fn connect_to_server(self, purpose: Purpose) -> anyhow::Result<Connection> {
+        let is_submission = matches!(purpose, Purpose::Submit { .. });
+        let directory = match self {
+            Self::Server(connection) => match &connection.data_dir {
+                Some(path) if is_submission && personal::exists(path) => path.clone(),
+                _ => return Ok(connection.track_submissions()),
+            },
+            Self::Directory { path, is_default } => {
+                // A mistyped option must not turn some other directory into a data directory.
+                let may_create = (is_default || is_submission) && personal::is_unused(&path);
+                let argument = quote(&path.to_string_lossy()).to_string();
+                ensure!(
+                    may_create || personal::exists(&path),
+                    "no server is running for {}: start one with `piecework server --data-dir \
+                     {argument}`, or choose another with --kubeconfig or --context",
+                    path.display()
+                );
+                if is_default { launch::prepare_default_directory()? } else { path }
             }
-            other => Ok(other),
-        }
-    }
-
-    /// Connects to the running server.
-    ///
-    /// # Errors
-    ///
-    /// Fails with instructions if there is none.
-    pub fn connect_to_server(self) -> anyhow::Result<Connection> {
-        match self {
-            Self::Server(connection) => {
-                if let Some(caveat) = &connection.caveat {
-                    print_note(&format!("Warning: {caveat}"));
-                }
-                Ok(connection)
-            }
-            Self::Directory { stopped_url: None, team_error: Some(error), .. } => Err(error.into()),
-            Self::Directory { path, team_error: Some(error), .. }
-                if read_state(&path) == Some(ServerState::Idle) =>
-            {
-                Err(error.into())
-            }
-            Self::Directory { path, stopped_url, .. } => Err(build_start_error(&path, stopped_url)),
-        }
+        };
+        let is_started = launch::start(&directory, purpose).await?;
+        let Some(connection) = probe_server(&directory).await? else {
+            bail!("the personal server has ended; see {}/server.log", directory.display());
+        };
+        Ok(Connection { is_started, ..connection }.track_submissions())
     }
 
     /// Connects to the running server, or else serves the directory's history in this process.
@@ -129,26 +148,24 @@ impl Selection {
     ///
     /// Fails if there is neither, or if the history cannot be read.
     pub async fn connect_to_history(self) -> anyhow::Result<Connection> {
-        let Some(path) = self.find_offline_directory() else {
-            return self.connect_to_server().context("no Job history was found");
+        let Self::Directory { path, .. } = self else {
+            return self.connect_to_server(Purpose::Use).await;
         };
-        if let Self::Directory { team_error: Some(error @ SignInError::Unavailable(_)), .. } = &self
-        {
-            print_note(&format!("Warning: {error}, so only the local history is used"));
-        }
-        if let Some(reason) = personal_server::describe_stop(&path) {
-            print_note(&format!("Warning: {reason}"));
+        let elsewhere = "Choose a server with --kubeconfig or --context.";
+        let place = path.display();
+        ensure!(
+            LocalHistory::open(&path).is_some(),
+            "no Job history was found in {place}. {elsewhere}"
+        );
+        if read_state(&path) == Some(ServerState::Stopped { has_work: true }) {
+            print_note(&format!("Warning: {}", personal::describe_stop(&path)));
         }
         Ok(Connection {
-            client: offline::serve_history(&path).await?,
-            url: None,
             not_found_hint: Some(format!(
-                "Only the Job history in {} was searched. Choose a server with --kubeconfig.",
-                path.display()
+                "Only the Job history in {place} was searched. {elsewhere}"
             )),
-            data_dir: Some(path),
-            caveat: None,
-            submit_warning: None,
+            data_dir: Some(path.clone()),
+            ..Connection::new(offline::serve_history(&path).await?, None)
         })
     }
 }
@@ -167,8 +184,8 @@ pub enum Source {
 impl Source {
     /// Returns the first source that is set.
     pub fn detect(flags: &ServerFlags) -> Self {
-        match (flags.find_kubeconfig_flag(), &flags.data_dir, read_variable()) {
-            (Some(_), ..) => Self::KubeconfigFlag,
+        match (flags.has_kubeconfig(), &flags.data_dir, read_variable()) {
+            (true, ..) => Self::KubeconfigFlag,
             (_, Some(_), _) => Self::DataDirFlag,
             (.., Some(_)) => Self::Variable,
             _ => Self::Default,
@@ -185,130 +202,82 @@ pub fn find_data_dir(flags: &ServerFlags) -> Option<PathBuf> {
 ///
 /// # Errors
 ///
-/// Fails with instructions if nothing is configured, or if the configuration is invalid.
+/// Fails if the configuration is invalid, or if the user's team server is unavailable.
 pub async fn select(flags: &ServerFlags) -> anyhow::Result<Selection> {
-    let mut selection = match (&flags.kubeconfig, &flags.data_dir, read_variable()) {
-        (file, ..) if flags.context.is_some() => {
-            let context = flags.context.as_deref().unwrap_or_default();
-            select_config(load_context(file.as_deref(), context).await?)?
-        }
-        (Some(file), ..) => select_file(file, flags).await?,
-        (_, Some(path), _) => select_directory(path.clone()).await?,
-        (.., Some(files)) => match find_server_directory(&files) {
-            Some(path) => probe_directory(path).await?,
-            None => select_inferred().await?,
-        },
-        _ => select_default().await?,
-    };
-    if let Selection::Server(Connection { client, url: Some(url), data_dir, .. }) = &mut selection
-        && (data_dir.is_none() || *data_dir != data_dir::ephemeral::find_enclosing_server())
-        && let Some(history) = data_dir::default_path().ok().as_deref().and_then(LocalHistory::open)
-    {
-        *client = history.track_submissions(client.clone(), url.clone());
-    }
-    Ok(selection)
-}
-
-async fn select_file(file: &Path, flags: &ServerFlags) -> anyhow::Result<Selection> {
-    let mut selection = match find_server_directory(file) {
-        Some(path) => probe_directory(path).await?,
-        None => select_config(load_config(file).await?)?,
-    };
-    if let Selection::Server(connection) = &mut selection {
-        connection.caveat = describe_override(flags);
-        let other = find_data_dir(flags)
-            .filter(|path| LocalHistory::open(path).is_some() && !belongs_to(file, path));
-        connection.not_found_hint = other.map(|path| {
-            let path = path.display();
-            format!("To search the local Job history in {path}, run this without --kubeconfig.")
-        });
-    }
-    Ok(selection)
-}
-
-pub(super) async fn select_directory(path: PathBuf) -> anyhow::Result<Selection> {
-    data_dir::check_owner(&path)?;
-    if path.join("kubeconfig").exists() {
-        return probe_directory(path).await;
-    }
-    check_readable(&path)?;
-    Ok(Selection::Directory { path, stopped_url: None, team_error: None })
-}
-
-/// Without this, a lack of permission would look like an empty directory.
-fn check_readable(path: &Path) -> anyhow::Result<()> {
-    path.read_dir().with_context(|| format!("cannot read data directory {}", path.display()))?;
-    Ok(())
-}
-
-async fn select_default() -> anyhow::Result<Selection> {
-    // A broken configuration file must not redirect the command to another cluster.
-    let configured = data_dir::find_configured_path()?;
-    let standard = || data_dir::standard_path().ok().filter(|path| path.exists());
-    let path = configured.or_else(standard).map(personal::locate);
-    path.as_deref().map(data_dir::check_owner).transpose()?;
-    let stopped_url = match &path {
-        Some(path) if path.join("kubeconfig").exists() => {
-            match probe_directory(path.clone()).await? {
-                Selection::Directory { stopped_url, .. } => stopped_url,
-                running => return Ok(running),
+    match (Source::detect(flags), &flags.data_dir) {
+        (Source::KubeconfigFlag | Source::Variable, _) => select_kubeconfig(flags).await,
+        (_, Some(path)) => select_directory(path.clone(), false).await,
+        (_, None) => match sign_in().await {
+            Ok(Some(login)) => select_team(login).await,
+            Ok(None) | Err(SignInError::Outsider { .. }) => {
+                select_directory(personal::locate(data_dir::default_path()?), true).await
             }
-        }
-        _ => None,
-    };
-    let (other, team_error) = match sign_in().await {
-        Ok(Some(login)) => (Ok(select_team(login).await?), None),
-        result => (select_inferred().await, result.err()),
-    };
-    let is_idle = path.as_deref().and_then(read_state) == Some(ServerState::Idle);
-    // Whoever has a personal server already knows that the team's is not theirs.
-    let team_error =
-        team_error.filter(|error| !is_idle || matches!(error, SignInError::Unavailable(_)));
-    match (other, path) {
-        // ~/.kube/config may be a copy of the stopped server's file.
-        (Ok(Selection::Server(other)), path) if other.url != stopped_url => {
-            let skipped = match (path, stopped_url, team_error) {
-                (Some(path), Some(_), _) if !is_idle => {
-                    Some(format!("the server of {} is stopped", path.display()))
-                }
-                (.., Some(error @ SignInError::Unavailable(_))) => Some(error.to_string()),
-                _ => None,
-            };
-            let url = other.url.as_deref().unwrap_or_default();
-            let caveat = skipped.map(|reason| format!("{reason}, so {url} is used"));
-            Ok(Selection::Server(Connection { caveat, ..other }))
-        }
-        (_, Some(path)) => {
-            check_readable(&path)?;
-            Ok(Selection::Directory { path, stopped_url, team_error })
-        }
-        (Err(_), None) if team_error.is_none() && is_unconfigured().await => Err(anyhow!(
-            "no server is running yet; {SUBMIT_ADVICE} (use sudo for a server that root started)"
-        )),
-        (other, None) => team_error.map_or(other, |error| Err(error.into())),
+            Err(error) => Err(error.into()),
+        },
     }
 }
 
-/// Returns whether the user has set up no server, so that `submit` would start a personal one.
-async fn is_unconfigured() -> bool {
-    data_dir::default_path().is_ok_and(|path| personal_server::is_eligible(&path))
-        && !personal_server::has_user_kubeconfig().await
+async fn select_kubeconfig(flags: &ServerFlags) -> anyhow::Result<Selection> {
+    let file = flags.kubeconfig.clone().or_else(read_variable).filter(|_| flags.context.is_none());
+    let directory = file.as_deref().and_then(find_server_directory);
+    let mut selection = match directory.clone() {
+        Some(path) => probe_directory(path, false).await?,
+        None => {
+            let file = read_kubeconfig(flags.kubeconfig.as_deref(), flags.context.as_deref())?;
+            Selection::Server(Box::new(open_context(file).await?))
+        }
+    };
+    if let Selection::Server(connection) = &mut selection
+        && flags.has_kubeconfig()
+        && let Some(history) = find_data_dir(flags).as_deref().and_then(LocalHistory::open)
+        && history.data_dir.canonicalize().ok() != directory
+    {
+        let path = quote(&history.data_dir.to_string_lossy()).to_string();
+        connection.not_found_hint =
+            Some(format!("To search the local Job history, use --data-dir {path} instead."));
+    }
+    Ok(selection)
+}
+
+async fn open_context(kubeconfig: Kubeconfig) -> anyhow::Result<Connection> {
+    let context = kubeconfig.current_context.clone().unwrap_or_default();
+    let config = convert_kubeconfig(kubeconfig).await.context("cannot use the kubeconfig")?;
+    let connection = open(config, format!("context {context}"))?;
+    Ok(Connection {
+        client: bucket::adapt(connection.client)?,
+        option: Some(format!("--context {}", quote(&context))),
+        ..connection
+    })
 }
 
 async fn select_team(login: Login) -> anyhow::Result<Selection> {
-    Ok(Selection::Server(Connection {
-        client: LocalServer::Team.follow(login.connect().await?),
-        url: Some(login.url),
-        data_dir: None,
-        not_found_hint: None,
-        caveat: None,
+    let client = LocalServer::Team.follow(login.connect().await?);
+    let server = ServerName { url: login.url, label: "team server".into() };
+    Ok(Selection::Server(Box::new(Connection {
+        // Local runs are in the namespace `default`.
+        option: Some(format!("-n {}", login.credentials.namespace)),
         submit_warning: login.credentials.warning,
-    }))
+        ..Connection::new(client, Some(server))
+    })))
 }
 
-/// Returns whether the server of a data directory is running.
-pub async fn is_running(data_dir: &Path) -> bool {
-    matches!(select_directory(data_dir.into()).await, Ok(Selection::Server(_)))
+/// Selects a data directory, which need not exist yet.
+///
+/// # Errors
+///
+/// Fails if it is unreadable or another user's.
+pub async fn select_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Selection> {
+    data_dir::check_owner(&path)?;
+    if path.join("kubeconfig").exists() {
+        return probe_directory(path, is_default).await;
+    }
+    match path.read_dir() {
+        // A lack of permission must not look like an empty directory.
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("cannot read data directory {}", path.display()))
+        }
+        _ => Ok(Selection::Directory { path, is_default }),
+    }
 }
 
 fn read_variable() -> Option<PathBuf> {
@@ -321,111 +290,44 @@ fn find_server_directory(kubeconfig: &Path) -> Option<PathBuf> {
     file.parent().filter(|path| path.join("pki").is_dir()).map(Path::to_path_buf)
 }
 
-fn belongs_to(kubeconfig: &Path, directory: &Path) -> bool {
-    directory.canonicalize().is_ok_and(|path| find_server_directory(kubeconfig) == Some(path))
-}
-
-/// Checks that the server of a destructive command is unambiguous.
-///
-/// # Errors
-///
-/// Fails if `--kubeconfig` overrides `--data-dir`, or if a stopped local server was passed over.
-pub fn reject_override(flags: &ServerFlags, selection: &Selection) -> anyhow::Result<()> {
-    let caveat = match selection {
-        Selection::Server(connection) => {
-            connection.caveat.clone().or_else(|| describe_recent_exit(flags, connection))
-        }
-        Selection::Directory { .. } => describe_override(flags),
-    };
-    caveat.map_or(Ok(()), |caveat| {
-        Err(anyhow!(
-            "refusing a change that cannot be undone: {caveat}; choose the server with either \
-             --kubeconfig or --data-dir"
-        ))
-    })
-}
-
-fn describe_recent_exit(flags: &ServerFlags, connection: &Connection) -> Option<String> {
-    let is_fallback = Source::detect(flags) == Source::Default && connection.data_dir.is_none();
-    let directory = personal::locate(find_data_dir(flags).filter(|_| is_fallback)?);
-    let record = ServerRecord::read(&directory)?;
-    let directory = directory.display();
-    let url = connection.url.as_deref()?;
-    (record.state == ServerState::Idle && record.measure_age() < RECENT_EXIT)
-        .then(|| format!("the personal server of {directory} has just exited, so {url} is used"))
-}
-
-fn describe_override(flags: &ServerFlags) -> Option<String> {
-    let directory = flags.data_dir.as_ref()?;
-    let file = flags.kubeconfig.as_ref().filter(|file| !belongs_to(file, directory))?;
-    let directory = directory.display();
-    let file = file.display();
-    Some(format!("--data-dir {directory} is not used, because --kubeconfig {file} overrides it"))
-}
-
-/// Selects a directory's server if it is running, or is a personal one that should be.
-async fn probe_directory(path: PathBuf) -> anyhow::Result<Selection> {
+/// Selects a directory's server if it is running. A personal one that has died may have left work,
+/// so it is restarted even for a command that could do without it.
+async fn probe_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Selection> {
     personal::hold(&path).await?;
-    match probe_server(path).await? {
-        Selection::Directory { path, .. } if personal_server::recover(&path).await => {
-            probe_server(path).await
-        }
-        selection => Ok(selection),
+    if read_state(&path) == Some(ServerState::Active)
+        && let Err(error) = launch::revive(&path).await
+    {
+        print_note(&format!("Warning: unfinished Jobs are not being run: {error:#}"));
     }
+    Ok(match probe_server(&path).await? {
+        Some(connection) => Selection::Server(Box::new(connection)),
+        None => Selection::Directory { path, is_default },
+    })
 }
 
 /// An open port is not enough, because the server of another directory may have taken it.
-async fn probe_server(path: PathBuf) -> anyhow::Result<Selection> {
-    let connection = open(load_config(&path.join("kubeconfig")).await?)?;
+async fn probe_server(directory: &Path) -> anyhow::Result<Option<Connection>> {
+    let file = directory.join("kubeconfig");
+    let label = match personal::exists(directory) {
+        true => "personal server".to_owned(),
+        false => format!("server of {}", directory.display()),
+    };
+    let connection = open(load_config(&file).await?, label)?;
     let request = http::Request::get("/livez").body(kube::client::Body::empty())?;
-    Ok(match tokio::time::timeout(PROBE_TIMEOUT, connection.client.send(request)).await {
-        Ok(Err(error)) => {
-            tracing::debug!(%error, "the local server is not reachable");
-            Selection::Directory { path, stopped_url: connection.url, team_error: None }
-        }
-        _ => Selection::Server(Connection {
-            client: LocalServer::DataDir(path.clone()).follow(connection.client),
-            data_dir: Some(path),
-            ..connection
-        }),
-    })
+    if let Ok(Err(error)) =
+        tokio::time::timeout(PROBE_TIMEOUT, connection.client.send(request)).await
+    {
+        tracing::debug!(%error, "the local server is not reachable");
+        return Ok(None);
+    }
+    Ok(Some(Connection {
+        client: LocalServer::DataDir(directory.into()).follow(connection.client),
+        data_dir: Some(directory.into()),
+        ..connection
+    }))
 }
 
-async fn select_inferred() -> anyhow::Result<Selection> {
-    infer_config().await.and_then(select_config).context(
-        "no server is configured: start `piecework server`, or choose one with --data-dir, \
-         --kubeconfig or KUBECONFIG (use sudo for a server that root started)",
-    )
-}
-
-fn select_config(config: kube::Config) -> anyhow::Result<Selection> {
-    let connection = open(config)?;
-    Ok(Selection::Server(Connection { client: bucket::adapt(connection.client)?, ..connection }))
-}
-
-fn open(config: kube::Config) -> anyhow::Result<Connection> {
+fn open(config: kube::Config, label: String) -> anyhow::Result<Connection> {
     let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-    Ok(Connection {
-        client: connect(config)?,
-        url: Some(url),
-        data_dir: None,
-        not_found_hint: None,
-        caveat: None,
-        submit_warning: None,
-    })
-}
-
-fn build_start_error(directory: &Path, stopped_url: Option<String>) -> anyhow::Error {
-    if let Some(reason) = personal_server::describe_stop(directory) {
-        return anyhow!(reason);
-    }
-    if stopped_url.is_none() && personal_server::is_eligible(directory) {
-        return anyhow!("no server is running for {}; {SUBMIT_ADVICE}", directory.display());
-    }
-    let address = stopped_url.map(|url| format!(" at {url}")).unwrap_or_default();
-    let directory = directory.display();
-    anyhow!(
-        "no server is running{address} for {directory}: start one with `piecework server \
-         --data-dir {directory}`, or choose another with --kubeconfig"
-    )
+    Ok(Connection::new(connect(config)?, Some(ServerName { url, label })))
 }

@@ -15,7 +15,7 @@ use piecework_controllers::Scope;
 use crate::{
     cli::ControllersOptions,
     client::{
-        kubeconfig::{load_config, load_context},
+        kubeconfig::{convert_kubeconfig, read_kubeconfig},
         retry,
     },
     host::generate_process_identity,
@@ -25,10 +25,8 @@ use crate::{
 /// Runs the controllers until a shutdown signal arrives.
 pub async fn execute(options: ControllersOptions) -> anyhow::Result<()> {
     let mut shutdown = signals::listen_for_shutdown()?;
-    let config = match &options.context {
-        Some(context) => load_context(Some(&options.kubeconfig), context).await?,
-        None => load_config(&options.kubeconfig).await?,
-    };
+    let kubeconfig = read_kubeconfig(Some(&options.kubeconfig), options.context.as_deref())?;
+    let config = convert_kubeconfig(kubeconfig).await.context("cannot use the kubeconfig")?;
     let unthrottled = retry::build_client(config, RetryPolicy::server_retry())?;
     let client = with_limits(unthrottled.clone());
     let scope =

@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail, ensure};
-use piecework_apiserver::{HistoryMode, SignInError};
+use anyhow::{Context, anyhow, bail, ensure};
+use piecework_apiserver::HistoryMode;
 use piecework_cli::{
     ServerFlags,
     image::{ImageCommand, ImageTarget, describe_scope},
@@ -24,13 +24,14 @@ use crate::{
     cli::ImageOptions,
     client::{
         print_note,
-        selection::{Connection, Selection, Source, reject_override, select},
+        selection::{Connection, Selection, select},
     },
     control_plane::history::HistoryConfig,
     data_dir::{
         self,
         ephemeral::{find_enclosing_data_dir, has_live_server},
     },
+    personal::launch::Purpose,
 };
 
 /// How long to wait for a server's version.
@@ -62,40 +63,23 @@ pub fn choose_target(options: &mut ImageOptions) -> anyhow::Result<()> {
 }
 
 async fn probe_target(options: &mut ImageOptions) -> anyhow::Result<()> {
-    let flags = to_server_flags(options);
+    const ADVICE: &str = "for this host's images, use --local";
+    let selection = select(&to_server_flags(options)).await;
+    let selection = selection.map_err(|error| anyhow!("{error:#}; {ADVICE}"))?;
     // A directory's images serve all namespaces.
-    let allows_directory = options.namespace.is_none();
-    let is_implicit = allows_directory && Source::detect(&flags) == Source::Default;
-    let problem = match select(&flags).await {
-        Ok(Selection::Server(Connection { data_dir: Some(path), .. })) if allows_directory => {
-            options.data_dir = Some(path);
-            return Ok(());
-        }
-        Ok(Selection::Directory { path, team_error, .. }) if allows_directory => {
-            options.data_dir = Some(path);
-            team_error.map(anyhow::Error::from)
-        }
-        Ok(Selection::Server(connection)) => match check_server(&connection).await {
-            Ok(()) => {
-                options.is_remote = true;
-                return Ok(());
-            }
-            Err(error) if is_implicit => Some(error),
-            Err(error) => bail!("{error:#}; for this host's images, use --local"),
-        },
-        Ok(stopped) => return stopped.connect_to_server().map(drop),
-        Err(error) if is_implicit => Some(error).filter(|error| error.is::<SignInError>()),
-        Err(error) => return Err(error),
-    };
-    if let Some(problem) = problem {
-        print_note(&format!("Warning: using only this host's images: {problem:#}"));
+    if let Some(path) = selection.data_dir().filter(|_| options.namespace.is_none()) {
+        options.local = matches!(selection, Selection::Directory { .. });
+        // The default directory is created if it is missing.
+        options.data_dir = Some(path.to_owned()).filter(|path| path.exists());
+        return Ok(());
     }
-    options.local = true;
-    Ok(())
+    let connection = selection.connect_to_server(Purpose::Use).await?;
+    options.is_remote = true;
+    check_server(&connection).await.map_err(|error| anyhow!("{error:#}; {ADVICE}"))
 }
 
 async fn check_server(connection: &Connection) -> anyhow::Result<()> {
-    let url = connection.url.as_deref().unwrap_or_default();
+    let url = connection.server.as_ref().map_or("", |server| &server.url);
     let version = tokio::time::timeout(PROBE_TIMEOUT, connection.client.apiserver_version())
         .await
         .with_context(|| format!("{url} does not respond"))?
@@ -133,19 +117,16 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
     }
     let mut target = ImageTarget::default();
     if !options.local {
-        let flags = to_server_flags(&options);
-        let selection = select(&flags).await?;
-        if matches!(options.command, ImageCommand::Rm { .. }) {
-            reject_override(&flags, &selection)?;
-        }
-        let Connection { client, url, .. } = selection.connect_to_server()?;
+        let selection = select(&to_server_flags(&options)).await?;
+        let Connection { client, server, .. } = selection.connect_to_server(Purpose::Use).await?;
         let images = match &options.namespace {
             Some(namespace) => NamespaceImages::new(&client, namespace),
             None => NamespaceImages::choose(&client).await?,
         };
         // A directory's administrator is refused only by a server on etcd that has no bucket.
         let stores_images = options.is_remote || images.namespace == SHARED_NAMESPACE;
-        let url = url.unwrap_or_default();
+        let url =
+            server.map(|server| format!("{} ({})", server.url, server.label)).unwrap_or_default();
         let scope = describe_scope(&images.namespace);
         if !stores_images {
             print_note(&format!(

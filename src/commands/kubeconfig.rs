@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use kube::config::Kubeconfig;
-use piecework_apiserver::pki::Pki;
+use piecework_apiserver::{SignInError, pki::Pki};
 use piecework_fs::private;
 use rustix::{
     fs::{FileType, Mode, Stat, fchmod, fstat},
@@ -21,7 +21,7 @@ use crate::{
     cli::KubeconfigOptions,
     client::{
         kubeconfig::{ADMINISTRATOR, to_external_url},
-        print_note, selection,
+        print_note,
     },
     data_dir,
     host::default_node_name,
@@ -40,11 +40,12 @@ pub async fn execute(options: KubeconfigOptions) -> anyhow::Result<()> {
     let directory = chosen.map_or_else(data_dir::default_path, Ok)?;
     let pki = directory.join("pki");
     let has_ca = pki.join("pki/ca.crt").exists();
-    if !wants_certificate && !selection::is_running(&directory).await {
+    if !wants_certificate {
         match sign_in().await {
             Ok(Some(login)) => return write_login(login, options),
-            Err(error) if !has_ca => return Err(error.into()),
-            _ => {}
+            Ok(None) => {}
+            Err(SignInError::Outsider { .. }) if has_ca => {}
+            Err(error) => return Err(error.into()),
         }
     }
     if !has_ca {

@@ -2,7 +2,6 @@
 
 use std::{path::Path, process::ExitCode};
 
-use piecework_apiserver::SignInError;
 use piecework_cli::{
     Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
@@ -16,9 +15,10 @@ use crate::{
         local_jobs::LocalHistory,
         print_note,
         run_location::{self, find_run, list_runs},
-        selection::{Connection, Selection, reject_override},
+        selection::{Connection, Selection},
     },
     data_dir::live_run::LiveRun,
+    personal::launch::Purpose,
 };
 
 /// Runs a client subcommand and returns its exit code.
@@ -65,16 +65,19 @@ async fn dispatch(verb: &Verb) -> anyhow::Result<u8> {
     {
         return Ok(code);
     }
-    let selection = select(verb).await?;
+    let selection = locate(verb.server(), &verb.build_job_query()).await;
     if verb.covers_all_runs() {
         return execute_everywhere(verb, selection).await;
     }
-    let Connection { client, not_found_hint, url, data_dir, .. } = match verb.works_offline() {
-        true => selection.connect_to_history().await?,
-        false => selection.connect_to_server()?,
+    let Connection { client, not_found_hint, server, data_dir, .. } = match verb {
+        _ if verb.works_offline() => selection?.connect_to_history().await?,
+        Verb::Apply(_) => {
+            selection?.connect_to_server(Purpose::Submit { uses_gpus: false }).await?
+        }
+        _ => selection?.connect_to_server(Purpose::Use).await?,
     };
     let mut verb = verb.clone();
-    if let (None, Some(directory)) = (url, data_dir) {
+    if let (None, Some(directory)) = (server, data_dir) {
         mark_stranded_jobs(&mut verb, &directory);
     }
     Ok(run_verb(Context::new(client, Terminal::standard()), verb, not_found_hint).await)
@@ -108,7 +111,10 @@ async fn execute_on_run(verb: &Verb, run: &LiveRun) -> anyhow::Result<Option<u8>
 }
 
 /// Runs the command on the server, if there is one, and on every run.
-async fn execute_everywhere(verb: &Verb, selection: Selection) -> anyhow::Result<u8> {
+async fn execute_everywhere(
+    verb: &Verb,
+    selection: anyhow::Result<Selection>,
+) -> anyhow::Result<u8> {
     let (stopped, runs): (Vec<_>, Vec<_>) =
         list_runs(verb.server()).into_iter().partition(LiveRun::is_stopped);
     stopped.iter().for_each(|run| print_note(&format!("Warning: {}", run.describe_stop())));
@@ -116,26 +122,25 @@ async fn execute_everywhere(verb: &Verb, selection: Selection) -> anyhow::Result
     for run in &runs {
         others.push(open_run(run).await?);
     }
-    let had_server = matches!(
-        selection,
-        Selection::Directory { stopped_url: Some(_), .. }
-            | Selection::Directory { team_error: Some(SignInError::Unavailable(_)), .. }
-    );
     let mut is_complete = stopped.is_empty();
-    let mut context = match selection.connect_to_server() {
-        Ok(server) => Context::new(server.client, Terminal::standard()),
+    let connection = match selection {
+        Ok(selection) if !selection.may_have_work() && !others.is_empty() => Ok(None),
+        Ok(selection) => selection.connect_to_server(Purpose::Use).await.map(Some),
+        Err(error) => Err(error),
+    };
+    let mut context = match connection {
+        Ok(Some(server)) => Context::new(server.client, Terminal::standard()),
+        Ok(None) => others.remove(0),
         Err(error) if others.is_empty() => return Err(error),
         Err(error) => {
-            if had_server {
-                print_note(&format!("Warning: this covers only `piecework run`: {error:#}"));
-                is_complete = false;
-            }
+            print_note(&format!("Warning: this covers only `piecework run`: {error:#}"));
+            is_complete = false;
             others.remove(0)
         }
     };
     context.runs = others;
     let code = run_verb(context, verb.clone(), None).await;
-    Ok(if verb.is_destructive() && !is_complete { REJECTED } else { code })
+    Ok(if matches!(verb, Verb::Cancel(_)) && !is_complete { REJECTED } else { code })
 }
 
 async fn open_run(run: &LiveRun) -> anyhow::Result<Context> {
@@ -168,18 +173,4 @@ fn mark_stranded_jobs(verb: &mut Verb, directory: &Path) {
             wait.options.stranded.push(job.name);
         }
     }
-}
-
-async fn select(verb: &Verb) -> anyhow::Result<Selection> {
-    let flags = verb.server();
-    let query = verb.build_job_query();
-    let selection = locate(flags, &query).await?;
-    // `locate` has checked that the Jobs to cancel are not those of a stopped server.
-    let is_located = matches!(verb, Verb::Cancel(_))
-        && !query.jobs.is_empty()
-        && flags.find_kubeconfig_flag().is_none();
-    if verb.is_destructive() && !is_located {
-        reject_override(flags, &selection)?;
-    }
-    if verb.works_offline() { Ok(selection) } else { selection.wake().await }
 }

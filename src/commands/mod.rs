@@ -20,13 +20,17 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::ensure;
 use piecework_cli::JobAccess;
 use piecework_jobs::{caller::Caller, history::parse_job};
-use piecework_manifests::error::{COMPLETE, REJECTED, RunError};
+use piecework_manifests::error::{COMPLETE, REJECTED};
 
 use crate::{
     cli::{Arguments, Command, config::LogFormat, node::RuntimeChoice},
-    client::{job_location::locate, local_jobs::LocalHistory, personal_server},
+    client::{
+        job_location::locate,
+        local_jobs::{LocalHistory, LocalJob},
+        selection::Selection,
+    },
     data_dir::{self, ephemeral::find_enclosing_data_dir},
-    personal::launch,
+    personal::{limits, unit},
     process::{self, Process, browser::BrowserLauncher},
     run::{self, options::RerunOptions},
 };
@@ -90,8 +94,11 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
     }
     match command {
         Command::Server(options) if options.personal.is_control() => return Ok(()),
-        // This leaves the terminal. Under systemd it fails, because there is none to leave.
-        Command::Server(options) if options.personal.is_server => _ = nix::unistd::setsid(),
+        // A unit has no terminal to leave, and its limits are the ones that the user wants.
+        Command::Server(options) if options.personal.is_server && !unit::is_service() => {
+            let _ = nix::unistd::setsid();
+            limits::reset();
+        }
         _ => {}
     }
     let uses_cni = match command {
@@ -114,6 +121,7 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
     ensure!(!has_team || data_dir::is_root(), "--team needs root, to run Jobs as their accounts");
     match command {
         Command::Run(options) => {
+            options.attach |= options.server.has_kubeconfig();
             options.temporary.directory =
                 options.server.data_dir.clone().or_else(find_enclosing_data_dir);
         }
@@ -125,9 +133,7 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
             options.data_dir = Some(data_dir::standard_path()?);
         }
         Command::Image(options) => image::choose_target(options)?,
-        Command::Rerun(options) => {
-            options.temporary.directory = find_rerun_directory(options)?;
-        }
+        Command::Rerun(options) => locate_rerun(options)?,
         _ => {}
     }
     if matches!(
@@ -147,23 +153,34 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
     Ok(())
 }
 
-/// Returns the data directory if the Job must be rerun without a server. Leaves no thread behind,
-/// so the process can still enter a user namespace.
-fn find_rerun_directory(options: &RerunOptions) -> anyhow::Result<Option<PathBuf>> {
+/// Decides where a Job is rerun: that of a `run` on a temporary server, and any other on its own.
+/// Leaves no thread behind, so the process can still enter a user namespace.
+fn locate_rerun(options: &mut RerunOptions) -> anyhow::Result<()> {
     let query = options.target.build_job_query(JobAccess::Read, [&options.selection.job]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match runtime.block_on(locate(&options.server, &query)) {
-        Ok(selection) => match selection.find_offline_directory() {
-            // The Job returns to the queue that it came from.
-            Some(path) if !options.target.dry_run && personal_server::has_job(&path, &query) => {
-                runtime.block_on(launch::start(&path)).map(|_| None)
-            }
-            path => Ok(path),
-        },
-        Err(error) if error.is::<RunError>() => Err(error),
-        // The command reports that it cannot connect.
-        Err(_) => Ok(None),
+    let selection = runtime.block_on(locate(&options.server, &query)).map_err(run::reject)?;
+    let Some(history) = selection.data_dir().and_then(LocalHistory::open) else {
+        // This fails for a directory that has neither a server nor a history.
+        return runtime.block_on(selection.connect_to_history()).map(drop);
+    };
+    let is_temporary = match (find_rerun_job(options, &history), &selection) {
+        (Some(LocalJob { run_id: Some(_), .. }), _) => {
+            !options.detach && !options.server.has_kubeconfig()
+        }
+        (_, Selection::Server(_)) => false,
+        // The history is enough to print a Job, or to say that there is none.
+        (job, Selection::Directory { .. }) => job.is_none() || options.target.dry_run,
+    };
+    match is_temporary {
+        true => options.temporary.directory = Some(history.data_dir),
+        false => options.server_directory = Some(history.data_dir),
     }
+    Ok(())
+}
+
+fn find_rerun_job(options: &RerunOptions, history: &LocalHistory) -> Option<LocalJob> {
+    let namespace = options.target.namespace.as_deref().unwrap_or("default");
+    history.find_job(namespace, &parse_job(&options.selection.job).ok()?).ok()?
 }
 
 /// Returns `false` if the command will run only host processes.
@@ -182,11 +199,8 @@ fn needs_namespaces(command: &Command) -> bool {
 }
 
 fn reruns_on_host(options: &RerunOptions) -> bool {
-    let namespace = options.target.namespace.as_deref().unwrap_or("default");
-    let name = parse_job(&options.selection.job).ok();
     let history = options.temporary.directory.as_deref().and_then(LocalHistory::open);
-    let job =
-        history.zip(name).and_then(|(history, name)| history.find_job(namespace, &name).ok()?);
+    let job = history.and_then(|history| find_rerun_job(options, &history));
     let changes = &options.selection.changes;
     changes.host || (changes.image.is_none() && job.is_some_and(|job| job.uses_host))
 }

@@ -7,7 +7,11 @@ use crate::{
     cli::{ServerOptions, personal::PersonalFlags},
     client::print_note,
     data_dir,
-    personal::{self, format_command, launch, survival, unit},
+    personal::{
+        self, format_command,
+        launch::{self, Purpose},
+        survival, unit,
+    },
 };
 
 /// Runs the action that `options.personal` selects.
@@ -50,9 +54,9 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     } else if is_default {
         directory = launch::prepare_default_directory()?;
     }
-    launch::select_gpus(&directory).await?;
-    launch::start(&directory).await?;
-    print_note(&format!("The personal server of {} is running.", directory.display()));
+    if !launch::start(&directory, Purpose::Submit { uses_gpus: true }).await? {
+        print_note(&format!("The personal server of {} is running.", directory.display()));
+    }
     survival::describe(&directory).iter().for_each(|note| print_note(note));
     Ok(())
 }

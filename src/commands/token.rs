@@ -23,7 +23,7 @@ use crate::{
     cli::{TokenCommand, TokenCreateOptions, TokenOptions},
     client::{
         interactive,
-        kubeconfig::{infer_config, load_config, load_context, to_external_url},
+        kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig, to_external_url},
     },
     data_dir,
 };
@@ -50,10 +50,11 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
         );
     }
     let config = match (options.kubeconfig, options.context, options.data_dir) {
-        (file, Some(context), _) => load_context(file.as_deref(), &context).await,
-        (Some(file), ..) => load_config(&file).await,
         (.., Some(directory)) => load_from_directory(&directory).await,
-        (.., None) => find_config(None).await,
+        (None, None, None) => find_config(None).await,
+        (file, context, None) => {
+            convert_kubeconfig(read_kubeconfig(file.as_deref(), context.as_deref())?).await
+        }
     };
     let config = config.context("failed to load a kubeconfig; pass --data-dir or --kubeconfig")?;
     let url = config.cluster_url.to_string();
@@ -80,7 +81,7 @@ async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
 /// Loads `$KUBECONFIG`, or else the administrator's kubeconfig in `data_dir`.
 pub(super) async fn find_config(data_dir: Option<PathBuf>) -> anyhow::Result<kube::Config> {
     match std::env::var_os("KUBECONFIG").is_some_and(|value| !value.is_empty()) {
-        true => infer_config().await,
+        true => convert_kubeconfig(read_kubeconfig(None, None)?).await,
         false => load_from_directory(&data_dir.map_or_else(data_dir::default_path, Ok)?).await,
     }
 }

@@ -20,6 +20,10 @@ use crate::{
     },
     dashboard::{self, LinkPrinter, format_job_page},
     data_dir::live_run::LiveRun,
+    personal::{
+        launch::Purpose,
+        record::{ServerState, read_state},
+    },
     process::{browser::BrowserLauncher, signals},
 };
 
@@ -100,10 +104,15 @@ impl Source {
             print_note(&format!("This shows {}, and the Job history.", run.describe()));
             return Self::from_run(run).await;
         }
-        let Connection { client, url, data_dir, .. } =
-            selection.wake().await?.connect_to_history().await?;
-        let (mode, server) = match (url, data_dir) {
-            (Some(url), _) => (Mode::Server, url),
+        let Connection { client, server, data_dir, .. } = match &selection {
+            // The dashboard needs the server to submit and rerun.
+            Selection::Directory { path, .. } if read_state(path) == Some(ServerState::Idle) => {
+                selection.connect_to_server(Purpose::Use).await?
+            }
+            _ => selection.connect_to_history().await?,
+        };
+        let (mode, server) = match (server, data_dir) {
+            (Some(server), _) => (Mode::Server, server.url),
             (None, path) => {
                 let path = path.unwrap_or_default().display().to_string();
                 print_note(&format!("This shows the Job history in {path}, without a server."));

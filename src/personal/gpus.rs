@@ -6,15 +6,17 @@ use anyhow::Context;
 use piecework_agent::VisibleGpus;
 use piecework_fs::private;
 
+use super::enclosure::Enclosure;
+
 const FILE: &str = "personal-gpus.json";
 
 /// The values of variables such as `CUDA_VISIBLE_DEVICES`, by name.
 pub type GpuVariables = BTreeMap<String, String>;
 
-/// Returns the lists that the user has set, as opposed to those that a node gives to an item.
+/// Returns the lists that the user has set, as opposed to those of an item or an allocation.
 pub(super) fn read_environment() -> GpuVariables {
-    let is_item = env::var_os("PIECEWORK_DEVICES").is_some();
-    let read = |name: &str| env::var(name).ok().filter(|list| !list.is_empty() && !is_item);
+    let is_own = Enclosure::detect().is_none();
+    let read = |name: &str| env::var(name).ok().filter(|list| !list.is_empty() && is_own);
     VisibleGpus::new(read, false).iter().map(|(name, list)| (name.into(), list.into())).collect()
 }
 

@@ -11,15 +11,20 @@ use std::{
 
 use anyhow::{Context, anyhow, bail, ensure};
 use nix::sys::signal::Signal;
+use piecework_apiserver::SignInError;
 use piecework_fs::is_network_directory;
 use piecework_runtime::host::process::wait_exit;
 
 use super::{
-    LOG_FILE, POLL_INTERVAL, USE_LOCK, format_command, gpus, hold, idle, open_for_append,
+    LOG_FILE, POLL_INTERVAL, USE_LOCK, WARNING_FILE, describe_stop,
+    enclosure::Enclosure,
+    format_command, gpus, hold, idle,
+    limits::Limits,
+    open_for_append,
     record::{ServerRecord, ServerState, read_state},
     unit, wait_for_lock,
 };
-use crate::{client::print_note, data_dir};
+use crate::{client::print_note, data_dir, team::client::sign_in};
 
 /// The server's arguments, which its data directory follows.
 pub(super) const ARGUMENTS: [&str; 5] =
@@ -47,6 +52,15 @@ const INHERITED_VARIABLES: [&str; 14] = [
     "XDG_RUNTIME_DIR",
 ];
 
+/// Why a command needs the server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// It reads or controls what is there.
+    Use,
+    /// It brings new work, which ends a stop and must not get a server that is worse than a new one.
+    Submit { uses_gpus: bool },
+}
+
 /// Returns the default data directory, or one on a local disk if that is on a network filesystem.
 pub fn prepare_default_directory() -> anyhow::Result<PathBuf> {
     let shared = data_dir::prepare(None)?;
@@ -59,18 +73,13 @@ pub fn prepare_default_directory() -> anyhow::Result<PathBuf> {
     Ok(local)
 }
 
-/// Makes the next [`start`] offer the GPUs that this process's variables list, if they list any.
-///
-/// # Errors
-///
-/// Fails if the server is working with another list, whose Jobs must not get these GPUs.
-pub async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
+/// Makes the server offer the GPUs that this process's variables list, if they list any. Fails if it
+/// is working with another list, whose Jobs must not get these GPUs.
+async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
     let wanted = gpus::read_environment();
     if wanted.is_empty() {
         return Ok(());
     }
-    let data_dir = &data_dir::prepare(Some(data_dir.into()))?;
-    let _lock = lock_control(data_dir).await?;
     match gpus::read(data_dir)? {
         Some(stored) if stored == wanted => return Ok(()),
         Some(stored) if read_state(data_dir) == Some(ServerState::Active) => bail!(
@@ -91,13 +100,14 @@ pub async fn select_gpus(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes sure that the server runs, in this version or a later one, and keeps it from exiting
-/// before this process. Returns whether it had to be started. Starts no thread.
+/// Makes sure that the server runs, and keeps it from exiting before this process. Returns whether
+/// it had to be started, which it also reports.
 ///
 /// # Errors
 ///
-/// Fails with the server's own error, or if the directory is unusable or has another server.
-pub async fn start(data_dir: &Path) -> anyhow::Result<bool> {
+/// Fails with the server's own error, if the directory is unusable or has another server, if the
+/// server was stopped and `purpose` does not end that, or inside an item or a Slurm allocation.
+pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
     let data_dir = &data_dir::prepare(Some(data_dir.into()))?;
     ensure!(
         !is_network_directory(data_dir),
@@ -107,18 +117,98 @@ pub async fn start(data_dir: &Path) -> anyhow::Result<bool> {
     open_for_append(&data_dir.join(USE_LOCK))?;
     hold(data_dir).await?;
     let _lock = lock_control(data_dir).await?;
-    match ServerRecord::read(data_dir) {
-        Some(record) if record.is_running() => {
-            reject_manual(&record, data_dir)?;
-            if !record.is_outdated() {
-                return Ok(false);
-            }
-            print_note("Restarting your personal server in this version. Running items go on.");
-            terminate(&record).await?;
-        }
-        Some(record) if record.state != ServerState::Manual => {}
-        _ => ServerRecord::write(data_dir, ServerState::Idle)?,
+    if purpose == (Purpose::Submit { uses_gpus: true }) {
+        select_gpus(data_dir).await?;
     }
+    let record = ServerRecord::read(data_dir);
+    if let Some(record) = record.as_ref().filter(|record| record.is_running()) {
+        reject_manual(record, data_dir)?;
+        if purpose == Purpose::Use || !decide_on_replacement(record, data_dir) {
+            return Ok(false);
+        }
+        terminate(record).await?;
+        return launch(data_dir).await.map(|()| true);
+    }
+    let state = record.map(|record| record.state);
+    if purpose == Purpose::Use && matches!(state, Some(ServerState::Stopped { .. })) {
+        bail!(describe_stop(data_dir));
+    }
+    if let Some(enclosure) = Enclosure::detect().filter(|_| !unit::is_installed(data_dir)) {
+        bail!(enclosure.explain());
+    }
+    if matches!(state, None | Some(ServerState::Manual)) {
+        ServerRecord::write(data_dir, ServerState::Idle)?;
+    }
+    launch(data_dir).await?;
+    match state {
+        Some(ServerState::Active) => {
+            print_note("Your personal server had ended unexpectedly, and has been restarted.");
+        }
+        _ => announce(data_dir).await,
+    }
+    Ok(true)
+}
+
+/// Starts the directory's personal server if it has one that is not running.
+///
+/// # Errors
+///
+/// Fails like [`start`].
+pub async fn revive(data_dir: &Path) -> anyhow::Result<()> {
+    let is_down =
+        |record: ServerRecord| record.state != ServerState::Manual && !record.is_running();
+    if ServerRecord::read(data_dir).is_some_and(is_down) {
+        start(data_dir, Purpose::Use).await?;
+    }
+    Ok(())
+}
+
+/// Returns whether this process would start a better server than the running one, and says why.
+/// Warns of lower limits that it cannot remove.
+fn decide_on_replacement(record: &ServerRecord, data_dir: &Path) -> bool {
+    let own = Limits::measure();
+    // A unit has the limits that systemd gives it, whoever starts it.
+    let is_unit = unit::is_installed(data_dir);
+    let lower = record.limits.list_lower(&own).filter(|_| !is_unit);
+    let can_start = is_unit || Enclosure::detect().is_none();
+    let change = match lower {
+        _ if can_start && record.is_outdated() => "in this version".to_owned(),
+        // Otherwise two shells would take turns in replacing it.
+        Some(names) if can_start && own.list_lower(&record.limits).is_none() => {
+            format!("with this shell's higher limits ({names})")
+        }
+        Some(names) => {
+            print_note(&format!(
+                "Warning: Jobs get the limits of your personal server, and some are lower than \
+                 this shell's ({names}); to lift them, run {} in a shell without limits",
+                format_command("--start", data_dir)
+            ));
+            return false;
+        }
+        None => return false,
+    };
+    print_note(&format!("Restarting your personal server {change}. Running items go on."));
+    true
+}
+
+/// Reports a new server, and names the others that the user may have expected.
+async fn announce(data_dir: &Path) {
+    let _ = fs::remove_file(data_dir.join(WARNING_FILE));
+    print_note(&format!(
+        "Started a personal server in {}. It exits when it has no work, or with {}.",
+        data_dir.display(),
+        format_command("--stop", data_dir)
+    ));
+    if std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists()) {
+        print_note("To use a cluster in ~/.kube/config instead, add --context NAME.");
+    }
+    if let Err(reason @ SignInError::Outsider { .. }) = sign_in().await {
+        print_note(&format!("Note: {reason}"));
+    }
+}
+
+/// Starts the server as a unit or a child, and adds its log to an error.
+async fn launch(data_dir: &Path) -> anyhow::Result<()> {
     let _ = idle::rotate_log(data_dir);
     let log = data_dir.join(LOG_FILE);
     let offset = open_for_append(&log)?.metadata()?.len();
@@ -128,7 +218,7 @@ pub async fn start(data_dir: &Path) -> anyhow::Result<bool> {
         let starting = tokio::time::timeout(START_TIMEOUT, spawn(data_dir)).await;
         starting.unwrap_or_else(|_| Err(anyhow!("it has not become ready")))
     };
-    result.map(|()| true).map_err(|error| {
+    result.map_err(|error| {
         let output = read_from(&log, offset).unwrap_or_default();
         let place = data_dir.display();
         anyhow!("cannot start a personal server for {place}: {error:#}\n{}", output.trim_end())
@@ -188,10 +278,13 @@ pub async fn stop(data_dir: &Path) -> anyhow::Result<bool> {
         reject_manual(&record, data_dir)?;
         terminate(&record).await?;
     }
-    if read_state(data_dir) == Some(ServerState::Active) {
-        ServerRecord::write(data_dir, ServerState::Stopped)?;
-    }
-    Ok(read_state(data_dir) == Some(ServerState::Stopped))
+    let has_work = match read_state(data_dir) {
+        None | Some(ServerState::Manual) => return Ok(false),
+        Some(ServerState::Stopped { has_work }) => has_work,
+        Some(state) => state == ServerState::Active,
+    };
+    ServerRecord::write(data_dir, ServerState::Stopped { has_work })?;
+    Ok(has_work)
 }
 
 fn reject_manual(record: &ServerRecord, data_dir: &Path) -> anyhow::Result<()> {

@@ -1,24 +1,32 @@
-//! The server that `piecework submit` starts for a user who has none (ADR 0067).
+//! The server that commands start for a user who has no other (ADR 0067).
 //!
 //! It never exits for lack of work while a command holds [`USE_LOCK`], so a command that has found
 //! it running can rely on it.
 
+mod enclosure;
 pub mod gpus;
 pub mod idle;
 pub mod launch;
+pub mod limits;
 pub mod record;
 pub mod survival;
 pub mod unit;
 
 use std::{
+    collections::BTreeMap,
     fs::{File, TryLockError},
     io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use self::record::{ServerRecord, ServerState};
-use crate::data_dir;
+use parking_lot::Mutex;
+
+use self::record::{ServerRecord, ServerState, read_state};
+use crate::{
+    config::{self, Environment},
+    data_dir,
+};
 
 /// Shared by all commands that use the server, which needs it exclusively to exit when idle.
 const USE_LOCK: &str = "personal-use.lock";
@@ -38,16 +46,29 @@ pub fn locate(data_dir: PathBuf) -> PathBuf {
     local.filter(|local| ServerRecord::read(local).is_some()).unwrap_or(data_dir)
 }
 
-/// Returns whether the directory has a personal server, or has never had a server or an agent.
-pub fn is_allowed(data_dir: &Path) -> bool {
-    // The record is created before these files, so it is read after them.
-    let is_used = ["agent.lock", "kubeconfig", "store"].iter().any(|f| data_dir.join(f).exists());
-    ServerRecord::read(data_dir).map_or(!is_used, |record| record.state != ServerState::Manual)
+/// Returns whether the directory has a personal server, which need not be running.
+pub fn exists(data_dir: &Path) -> bool {
+    read_state(data_dir).is_some_and(|state| state != ServerState::Manual)
+}
+
+/// Returns whether the directory can get a personal server. It cannot if the user has run or
+/// configured `piecework server` or an agent, whose place it must not take.
+pub fn is_unused(data_dir: &Path) -> bool {
+    !["agent.lock", "kubeconfig", "store"].iter().any(|file| data_dir.join(file).exists())
+        && !config::has_file("server", &Environment::capture())
 }
 
 /// Returns the file that keeps `submit` from repeating a warning, for a personal server.
 pub fn locate_warning_file(data_dir: &Path) -> Option<PathBuf> {
-    is_allowed(data_dir).then(|| data_dir.join(WARNING_FILE))
+    exists(data_dir).then(|| data_dir.join(WARNING_FILE))
+}
+
+/// Explains that `server --stop` has ended the directory's personal server.
+pub fn describe_stop(data_dir: &Path) -> String {
+    let command = format_command("--start", data_dir);
+    format!(
+        "the personal server is stopped, and runs nothing until {command} or the next submission"
+    )
 }
 
 /// Keeps the directory's personal server, if it has one, from exiting before this process does.
@@ -57,9 +78,10 @@ pub fn locate_warning_file(data_dir: &Path) -> Option<PathBuf> {
 ///
 /// Fails if the filesystem has no locks.
 pub async fn hold(data_dir: &Path) -> io::Result<()> {
+    static HELD: Mutex<BTreeMap<PathBuf, File>> = Mutex::new(BTreeMap::new());
     if let Ok(file) = File::open(data_dir.join(USE_LOCK)) {
         wait_for_lock(|| file.try_lock_shared()).await?;
-        std::mem::forget(file);
+        HELD.lock().insert(data_dir.into(), file);
     }
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! What a data directory remembers about its last server.
 
-use std::{os::unix::fs::MetadataExt, path::Path, time::Duration};
+use std::{os::unix::fs::MetadataExt, path::Path};
 
 use anyhow::Context;
-use jiff::Timestamp;
-use piecework_client::clock::{Clock, SystemClock};
 use piecework_fs::private;
 use piecework_runtime::host::process::ProcessIdentity;
 use serde::{Deserialize, Serialize};
+
+use super::limits::Limits;
 
 pub(super) const FILE: &str = "server.json";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -21,8 +21,8 @@ pub enum ServerState {
     Active,
     /// It has exited without work. Commands start it if the history is not enough for them.
     Idle,
-    /// `server --stop` has ended it with work left. Only `--start` and new work start it.
-    Stopped,
+    /// `server --stop` has ended it. Only `--start` and a submission start it.
+    Stopped { has_work: bool },
 }
 
 /// The contents of `server.json`.
@@ -31,8 +31,9 @@ pub struct ServerRecord {
     pub state: ServerState,
     /// The process that wrote the record.
     pub process: ProcessIdentity,
+    /// Those of that process.
+    pub limits: Limits,
     version: String,
-    time: Timestamp,
 }
 
 impl ServerRecord {
@@ -46,7 +47,7 @@ impl ServerRecord {
     /// Records `state` in the name of this process.
     pub fn write(data_dir: &Path, state: ServerState) -> anyhow::Result<()> {
         let process = ProcessIdentity::from_pid(nix::unistd::getpid().as_raw())?;
-        let record = Self { state, process, version: VERSION.into(), time: SystemClock.now() };
+        let record = Self { state, process, limits: Limits::measure(), version: VERSION.into() };
         let path = data_dir.join(FILE);
         private::write(&path, &serde_json::to_string(&record)?)
             .with_context(|| format!("failed to write {}", path.display()))
@@ -62,11 +63,6 @@ impl ServerRecord {
     pub fn is_outdated(&self) -> bool {
         let parse = |text: &str| Vec::from_iter(text.split('.').map(|n| n.parse::<u32>().ok()));
         parse(&self.version) < parse(VERSION)
-    }
-
-    /// Returns the time since the state was entered.
-    pub fn measure_age(&self) -> Duration {
-        SystemClock.now().duration_since(self.time).unsigned_abs()
     }
 }
 

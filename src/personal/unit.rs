@@ -60,6 +60,11 @@ pub(super) fn restart(data_dir: &Path) -> anyhow::Result<()> {
     run(build_systemctl().args(["--user", "restart", &format_name(data_dir)])).map(drop)
 }
 
+/// Returns whether systemd has started this process.
+pub fn is_service() -> bool {
+    env::var_os("NOTIFY_SOCKET").is_some()
+}
+
 /// Tells systemd, if it has started this process, that the server is ready.
 pub fn notify_ready() {
     if let Some(path) = env::var_os("NOTIFY_SOCKET") {

@@ -28,7 +28,7 @@ use crate::{cli::config::LogFormat, data_dir};
 /// How long blocking tasks may delay the exit after the command has finished.
 const BLOCKING_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The soft limit on open files is raised to this value, as in deploy/systemd.
-const MAX_OPEN_FILES: u64 = 1 << 20;
+pub(crate) const MAX_OPEN_FILES: u64 = 1 << 20;
 
 /// The soft and the hard limit on open files, if [`bootstrap`] has replaced them.
 static INHERITED_OPEN_FILES: OnceLock<(u64, u64)> = OnceLock::new();

@@ -35,7 +35,8 @@ impl RunDashboard {
         mut interrupts: LocalBoxStream<'_, nix::sys::signal::Signal>,
     ) -> u8 {
         let mode = if request.submit.is_ephemeral_server { Mode::Run } else { Mode::Server };
-        let server = request.submit.server_url.clone().unwrap_or_else(|| "piecework run".into());
+        let server =
+            request.submit.server.clone().map_or("piecework run".into(), |server| server.url);
         let flags = request.server_flags.to_arguments(None);
         let gateway =
             Gateway::new(client.clone(), mode, server, request.submit.namespace.clone(), flags);

@@ -17,7 +17,7 @@ use nix::sys::signal::Signal;
 use piecework_apiserver::HistoryMode;
 use piecework_batch_api::items::raw_bytes;
 use piecework_cli::{
-    JobQuery, ServerFlags,
+    ServerFlags,
     job_options::CommandOptions,
     submission::{self, ManifestSources, OutputOptions, RunRequest, ScratchHistory},
     terminal::Terminal,
@@ -45,7 +45,7 @@ use crate::{
         job_location::locate,
         kubeconfig::load_config,
         local_jobs::LocalHistory,
-        offline, personal_server, print_note,
+        offline, print_note,
         selection::{self, Connection, Selection},
     },
     control_plane::{
@@ -62,7 +62,7 @@ use crate::{
         live_run::{self, RunInfo},
         reserve, sweep_lock,
     },
-    personal::{locate_warning_file, survival},
+    personal::{launch::Purpose, locate_warning_file, survival},
     process::{browser::BrowserLauncher, caller::inspect_stdin, signals},
 };
 
@@ -105,10 +105,9 @@ pub async fn run(
         server,
         mut temporary,
     } = options;
-    let kubeconfig = server.find_kubeconfig_flag();
     if attach {
         reject_temporary_server_flags()?;
-    } else if let Some(flag) = job.policies.find_server_only_flag().or(kubeconfig)
+    } else if let Some(flag) = job.policies.find_server_only_flag()
         && !target.dry_run
     {
         let fix = "add --attach, or use `piecework submit`";
@@ -124,8 +123,13 @@ pub async fn run(
     let upload = job.upload.clone();
     let loading = load(files, job, &mut caller, &target, true);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
-    let connection =
-        if attach && !target.dry_run { Some(connect_for(&server, &after).await?) } else { None };
+    let connecting = async {
+        if !attach || target.dry_run {
+            return Ok(None);
+        }
+        require_server(locate(&server, &after).await, choose_purpose(check, &gpus)).await.map(Some)
+    };
+    let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
     let local = (!attach).then_some(&temporary);
     let requesting =
         request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
@@ -235,8 +239,6 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
-    let needs_gpus = gpus.as_ref().is_some_and(|gpus| gpus.count > 0);
-    let needs_this_host = (job.host && job.upload.is_none()) || job.policies.on_failure.is_some();
     let job = CommandOptions { is_queued: job != CommandOptions::default(), ..job };
     let loading = load(files, job, &mut caller, &target, false);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
@@ -247,12 +249,11 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         if target.dry_run {
             return Ok(None);
         }
-        let starting =
-            personal_server::start_for_submission(&server, needs_this_host, needs_gpus, &after);
-        let is_started = starting.await.map_err(reject)?;
-        let connection = connect_for(&server, &after).await?;
-        let directory = connection.data_dir.as_deref().filter(|_| is_started || schedule.is_some());
-        directory.and_then(survival::describe).iter().for_each(|note| print_note(note));
+        let selection = locate(&server, &after).await;
+        let connection = require_server(selection, choose_purpose(check, &gpus)).await?;
+        if connection.is_started || schedule.is_some() {
+            print_survival(&connection);
+        }
         Ok(Some(connection))
     };
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
@@ -294,12 +295,20 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
 ///
 /// Fails if the Job cannot be rerun, or if no server can be started or found.
 pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> {
-    let RerunOptions { attach, printing, target, selection, server, mut temporary } = options;
+    let RerunOptions {
+        detach,
+        server_directory,
+        printing,
+        target,
+        selection,
+        server,
+        mut temporary,
+    } = options;
     let (client, connection) = match &temporary.directory {
         Some(directory) => {
             if let Some(flag) = selection.changes.policies.find_server_only_flag() {
                 return Err(RunError::rejected(format!(
-                    "{flag} needs a running server; start one first"
+                    "{flag} needs a running server; add --detach"
                 ))
                 .into());
             }
@@ -310,21 +319,22 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
             (offline::serve_history(directory).await?, None)
         }
         None => {
-            let connection = connect(&server).await?;
             reject_temporary_server_flags()?;
+            let chosen = match server_directory {
+                Some(path) => selection::select_directory(path, false).await,
+                None => selection::select(&server).await,
+            };
+            let purpose = choose_purpose(target.dry_run, &selection.changes.execution.gpus);
+            let connection = require_server(chosen, purpose).await?;
+            if detach && connection.is_started {
+                print_survival(&connection);
+            }
             (connection.client.clone(), Some(connection))
         }
     };
     let mut request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     request.upload.clone_from(&selection.changes.upload);
-    request.submit.detach = connection.is_some() && !attach;
-    if request.submit.detach
-        && let Some(flag) = printing.find_flag()
-    {
-        return Err(
-            RunError::rejected(format!("{flag} needs the Job's output; add --attach")).into()
-        );
-    }
+    request.submit.detach = detach;
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let preparing = submission::prepare_rerun(client, &selection, &mut request);
     let Some(mut workload) = unless_interrupted(preparing, &mut interrupts).await? else {
@@ -335,7 +345,6 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         let caller = Caller { stdin: inspect_stdin(), ..caller };
         workload.connect_caller(&caller, true, &printing.open_terminal())?;
     }
-    request.submit.detach &= !workload.reads_stdin();
     let gpus = workload.gpus.take();
     let local = Some(&temporary);
     let requesting =
@@ -562,7 +571,7 @@ fn build_request(
         submit: SubmitRequest {
             namespace: target.namespace.clone().unwrap_or_else(|| default.to_owned()),
             is_ephemeral_server: connection.is_none(),
-            server_url: connection.and_then(|connection| connection.url.clone()),
+            server: connection.and_then(|connection| connection.server.clone()),
             server_arguments: server.to_arguments(None),
             warning_file: None,
             detach: false,
@@ -582,26 +591,31 @@ fn build_request(
 }
 
 async fn connect(server: &ServerFlags) -> Result<Connection, RunError> {
-    require_server(selection::select(server).await).await
+    require_server(selection::select(server).await, Purpose::Use).await
 }
 
-/// Like [`connect`], but also checks that the names of `dependencies` mean Jobs on that server.
-async fn connect_for(
-    server: &ServerFlags,
-    dependencies: &JobQuery,
+fn choose_purpose(creates_nothing: bool, gpus: &Option<GpuRequest>) -> Purpose {
+    let uses_gpus = gpus.as_ref().is_some_and(|gpus| gpus.count > 0);
+    if creates_nothing { Purpose::Use } else { Purpose::Submit { uses_gpus } }
+}
+
+fn print_survival(connection: &Connection) {
+    connection.data_dir.as_deref().and_then(survival::describe).inspect(|note| print_note(note));
+}
+
+async fn require_server(
+    selection: anyhow::Result<Selection>,
+    purpose: Purpose,
 ) -> Result<Connection, RunError> {
-    require_server(locate(server, dependencies).await).await
-}
-
-async fn require_server(selection: anyhow::Result<Selection>) -> Result<Connection, RunError> {
-    let connection = selection.map_err(reject)?.wake().await.and_then(Selection::connect_to_server);
+    let connection = selection.map_err(reject)?.connect_to_server(purpose).await;
     if let Ok(Connection { submit_warning: Some(warning), .. }) = &connection {
         print_note(&format!("Warning: {warning}"));
     }
     connection.map_err(reject)
 }
 
-fn reject(error: anyhow::Error) -> RunError {
+/// Makes `error` end the command with exit code 2, unless it has its own.
+pub fn reject(error: anyhow::Error) -> RunError {
     error.downcast().unwrap_or_else(|error| RunError::rejected(format_error_chain(&*error)))
 }
 

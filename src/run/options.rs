@@ -4,7 +4,7 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Arg, Args, CommandFactory, builder::Resettable, parser::ValueSource};
+use clap::{Arg, ArgGroup, Args, CommandFactory, builder::Resettable, parser::ValueSource};
 use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
@@ -54,8 +54,8 @@ Examples:
 
 const RERUN_EXAMPLES: &str = "\
 Items run as the Job JOB-rerun-N, and their outcomes replace the earlier ones of JOB. Options that
-are not given stay as they were in its last run. If the Job is on a server, this behaves like
-`submit`. Otherwise it behaves like `run`.
+are not given stay as they were in its last run. Like `run`, this follows the Job wherever it
+runs, and exits with its result.
 
 Examples:
   piecework rerun sweep --failed
@@ -68,18 +68,25 @@ Examples:
 #[command(after_help = format!("{PLACEHOLDERS}\n\n{RUN_EXAMPLES}\n\n{SETTINGS}"))]
 #[command(mut_args(TemporaryServerOptions::hide_from_help()))]
 #[command(mut_group("DashboardOptions", |group| group.requires("ui")))]
+#[command(group(
+    ArgGroup::new("running_server")
+        .args(["attach", "kubeconfig", "context"])
+        .multiple(true)
+        .conflicts_with_all(["adapt", "volumes", "secrets", "config_maps", "strict"])
+))]
 pub struct RunOptions {
     #[command(flatten)]
     pub files: ManifestSources,
-    /// Run and follow the Job on a running server, instead of on a temporary one.
-    #[arg(long, conflicts_with_all = ["adapt", "volumes", "secrets", "config_maps"])]
+    /// Run the Job where `submit` would, instead of on a temporary server. --kubeconfig and
+    /// --context imply this.
+    #[arg(long)]
     pub attach: bool,
     /// List what would keep the Job from running, and start nothing. Needs no privileges.
     #[arg(long, conflicts_with = "dry_run")]
     pub check: bool,
     /// Also fail if only a Pod of the run could create what is missing, a hook needs what Helm
     /// creates later, or a Secret holds a placeholder.
-    #[arg(long, conflicts_with_all = ["attach", "dry_run"])]
+    #[arg(long, conflicts_with = "dry_run")]
     pub strict: bool,
     #[command(flatten)]
     pub changes: AdaptOptions,
@@ -132,9 +139,12 @@ pub struct SubmitOptions {
 #[command(after_help = format!("{RERUN_EXAMPLES}\n\n{SETTINGS}"))]
 #[command(mut_args(TemporaryServerOptions::hide_from_help()))]
 pub struct RerunOptions {
-    /// Run and follow the Job on a running server, instead of only submitting it there.
-    #[arg(long)]
-    pub attach: bool,
+    /// Submit the Job, print its name and return, instead of following it.
+    #[arg(long, conflicts_with_all = ["keep_order", "line_buffer", "prefix", "quiet"])]
+    pub detach: bool,
+    /// The data directory whose server has the Job, if it was found through one.
+    #[arg(skip)]
+    pub server_directory: Option<PathBuf>,
     #[command(flatten)]
     pub printing: OutputOptions,
     #[command(flatten)]
@@ -190,7 +200,7 @@ impl TargetOptions {
     /// Returns the query for the Jobs that `--after` and its variants name.
     pub fn build_dependency_query(&self, policies: &PolicyOptions) -> JobQuery {
         let PolicyOptions { after, after_failure, after_any, .. } = policies;
-        self.build_job_query(JobAccess::Control, after.iter().chain(after_failure).chain(after_any))
+        self.build_job_query(JobAccess::Watch, after.iter().chain(after_failure).chain(after_any))
     }
 }
 

@@ -211,17 +211,12 @@ fn named_data_directory_does_not_fall_through_to_another_server() {
     w.server.stop();
     fs::create_dir(w.home.path().join(".kube")).unwrap();
     fs::copy(other.server.kubeconfig(), w.home.path().join(".kube/config")).unwrap();
-    fs::copy(w.server.kubeconfig(), w.home.path().join("stale")).unwrap();
 
-    w.expect("delete job/remote", 2, &["piecework server --data-dir data", &w.server.url]);
-    for (line, code) in [("delete job/remote", 2), ("cancel remote", 2), ("history --purge", 2)] {
-        w.expect(&format!("{line} --kubeconfig .kube/config"), code, &["refusing"]);
-    }
+    w.expect("delete job/remote", 2, &["piecework server --data-dir data"]);
+    w.expect("delete job/remote --kubeconfig .kube/config", 2, &["cannot be used with"]);
+    w.expect("rerun local", 2, &["piecework server --data-dir data"]);
     w.expect("why remote", 2, &["--kubeconfig"]);
-    w.expect("get job/remote --kubeconfig .kube/config", 0, &["--data-dir data is not used"]);
-    w.expect("get jobs --kubeconfig stale", 2, &[&w.server.url]);
     expect(w.command("why local").env("KUBECONFIG", ".kube/config"), 0, &["is complete"]);
-    w.expect("why local --kubeconfig .kube/config", 2, &["without --kubeconfig"]);
     expect(w.command("why local").env("KUBECONFIG", "data/kubeconfig"), 0, &["is complete"]);
 }
 
@@ -242,7 +237,7 @@ fn a_missed_start_and_its_dependents_are_explained() {
     w.expect("submit --name next --after big --image busybox -- true", 0, &warning);
     w.expect("wait next", 1, &[]);
     w.expect("why next", 0, &["big"]);
-    w.expect("rerun next --failed", 0, &warning);
+    w.expect("rerun next --failed --detach", 0, &warning);
     w.expect("wait next", 1, &[]);
 
     w.k.ok(&["annotate", "job/big", "piecework.dev/start-deadline-"]);

@@ -15,7 +15,7 @@ use super::control::expect;
 
 const LOCAL: &str = "in the local history";
 
-/// A user with the default data directory `~/data`, and a team's server in `~/.kube/config`.
+/// A user with the default data directory `~/data`, and a team's server in `$KUBECONFIG`.
 struct User {
     team: Server,
     k: Kubectl,
@@ -42,7 +42,7 @@ impl User {
         let mut command = Command::new(binary_path());
         command.args(shlex::split(line).unwrap()).current_dir(&self.home).stdin(Stdio::null());
         command.env("HOME", self.home.path()).env("PIECEWORK_DATA_DIR", self.path("data"));
-        command.env_remove("KUBECONFIG");
+        command.env("KUBECONFIG", self.path(".kube/config"));
         command
     }
 
@@ -57,7 +57,7 @@ impl User {
 
     fn submit_failing(&self, name: &str) {
         let line = format!("submit --name {name} --image busybox -- sh -c 'echo real; exit 3'");
-        self.expect(&line, 0, &["created on https://"]);
+        self.expect(&line, 0, &["created on https://", "(context ", ", namespace vision)"]);
     }
 
     fn read_dashboard_note(&self, job: &str) -> String {
@@ -82,10 +82,8 @@ fn a_local_run_does_not_hide_a_later_submission() {
         user.expect(line, 0, &[url, "real"]);
     }
     user.expect("cancel exp", 0, &[url, "already finished"]);
-    user.expect("rerun exp", 0, &[url]);
-    user.expect("wait exp-rerun-1", 1, &[url]);
+    user.expect("rerun exp", 1, &[url, "real"]);
     user.expect("history", 0, &["exp ", "For local runs, add --data-dir"]);
-    user.expect("history --purge", 2, &[url, LOCAL]);
     assert!(user.read_dashboard_note("exp").contains(url));
     assert!(user.read_dashboard_note("").contains(url));
     user.expect("delete job/exp", 0, &[]);
@@ -101,25 +99,29 @@ fn a_submission_does_not_hide_a_later_local_run() {
     user.submit_failing("exp");
     user.run_succeeding("exp");
     fs::write(user.path("exp.yaml"), job("exp", "", "Never", "true")).unwrap();
-    for variable in ["", ".kube/config"] {
-        for (line, code, phrase) in [
-            ("wait exp --timeout 0", 0, "completed"),
-            ("wait -f exp.yaml --timeout 0", 0, "completed"),
-            ("why exp", 0, "is complete"),
-            ("logs exp", 0, "trial"),
-            ("history exp --manifest", 0, "trial"),
-            ("rerun exp", 0, "trial"),
-            ("get job exp", 0, &user.team.url),
-            ("wait exp other --timeout 0", 2, "one command for each"),
-            ("wait job/exp --for condition=Complete", 2, "--kubeconfig"),
-            ("cancel exp", 2, "--kubeconfig"),
-            ("suspend exp", 2, "--kubeconfig"),
-            ("resume exp", 2, "--kubeconfig"),
-            ("submit --after exp --image busybox -- true", 2, "--kubeconfig"),
-        ] {
-            expect(user.command(line).env("KUBECONFIG", variable), code, &[LOCAL, phrase]);
-        }
+    for (line, code, phrase) in [
+        ("wait exp --timeout 0", 0, "completed"),
+        ("wait -f exp.yaml --timeout 0", 0, "completed"),
+        ("why exp", 0, "is complete"),
+        ("logs exp", 0, "trial"),
+        ("history exp --manifest", 0, "trial"),
+        ("rerun exp", 0, "trial"),
+        ("get job exp", 0, &user.team.url),
+        ("wait exp other --timeout 0", 2, "one command for each"),
+        ("wait job/exp --for condition=Complete", 2, "--context"),
+        ("cancel exp", 2, "--context"),
+        ("suspend exp", 2, "--context"),
+        ("resume exp", 2, "--context"),
+        ("delete exp", 2, "--context"),
+        ("delete job/exp", 2, "--context"),
+        ("delete jobs other exp", 2, "--context"),
+        ("delete -f exp.yaml", 2, "--context"),
+        ("submit --after exp --image busybox -- true", 2, "--context"),
+    ] {
+        user.expect(line, code, &[LOCAL, phrase]);
     }
+    user.expect("run -n vision --name other --host -- true", 0, &[]);
+    user.expect("delete other", 2, &[LOCAL]);
     assert!(user.read_dashboard_note("exp").contains(LOCAL));
     user.expect("cancel exp --kubeconfig .kube/config", 0, &["cancelled"]);
 }
@@ -155,33 +157,40 @@ fn a_local_run_never_answers_for_an_unavailable_job() {
     expect_refusals(&user);
     user.expect("why mine", 0, &[LOCAL, "Warning: there may be a later job/mine"]);
     user.expect("wait mine", 2, &["--data-dir"]);
-    user.expect("history", 0, &[LOCAL, "mine"]);
+    user.expect("history", 2, &["For local runs, add --data-dir"]);
+    user.expect("delete mine", 2, &["cannot tell"]);
 
-    fs::remove_file(user.path(".kube/config")).unwrap();
-    expect_refusals(&user);
-    user.expect("wait mine", 0, &[]);
+    expect(user.command("wait exp").env_remove("KUBECONFIG"), 2, &[&user.team.url]);
+    expect(user.command("wait mine").env_remove("KUBECONFIG"), 0, &[]);
 }
 
 #[host_test(Root)]
-fn a_server_on_this_host_comes_first_while_it_runs() {
+fn the_job_of_the_current_directory_comes_first_wherever_it_is() {
     let user = User::start(&["--no-agent"]);
-    let mut local = Server::start_in(&user.path("data"), &[]);
-    user.run_succeeding("exp");
-    user.submit_failing("exp");
-    user.expect("wait exp", 1, &[]);
-    user.run_succeeding("exp");
-    user.expect("wait exp", 0, &[LOCAL]);
-    let submit = |flags: &str| user.command(&format!("submit {flags} --image busybox -- true"));
-    expect(&mut submit("--name earlier"), 0, &[&local.url]);
-    user.expect("wait earlier", 0, &[]);
-    expect(submit("").env("KUBECONFIG", ".kube/config"), 0, &[&user.team.url]);
-    expect(submit("--data-dir data").env("KUBECONFIG", ".kube/config"), 0, &[&local.url]);
+    fs::create_dir(user.path("other")).unwrap();
+    let expect_in_other = |line: &str, code, phrases: &[&str]| {
+        expect(user.command(line).current_dir(user.path("other")), code, phrases);
+    };
+    user.run_succeeding("a");
+    expect_in_other("submit --name a --image busybox -- true", 0, &[]);
+    user.expect("delete a", 2, &[LOCAL]);
+    expect_in_other("delete a", 0, &[&user.team.url]);
 
-    local.stop();
-    expect(&mut submit("--name later"), 0, &[&user.team.url, "is stopped"]);
-    user.expect("cancel later", 0, &[&user.team.url]);
-    user.expect("wait earlier", 0, &[LOCAL]);
-    user.expect("delete jobs --all", 2, &["refusing", "--kubeconfig"]);
+    user.submit_failing("b");
+    expect_in_other("run --name b --host -- true", 0, &[]);
+    user.expect("cancel b", 0, &[&user.team.url]);
+}
+
+#[host_test(Root)]
+fn a_job_of_the_own_server_is_found_but_not_changed_while_another_is_chosen() {
+    let user = User::start(&["--no-agent"]);
+    user.submit_failing("exp");
+    let local = Server::start_in(&user.path("data"), &[]);
+    user.expect("submit --data-dir data --name exp --image busybox -- true", 0, &[&local.url]);
+    user.expect("wait exp --data-dir data", 0, &[]);
+    user.expect("delete exp", 2, &["to use that directory's server, add --data-dir"]);
+    user.expect("rerun exp", 0, &[&local.url]);
+    user.expect("wait exp", 0, &[LOCAL]);
 }
 
 #[host_test(Root)]

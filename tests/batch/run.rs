@@ -243,7 +243,7 @@ fn submit_and_rerun_use_the_local_server() {
     assert_eq!(workspace.expect(0, "run --image busybox -- echo beside").0, "beside\n");
 
     workspace.expect(1, "wait -n batch job/cat");
-    assert_eq!(workspace.expect(0, "rerun -n batch cat --failed").0, "cat-rerun-1\n");
+    assert_eq!(workspace.expect(0, "rerun -n batch cat --failed --detach").0, "cat-rerun-1\n");
     workspace.expect(1, "wait -n batch job/cat-rerun-1");
     let owners = kubectl.jsonpath(&["cm"], "{.items[*].metadata.ownerReferences[*].name}");
     // The names of inputs are random.
@@ -252,7 +252,7 @@ fn submit_and_rerun_use_the_local_server() {
     wait_for_record(&kubectl, "cat", "Failed");
     wait_for_record(&kubectl, "cat-rerun-1", "Failed");
     workspace.write("b", "second\n");
-    let (out, err) = workspace.expect(0, "rerun -n batch cat --failed --attach --prefix");
+    let (out, err) = workspace.expect(0, "rerun -n batch cat --failed --prefix");
     assert!(out == "[b] second\n" && err.contains("cat-rerun-2"), "{out}{err}");
 
     workspace.write("lines", &"data/some-file.csv\n".repeat(20_000));

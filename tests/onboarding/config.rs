@@ -112,7 +112,7 @@ fn commands_find_a_rootless_server_through_its_default_file() {
     home.configure("server", "data-dir = ");
     home.assert_fails("piecework get jobs", "server.toml:1");
     home.ok("PIECEWORK_DATA_DIR=data piecework get jobs");
-    home.assert_fails("PIECEWORK_DATA_DIR=missing piecework get jobs", "directory missing");
+    home.assert_fails("PIECEWORK_DATA_DIR=missing piecework get jobs", "running for missing");
     drop(server);
     assert!(!home.join(".local").exists());
     assert_json_log(&home.ok("cat log"), "WARN", "--job-backoff-cap has no effect");

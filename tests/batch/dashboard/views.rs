@@ -48,7 +48,7 @@ fn shows_item_indexes_of_live_rerun_and_archived_jobs() {
     let options = ["--name=a", "--image=busybox", "--array=10-30:10"];
     run(&server, "submit", &[&options[..], &["--", "sh", "-c", script, "{}"]].concat());
     k.wait("condition=Failed", "job/a");
-    run(&server, "rerun", &["a", "--failed"]);
+    run(&server, "rerun", &["a", "--failed", "--detach"]);
     let mut expected = json!({
         "job": {"state": "Failed", "archived": false, "succeeded": 2, "failed": 1},
         "indexes": {"all": "10,20,30", "succeeded": "10,30", "failed": "20"},

@@ -55,7 +55,7 @@ fn inherited_variables_are_not_recorded() {
         piecework history a --manifest >> record
         [ -z "$WHERE" ] || piecework get jobs,pods -o yaml >> record
         exits 1 grep -r -e $TOKEN -e 'kind: Secret' record ../data/history
-        TOKEN=changed exits 1 piecework rerun a --attach
+        TOKEN=changed exits 1 piecework rerun a
         grep changed seen
         "#;
     shell.check(&format!("WHERE=; {script} exits 1 grep -r $TOKEN ../data"));

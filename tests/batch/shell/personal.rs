@@ -42,6 +42,50 @@ fn work_survives_a_stop_a_crash_and_an_upgrade() {
     check(&Shell::new(Account::Rootless), script);
 }
 
+#[smoke_test(Root)]
+fn waiting_commands_restart_a_dead_server_but_not_a_stopped_one() {
+    let script =
+        include_str!("personal/waiting_commands_restart_a_dead_server_but_not_a_stopped_one.bash");
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[smoke_test(Root)]
+fn a_later_submission_gets_none_of_the_first_ones_limits(account: Account) {
+    let script =
+        include_str!("personal/a_later_submission_gets_none_of_the_first_ones_limits.bash");
+    check(&Shell::new(account), script);
+}
+
+#[smoke_test(Root)]
+fn no_server_starts_inside_an_item_or_an_allocation() {
+    let script = r#"
+        inner="env -i HOME=$HOME PIECEWORK_DATA_DIR=../data $(type -P piecework) submit --host -- true"
+        exits 1 piecework run --host -- $inner
+        grep 'inside an item.*piecework run' err
+        SLURM_JOB_ID=7 exits 2 piecework submit --host -- true
+        grep 'inside a Slurm allocation.*piecework run' err
+        SLURM_JOB_ID=7 exits 2 piecework server --start
+        test ! -e ../data/server.json
+
+        piecework run --attach --host --cpus 0 -- $inner
+        SLURM_JOB_ID=7 piecework submit --host -- true"#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[smoke_test(Root)]
+fn a_run_is_rerun_like_a_run_beside_a_server() {
+    let script = r#"
+        piecework submit --name daily --schedule @yearly --host -- true
+        exits 1 piecework run --name t --host --array 1-2 -- sh -c '[ $0 = 1 -o -e fixed ]' {}
+        exits 1 piecework rerun t --failed --keep-order --quiet
+        piecework get jobs -o name | equals ''
+        exits 2 piecework rerun t --failed --detach --keep-order
+        touch fixed
+        piecework rerun t --failed --detach | equals t-rerun-2
+        piecework wait t"#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
 #[host_test(Root)]
 fn items_run_once_if_the_namespace_holder_dies_with_the_server() {
     let script = r#"
@@ -71,8 +115,6 @@ fn only_the_listed_gpus_are_used() {
 #[host_test(Root)]
 fn a_job_that_fits_no_node_gets_a_warning() {
     let script = r#"
-        exits 2 env -u PIECEWORK_DATA_DIR piecework queue
-        grep '`piecework submit` starts one' err
         exits 0 piecework submit --host --cpus 9999 -- true
         grep 'Warning: no node.*--cpus 9999' err
         exits 0 piecework submit --image busybox --memory 900Ti -- true
@@ -124,6 +166,9 @@ fn a_configured_server_is_never_replaced() {
     let script = r#"
         exits 2 piecework submit --host -- true
         grep 'no server is running' err
+        mkdir plain
+        exits 2 piecework get jobs --data-dir plain
+        rmdir plain
         export PIECEWORK_DATA_DIR=$PWD/fresh
         exits 2 env KUBECONFIG=missing piecework submit --host -- true
         echo 'listen = "127.0.0.1:1"' > server.toml

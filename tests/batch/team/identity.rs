@@ -38,9 +38,10 @@ fn members_get_a_namespace_and_private_credentials() {
         kubectl config current-context; kubectl config get-contexts -o name | wc -l");
     assert_eq!(merged, "600\nwork\n2\n");
     assert_refused(bob, "piecework get secrets -n alice", "belongs to alice");
-    assert_refused(eve, "piecework get jobs", "only the Unix group lab");
-    assert_eq!(eve.ok("piecework run --host -- echo local"), "local\n");
-    assert_refused(eve, "piecework get jobs", "only the Unix group lab");
+    assert_refused(eve, "piecework kubeconfig", "only the Unix group lab");
+    eve.ok(
+        "piecework get jobs 2> notes; piecework server --stop; grep 'only the Unix group' notes",
+    );
 
     let allowed = alice.ok("export KUBECONFIG=laptop
         kubectl create rolebinding spark --clusterrole edit --serviceaccount alice:default >&2
@@ -83,7 +84,7 @@ fn leaving_the_group_ends_access() {
     for mut stream in streams {
         assert_ne!(stream.wait().unwrap().code(), Some(TIMED_OUT));
     }
-    assert_refused(alice, "piecework get pods", "not in the group lab");
+    assert_refused(alice, "piecework kubeconfig", "only the Unix group lab");
     assert_refused(alice, "kubectl --token $(cat token) get --raw /api", "logged in");
     assert_refused(bob, "piecework get pods -n alice", "forbidden");
     let error = team.admin().fails(&["run", "late", "--image", "busybox", "-n", "alice"]);
@@ -108,7 +109,7 @@ fn an_expired_account_is_no_member() {
         sed -i /^eve:/d /etc/shadow";
     run_checked(Command::new("sh").args(["-ec", script]));
     alice.ok("while kubectl get jobs; do sleep 0.1; done");
-    assert_refused(alice, "piecework get jobs", "expired");
+    assert_refused(alice, "piecework kubeconfig", "expired");
     let error = team.admin().fails(&["run", "late", "--image", "busybox", "-n", "alice"]);
     assert!(error.contains("expired"), "{error}");
     bob.ok("piecework get jobs");

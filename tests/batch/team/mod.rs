@@ -13,6 +13,7 @@ mod policy;
 mod queue;
 mod records;
 mod runaway;
+mod server_choice;
 
 use std::{
     fs,

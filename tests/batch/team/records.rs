@@ -37,10 +37,12 @@ fn a_members_record_runs_as_the_member_or_not_at_all() {
         mkdir copied; cp -r data/history copied
         piecework store backup backup
         piecework store restore backup --data-dir restored
-        for directory in data copied restored; do
+        for directory in data restored; do
             exits 2 piecework rerun a -n bob --data-dir $directory
-            grep 'belongs to bob' err
+            grep 'no server is running' err
         done
+        exits 2 piecework rerun a -n bob --data-dir copied
+        piecework server --stop --data-dir copied
         [ ! -e home/bob/made ]
         "#,
     );
@@ -48,7 +50,7 @@ fn a_members_record_runs_as_the_member_or_not_at_all() {
     check_as_root(
         &team,
         r#"
-        piecework rerun a -n bob --attach
+        piecework rerun a -n bob
         [ $(stat -c %U home/bob/made) = bob ]
         kubectl --kubeconfig data/kubeconfig annotate namespace bob piecework.dev/account-
         exits 2 piecework rerun a -n bob
@@ -61,18 +63,18 @@ fn a_members_record_runs_as_the_member_or_not_at_all() {
 fn a_members_job_gets_neither_the_directory_nor_the_input_of_the_caller() {
     let team = Team::start(&[]);
     team.bob.ok("piecework run --attach --name a --image busybox --collect .made -- touch .made
-        rm .made; piecework rerun a --attach; rm .made
+        rm .made; piecework rerun a; rm .made
         echo text | piecework run --attach --name reader --host -- cat");
     check_as_root(
         &team,
         r#"
         mkdir source
-        for command in 'rerun a --attach' 'rerun a --upload source' 'rerun reader' \
+        for command in 'rerun a' 'rerun a --detach --upload source' 'rerun reader' \
             'run --attach --image busybox --collect .made -- touch .made'; do
             exits 2 piecework ${command/ / -n bob }
             grep -E 'belongs? to bob' err
         done
-        piecework rerun a -n bob
+        piecework rerun a -n bob --detach
         piecework wait job/a-rerun-2 -n bob
         piecework results a -n bob --dir named
         [ -e named/.made ]
@@ -92,9 +94,9 @@ fn a_rerun_does_not_make_a_job_the_administrators_own() {
         piecework submit --name a --image busybox --collect .made --dry-run -- touch .made |
             kubectl create --as carol -f -
         piecework wait job/a
-        piecework rerun a
+        piecework rerun a --detach
         piecework wait job/a-rerun-1
-        exits 2 piecework rerun a-rerun-1 --attach
+        exits 2 piecework rerun a-rerun-1
         grep 'belongs to carol' err
         "#,
     );
@@ -123,7 +125,7 @@ fn variables_are_never_written_to_another_accounts_namespace() {
         kubectl wait quota/none -n bob --for jsonpath='{.status.hard.secrets}'=0
         exits 2 piecework submit -n bob --host -- true
         grep 'runAsUser must be 42002' err
-        exits 0 piecework rerun a -n bob --attach
+        exits 0 piecework rerun a -n bob
         grep -x mark= out
         piecework delete job a -n bob
         exits 0 piecework run --attach -n bob home/bob/forged.yaml
@@ -191,7 +193,7 @@ fn a_notice_has_only_the_rights_of_the_member() {
         exits 2 piecework rerun a -n bob --on-failure true
         exits 2 piecework submit -n bob --image busybox --on-failure true -- false
         grep -e --on-failure err
-        WORD=roots piecework rerun a -n bob
+        WORD=roots piecework rerun a -n bob --detach
         eventually '[ $(wc -l < home/bob/mail) = 2 ]'
         uniq home/bob/mail | equals 'bob bobs'
         "#,

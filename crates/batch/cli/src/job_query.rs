@@ -16,8 +16,10 @@ pub enum JobAccess {
     Outcome,
     /// Erases their records.
     Purge,
-    /// Controls or depends on them, which only a server can do.
+    /// Changes or deletes them, which only their own server can do.
     Control,
+    /// Has the chosen server watch them, as for `--after`.
+    Watch,
     /// Addresses the server's objects, as kubectl does.
     Object,
 }

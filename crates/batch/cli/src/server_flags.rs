@@ -9,9 +9,9 @@ use piecework_explain::text::quote;
 /// `--kubeconfig`, `--context` and `--data-dir`.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ServerFlags {
-    /// Use the server in this kubeconfig file [default: the server of --data-dir, else
-    /// $KUBECONFIG, else a server running on this host, else ~/.kube/config].
-    #[arg(long, value_name = "FILE", help_heading = "Server")]
+    /// Use the server in this kubeconfig file [default: $KUBECONFIG, else your team's server on
+    /// this host, else your personal one].
+    #[arg(long, value_name = "FILE", help_heading = "Server", conflicts_with = "data_dir")]
     pub kubeconfig: Option<PathBuf>,
     /// Use this context of --kubeconfig, $KUBECONFIG or ~/.kube/config.
     #[arg(long, value_name = "NAME", help_heading = "Server", conflicts_with = "data_dir")]
@@ -22,10 +22,9 @@ pub struct ServerFlags {
 }
 
 impl ServerFlags {
-    /// Returns a flag that names a server in a kubeconfig, if one is set.
-    pub fn find_kubeconfig_flag(&self) -> Option<&'static str> {
-        let context = self.context.as_ref().map(|_| "--context");
-        self.kubeconfig.as_ref().map(|_| "--kubeconfig").or(context)
+    /// Returns whether a flag names a server in a kubeconfig.
+    pub fn has_kubeconfig(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
     }
 
     /// Returns the arguments that make a suggested command use the same server and `namespace`.

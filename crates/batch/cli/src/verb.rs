@@ -106,14 +106,15 @@ impl Verb {
 
     /// Returns the Jobs that the command names.
     pub fn build_job_query(&self) -> JobQuery {
-        use JobAccess::{Control, Object, Outcome, Purge, Read};
+        use JobAccess::{Control, Object, Outcome, Purge, Read, Watch};
         match self {
             Self::Get(WithServer { options: GetOptions { scope, targets, .. }, .. })
             | Self::Describe(WithServer {
                 options: DescribeOptions { scope, targets, .. }, ..
-            })
-            | Self::Delete(WithServer { options: DeleteOptions { scope, targets, .. }, .. }) => {
-                JobQuery::from_targets(Object, scope, targets)
+            }) => JobQuery::from_targets(Object, scope, targets),
+            Self::Delete(WithServer { options, .. }) => {
+                let DeleteOptions { scope, targets, filenames, .. } = options;
+                JobQuery::from_targets(Control, scope, targets).add_manifests(scope, filenames)
             }
             Self::Logs(WithServer { options, .. }) => {
                 let query = JobQuery::new(Read, &options.scope, &options.target);
@@ -124,10 +125,10 @@ impl Verb {
                 let query = match options.condition.as_deref() {
                     None => JobQuery::new(Outcome, scope, wait_outcome::list_names(options)),
                     Some(_) if options.all || options.selector.is_some() => {
-                        JobQuery { access: Control, jobs: Vec::new() }
+                        JobQuery { access: Watch, jobs: Vec::new() }
                     }
                     Some("create" | "delete") => JobQuery::from_targets(Object, scope, targets),
-                    Some(_) => JobQuery::from_targets(Control, scope, targets),
+                    Some(_) => JobQuery::from_targets(Watch, scope, targets),
                 };
                 query.add_manifests(scope, filenames)
             }
@@ -166,15 +167,6 @@ impl Verb {
             _ => {
                 matches!(self, Self::Logs(_) | Self::Results(_) | Self::History(_) | Self::Usage(_))
             }
-        }
-    }
-
-    /// Returns whether the command is asked to delete something or to stop it permanently.
-    pub fn is_destructive(&self) -> bool {
-        match self {
-            Self::Apply(verb) => verb.options.force,
-            Self::History(verb) => verb.options.purge,
-            _ => matches!(self, Self::Delete(_) | Self::Cancel(_)),
         }
     }
 

@@ -164,7 +164,7 @@ impl<'a> Submission<'a> {
                 if request.detach && reads_stdin(&typed) {
                     return Err(RunError::rejected(
                         "this command reads standard input, so it must be followed; use `piecework \
-                         run --attach` or `piecework rerun`",
+                         run --attach`, or `piecework rerun` without --detach",
                     ));
                 }
                 let caller = request.caller.as_ref().filter(|caller| {
@@ -368,7 +368,8 @@ impl<'a> Submission<'a> {
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
         created.is_on_kubernetes = self.is_on_kubernetes;
         created.earlier = self.base.take().map(|base| base.shares.into()).unwrap_or_default();
-        let server = self.request.server_url.as_ref().map(|url| format!(" on {url}"));
+        let server = (self.request.server.as_ref())
+            .map(|server| format!(" {}", server.describe(&created.object.namespace)));
         let name = match is_command_job(&created.job) {
             true => format!("job/{}", created.object.name),
             false => created.object.qualified_name(),
@@ -402,7 +403,7 @@ impl<'a> Submission<'a> {
             None => Ok(Some(caller)),
             Some(user) if writes_here => Err(RunError::rejected(format!(
                 "this Job would belong to {user}, and write to your directory; use `piecework \
-                 submit`, then `piecework results --dir DIR`"
+                 submit` or `rerun --detach`, then `piecework results --dir DIR`"
             ))),
             Some(user) => {
                 reporter.report(&format!(

@@ -12,7 +12,7 @@ piecework why | grep '^job/queued'
 piecework logs | equals queued
 exits 1 piecework results
 touch fixed
-piecework rerun queued --attach
+piecework rerun queued
 piecework results | equals queued
 
 mkdir other

@@ -32,7 +32,7 @@ for prefix in '' job/; do
   exits 1 piecework wait "$prefix$name"
   exits 1 piecework results "$prefix$name"
   touch go
-  piecework rerun "$prefix$name" --attach | equals ready
+  piecework rerun "$prefix$name" | equals ready
   rm go
   piecework delete "$prefix$name" | grep -x "job.batch \"$name\" deleted"
   piecework delete "$prefix$name" --ignore-not-found

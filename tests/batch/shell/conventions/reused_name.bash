@@ -5,7 +5,7 @@ piecework wait again
 first=$(piecework get job/again -o 'jsonpath={.metadata.uid}')
 
 rm go
-piecework rerun again
+piecework rerun again --detach
 exits 2 piecework submit --name again --host -- echo early
 grep 'has not finished' err
 touch go

@@ -1,24 +1,17 @@
-mkdir ../.kube
-echo '{"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "c"}}],
-    "clusters": [{"name": "c", "cluster": {"server": "https://127.0.0.1:1"}}]}' > ../.kube/config
-exits 2 piecework submit --image busybox -- true
-test ! -e ../data/server.json
 piecework submit --name a --host -- sh -c 'echo kept; test -e repaired'
 eventually 'has_ended $(server_pid)'
-exits 2 piecework get jobs
-exits 1 grep Warning <<< "$(cat err)"
-exits 2 piecework delete jobs --all
-grep 'refusing.*has just exited' err
-
 exits 1 piecework wait a
 piecework logs a 2> notes | equals kept
 exits 1 grep Warning notes
 has_ended $(server_pid)
-idle() { piecework server --stop; grep Idle ../data/server.json; }
+
+idle() { kill $(server_pid); eventually 'has_ended $(server_pid)'; grep Idle ../data/server.json; }
 piecework get job a | grep Failed
 idle
+exits 1 piecework rerun a
+idle
 touch repaired
-piecework rerun a
+piecework rerun a --detach | equals a-rerun-2
 piecework wait a
 idle
 piecework submit --name b --after a --host -- true
@@ -31,10 +24,16 @@ grep -o 'piecework delete job/b[^`]*' err > suggestion
 bash suggestion
 piecework submit --name b --host -- true
 piecework wait b
+
+# The name now means a run, so the server's Job stays, whether or not the server is up.
+piecework run --name b --host -- true
+exits 2 piecework delete job/b
 idle
-piecework delete job/b
-piecework submit --name b --host -- true
-piecework wait b
-idle
-rm ../.kube/config
-piecework get jobs | grep '^b '
+exits 2 piecework delete job/b
+piecework delete job/b $(grep -o -e '--kubeconfig .*' err)
+
+piecework server --stop
+exits 2 piecework get jobs
+grep 'stopped.*server --start' err
+exits 0 piecework results a
+exits 1 grep Warning <<< "$(cat err)"

@@ -25,7 +25,7 @@ exits 0 piecework why backup
 grep 'The next run is due' out
 grep 'exit code 1' out
 rm broken
-piecework wait "$(piecework rerun backup-run-2)"
+piecework wait "$(piecework rerun backup-run-2 --detach)"
 piecework history backup | awk '{print $1, $2}' | xargs |
     equals 'NAME STATUS backup-run-2 Complete backup-run-1 Complete'
 

@@ -46,7 +46,7 @@ done
 rm sim
 piecework rerun files --failed --env FIXED=yes --dry-run -o json > ../rerun.json
 exits 1 grep -e AWS_ -e secretKeyRef ../rerun.json
-exits 0 piecework rerun files --failed --env FIXED=yes --attach
+exits 0 piecework rerun files --failed --env FIXED=yes
 exits 0 piecework results files --dir ../results
 find ../results -name '[123].txt' -exec cat {} + | sort | diff - <(seq -f 'result %g' 3)
 [ -z "$(find ../results -name old)" ]

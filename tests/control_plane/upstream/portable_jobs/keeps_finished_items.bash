@@ -4,7 +4,7 @@ export -f find_item
 wait_for_item() { eventually "kubectl exec \$(find_item $1) -- ls /up"; }
 follow() {
     : > out
-    env --default-signal piecework $1 --attach --context "$context" "${@:2}" > out 2> err &
+    env --default-signal piecework $1 --context "$context" "${@:2}" > out 2> err &
 }
 follow run --name away --image busybox --array 0-1 --shell -- \
     'echo {}; [ {}$T != 1 ] || { touch /up; sleep 999; }'
@@ -29,5 +29,5 @@ kill -INT $!
 wait $! || [ $? = 130 ]
 cat err >&2
 grep '1 of 2 succeeded; to continue: piecework rerun away --failed' err
-exits 0 piecework rerun away --failed --attach --env T=0
+exits 0 piecework rerun away --failed --env T=0
 piecework results away | equals $'0\n1'

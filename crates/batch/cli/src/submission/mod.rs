@@ -57,17 +57,6 @@ pub struct OutputOptions {
 }
 
 impl OutputOptions {
-    /// Returns one of the flags that are set.
-    pub fn find_flag(self) -> Option<&'static str> {
-        let flags = [
-            (self.keep_order, "--keep-order"),
-            (self.line_buffer, "--line-buffer"),
-            (self.prefix, "--prefix"),
-            (self.quiet, "--quiet"),
-        ];
-        flags.into_iter().find_map(|(is_set, flag)| is_set.then_some(flag))
-    }
-
     /// Returns a terminal that honours `--quiet`.
     pub fn open_terminal(self) -> Terminal {
         let mut terminal = Terminal::standard();

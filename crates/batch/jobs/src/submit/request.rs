@@ -7,6 +7,21 @@ use std::{
 
 use crate::caller::Caller;
 
+/// How messages name a server.
+#[derive(Clone)]
+pub struct ServerName {
+    pub url: String,
+    /// How it was chosen, such as `context prod` or `team server`.
+    pub label: String,
+}
+
+impl ServerName {
+    /// Returns `on URL (LABEL, namespace NAMESPACE)`.
+    pub fn describe(&self, namespace: &str) -> String {
+        format!("on {} ({}, namespace {namespace})", self.url, self.label)
+    }
+}
+
 /// The parameters of a submission.
 #[derive(Clone, Default)]
 pub struct SubmitRequest {
@@ -15,8 +30,8 @@ pub struct SubmitRequest {
     /// Set if the server exists only for this run. Namespaces used by the manifest are then created
     /// automatically.
     pub is_ephemeral_server: bool,
-    /// The address of a running server, for messages.
-    pub server_url: Option<String>,
+    /// The running server, for messages.
+    pub server: Option<ServerName>,
     /// The arguments that make a suggested command use the same server.
     pub server_arguments: Vec<String>,
     /// A file that holds the last warning about unenforced limits, which is then not repeated.

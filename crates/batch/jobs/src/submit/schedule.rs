@@ -73,8 +73,8 @@ pub async fn store(
         }
         result => decode(&result?)?,
     };
-    let server = request.server_url.as_ref().map(|url| format!(" on {url}")).unwrap_or_default();
-    reporter.report(&format!("cronjob/{name} {outcome}{server}"));
+    let server = request.server.as_ref().map(|server| format!(" {}", server.describe(&namespace)));
+    reporter.report(&format!("cronjob/{name} {outcome}{}", server.unwrap_or_default()));
     let owner =
         json!({"apiVersion": "batch/v1", "kind": "CronJob", "name": name, "uid": stored.uid()});
     let metadata = json!({"labels": {MANAGED_BY_LABEL: MANAGER}, "ownerReferences": [owner]});

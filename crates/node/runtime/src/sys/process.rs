@@ -38,6 +38,25 @@ fn ensure_single_threaded() -> io::Result<()> {
     }
 }
 
+/// Asks for the normal scheduling policy, nice value and I/O priority for the calling thread. Without
+/// privileges, the kernel grants only the last, and the way back from `SCHED_BATCH`.
+pub fn reset_priority() {
+    const IOPRIO_WHO_PROCESS: libc::c_int = 1;
+    let _ = rustix::process::setpriority_process(None, 0);
+    // The kernel's `sched_param` has only this field. musl does not implement the function.
+    let static_priority: libc::c_int = 0;
+    // SAFETY: the only pointer is to a live value of the size that the kernel reads.
+    unsafe {
+        libc::syscall(
+            libc::SYS_sched_setscheduler,
+            0,
+            libc::SCHED_OTHER,
+            &raw const static_priority,
+        );
+        libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, 0);
+    }
+}
+
 /// Calls fork(2). Fails if the process has other threads.
 pub fn fork() -> io::Result<ForkResult> {
     ensure_single_threaded()?;
