@@ -239,7 +239,8 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
     let mut interrupts = signals::listen_for_interrupts()?.boxed_local();
     let after = target.build_dependency_query(&job.policies);
     let gpus = job.execution.gpus.clone();
-    let job = CommandOptions { is_queued: job != CommandOptions::default(), ..job };
+    let is_queued = schedule.is_none() && job != CommandOptions::default();
+    let job = CommandOptions { is_queued, ..job };
     let loading = load(files, job, &mut caller, &target, false);
     let mut workload = unless_interrupted(loading, &mut interrupts).await?;
     if let Some(times) = &schedule {

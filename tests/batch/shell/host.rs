@@ -295,7 +295,8 @@ fn long_items_of_default_batches_run_at_once_and_have_live_logs() {
     let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
     shell.check(
         r#"
-        piecework submit --name a --host --array 0-19 -j2 -- sh -c 'echo began {}; exec sleep 90'
+        piecework submit --name a --host --array 0-19 -j2 --cpus 0 -- \
+            sh -c 'echo began {}; exec sleep 90'
         piecework get job a -o yaml | grep 'piecework.dev/batch: auto'
         eventually 'piecework logs job/a --index 0 | grep "began 0"'
         eventually 'piecework logs job/a --index 1 | grep "began 1"'

@@ -89,14 +89,14 @@ fn a_run_is_rerun_like_a_run_beside_a_server() {
 #[host_test(Root)]
 fn items_run_once_if_the_namespace_holder_dies_with_the_server() {
     let script = r#"
-        piecework submit --name host --host -j1 -- sh -c "echo host >> runs; $gate; echo one"
-        piecework submit --name image --image busybox --here -j1 -- \
+        piecework submit --name host --host --cpus 0 -- sh -c "echo host >> runs; $gate; echo one"
+        piecework submit --name image --image busybox --here --cpus 0 -- \
             sh -c "echo image >> runs; $gate; echo two"
         eventually '[ $(cat runs | wc -l) = 2 ]'
         holder=$(grep -o '"pid":[0-9]*' ../data/namespaces.json | cut -d: -f2)
         kill -KILL $(server_pid) $holder
         eventually "has_ended $(server_pid) && has_ended $holder"
-        piecework wait $(piecework submit --host -j1 -- true)
+        piecework wait $(piecework submit --host --cpus 0 -- true)
 
         touch go
         piecework wait host image --timeout 60s
@@ -121,6 +121,12 @@ fn a_job_that_fits_no_node_gets_a_warning() {
         grep 'Warning: no node.*--memory 900Ti' err
         exits 0 piecework submit --host --cpus 1 -- true
         exits 1 grep 'no node' <<< "$(cat err)""#;
+    check(&Shell::new(Account::Rootless), script);
+}
+
+#[smoke_test(Root)]
+fn only_cpus_decides_what_an_item_waits_for() {
+    let script = include_str!("personal/only_cpus_decides_what_an_item_waits_for.bash");
     check(&Shell::new(Account::Rootless), script);
 }
 

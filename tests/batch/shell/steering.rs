@@ -8,7 +8,7 @@ use super::{Account, Shell};
 const START: &str = r#"
     start() {
         touch started
-        piecework submit $MODE --name "$@" -- sh -c '
+        piecework submit $MODE --cpus 0 --name "$@" -- sh -c '
             trap "echo $0 >> stopped; exit 0" TERM
             echo $0 >> started
             until [ -e go.$0 ]; do sleep 0.05; done

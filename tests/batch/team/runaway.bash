@@ -15,7 +15,7 @@ hold() { echo "dd if=/dev/zero bs=$1 count=1 2>/dev/null | sleep 900"; }
 start_work() {
   piecework submit --name old --host -- seq 100000
   piecework wait old
-  piecework submit --name running --host -j 1 --memory 256Mi -- sh -c '
+  piecework submit --name running --host --cpus 0 --memory 256Mi -- sh -c '
     dd if=/dev/zero bs=220M count=1 2>/dev/null | {
       dd bs=1 count=1 >/dev/null 2>&1
       echo started >>starts
@@ -71,7 +71,7 @@ many_small_processes() {
 }
 
 many_pods() {
-  piecework submit --name pods --host --array 1-3 -j 3 -- sh -c "$(hold 400M)"
+  piecework submit --name pods --host --array 1-3 -j 3 --cpus 0 -- sh -c "$(hold 400M)"
   stops_some pods 'to spare.*--memory'
 }
 
@@ -98,13 +98,13 @@ END
 
 # Unlike other shells, Bash keeps trying if it cannot fork.
 fork_in_many_pods() {
-  piecework submit --name forks --host --array 1-2 -j 2 -- \
+  piecework submit --name forks --host --array 1-2 -j 2 --cpus 0 -- \
     bash -c 'for i in $(seq 200); do sleep 900 & done; wait'
   stops_some forks 'processes and threads'
 }
 
 take_spare_memory() {
-  piecework submit --name spare --host -j 1 -- \
+  piecework submit --name spare --host --cpus 0 -- \
     sh -c 'dd if=/dev/zero bs=600M count=1 2>/dev/null | { head -c 1 >taken; sleep 900; }'
   eventually '[ -s taken ]'
 }

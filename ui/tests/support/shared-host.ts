@@ -22,7 +22,8 @@ export async function startServerWithGpus(server: Installation): Promise<void> {
 
 /** Allocates three GPUs to `vision` and one to `speech`, and queues more work in both. */
 export async function seedSharedHost(server: Installation): Promise<void> {
-  const submit = (flags: string) => server.runScript(`submit --name ${flags}`, "exec sleep 3600");
+  const submit = (flags: string) =>
+    server.runScript(`submit --cpus 0 --name ${flags}`, "exec sleep 3600");
   const waitForPods = (job: string, count: number) =>
     server.run(`wait job/${job} --for jsonpath={.status.ready}=${count} --timeout 2m`);
 

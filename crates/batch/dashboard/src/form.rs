@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use piecework_jobs::build::spec::{ExecutionSpec, parse_cpus, parse_memory, parse_timeout};
+use piecework_jobs::build::spec::{ExecutionSpec, parse_memory, parse_timeout};
 
 use crate::ApiError;
 
@@ -23,7 +23,7 @@ pub(crate) fn parse_limits(
     timeout: &str,
 ) -> Result<ExecutionSpec, ApiError> {
     Ok(ExecutionSpec {
-        cpus: parse_field("cpus", cpus, parse_cpus)?,
+        cpus: parse_field("cpus", cpus, str::parse)?,
         memory: parse_field("memory", memory, parse_memory)?,
         timeout: parse_field("timeout", timeout, parse_timeout)?,
         ..ExecutionSpec::default()

@@ -64,7 +64,7 @@ pub(crate) fn remove_annotations(job: &mut Job, keys: &[&str]) {
     remove_keys(&mut job.metadata.annotations, keys);
 }
 
-pub(crate) fn remove_keys(map: &mut Option<BTreeMap<String, String>>, keys: &[&str]) {
+pub(crate) fn remove_keys<T>(map: &mut Option<BTreeMap<String, T>>, keys: &[&str]) {
     if let Some(map) = map {
         map.retain(|key, _| !keys.contains(&key.as_str()));
     }

@@ -65,7 +65,9 @@ pub async fn plan(
     let is_rebuilt = needs_rebuild(&newest.job, changes);
     let (inputs, mut job) = match is_rebuilt {
         true => template.rebuild(changes, grid, caller, draw_name_suffix())?,
-        false => template.copy(changes, draw_name_suffix())?,
+        false => {
+            template.copy(changes, caller.map_or(1, |caller| caller.cpus), draw_name_suffix())?
+        }
     };
     if let Some(command) = &changes.policies.on_failure {
         let caller = caller.ok_or_else(|| {

@@ -26,12 +26,13 @@ use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::{Value, json};
 
 use crate::{
-    access::{find_annotation, job_spec, job_status, main_container},
-    build::{gang::uses_gang, rerun::check_indexes, spec::CommandSpec},
+    access::{find_annotation, job_spec, job_status},
+    build::{gang::uses_gang, rerun::check_indexes},
     control::find_manager,
     fields::{is_command_job, uses_batches, uses_work_directory},
     history::HistoryClient,
     requests,
+    submit::capacity,
 };
 
 /// The options of a running Job that can change. `None` leaves one as it is.
@@ -59,27 +60,14 @@ pub async fn update_job(
         .and_then(|()| build_patch(job, update))
         .map_err(|reason| Failure::usage(format!("cannot update job/{name}: {reason}")))?;
     send_patch(client, job, patch).await?;
-    if update.parallelism >= Some(job_spec(job).parallelism.unwrap_or(1).unsigned_abs())
-        && let Some(limit) = describe_cpu_limit(job)
-    {
-        client.report(&format!(
-            "{limit}, so free CPUs also limit how many run at once; see `piecework why {name}`"
-        ));
+    if let Some(count) = update.parallelism {
+        let wanted = count.min(job_spec(job).completions.map_or(count, i32::unsigned_abs));
+        let nodes = capacity::list_nodes(client, job).await.unwrap_or_default();
+        if let Some(limit) = capacity::describe_limit(job, &nodes, wanted) {
+            client.report(&limit);
+        }
     }
     Ok(format!("{} updated", format_title(job)))
-}
-
-/// Names the items that request CPUs even after `-j` has replaced the default of `submit`.
-fn describe_cpu_limit(job: &Job) -> Option<String> {
-    let resources = main_container(job).resources.as_ref()?;
-    let amounts = [&resources.requests, &resources.limits];
-    let cpus = &amounts.into_iter().find_map(|amounts| amounts.as_ref()?.get("cpu"))?.0;
-    if !CommandSpec::from_job(job).is_ok_and(|given| given.execution.cpus.is_none()) {
-        return Some(format!("each item reserves {cpus} CPU"));
-    }
-    let status = job_status(job);
-    (status.active.unwrap_or(0) > status.ready.unwrap_or(0))
-        .then(|| "the items that are already waiting for a CPU go on waiting".to_owned())
 }
 
 /// Returns the reason why nothing would act on a change.
@@ -192,6 +180,7 @@ async fn send_patch(client: &ApiClient, job: &Job, mut patch: Value) -> Result<(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::build::spec::CommandSpec;
 
     fn build_job(is_command: bool, scheduling: &Value) -> Job {
         let options = r#"{"command":["a"]}"#;

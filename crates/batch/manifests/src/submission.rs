@@ -34,6 +34,7 @@ use piecework_jobs::{
     requests::decode,
     resume,
     submit::{
+        capacity,
         created::{self, CreatedJob, delete},
         dependencies, gang,
         inputs::{self, CreatedInput},
@@ -186,9 +187,7 @@ impl<'a> Submission<'a> {
                 {
                     reporter.inform(&warning);
                 }
-                if request.detach {
-                    preflight::warn_about_capacity(client, &typed).await;
-                }
+                capacity::check(client, &mut typed, request.detach).await?;
                 notice::check(client, &mut typed, request).await?;
                 preflight::check_history(client, &typed, request).await?;
                 dependencies::remove_expired(client, &mut typed).await;

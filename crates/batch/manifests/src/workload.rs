@@ -32,7 +32,7 @@ use piecework_jobs::{
     manifest::{read_job, write_job},
     requests::decode,
     resume::{self, ResumePlan},
-    submit::{default_parallelism, inputs, request::SubmitRequest, upload::Upload},
+    submit::{capacity, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };
 use serde_json::Value;
@@ -193,7 +193,7 @@ impl Workload {
         let job = self.documents.last_mut().filter(|_| self.is_generated);
         let Some(Document { object, .. }) = job else { return Ok(()) };
         let mut job = decode(object)?;
-        default_parallelism::apply(client, &mut job).await?;
+        capacity::choose_parallelism(client, &mut job).await?;
         write_job(object, &job)
     }
 

@@ -1,5 +1,5 @@
 show='echo $CUDA_VISIBLE_DEVICES'
-CUDA_VISIBLE_DEVICES=7 piecework submit --name busy --host -j1 -- sh -c "$show; $gate"
+CUDA_VISIBLE_DEVICES=7 piecework submit --name busy --host --cpus 0 -- sh -c "$show; $gate"
 eventually '[ -e started ]'
 CUDA_VISIBLE_DEVICES=2,3 piecework submit --name a --host --gpus 2 -- sh -c "$show"
 piecework wait a --timeout 60s

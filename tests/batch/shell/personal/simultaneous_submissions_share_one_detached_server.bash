@@ -11,15 +11,6 @@ cut -d' ' -f6 /proc/$pid/stat | equals $pid
 readlink /proc/$pid/cwd | equals /
 exits 1 grep PROJECT /proc/$pid/environ
 
-# An explicit -j holds, whatever the number of CPUs.
-items=$(($(nproc) + 1))
-meet='touch $0.$1; until [ $(ls $0.* | wc -l) = '$items' ]; do sleep 0.1; done'
-piecework submit --name wide --host --array 1-$items -j $items -- sh -c "$meet" wide {}
-piecework wait wide --timeout 60s
-piecework submit --name widened --host --array 1-$items -- sh -c "$meet" widened {}
-piecework update widened -j $items
-piecework wait widened --timeout 60s
-
 piecework submit --name daily --schedule @daily --host -- true
 mv ../data ../moved
 eventually "has_ended $pid"

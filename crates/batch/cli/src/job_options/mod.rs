@@ -13,10 +13,11 @@ use piecework_api::{InvalidValue, names};
 use piecework_images::reference::Reference;
 use piecework_jobs::{
     build::{
+        cpus::Cpus,
         gpus::GpuRequest,
         spec::{
             Batching, CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path,
-            parse_cpus, parse_memory, parse_timeout,
+            parse_memory, parse_timeout,
         },
         targets::Target,
     },
@@ -87,7 +88,7 @@ pub struct CommandOptions {
     pub execution: ExecutionOptions,
     #[command(flatten)]
     pub policies: PolicyOptions,
-    /// Whether the command is `piecework submit`.
+    /// Whether the command is `piecework submit` without `--schedule`.
     #[arg(skip)]
     pub is_queued: bool,
 }
@@ -96,7 +97,7 @@ pub struct CommandOptions {
 #[derive(Debug, Clone, Default, PartialEq, Args)]
 #[command(next_help_heading = "Execution")]
 pub struct ExecutionOptions {
-    /// Items to run at once [default for a new Job: the CPUs of its nodes; 8 on Kubernetes].
+    /// The most items to run at once [default for a new Job: the CPUs of its nodes; 8 on Kubernetes].
     #[arg(short = 'j', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(alias = "jobs")]
     pub parallelism: Option<u32>,
@@ -104,9 +105,10 @@ pub struct ExecutionOptions {
     /// from their durations [default: auto with --host, otherwise off].
     #[arg(long, value_name = "N|auto|off")]
     pub batch: Option<Batching>,
-    /// CPUs for each item, such as 2 or 0.5 [default: `submit` counts 1, but sets no limit].
-    #[arg(long, value_name = "N", value_parser = parse_cpus)]
-    pub cpus: Option<String>,
+    /// CPUs that each item waits for and may use, such as 2 or 0.5. With 0 it waits for none and has
+    /// no limit, and with all it runs alone [default: 0, but `submit` without --schedule waits for 1].
+    #[arg(long, value_name = "N|all")]
+    pub cpus: Option<Cpus>,
     /// GPUs for each item, such as 1 or amd.com/gpu=2 [default kind: the one that the nodes have].
     #[arg(long, value_name = "[KIND=]N")]
     pub gpus: Option<GpuRequest>,

@@ -225,7 +225,7 @@ fn rerun_of_one_host_item_has_no_batch_and_the_next_has_again() {
     let template =
         Template { newest: &single, first: &first, items: &ItemList::from_job(&first, 0) };
     let changes = CommandLine::parse_from(["rerun"]).options.into();
-    let (_, next) = template.copy(&changes, [0; 5]).unwrap();
+    let (_, next) = template.copy(&changes, 1, [0; 5]).unwrap();
     assert_eq!(find_annotation(&next, "piecework.dev/batch"), Some("auto"));
 }
 
@@ -241,7 +241,7 @@ fn rerun_keeps_batches_unless_an_option_changes_them() {
     ] {
         let changes = CommandLine::parse_from(["rerun", flag]).options.into();
         let template = Template { newest: &job, first: &job, items: &ItemList::from_job(&job, 0) };
-        let (_, next) = template.copy(&changes, [0; 5]).unwrap();
+        let (_, next) = template.copy(&changes, 1, [0; 5]).unwrap();
         assert_eq!(find_annotation(&next, "piecework.dev/batch"), expected);
     }
 }

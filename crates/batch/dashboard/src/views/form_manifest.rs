@@ -7,6 +7,7 @@ use piecework_client::{path::cluster_path, untyped::ApiClient};
 use piecework_jobs::{
     build::{
         command,
+        cpus::Cpus,
         gpus::{self, DeviceSupply, GpuRequest},
         sources::{Grid, Source},
         spec::{CommandSpec, ExecutionSpec},
@@ -81,14 +82,16 @@ fn build_manifest(form: &QuickJob, devices: Option<(String, u16)>) -> Result<Str
         name: Some(form.name.trim().to_owned()).filter(|name| !name.is_empty()),
         image: Some(form.image.trim().to_owned()),
         sources: vec![source],
-        is_queued: devices.is_none(),
+        is_queued: true,
         execution: ExecutionSpec {
-            // One is also the default, with which the items queue.
-            parallelism: Some(parse_number("parallelism", &form.parallelism)?).filter(|n| *n != 1),
+            parallelism: Some(parse_number("parallelism", &form.parallelism)?),
             ..parse_limits(&form.cpus, &form.memory, &form.timeout)?
         },
         ..CommandSpec::default()
     };
+    if options.execution.cpus == Some(Cpus::All) {
+        return Err(ApiError::bad_request("cpus: a manifest needs a number, such as 2"));
+    }
     let grid = Grid::load(&options.sources, &|_| Ok(form.inputs.clone().into_bytes()))?;
     // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
     let (chunks, mut job) =

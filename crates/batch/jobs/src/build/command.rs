@@ -22,7 +22,7 @@ use piecework_batch_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    arguments, default_cpu, execution, files, gang, notice,
+    arguments, cpus, execution, files, gang, notice,
     sources::{Grid, Source, format_flags},
     spec::{CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path},
     validate::validate,
@@ -113,9 +113,11 @@ pub fn build(
         retries: options.execution.retries.or(Some(0)),
         ..options.execution.clone()
     };
-    execution::apply(&mut job, &execution)?;
+    execution::apply(&mut job, &execution, caller.cpus)?;
     execution::apply_default_batches(&mut job, options);
-    default_cpu::apply(&mut job, options);
+    if options.takes_default_cpu() {
+        cpus::request_default(&mut job);
+    }
     if options.interactive || options.tty {
         if !is_single_command(&job) || options.sources.iter().any(Source::reads_stdin) {
             return Err(Failure::usage(format!(

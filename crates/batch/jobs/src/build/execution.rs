@@ -66,13 +66,14 @@ fn narrow<T>(name: &str, number: impl TryInto<T>) -> Result<T, Failure> {
 }
 
 /// Applies the options that are set. Resources and variables go to every main container.
-/// `--gpus` depends on the nodes, so it is left to `Workload::request_gpus`.
+/// `--gpus` depends on the nodes, so it is left to `Workload::request_gpus`. Until the
+/// submission knows the nodes, `--cpus all` stands for `caller_cpus`.
 ///
 /// # Errors
 ///
 /// Fails if `--batch` or `--max-fails` has no items, or `--max-memory` no memory limit below it to
 /// start from.
-pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
+pub fn apply(job: &mut Job, options: &ExecutionSpec, caller_cpus: u32) -> Result<(), Failure> {
     apply_batching(job, options)?;
     let spec = job_spec_mut(job);
     if let Some(parallelism) = options.parallelism {
@@ -96,7 +97,7 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
         pod.termination_grace_period_seconds = Some(narrow("--grace-period", period.as_secs())?);
     }
     for container in &mut pod.containers {
-        apply_to_container(container, options);
+        apply_to_container(container, options, caller_cpus);
     }
     if is_command_job(job) {
         threads::update_defaults(main_container_mut(job), |_| false);
@@ -169,11 +170,12 @@ fn set_max_fails(spec: &mut JobSpec, count: u32) -> Result<(), Failure> {
     Ok(())
 }
 
-fn apply_to_container(container: &mut Container, options: &ExecutionSpec) {
-    for (resource, amount) in [("cpu", &options.cpus), ("memory", &options.memory)] {
-        if let Some(amount) = amount {
-            set_resource(container, resource, amount);
-        }
+fn apply_to_container(container: &mut Container, options: &ExecutionSpec, caller_cpus: u32) {
+    if let Some(cpus) = &options.cpus {
+        cpus.apply(container, caller_cpus);
+    }
+    if let Some(size) = &options.memory {
+        set_resource(container, "memory", size);
     }
     for (name, value) in &options.env {
         let variable = EnvVar { name: name.clone(), value: Some(escape(value)), value_from: None };

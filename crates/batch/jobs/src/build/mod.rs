@@ -2,7 +2,7 @@
 
 mod arguments;
 pub mod command;
-pub(crate) mod default_cpu;
+pub mod cpus;
 mod execution;
 pub mod files;
 pub mod gang;

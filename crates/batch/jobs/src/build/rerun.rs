@@ -26,7 +26,9 @@ use piecework_batch_api::{
 use piecework_client::untyped::Failure;
 
 use super::{
-    command, default_cpu, execution, files, gang, portability,
+    command,
+    cpus::Cpus,
+    execution, files, gang, portability,
     sources::{Grid, Source},
     spec::CommandSpec,
     validate::validate,
@@ -99,6 +101,7 @@ impl Template<'_> {
     pub fn copy(
         &self,
         changes: &CommandSpec,
+        caller_cpus: u32,
         random: [u8; 5],
     ) -> Result<(Vec<ConfigMap>, Job), Failure> {
         let mut job = copy_definition(self.newest);
@@ -124,13 +127,14 @@ impl Template<'_> {
         if gang::uses_gang(&job) {
             gang::check_execution(&changes.execution)?;
         }
-        execution::apply(&mut job, &changes.execution)?;
+        execution::apply(&mut job, &changes.execution, caller_cpus)?;
         command::apply_policies(&mut job, &changes.policies);
         if let Ok(options) = CommandSpec::from_job(self.newest) {
             let options = options.merge(changes)?;
-            default_cpu::apply(&mut job, &options);
             execution::apply_default_batches(&mut job, &options);
             options.record(&mut job);
+        } else if changes.execution.cpus == Some(Cpus::All) {
+            return Err(Failure::usage("--cpus all is only for commands; give a number"));
         }
         Ok((inputs, job))
     }

@@ -6,7 +6,7 @@ use piecework_api::{InvalidValue, duration, quantity::Quantity};
 use piecework_batch_api::items::batch::BatchSize;
 use serde::{Deserialize, Serialize};
 
-use super::{gpus::GpuRequest, sources::Source};
+use super::{cpus::Cpus, gpus::GpuRequest, sources::Source};
 use crate::limits::MIN_MEMORY_BYTES;
 
 /// A Job that runs one command, once or for each item.
@@ -37,7 +37,7 @@ pub struct CommandSpec {
     pub workdir: Option<String>,
     pub interactive: bool,
     pub tty: bool,
-    /// Set by `piecework submit`, whose items share the server with other Jobs.
+    /// Whether `--cpus` defaults to a request for one CPU, as for `submit` without `--schedule`.
     pub is_queued: bool,
     /// `FIELD=VALUE`. These are applied to the built Job, so a rerun cannot repeat them.
     pub set: Vec<String>,
@@ -55,7 +55,7 @@ pub struct CommandSpec {
 pub struct ExecutionSpec {
     pub parallelism: Option<u32>,
     pub batch: Option<Batching>,
-    pub cpus: Option<String>,
+    pub cpus: Option<Cpus>,
     pub gpus: Option<GpuRequest>,
     pub memory: Option<String>,
     pub max_memory: Option<String>,
@@ -152,18 +152,6 @@ pub fn parse_memory(text: &str) -> Result<String, InvalidValue> {
         _ => Err(InvalidValue::new(
             "expected a size of at least 1Mi with its unit, such as 512Mi or 8Gi",
         )),
-    }
-}
-
-/// Checks the value of `--cpus`.
-///
-/// # Errors
-///
-/// Returns a message unless it is a positive quantity.
-pub fn parse_cpus(text: &str) -> Result<String, InvalidValue> {
-    match Quantity::parse(text) {
-        Ok(cpus) if cpus.milli() > 0 => Ok(text.to_owned()),
-        _ => Err(InvalidValue::new("expected a number above zero, such as 2 or 0.5")),
     }
 }
 

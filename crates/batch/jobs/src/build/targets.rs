@@ -63,7 +63,7 @@ pub const OPTIONS: &[(&str, [Support; 3])] = &[
             "Needs a [bucket](../how-to/files-on-kubernetes.md) and a number; no `--max-fails`",
         ),
     ),
-    ("--cpus", EVERYWHERE),
+    ("--cpus", differs("Not `all`")),
     ("--gpus", EVERYWHERE),
     ("--memory", EVERYWHERE),
     ("--max-memory", PIECEWORK_ONLY),

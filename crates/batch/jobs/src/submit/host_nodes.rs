@@ -7,16 +7,16 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
 };
-use piecework_api::{
-    node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL},
-    quantity::Quantity,
-};
+use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL};
 use piecework_batch_api::extensions::SHARED_DIRECTORY_ANNOTATION;
 use piecework_client::untyped::{Failure, Reporter};
 
-use super::preflight::{HOST_REFUSED, find_boot_id, read_label};
+use super::{
+    capacity::count_slots,
+    preflight::{HOST_REFUSED, find_boot_id, read_label},
+};
 use crate::{
-    access::{find_annotation, job_spec, main_container, main_container_mut, pod_spec_mut},
+    access::{find_annotation, job_spec, main_container_mut, pod_spec_mut},
     build::{command, gang::uses_gang, host},
     caller::Caller,
     fields::{HOSTNAME_LABEL, uses_host, uses_upload},
@@ -61,9 +61,11 @@ pub(super) fn place(
         pod_spec_mut(job).security_context = None;
     }
     nodes.retain(|node| owners.contains(&read_owner(node)));
+    // A gang needs room for all its Pods at once.
+    let pods = job_spec(job).parallelism.unwrap_or(1).unsigned_abs();
     let node = nodes
         .into_iter()
-        .max_by_key(|node| (fits_all_pods(job, node), is_available(node), is_local(node)));
+        .max_by_key(|node| (count_slots(job, node) >= pods, is_available(node), is_local(node)));
     if node.is_none() && !must_wait {
         return Err(Failure::usage(HOST_REFUSED));
     }
@@ -102,21 +104,6 @@ pub(super) fn place(
 
 fn require(label: &str, values: Vec<String>) -> NodeSelectorRequirement {
     NodeSelectorRequirement { key: label.into(), operator: "In".into(), values: Some(values) }
-}
-
-/// Returns whether the idle node could run the Job's Pods at once, as a gang needs.
-fn fits_all_pods(job: &Job, node: &Node) -> bool {
-    let Some(resources) = &main_container(job).resources else { return true };
-    let pods = i128::from(job_spec(job).parallelism.unwrap_or(1));
-    let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
-    let parse = |text: &str| Quantity::parse(text).map_or(0, |amount| amount.nano);
-    // A request defaults to its limit.
-    let mut requests = resources.limits.clone().unwrap_or_default();
-    requests.extend(resources.requests.clone().unwrap_or_default());
-    requests.iter().all(|(name, wanted)| {
-        let available = allocatable.and_then(|all| all.get(name));
-        parse(&wanted.0).saturating_mul(pods) <= available.map_or(0, |amount| parse(&amount.0))
-    })
 }
 
 /// A node that is cordoned or not ready has a taint.

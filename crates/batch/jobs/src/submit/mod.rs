@@ -1,7 +1,7 @@
 //! The steps around the creation of a Job: checks, inputs, TTLs, webhooks and removal.
 
+pub mod capacity;
 pub mod created;
-pub mod default_parallelism;
 pub mod dependencies;
 pub mod gang;
 mod host_nodes;

@@ -8,20 +8,17 @@ use k8s_openapi::api::{
     core::v1::{LimitRange, Node},
 };
 use kube::ResourceExt;
-use piecework_api::{
-    node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL},
-    quantity::Quantity,
-};
+use piecework_api::node_labels::{HOST_PROCESSES_LABEL, ROOT_UID_LABEL, UNENFORCED_LIMITS_LABEL};
 use piecework_batch_api::{items::has_item_records, transfer::find_bucket};
 use piecework_client::{
     path::{cluster_path, namespace_path},
     untyped::{ApiClient, Failure, watcher::list},
 };
 
-use super::{host_nodes, namespace_policy::NamespacePolicy, shell_probe};
+use super::{capacity::find_shortage, host_nodes, namespace_policy::NamespacePolicy, shell_probe};
 use crate::{
-    access::{main_container, pod_spec},
-    build::{command, default_cpu, portability, sources::Source, spec::CommandSpec},
+    access::{main_container, main_container_mut, pod_spec},
+    build::{command, cpus::Cpus, portability, sources::Source, spec::CommandSpec},
     caller::{Caller, UnixUser},
     fields,
     history::HistoryClient,
@@ -85,7 +82,7 @@ pub async fn check(
     if CommandSpec::from_job(job).is_ok_and(|options| options.takes_default_cpu())
         && has_default_cpu_limit(client, job).await
     {
-        default_cpu::remove(job);
+        Cpus::Zero.apply(main_container_mut(job), 0);
     }
     if let Some(plain) = portability::build_without_shell(job)
         && shell_probe::lacks_shell(client, job).await
@@ -147,26 +144,6 @@ pub fn record_warning(request: &SubmitRequest, warning: &str) -> bool {
     is_new
 }
 
-/// Warns if a command's `--cpus` or `--memory` fits none of the nodes that it can use. Nothing is
-/// known about nodes that the user may not list, or that a Kubernetes cluster could add.
-pub async fn warn_about_capacity(client: &ApiClient, job: &Job) {
-    let has_limits = main_container(job).resources.as_ref().is_some_and(|all| all.limits.is_some());
-    if !has_limits || !fields::is_command_job(job) || !client.is_piecework().await.unwrap_or(false)
-    {
-        return;
-    }
-    let mut nodes = list_typed::<Node>(client, &cluster_path::<Node>()).await.unwrap_or_default();
-    let selector = pod_spec(job).node_selector.iter().flatten();
-    nodes.retain(|node| selector.clone().all(|(key, value)| read_label(node, key) == value));
-    let shortages: Option<Vec<_>> = nodes.iter().map(|node| find_shortage(job, node)).collect();
-    if let Some((option, _)) = shortages.and_then(|mut all| all.pop()) {
-        client.report(&format!(
-            "Warning: no node that the Job can use is large enough for {option}, so it waits until \
-             one joins; cancel it and request less"
-        ));
-    }
-}
-
 /// Checks that a command's results can be read, before it runs in vain.
 ///
 /// # Errors
@@ -200,23 +177,6 @@ pub(super) fn read_label<'a>(node: &'a Node, key: &str) -> &'a str {
 
 pub(super) fn find_boot_id(node: &Node) -> Option<&str> {
     Some(&node.status.as_ref()?.node_info.as_ref()?.boot_id)
-}
-
-/// Returns an option that asks for more than the node has, such as `--cpus 64`, and what it has.
-fn find_shortage(job: &Job, node: &Node) -> Option<(String, String)> {
-    let requests = main_container(job).resources.as_ref().and_then(|all| all.requests.as_ref());
-    let allocatable = node.status.as_ref().and_then(|status| status.allocatable.as_ref());
-    for (resource, flag) in [("cpu", "--cpus"), ("memory", "--memory")] {
-        let [wanted, available] = [requests, allocatable].map(|amounts| {
-            amounts.and_then(|all| all.get(resource)).map_or("", |amount| &amount.0)
-        });
-        if let (Ok(left), Ok(right)) = (Quantity::parse(wanted), Quantity::parse(available))
-            && left.nano > right.nano
-        {
-            return Some((format!("{flag} {wanted}"), available.to_owned()));
-        }
-    }
-    None
 }
 
 /// Pins the Job to the node on the caller's machine, and returns that node.

@@ -8,7 +8,6 @@ use piecework_api::gang;
 use piecework_batch_api::{
     extensions::{AGENT_ANNOTATIONS, GUARD_PROGRAM},
     launcher,
-    sweep::OPTIONS_ANNOTATION,
 };
 
 use super::claim::build_owner_reference;
@@ -68,24 +67,7 @@ pub fn build_pod(job: &Job) -> Option<Pod> {
             container.command.as_ref().is_none_or(|words| words != &[GUARD_PROGRAM])
         });
     }
-    let main = spec.as_mut().and_then(|spec| spec.containers.first_mut());
-    if let Some(requests) = main.and_then(|main| main.resources.as_mut()?.requests.as_mut())
-        && has_overridden_default_cpu(job)
-    {
-        requests.remove("cpu");
-    }
     Some(Pod { metadata, spec, status: None })
-}
-
-/// Returns whether `piecework update -j` has replaced the one CPU that `submit` requests for each
-/// item. The template still has that request, because it is immutable.
-fn has_overridden_default_cpu(job: &Job) -> bool {
-    let text = job.metadata.annotations.as_ref().and_then(|all| all.get(OPTIONS_ANNOTATION));
-    text.and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok()).is_some_and(
-        |given| {
-            given["isQueued"] == true && given["cpus"].is_null() && !given["parallelism"].is_null()
-        },
-    )
 }
 
 /// Returns `name + tail`, truncating `name` to fit [`NAME_PREFIX_LIMIT`].
