@@ -110,7 +110,7 @@ class JobStatus:
             raise ConnectionError(job["message"])
         if items is not None:
             self.items = {str(item["index"]): describe_item(item, job) for item in items}
-        elif job["state"] != "Running":
+        elif job["state"] not in ("Waiting", "Suspended", "Running"):
             # The records are gone. Only the files can tell which items have succeeded.
             self.items = {}
             self.default = {"State": "NOT_FOUND", "Reason": "", "Message": job["message"]}

@@ -141,7 +141,7 @@ fn wait_follows_a_job_through_suspension_restart_and_cancellation() {
     w.expect("resume job/long", 0, &[]);
     w.k.wait("jsonpath={.status.active}=1", "job/long");
     w.expect("cancel long", 0, &[]);
-    assert!(lines.next().unwrap().contains("failed: Cancelled"));
+    assert!(lines.next().unwrap().contains("was cancelled"));
     assert_eq!(waiter.wait().unwrap().code(), Some(1));
     w.k.wait("condition=Failed", "job/long");
 

@@ -12,6 +12,7 @@ use k8s_openapi::{
 };
 use kube::ResourceExt;
 use piecework_batch_api::{
+    extensions,
     history::{AttemptEntry, JobOutcome},
     transfer::{NEXT_RERUN_ANNOTATION, build_chunk_key, build_job_key, find_bucket},
 };
@@ -292,6 +293,9 @@ impl Mirror {
 
     fn record(&mut self, job: &Job, exists: bool) -> anyhow::Result<()> {
         let mut record = piecework_apiserver::build_record(&encode(job)?.into());
+        if record.outcome == JobOutcome::Failed && extensions::is_cancelled_by_deadline(job) {
+            record.failure_reason = Some(extensions::reason::CANCELLED.into());
+        }
         if !exists {
             record.deleted_at = Some(*record.finished_at.get_or_insert(SystemClock.now()));
             if record.outcome == JobOutcome::Active {

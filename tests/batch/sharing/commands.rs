@@ -83,7 +83,7 @@ fn queue_and_why_show_who_holds_the_gpu() {
     });
     kubectl.apply(&role.to_string());
     kubectl.ok(&["create", "clusterrolebinding", "queue", "--clusterrole=queue", "--user=ann"]);
-    check(data, "submit -o json --name own --image busybox --after holder", 0, &["Running"]);
+    check(data, "submit -o json --name own --image busybox --after holder", 0, &["Waiting"]);
     poll_output(&mut build_command(data, &line), |output| output.contains("dependency: holder"));
     check(data, &line, 0, &["lab 3 0%", "lab next", "another Job", device]);
     check(data, &format!("{line} -n typo"), 2, &["not found"]);

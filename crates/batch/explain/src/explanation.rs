@@ -3,9 +3,12 @@
 use std::fmt;
 
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::text::{count, neutralize};
+use crate::{
+    JobState,
+    text::{count, neutralize},
+};
 
 /// Failure groups in the text form. The serialized form has all of them.
 const MAX_PRINTED_GROUPS: usize = 5;
@@ -50,21 +53,6 @@ pub struct RerunHint {
     pub cpus: Option<String>,
     pub memory: Option<String>,
     pub timeout: Option<String>,
-}
-
-/// The state of a Job from a user's point of view.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "ts-rs", derive(ts_rs::TS))]
-pub enum JobState {
-    Suspended,
-    /// No container is running.
-    Waiting,
-    Running,
-    Complete,
-    Failed,
-    Cancelled,
-    /// The Job was removed before it finished.
-    Interrupted,
 }
 
 /// One reason for a Job's state.

@@ -40,6 +40,7 @@ mod sharing;
 mod snapshot;
 pub mod spelling;
 pub mod startup;
+mod state;
 mod storage;
 mod storing;
 mod suspension;
@@ -52,14 +53,14 @@ mod webhook;
 
 pub use blocker::{Blocker, Cause};
 pub use cron_job::{CronJobExplanation, CronJobSnapshot};
-pub use explanation::{Explanation, FailedItem, FailureSummary, JobState, RerunHint, StateReason};
+pub use explanation::{Explanation, FailedItem, FailureSummary, RerunHint, StateReason};
 pub use failures::MAX_LOG_LINES;
-pub use outcome::determine_state;
 pub use placement::Placement;
 pub use pod_failures::group_pod_failures;
 pub use remedy::{Argument, Remedy};
 pub use retry::needs_pods;
 pub use snapshot::JobSnapshot;
+pub use state::{JobState, determine_state};
 pub use storage::predict_bindings;
 pub use storing::STORING_REASONS;
 pub use suspension::describe_operator_hold;
@@ -72,7 +73,7 @@ pub fn explain(snapshot: &JobSnapshot) -> Explanation {
         name: snapshot.name(),
         is_command: snapshot.is_from_options(),
         namespace: snapshot.job.metadata.namespace.clone().unwrap_or_default(),
-        state: outcome::determine_state(snapshot),
+        state: determine_state(snapshot),
         summary: outcome::summarize(snapshot),
         causes: Vec::new(),
         failures: Vec::new(),

@@ -1,6 +1,6 @@
-//! Determines a Job's state, and explains how it ended.
+//! Sums up a Job's progress, and explains how it ended.
 
-use piecework_api::{pod::container_statuses, validation::MANY_COMPLETIONS_LIMIT};
+use piecework_api::validation::MANY_COMPLETIONS_LIMIT;
 use piecework_batch_api::{
     extensions::{
         is_cancelled_by_deadline,
@@ -23,34 +23,6 @@ use crate::{
     text::{count, format_interval},
     waiting,
 };
-
-/// Returns the state of a sweep. Without Pods in the snapshot, only ready Pods count as running.
-pub fn determine_state(snapshot: &JobSnapshot) -> JobState {
-    let is_running = snapshot.job.status.as_ref().is_some_and(|status| status.ready > Some(0))
-        || (snapshot.pods.iter().flat_map(container_statuses))
-            .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
-    let outcome = snapshot.record.as_ref().map(|record| record.outcome);
-    match snapshot.find_failure() {
-        Some(failure) if failure.reason.as_deref() == Some("Cancelled") => JobState::Cancelled,
-        Some(_) if is_cancelled_by_deadline(&snapshot.job) => JobState::Cancelled,
-        Some(_) => JobState::Failed,
-        None if snapshot.find_condition(COMPLETE).is_some() => {
-            match Continuation::from_job(&snapshot.job).combine_outcome(JobOutcome::Complete) {
-                JobOutcome::Complete => JobState::Complete,
-                JobOutcome::Failed => JobState::Failed,
-                _ => JobState::Interrupted,
-            }
-        }
-        None if snapshot.is_archived && outcome != Some(JobOutcome::Active) => {
-            JobState::Interrupted
-        }
-        None if snapshot.job.spec.as_ref().is_some_and(|spec| spec.suspend == Some(true)) => {
-            JobState::Suspended
-        }
-        None if is_running || snapshot.is_archived => JobState::Running,
-        None => JobState::Waiting,
-    }
-}
 
 /// Formats the sweep's counters, and the run time of its newest execution.
 pub fn summarize(snapshot: &JobSnapshot) -> String {

@@ -59,7 +59,7 @@ impl JobRow {
         let removal = json!({"record": {
             "metadata": {"labels": null}, "finishedAt": null, "cronJob": null,
             "failureReason": null, "controller": null, "failedItems": null,
-            "totals": {"items": null},
+            "isSuspended": null, "isWaiting": null, "totals": {"items": null},
         }});
         db.patch_json(SNAPSHOT, self.id, &[removal, json!(self.snapshot)])?;
         let sql = "UPDATE jobs SET attempt_bytes = ? WHERE id = ?";

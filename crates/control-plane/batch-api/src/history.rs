@@ -37,6 +37,12 @@ pub const PARENT_JOB_UID_LABEL: &str = "piecework.dev/parent-job-uid";
 pub struct JobRecord {
     pub metadata: RecordMetadata,
     pub outcome: JobOutcome,
+    /// Whether the Job was last seen unfinished and with `spec.suspend`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
+    /// Whether the Job was last seen unfinished and without a ready Pod.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_waiting: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Timestamp>,
     /// When the Job was first recorded, to the microsecond. Omitted in lists.

@@ -16,6 +16,22 @@ piecework wait idle $(piecework trigger beat) --timeout 60s
 piecework run --host --array 1-$many -j $many -- sh -c "$meet" local {}
 test ! -e ran
 
+piecework cancel single
+exits 1 piecework wait single
+has_state() {
+    piecework history | grep "^$1 *$2 " && piecework history $1 | grep "^Status: *$2$" &&
+        piecework why $1 -o json | grep "\"state\": \"$2\""
+}
+export -f has_state
+for pair in 'alone Running' 'queued Waiting' 'single Cancelled'; do
+    eventually "has_state $pair"
+    piecework get jobs | grep "^${pair/ / *} "
+done
+piecework server --stop
+has_state alone Running
+has_state queued Waiting
+piecework server --start
+
 touch go
-piecework wait next queued single --timeout 60s
+piecework wait next queued --timeout 60s
 piecework delete cronjob beat

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, pin::pin, time::Duration};
 use futures::{StreamExt, stream};
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
-use piecework_batch_api::{attempts::is_command, history::JobOutcome};
+use piecework_batch_api::{attempts::is_command, history::JobOutcome, sweep::SweepStatus};
 use piecework_client::{
     path::namespace_path,
     untyped::{
@@ -18,7 +18,7 @@ use piecework_client::{
         watcher::{Change, follow},
     },
 };
-use piecework_explain::text::format_title;
+use piecework_explain::{JobState, text::format_title};
 use piecework_jobs::{
     collect::collects_files,
     history::HistoryClient,
@@ -92,7 +92,7 @@ impl AwaitedJob {
             Some((own, _)) if own != self.outcome => {
                 ["Unconfirmed", "a program may have been stopped before it finished"]
             }
-            Some((own, _)) if own != self.summarize().state => {
+            Some((own, _)) if own != SweepStatus::from_job(&self.job, own).outcome => {
                 ["ItemsLeft", "the last rerun left out items that have not succeeded"]
             }
             Some((_, found)) => {
@@ -110,8 +110,9 @@ impl AwaitedJob {
             None => format!("{reason}: {message}"),
         };
         match state {
-            JobOutcome::Complete => format!("{title} completed\n"),
-            JobOutcome::Failed => format!("{title} failed: {cause}; see `piecework why {name}`\n"),
+            JobState::Complete => format!("{title} completed\n"),
+            JobState::Failed => format!("{title} failed: {cause}; see `piecework why {name}`\n"),
+            JobState::Cancelled => format!("{title} was cancelled\n"),
             _ => format!("{title} was deleted or interrupted before it finished\n"),
         }
     }
@@ -206,7 +207,7 @@ pub async fn wait(
         };
         let summary = job.summarize();
         let has_ended = job.outcome != JobOutcome::Active;
-        if summary.state != JobOutcome::Complete {
+        if summary.state != JobState::Complete {
             code = FAILED;
         }
         if options.output.is_some() {

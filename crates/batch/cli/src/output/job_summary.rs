@@ -6,7 +6,8 @@ use piecework_batch_api::{
     history::{JobOutcome, JobRecord},
     sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, SweepStatus, find_original_uid},
 };
-use serde::{Serialize, Serializer};
+use piecework_explain::JobState;
+use serde::Serialize;
 
 /// A Job together with its reruns.
 #[derive(Debug, Clone, Serialize)]
@@ -15,8 +16,7 @@ pub struct JobSummary {
     pub namespace: String,
     /// The UID of the original Job.
     pub uid: String,
-    #[serde(serialize_with = "serialize_state")]
-    pub state: JobOutcome,
+    pub state: JobState,
     /// `None` for a work queue.
     pub items: Option<u64>,
     pub succeeded: u64,
@@ -30,36 +30,32 @@ impl JobSummary {
     /// Reads the newest execution of a sweep, whose own outcome is `outcome`.
     pub fn from_job(job: &Job, outcome: JobOutcome) -> Self {
         let status = SweepStatus::from_job(job, outcome);
+        let state = JobState::from_job(job, status.outcome);
         Self {
             command: job.annotations().get(COMMAND_LINE_ANNOTATION).cloned(),
             directory: job.annotations().get(DIRECTORY_ANNOTATION).cloned(),
-            ..Self::new(status, &job.namespace().unwrap_or_default(), find_original_uid(job))
+            ..Self::new(status, state, &job.namespace().unwrap_or_default(), find_original_uid(job))
         }
     }
 
     /// Reads the record of the newest execution of a sweep.
     pub fn from_record(record: &JobRecord) -> Self {
         let uid = record.rerun_of.as_ref().unwrap_or(&record.metadata.uid);
+        let status = SweepStatus::from_record(record);
+        let state = JobState::from_record(record, status.outcome);
         Self {
             command: record.command.clone(),
             directory: record.directory.clone(),
-            ..Self::new(SweepStatus::from_record(record), &record.metadata.namespace, uid)
+            ..Self::new(status, state, &record.metadata.namespace, uid)
         }
     }
 
-    fn new(status: SweepStatus, namespace: &str, uid: &str) -> Self {
-        let SweepStatus { name, outcome: state, items, succeeded, failed } = status;
+    fn new(status: SweepStatus, state: JobState, namespace: &str, uid: &str) -> Self {
+        let SweepStatus { name, items, succeeded, failed, .. } = status;
         let namespace = namespace.into();
         let uid = uid.into();
         let command = None;
         let directory = None;
         Self { name, namespace, uid, state, items, succeeded, failed, command, directory }
-    }
-}
-
-fn serialize_state<S: Serializer>(outcome: &JobOutcome, serializer: S) -> Result<S::Ok, S::Error> {
-    match outcome {
-        JobOutcome::Active => serializer.serialize_str("Running"),
-        ended => ended.serialize(serializer),
     }
 }

@@ -57,8 +57,8 @@ fn parse_records(text: &str) -> Value {
 async fn wait_and_why_print_the_documented_json() {
     let server = start_with_job().await;
     let uid = server.client.get(JOB).await.unwrap()["metadata"]["uid"].take();
-    let running = json!({
-        "name": "pi", "namespace": "default", "uid": uid, "state": "Running",
+    let waiting = json!({
+        "name": "pi", "namespace": "default", "uid": uid, "state": "Waiting",
         "items": 1, "succeeded": 0, "failed": 0, "command": null, "directory": null,
         "reason": "", "message": "",
     });
@@ -67,7 +67,7 @@ async fn wait_and_why_print_the_documented_json() {
         "message": "error: job/typo was not found",
     });
     for (arguments, expected) in
-        [("pi --timeout=0", json!([running])), ("typo pi", json!([missing, running]))]
+        [("pi --timeout=0", json!([waiting])), ("typo pi", json!([missing, waiting]))]
     {
         let output = server.run(&format!("wait {arguments} -o json")).await;
         assert_eq!((output.code, parse_records(&output.out)), (2, expected));
@@ -75,9 +75,9 @@ async fn wait_and_why_print_the_documented_json() {
 
     server.run_ok("suspend pi").await;
     let expected = json!([{
-        "name": "pi", "namespace": "default", "uid": uid, "state": "Running",
+        "name": "pi", "namespace": "default", "uid": uid, "state": "Suspended",
         "items": 1, "succeeded": 0, "failed": 0, "command": null, "directory": null,
-        "detailedState": "Suspended", "summary": "0 of 1 succeeded",
+        "summary": "0 of 1 succeeded",
         "causes": [{"reason": "Suspended", "message": "no Pods run until the Job is resumed"}],
         "failures": [], "notes": [], "commands": ["piecework resume pi"],
     }]);

@@ -10,7 +10,7 @@ use piecework_api::{
     strategy::{CONTROLLER_UID_LABELS, JOB_NAME_LABELS},
 };
 use piecework_batch_api::{
-    extensions::{SUBMITTER_ANNOTATION, reason::CANCELLED},
+    extensions::SUBMITTER_ANNOTATION,
     history::{JobOutcome, JobRecord},
     items::ItemIndexes,
     sweep::{
@@ -148,13 +148,7 @@ impl JobRow {
             command: record.command.clone(),
             directory: record.directory.clone(),
             uid: metadata.uid.clone(),
-            state: match (sweep.outcome, record.failure_reason.as_deref()) {
-                (JobOutcome::Active, _) => JobState::Running,
-                (JobOutcome::Complete, _) => JobState::Complete,
-                (JobOutcome::Failed, Some(CANCELLED)) => JobState::Cancelled,
-                (JobOutcome::Failed, _) => JobState::Failed,
-                (JobOutcome::Interrupted, _) => JobState::Interrupted,
-            },
+            state: JobState::from_record(record, sweep.outcome),
             archived: true,
             owner: record.submitter.clone(),
             waits_for: None,

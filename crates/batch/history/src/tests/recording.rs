@@ -20,6 +20,20 @@ fn record_never_returns_to_an_older_state() {
 }
 
 #[test]
+fn record_of_a_job_that_has_started_is_no_longer_waiting() {
+    let (_directory, archive) = create();
+    let mut snapshot = job("a", JobOutcome::Active);
+    for is_held in [true, false] {
+        snapshot.revision += 1;
+        snapshot.record.is_suspended = is_held;
+        snapshot.record.is_waiting = is_held;
+        archive.record_job(&snapshot, NOW).unwrap();
+        let stored = record(&archive, "a");
+        assert_eq!([stored.is_suspended, stored.is_waiting], [is_held; 2]);
+    }
+}
+
+#[test]
 fn scope_hides_other_namespace_uids_and_local_records() {
     let (_directory, archive) = create();
     let namespace = |uid: &str| Origin::Namespace(uid.into());

@@ -41,15 +41,17 @@ pub(super) fn build_cells(job: &Value, now: Timestamp) -> Vec<Value> {
 
 /// Returns the first status that applies, in order of precedence.
 fn format_status(job: &Value) -> &'static str {
-    let has_condition = |kind: &str| {
-        job["status"]["conditions"]
-            .as_array()
-            .is_some_and(|list| list.iter().any(|c| c["type"] == kind && c["status"] == "True"))
+    let find_condition = |kind: &str| {
+        let list = job["status"]["conditions"].as_array()?;
+        list.iter().find(|c| c["type"] == kind && c["status"] == "True")
     };
+    let has_condition = |kind: &str| find_condition(kind).is_some();
+    // A command has the words of the batch commands, while a manifest keeps those of Kubernetes.
+    let is_command = job["metadata"]["annotations"]["piecework.dev/command"] == "true";
     if has_condition("Complete") {
         "Complete"
-    } else if has_condition("Failed") {
-        "Failed"
+    } else if let Some(failure) = find_condition("Failed") {
+        if is_command && failure["reason"] == "Cancelled" { "Cancelled" } else { "Failed" }
     } else if meta::is_deleting(job) {
         "Terminating"
     } else if has_condition("Suspended") {
@@ -58,6 +60,8 @@ fn format_status(job: &Value) -> &'static str {
         "FailureTarget"
     } else if has_condition("SuccessCriteriaMet") {
         "SuccessCriteriaMet"
+    } else if is_command && job["status"]["ready"].as_i64().unwrap_or(0) == 0 {
+        "Waiting"
     } else {
         "Running"
     }

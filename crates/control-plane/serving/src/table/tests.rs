@@ -119,6 +119,23 @@ fn column_descriptions() {
 }
 
 #[test]
+fn only_commands_are_waiting_or_cancelled() {
+    let cancelled = json!([{"type": "Failed", "status": "True", "reason": "Cancelled"}]);
+    for (status, expected) in [
+        (json!({"active": 1, "ready": 0}), ["Waiting", "Running"]),
+        (json!({"active": 2, "ready": 1}), ["Running", "Running"]),
+        (json!({"conditions": cancelled}), ["Cancelled", "Failed"]),
+    ] {
+        let actual = ["true", "false"].map(|is_command| {
+            let metadata =
+                json!({"name": "j", "annotations": {"piecework.dev/command": is_command}});
+            cells("batch/v1", "Job", json!({"metadata": metadata, "status": status}))[1].clone()
+        });
+        assert_eq!(actual, expected);
+    }
+}
+
+#[test]
 fn jobs() {
     let condition = |kind: &str| json!([{"type": kind, "status": "True"}]);
     for (spec, status, expected) in [

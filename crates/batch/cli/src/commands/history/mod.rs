@@ -14,6 +14,7 @@ use piecework_batch_api::{
     sweep::{Continuation, SweepStatus, find_original_uid},
 };
 use piecework_client::untyped::Failure;
+use piecework_explain::JobState;
 use piecework_jobs::{
     history::{AttemptFilter, HistoryClient, identify_record},
     requests::get_cron_job,
@@ -217,7 +218,7 @@ fn describe_run(run: &JobRecord) -> Value {
     json!({
         "name": run.metadata.name,
         "uid": run.metadata.uid,
-        "state": tables::format_state(run.outcome),
+        "state": JobState::from_record(run, run.outcome),
         "items": run.totals.items,
         "succeeded": run.totals.succeeded_items,
         "failed": run.failed_items.unwrap_or(0),
@@ -247,8 +248,13 @@ async fn show_job(
         .iter()
         .map(|run| history.list_attempts(run, &filter).map_ok(move |entry| (run, entry.attempt)));
     let attempts = stream::iter(lists).flatten().take(options.max_rows());
+    let mut summary = JobSummary::from_job(&newest.job, newest.outcome);
+    if let Some(record) = runs.last().filter(|_| !newest.exists) {
+        // The recorded manifest of a local run does not show whether its items are running.
+        summary.state = JobSummary::from_record(record).state;
+    }
     if options.has_format("json") {
-        let mut fields = json!(JobSummary::from_job(&newest.job, newest.outcome));
+        let mut fields = json!(summary);
         fields["runs"] = runs.iter().map(describe_run).collect();
         let attempts = attempts.map_ok(|(run, attempt)| {
             let mut attempt = json!(attempt);
@@ -257,7 +263,7 @@ async fn show_job(
         });
         return print_json(terminal, &fields, "attempts", attempts).await;
     }
-    terminal.write_line(&tables::format_summary(sweep, runs))?;
+    terminal.write_line(&tables::format_summary(sweep, &summary, runs))?;
     let rows = stream::iter(runs).map(|run| Ok(tables::format_run(run, context.clock.now())));
     print_table(terminal, rows, options.has_format("wide"), "No recorded runs.").await?;
     terminal.write_line("")?;
@@ -285,7 +291,9 @@ async fn purge_job(
     let name = sweep.name();
     let mut outcomes = runs.iter().map(|run| run.outcome).chain([sweep.newest.outcome]);
     if outcomes.any(|outcome| outcome == JobOutcome::Active) {
-        return Err(Failure::usage(format!("job/{name} is running; cancel it or wait for it")));
+        return Err(Failure::usage(format!(
+            "job/{name} has not finished; cancel it or wait for it"
+        )));
     }
     for run in runs {
         history.purge(run).await?;

@@ -10,12 +10,15 @@ use piecework_batch_api::{
     items::Parameters,
     sweep::{SweepStatus, find_original_uid},
 };
-use piecework_explain::text::{count, format_bytes, format_interval, neutralize, shorten};
+use piecework_explain::{
+    JobState,
+    text::{count, format_bytes, format_interval, neutralize, shorten},
+};
 use piecework_jobs::{access::find_annotation, sweep::Sweep};
 use serde_json::Value;
 
 use super::find_sweep_uid;
-use crate::output::{align::align, sweep_cells::format_items};
+use crate::output::{align::align, job_summary::JobSummary, sweep_cells::format_items};
 
 /// Longer inputs are cut in the table, but not in JSON.
 const MAX_INPUT_BYTES: usize = 100;
@@ -46,7 +49,7 @@ pub fn format_jobs(
         let columns = [
             (show_namespace, "NAMESPACE", metadata.namespace.clone()),
             (true, "NAME", status.name.clone()),
-            (true, "STATUS", format_state(status.outcome)),
+            (true, "STATUS", JobState::from_record(record, status.outcome).to_string()),
             (true, "ITEMS", format_items(&status)),
             (is_wide, "FAILED", status.failed.to_string()),
             (true, "DURATION", format_run_time(record, now)),
@@ -79,7 +82,7 @@ fn abbreviate_directory(path: &str, all: &BTreeSet<&str>) -> String {
 pub fn format_run(run: &JobRecord, now: Timestamp) -> Row {
     vec![
         ("RUN", run.metadata.name.clone()),
-        ("STATUS", format_state(run.outcome)),
+        ("STATUS", JobState::from_record(run, run.outcome).to_string()),
         ("ITEMS", format!("{}/{}", run.totals.succeeded_items, run.totals.items.unwrap_or(1))),
         ("DURATION", format_run_time(run, now)),
         ("AGE", format_interval(run.metadata.creation_timestamp, now)),
@@ -132,7 +135,7 @@ pub fn narrow_attempt(row: &mut Row) {
 }
 
 /// Returns the lines above the table of runs. Attempts and resources are those of all `runs`.
-pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
+pub fn format_summary(sweep: &Sweep, summary: &JobSummary, runs: &[JobRecord]) -> String {
     let sum = |read: fn(&JobRecord) -> u64| runs.iter().map(read).sum::<u64>();
     let removed = sum(|run| run.dropped.attempts);
     let outputs = sum(|run| run.dropped.outputs);
@@ -152,7 +155,7 @@ pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
         ("Directory", sweep.newest.directory().map(str::to_owned)),
         ("Owner", runs.first().and_then(format_owner)),
         ("Submitter", runs.first().and_then(|run| run.submitter.clone())),
-        ("Status", Some(format_state(status.outcome))),
+        ("Status", Some(summary.state.to_string())),
         ("Cancelled by", read(CANCELLED_BY_ANNOTATION)),
         ("Items cancelled by", read(ITEMS_CANCELLED_BY_ANNOTATION)),
         ("Created", runs.first().map(|run| format_time(run.metadata.creation_timestamp))),
@@ -169,11 +172,6 @@ pub fn format_summary(sweep: &Sweep, runs: &[JobRecord]) -> String {
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name}:\t{}\n", neutralize(&value?))));
     align(&lines.collect::<String>())
-}
-
-/// Returns the word for an outcome, which is the same in tables and JSON.
-pub fn format_state(outcome: JobOutcome) -> String {
-    if outcome == JobOutcome::Active { "Running".into() } else { format!("{outcome:?}") }
 }
 
 /// Returns the CronJob or custom resource that controls a Job, as `KIND/NAME`.

@@ -8,7 +8,6 @@ use piecework_explain::{Explanation, JobSnapshot, explain, text::neutralize};
 use piecework_jobs::{
     history::parse_job,
     scheduled_runs::{self, Named, check_argument},
-    status::determine_outcome,
     why,
 };
 use piecework_manifests::json::format_pretty;
@@ -69,12 +68,8 @@ pub async fn why(
 /// Returns the explanation as text and as JSON.
 pub fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
     let explanation = explain(snapshot);
-    let outcome = match (determine_outcome(&snapshot.job), &snapshot.record) {
-        (Some((outcome, _)), _) => outcome,
-        (None, Some(record)) if snapshot.is_archived => record.outcome,
-        (None, _) => JobOutcome::Active,
-    };
-    let summary = JobSummary::from_job(&snapshot.job, outcome);
+    let summary = JobSummary::from_job(&snapshot.job, JobOutcome::Active);
+    let summary = JobSummary { state: explanation.state, ..summary };
     let mut text = explanation.to_string();
     if let (Some(command), Some(directory)) = (&summary.command, &summary.directory) {
         let command = neutralize(command);
@@ -83,7 +78,6 @@ pub fn render_job(snapshot: &JobSnapshot) -> (String, Value) {
             text.replacen('\n', &format!("\n  Command: {command}\n  Directory: {directory}\n"), 1);
     }
     let mut object = json!(explanation);
-    object["detailedState"] = json!(explanation.state);
     if let (Value::Object(fields), Value::Object(common)) = (&mut object, json!(summary)) {
         fields.extend(common);
     }

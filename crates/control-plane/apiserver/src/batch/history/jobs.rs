@@ -80,10 +80,16 @@ impl History {
     /// Writes both at once, because a record without its inputs makes its sweep unreadable.
     async fn store_record(
         &self,
-        record: JobRecord,
+        mut record: JobRecord,
         inputs: Vec<(u32, Value)>,
         revision: Revision,
     ) -> ApiResult<()> {
+        if self.mode == HistoryMode::Temporary {
+            // Other processes read the record of a local run without refreshing it, so its first
+            // moment of waiting would last until its end.
+            record.is_suspended = false;
+            record.is_waiting = false;
+        }
         let origin = self.resolve_origin(&record.metadata.namespace).await?;
         let ends_with_job = self.executor.archive.retention().ends_with_job;
         let snapshot = JobSnapshot { record, origin, revision, ends_with_job };
@@ -294,6 +300,7 @@ pub(super) fn build_summary(job: &Value) -> JobRecord {
     let (metadata, (outcome, finished_at)) = (&job["metadata"], find_outcome(job));
     let find_annotation = |key: &str| metadata["annotations"][key].as_str();
     let sweep = find_annotation(SWEEP_ANNOTATION).and_then(|text| Continuation::parse(text).ok());
+    let is_active = outcome == JobOutcome::Active;
     JobRecord {
         metadata: RecordMetadata {
             name: meta::name(job).to_owned(),
@@ -303,6 +310,8 @@ pub(super) fn build_summary(job: &Value) -> JobRecord {
             labels: piecework_json::from_value(&metadata["labels"]).unwrap_or_default(),
         },
         outcome,
+        is_suspended: is_active && job["spec"]["suspend"] == true,
+        is_waiting: is_active && job["status"]["ready"].as_u64().unwrap_or(0) == 0,
         finished_at,
         rerun_of: find_annotation(RERUN_OF_ANNOTATION).map(str::to_owned),
         sweep: sweep.map(|place| Continuation { indexes: None, ..place }),

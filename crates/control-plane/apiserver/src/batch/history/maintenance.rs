@@ -50,6 +50,9 @@ impl History {
                 let _ = self.record_pending_pods().await;
                 let _ = self.charge_remaining_pods().await;
                 let _ = self.catch_up().await;
+            } else if self.mode == HistoryMode::Server {
+                // Until the next start, lists show the Jobs as they are now.
+                let _ = self.prepare_list().await;
             }
             self.flush_charges().await;
             self.executor.drain().await;
