@@ -140,6 +140,7 @@ fn a_queue_of_commands_is_explained_in_their_terms() {
         done
         grep -c 'cpus is not enforced' notes | equals 1
         eventually 'piecework why z | grep "waits for 1 cpu to become free"'
+        piecework why z | grep 'CPUs are held by default/d (1)'
         piecework why z | grep -x 'Try: piecework queue'
         piecework queue | awk '$2 ~ /^[w-z]$/ {print $2}' | xargs | equals 'z y x w'
 

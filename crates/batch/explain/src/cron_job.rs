@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::{
     Explanation, JobState, StateReason, WebhookSource,
     explanation::write_lines,
+    scheduling::QUEUED,
     text::{count, format_command, format_interval},
     webhook,
 };
@@ -204,6 +205,8 @@ impl CronJobSnapshot {
         if spec.concurrency_policy.as_deref() == Some("Forbid")
             && !explanation.causes.is_empty()
             && let Some(job) = explanation.job.as_ref().filter(|job| job.state == JobState::Waiting)
+            // The next run would wait in the same way.
+            && job.causes.iter().all(|cause| cause.reason != QUEUED)
         {
             let target = format!("job/{}", job.name);
             explanation

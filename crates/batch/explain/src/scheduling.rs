@@ -20,6 +20,8 @@ use crate::{
     text::{format_bytes, format_list},
 };
 
+/// The reason of a command that only has to wait for its turn.
+pub const QUEUED: &str = "Queued";
 /// Stands for a request that the user has to choose.
 pub const UNKNOWN_AMOUNT: &str = "AMOUNT";
 
@@ -56,10 +58,10 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
     let Some(error) = diagnosis.fit_error else { return };
     if snapshot.is_from_options() && wait.reason == WaitReason::Resource && can_fit(snapshot, pod) {
         let message = format!("the next item waits for {} to become free", wait.message);
-        return explanation.add_cause("Queued", message);
+        return explanation.add_cause(QUEUED, message);
     }
     if snapshot.is_from_options() && wait.reason == WaitReason::Reservation {
-        return explanation.add_cause("Queued", "the next item waits for reserved room");
+        return explanation.add_cause(QUEUED, "the next item waits for reserved room");
     }
     let claims = if error.concerns_volumes() { &claims } else { "" };
     explanation.add_cause("Unschedulable", format!("pod/{name}: {error}{claims}"));

@@ -1,5 +1,7 @@
 //! Explains how other users of the cluster affect a Pod that has no node.
 
+use std::cmp::Reverse;
+
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::share_weight;
 use piecework_scheduler::{diagnosis::Diagnosis, requests::Demand};
@@ -7,7 +9,7 @@ use piecework_scheduler::{diagnosis::Diagnosis, requests::Demand};
 use crate::{
     Explanation, JobSnapshot,
     queue::{Reservation, WaitReason, devices, reason::Wait},
-    scheduling::find_diagnosis,
+    scheduling::{find_diagnosis, format_amount},
     text::{MAX_LISTED, format_list, format_time_left},
 };
 
@@ -31,6 +33,9 @@ pub fn explain(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation)
         explanation.add_cause("Reservation", message);
     }
     note_reservations(snapshot, &diagnosis, explanation);
+    if diagnosis.lacks("cpu") {
+        explanation.notes.extend(describe_cpu_holders(snapshot));
+    }
     note_devices(snapshot, pod, explanation);
     explanation.notes.extend(describe_shares(snapshot, &explanation.namespace));
     explanation.suggest(snapshot.format_command(&["queue"]));
@@ -54,6 +59,17 @@ fn note_reservations(snapshot: &JobSnapshot, diagnosis: &Diagnosis, explanation:
         let awaited = awaited.unwrap_or_default();
         explanation.notes.push(format!("Node {node} is reserved for {holder}{awaited}."));
     }
+}
+
+/// Lists the Jobs that hold the most CPUs.
+fn describe_cpu_holders(snapshot: &JobSnapshot) -> Option<String> {
+    let mut holders = Vec::from_iter(&snapshot.holdings.as_ref()?.cpu_holders);
+    holders.sort_by_key(|(_, milli)| Reverse(**milli));
+    let format =
+        |(name, milli): (&String, &i64)| format!("{name} ({})", format_amount("cpu", *milli));
+    let entries = Vec::from_iter(holders.into_iter().map(format));
+    let list = format_list(&entries, entries.len() as u64);
+    (!entries.is_empty()).then(|| format!("CPUs are held by {list}."))
 }
 
 fn note_devices(snapshot: &JobSnapshot, pod: &Pod, explanation: &mut Explanation) {

@@ -302,6 +302,39 @@ fn names_what_keeps_a_cron_job_from_running() {
 }
 
 #[test]
+fn a_queued_run_is_explained_by_who_holds_the_cpus_and_is_not_to_be_deleted() {
+    let request = json!({"containers": [{"resources": {"requests": {"cpu": "1"}}}]});
+    let mut holder = json!({"metadata": {"namespace": "lab", "name": "long"}, "spec": request});
+    holder["spec"]["nodeName"] = json!("n");
+    let message = "0/1 nodes are available: 1 Insufficient cpu.";
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
+    let ready = json!([{"type": "Ready", "status": "True"}]);
+    let mut run = build_snapshot(&json!({
+        "pods": [{"spec": request, "status": {"conditions": [condition]}}],
+        "nodes": [{"status": {"allocatable": {"cpu": "1", "pods": "9"}, "conditions": ready}}],
+        "placed": [holder],
+    }));
+    run.job.metadata.annotations = Some([("piecework.dev/command".into(), "true".into())].into());
+    let cron_job = json!({
+        "metadata": {"creationTimestamp": EARLIER},
+        "spec": {"schedule": "@hourly", "timeZone": "UTC", "concurrencyPolicy": "Forbid"},
+        "status": {"active": [{"name": "j", "uid": "j"}]},
+    });
+    let snapshot = CronJobSnapshot {
+        cron_job: from_value(cron_job).unwrap(),
+        jobs: vec![run.job.clone().into()],
+        now: "2026-01-01T01:30:00Z".parse().unwrap(),
+        ..CronJobSnapshot::default()
+    };
+    let text = snapshot.explain(jiff::tz::TimeZone::UTC, Some(explain(&run))).to_string();
+    assert!(
+        text.contains("is held up") && text.contains("CPUs are held by lab/long (1)"),
+        "{text}"
+    );
+    assert!(!text.contains("piecework delete"), "{text}");
+}
+
+#[test]
 fn names_the_seccomp_filter_only_for_calls_that_it_denies() {
     let fail = |line: &str, context: Value| {
         let container = json!({"name": "c", "securityContext": context});

@@ -53,12 +53,17 @@ pub fn summarize<'a>(
     usages.into_values().collect()
 }
 
-fn add_holder(usage: &mut DeviceUsage, pod: &Pod, count: i64) {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let (kind, name) = match ownership::controller(&pod.metadata) {
+/// Returns the kind and name of the Pod's Job, or else its own.
+pub(super) fn identify_holder(pod: &Pod) -> (&'static str, &str) {
+    match ownership::controller(&pod.metadata) {
         Some(owner) if GroupKind::JOB.matches(owner) => ("Job", owner.name.as_str()),
         _ => ("Pod", pod.metadata.name.as_deref().unwrap_or_default()),
-    };
+    }
+}
+
+fn add_holder(usage: &mut DeviceUsage, pod: &Pod, count: i64) {
+    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+    let (kind, name) = identify_holder(pod);
     let position = usage.holders.binary_search_by(|holder| {
         (&*holder.namespace, &*holder.kind, &*holder.name).cmp(&(namespace, kind, name))
     });

@@ -126,6 +126,7 @@ impl Backlog {
             reservations,
             devices: devices::summarize(cluster.nodes.iter().map(|node| &**node), cluster.placed),
             allocated_milli: sum_by_node(cluster.placed),
+            cpu_holders: sum_cpus_by_owner(cluster.placed),
             notes: crate::describe_unready_nodes(cluster.nodes.iter().map(|node| &**node)),
         }
     }
@@ -239,6 +240,18 @@ fn sum_by_node(pods: &[Pod]) -> BTreeMap<String, BTreeMap<String, i64>> {
         (node.to_owned(), amounts.collect())
     });
     totals.collect()
+}
+
+fn sum_cpus_by_owner(pods: &[Pod]) -> BTreeMap<String, i64> {
+    let mut totals = BTreeMap::<String, i64>::new();
+    for pod in pods {
+        let Some(cpus) = Demand::from_pod(pod).requests.remove("cpu") else { continue };
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let (_, name) = devices::identify_holder(pod);
+        let total = totals.entry(format!("{namespace}/{name}")).or_default();
+        *total = total.saturating_add(cpus.milli());
+    }
+    totals
 }
 
 /// Takes the oldest Jobs of each namespace and reason in turn, so that a backlog hides no others.

@@ -38,6 +38,9 @@ pub struct QueueView {
     /// The requests of the Pods on each node, by resource, in thousandths of its unit.
     #[cfg_attr(feature = "ts-rs", ts(skip))]
     pub allocated_milli: BTreeMap<String, BTreeMap<String, i64>>,
+    /// The CPU requests on all nodes in thousandths, by the `NAMESPACE/NAME` of their Job or Pod.
+    #[cfg_attr(feature = "ts-rs", ts(skip))]
+    pub cpu_holders: BTreeMap<String, i64>,
     /// Sentences that say what the caller could not read, and why nodes take no Pods.
     pub notes: Vec<String>,
 }
