@@ -133,14 +133,13 @@ fn only_cpus_decides_what_an_item_waits_for() {
 #[host_test(Root)]
 fn a_queue_of_commands_is_explained_in_their_terms() {
     let script = r#"
-        cpu=$(grep Cpus_allowed_list /proc/self/status | grep -o '[0-9]*$')
-        taskset -c $cpu piecework submit --name d --host --cpus 1 -- sh -c "$gate" 2> notes
+        piecework submit --name d --host --cpus all -- sh -c "$gate" 2> notes
         for name in z y x w; do
             piecework submit --name $name --host --cpus 1 -- true 2>> notes
         done
         grep -c 'cpus is not enforced' notes | equals 1
         eventually 'piecework why z | grep "waits for 1 cpu to become free"'
-        piecework why z | grep 'CPUs are held by default/d (1)'
+        piecework why z | grep 'CPUs are held by default/d '"($(nproc))"
         piecework why z | grep -x 'Try: piecework queue'
         piecework queue | awk '$2 ~ /^[w-z]$/ {print $2}' | xargs | equals 'z y x w'
 

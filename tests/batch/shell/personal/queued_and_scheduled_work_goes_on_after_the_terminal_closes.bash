@@ -2,20 +2,18 @@
         echo precious > documents/thesis
         cat > typed <<'TYPED'
             set -ex
-            piecework submit --name first --host -- sh -c "$GATE; echo first >> order"
+            piecework submit --name first --host --cpus all -- sh -c "$GATE; echo first >> order"
             for name in zzzz yyy xx; do
-                piecework submit --name $name --host -- sh -c "echo $name >> order"
+                piecework submit --name $name --host --cpus all -- sh -c "echo $name >> order"
             done
-            piecework submit --name a --host --on-failure 'cat > notice' -- \
+            piecework submit --name a --host --cpus all --on-failure 'cat > notice' -- \
                 sh -c 'echo a >> order; echo out of paper >&2; exit 3'
             piecework submit --name backup --schedule '* * * * *' --host -- \
                 tar czf backups/documents.tar.gz documents
             echo $$ > shell.pid
             exec sleep 600
 TYPED
-        # With one CPU, the commands run one after the other.
-        cpu=$(grep Cpus_allowed_list /proc/self/status | grep -o '[0-9]*$')
-        GATE=$gate taskset -c $cpu script -qfc 'bash typed' screen > /dev/null &
+        GATE=$gate script -qfc 'bash typed' screen > /dev/null &
         eventually '[ -s shell.pid ] && [ -e started ]' || { cat screen; false; }
         kill -KILL $!
         eventually 'has_ended $(cat shell.pid)'
