@@ -162,7 +162,7 @@ const JOB: Section = Section {
             piecework_batch_api::transfer::NEXT_RERUN_ANNOTATION,
             "The next rerun in that bucket. Once it has expired, so have this Job's results.",
         ),
-        (extensions::UMASK_ANNOTATION, "The octal umask of a command. Flags: `--host`, `--here`."),
+        (extensions::UMASK_ANNOTATION, "The octal umask of a command."),
         (
             extensions::SHARED_DIRECTORY_ANNOTATION,
             "`true` if a host command may run on any node. Flag: `--shared-dir`.",

@@ -216,3 +216,14 @@ fn images_from_podman_run_with_their_entrypoint() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn umask_applies_to_mounted_and_collected_files() {
+    Shell::with_busybox(Account::Root).check(
+        r#"
+        (umask 077; piecework run --image busybox --mount .:/o -- touch /o/private)
+        (umask 002; piecework run --image busybox --collect 'd/*' --shell -- 'mkdir d; touch d/f')
+        stat -c %a private d d/f | xargs | equals '600 775 664'
+        "#,
+    );
+}

@@ -94,8 +94,9 @@ fn build_manifest(form: &QuickJob, devices: Option<(String, u16)>) -> Result<Str
     }
     let grid = Grid::load(&options.sources, &|_| Ok(form.inputs.clone().into_bytes()))?;
     // The caller is empty, so the gateway's user, variables and directory cannot reach the Job.
+    let caller = Caller { umask: 0o022, ..Caller::default() };
     let (chunks, mut job) =
-        command::build(&options, grid.as_ref(), &Caller::default(), command::draw_name_suffix())?;
+        command::build(&options, grid.as_ref(), &caller, command::draw_name_suffix())?;
     if let Some((kind, count)) = devices {
         gpus::apply(&mut job, &kind, count);
     }

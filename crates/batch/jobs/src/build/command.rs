@@ -73,8 +73,8 @@ pub fn build(
     job_spec_mut(&mut job).pod_replacement_policy = Some("Failed".into());
     set_annotation(&mut job, extensions::FAIL_STOPPED_PODS_ANNOTATION, "true");
     set_annotation(&mut job, extensions::COMMAND_ANNOTATION, "true");
+    set_annotation(&mut job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
     if options.here || options.host {
-        set_annotation(&mut job, extensions::UMASK_ANNOTATION, format!("{:03o}", caller.umask));
         if options.shared_dir {
             set_annotation(&mut job, extensions::SHARED_DIRECTORY_ANNOTATION, "true");
         } else if options.upload.is_none() {
