@@ -33,6 +33,30 @@ fn temporary_agents_hand_back_their_items() {
     shell.check(&[SWEEP, script].concat());
 }
 
+#[host_test(Root)]
+fn items_have_the_variables_of_the_allocation_that_they_run_in() {
+    let shell = Shell::new(Account::Root);
+    let _server = shell.start_server(Account::Root, &["--no-agent"]);
+    shell.check(
+        r#"
+        show='echo $SLURM_JOB_ID $SLURM_CPUS_ON_NODE $SLURM_MEM_PER_NODE $SCRATCH $PMI_RANK'
+        allocation='SLURM_JOB_ID=10 SLURM_CPUS_ON_NODE=2 SLURM_MEM_PER_NODE=2048 SCRATCH=/10'
+        share='--cpus 1 --memory 400Mi'
+        env $allocation piecework run --host $share --shell -- "$show" | equals '10 1 400 /10'
+
+        submit() {
+            SLURM_JOB_ID=9 PMI_RANK=3 SLURM_MEM_PER_NODE=100 \
+                piecework submit --host --shared-dir --shell "$@" -- "$show"
+        }
+        submit --name whole
+        submit --name part --array 1-1 --batch 2 $share
+        env $allocation piecework agent --temporary --allow-host-processes --idle-timeout 3s
+        piecework results whole | equals '10 2 2048 /10'
+        piecework results part | equals '10 1 400 /10'
+        "#,
+    );
+}
+
 #[host_test(Root, KernelFile("/sys/fs/cgroup/memory/memory.limit_in_bytes"))]
 fn items_stay_inside_the_enclosing_cgroup() {
     Shell::new(Account::Root)

@@ -274,6 +274,11 @@ fn thread_counts_follow_the_cpus_unless_they_are_set() {
         [ $(nproc) = 1 ] || piecework rerun a-rerun-1 --cpus 1.2 | equals 2,2,2
         piecework run --host --cpus 1 -e OMP_NUM_THREADS=5 "${show[@]}" | equals 5,,1
         GOMAXPROCS=7 piecework run --host --cpus 1 "${show[@]}" | equals 1,1,7
+
+        policy=PRTE_MCA_hwloc_default_binding_policy
+        exits 1 piecework run --host -- printenv $policy
+        piecework run --host --cpus 1 -- printenv $policy | equals none
+        env $policy=core piecework run --host --cpus 1 -- printenv $policy | equals core
         "#,
     );
 }

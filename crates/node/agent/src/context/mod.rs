@@ -38,7 +38,7 @@ use crate::{
     pod::observed::PodEviction,
     pressure::state::Pressures,
     registration::COMPONENT,
-    resolve::downward::NodeFacts,
+    resolve::{allocation::Variables, downward::NodeFacts},
     volumes::{host_paths::HostPathChecker, tmpfs::Tmpfs},
 };
 
@@ -89,6 +89,8 @@ pub struct Context {
     pub host_shutdown: HostShutdown,
     /// Set for the node of a temporary server, which has no other.
     pub is_only_node: bool,
+    /// The agent's own environment, which may describe an allocation.
+    pub variables: Variables,
 }
 
 impl Context {
@@ -157,6 +159,9 @@ impl Context {
             host_shutdown: options.host_shutdown.clone(),
             is_only_node: options.devices.is_temporary
                 && !options.registration.labels.contains_key(TEMPORARY_LABEL),
+            variables: std::env::vars_os()
+                .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+                .collect(),
         }
     }
 

@@ -3,6 +3,7 @@
 //! These functions perform no I/O. Fields that they do not implement are rejected by `supported`
 //! instead of being ignored.
 
+pub mod allocation;
 pub mod claims;
 pub mod container;
 pub mod dns;

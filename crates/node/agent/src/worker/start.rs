@@ -19,9 +19,10 @@ use crate::{
     pod::{
         attempt::AttemptState,
         observed::{CANCELLED, FAILED_MOUNT, Observation, PodEviction, SANDBOX_CHANGED},
+        spec::is_command,
     },
     resolve::{
-        ResolveError,
+        ResolveError, allocation,
         container::{ContainerInputs, build_container_spec},
         downward::NodeFacts,
         host_process::inherit_environment,
@@ -252,6 +253,17 @@ async fn try_start(
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let container = &mut container.clone();
     let host = inherit_environment(container, &mut image.config, &sources, account.as_ref());
+    if is_command(pod, container) {
+        let entries = image.config.env.iter().filter_map(|entry| entry.split_once('='));
+        let mut variables = entries.map(|(name, value)| (name.into(), value.into())).collect();
+        if host.is_some() {
+            // A temporary agent was started for this work, but its secrets are not for members.
+            let fills_in = context.devices.config.is_temporary && account.is_none();
+            allocation::replace(&mut variables, &context.variables, fills_in);
+        }
+        allocation::narrow(&mut variables, pod_spec, container);
+        image.config.env = variables.iter().map(|(name, text)| format!("{name}={text}")).collect();
+    }
     let wants_links = pod_spec.enable_service_links != Some(false);
     let links = match host {
         // Kubernetes clients would take the variables to mean that they run in a cluster.
