@@ -38,7 +38,7 @@ pub struct ContainerScript {
 pub const MEMORY_HUNGRY_PREFIX: &str = "memory-hungry-";
 
 /// The container of an `--on-failure` command, whose Job no workload plans.
-const NOTICE_CONTAINER: &str = "main";
+const NOTICE_CONTAINER: &str = "notice";
 
 /// Containers with this name run until they are stopped.
 pub const SERVICE_CONTAINER: &str = "service";

@@ -69,3 +69,29 @@ fn notice_is_refused_without_host_processes() {
         "#,
     );
 }
+
+#[host_test(Root)]
+fn notice_has_the_shell_and_functions_of_a_command() {
+    Shell::new(Account::Root).check(
+        r#"
+        tell() { cat &> told; }
+        cd() { false; }
+        export -f tell cd
+        exits 1 piecework run --name a --host --on-failure 'false | true || tell' -- false
+        grep 'job/a failed' told
+        "#,
+    );
+}
+
+#[host_test(Root, Program("script"))]
+fn notice_reads_the_report_whatever_the_input_of_the_run() {
+    Shell::new(Account::Root).check(
+        r#"
+        run='timeout --foreground 30 piecework run --name a --host --on-failure "cat >> mail"'
+        exits 1 script -qec "$run -- false" /dev/null
+        exits 1 script -qec "$run -it -- false" /dev/null
+        echo unread | { exits 1 eval "$run -- false"; cat; } | tail -n 1 | equals unread
+        grep -c 'job/a failed' mail | equals 3
+        "#,
+    );
+}

@@ -10,6 +10,9 @@ pub const CALLER_VARIABLE: &str = "PIECEWORK_CALLER";
 pub const VARIABLES_KEY: &str = "variables";
 /// The key of the soft resource limits in that Secret, as lines such as `STACK=8388608`.
 pub const LIMITS_KEY: &str = "limits";
+/// Runs the script that follows. Starting bash through `sh` would lose exported functions, because
+/// dash drops variables whose names are not identifiers.
+pub const BASH: &[&str] = &["bash", "--norc", "-o", "pipefail", "-c", "--"];
 
 /// Returns whether the container is a host process.
 pub fn is_host_process(container: &Container) -> bool {

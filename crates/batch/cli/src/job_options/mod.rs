@@ -161,8 +161,8 @@ pub struct PolicyOptions {
     /// Delete the Job this long after it fails; its history stays.
     #[arg(long, value_name = "DURATION", value_parser = check_duration)]
     pub ttl_after_failure: Option<String>,
-    /// If the Job fails, run this shell command as with --host, with the text of `piecework why` as
-    /// its input, such as 'mail -s backup root'.
+    /// If the Job fails, run this command as with --host --shell, with the text of `piecework why`
+    /// as its input, such as 'mail -s backup root'.
     #[arg(long, value_name = "COMMAND")]
     pub on_failure: Option<String>,
     /// Send a POST request to this URL when the Job finishes; the server must allow it.

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::{created::CreatedJob, preflight, request::SubmitRequest};
 use crate::{
     access::pod_spec,
-    build::notice,
+    build::{host, notice},
     fields::{HOSTNAME_LABEL, encode},
     limits::WEBHOOK_POLL_INTERVAL,
     requests::{decode, get_job},
@@ -47,6 +47,7 @@ pub async fn check(
     let mut command: Job = decode(&build_job(job, &own, ""))?;
     command.metadata.owner_references = None;
     let checking = async {
+        host::resolve_program(&mut command, caller)?;
         let is_ephemeral = request.is_ephemeral_server;
         preflight::check(client, &mut command, Some(caller), is_ephemeral, true, &[]).await?;
         let path =

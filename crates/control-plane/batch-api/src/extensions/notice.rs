@@ -13,7 +13,7 @@ use super::ON_FAILURE_ANNOTATION;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Notice {
-    /// A command line for `/bin/sh`.
+    /// A script for [`crate::host_process::BASH`].
     pub command: String,
     /// An absolute path.
     pub directory: String,

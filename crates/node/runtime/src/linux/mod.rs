@@ -86,7 +86,7 @@ pub enum Lifetime {
     Persistent,
     /// They are killed when it exits. Host processes get the descriptors that it has inherited.
     Temporary {
-        /// The only container reads this process's standard input directly, so what
+        /// The first container reads this process's standard input directly, so what
         /// it leaves unread remains for the caller.
         shares_stdin: bool,
         /// Only host processes are expected, so nothing is prepared for containers, and

@@ -8,14 +8,12 @@ mod scanner;
 mod tests;
 
 use k8s_openapi::api::core::v1::Container;
+pub(super) use piecework_batch_api::host_process::BASH;
 use scanner::{Quoting, Scanner, Scope};
 
 use super::{interpreters, sources::ValueClass, template::Token};
 use crate::fields::escape;
 
-/// Runs the script that follows. Starting bash through `sh` would lose exported functions, because
-/// dash drops variables whose names are not identifiers.
-pub(super) const BASH: &[&str] = &["bash", "--norc", "-o", "pipefail", "-c", "--"];
 /// Like [`BASH`], for an image that may have only `sh`.
 pub(super) const BASH_OR_SH: &[&str] = &[
     "sh",

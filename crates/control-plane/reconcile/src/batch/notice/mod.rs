@@ -21,7 +21,7 @@ use piecework_batch_api::{
         COMMAND_ANNOTATION, FAIL_STOPPED_PODS_ANNOTATION, NOTICE_DELIVERED_CONDITION,
         NOTICE_FINALIZER, Notice, UMASK_ANNOTATION, reason::CANCELLED,
     },
-    host_process::{self, CALLER_VARIABLE, VARIABLES_KEY},
+    host_process::{self, BASH, CALLER_VARIABLE, VARIABLES_KEY},
     sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION},
 };
 use serde_json::{Value, json};
@@ -43,8 +43,8 @@ const MAX_BASE_BYTES: usize = 50;
 ///
 /// A missing directory may be the very failure to report. A deleted one then stands in for it,
 /// because in any other, relative paths would mean the wrong files.
-const SCRIPT: &str = r#"cd "$2" || { cd "$(mktemp -d)" && rmdir "$PWD"; } || exit
-printf %s "$PIECEWORK_WHY" | { unset PIECEWORK_WHY; exec /bin/sh -c "$1"; }"#;
+const SCRIPT: &str = r#"cd "$1" || { cd "$(mktemp -d)" && rmdir "$PWD"; } || exit
+printf %s "$PIECEWORK_WHY" | { unset PIECEWORK_WHY; exec "${@:2}"; }"#;
 
 /// The next step for a Job that has a notice.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -170,7 +170,9 @@ pub fn build_job(failed: &Job, notice: &Notice, input: &str) -> Value {
         let source = json!({"secretKeyRef": {"name": secret, "key": VARIABLES_KEY}});
         variables.push(json!({"name": CALLER_VARIABLE, "valueFrom": source}));
     }
-    let command = ["/bin/sh", "-c", SCRIPT, "sh", &notice.command, &notice.directory];
+    // With `-p`, this shell passes on the caller's functions and options without using them.
+    let launcher = ["bash", "--norc", "-p", "-c", SCRIPT, "bash", &notice.directory];
+    let command = [&launcher, BASH, &[&notice.command]].concat();
     let pod = json!({
         "restartPolicy": "Never",
         "automountServiceAccountToken": false,
@@ -187,10 +189,11 @@ pub fn build_job(failed: &Job, notice: &Notice, input: &str) -> Value {
             "supplementalGroupsPolicy": "Strict",
         },
         "containers": [{
-            "name": "main",
+            // A container with the name of the failed one would count as another attempt of it.
+            "name": "notice",
             "image": host_process::IMAGE,
             "imagePullPolicy": "IfNotPresent",
-            "command": command.map(escape),
+            "command": Vec::from_iter(command.into_iter().map(escape)),
             "workingDir": "/",
             "env": variables,
         }],

@@ -68,8 +68,8 @@ pub struct Spawner {
     lifetime: Lifetime,
     process: Mutex<Option<SpawnerProcess>>,
     host_process: Mutex<Option<SpawnerProcess>>,
-    /// The ID of the container that was given this process's standard input.
-    stdin_reader: OnceLock<String>,
+    /// The ID and name of the container that was given this process's standard input.
+    stdin_reader: OnceLock<(String, String)>,
     idle: Arc<IdleShims>,
 }
 
@@ -114,7 +114,10 @@ impl Spawner {
     pub fn start_container(&self, container: &ContainerHandle) -> Result<UnixStream, Error> {
         let spec = &container.intent.spec;
         let shares_stdin = matches!(self.lifetime, Lifetime::Temporary { shares_stdin: true, .. });
-        if shares_stdin && *self.stdin_reader.get_or_init(|| spec.id.clone()) != spec.id {
+        let (reader, name) = self.stdin_reader.get_or_init(|| (spec.id.clone(), spec.name.clone()));
+        // Another command, such as a failure notice, runs without that input.
+        let shares_stdin = shares_stdin && (spec.stdin || spec.name == *name);
+        if shares_stdin && *reader != spec.id {
             return Err(Error::Failed(
                 "an earlier attempt has read the standard input; run the command again".into(),
             ));
