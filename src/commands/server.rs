@@ -5,6 +5,7 @@
 use std::io::Write;
 
 use piecework_apiserver::{HistoryMode, NodeLossTolerations};
+use piecework_jobs::notice_need::find_need;
 
 use crate::{
     cli::{ServerOptions, devices::read_visible_gpus},
@@ -15,7 +16,7 @@ use crate::{
         history::HistoryConfig,
         history_location::SharedHistory,
     },
-    data_dir,
+    data_dir::{self, reserve},
     host::default_node_name,
     node::{ownership, runtime::is_host_shutting_down},
     personal::{
@@ -129,6 +130,7 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
         biased;
         () = signals::wait_for_shutdown(&mut shutdown) => {}
         error = control_plane.wait_for_failure() => return Err(error),
+        never = reserve::hold(&directory, async || find_need(&client).await) => match never {},
         () = idle::wait(&client, &directory), if is_personal => {}
     }
     if !options.no_agent && is_host_shutting_down().await {

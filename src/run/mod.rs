@@ -24,7 +24,12 @@ use piecework_cli::{
 };
 use piecework_client::untyped::ApiClient;
 use piecework_fs::is_network_directory;
-use piecework_jobs::{build::gpus::GpuRequest, caller::Caller, submit::request::SubmitRequest};
+use piecework_jobs::{
+    build::gpus::GpuRequest,
+    caller::Caller,
+    notice_need::{Need, find_need},
+    submit::request::SubmitRequest,
+};
 use piecework_manifests::{
     adapt::Adaptations,
     check::{Check, host::CheckHost},
@@ -512,11 +517,12 @@ async fn run_on_temporary_server(
         // An in-process request cannot be upgraded to a stream.
         request.stdin_client = Some(load_config(&control_plane.kubeconfig).await?.try_into()?);
     }
+    let need = async || find_need(&client).await.max(Need::Outcome);
     let code = tokio::select! {
         biased;
         Some(Err(error)) = forwarding => return Err(fail_run(error.into())),
-        never = reserve::hold(ephemeral.path().into()) => match never {},
-        never = reserve::hold(base.clone()), if is_network_directory(&base) => match never {},
+        never = reserve::hold(ephemeral.path(), need) => match never {},
+        never = reserve::hold(&base, need), if is_network_directory(&base) => match never {},
         code = follow(client.clone(), workload, request, dashboard, interrupts) => code,
         // A clean shutdown is no longer possible. The next run removes the leftovers.
         error = control_plane.wait_for_failure() => return Err(fail_run(error)),

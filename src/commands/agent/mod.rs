@@ -24,6 +24,7 @@ use piecework_agent::{
 use piecework_api::{bootstrap_token::Token, cluster_ip, node_labels::TEMPORARY_LABEL};
 use piecework_apiserver::{HistoryMode, pki::Pki};
 use piecework_client::clock::{Clock, SystemClock};
+use piecework_jobs::notice_need::Need;
 use piecework_join::{Membership, Trust, connection::Server};
 use piecework_runtime::linux::Lifetime;
 use tokio::{
@@ -168,6 +169,8 @@ async fn run(
         Some(()) = OptionFuture::from(unused) => {}
         result = &mut agent => bail!(describe_exit(result)),
         never = membership.renew_certificates() => match never {},
+        // A node may not read Jobs, so it cannot tell which Pod has a notice.
+        never = data_dir::reserve::hold(state_dir, async || Need::Outcome) => match never {},
         never = announce_ready => match never {},
     }
     detect_host_shutdown.await;

@@ -2,7 +2,7 @@
 
 use piecework_harness::{host_test, smoke_test};
 
-use super::{Account, Shell};
+use super::{Account, Shell, transfer_faults::run_with_small_disk};
 
 #[smoke_test(Root, Program("newuidmap"))]
 fn run_waits_for_the_notice_and_keeps_its_exit_code() {
@@ -94,4 +94,39 @@ fn notice_reads_the_report_whatever_the_input_of_the_run() {
         grep -c 'job/a failed' mail | equals 3
         "#,
     );
+}
+
+/// Runs a script beside a server whose data directory is a small disk.
+fn check_on_small_disk(mebibytes: u32, script: &str) {
+    run_with_small_disk(Account::Root, "../data", mebibytes, |shell| {
+        shell.check("chmod 700 ../data");
+        let mut server = shell.start_server(Account::Root, &["--allow-host-processes"]);
+        shell.check(script);
+        server.stop();
+    });
+}
+
+#[host_test(Root)]
+fn each_run_that_fills_the_disk_sends_its_notice() {
+    let script = r#"
+        piecework submit --name a --schedule '@every 5s' --host --on-failure 'cat >> mail' \
+            --shell -- 'cat /dev/zero >> ../data/backup'
+        eventually '[ $(grep -c "No space left" mail) -ge 2 ]'
+        rm ../data/backup
+        piecework delete cronjob a
+    "#;
+    check_on_small_disk(200, script);
+}
+
+/// This disk is too small for the store's own reserve, so even creating the Job needs space.
+#[host_test(Root)]
+fn schedule_sends_its_notice_after_another_file_has_filled_the_disk() {
+    let script = r#"
+        piecework submit --name a --schedule '@every 5s' --host --on-failure 'cat >> mail' -- false
+        exits 1 cp /dev/zero ../data/filler
+        eventually 'grep "exit code 1" mail'
+        rm ../data/filler
+        piecework delete cronjob a
+    "#;
+    check_on_small_disk(60, script);
 }

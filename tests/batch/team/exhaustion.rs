@@ -30,7 +30,7 @@ impl Variant for Exhaustion {
 const SMALL_QUOTA: &str = "piecework.dev/storage=30Mi";
 
 /// Puts the data directory on a small filesystem, in which the agent also stores the binary.
-const MOUNT_SMALL_DISK: &str = "size=$(($(stat -c %s bin/piecework) / 1048576 + 256))
+const MOUNT_SMALL_DISK: &str = "size=$(($(stat -c %s bin/piecework) / 1048576 + 288))
     mke2fs -q -t ext4 -b 4096 -N 16384 data.ext4 ${size}M
     mkdir data
     mount -o loop data.ext4 data

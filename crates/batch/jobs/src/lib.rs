@@ -6,7 +6,8 @@
 //! - Creating: [`build`], [`submit`], [`rerun`], [`resume`], [`trigger`].
 //! - Finding: [`sweep`], [`scheduled_runs`].
 //! - Changing: [`control`], [`steering`], [`requests`].
-//! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`why`].
+//! - Reading: [`status`], [`watch`], [`output`], [`results`], [`history`], [`queue`], [`why`],
+//!   [`notice_need`].
 
 pub mod access;
 pub mod authorship;
@@ -23,6 +24,7 @@ pub mod last_job;
 pub mod lease;
 pub mod limits;
 pub mod manifest;
+pub mod notice_need;
 pub mod output;
 pub mod queue;
 pub mod requests;

@@ -8,6 +8,7 @@ use piecework_batch_api::{
     attempts::is_command,
     extensions::{FAIL_STOPPED_PODS_ANNOTATION, TIMEOUT_EXCLUDES_STARTUP_ANNOTATION},
     files::TRANSFER_ALLOWANCE_SECONDS,
+    host_process::is_host_pod,
     items::{batch::is_batch, steering::find_annotated_timeout},
     run_time::{self, MAX_RUN_TIME_ANNOTATION},
     time_limit::time_limit,
@@ -26,7 +27,7 @@ use super::{
 use crate::limits::{
     BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS, BACKOFF_RESET_SECONDS, CLAIM_BACKOFF_CAP_SECONDS,
     MISSING_RETRY_SECONDS, MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS,
-    PULL_ERROR_SECONDS, RUN_TIME_MARGIN_SECONDS,
+    PULL_ERROR_SECONDS, RUN_TIME_MARGIN_SECONDS, SANDBOX_BACKOFF_BASE_SECONDS,
 };
 
 /// Upstream's message, which clients match on.
@@ -384,6 +385,8 @@ pub fn compute_start_retry_time(
         FAILED_MOUNT => (MOUNT_BACKOFF_BASE_SECONDS, MOUNT_BACKOFF_CAP_SECONDS),
         // Each retry also contacts the registry.
         _ if spec::always_pulls(pod_spec, container) => (BACKOFF_BASE_SECONDS, BACKOFF_CAP_SECONDS),
+        // A failure notice must start before something else takes the space that was freed for it.
+        _ if is_host_pod(pod_spec) => (SANDBOX_BACKOFF_BASE_SECONDS, MISSING_RETRY_SECONDS),
         _ => (MISSING_RETRY_SECONDS, MISSING_RETRY_SECONDS),
     };
     compute_retry_time(failure.at, failure.failures, base, cap)
