@@ -1,7 +1,8 @@
 //! Connects the client subcommands to a server or to the local history.
 
-use std::{path::Path, process::ExitCode};
+use std::process::ExitCode;
 
+use piecework_batch_api::history::JobOutcome;
 use piecework_cli::{
     Context, Verb, commands::wait_outcome::report_unreachable, run_verb, terminal::Terminal,
 };
@@ -12,7 +13,7 @@ use crate::{
     client::{
         job_location::locate,
         last_job,
-        local_jobs::LocalHistory,
+        local_jobs::{LocalHistory, LocalJob},
         print_note,
         run_location::{self, find_run, list_runs},
         selection::{Connection, Selection},
@@ -23,6 +24,9 @@ use crate::{
 
 /// Runs a client subcommand and returns its exit code.
 pub async fn execute(mut verb: Verb) -> ExitCode {
+    if let Err(failure) = verb.read_manifests(&Terminal::standard()) {
+        return report(&verb, RunError::from(failure).into()).into();
+    }
     let flags = verb.server().clone();
     if let Some((scope, job)) = verb.find_omitted_job() {
         match last_job::find(&flags, scope).await {
@@ -69,18 +73,17 @@ async fn dispatch(verb: &Verb) -> anyhow::Result<u8> {
     if verb.covers_all_runs() {
         return execute_everywhere(verb, selection).await;
     }
-    let Connection { client, not_found_hint, server, data_dir, .. } = match verb {
-        _ if verb.works_offline() => selection?.connect_to_history().await?,
-        Verb::Apply(_) => {
-            selection?.connect_to_server(Purpose::Submit { uses_gpus: false }).await?
+    let selection = selection?;
+    let Connection { client, not_found_hint, .. } = match verb {
+        Verb::Apply(_) | Verb::Trigger(_) => {
+            selection.connect_to_server(Purpose::Submit { uses_gpus: false }).await?
         }
-        _ => selection?.connect_to_server(Purpose::Use).await?,
+        _ if verb.works_offline() && !waits_for_server(verb, &selection) => {
+            selection.connect_to_history().await?
+        }
+        _ => selection.connect_to_server(Purpose::Use).await?,
     };
-    let mut verb = verb.clone();
-    if let (None, Some(directory)) = (server, data_dir) {
-        mark_stranded_jobs(&mut verb, &directory);
-    }
-    Ok(run_verb(Context::new(client, Terminal::standard()), verb, not_found_hint).await)
+    Ok(run_verb(Context::new(client, Terminal::standard()), verb.clone(), not_found_hint).await)
 }
 
 /// Returns `None` if the run ends first, and the history can finish the command.
@@ -161,16 +164,12 @@ fn report(verb: &Verb, error: anyhow::Error) -> u8 {
     code
 }
 
-/// Tells `wait` which Jobs belong to the stopped server of `directory`. Their records look like
-/// those of a `piecework run` in progress.
-fn mark_stranded_jobs(verb: &mut Verb, directory: &Path) {
-    let jobs = verb.build_job_query().jobs;
-    let Verb::Wait(wait) = verb else { return };
-    let Some(history) = LocalHistory::open(directory) else { return };
-    for job in jobs {
+/// Returns whether the command waits for a Job that only the directory's server can finish.
+fn waits_for_server(verb: &Verb, selection: &Selection) -> bool {
+    let history = selection.data_dir().and_then(LocalHistory::open);
+    let (Verb::Wait(_), Some(history)) = (verb, history) else { return false };
+    verb.build_job_query().jobs.iter().any(|job| {
         let found = history.find_job(job.namespace.as_deref().unwrap_or("default"), &job.name);
-        if matches!(found, Ok(Some(local)) if local.run_id.is_none()) {
-            wait.options.stranded.push(job.name);
-        }
-    }
+        matches!(found, Ok(Some(LocalJob { run_id: None, outcome: JobOutcome::Active, .. })))
+    })
 }

@@ -116,10 +116,13 @@ fn a_submission_does_not_hide_a_later_local_run() {
         ("delete job/exp", 2, "--context"),
         ("delete jobs other exp", 2, "--context"),
         ("delete -f exp.yaml", 2, "--context"),
+        ("apply --force -f exp.yaml", 2, "--context"),
         ("submit --after exp --image busybox -- true", 2, "--context"),
     ] {
         user.expect(line, code, &[LOCAL, phrase]);
     }
+    let manifest = fs::File::open(user.path("exp.yaml")).unwrap();
+    expect(user.command("delete -f -").stdin(manifest), 2, &[LOCAL]);
     user.expect("run -n vision --name other --host -- true", 0, &[]);
     user.expect("delete other", 2, &[LOCAL]);
     assert!(user.read_dashboard_note("exp").contains(LOCAL));

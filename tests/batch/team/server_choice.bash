@@ -26,9 +26,10 @@ rows=(
   '0 delete a'
   '0 apply -f cron.yaml'
   '0 trigger c'
-  '0 delete cronjob/c'
+  '0 delete -f cron.yaml'
   '0 run --attach empty.yaml'
-  '0 delete job/empty'
+  '0 rerun empty'
+  '0 delete empty'
   '0 image ls'
 )
 others=(ui with server agent controllers token kubeconfig store doctor completion)

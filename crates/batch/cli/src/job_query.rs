@@ -1,11 +1,9 @@
 //! The Jobs that a command line names, from which the binary chooses where the command runs.
 
-use std::path::Path;
-
 use piecework_jobs::{fields::is_job, history::parse_job};
-use piecework_manifests::read::read_all;
+use serde_json::Value;
 
-use crate::{options::Scope, target, terminal::Terminal};
+use crate::{options::Scope, target};
 
 /// What a command does with the Jobs that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,16 +63,15 @@ impl JobQuery {
         Self::new(access, scope, arguments)
     }
 
-    /// Adds the Jobs in manifests, except in pipes and URLs, which are read only once.
-    pub(crate) fn add_manifests(mut self, scope: &Scope, filenames: &[String]) -> Self {
-        let on_disk = filenames.iter().filter(|f| Path::new(f).is_file() || Path::new(f).is_dir());
-        let objects = on_disk
-            .filter_map(|file| read_all(std::slice::from_ref(file), &Terminal::standard()).ok());
-        self.jobs.extend(objects.flatten().filter(is_job).filter_map(|job| {
-            let read = |field: &str| job["metadata"][field].as_str().map(str::to_owned);
-            let namespace = read("namespace").or_else(|| scope.namespace.clone());
-            Some(JobReference { namespace, name: read("name")? })
-        }));
+    /// Adds the Jobs among the `objects` of manifests.
+    pub(crate) fn add_manifests(mut self, scope: &Scope, objects: Option<&[Value]>) -> Self {
+        self.jobs.extend(objects.into_iter().flatten().filter(|job| is_job(job)).filter_map(
+            |job| {
+                let read = |field: &str| job["metadata"][field].as_str().map(str::to_owned);
+                let namespace = read("namespace").or_else(|| scope.namespace.clone());
+                Some(JobReference { namespace, name: read("name")? })
+            },
+        ));
         self
     }
 }

@@ -154,6 +154,9 @@ pub struct ApplyOptions {
     /// The manifest file, directory or URL to apply, or `-` for standard input.
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub filenames: Vec<String>,
+    /// Their objects, which [`crate::Verb::read_manifests`] sets if there are any files.
+    #[arg(skip)]
+    pub objects: Option<Vec<serde_json::Value>>,
     #[command(flatten)]
     pub scope: Scope,
     /// The output format: `name`, `json` or `yaml`.
@@ -193,6 +196,9 @@ pub struct DeleteOptions {
     /// Delete the objects in this manifest file, directory or URL.
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "targets")]
     pub filenames: Vec<String>,
+    /// Their objects, which [`crate::Verb::read_manifests`] sets if there are any files.
+    #[arg(skip)]
+    pub objects: Option<Vec<serde_json::Value>>,
     #[command(flatten)]
     pub scope: Scope,
     /// How to handle dependents, such as the Pods of a Job.
@@ -264,6 +270,9 @@ pub struct WaitOptions {
     /// Wait for the objects in this manifest file, directory or URL.
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with = "targets")]
     pub filenames: Vec<String>,
+    /// Their objects, which [`crate::Verb::read_manifests`] sets if there are any files.
+    #[arg(skip)]
+    pub objects: Option<Vec<serde_json::Value>>,
     #[command(flatten)]
     pub scope: Scope,
     /// The condition to wait for: `condition=NAME[=VALUE]`, `delete`, `create` or
@@ -286,9 +295,6 @@ pub struct WaitOptions {
     /// Select objects in all namespaces.
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
-    /// The named Jobs whose server is stopped, so that only its history can be read.
-    #[arg(skip)]
-    pub stranded: Vec<String>,
 }
 
 /// Parses a duration in Go syntax, such as `1h30m`.

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use piecework_client::untyped::Failure;
+use piecework_manifests::read::read_all;
 
 use crate::{
     Context, JobAccess, JobQuery, ServerFlags, WithServer,
@@ -24,6 +25,7 @@ use crate::{
     options::{
         ApplyOptions, DeleteOptions, DescribeOptions, GetOptions, LogsOptions, Scope, WaitOptions,
     },
+    terminal::Terminal,
 };
 
 /// A client subcommand with its options.
@@ -104,7 +106,26 @@ impl Verb {
         job.is_none().then_some((scope, job))
     }
 
-    /// Returns the Jobs that the command names.
+    /// Reads the files of `-f`, unless that has been done. A pipe can be read only once, and its
+    /// Jobs are needed both to locate the command and to run it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a manifest is unreadable or malformed.
+    pub fn read_manifests(&mut self, terminal: &Terminal) -> Result<(), Failure> {
+        let (filenames, objects) = match self {
+            Self::Apply(WithServer { options, .. }) => (&options.filenames, &mut options.objects),
+            Self::Delete(WithServer { options, .. }) => (&options.filenames, &mut options.objects),
+            Self::Wait(WithServer { options, .. }) => (&options.filenames, &mut options.objects),
+            _ => return Ok(()),
+        };
+        if objects.is_none() && !filenames.is_empty() {
+            *objects = Some(read_all(filenames, terminal)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the Jobs that the command names, after [`Self::read_manifests`].
     pub fn build_job_query(&self) -> JobQuery {
         use JobAccess::{Control, Object, Outcome, Purge, Read, Watch};
         match self {
@@ -113,15 +134,16 @@ impl Verb {
                 options: DescribeOptions { scope, targets, .. }, ..
             }) => JobQuery::from_targets(Object, scope, targets),
             Self::Delete(WithServer { options, .. }) => {
-                let DeleteOptions { scope, targets, filenames, .. } = options;
-                JobQuery::from_targets(Control, scope, targets).add_manifests(scope, filenames)
+                let DeleteOptions { scope, targets, objects, .. } = options;
+                JobQuery::from_targets(Control, scope, targets)
+                    .add_manifests(scope, objects.as_deref())
             }
             Self::Logs(WithServer { options, .. }) => {
                 let query = JobQuery::new(Read, &options.scope, &options.target);
                 JobQuery { access: if query.jobs.is_empty() { Object } else { Read }, ..query }
             }
             Self::Wait(WithServer { options, .. }) => {
-                let WaitOptions { scope, targets, filenames, .. } = options;
+                let WaitOptions { scope, targets, objects, .. } = options;
                 let query = match options.condition.as_deref() {
                     None => JobQuery::new(Outcome, scope, wait_outcome::list_names(options)),
                     Some(_) if options.all || options.selector.is_some() => {
@@ -130,7 +152,7 @@ impl Verb {
                     Some("create" | "delete") => JobQuery::from_targets(Object, scope, targets),
                     Some(_) => JobQuery::from_targets(Watch, scope, targets),
                 };
-                query.add_manifests(scope, filenames)
+                query.add_manifests(scope, objects.as_deref())
             }
             Self::History(WithServer { options, .. }) => JobQuery::new(
                 if options.purge { Purge } else { Read },
@@ -144,6 +166,11 @@ impl Verb {
             Self::Update(verb) => JobQuery::new(Control, &verb.options.scope, [&verb.options.job]),
             Self::Top(verb) => verb.options.build_job_query(),
             Self::Usage(_) => JobQuery { access: Read, jobs: Vec::new() },
+            // It deletes the Jobs that it cannot update.
+            Self::Apply(WithServer { options, .. }) if options.force => {
+                let query = JobQuery { access: Control, jobs: Vec::new() };
+                query.add_manifests(&options.scope, options.objects.as_deref())
+            }
             Self::Apply(_) | Self::Queue(_) | Self::Trigger(_) => {
                 JobQuery { access: Object, jobs: Vec::new() }
             }
@@ -171,7 +198,8 @@ impl Verb {
     }
 
     /// Runs the command and returns its exit code.
-    pub(crate) async fn execute(self, context: &Context) -> Result<u8, Failure> {
+    pub(crate) async fn execute(mut self, context: &Context) -> Result<u8, Failure> {
+        self.read_manifests(&context.terminal)?;
         match self {
             Self::Get(verb) => get::get(context, verb.options).await?,
             Self::Describe(verb) => describe::describe(context, verb.options).await?,

@@ -5,6 +5,7 @@ grep 'Running items go on' err
 exits 0 piecework why a
 grep 'stopped.*server --start' err
 exits 2 piecework cancel a
+exits 2 piecework wait a
 has_ended $(server_pid)
 piecework server --start
 

@@ -3,7 +3,7 @@
 use piecework_batch_api::extensions;
 use piecework_client::untyped::{Failure, discovery::Resources};
 use piecework_manifests::{
-    apply::apply_object, definitions, json, read::read_all, recreate::is_immutable_job_change, yaml,
+    apply::apply_object, definitions, json, recreate::is_immutable_job_change, yaml,
 };
 use serde_json::Value;
 
@@ -32,7 +32,7 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
             "unsupported output format for `apply`; use name, json or yaml",
         ));
     }
-    let mut objects = read_all(&options.filenames, &context.terminal)?;
+    let mut objects = options.objects.clone().unwrap_or_default();
     objects.iter().try_for_each(check_extensions)?;
     objects.sort_by_key(|object| !definitions::is_definition(object));
     let mut resources = Resources::discover(&context.client).await?;

@@ -33,7 +33,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
     };
     let selection = Selection {
         targets: &targets,
-        filenames: &options.filenames,
+        objects: options.objects.as_deref(),
         selector: options.selector.as_deref(),
         all: options.all,
         all_namespaces: options.all_namespaces,

@@ -4,7 +4,8 @@ use piecework_api::selector::LabelSelector;
 use piecework_client::untyped::{
     Failure, append_query, discovery::Resources, object::SelectedObject, watcher,
 };
-use piecework_manifests::{apply::check_namespace, read::read_all};
+use piecework_manifests::apply::check_namespace;
+use serde_json::Value;
 
 use crate::{Context, options::Scope, target};
 
@@ -13,8 +14,8 @@ use crate::{Context, options::Scope, target};
 pub struct Selection<'a> {
     /// Positional arguments, such as `job pi` or `job/pi`.
     pub targets: &'a [String],
-    /// Manifest paths. If there are any, `targets` is ignored.
-    pub filenames: &'a [String],
+    /// The objects of the manifests, which take the place of `targets`.
+    pub objects: Option<&'a [Value]>,
     /// A label selector.
     pub selector: Option<&'a str>,
     /// Selects every object of the given types.
@@ -45,18 +46,18 @@ pub async fn select(
         selector: selection.selector.filter(|selector| !selector.trim().is_empty()),
         ..selection
     };
-    if !selection.filenames.is_empty() {
+    if let Some(objects) = selection.objects {
         let mut selected = Vec::new();
         let label_selector = LabelSelector::parse(selection.selector.unwrap_or_default())
             .map_err(|error| Failure::usage(format!("invalid label selector: {error}")))?;
-        for object in read_all(selection.filenames, &context.terminal)? {
+        for object in objects {
             // Match the labels in the manifest, as kubectl does.
             if !label_selector.matches(
                 piecework_json::Value::from(object["metadata"]["labels"].clone()).as_object(),
             ) {
                 continue;
             }
-            let resource = resources.find_for_object(&object)?.clone();
+            let resource = resources.find_for_object(object)?.clone();
             let manifest_namespace =
                 object["metadata"]["namespace"].as_str().filter(|n| !n.is_empty());
             check_namespace(scope.namespace.as_deref(), manifest_namespace)?;

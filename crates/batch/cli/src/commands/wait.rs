@@ -163,7 +163,7 @@ pub async fn wait(
     }
     let selection = Selection {
         targets: &options.targets,
-        filenames: &options.filenames,
+        objects: options.objects.as_deref(),
         selector: options.selector.as_deref(),
         all: options.all,
         all_namespaces: options.all_namespaces,

@@ -117,12 +117,10 @@ impl AwaitedJob {
         }
     }
 
-    fn format_json(&self, is_server_stopped: bool) -> String {
+    fn format_json(&self) -> String {
         let mut object = json!(self.summarize());
         let [reason, message] = self.find_cause();
-        let problem =
-            self.problem.as_deref().or(is_server_stopped.then_some("its server is not running"));
-        let problem = problem.filter(|_| self.outcome == JobOutcome::Active);
+        let problem = self.problem.as_deref().filter(|_| self.outcome == JobOutcome::Active);
         if problem.is_some() {
             object["state"] = UNREACHABLE.into();
         }
@@ -144,7 +142,7 @@ pub fn report_unreachable(terminal: &Terminal, options: &WaitOptions, message: &
         return;
     }
     let query = JobQuery::new(JobAccess::Outcome, &options.scope, list_names(options));
-    for job in query.add_manifests(&options.scope, &options.filenames).jobs {
+    for job in query.add_manifests(&options.scope, options.objects.as_deref()).jobs {
         let record = format_unknown(job.namespace.as_deref(), &job.name, UNREACHABLE, message);
         // The command is about to fail anyway.
         let _ = terminal.write_result(&record);
@@ -211,7 +209,7 @@ pub async fn wait(
             code = FAILED;
         }
         if options.output.is_some() {
-            context.terminal.write_result(&job.format_json(options.stranded.contains(&name)))?;
+            context.terminal.write_result(&job.format_json())?;
         } else if has_ended {
             context.terminal.write_result(&job.format_line())?;
         }
@@ -256,7 +254,7 @@ async fn find_jobs(
     }
     let selection = Selection {
         targets: &targets,
-        filenames: &options.filenames,
+        objects: options.objects.as_deref(),
         selector: options.selector.as_deref(),
         all: options.all,
         all_namespaces: options.all_namespaces,
@@ -315,7 +313,7 @@ async fn find_job(
 async fn wait_for_end(context: &Context, job: &mut AwaitedJob) -> Result<(), Failure> {
     if !job.exists && job.outcome == JobOutcome::Active {
         context.terminal.write_stderr_line(&format!(
-            "job/{} belongs to a `piecework run` or a stopped server; waiting for it to finish",
+            "job/{} belongs to a `piecework run`; waiting for it to finish",
             job.summarize().name
         ));
     }
