@@ -88,21 +88,17 @@ struct Source {
 }
 
 impl Source {
-    /// Chooses the place of the named Job. Without one: a server, the newest run, or the history.
+    /// Chooses the place of the named Job. Without one, that is the chosen server.
     async fn choose(options: &UiOptions, query: &JobQuery) -> anyhow::Result<Self> {
         if let Some(run) = find_run(&options.server, query).await? {
-            return Self::from_run(run).await;
+            run.release();
+            let client = run_location::connect(&run).await?;
+            let server = "piecework run".into();
+            return Ok(Self { client, mode: Mode::Run, server, run: Some(run) });
         }
         let selection = locate(&options.server, query).await?;
-        let mut runs = list_runs(&options.server);
-        runs.retain(|run| query.jobs.is_empty() && !run.is_stopped());
-        let has_server = matches!(selection, Selection::Server(_));
-        if runs.len() > usize::from(!has_server) {
-            print_note("To watch the Job of a particular `piecework run`, use `piecework ui JOB`.");
-        }
-        if let Some(run) = runs.into_iter().next().filter(|_| !has_server) {
-            print_note(&format!("This shows {}, and the Job history.", run.describe()));
-            return Self::from_run(run).await;
+        if query.jobs.is_empty() && !list_runs(&options.server).is_empty() {
+            print_note("To watch a `piecework run` in progress, use `piecework ui JOB`.");
         }
         let Connection { client, server, data_dir, .. } = match &selection {
             // The dashboard needs the server to submit and rerun.
@@ -120,11 +116,5 @@ impl Source {
             }
         };
         Ok(Self { client, mode, server, run: None })
-    }
-
-    async fn from_run(run: LiveRun) -> anyhow::Result<Self> {
-        run.release();
-        let client = run_location::connect(&run).await?;
-        Ok(Self { client, mode: Mode::Run, server: "piecework run".into(), run: Some(run) })
     }
 }
