@@ -165,6 +165,8 @@ fn locate_rerun(options: &mut RerunOptions) -> anyhow::Result<()> {
     };
     let is_temporary = match (find_rerun_job(options, &history), &selection) {
         (Some(LocalJob { run_id: Some(_), .. }), _) => {
+            // The Job joins the server's queue, like a submitted one.
+            options.selection.changes.is_queued = options.detach;
             !options.detach && !options.server.has_kubeconfig()
         }
         (_, Selection::Server(_)) => false,

@@ -82,6 +82,7 @@ fn a_run_is_rerun_like_a_run_beside_a_server() {
         exits 2 piecework rerun t --failed --detach --keep-order
         touch fixed
         piecework rerun t --failed --detach | equals t-rerun-2
+        piecework get job/t-rerun-2 -o 'jsonpath={..requests.cpu}' | equals 1
         piecework wait t"#;
     check(&Shell::new(Account::Rootless), script);
 }

@@ -27,7 +27,7 @@ use piecework_client::untyped::Failure;
 
 use super::{
     command,
-    cpus::Cpus,
+    cpus::{self, Cpus},
     execution, files, gang, portability,
     sources::{Grid, Source},
     spec::CommandSpec,
@@ -77,10 +77,19 @@ const KUEUE_ADMISSION_KEYS: [&str; 5] = [
 /// Returns whether `changes` need a Job that is built from options. The others can be made to a
 /// copy of any Job.
 pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
-    let CommandSpec { name, image, upload, execution, policies, .. } = changes.clone();
+    let CommandSpec { name, image, upload, is_queued, execution, policies, .. } = changes.clone();
     let image = image.filter(|_| !uses_host(earlier));
     let upload = upload.filter(|_| uses_work_directory(earlier));
-    *changes != CommandSpec { name, image, upload, execution, policies, ..CommandSpec::default() }
+    *changes
+        != CommandSpec {
+            name,
+            image,
+            upload,
+            is_queued,
+            execution,
+            policies,
+            ..CommandSpec::default()
+        }
 }
 
 /// The source of a Job that runs all items of a sweep, and is not linked to it yet.
@@ -131,6 +140,9 @@ impl Template<'_> {
         command::apply_policies(&mut job, &changes.policies);
         if let Ok(options) = CommandSpec::from_job(self.newest) {
             let options = options.merge(changes)?;
+            if options.takes_default_cpu() {
+                cpus::request_default(&mut job);
+            }
             execution::apply_default_batches(&mut job, &options);
             options.record(&mut job);
         } else if changes.execution.cpus == Some(Cpus::All) {
