@@ -164,7 +164,7 @@ impl Locator {
             (Some(_), JobOutcome::Active) => {
                 "its `piecework run` can be controlled only by naming it alone".into()
             }
-            (Some(_), _) => "it is not running, and only `history --purge` erases it".into(),
+            (Some(_), _) => "its `piecework run` has ended".into(),
         };
         match self.format_server_flag() {
             Some(flag) => format!("{state}. For a Job {}, add {flag}", self.describe_server()),

@@ -11,7 +11,6 @@ use std::{
 };
 
 use anyhow::{Context, bail, ensure};
-use kube::config::Kubeconfig;
 use piecework_apiserver::SignInError;
 use piecework_cli::ServerFlags;
 use piecework_explain::text::quote;
@@ -219,35 +218,18 @@ pub async fn select(flags: &ServerFlags) -> anyhow::Result<Selection> {
 
 async fn select_kubeconfig(flags: &ServerFlags) -> anyhow::Result<Selection> {
     let file = flags.kubeconfig.clone().or_else(read_variable).filter(|_| flags.context.is_none());
-    let directory = file.as_deref().and_then(find_server_directory);
-    let mut selection = match directory.clone() {
-        Some(path) => probe_directory(path, false).await?,
-        None => {
-            let file = read_kubeconfig(flags.kubeconfig.as_deref(), flags.context.as_deref())?;
-            Selection::Server(Box::new(open_context(file).await?))
-        }
-    };
-    if let Selection::Server(connection) = &mut selection
-        && flags.has_kubeconfig()
-        && let Some(history) = find_data_dir(flags).as_deref().and_then(LocalHistory::open)
-        && history.data_dir.canonicalize().ok() != directory
-    {
-        let path = quote(&history.data_dir.to_string_lossy()).to_string();
-        connection.not_found_hint =
-            Some(format!("To search the local Job history, use --data-dir {path} instead."));
+    if let Some(path) = file.as_deref().and_then(find_server_directory) {
+        return probe_directory(path, false).await;
     }
-    Ok(selection)
-}
-
-async fn open_context(kubeconfig: Kubeconfig) -> anyhow::Result<Connection> {
+    let kubeconfig = read_kubeconfig(flags.kubeconfig.as_deref(), flags.context.as_deref())?;
     let context = kubeconfig.current_context.clone().unwrap_or_default();
     let config = convert_kubeconfig(kubeconfig).await.context("cannot use the kubeconfig")?;
     let connection = open(config, format!("context {context}"))?;
-    Ok(Connection {
+    Ok(Selection::Server(Box::new(Connection {
         client: bucket::adapt(connection.client)?,
         option: Some(format!("--context {}", quote(&context))),
         ..connection
-    })
+    })))
 }
 
 async fn select_team(login: Login) -> anyhow::Result<Selection> {
@@ -294,12 +276,16 @@ fn find_server_directory(kubeconfig: &Path) -> Option<PathBuf> {
 /// so it is restarted even for a command that could do without it.
 async fn probe_directory(path: PathBuf, is_default: bool) -> anyhow::Result<Selection> {
     personal::hold(&path).await?;
-    if read_state(&path) == Some(ServerState::Active)
-        && let Err(error) = launch::revive(&path).await
-    {
-        print_note(&format!("Warning: unfinished Jobs are not being run: {error:#}"));
+    let mut connection = probe_server(&path).await?;
+    if connection.is_none() && read_state(&path) == Some(ServerState::Active) {
+        // A killed server stops listening a moment before it has exited.
+        let _ = tokio::time::timeout(PROBE_TIMEOUT, launch::wait_for_exit(&path)).await;
+        if let Err(error) = launch::revive(&path).await {
+            print_note(&format!("Warning: unfinished Jobs are not being run: {error:#}"));
+        }
+        connection = probe_server(&path).await?;
     }
-    Ok(match probe_server(&path).await? {
+    Ok(match connection {
         Some(connection) => Selection::Server(Box::new(connection)),
         None => Selection::Directory { path, is_default },
     })

@@ -18,7 +18,7 @@ use piecework_runtime::host::process::wait_exit;
 use super::{
     LOG_FILE, POLL_INTERVAL, USE_LOCK, WARNING_FILE, describe_stop,
     enclosure::Enclosure,
-    format_command, gpus, hold, idle,
+    explain_if_slow, format_command, gpus, hold, idle,
     limits::Limits,
     open_for_append,
     record::{ServerRecord, ServerState, read_state},
@@ -123,13 +123,14 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
     let record = ServerRecord::read(data_dir);
     if let Some(record) = record.as_ref().filter(|record| record.is_running()) {
         reject_manual(record, data_dir)?;
-        if purpose == Purpose::Use || !decide_on_replacement(record, data_dir) {
+        if purpose == Purpose::Use || !announce_replacement(record, data_dir) {
             return Ok(false);
         }
         terminate(record).await?;
-        return launch(data_dir).await.map(|()| true);
+        launch(data_dir).await.context("no Job or schedule starts until this is fixed")?;
+        return Ok(true);
     }
-    let state = record.map(|record| record.state);
+    let state = record.as_ref().map(|record| record.state);
     if purpose == Purpose::Use && matches!(state, Some(ServerState::Stopped { .. })) {
         bail!(describe_stop(data_dir));
     }
@@ -140,11 +141,15 @@ pub async fn start(data_dir: &Path, purpose: Purpose) -> anyhow::Result<bool> {
         ServerRecord::write(data_dir, ServerState::Idle)?;
     }
     launch(data_dir).await?;
-    match state {
-        Some(ServerState::Active) => {
-            print_note("Your personal server had ended unexpectedly, and has been restarted.");
-        }
-        _ => announce(data_dir).await,
+    let Some(earlier) = record.filter(|record| record.state == ServerState::Active) else {
+        announce(data_dir).await;
+        return Ok(true);
+    };
+    print_note("Your personal server had ended unexpectedly, and has been restarted.");
+    if let Some(names) =
+        ServerRecord::read(data_dir).and_then(|new| new.limits.list_lower(&earlier.limits))
+    {
+        warn_about_limits(&format!("before ({names})"), data_dir);
     }
     Ok(true)
 }
@@ -163,9 +168,9 @@ pub async fn revive(data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether this process would start a better server than the running one, and says why.
-/// Warns of lower limits that it cannot remove.
-fn decide_on_replacement(record: &ServerRecord, data_dir: &Path) -> bool {
+/// Says why this process would start a better server than the running one, and returns whether it
+/// would. Warns of lower limits that it cannot remove.
+fn announce_replacement(record: &ServerRecord, data_dir: &Path) -> bool {
     let own = Limits::measure();
     // A unit has the limits that systemd gives it, whoever starts it.
     let is_unit = unit::is_installed(data_dir);
@@ -178,17 +183,21 @@ fn decide_on_replacement(record: &ServerRecord, data_dir: &Path) -> bool {
             format!("with this shell's higher limits ({names})")
         }
         Some(names) => {
-            print_note(&format!(
-                "Warning: Jobs get the limits of your personal server, and some are lower than \
-                 this shell's ({names}); to lift them, run {} in a shell without limits",
-                format_command("--start", data_dir)
-            ));
+            warn_about_limits(&format!("this shell ({names})"), data_dir);
             return false;
         }
         None => return false,
     };
     print_note(&format!("Restarting your personal server {change}. Running items go on."));
     true
+}
+
+fn warn_about_limits(comparison: &str, data_dir: &Path) {
+    print_note(&format!(
+        "Warning: your personal server and its Jobs have lower limits than {comparison}; to lift \
+         them, run {} in a shell without limits",
+        format_command("--start", data_dir)
+    ));
 }
 
 /// Reports a new server, and names the others that the user may have expected.
@@ -297,10 +306,20 @@ fn reject_manual(record: &ServerRecord, data_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns when the directory's server is not running.
+pub async fn wait_for_exit(data_dir: &Path) {
+    while ServerRecord::read(data_dir).is_some_and(|record| record.is_running()) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 async fn terminate(record: &ServerRecord) -> io::Result<()> {
     let Some(pidfd) = record.process.open()? else { return Ok(()) };
     record.process.signal(Signal::SIGTERM as i32)?;
-    wait_exit(pidfd).await
+    // A process that has been stopped could not act on that.
+    record.process.signal(Signal::SIGCONT as i32)?;
+    let pid = record.process.pid;
+    explain_if_slow(wait_exit(pidfd), &format!("the personal server (PID {pid}) to exit")).await
 }
 
 async fn lock_control(data_dir: &Path) -> anyhow::Result<File> {

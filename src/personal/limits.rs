@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 /// The policy that `chrt --idle` sets; see sched(7).
 const SCHED_IDLE: u32 = 5;
-/// The options of the shell's `ulimit`, with the soft limits of an unrestricted login.
+/// The options of the shell's `ulimit`, with the soft limits of an unrestricted login. A command's
+/// own soft `-c`, `-l`, `-n` and `-s` reach its items separately, in its `Caller`.
 const RESOURCES: [(&str, Resource, u64); 9] = [
     ("ulimit -c", Resource::RLIMIT_CORE, 0),
     ("ulimit -d", Resource::RLIMIT_DATA, RLIM_INFINITY),

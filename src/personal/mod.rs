@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 
 use self::record::{ServerRecord, ServerState, read_state};
 use crate::{
+    client::print_note,
     config::{self, Environment},
     data_dir,
 };
@@ -34,6 +35,7 @@ const USE_LOCK: &str = "personal-use.lock";
 const LOG_FILE: &str = "server.log";
 /// The last warning about unenforced limits that `submit` has printed since the server started.
 const WARNING_FILE: &str = "limits-warning";
+const SILENT_WAIT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns the directory of the server that belongs to the default data directory. It is another
@@ -87,12 +89,25 @@ pub async fn hold(data_dir: &Path) -> io::Result<()> {
 }
 
 async fn wait_for_lock(attempt: impl Fn() -> Result<(), TryLockError>) -> io::Result<()> {
-    loop {
-        match attempt() {
-            Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL_INTERVAL).await,
-            result => return Ok(result?),
+    let polling = async {
+        loop {
+            match attempt() {
+                Err(TryLockError::WouldBlock) => tokio::time::sleep(POLL_INTERVAL).await,
+                result => return Ok(result?),
+            }
         }
+    };
+    explain_if_slow(polling, "the personal server to start or stop").await
+}
+
+/// Awaits `work`, and says what it is waiting for if that takes unusually long.
+async fn explain_if_slow<T>(work: impl Future<Output = T>, subject: &str) -> T {
+    let mut work = std::pin::pin!(work);
+    if let Ok(result) = tokio::time::timeout(SILENT_WAIT, &mut work).await {
+        return result;
     }
+    print_note(&format!("Waiting for {subject}."));
+    work.await
 }
 
 fn open_for_append(path: &Path) -> io::Result<File> {
