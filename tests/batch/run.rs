@@ -108,7 +108,6 @@ fn bad_input_exits_2_and_starts_no_server() {
         ("run --image busybox echo hello", "put -- before"),
         ("run --image busybox --after other -- true", "piecework submit"),
         ("run --attach --no-history job.yaml", "piecework server"),
-        ("run --attach --image busybox -- true", "piecework server"),
     ] {
         let (_, err) = workspace.expect(2, line);
         assert!(err.contains(fix), "{line}: {err}");

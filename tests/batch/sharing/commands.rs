@@ -21,7 +21,11 @@ fn write_spec(directory: &Path) -> String {
 fn build_command(data: &Path, line: &str) -> Command {
     let mut words = line.split(' ');
     let mut command = Command::new(binary_path());
-    command.env_remove("KUBECONFIG").args(words.next()).arg("--data-dir").arg(data).args(words);
+    command.env_remove("KUBECONFIG").args(words.next());
+    if !line.contains("--kubeconfig") {
+        command.arg("--data-dir").arg(data);
+    }
+    command.args(words);
     command
 }
 

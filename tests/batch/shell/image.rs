@@ -168,14 +168,9 @@ fn a_recreated_namespace_cannot_use_the_cached_import_of_its_predecessor() {
         piecework apply -f lab.json
         piecework submit -n lab --name heir --image $exact -- true
         eventually 'piecework why -n lab heir | grep "content is missing"'
-        piecework image import ../../layout --name secret -n default
-        timeout 60 piecework run --attach --name kept --image secret -- true
-        piecework delete job kept
         "#,
     );
     server.stop();
-    // The administrator's rerun has a new namespace too, but may use the import.
-    shell.check("timeout 60 piecework rerun kept");
 }
 
 #[host_test(Root)]

@@ -40,7 +40,7 @@ fn timeouts_change_for_running_items_later_items_and_reruns() {
         piecework update $JOB --timeout 1s
         exits 1 piecework wait $JOB
         piecework why $JOB | grep '2 items failed with DeadlineExceeded.*--timeout 1s'
-        piecework rerun $JOB --index 0
+        piecework rerun $JOB --index 0 --detach
         exits 1 piecework wait $JOB
     "#;
     check_modes(&["--host", "--image busybox --here --batch 2"], script);

@@ -11,7 +11,6 @@ use piecework_batch_api::{
     items::ItemIndexes,
 };
 use piecework_client::untyped::{ApiClient, Failure};
-use piecework_content::{ApiBlobs, api::SHARED_NAMESPACE, check_root};
 use piecework_explain::text::{neutralize, shorten};
 use piecework_images::{
     Error, host::is_reserved, reference::Reference, resolve_digest, server::ServerImage,
@@ -40,14 +39,6 @@ fn find_pin(job: &Job) -> Option<&str> {
 
 /// Pins an unpinned Job to the server's current import. Nodes pin all other images.
 pub(crate) async fn pin_import(client: &ApiClient, job: &mut Job) -> Result<(), Failure> {
-    if let Some(image) = find_pin(job).and_then(ServerImage::parse)
-        && image.namespace != SHARED_NAMESPACE
-    {
-        // This copies the import of a stopped server for a rerun on a temporary one. If it fails,
-        // the node says what is missing.
-        let blobs = ApiBlobs::new(client.kube_client(), &image.namespace);
-        let _ = check_root(&blobs, &image.root).await;
-    }
     let (Some(reference), None) = (find_reference(job), find_pin(job)) else { return Ok(()) };
     let namespace = job.metadata.namespace.as_deref().unwrap_or(client.default_namespace());
     let image = match ServerImage::resolve(&client.kube_client(), namespace, reference).await {

@@ -57,8 +57,8 @@ pub async fn check(client: &ApiClient, job: &mut Job, is_detached: bool) -> Resu
     let wanted = spec.parallelism.min(spec.completions).unwrap_or(1).unsigned_abs();
     if let Some((option, _)) = shortages.and_then(|mut all| all.pop()).filter(|_| is_detached) {
         client.report(&format!(
-            "Warning: no node that the Job can use is large enough for {option}, so it waits until \
-             one joins; cancel it and request less"
+            "Warning: no node that the Job can use is large enough for {option}, so it cannot \
+             start; cancel it and request less, or add a larger node"
         ));
     } else if let Some(limit) = describe_limit(job, &nodes, wanted) {
         if gang.is_some() {
@@ -88,7 +88,7 @@ fn take_all_cpus(job: &mut Job, nodes: &[Arc<Node>]) -> Result<(), Failure> {
     let rank = |node: &&Arc<Node>| (count_slots(job, node) > 0, is_open(node), count_cpus(node));
     let largest = nodes.iter().max_by_key(rank).ok_or_else(|| {
         Failure::usage(
-            "--cpus all needs a piecework server whose nodes you can list; give a number",
+            "--cpus all found no piecework node whose CPUs it could count; give a number",
         )
     })?;
     Cpus::All.apply(main_container_mut(job), count_cpus(largest).unsigned_abs());
