@@ -119,7 +119,7 @@ fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'s
         Some("a path in --env would not lead to its uploaded files; ask them to rerun it")
     } else if collects_files(job) && !request.detach {
         Some(
-            "would write to your directory; remove --attach, then use `piecework results --dir DIR`",
+            "would write to your directory; add --detach, then use `piecework results --dir DIR`",
         )
     } else {
         None
