@@ -397,14 +397,16 @@ async fn preview_resume(
     if !workload.resumes {
         return Ok(());
     }
-    let client = match temporary {
+    let (client, directory) = match temporary {
         Some(options) => {
-            offline::serve_history(&data_dir::prepare(options.directory.clone())?).await?
+            let directory = data_dir::prepare(options.directory.clone())?;
+            (offline::serve_history(&directory).await?, Some(directory))
         }
-        None => connect(&request.server_flags).await?.client,
+        None => connect(&request.server_flags).await.map(|found| (found.client, found.data_dir))?,
     };
+    let image_dir = directory.map(|path| path.join("images"));
     let namespace = target.namespace.as_deref().unwrap_or(client.default_namespace()).to_owned();
-    let request = SubmitRequest { namespace, detach: true, ..request.submit.clone() };
+    let request = SubmitRequest { namespace, image_dir, detach: true, ..request.submit.clone() };
     let client = ApiClient::new(client, Terminal::standard());
     Ok(workload.resume(&client, &request, |_| {}).await?)
 }
@@ -461,6 +463,7 @@ async fn run_on_temporary_server(
     )
     .await?;
     let base = prepare_data_dir(&options).await?;
+    request.submit.image_dir = Some(base.join("images"));
     warn_about_empty_claims(&workload, &base);
     let ephemeral = EphemeralDir::new(&base)?;
     // The dashboard can suspend the Job, which makes a second attempt.
@@ -581,6 +584,7 @@ fn build_request(
             server: connection.and_then(|connection| connection.server.clone()),
             server_arguments: server.to_arguments(None),
             warning_file: None,
+            image_dir: connection.and_then(|server| Some(server.data_dir.as_ref()?.join("images"))),
             detach: false,
             original_uids: Default::default(),
             caller: Some(caller.clone()),

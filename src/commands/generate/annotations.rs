@@ -222,6 +222,10 @@ const JOB: Section = Section {
         (sweep::DIRECTORY_ANNOTATION, "The directory in which a command was started."),
         (sweep::COMMAND_LINE_ANNOTATION, "A command as it was typed, for lists."),
         (sweep::OPTIONS_ANNOTATION, "The options of a command, for `--resume` and `rerun`."),
+        (
+            sweep::DEPENDS_ON_ANNOTATION,
+            "Digests of what a command's results depend on, for `--resume`.",
+        ),
     ],
 };
 

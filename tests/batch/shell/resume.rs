@@ -2,11 +2,92 @@
 
 use piecework_harness::{host_test, smoke_test};
 
-use super::{Account, Shell};
+use super::{Account, Mode, Shell};
 
 #[host_test(Root)]
-fn a_changed_command_is_refused_until_a_rerun_adopts_it() {
-    let script = include_str!("resume/a_changed_command_is_refused_until_a_rerun_adopts_it.bash");
+fn a_changed_command_makes_results_stale() {
+    Shell::new(Account::Root)
+        .check(include_str!("resume/a_changed_command_makes_results_stale.bash"));
+}
+
+#[smoke_test(Root)]
+fn changed_files_need_a_decision(mode: Mode) {
+    let script = include_str!("resume/changes_need_a_decision.bash");
+    Shell::with_busybox(Account::Rootless).check_in_mode(mode, script);
+}
+
+#[smoke_test(Root)]
+fn what_the_work_wrote_is_no_change() {
+    Shell::new(Account::Root).check(include_str!("resume/what_the_work_wrote_is_no_change.bash"));
+}
+
+#[host_test(Root)]
+fn an_edit_during_the_run_is_a_change_but_an_interrupt_is_not() {
+    let script =
+        include_str!("resume/an_edit_during_the_run_is_a_change_but_an_interrupt_is_not.bash");
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn the_shell_the_directory_and_other_jobs_are_dependencies() {
+    let script =
+        include_str!("resume/the_shell_the_directory_and_other_jobs_are_dependencies.bash");
+    Shell::new(Account::Rootless).check(script);
+}
+
+#[smoke_test(Root)]
+fn collected_files_reach_no_later_item() {
+    Shell::new(Account::Root)
+        .check(include_str!("resume/collected_files_reach_no_later_item.bash"));
+}
+
+#[host_test(Root)]
+fn only_another_version_of_the_image_is_a_change() {
+    let shell = Shell::with_busybox(Account::Root);
+    piecework_images::write_empty_layout(&shell.path("empty")).unwrap();
+    let script = r#"
+        resume() {
+            piecework run --name $1 --resume --image app --collect 'made/*' "${@:2}" --shell -- \
+                'mkdir made && touch made/{}'
+        }
+        trap 'piecework server --stop' EXIT
+        for place in local server; do
+            options=$([ $place = local ] || echo --attach)
+            mkdir $place
+            cd $place
+            piecework image import ../../../layout --name app
+            resume $place $options --array 1-1
+            resume $place $options --array 1-2
+            piecework image import ../../../empty --name app
+            exits 2 resume $place $options --array 1-2
+            grep 'the image app has changed (2 items)' err
+            resume $place $options --array 1-2 --stale keep
+            resume $place $options --array 1-2
+            cd ..
+        done"#;
+    shell.check(script);
+}
+
+#[smoke_test(Root)]
+fn a_new_item_never_gets_the_index_of_another(mode: Mode) {
+    let script = r#"
+        echo 'mkdir -p made; echo $1 > made/$JOB_COMPLETION_INDEX; [ $PIECEWORK_INDEX = $JOB_COMPLETION_INDEX ]' > s.sh
+        for list in b,c a,b,c a,b,c,d e f,a; do
+            piecework run --name n --resume $MODE --each x=$list -- sh s.sh {x}
+        done
+        piecework rerun n --failed --each x=g
+        cat made/* | sort | xargs | equals 'a b c d e f g'"#;
+    Shell::with_busybox(Account::Root).check_in_mode(mode, script);
+}
+
+#[host_test(Root)]
+fn a_run_without_a_name_has_no_record_of_its_files() {
+    let script = r#"
+        exits 0 piecework run --host -- echo once
+        name=$(grep -o -m1 'echo-[a-z0-9]*' err)
+        exits 2 piecework run --name $name --resume --host -- echo once
+        grep 'had no --name' err
+        piecework run --name $name --resume --stale keep --host -- echo once | equals once"#;
     Shell::new(Account::Root).check(script);
 }
 

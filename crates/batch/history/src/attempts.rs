@@ -45,7 +45,7 @@ impl AttemptRow {
 
 fn estimate_row_bytes(attempt: &Attempt) -> usize {
     let input = attempt.input.as_ref().map_or(0, String::len);
-    ROW_BYTES + attempt.reason.len() + attempt.message.len() + input
+    ROW_BYTES + attempt.reason.len() + attempt.message.len() + attempt.named_files.len() + input
 }
 
 pub(crate) fn estimate_entry_bytes(entry: &AttemptEntry) -> usize {

@@ -1,11 +1,12 @@
 //! Reads a Job's attempts as one row for each item (ADR 0065).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use piecework_api::index_set::CompletionIndexes;
 use piecework_batch_api::{
-    history::{Attempt, ContainerRole, OutputState},
+    history::{Attempt, ContainerRole, MAX_INLINE_OUTPUT_BYTES, OutputState},
     items::{ItemIndexes, ItemRow, ItemRules, ItemSummary},
 };
 
@@ -126,19 +127,28 @@ impl Archive {
         })
     }
 
-    /// Returns the items that have a successful attempt of their main container.
-    pub fn summarize_items(&self, job_uid: &str) -> Result<ItemSummary> {
+    /// Returns the items that have a successful attempt of their main container, and with
+    /// `has_files` the files of those attempts.
+    pub fn summarize_items(&self, job_uid: &str, has_files: bool) -> Result<ItemSummary> {
         self.database.read_durable(|db| {
             let job = records::load(db, job_uid)?.id;
-            summarize(db, job, &outputs::list_damaged(db, job)?)
+            summarize(db, job, &outputs::list_damaged(db, job)?, has_files)
         })
     }
 }
 
 /// `damaged` has the positions of the attempts whose output is missing.
-pub(crate) fn summarize(db: &Connection, job: i64, damaged: &BTreeSet<i64>) -> Result<ItemSummary> {
+pub(crate) fn summarize(
+    db: &Connection,
+    job: i64,
+    damaged: &BTreeSet<i64>,
+    has_files: bool,
+) -> Result<ItemSummary> {
     let mut succeeded = Vec::new();
     let mut whole = Vec::new();
+    let mut large = Vec::new();
+    let mut collected = Vec::new();
+    let mut lines = BTreeMap::<String, (Timestamp, Vec<u32>)>::new();
     db.for_each("SELECT attempt, seq FROM attempts WHERE job = ? AND failed = 0", [job], |row| {
         if let Ok(Json::<Attempt>(attempt)) = row.get(0)
             && attempt.container_role == ContainerRole::Main
@@ -148,12 +158,26 @@ pub(crate) fn summarize(db: &Connection, job: i64, damaged: &BTreeSet<i64>) -> R
             succeeded.push(index);
             if attempt.output == OutputState::Complete && !damaged.contains(&row.get(1)?) {
                 whole.push(index);
+                let is_large = attempt.output_bytes > MAX_INLINE_OUTPUT_BYTES as u64;
+                large.extend((has_files && is_large).then_some(index));
+            }
+            if has_files {
+                collected.extend(attempt.files.map(|root| (index, root)));
+                for line in attempt.named_files.lines() {
+                    let (last_end, items) = lines.entry(line.to_owned()).or_default();
+                    *last_end = attempt.finished_at.max(*last_end);
+                    items.push(index);
+                }
             }
         }
         Ok(())
     })?;
-    let [succeeded, whole] = [succeeded, whole].map(|all| ItemIndexes::from_iter(all).to_string());
-    Ok(ItemSummary { succeeded, whole })
+    let format = |items: Vec<u32>| ItemIndexes::from_iter(items).to_string();
+    let mut lines = Vec::from_iter(lines);
+    lines.sort_by_key(|(_, (last_end, _))| *last_end);
+    let named_files = lines.into_iter().map(|(line, (_, items))| (line, format(items))).collect();
+    let [succeeded, whole, large] = [succeeded, whole, large].map(format);
+    Ok(ItemSummary { succeeded, whole, large, named_files, collected })
 }
 
 /// Moves the new successes of a record into its totals and the status of its manifest.

@@ -176,7 +176,7 @@ pub(crate) fn merge(
     db.next_seq()?;
     db.execute("UPDATE jobs SET ended = ? WHERE id = ?", (ended, job.id))?;
     if job.counts_successes() {
-        let summary = items::summarize(db, job.id, &BTreeSet::new())?;
+        let summary = items::summarize(db, job.id, &BTreeSet::new(), false)?;
         job.new_successes = summary.list_succeeded().iter().collect();
     }
     job.save(db)

@@ -11,6 +11,8 @@ use k8s_openapi::{
     apimachinery::pkg::api::resource::Quantity,
 };
 
+use crate::fields::escape;
+
 /// Returns `spec`.
 pub fn job_spec(job: &Job) -> &JobSpec {
     static EMPTY: LazyLock<JobSpec> = LazyLock::new(JobSpec::default);
@@ -102,4 +104,14 @@ pub(crate) fn find_variable<'a>(container: &'a Container, name: &str) -> Option<
 pub(crate) fn add_reference(container: &mut Container, name: &str, source: EnvVarSource) {
     let variable = EnvVar { name: name.into(), value: None, value_from: Some(source) };
     container.env.get_or_insert_default().push(variable);
+}
+
+/// Sets a variable of the main container to a literal value, or removes it.
+pub(crate) fn set_variable(job: &mut Job, name: &str, value: Option<String>) {
+    let variables = &mut main_container_mut(job).env;
+    variables.iter_mut().for_each(|all| all.retain(|variable| variable.name != name));
+    if let Some(value) = value {
+        let variable = EnvVar { name: name.into(), value: Some(escape(&value)), value_from: None };
+        variables.get_or_insert_default().push(variable);
+    }
 }

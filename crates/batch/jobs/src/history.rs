@@ -205,11 +205,14 @@ impl HistoryClient {
         Ok(self.client.get_typed::<Page<ItemRow>>(&path).await?.items)
     }
 
-    /// Returns the successes of a command, without reading its rows.
-    pub async fn summarize_items(&self, record: &JobRecord) -> Result<ItemSummary, Failure> {
-        self.client
-            .get_typed(&build_subresource_path(record, "items", &[("summary", "true")]))
-            .await
+    /// Returns the successes of a command, and with `has_files` their files, without its rows.
+    pub async fn summarize_items(
+        &self,
+        record: &JobRecord,
+        has_files: bool,
+    ) -> Result<ItemSummary, Failure> {
+        let query = [("summary", "true"), ("files", if has_files { "true" } else { "" })];
+        self.client.get_typed(&build_subresource_path(record, "items", &query)).await
     }
 
     /// Returns the items that changed after `cursor`, which is empty at first. With `wait`, the

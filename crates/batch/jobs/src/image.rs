@@ -11,9 +11,10 @@ use piecework_batch_api::{
     items::ItemIndexes,
 };
 use piecework_client::untyped::{ApiClient, Failure};
+use piecework_content::api::SHARED_NAMESPACE;
 use piecework_explain::text::{neutralize, shorten};
 use piecework_images::{
-    Error, host::is_reserved, reference::Reference, resolve_digest, server::ServerImage,
+    Error, ImageStore, host::is_reserved, reference::Reference, resolve_digest, server::ServerImage,
 };
 
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
         find_annotation, main_container, main_container_mut, remove_annotations, set_annotation,
     },
     fields::{is_command_job, is_single_command},
+    submit::request::SubmitRequest,
 };
 
 /// How long a submission to Kubernetes waits for the image's registry.
@@ -96,7 +98,7 @@ impl ImageVersions {
             && find_unpinned_tag(job).is_some()
         {
             // Nodes can know one digest under different repositories.
-            self.0.insert(index, image.rsplit('@').next().unwrap_or_default().to_owned());
+            self.0.insert(index, strip_repository(image).to_owned());
         }
     }
 
@@ -121,19 +123,66 @@ impl ImageVersions {
     }
 }
 
-/// Says how the image of `job` differs from that of `earlier`. A node looks up a tag only if the
-/// Job `has_items`.
-pub(crate) fn describe_change(earlier: &Job, job: &Job, has_items: bool) -> Option<String> {
-    let old = find_reference(earlier)?;
-    let new = find_reference(job)?;
-    if old != new {
-        return Some(format!("the image has changed from {old} to {new}"));
+/// Returns the exact version to which the Job's image is fixed, by a pin or by its name.
+fn find_exact(job: &Job) -> Option<&str> {
+    find_pin(job).or(find_reference(job).filter(|reference| reference.contains('@')))
+}
+
+fn strip_repository(exact: &str) -> &str {
+    exact.rsplit('@').next().unwrap_or_default()
+}
+
+/// The digests of the version of an image that a new Job would run. An import has one as a server's
+/// content and another on a node.
+pub(crate) struct CurrentImage(Vec<String>);
+
+impl CurrentImage {
+    /// Asks the server or the registry, and the node if that is on this machine.
+    pub async fn find(
+        client: &ApiClient,
+        request: &SubmitRequest,
+        job: &Job,
+    ) -> Result<Self, Failure> {
+        let mut job = job.clone();
+        job.metadata.namespace = Some(request.namespace.clone());
+        match client.is_piecework().await? {
+            true => pin_import(client, &mut job).await?,
+            false => pin_registry_tag(&client.silence(), &mut job).await,
+        }
+        let exact = find_exact(&job);
+        let mut digests = Vec::from_iter(exact.map(|exact| strip_repository(exact).to_owned()));
+        // The import of a namespace hides the node's image of that name.
+        if exact
+            .and_then(ServerImage::parse)
+            .is_none_or(|image| image.namespace == SHARED_NAMESPACE)
+            && let Some(Ok(reference)) = find_reference(&job).map(Reference::parse)
+            && let Some(Ok(store)) = request.image_dir.as_deref().map(ImageStore::open)
+        {
+            digests.extend(store.find_digest(&reference).await.ok().flatten());
+        }
+        Ok(Self(digests))
     }
-    let before = find_pin(earlier)?;
-    match find_pin(job) {
-        Some(now) => (now != before).then(|| format!("the image {new} has changed")),
-        None => (has_items && !new.contains('@'))
-            .then(|| format!("the image {new} may have changed since it was {before}")),
+
+    /// Returns the description and the evidence of a change since the `earlier` Job. If only a node
+    /// could tell the current version, `job` gets the earlier one instead.
+    pub fn compare(&mut self, earlier: &Job, job: &mut Job) -> Option<(String, String)> {
+        let (old, new) = (find_reference(earlier)?, find_reference(job)?.to_owned());
+        let before = find_exact(earlier).unwrap_or(old);
+        if self.0.is_empty() && old.split('@').next() == Some(&new) {
+            main_container_mut(job).image = Some(old.into());
+            if let Some(exact) = find_pin(earlier) {
+                set_annotation(
+                    job,
+                    IMAGE_ANNOTATION,
+                    ImagePin { reference: old, exact }.to_string(),
+                );
+            }
+            self.0.push(strip_repository(before).into());
+        }
+        let is_same = self.0.iter().any(|digest| digest == strip_repository(before));
+        (!is_same).then(|| {
+            (format!("the image {new} has changed"), format!("{before} {:?}", self.0.last()))
+        })
     }
 }
 

@@ -240,7 +240,7 @@ impl SnapshotReader<'_> {
             return Ok(ItemIndexes::default());
         }
         let record = identify_record(self.namespace, ownership::uid(&job.metadata));
-        let summary = history.summarize_items(&record).await?;
+        let summary = history.summarize_items(&record, false).await?;
         let recorded = summary.list_succeeded();
         let counted = ItemIndexes::completed(job);
         let succeeded: ItemIndexes = recorded.iter().chain(counted.iter()).collect();

@@ -97,7 +97,7 @@ pub async fn prepare(
     let name = sweep.name().to_owned();
     Ok(Some(Workload {
         upload,
-        base: Some(SweepBase { name, newest: Some(sweep.newest), shares: Vec::new() }),
+        base: Some(SweepBase { name, newest: Some(sweep.newest), ..SweepBase::default() }),
         gpus: options.as_ref().unwrap_or(&spec.changes).execution.gpus.clone(),
         ..Workload::from_objects(objects, options.is_some())
     }))
@@ -118,9 +118,7 @@ fn find_risk(job: &Job, spec: &RerunSpec, request: &SubmitRequest) -> Option<&'s
     {
         Some("a path in --env would not lead to its uploaded files; ask them to rerun it")
     } else if collects_files(job) && !request.detach {
-        Some(
-            "would write to your directory; add --detach, then use `piecework results --dir DIR`",
-        )
+        Some("would write to your directory; add --detach, then use `piecework results --dir DIR`")
     } else {
         None
     }

@@ -121,6 +121,8 @@ impl<'a> Submission<'a> {
             documents,
             is_generated,
             is_only_checked,
+            is_named,
+            resumes,
             sources,
             upload,
             base,
@@ -197,10 +199,14 @@ impl<'a> Submission<'a> {
                     }
                     None => check_stored(client, &typed).await?,
                 }
-                if let Some(base) = &submission.base {
-                    resume::report_changes(client, base, &typed).await;
-                }
                 let continues = submission.base.as_ref().is_some_and(|base| base.newest.is_some());
+                // Only a name can be resumed, and a resume has recorded this when it was planned.
+                if let Some(caller) = &request.caller
+                    && (*is_named || continues)
+                    && !(*resumes || is_scheduled)
+                {
+                    resume::record(client, &request.namespace, &mut typed, caller).await?;
+                }
                 if *is_generated && !(continues || is_scheduled || request.is_ephemeral_server) {
                     submission.predecessor =
                         name_reuse::find_predecessor(client, request, &typed).await?.map(Box::new);
@@ -366,7 +372,12 @@ impl<'a> Submission<'a> {
             self.post(&job, "").await.map_err(|failure| self.describe_rejection(&job, failure))?;
         let mut created = CreatedJob::new(&self.resources, stored, original_ttl)?;
         created.is_on_kubernetes = self.is_on_kubernetes;
-        created.earlier = self.base.take().map(|base| base.shares.into()).unwrap_or_default();
+        let base = self.base.take().unwrap_or_default();
+        created.earlier = base.shares.into();
+        for path in base.replaceable.iter().filter(|_| !self.request.detach) {
+            // A file that stays is reported as a conflict when its successor arrives.
+            let _ = std::fs::remove_file(path);
+        }
         let server = (self.request.server.as_ref())
             .map(|server| format!(" {}", server.describe(&created.object.namespace)));
         let name = match is_command_job(&created.job) {

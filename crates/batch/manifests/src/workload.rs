@@ -25,13 +25,13 @@ use piecework_jobs::{
         rerun::narrow,
         schedule::Schedule,
         sources::{Grid, Source, read_file},
-        spec::CommandSpec,
+        spec::{CommandSpec, StalePolicy},
     },
     caller::{Caller, StdinKind},
     fields,
     manifest::{read_job, write_job},
     requests::decode,
-    resume::{self, ResumePlan},
+    resume::{self, ResumePlan, Resumption},
     submit::{capacity, inputs, request::SubmitRequest, upload::Upload},
     sweep::SweepBase,
 };
@@ -98,6 +98,9 @@ pub struct Workload {
     pub upload: Option<Upload>,
     /// Set for `--resume`, which [`Self::resume`] applies.
     pub resumes: bool,
+    pub(crate) stale: Option<StalePolicy>,
+    /// Whether the command has a `--name`, under which it can be resumed.
+    pub(crate) is_named: bool,
     /// Whether nothing will be created, so that only a dry run can find what the server rejects.
     pub is_only_checked: bool,
     /// Set if the only Job was planned from the state of a sweep.
@@ -166,6 +169,8 @@ impl Workload {
         Ok(Some(Self {
             sources: spec.sources.clone(),
             resumes: spec.resume,
+            stale: spec.stale,
+            is_named: spec.name.is_some(),
             upload,
             ..Self::from_objects(objects.collect::<Result<_, _>>()?, true)
         }))
@@ -221,7 +226,14 @@ impl Workload {
         let chunks = self.decode_chunks()?;
         let Some(Document { object, .. }) = self.documents.last_mut() else { return Ok(()) };
         let mut job = decode(object)?;
-        let message = match Box::pin(resume::plan(client, request, &mut job, &chunks)).await? {
+        let command = Resumption {
+            job: &mut job,
+            inputs: &chunks,
+            sources: &self.sources,
+            upload: self.upload.as_mut(),
+            policy: self.stale,
+        };
+        let message = match Box::pin(resume::plan(client, request, command)).await? {
             ResumePlan::Create(base) => {
                 self.base = Some(*base);
                 return Ok(write_job(object, &job)?);

@@ -12,7 +12,10 @@ use piecework_runtime::{
     HostProcess,
     shim::{DEFAULT_PATH, find_executable, format_errno},
 };
-use piecework_snapshot::relocation;
+use piecework_snapshot::{
+    named_files::{self, FileWatcher},
+    relocation,
+};
 
 use crate::{
     exit::ExitCause,
@@ -21,7 +24,14 @@ use crate::{
 };
 
 const SHELL: &CStr = c"/bin/sh";
-const OWN_VARIABLES: [&str; 3] = [PLAN_VARIABLE, HostProcess::FILES_VARIABLE, relocation::VARIABLE];
+const OWN_VARIABLES: [&str; 5] = [
+    PLAN_VARIABLE,
+    HostProcess::FILES_VARIABLE,
+    relocation::VARIABLE,
+    named_files::VARIABLE,
+    named_files::INDEX_OFFSET_VARIABLE,
+];
+const INDEX_VARIABLES: [&str; 2] = ["JOB_COMPLETION_INDEX", "PIECEWORK_INDEX"];
 
 /// Why an item did not start.
 pub struct StartError {
@@ -84,7 +94,7 @@ impl CommandTemplate {
     }
 
     /// Starts the command, for `item` if it is part of a batch, and returns its PID. Without
-    /// `outputs`, it inherits stdout and stderr.
+    /// `outputs`, it inherits stdout and stderr. `watcher` examines its files first.
     ///
     /// # Errors
     ///
@@ -94,6 +104,7 @@ impl CommandTemplate {
         plan: &Plan,
         item: Option<&PlannedItem>,
         outputs: Option<[BorrowedFd<'_>; 2]>,
+        watcher: Option<&mut FileWatcher>,
     ) -> Result<i32, StartError> {
         let substitute = |bytes: &Vec<u8>| match (str::from_utf8(bytes), item) {
             (Ok(text), Some(item)) => plan.restore_bytes(plan.substitute(text, item)),
@@ -105,6 +116,18 @@ impl CommandTemplate {
         if let Some(files) = &plan.files {
             relocate::apply(&plan.relocation, &files.directory, &mut arguments, &mut variables)
                 .map_err(|error| format!("cannot use {:?}: {error}", files.directory))?;
+        }
+        if plan.index_offset > 0 {
+            variables.iter_mut().for_each(|variable| _ = shift_index(variable, plan.index_offset));
+        }
+        if let Some(watcher) = watcher {
+            let find = |name: &str| variables.iter().find_map(|entry| find_value(entry, name));
+            let directory = std::env::current_dir().unwrap_or_default();
+            watcher.start(
+                named_files::list_paths(&arguments, &find),
+                &directory,
+                plan.files.is_some(),
+            );
         }
         let mut arguments: Vec<_> =
             arguments.into_iter().map(to_c_string).collect::<Result<_, _>>()?;
@@ -134,6 +157,19 @@ impl CommandTemplate {
         }
         .map_err(|error| format!("exec {program:?}: {}", format_errno(&error)).into())
     }
+}
+
+/// Returns the value of the variable `NAME=value` if it has this name.
+fn find_value<'a>(variable: &'a [u8], name: &str) -> Option<&'a [u8]> {
+    variable.strip_prefix(name.as_bytes())?.strip_prefix(b"=")
+}
+
+/// Adds `offset` to a variable that holds the item's index. Returns `None` for any other.
+fn shift_index(variable: &mut Vec<u8>, offset: u64) -> Option<()> {
+    let name = INDEX_VARIABLES.into_iter().find(|name| find_value(variable, name).is_some())?;
+    let index: u64 = str::from_utf8(find_value(variable, name)?).ok()?.parse().ok()?;
+    *variable = format!("{name}={}", index.saturating_add(offset)).into_bytes();
+    Some(())
 }
 
 /// Tells a script from a program for another architecture.

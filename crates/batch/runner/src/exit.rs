@@ -29,6 +29,9 @@ pub struct ItemExit {
     /// The root of its collected files, which have been stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<Digest>,
+    /// See [`piecework_snapshot::named_files`].
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub named_files: String,
 }
 
 impl ItemExit {

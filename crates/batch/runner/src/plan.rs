@@ -69,6 +69,12 @@ pub struct Plan {
     /// Comes from the client, through a variable of the container.
     #[serde(skip)]
     pub relocation: Relocation,
+    /// The directories in which to record the files that items name. It comes the same way.
+    #[serde(skip)]
+    pub watched: Vec<PathBuf>,
+    /// What to add to the index that an item sees. It comes the same way.
+    #[serde(skip)]
+    pub index_offset: u64,
 }
 
 /// The working directory that each item gets afresh.

@@ -15,7 +15,7 @@ use nix::sys::{
     stat::{Mode, umask},
 };
 use piecework_runtime::{HostProcess, full_disk, host::cgroup::allocation::SharedOomCounter};
-use piecework_snapshot::relocation;
+use piecework_snapshot::{named_files, relocation};
 
 use crate::{
     container_files::{LeftoverMemory, OomCounter, PassedFiles, TerminationMessage},
@@ -44,6 +44,12 @@ pub fn run(command: &[OsString]) -> io::Result<u8> {
     };
     if let Ok(json) = std::env::var(relocation::VARIABLE) {
         plan.relocation = serde_json::from_str(&json)?;
+    }
+    if let Ok(json) = std::env::var(named_files::VARIABLE) {
+        plan.watched = serde_json::from_str(&json)?;
+    }
+    if let Ok(number) = std::env::var(named_files::INDEX_OFFSET_VARIABLE) {
+        plan.index_offset = serde_json::from_str(&number)?;
     }
     if let Some(mask) = plan.umask {
         umask(Mode::from_bits_truncate(mask));

@@ -24,6 +24,7 @@ use piecework_runtime::{
         process_tree::{kill_descendants, list_own_descendants},
     },
 };
+use piecework_snapshot::named_files::FileWatcher;
 use rustix::{
     event::{PollFd, PollFlags, poll},
     io::Errno,
@@ -62,6 +63,7 @@ pub struct Supervisor<'a> {
     control: ControlReader,
     caller_files: Option<CallerFiles<'a>>,
     work_directory: Option<WorkDirectory<'a>>,
+    watcher: Option<FileWatcher>,
     /// The `cgroup.procs` file of a host process that has a cgroup.
     cgroup_members: Option<PathBuf>,
     /// Whether an item has run since the working directory was reset.
@@ -123,6 +125,7 @@ impl<'a> Supervisor<'a> {
             control,
             caller_files: plan.caller_directory.as_deref().map(CallerFiles::new),
             work_directory,
+            watcher: (!plan.watched.is_empty()).then(|| FileWatcher::new(plan.watched.clone())),
             cgroup_members,
             is_directory_used: false,
             release_at: plan.time_slice.and_then(compute_deadline),
@@ -194,14 +197,18 @@ impl<'a> Supervisor<'a> {
                 files.record_argument(&argument);
             }
         }
-        let leader =
-            match self.command.spawn(self.plan, item, pipes.as_ref().map(ItemPipes::writers)) {
-                Ok(pid) => pid,
-                Err(StartError { cause, message }) => {
-                    let code = ABNORMAL_EXIT_CODE;
-                    return Ok(ItemExit { cause, code, message, ..ItemExit::default() });
-                }
-            };
+        let leader = match self.command.spawn(
+            self.plan,
+            item,
+            pipes.as_ref().map(ItemPipes::writers),
+            self.watcher.as_mut(),
+        ) {
+            Ok(pid) => pid,
+            Err(StartError { cause, message }) => {
+                let code = ABNORMAL_EXIT_CODE;
+                return Ok(ItemExit { cause, code, message, ..ItemExit::default() });
+            }
+        };
         let timed_since = Some(read_monotonic_clock());
         let memory = MemorySampler::for_descendants(self.cgroup_members.clone());
         let mut tree = ProcessTree { leader, index, timed_since, memory, ..ProcessTree::default() };
@@ -226,6 +233,7 @@ impl<'a> Supervisor<'a> {
         self.has_leftovers = !kill_descendants();
         pipes.iter_mut().try_for_each(ItemPipes::copy)?;
         let mut exit = tree.build_exit();
+        exit.named_files = self.watcher.as_mut().map(FileWatcher::finish).unwrap_or_default();
         if self.plan.is_command && exit.cause == ExitCause::Exited {
             self.receive_late_stop(exit.code)?;
         }

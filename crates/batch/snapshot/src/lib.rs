@@ -8,6 +8,7 @@ mod cache;
 mod error;
 mod format;
 pub mod limits;
+pub mod named_files;
 mod packing;
 mod patterns;
 pub mod relocation;

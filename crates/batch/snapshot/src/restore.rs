@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
 use piecework_content::{BlobStore, BlobStream, Digest};
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
@@ -109,6 +110,46 @@ impl Snapshot {
         };
         let rest = self.entries.iter().filter(|entry| !entry.content().is_some_and(is_present));
         Self { entries: Arc::new(rest.cloned().collect()) }
+    }
+
+    /// Returns the paths of the `wanted` files that `directory` has with the same bytes. Fetches only
+    /// the blobs in which something differs. Follows no links.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `directory` cannot be opened, if a blob is too short, or if the store fails.
+    pub async fn list_equal(
+        &self,
+        store: &dyn BlobStore,
+        directory: &Path,
+        wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<BTreeSet<PathBuf>> {
+        let root = File::open(directory).map_err(|error| Error::read(directory, error))?;
+        let root = OwnedFd::from(root);
+        let has_size = |entry: &Entry| {
+            let found = open_beneath(&root, &entry.path).ok().and_then(|file| file.metadata().ok());
+            found.is_some_and(|found| found.is_file() && found.len() == entry.size())
+        };
+        let files = self.entries.iter().filter(|entry| entry.content().is_some() && wanted(entry));
+        let candidates =
+            Self { entries: Arc::new(files.filter(|e| has_size(e)).cloned().collect()) };
+        let paths = candidates.entries.iter().map(|entry| entry.path.clone());
+        let equal = Arc::new(Mutex::new(BTreeSet::from_iter(paths)));
+        let uncertain = candidates.omit_present(directory, |entry| Some(entry.path.clone()));
+        let (entries, remaining) = (uncertain.entries.clone(), equal.clone());
+        let compare = move |index: usize, offset: u64, bytes: &[u8]| {
+            let path = &entries[index].path;
+            let mut local = vec![0; bytes.len()];
+            let file = open_beneath(&root, path).ok();
+            if !file.is_some_and(|file| file.read_exact_at(&mut local, offset).is_ok())
+                || local != bytes
+            {
+                remaining.lock().remove(path);
+            }
+            Ok(())
+        };
+        uncertain.fetch_contents(store, Arc::new(compare), &|_, _| {}).await?;
+        Ok(std::mem::take(&mut equal.lock()))
     }
 
     /// Returns the extents in each blob, with the indexes of their entries.

@@ -175,6 +175,22 @@ impl Selection {
         Ok(())
     }
 
+    /// Leaves out the entries that are unwanted, apart from directories that still hold others.
+    pub fn omit(&mut self, is_unwanted: impl Fn(&Path) -> bool) {
+        let all =
+            std::mem::take(&mut self.entries).into_iter().zip(std::mem::take(&mut self.stamps));
+        let mut kept = Vec::<(Entry, Stamp)>::new();
+        // The contents of a directory directly follow it.
+        for (entry, stamp) in all.rev() {
+            let has_contents =
+                kept.last().is_some_and(|(next, _)| next.path.starts_with(&entry.path));
+            if has_contents || !is_unwanted(&entry.path) {
+                kept.push((entry, stamp));
+            }
+        }
+        (self.entries, self.stamps) = kept.into_iter().rev().unzip();
+    }
+
     /// Returns the entries, sorted by path. The parent of each is an earlier [`Kind::Directory`].
     pub fn entries(&self) -> &[Entry] {
         &self.entries

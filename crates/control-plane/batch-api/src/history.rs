@@ -242,6 +242,9 @@ pub struct Attempt {
     /// The digest of the snapshot of its collected files ([`crate::files`]), if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub files: Option<String>,
+    /// One line for each file that a command's item has named, with its state before and after.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub named_files: String,
 }
 
 impl Attempt {

@@ -15,7 +15,11 @@ for damage in rm 'truncate -s 500'; do
     sort ran | xargs | equals '1 2 2 3'
 done
 
-rm ran ../data/history/1/outputs/*
-piecework run --name a --resume --host --array 1-3 -k --shell -- \
-    'echo {} >> ran; echo {}; [ {} != 2 ] || cat random' | cmp - expected
-equals 2 < ran
+overwrite() { printf 1234 | dd of=$1 bs=1 seek=5000 conv=notrunc; }
+for damage in rm overwrite; do
+    $damage $(ls -t ../data/history/1/outputs/* | head -1)
+    count=$(wc -l < ran)
+    piecework run --name a --resume --host --array 1-3 -k --shell -- \
+        'echo {} >> ran; echo {}; [ {} != 2 ] || cat random' | cmp - expected
+    tail -n +$((count + 1)) ran | equals 2
+done

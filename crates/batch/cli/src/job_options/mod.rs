@@ -16,8 +16,8 @@ use piecework_jobs::{
         cpus::Cpus,
         gpus::GpuRequest,
         spec::{
-            Batching, CommandSpec, ExecutionSpec, Mount, PolicySpec, parse_container_path,
-            parse_memory, parse_timeout,
+            Batching, CommandSpec, ExecutionSpec, Mount, PolicySpec, StalePolicy,
+            parse_container_path, parse_memory, parse_timeout,
         },
         targets::Target,
     },
@@ -43,6 +43,11 @@ pub struct CommandOptions {
     #[arg(long, alias = "resume-failed", requires = "name")]
     #[arg(conflicts_with_all = ["gang", "interactive", "tty"], help_heading = "Items")]
     pub resume: bool,
+    /// What --resume does with results whose command, files, image or dependencies have changed:
+    /// run those items again, or keep their results until the next change [default: exit with 2].
+    #[arg(long, value_name = "rerun|keep", value_parser = parse_stale, requires = "resume")]
+    #[arg(help_heading = "Items")]
+    pub stale: Option<StalePolicy>,
     /// Container image to run the command in. Files are kept by --here, --mount or --collect.
     #[arg(long, conflicts_with = "host", value_parser = check_image)]
     pub image: Option<String>,
@@ -251,12 +256,21 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
     }
 }
 
+fn parse_stale(text: &str) -> Result<StalePolicy, &'static str> {
+    match text {
+        "rerun" => Ok(StalePolicy::Rerun),
+        "keep" => Ok(StalePolicy::Keep),
+        _ => Err("expected rerun or keep"),
+    }
+}
+
 impl From<CommandOptions> for CommandSpec {
     fn from(options: CommandOptions) -> Self {
         Self {
             command: options.command,
             name: options.name,
             resume: options.resume,
+            stale: options.stale,
             image: options.image,
             keep_entrypoint: options.keep_entrypoint,
             host: options.host,

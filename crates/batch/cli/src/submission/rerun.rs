@@ -40,7 +40,7 @@ pub struct RerunSelection {
 /// Replaces the help of the options whose defaults differ from those of a new Job.
 fn describe_as_change(option: Arg) -> Arg {
     let help = match option.get_id().as_str() {
-        "resume" => return option.hide(true),
+        "resume" | "stale" => return option.hide(true),
         "command" => "Run this instead. One word replaces the script of a Job with --shell",
         "name" => "Start a separate Job of this name, and leave the earlier one as it is",
         "image" => "Run the current version of this image [default: the version that the Job ran]",

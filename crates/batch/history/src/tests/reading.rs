@@ -126,7 +126,7 @@ fn items_are_read_by_index_and_as_they_arrive() {
     upload.commit().unwrap();
     assert_eq!(Vec::from_iter(read_changes(&cursor).0.iter().map(|row| row.index)), [1]);
     assert_eq!(archive.list_items("a", &rules, &"0-2".parse().unwrap()).unwrap().len(), 3);
-    let whole: ItemIndexes = archive.summarize_items("a").unwrap().whole.parse().unwrap();
+    let whole: ItemIndexes = archive.summarize_items("a", false).unwrap().whole.parse().unwrap();
     assert!(whole.contains(1) && whole.len() == 301, "{whole}");
     assert_eq!(archive.list_pod_attempts("a", "uid-2").unwrap().len(), 1);
     let mut documents = 0;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::EnvVar};
+use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::files::{
     COLLECT_ANNOTATION, UPLOAD_ANNOTATION, UPLOAD_DIRECTORY_ANNOTATION, WORK_DIRECTORY,
     parse_patterns,
@@ -16,8 +16,11 @@ use serde_json::json;
 
 use super::spec::CommandSpec;
 use crate::{
-    access::{find_annotation, find_variable, main_container, main_container_mut, set_annotation},
-    fields::{escape, unescape, uses_work_directory},
+    access::{
+        find_annotation, find_variable, main_container, main_container_mut, set_annotation,
+        set_variable,
+    },
+    fields::{unescape, uses_work_directory},
 };
 
 /// Stands for a snapshot until it is uploaded. No blob has this digest, so the Job cannot run
@@ -88,9 +91,6 @@ pub(crate) fn read_relocation(job: &Job) -> Relocation {
 
 pub(crate) fn write_relocation(job: &mut Job, new: &Relocation) {
     if *new != read_relocation(job) {
-        let variables = main_container_mut(job).env.get_or_insert_default();
-        variables.retain(|variable| variable.name != relocation::VARIABLE);
-        let value = Some(escape(&json!(new).to_string()));
-        variables.push(EnvVar { name: relocation::VARIABLE.into(), value, value_from: None });
+        set_variable(job, relocation::VARIABLE, Some(json!(new).to_string()));
     }
 }

@@ -126,7 +126,7 @@ impl CommandSpec {
     }
 
     /// Names the options, other than the command, with which an item would compute something else
-    /// than with `other`. An image or an upload is expected to change.
+    /// than with `other`. An image or an upload is compared by its contents instead.
     pub fn list_differences(&self, other: &Self) -> Vec<String> {
         let flags = [
             ("--shell", self.shell != other.shell),

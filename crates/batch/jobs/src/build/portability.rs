@@ -20,7 +20,10 @@ use piecework_batch_api::{
     },
     launcher::{self, CHECKSUM_VARIABLE, Launcher},
     run_time::{DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    sweep::{COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION, SWEEP_ANNOTATION},
+    sweep::{
+        COMMAND_LINE_ANNOTATION, DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION,
+        SWEEP_ANNOTATION,
+    },
     team::ACCOUNT_ANNOTATION,
     transfer::{BUCKET_ANNOTATION, find_bucket},
 };
@@ -56,6 +59,7 @@ const ADVISORY: &[&str] = &[
     CAP_ANNOTATION,
     COMMAND_LINE_ANNOTATION,
     DEFAULT_RUN_TIME_ANNOTATION,
+    DEPENDS_ON_ANNOTATION,
     DIRECTORY_ANNOTATION,
     MAX_RUN_TIME_ANNOTATION,
     OPTIONS_ANNOTATION,
@@ -108,7 +112,10 @@ pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
 
 /// Removes the record of how a command was typed, which an edit of its manifest makes wrong.
 pub fn forget_options(job: &mut Job) {
-    remove_annotations(job, &[COMMAND_LINE_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION]);
+    remove_annotations(
+        job,
+        &[COMMAND_LINE_ANNOTATION, DEPENDS_ON_ANNOTATION, DIRECTORY_ANNOTATION, OPTIONS_ANNOTATION],
+    );
 }
 
 /// Reverses [`translate`], and disconnects the Job from its bucket.

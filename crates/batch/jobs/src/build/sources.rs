@@ -26,9 +26,17 @@ pub enum Source {
 }
 
 impl Source {
+    /// Returns the file that lists the items, if there is one. `-` is standard input.
+    pub(crate) fn find_file(&self) -> Option<&str> {
+        match self {
+            Self::Lines { file, .. } | Self::Rows { file } => Some(file),
+            Self::Array(_) | Self::Values { .. } => None,
+        }
+    }
+
     /// Returns whether the items come from standard input.
     pub fn reads_stdin(&self) -> bool {
-        matches!(self, Self::Lines { file, .. } | Self::Rows { file } if file == "-")
+        self.find_file() == Some("-")
     }
 }
 

@@ -20,6 +20,8 @@ pub struct CommandSpec {
     pub name: Option<String>,
     #[serde(skip)]
     pub resume: bool,
+    #[serde(skip)]
+    pub stale: Option<StalePolicy>,
     pub image: Option<String>,
     pub keep_entrypoint: bool,
     pub host: bool,
@@ -73,6 +75,13 @@ impl ExecutionSpec {
         self.memory.as_deref().and_then(|size| Quantity::parse(size).ok())
             > Quantity::parse(cap).ok()
     }
+}
+
+/// The value of `--stale`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StalePolicy {
+    Rerun,
+    Keep,
 }
 
 /// The value of `--batch`.

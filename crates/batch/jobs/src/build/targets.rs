@@ -36,6 +36,7 @@ const fn differs(on_kubernetes: &'static str) -> [Support; 3] {
 pub const OPTIONS: &[(&str, [Support; 3])] = &[
     ("--name", EVERYWHERE),
     ("--resume", BUCKET),
+    ("--stale", BUCKET),
     ("--schedule", [Refused, Full, Limited("A clock change can skip or repeat a run")]),
     ("--image", EVERYWHERE),
     ("--keep-entrypoint", differs("Not with options that need a command")),

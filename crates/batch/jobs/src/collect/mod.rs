@@ -33,10 +33,11 @@ pub use piecework_snapshot::uncollected::WarningFilter;
 use piecework_snapshot::{Entry, Kind, Patterns, Snapshot};
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
+pub(crate) use self::staging::enters_git;
 pub use self::{follow::FileFollower, partial::PartialDirectory, staging::have_same_bytes};
 use self::{
     report::{Placement, Report},
-    staging::{Staging, enters_git},
+    staging::Staging,
 };
 use crate::{
     access::find_annotation,
@@ -45,9 +46,9 @@ use crate::{
 };
 
 /// The directory for files whose path is taken.
-const CONFLICTS_DIRECTORY: &str = "piecework-conflicts";
+pub(crate) const CONFLICTS_DIRECTORY: &str = "piecework-conflicts";
 /// The directory for the files of items that have not succeeded.
-const FAILED_DIRECTORY: &str = "piecework-failed";
+pub(crate) const FAILED_DIRECTORY: &str = "piecework-failed";
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 

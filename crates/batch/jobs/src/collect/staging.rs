@@ -165,7 +165,7 @@ fn move_file(source: &Path, target: &Path) -> io::Result<()> {
 }
 
 /// Returns whether `path` has a component that some filesystem takes for `.git`.
-pub(super) fn enters_git(path: &Path) -> bool {
+pub(crate) fn enters_git(path: &Path) -> bool {
     path.iter()
         .map(OsStr::to_string_lossy)
         .any(|name| matches!(name.to_lowercase().trim_end_matches(['.', ' ']), ".git" | "git~1"))

@@ -36,6 +36,8 @@ pub struct SubmitRequest {
     pub server_arguments: Vec<String>,
     /// A file that holds the last warning about unenforced limits, which is then not repeated.
     pub warning_file: Option<PathBuf>,
+    /// The image store of the server's node, if that is on this machine.
+    pub image_dir: Option<PathBuf>,
     /// Set if nothing follows the Jobs after their creation.
     pub detach: bool,
     /// Unset in the dashboard and for another user's Job, which this environment must not reach.

@@ -16,7 +16,7 @@ use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use piecework_content::{Digest, check_root};
 use piecework_explain::text::{count, format_bytes, format_list, neutralize};
 use piecework_snapshot::{
-    Entry, Error, IGNORE_FILE, Kind, Scan, SkipReason, Snapshot, is_environment,
+    Entry, Error, IGNORE_FILE, Kind, Scan, Selection, SkipReason, Snapshot, is_environment,
     limits::MAX_SNAPSHOT_BYTES, relocation::Relocation,
 };
 
@@ -85,6 +85,20 @@ impl Upload {
             return Err(upload.explain(&Error::TooLarge));
         }
         Ok(upload)
+    }
+
+    /// Returns the canonical path of the original.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    pub(crate) fn selection(&self) -> &Selection {
+        &self.scan.selection
+    }
+
+    /// See [`Selection::omit`].
+    pub(crate) fn omit(&mut self, is_unwanted: impl Fn(&Path) -> bool) {
+        self.scan.selection.omit(is_unwanted);
     }
 
     /// Reports every file, for `--dry-run`.

@@ -263,7 +263,7 @@ pub async fn add_archived_successes(
     let containers = pod_spec(job).containers.len();
     let items = ItemIndexes::from_job(job).unwrap_or_default();
     if ItemRules::succeeds_once(job) {
-        let succeeded = history.summarize_items(record).await?.list_succeeded();
+        let succeeded = history.summarize_items(record, false).await?.list_succeeded();
         let positions = succeeded.iter().filter_map(|index| items.position(index)).collect();
         add_successes(job.status.get_or_insert_default(), succeeded.len().cast_signed(), positions);
         return Ok(());

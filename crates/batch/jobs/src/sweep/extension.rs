@@ -1,5 +1,7 @@
 //! Makes a new Job the next execution of a sweep.
 
+use std::path::PathBuf;
+
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use kube::ResourceExt;
 use piecework_batch_api::{
@@ -15,17 +17,21 @@ use piecework_client::{
     path::namespace_path,
     untyped::{ApiClient, Failure, append_query, watcher::list},
 };
-use piecework_explain::text::count;
+use piecework_snapshot::named_files::INDEX_OFFSET_VARIABLE;
 use serde_json::json;
 
 use super::{Execution, ItemList, Share, Sweep, confirm_successes};
 use crate::{
-    access::{job_spec, job_spec_mut, job_status, set_annotation},
+    access::{
+        find_variable, job_spec, job_spec_mut, job_status, main_container, set_annotation,
+        set_variable,
+    },
     build::{
         rerun::{check_indexes, format_name, narrow, rename, runs_items_separately},
         spec::CommandSpec,
     },
     control::ensure_not_held,
+    fields::find_inputs,
     requests::get_job,
 };
 
@@ -35,8 +41,6 @@ pub enum ItemSelection {
     All,
     /// Those without a success.
     Unsuccessful,
-    /// Also those whose output is gone.
-    WithoutResult,
     Indexes(ItemIndexes),
 }
 
@@ -46,6 +50,25 @@ pub struct Remainder {
     /// Has everything but the name, number and list.
     pub place: Continuation,
     pub shares: Vec<Share>,
+}
+
+/// What the executions of a sweep hold for the items of a list.
+pub(crate) struct Survey {
+    /// Newest first.
+    shares: Vec<Share>,
+    /// One for each share.
+    summaries: Vec<ItemSummary>,
+    pub succeeded: ItemIndexes,
+    /// Those of them whose output is stored.
+    pub whole: ItemIndexes,
+    failed: ItemIndexes,
+}
+
+impl Survey {
+    /// Iterates over the executions, newest first.
+    pub fn iter(&self) -> impl Iterator<Item = (&Share, &ItemSummary)> {
+        self.shares.iter().zip(&self.summaries)
+    }
 }
 
 impl Sweep {
@@ -95,22 +118,35 @@ impl Sweep {
             check_indexes(job, self.name(), indexes)?;
         }
         let newest = &self.newest;
+        // A copy of the newest Job has its offset, which only a partial rerun needs.
+        set_variable(job, INDEX_OFFSET_VARIABLE, None);
         if *selection != ItemSelection::All && self.reader.history.is_none() {
             confirm_successes(&self.reader.client, &newest.job).await?;
         }
         let is_alike = runs_items_separately(job) == runs_items_separately(&newest.job);
-        let mut remainder = match selection {
+        let survey = match selection {
             ItemSelection::All => return Ok(Remainder::default()),
             ItemSelection::Unsuccessful if !is_alike => return Ok(Remainder::default()),
-            ItemSelection::Unsuccessful if !runs_items_separately(job) => self.count_off(job),
-            _ => self.select_items(job, items, selection).await?,
+            ItemSelection::Unsuccessful if !runs_items_separately(job) => {
+                return Ok(self.count_off(job));
+            }
+            _ => self.survey(job, items, false).await?,
         };
-        remainder.place.previous = match job_spec(&newest.job).completions {
-            _ if !is_alike => None,
-            Some(0) => newest.place.previous,
-            _ => Some(newest.place.number),
+        let selected = match selection {
+            ItemSelection::Indexes(indexes) => indexes.clone(),
+            _ => items.indexes.difference(&survey.succeeded),
         };
+        let mut remainder = self.narrow(survey, job, items, &selected)?;
+        remainder.place.previous.take_if(|_| !is_alike);
         Ok(remainder)
+    }
+
+    /// Returns the number of the newest execution that has run items.
+    fn find_previous(&self) -> Option<u32> {
+        match job_spec(&self.newest.job).completions {
+            Some(0) => self.newest.place.previous,
+            _ => Some(self.newest.place.number),
+        }
     }
 
     /// Leaves the missing completions of a Job whose items cannot be told apart or separated.
@@ -119,6 +155,7 @@ impl Sweep {
         let is_gang = ItemIndexes::from_job(job).is_some();
         let completions = &mut job_spec_mut(job).completions;
         let mut remainder = Remainder::default();
+        remainder.place.previous = self.find_previous();
         let succeeded = match *completions {
             Some(total) if status.outcome == JobOutcome::Complete => total,
             Some(_) if is_gang => 0,
@@ -134,12 +171,14 @@ impl Sweep {
         remainder
     }
 
-    async fn select_items(
+    /// Matches `items`, which `job` runs, with earlier ones. With `has_files`, the summaries include
+    /// the files of the successes.
+    pub(crate) async fn survey(
         &self,
         job: &mut Job,
         items: &mut ItemList,
-        selection: &ItemSelection,
-    ) -> Result<Remainder, Failure> {
+        has_files: bool,
+    ) -> Result<Survey, Failure> {
         let earlier = Parameters::from_job(&self.newest.job);
         if earlier.names() != items.parameters.names() {
             return Err(Failure::usage(format!(
@@ -149,20 +188,25 @@ impl Sweep {
                 earlier.names()
             )));
         }
-        self.check_positions(job, items).await?;
-        let mut shares = self.divide(items).await?;
+        self.separate_indexes(job, items).await?;
+        let shares = self.divide(items).await?;
+        let mut summaries = Vec::new();
         let mut succeeded = Vec::new();
         let mut whole = Vec::new();
         let mut failed = Vec::new();
-        for share in shares.iter().filter(|share| !share.indexes.is_empty()) {
+        for share in &shares {
             let earlier = &share.execution.job;
-            let summary = self.summarize(&share.execution).await?;
+            let summary = match has_files || !share.indexes.is_empty() {
+                true => self.summarize(&share.execution, has_files).await?,
+                false => ItemSummary::default(),
+            };
             succeeded.extend(share.select(&summary.list_succeeded()).iter());
             succeeded.extend(share.select(&list_counted_successes(earlier)).iter());
             if collects_all(earlier, job) {
                 whole.extend(share.select(&summary.list_whole()).iter());
             }
             failed.extend(share.select(&ItemIndexes::failed(earlier)).iter());
+            summaries.push(summary);
         }
         let newest = &self.newest;
         // Results in a bucket expire, and must then be computed again.
@@ -179,16 +223,19 @@ impl Sweep {
             ));
         }
         let [succeeded, whole, failed] = [succeeded, whole, failed].map(ItemIndexes::from_iter);
-        let selected = match selection {
-            ItemSelection::Indexes(indexes) => indexes.clone(),
-            ItemSelection::WithoutResult => {
-                self.report_lost(&succeeded.difference(&whole));
-                items.indexes.difference(&whole)
-            }
-            _ => items.indexes.difference(&succeeded),
-        };
-        narrow(job, &selected)?;
-        let others = items.indexes.difference(&selected);
+        Ok(Survey { shares, summaries, succeeded, whole, failed })
+    }
+
+    /// Makes `job` run only the `selected` of `items`, and leaves the others to earlier executions.
+    pub(crate) fn narrow(
+        &self,
+        Survey { mut shares, succeeded, failed, .. }: Survey,
+        job: &mut Job,
+        items: &ItemList,
+        selected: &ItemIndexes,
+    ) -> Result<Remainder, Failure> {
+        narrow(job, selected)?;
+        let others = items.indexes.difference(selected);
         let unsuccessful = others.difference(&succeeded);
         let unfinished = unsuccessful.difference(&failed).len();
         let place = Continuation {
@@ -196,20 +243,32 @@ impl Sweep {
             succeeded: others.len() - unsuccessful.len(),
             failed: unsuccessful.len() - unfinished,
             unfinished,
+            previous: self.find_previous(),
             ..Continuation::default()
         };
-        shares.iter_mut().for_each(|share| share.indexes = share.indexes.difference(&selected));
+        shares.iter_mut().for_each(|share| share.indexes = share.indexes.difference(selected));
         shares.retain(|share| !share.indexes.is_empty());
         Ok(Remainder { place, shares })
     }
 
-    /// Lets the list of a command that uses its index only grow at the end. Otherwise a new item
-    /// could overwrite the files of a finished one.
-    async fn check_positions(&self, job: &Job, items: &ItemList) -> Result<(), Failure> {
+    /// Keeps an item from seeing an index under which another value has run, because it could
+    /// overwrite that item's files. If the list has not just grown at its end, a command that names
+    /// its index is refused, and any other gets indexes that are above all earlier ones.
+    async fn separate_indexes(&self, job: &mut Job, items: &ItemList) -> Result<(), Failure> {
+        let earlier = find_variable(main_container(&self.newest.job), INDEX_OFFSET_VARIABLE);
+        let mut offset: u64 =
+            earlier.and_then(|each| each.value.as_ref()?.parse().ok()).unwrap_or(0);
+        let has_moved = match self.reader.read_lines(&self.newest).await {
+            // Its run was killed before it had recorded its inputs.
+            Err(failure) if failure.is_not_found() => true,
+            lines => !items.lines.starts_with(&lines?),
+        };
+        if has_moved {
+            offset += u64::from(find_inputs(&self.newest.job).map_or(0, |all| all.line_count()));
+        }
         let command = CommandSpec::from_job(job).unwrap_or_default().command.concat();
         let spellings = ["{#}", COMPLETION_INDEX_VARIABLE, &Placeholder::Index.variable()];
-        if let Some(spelling) = spellings.iter().find(|text| command.contains(**text))
-            && !items.lines.starts_with(&self.read_list(&self.newest).await?.lines)
+        if let Some(spelling) = spellings.iter().find(|text| offset > 0 && command.contains(**text))
         {
             return Err(Failure::usage(format!(
                 "the command of job/{} uses {spelling}, so its items must keep their places; add \
@@ -217,27 +276,23 @@ impl Sweep {
                 self.name()
             )));
         }
+        set_variable(job, INDEX_OFFSET_VARIABLE, (offset > 0).then(|| offset.to_string()));
         Ok(())
     }
 
     /// Returns an empty summary unless records decide the items of `execution`.
-    async fn summarize(&self, execution: &Execution) -> Result<ItemSummary, Failure> {
+    async fn summarize(
+        &self,
+        execution: &Execution,
+        has_files: bool,
+    ) -> Result<ItemSummary, Failure> {
         let history = self.reader.history.as_ref();
         let Some(history) = history.filter(|_| ItemRules::succeeds_once(&execution.job)) else {
             return Ok(ItemSummary::default());
         };
-        match history.summarize_items(&execution.identify_record()).await {
+        match history.summarize_items(&execution.identify_record(), has_files).await {
             Err(failure) if failure.is_not_found() => Ok(ItemSummary::default()),
             result => result,
-        }
-    }
-
-    fn report_lost(&self, lost: &ItemIndexes) {
-        if !lost.is_empty() {
-            self.reader.client.report(&format!(
-                "Warning: running {} again, because the history lacks output or files",
-                count(lost.len().into(), "successful item")
-            ));
         }
     }
 
@@ -285,13 +340,15 @@ fn list_counted_successes(job: &Job) -> ItemIndexes {
 }
 
 /// The state of a sweep from which a new execution was planned.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct SweepBase {
     pub name: String,
     /// `None` if the new Job is the first of this name in the current directory.
     pub newest: Option<Execution>,
     /// The earlier results that the run delivers with its own, as with `--resume`.
     pub shares: Vec<Share>,
+    /// The downloaded files of the results that the new Job replaces. The history has them too.
+    pub replaceable: Vec<PathBuf>,
 }
 
 impl SweepBase {

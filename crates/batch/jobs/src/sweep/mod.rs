@@ -23,6 +23,7 @@ use piecework_client::{
 };
 use piecework_explain::text::neutralize;
 
+pub(crate) use self::extension::{Remainder, Survey};
 pub use self::{
     confirmation::confirm_successes,
     execution::{Execution, ExecutionReader, add_archived_successes, recount_successes},

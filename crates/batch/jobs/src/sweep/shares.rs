@@ -85,6 +85,11 @@ impl Share {
         self.moved.get(&index).copied().unwrap_or(index)
     }
 
+    /// Returns the index in the sweep for each index of the execution that is not superseded.
+    pub(crate) fn map_own_indexes(&self) -> HashMap<u32, u32> {
+        self.indexes.iter().map(|index| (self.find_own_index(index), index)).collect()
+    }
+
     /// Translates indexes of the execution to those of the sweep, and drops superseded ones.
     pub fn select(&self, own: &ItemIndexes) -> ItemIndexes {
         self.indexes.iter().filter(|index| own.contains(self.find_own_index(*index))).collect()

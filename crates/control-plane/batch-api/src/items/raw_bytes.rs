@@ -35,6 +35,18 @@ pub fn escape(text: &str) -> String {
     shown
 }
 
+/// Reverses [`encode`].
+pub fn restore(text: &str) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(text.len());
+    for character in text.chars() {
+        match decode(character) {
+            Some(byte) => bytes.push(byte),
+            None => bytes.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
+        }
+    }
+    bytes
+}
+
 /// Returns the byte that `character` stands for, if any.
 pub fn decode(character: char) -> Option<u8> {
     u8::try_from(u32::from(character).checked_sub(BASE)?).ok().filter(|byte| !byte.is_ascii())

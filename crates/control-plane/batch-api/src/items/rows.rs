@@ -66,11 +66,22 @@ pub struct ItemChanges {
 
 /// What the records of a command say about all its items, in the format of [`ItemIndexes`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct ItemSummary {
     /// The items that have a recorded success.
     pub succeeded: String,
     /// Those of them whose output is stored.
     pub whole: String,
+    /// Those whose output is stored outside the database. Only `files=true` gives this and the rest.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub large: String,
+    /// Each distinct line of [`Attempt::named_files`] with the successful items that have it, in
+    /// the order in which the last of those has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub named_files: Vec<(String, String)>,
+    /// Each successful item that has collected files, with their snapshot.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub collected: Vec<(u32, String)>,
 }
 
 impl ItemSummary {

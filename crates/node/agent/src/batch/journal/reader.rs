@@ -24,6 +24,7 @@ use piecework_runner::{
     journal::{FIRST_FRAME, Frame, JOURNAL_FILE, Journal, Slot},
     plan::{PLAN_FILE, Plan},
 };
+use piecework_snapshot::named_files;
 
 use super::output::{ItemOutput, to_timestamp};
 use crate::{batch::files::outbox, limits::STATUS_TEXT_BYTES};
@@ -57,6 +58,8 @@ pub struct JournalReader {
     /// The items that the runner has given up. They are no longer in `plan`.
     released: ItemIndexes,
     running: Option<RunningItem>,
+    /// The [`Attempt::named_files`] of the only item, which the container's exit does not have.
+    named_files: String,
     /// When the previous item ended. Items cannot overlap, so no time is charged twice.
     idle_since: Timestamp,
     elapsed: Duration,
@@ -81,6 +84,7 @@ impl JournalReader {
             results: Vec::new(),
             released: ItemIndexes::default(),
             running: None,
+            named_files: String::new(),
             idle_since: Timestamp::UNIX_EPOCH,
             elapsed: Duration::ZERO,
             has_ended: false,
@@ -93,6 +97,7 @@ impl JournalReader {
         loop {
             let (time, exit) = self.read_until_exit()?;
             if self.plan.items.is_empty() {
+                self.named_files = limit_named_files(&exit);
                 continue;
             }
             let (mut attempt, output) = self.describe_running(add_exit(identity, time, &exit))?;
@@ -171,6 +176,7 @@ impl JournalReader {
     pub fn read_last(&self, container: &Attempt) -> Option<(Attempt, ItemOutput)> {
         let mut attempt = container.clone();
         attempt.files = outbox::find_stored(&self.directory, self.results.len() as u32);
+        attempt.named_files.clone_from(&self.named_files);
         if !self.plan.items.is_empty() {
             // The container's usage includes earlier items, but an OOM kill is this one's peak.
             attempt.cpu_microseconds = None;
@@ -244,6 +250,14 @@ impl JournalReader {
     }
 }
 
+/// An item can write to its journal, so the runner's limit may not have held.
+fn limit_named_files(exit: &ItemExit) -> String {
+    match exit.named_files.len() {
+        ..=named_files::MAX_RECORD_BYTES => exit.named_files.clone(),
+        _ => named_files::OVERFLOW.into(),
+    }
+}
+
 fn add_exit(identity: &Attempt, time: u64, exit: &ItemExit) -> Attempt {
     Attempt {
         finished_at: to_timestamp(time),
@@ -256,6 +270,7 @@ fn add_exit(identity: &Attempt, time: u64, exit: &ItemExit) -> Attempt {
         cpu_microseconds: exit.cpu_microseconds.filter(|time| *time <= MAX_USAGE),
         peak_memory_bytes: exit.peak_memory_bytes.filter(|size| *size <= MAX_USAGE),
         files: exit.files.map(String::from),
+        named_files: limit_named_files(exit),
         ..identity.clone()
     }
 }

@@ -276,7 +276,9 @@ fn read_page(reader: &mut JournalReader, identity: &Attempt) -> io::Result<ItemP
         match output.compress_inline(&mut compressor) {
             Some(frame) => {
                 // JSON escapes take up to six bytes, and base64 four for three.
-                let text = attempt.message.len() + attempt.input.as_ref().map_or(0, String::len);
+                let text = attempt.message.len()
+                    + attempt.named_files.len()
+                    + attempt.input.as_ref().map_or(0, String::len);
                 bytes += ATTEMPT_BYTES + text * 6 + frame.len() * 4 / 3;
                 page.inline.push((attempt, frame));
             }

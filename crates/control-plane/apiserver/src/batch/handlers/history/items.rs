@@ -60,7 +60,8 @@ async fn list(
 async fn summarize(request: &HistoryRequest<'_>, reference: &str) -> ApiResult<Response<Body>> {
     request.exchange.throttle.acquire_read_seat().await?;
     let (uid, _) = read_rules(request, reference).await?;
-    let summarize = move |archive: &Archive| archive.summarize_items(&uid);
+    let has_files = request.exchange.request.query.is_enabled("files");
+    let summarize = move |archive: &Archive| archive.summarize_items(&uid, has_files);
     let summary = request.history.executor.run(Pool::Download, summarize).await?;
     Ok(response::build_json(StatusCode::OK, &summary))
 }

@@ -1,0 +1,115 @@
+//! The changes that make results stale, and what the user has decided about them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use piecework_batch_api::items::ItemIndexes;
+use piecework_content::Digest;
+use piecework_explain::text::{count, neutralize};
+
+/// The most digests that a Job keeps of accepted changes. More changes share digests.
+const ACCEPTANCE_GROUPS: u32 = 1024;
+const MAX_LISTED_CHANGES: usize = 8;
+
+/// Returns 32 bits that stand for `text`.
+pub(super) fn compute_digest(text: &str) -> u32 {
+    u32::from_str_radix(&Digest::of(text.as_bytes()).hex()[..8], 16).unwrap_or_default()
+}
+
+/// The items that each change affects, by its description and its evidence.
+#[derive(Default)]
+pub(super) struct Changes(BTreeMap<(String, String), Vec<u32>>);
+
+impl Changes {
+    /// Adds a change. `evidence` must differ after any further change of the same thing.
+    pub fn add(&mut self, description: String, evidence: String, items: impl Iterator<Item = u32>) {
+        let items = Vec::from_iter(items);
+        if !items.is_empty() {
+            self.0.entry((description, evidence)).or_default().extend(items);
+        }
+    }
+
+    /// Removes the changes whose digests are `accepted`, or all with `None`. Returns the digests of
+    /// those that it has removed.
+    ///
+    /// A digest covers a group of changes, so that any number fits into an annotation. A further
+    /// change in a group raises all of it again.
+    pub fn accept(&mut self, accepted: Option<&BTreeSet<u32>>) -> BTreeSet<u32> {
+        let mut groups = BTreeMap::<u32, Vec<_>>::new();
+        for (key, items) in std::mem::take(&mut self.0) {
+            let digest = compute_digest(&format!("{key:?}"));
+            groups.entry(digest % ACCEPTANCE_GROUPS).or_default().push((key, items));
+        }
+        let mut removed = BTreeSet::new();
+        for group in groups.into_values() {
+            let keys = Vec::from_iter(group.iter().map(|(key, _)| key));
+            let digest = compute_digest(&format!("{keys:?}"));
+            match accepted {
+                Some(accepted) if !accepted.contains(&digest) => self.0.extend(group),
+                _ => _ = removed.insert(digest),
+            }
+        }
+        removed
+    }
+
+    /// Returns the items that have a stale result.
+    pub fn list_items(&self) -> ItemIndexes {
+        self.0.values().flatten().copied().collect()
+    }
+
+    /// Lists the changes on indented lines, starting with those that affect the most items.
+    pub fn describe(&self) -> String {
+        let mut merged = BTreeMap::<&str, BTreeSet<u32>>::new();
+        for ((description, _), items) in &self.0 {
+            merged.entry(description).or_default().extend(items);
+        }
+        let mut sorted = Vec::from_iter(merged);
+        sorted.sort_by_key(|(_, items)| std::cmp::Reverse(items.len()));
+        let mut text = String::new();
+        for (description, items) in sorted.iter().take(MAX_LISTED_CHANGES) {
+            let mut lines = description.lines().map(neutralize);
+            let items = count(items.len() as u64, "item");
+            text += &format!("\n  {} ({items})", lines.next().unwrap_or_default());
+            text.extend(lines.map(|line| format!("\n    {line}")));
+        }
+        if sorted.len() > MAX_LISTED_CHANGES {
+            text += &format!("\n  and {} more", sorted.len() - MAX_LISTED_CHANGES);
+        }
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn build(changes: &[(&str, &str, u32)]) -> Changes {
+        let mut all = Changes::default();
+        for (description, evidence, item) in changes {
+            all.add(description.to_string(), evidence.to_string(), [*item].into_iter());
+        }
+        all
+    }
+
+    #[test]
+    fn a_change_stays_accepted_until_the_same_thing_changes_again() {
+        let accepted = build(&[("a", "2", 0), ("b", "2", 1)]).accept(None);
+        let mut later = build(&[("a", "2", 0), ("b", "3", 1), ("c", "2", 2)]);
+        assert_eq!(later.accept(Some(&accepted)).len(), 1);
+        assert_eq!(Vec::from_iter(later.list_items().iter()), [1, 2]);
+    }
+
+    #[test]
+    fn any_number_of_changes_can_be_accepted() {
+        let build = || {
+            let mut all = Changes::default();
+            (0..5000).for_each(|item| all.add(item.to_string(), String::new(), item..item + 1));
+            all
+        };
+        assert!(build().describe().ends_with("\n  and 4992 more"));
+        let accepted = build().accept(None);
+        assert!(accepted.len() <= ACCEPTANCE_GROUPS as usize);
+        let mut later = build();
+        later.accept(Some(&accepted));
+        assert!(later.list_items().is_empty());
+    }
+}

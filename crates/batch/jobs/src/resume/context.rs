@@ -1,0 +1,199 @@
+//! Records and compares what all results of one execution depend on: its command, and what that
+//! uses of the caller's shell and of other Jobs.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
+
+use k8s_openapi::api::batch::v1::Job;
+use piecework_batch_api::{
+    extensions::JobExtensions, files::UPLOAD_DIRECTORY_ANNOTATION, items::Parameters,
+    sweep::DEPENDS_ON_ANNOTATION,
+};
+use piecework_client::untyped::{ApiClient, Failure};
+use piecework_snapshot::named_files::{self, FileState};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{changes::compute_digest, files::FileView};
+use crate::{
+    access::{find_annotation, job_spec, main_container, set_annotation, set_variable},
+    build::{
+        describe_command,
+        files::read_relocation,
+        host::runs_as,
+        spec::{CommandSpec, ExecutionSpec, PolicySpec},
+    },
+    caller::Caller,
+    fields::{uses_here, uses_host, uses_upload},
+    sweep::Sweep,
+};
+
+/// These differ in every shell or allocation, or do not come from the caller.
+const PLACE_VARIABLES: [&str; 6] =
+    ["_", "OLDPWD", "SHLVL", "TMPDIR", "CUDA_VISIBLE_DEVICES", "JOB_COMPLETION_INDEX"];
+const PLACE_PREFIXES: [&str; 4] = ["PIECEWORK_", "SLURM_", "PBS_", "LSB_"];
+/// An update of the system is not taken for a change of the work.
+const SYSTEM_DIRECTORIES: [&str; 4] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin"];
+
+/// The value of [`DEPENDS_ON_ANNOTATION`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Context {
+    /// A digest of each thing, by the words that name it in a message.
+    digests: BTreeMap<String, u32>,
+    /// See [`super::changes::Changes::accept`].
+    pub accepted: BTreeSet<u32>,
+}
+
+impl Context {
+    /// Returns `None` if the Job has recorded neither this nor its items' files.
+    pub fn from_job(job: &Job) -> Option<Self> {
+        serde_json::from_str(find_annotation(job, DEPENDS_ON_ANNOTATION)?).ok()
+    }
+
+    pub fn write(&self, job: &mut Job) {
+        set_annotation(job, DEPENDS_ON_ANNOTATION, json!(self).to_string());
+    }
+}
+
+/// Makes a command record what its results depend on. Does nothing for a manifest.
+///
+/// # Errors
+///
+/// Fails if a Job that it waits for cannot be read.
+pub async fn record(
+    client: &ApiClient,
+    namespace: &str,
+    job: &mut Job,
+    caller: &Caller,
+) -> Result<(), Failure> {
+    let Ok(options) = CommandSpec::from_job(job) else { return Ok(()) };
+    let view = FileView::from_job(job);
+    let working = main_container(job).working_dir.as_deref();
+    let directory = find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION).or(working);
+    let identity = directory.and_then(|path| Path::new(path).metadata().ok());
+    let identity = format!("{:?}", identity.map(|found| (found.ino(), found.created().ok())));
+    let mut states = match runs_as(job, caller) {
+        true => read_shell(&options, caller, Path::new(directory.unwrap_or("/"))),
+        false => BTreeMap::new(),
+    };
+    // Whoever can read the Job but not the directory cannot guess a variable from its digest.
+    states.values_mut().for_each(|state| *state += &identity);
+    if uses_here(job) || (uses_host(job) && !uses_upload(job)) {
+        states.insert("the directory".into(), identity);
+    }
+    for dependency in JobExtensions::from_job(job).dependencies {
+        let version = read_version(client, namespace, &dependency.name).await?;
+        states.insert(format!("job/{}", dependency.name), version);
+    }
+    let digests = states.into_iter().map(|(name, state)| (name, compute_digest(&state))).collect();
+    Context { digests, ..Context::from_job(job).unwrap_or_default() }.write(job);
+    let watched = view.list_directories();
+    set_variable(
+        job,
+        named_files::VARIABLE,
+        (!watched.is_empty()).then(|| json!(watched).to_string()),
+    );
+    Ok(())
+}
+
+/// Returns the variables, functions and programs of the caller that the command names.
+fn read_shell(
+    options: &CommandSpec,
+    caller: &Caller,
+    directory: &Path,
+) -> BTreeMap<String, String> {
+    let find = |name: &str| caller.variables.get(OsStr::new(name));
+    let mut states = BTreeMap::new();
+    let mut seen = BTreeSet::new();
+    let mut pending = options.command.clone();
+    while let Some(text) = pending.pop() {
+        let is_plain = |c: char| c.is_alphanumeric() || c == '_';
+        let programs = text.split(|c| !is_plain(c) && !"-.+/".contains(c));
+        let words = text.split(|c| !is_plain(c)).chain(programs);
+        for word in words.filter(|word| !word.contains('/') && seen.insert(word.to_string())) {
+            let is_place = PLACE_VARIABLES.contains(&word)
+                || PLACE_PREFIXES.iter().any(|prefix| word.starts_with(prefix));
+            let is_replaced = options.execution.env.iter().any(|(name, _)| name == word);
+            if let Some(value) = find(word).filter(|_| !is_place && !is_replaced) {
+                states.insert(format!("${word}"), format!("{value:?}"));
+            }
+            if let Some(body) = find(&format!("BASH_FUNC_{word}%%")) {
+                states.insert(format!("the function {word}"), format!("{body:?}"));
+                pending.push(body.to_string_lossy().into());
+            } else if let Ok(path) = which::which_in(word, find("PATH"), directory)
+                && !SYSTEM_DIRECTORIES.iter().any(|system| path.starts_with(system))
+            {
+                let version = FileState::read(&path, FileState::Missing).fingerprint();
+                states.insert(format!("the program {word}"), format!("{path:?} {version:?}"));
+            }
+        }
+    }
+    states
+}
+
+/// Identifies the results of another sweep. A resume that has nothing to do leaves them as they are.
+async fn read_version(client: &ApiClient, namespace: &str, name: &str) -> Result<String, Failure> {
+    let sweep = match Sweep::find(&client.silence(), namespace, name).await {
+        // The submission reports a missing dependency.
+        Err(failure) if matches!(failure.code(), 403 | 404) => return Ok(String::new()),
+        sweep => sweep?,
+    };
+    let chain = sweep.read_chain().await?;
+    let last = chain.iter().find(|execution| job_spec(&execution.job).completions != Some(0));
+    let items = sweep.read_list(&sweep.newest).await?;
+    Ok(format!("{:?} {} {:?}", last.map(|execution| execution.uid()), items.indexes, items.lines))
+}
+
+/// Returns the description and the evidence of each change from `earlier` to `job`, apart from
+/// files and the image.
+pub(super) fn compare(earlier: &Job, job: &Job) -> Vec<(String, String)> {
+    let [Ok(old), Ok(new)] = [earlier, job].map(CommandSpec::from_job) else {
+        return vec![("an earlier run has no readable options".into(), String::new())];
+    };
+    let mut descriptions =
+        Vec::from_iter(old.list_differences(&new).iter().map(|flag| format!("{flag} has changed")));
+    let mut commands = [&old, &new].map(CommandSpec::quote_command);
+    // kubectl can create an edited copy that still has the options.
+    if descriptions.is_empty()
+        && old.command == new.command
+        && Parameters::from_job(earlier) == Parameters::from_job(job)
+    {
+        commands = [earlier, job].map(|job| describe_command(main_container(job)));
+    }
+    if let [before, now] = commands
+        && before != now
+    {
+        descriptions.push(format!("the command has changed\nbefore: {before}\nnow:    {now}"));
+    }
+    let links = read_relocation(job).links;
+    if read_relocation(earlier).links != links {
+        descriptions.push("the links that leave the upload have changed".into());
+    }
+    let [old, new] = [old, new].map(remove_limits);
+    let evidence = format!("{old:?} {new:?} {links:?}");
+    let mut changes = Vec::from_iter(descriptions.into_iter().map(|text| (text, evidence.clone())));
+    let now = Context::from_job(job).unwrap_or_default().digests;
+    let Some(Context { digests: before, .. }) = Context::from_job(earlier) else {
+        let description = "an earlier run had no --name, so its files and variables are unknown";
+        changes.push((description.into(), evidence));
+        return changes;
+    };
+    for name in BTreeSet::from_iter(before.keys().chain(now.keys())) {
+        let digests = (before.get(name), now.get(name));
+        if digests.0 != digests.1 {
+            changes.push((format!("{name} has changed"), format!("{digests:?}")));
+        }
+    }
+    changes
+}
+
+/// Keeps only the options that decide what an item computes.
+fn remove_limits(options: CommandSpec) -> CommandSpec {
+    let execution = ExecutionSpec { env: options.execution.env, ..ExecutionSpec::default() };
+    CommandSpec { execution, policies: PolicySpec::default(), is_queued: false, ..options }
+}

@@ -1,0 +1,328 @@
+//! `--resume`: makes a new command continue the sweep of its name and directory (ADR 0066), and
+//! finds the results that are stale (ADR 0073).
+
+mod changes;
+mod context;
+mod files;
+mod uploads;
+
+use std::path::PathBuf;
+
+use futures::TryStreamExt;
+use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
+use kube::ResourceExt;
+use piecework_batch_api::{
+    extensions::JobExtensions,
+    history::JobOutcome,
+    items::{ItemIndexes, Parameters},
+};
+use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
+use piecework_explain::text::{count, format_list, neutralize};
+
+pub use self::context::record;
+use self::{changes::Changes, context::Context, uploads::Collected};
+use crate::{
+    authorship::find_other_user,
+    build::{
+        sources::Source,
+        spec::{CommandSpec, StalePolicy},
+        transfer,
+    },
+    content::open_retrying_store,
+    control::ensure_not_held,
+    fields::{find_inputs, reads_stdin, uses_work_directory},
+    history::HistoryClient,
+    image::CurrentImage,
+    submit::{request::SubmitRequest, upload::Upload},
+    sweep::{Execution, ItemList, Remainder, ShareRows, Survey, Sweep, SweepBase, is_here},
+};
+
+/// A new command with `--resume`. Its Job has all items.
+pub struct Resumption<'a> {
+    pub job: &'a mut Job,
+    /// The ConfigMaps with its lines.
+    pub inputs: &'a [ConfigMap],
+    /// The options that gave those lines.
+    pub sources: &'a [Source],
+    pub upload: Option<&'a mut Upload>,
+    pub policy: Option<StalePolicy>,
+}
+
+/// What `--resume` has to do.
+pub enum ResumePlan {
+    Create(Box<SweepBase>),
+    /// Nothing, because this Job is running all items that have no success.
+    Running(Box<Job>),
+    /// Nothing, because there are no items and there were none before.
+    Empty,
+}
+
+/// Narrows the Job to the items that have no current result, and links it to its sweep if there is one.
+///
+/// Waits for a running execution, unless the request is detached.
+///
+/// # Errors
+///
+/// Fails if results are stale and there is no policy for them, or if a request fails.
+pub async fn plan(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    mut command: Resumption<'_>,
+) -> Result<ResumePlan, Failure> {
+    let job = &mut *command.job;
+    let name = job.name_any();
+    if HistoryClient::discover(client).await?.is_none() {
+        let problem = "this server keeps no history; set PIECEWORK_BUCKET, or use `piecework rerun \
+                       --failed`";
+        return Err(refuse(&name, problem));
+    } else if !transfer::is_possible(job) && !client.is_piecework().await? {
+        return Err(refuse(&name, transfer::REQUIREMENT));
+    }
+    let mut items = ItemList::from_inputs(job, command.inputs);
+    let sweep = loop {
+        if let Some(caller) = &request.caller {
+            record(client, &request.namespace, job, caller).await?;
+        }
+        let Some(sweep) = find_sweep(client, request, job).await? else {
+            let base = SweepBase { name, ..SweepBase::default() };
+            return Ok(if items.indexes.is_empty() {
+                ResumePlan::Empty
+            } else {
+                ResumePlan::Create(base.into())
+            });
+        };
+        let is_active = sweep.newest.outcome == JobOutcome::Active && sweep.newest.exists;
+        if is_active {
+            ensure_not_held(&format!("job/{name}"), &sweep.newest.job.metadata)?;
+        }
+        if !is_active && !sweep.is_stopping().await? {
+            break sweep;
+        } else if request.detach {
+            let is_same = context::compare(&sweep.newest.job, job).is_empty();
+            if is_active && is_same && is_running(&sweep, &items).await? {
+                return Ok(ResumePlan::Running(sweep.newest.job.into()));
+            }
+            break sweep;
+        }
+        client.warn_once(&format!(
+            "job/{name} is still running; waiting for it to finish (Ctrl-C leaves it running)"
+        ));
+        tokio::time::sleep(RECONNECT_DELAY).await;
+    };
+    sweep.ensure_finished().await?;
+    let [before, now] = [&sweep.newest.job, job].map(describe_parameters);
+    let (remainder, replaceable) = match command.policy {
+        _ if before == now => select(&sweep, request, &mut command, &mut items).await?,
+        Some(StalePolicy::Rerun) => Default::default(),
+        _ => {
+            let problem = format!(
+                "its items are {now} instead of {before}, so no result matches; add --stale rerun \
+                 to run them all, or use another --name"
+            );
+            return Err(refuse(&name, &problem));
+        }
+    };
+    let done = remainder.place.succeeded;
+    let total = items.indexes.len();
+    sweep.link(command.job, items.number, remainder.place).await?;
+    client.inform(&format!("resuming job/{name}: {done} of {total} done, {} to run", total - done));
+    let base =
+        SweepBase { name, newest: Some(sweep.newest), shares: remainder.shares, replaceable };
+    Ok(ResumePlan::Create(base.into()))
+}
+
+/// Narrows the Job, and also returns [`SweepBase::replaceable`].
+async fn select(
+    sweep: &Sweep,
+    request: &SubmitRequest,
+    command: &mut Resumption<'_>,
+    items: &mut ItemList,
+) -> Result<(Remainder, Vec<PathBuf>), Failure> {
+    let client = &sweep.reader.client;
+    let newest = &sweep.newest.job;
+    let survey = sweep.survey(command.job, items, true).await?;
+    let mut damaged = list_damaged(client, &survey).await?;
+    let mut collected = None;
+    if uses_work_directory(command.job) {
+        let store = open_retrying_store(client, &request.namespace).await?;
+        let files = collected.insert(Collected::load(store, &survey, newest).await?);
+        files.hide(command.job, command.upload.as_deref_mut(), newest);
+        damaged.extend(files.list_lost());
+    }
+    let done = survey.whole.difference(&ItemIndexes::from_iter(damaged));
+    let lost = survey.succeeded.difference(&done);
+
+    let mut changes = find_changes(client, request, command, items, &survey, &done).await?;
+    let mut context = Context::from_job(command.job).unwrap_or_default();
+    let earlier = Context::from_job(newest).unwrap_or_default();
+    context.accepted = changes.accept(Some(&earlier.accepted));
+    let mut stale = changes.list_items();
+    let amount = format!("{} of {}", stale.len(), count(done.len().into(), "result"));
+    match command.policy {
+        _ if stale.is_empty() => {}
+        None => {
+            let problem = format!(
+                "{amount} may be stale:{}\nAdd --stale rerun to run those items again, or --stale \
+                 keep to accept their results.",
+                changes.describe()
+            );
+            return Err(refuse(sweep.name(), &problem));
+        }
+        Some(StalePolicy::Rerun) => {
+            client.inform(&format!("replacing {amount}:{}", changes.describe()))
+        }
+        Some(StalePolicy::Keep) => {
+            client.report(&format!("keeping {amount} that may be stale:{}", changes.describe()));
+            context.accepted.extend(changes.accept(None));
+            stale = ItemIndexes::default();
+        }
+    }
+    context.write(command.job);
+    if !lost.is_empty() {
+        client.report(&format!(
+            "Warning: running {} again, because the history lacks output or files",
+            count(lost.len().into(), "successful item")
+        ));
+    }
+    let selected = items.indexes.difference(&done.difference(&stale));
+    let replaceable = match &collected {
+        Some(files) => files.list_replaceable(command.job, &selected).await?,
+        None => Vec::new(),
+    };
+    Ok((sweep.narrow(survey, command.job, items, &selected)?, replaceable))
+}
+
+/// Reads the large outputs, whose damage the history cannot see, and returns the items that fail.
+async fn list_damaged(client: &ApiClient, survey: &Survey) -> Result<Vec<u32>, Failure> {
+    let history = HistoryClient::new(client);
+    let mut damaged = Vec::new();
+    for (share, summary) in survey.iter() {
+        let record = share.execution.identify_record();
+        let mut large = share.clone();
+        large.indexes = share.select(&ItemIndexes::parse(&summary.large).unwrap_or_default());
+        let mut rows = ShareRows::new(large.clone());
+        for index in large.indexes.iter() {
+            let row = rows.read(&history, index).await?;
+            let Some(entry) = row.find_chosen() else { continue };
+            let reading = async {
+                history.open_output(&record, entry).await?.try_for_each(async |_| Ok(())).await
+            };
+            match reading.await {
+                Err(failure) if failure.is_retryable() => return Err(failure),
+                result => damaged.extend(result.err().map(|_| index)),
+            }
+        }
+    }
+    Ok(damaged)
+}
+
+/// Compares all that the results of `done` depend on with what a new item would get.
+async fn find_changes(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    command: &mut Resumption<'_>,
+    items: &ItemList,
+    survey: &Survey,
+    done: &ItemIndexes,
+) -> Result<Changes, Failure> {
+    let mut changes = Changes::default();
+    if done.is_empty() {
+        return Ok(changes);
+    }
+    let Resumption { job, inputs, sources, upload, .. } = command;
+    let named = files::list_named(job, items, inputs, request.caller.as_ref())?;
+    let upload = upload.as_deref();
+    let emptied = files::compare(survey, done, &named, upload.map(Upload::directory), &mut changes);
+    if !emptied.is_empty() {
+        let paths = neutralize(&format_list(&emptied, emptied.len() as u64));
+        client.report(&format!("Warning: what finished items wrote to {paths} is gone, and they will not write it again"));
+    }
+    let lists = sources.iter().filter_map(|source| std::fs::canonicalize(source.find_file()?).ok());
+    let lists = Vec::from_iter(lists);
+    let mut image = CurrentImage::find(client, request, job).await?;
+    for (share, _) in survey.iter() {
+        let earlier = &share.execution.job;
+        let own =
+            ItemIndexes::from_iter(share.indexes.iter().filter(|index| done.contains(*index)));
+        if own.is_empty() {
+            continue;
+        }
+        let image_change = image.compare(earlier, job);
+        for (description, evidence) in
+            context::compare(earlier, job).into_iter().chain(image_change)
+        {
+            changes.add(description, evidence, own.iter());
+        }
+        if let Some(upload) = upload {
+            let store = open_retrying_store(client, &request.namespace).await?;
+            uploads::compare(&*store, upload, earlier, &own, &named, &lists, &mut changes).await?;
+        }
+    }
+    Ok(changes)
+}
+
+/// Returns whether the newest execution is on its way to complete `items`.
+async fn is_running(sweep: &Sweep, items: &ItemList) -> Result<bool, Failure> {
+    let Execution { job, place, .. } = &sweep.newest;
+    let is_stopping =
+        job.metadata.deletion_timestamp.is_some() || JobExtensions::from_job(job).cancel;
+    let running = sweep.read_list(&sweep.newest).await?;
+    Ok(!is_stopping
+        && sweep.status().failed == 0
+        && place.unfinished == 0
+        && (&running.indexes, &running.lines) == (&items.indexes, &items.lines))
+}
+
+/// Returns the sweep that `job` continues.
+async fn find_sweep(
+    client: &ApiClient,
+    request: &SubmitRequest,
+    job: &Job,
+) -> Result<Option<Sweep>, Failure> {
+    let name = job.name_any();
+    check_resumable(job, &name)?;
+    let mut sweep = match Sweep::find(&client.silence(), &request.namespace, &name).await {
+        Err(failure) if failure.is_not_found() => {
+            client.inform(&format!("job/{name} has no earlier record, so all items run"));
+            return Ok(None);
+        }
+        sweep => sweep?.advance().await?,
+    };
+    sweep.reader.client = client.clone();
+    let earlier = &sweep.newest.job;
+    if let Some(directory) = sweep.newest.directory().filter(|path| !is_here(Some(path))) {
+        let directory = neutralize(directory);
+        client.report(&format!("the last job/{name} belongs to {directory}, and is not continued"));
+        return Ok(None);
+    }
+    if let Some(caller) = &request.caller
+        && let Some(user) = find_other_user(client, earlier, caller).await?
+    {
+        return Err(refuse(&name, &format!("it belongs to {user}; choose another --name")));
+    }
+    check_resumable(earlier, &name)?;
+    Ok(Some(sweep))
+}
+
+fn check_resumable(job: &Job, name: &str) -> Result<(), Failure> {
+    if reads_stdin(job) {
+        let problem = "it reads standard input, which the history does not keep; pass a file \
+                       instead, or start it again with </dev/null";
+        return Err(refuse(name, problem));
+    }
+    CommandSpec::from_job(job).map(drop).map_err(|reason| {
+        refuse(name, &format!("{reason}; use `piecework rerun --failed`, or another --name"))
+    })
+}
+
+fn describe_parameters(job: &Job) -> String {
+    match (find_inputs(job), ItemIndexes::from_job(job)) {
+        (Some(_), _) => format!("{:?}", Parameters::from_job(job).names()),
+        (None, Some(_)) => "--array".into(),
+        (None, None) => "a single one".into(),
+    }
+}
+
+fn refuse(name: &str, problem: &str) -> Failure {
+    Failure::usage(format!("cannot resume job/{name}: {problem}"))
+}

@@ -1,0 +1,27 @@
+script='echo {} >> log; sh s.sh settings; touch started.{}; until [ -e go.{} ]; do sleep 0.1; done'
+resume() { piecework run --name $1 --resume --host -j2 --array 1-$2 --shell -- "$script"; }
+start() {
+    rm -f go.* started.*
+    env --default-signal piecework run --name $1 --resume --host -j2 --array 1-$2 --shell -- "$script" &
+}
+echo 'cat $1' > s.sh
+echo one > settings
+
+start interrupted 4
+touch go.1 go.2
+eventually '[ -e started.3 -a -e started.4 ] && piecework why interrupted | grep "2 of 4"'
+kill -INT $!
+exits 130 wait $!
+touch go.3 go.4
+resume interrupted 4
+
+for row in 's.sh 1' 'settings 2'; do
+    read -r file count <<< "$row"
+    start edited$count $count
+    eventually "[ -e started.1 -a -e started.$count ]"
+    echo '# edited' >> $file
+    touch go.1 go.2
+    wait $!
+    exits 2 resume edited$count $count
+    grep "$file changed while it was in use" err
+done
