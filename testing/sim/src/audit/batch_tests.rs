@@ -80,3 +80,12 @@ fn detects_released_items_that_are_taken_back() {
         assert_eq!(violation, Some("a batch never takes back a released item"));
     }
 }
+
+#[test]
+fn reads_evenly_spaced_items() {
+    let build = |items| build_pod(&format!("succeeded={items} failed=1"), &[TRACKING_FINALIZER]);
+    let spaced = build("0-6:2");
+    assert_eq!(find_violation(&[&spaced, &build("0,2,4,6,7")]), None);
+    let violation = find_violation(&[&spaced, &build("0,2,6")]);
+    assert_eq!(violation, Some("a batch's results are permanent"));
+}

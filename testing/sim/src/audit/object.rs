@@ -85,13 +85,21 @@ pub fn completion_index(pod: &Value) -> Option<i64> {
     as_str(&pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"]).parse().ok()
 }
 
-/// Expands an index list such as `0-2,5`.
+/// Expands an index list such as `0-2,5`. Lists of items can also have steps, as in `0-6:2`.
+///
+/// # Panics
+///
+/// Panics on a malformed term, because skipping it would blame piecework for the missing indexes.
 pub fn parse_indexes(list: &Value) -> BTreeSet<i64> {
-    let parse_range = |item: &str| {
-        let (first, last) = item.split_once('-').unwrap_or((item, item));
-        Some((first.parse::<i64>().ok()?, last.parse::<i64>().ok()?))
+    let parse_range = |term: &str| {
+        let (range, step) = term.split_once(':').unwrap_or((term, "1"));
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        Some((first.parse::<i64>().ok()?..=last.parse().ok()?).step_by(step.parse().ok()?))
     };
-    as_str(list).split(',').filter_map(parse_range).flat_map(|(first, last)| first..=last).collect()
+    let terms = as_str(list).split(',').filter(|term| !term.is_empty());
+    terms
+        .flat_map(|term| parse_range(term).unwrap_or_else(|| panic!("malformed indexes: {list}")))
+        .collect()
 }
 
 /// Returns whether the Job's completion mode is `Indexed`.
