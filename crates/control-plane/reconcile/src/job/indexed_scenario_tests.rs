@@ -477,3 +477,49 @@ fn scaling_down_resets_retries_of_completed_index() {
         ["0", "1", "0"].map(|count| Some(count.to_owned()))
     );
 }
+
+/// Returns the failure count in the annotation of the index's active Pod.
+fn read_failure_count(cluster: &TestCluster, index: i32) -> i32 {
+    per_index::IndexFailures::from_pod(&cluster.pods[&cluster.active_with_index(index)[0]]).counted
+}
+
+/// Starts the index's Pod and ends it with `code`, then waits for any retry.
+fn end_attempt(cluster: &mut TestCluster, index: i32, is_deleted: bool, code: i32) {
+    let uid = cluster.active_with_index(index).remove(0);
+    cluster.start(&uid);
+    if is_deleted {
+        cluster.delete(&uid);
+    }
+    cluster.finish_pod(&uid, code);
+    cluster.now = cluster.settle().unwrap_or(cluster.now);
+    cluster.settle();
+}
+
+#[test]
+fn suspending_a_running_retry_resets_its_count_whichever_pods_remain() {
+    for is_deleted in [false, true] {
+        let mut cluster = indexed_job(1, 1, |spec| spec.backoff_limit_per_index = Some(1));
+        cluster.settle();
+        end_attempt(&mut cluster, 0, is_deleted, 1);
+        assert_eq!(read_failure_count(&cluster, 0), 1);
+        for suspend in [true, false] {
+            cluster.change_spec(|spec| spec.suspend = Some(suspend));
+            cluster.settle();
+        }
+        assert_eq!(read_failure_count(&cluster, 0), 0);
+    }
+}
+
+#[test]
+fn a_re_added_index_has_all_its_retries_after_its_last_pod_was_deleted() {
+    let mut cluster = indexed_job(2, 2, |spec| spec.backoff_limit_per_index = Some(1));
+    cluster.settle();
+    end_attempt(&mut cluster, 1, false, 1);
+    end_attempt(&mut cluster, 1, true, 143);
+    assert_eq!(index_lists(&cluster).1.unwrap(), "1");
+    for size in [1, 2] {
+        cluster.change_spec(|spec| (spec.completions, spec.parallelism) = (Some(size), Some(size)));
+        cluster.settle();
+    }
+    assert_eq!(read_failure_count(&cluster, 1), 0);
+}

@@ -132,3 +132,25 @@ fn repeated_node_faults_back_off_and_then_fail_the_job() {
         assert_eq!(cluster.conditions().pop().unwrap(), "Failed/TooManyNodeFaults");
     }
 }
+
+#[test]
+fn suspension_does_not_give_an_item_its_retries_back() {
+    let mut cluster = create_job(Some(1));
+    cluster.change_spec(|spec| spec.backoff_limit_per_index = Some(1));
+    cluster.settle();
+    cluster.finish_all_pods(1);
+    cluster.now = cluster.settle().unwrap();
+    cluster.settle();
+    let retry = cluster.active().remove(0);
+    cluster.start(&retry);
+    cluster.change_spec(|spec| spec.suspend = Some(true));
+    cluster.settle();
+    fail_pod(&mut cluster, &retry, "True");
+    cluster.crash();
+    cluster.settle();
+    cluster.change_spec(|spec| spec.suspend = Some(false));
+    cluster.settle();
+    cluster.finish_all_pods(1);
+    cluster.settle();
+    assert_eq!(cluster.conditions().pop().unwrap(), "Failed/FailedIndexes");
+}

@@ -11,7 +11,6 @@ use k8s_openapi::api::{batch::v1::JobSpec, core::v1::Pod};
 use super::{
     backoff,
     failure_policy::{self, FailureAction},
-    pod_summary::{PodState, PodSummary},
     pods,
     state::Settings,
 };
@@ -115,52 +114,6 @@ pub fn find_indexes_in_backoff(
         .collect();
     let earliest = delayed.iter().map(|(_, at)| *at).min();
     (delayed.into_iter().map(|(index, _)| index).collect(), earliest)
-}
-
-/// Recovers the failure counts of the sorted `indexes` from the remaining Pods.
-///
-/// Suspending or scaling down deletes the Pod that carried the count, but must not reset the
-/// retries (4.9.2, 4.11). Counts do reset after a final attempt, since a finished index only runs
-/// again after being scaled away and added back (4.9.1).
-pub fn recover_failure_counts(
-    spec: &JobSpec,
-    indexes: &[i32],
-    owned: &[PodSummary<'_>],
-) -> BTreeMap<i32, IndexFailures> {
-    let candidates = || {
-        owned.iter().filter_map(|summary| {
-            Some((summary.index.filter(|index| indexes.binary_search(index).is_ok())?, summary))
-        })
-    };
-    let is_genuine_failure = |summary: &PodSummary<'_>| {
-        summary.state == PodState::Failed && !pods::is_deleting(summary.pod)
-    };
-    // A deleted Pod may exit successfully without completing its index.
-    let completes = |summary: &PodSummary<'_>| {
-        summary.state == PodState::Succeeded && !pods::is_deleting(summary.pod)
-    };
-    let mut final_attempts: BTreeMap<i32, Timestamp> = BTreeMap::new();
-    for (index, summary) in candidates().filter(|(_, summary)| {
-        completes(summary) || (is_genuine_failure(summary) && fails_index(spec, summary.pod))
-    }) {
-        let newest = final_attempts.entry(index).or_insert(Timestamp::MIN);
-        *newest = pods::creation_time(summary.pod).max(*newest);
-    }
-    let mut counts: BTreeMap<i32, IndexFailures> = BTreeMap::new();
-    for (index, summary) in candidates().filter(|(index, summary)| {
-        final_attempts.get(index).is_none_or(|last| pods::creation_time(summary.pod) > *last)
-    }) {
-        let failures = if is_genuine_failure(summary) {
-            IndexFailures::for_replacement(spec, summary.pod)
-        } else {
-            IndexFailures::from_pod(summary.pod)
-        };
-        let highest = counts.entry(index).or_default();
-        if failures.total() > highest.total() {
-            *highest = failures;
-        }
-    }
-    counts
 }
 
 /// Stores the failure counts in a new Pod's annotations.

@@ -299,35 +299,28 @@ fn outcome_is_stable_across_crashes() {
     }
 }
 
-/// Suspending deletes the running Pod, which carries the failure count (4.9.2, 4.11).
+/// The other Pods are removed, and the queue already has its success (4.11).
 #[test]
-fn suspension_does_not_reset_index_retries() {
-    let mut cluster = TestCluster::with_job(|spec| {
-        spec.completion_mode = Some("Indexed".into());
-        spec.backoff_limit_per_index = Some(1);
-        spec.backoff_limit = Some(i32::MAX);
-    });
-    let fail = |cluster: &mut TestCluster| {
-        let pod = cluster.active().pop().unwrap();
-        cluster.start(&pod);
-        cluster.finish_pod(&pod, 1);
-        cluster.settle()
-    };
-    cluster.settle();
-    let until = fail(&mut cluster).unwrap();
-    cluster.now = until;
-    cluster.settle();
-    for suspend in [true, false] {
-        cluster.change_spec(|spec| spec.suspend = Some(suspend));
+fn suspension_completes_only_a_work_queue_that_has_a_success() {
+    for (completions, expected) in
+        [(None, "Complete/CompletionsReached"), (Some(3), "Suspended/JobSuspended")]
+    {
+        let mut cluster = TestCluster::with_job(|spec| {
+            spec.completions = completions;
+            spec.parallelism = Some(3);
+        });
         cluster.settle();
+        let uids = cluster.active();
+        uids.iter().for_each(|uid| cluster.start(uid));
+        cluster.finish_pod(&uids[0], 0);
+        cluster.settle();
+        cluster.change_spec(|spec| spec.suspend = Some(true));
+        cluster.settle();
+        cluster.finish_all_pods(143);
+        cluster.settle();
+        assert_eq!(cluster.conditions().pop().unwrap(), expected);
+        assert_eq!(cluster.counts(), (1, 0, 0, 0));
     }
-    fail(&mut cluster);
-    assert_eq!(
-        cluster.conditions().last().map(String::as_str),
-        Some("Failed/FailedIndexes"),
-        "{:?}",
-        cluster.status()
-    );
 }
 
 /// The Pod failed while it belonged to the Job, so the delayed sync is right to count it (4.12).

@@ -301,12 +301,7 @@ impl<'a> JobSync<'a> {
             self.plan.requeue(self.now);
         }
         SyncDecision {
-            creations: creation::build_pods(
-                self.job,
-                &changes.create,
-                snapshot.waiting.as_ref(),
-                self.owned,
-            ),
+            creations: creation::build_pods(self.job, &changes.create, snapshot.waiting.as_ref()),
             memory_events,
             surplus_uids: surplus.iter().map(|summary| summary.uid.to_owned()).collect(),
             ..SyncDecision::default()
