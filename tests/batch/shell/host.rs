@@ -200,6 +200,9 @@ fn max_fails_overshoots_by_at_most_the_running_items() {
         exits 1 piecework run --host --array 1-900 -j3 --max-fails 5 --shell -- \
             '[ {} -le 3 ] || { touch failed.{}; exit 1; }'
         ls failed.* | wc -l | grep -x '[5-7]'
+        exits 1 piecework run --host --array 1-200 -j1 --retries 1 --max-fails 1 --shell -- \
+            'echo {} >> attempts; exit 1'
+        xargs < attempts | equals '1 1'
         "#,
     );
 }

@@ -17,6 +17,7 @@ use piecework_batch_api::{
 use crate::{
     job::{
         Stage,
+        per_index::IndexFailures,
         pod_summary::{self, PodState, PodSummary},
         scaling::MAX_PODS_PER_SYNC,
         sync::JobSync,
@@ -38,7 +39,12 @@ pub(crate) fn find_cancelled(extensions: &JobExtensions) -> CompletionIndexes {
 }
 
 /// Returns the stage that brings the annotations of the active Pods up to date, if any are not.
-pub(crate) fn plan_annotations(job: &Job, sync: &JobSync<'_>) -> Option<Stage> {
+/// With `holds_new_items`, batches of first attempts end after their running item.
+pub(crate) fn plan_annotations(
+    job: &Job,
+    sync: &JobSync<'_>,
+    holds_new_items: bool,
+) -> Option<Stage> {
     let active = || sync.owned.iter().copied().filter(|summary| summary.state == PodState::Active);
     let timeout = find_annotated_timeout(&job.metadata);
     let has_batches = is_command(&job.metadata) && sync.extensions.batch.is_some();
@@ -47,13 +53,15 @@ pub(crate) fn plan_annotations(job: &Job, sync: &JobSync<'_>) -> Option<Stage> {
     }
     // All batches drain, since any that went on would start items while too many are running.
     let bound = active().filter(|summary| node(summary.pod).is_some()).count();
-    let should_drain = has_batches && bound as i64 > i64::from(sync.spec.parallelism.unwrap_or(1));
+    let has_too_many = bound as i64 > i64::from(sync.spec.parallelism.unwrap_or(1));
     let list_changes = |summary: PodSummary<'_>| {
         let cancelled = sync.extensions.cancelled_items.as_ref().and_then(|cancelled| {
             let assigned = Assignment::read_indexes(summary.pod)?;
             let own: ItemIndexes = assigned.iter().filter(|i| cancelled.contains(*i)).collect();
             (!own.is_empty()).then(|| own.to_string())
         });
+        let is_held = holds_new_items && IndexFailures::from_pod(summary.pod).counted == 0;
+        let should_drain = has_batches && (has_too_many || is_held);
         let wanted = [
             (ITEM_TIMEOUT_ANNOTATION, timeout.map(|timeout| timeout.as_secs().to_string())),
             (CANCELLED_ITEMS_ANNOTATION, cancelled),

@@ -99,6 +99,12 @@ impl IndexProgress {
         self.failed.len() - self.failed.intersection(&self.cancelled).len()
     }
 
+    /// Returns whether the Job would exceed `maxFailedIndexes` if `more` indexes failed.
+    pub fn exceeds_failure_limit(&self, spec: &JobSpec, more: usize) -> bool {
+        let failures = self.count_own_failures() + more as i64;
+        spec.max_failed_indexes.is_some_and(|limit| failures > i64::from(limit))
+    }
+
     /// Returns whether the index is neither completed nor failed.
     pub fn is_unfinished(&self, index: i32) -> bool {
         !self.completed.contains(index) && !self.failed.contains(index)

@@ -189,34 +189,37 @@ fn retries_are_tracked_per_index() {
     );
 }
 
-/// Back-off is per index, even with a parallelism of one (4.9.2).
+/// Returns the indexes of the active Pods.
+fn list_active(cluster: &TestCluster) -> Vec<i32> {
+    cluster.active().iter().filter_map(|uid| parse_pod_index(&cluster.pods[uid])).collect()
+}
+
 #[test]
-fn index_in_backoff_does_not_block_others() {
-    let mut cluster = indexed_job(3, 1, |spec| {
-        (spec.backoff_limit, spec.backoff_limit_per_index) = (None, Some(1))
-    });
-    let active = |cluster: &TestCluster| -> Vec<i32> {
-        cluster.active().iter().filter_map(|uid| parse_pod_index(&cluster.pods[uid])).collect()
-    };
+fn an_index_in_backoff_keeps_its_own_slot_only() {
+    let mut cluster = indexed_job(4, 2, |spec| spec.backoff_limit_per_index = Some(1));
     cluster.settle();
-    cluster.finish_all_pods(1);
+    cluster.finish_pod(&cluster.active_with_index(0)[0], 1);
     cluster.settle();
-    assert_eq!(active(&cluster), [1]);
-    cluster.advance(10);
-    cluster.settle();
-    assert_eq!(active(&cluster), [1], "index 0 can be retried, but no slot is free");
+    assert_eq!(list_active(&cluster), [1]);
     cluster.finish_all_pods(0);
+    let retry = cluster.settle().unwrap();
+    assert_eq!(list_active(&cluster), [2]);
+    cluster.now = retry;
     cluster.settle();
-    assert_eq!(active(&cluster), [0], "the lowest comes first");
+    assert_eq!(list_active(&cluster), [2, 0]);
     run(&mut cluster, |_| 0);
-    assert_eq!(
-        (cluster.counts(), index_lists(&cluster)),
-        ((3, 1, 0, 0), ("0-2".into(), Some(String::new())))
-    );
-    assert_eq!(
-        annotations(&cluster, 0, per_index::FAILURE_COUNT),
-        ["0", "1"].map(|count| Some(count.to_owned()))
-    );
+    assert_eq!(cluster.counts(), (4, 1, 0, 0));
+}
+
+#[test]
+fn retries_do_not_let_other_indexes_pass_max_failed_indexes() {
+    let mut cluster = indexed_job(200, 1, |spec| {
+        spec.backoff_limit_per_index = Some(1);
+        spec.max_failed_indexes = Some(0);
+    });
+    run(&mut cluster, |_| 1);
+    assert_eq!(cluster.created.len(), 2);
+    assert_eq!(cluster.conditions()[1], "Failed/MaxFailedIndexesExceeded");
 }
 
 /// Worked case 6.

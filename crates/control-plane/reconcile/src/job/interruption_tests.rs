@@ -9,7 +9,7 @@ use piecework_batch_api::attempts::{
 use super::{extension_tests::annotate, test_cluster::TestCluster};
 
 /// Creates a Job without retries, which is Indexed if it has `items`.
-pub(super) fn create_job(items: Option<i32>) -> TestCluster {
+pub(crate) fn create_job(items: Option<i32>) -> TestCluster {
     let mut cluster = TestCluster::with_job(|spec| {
         spec.pod_replacement_policy = Some("Failed".into());
         spec.backoff_limit = Some(0);
@@ -153,4 +153,26 @@ fn suspension_does_not_give_an_item_its_retries_back() {
     cluster.finish_all_pods(1);
     cluster.settle();
     assert_eq!(cluster.conditions().pop().unwrap(), "Failed/FailedIndexes");
+}
+
+#[test]
+fn an_item_that_awaits_a_retry_frees_its_slot_unless_it_could_end_the_job() {
+    for (limit, others) in [(None, 1), (Some(1), 1), (Some(0), 0)] {
+        let mut cluster = create_job(Some(3));
+        cluster.change_spec(|spec| {
+            spec.parallelism = Some(1);
+            spec.backoff_limit_per_index = Some(1);
+            spec.max_failed_indexes = limit;
+        });
+        cluster.settle();
+        cluster.finish_all_pods(1);
+        cluster.settle();
+        assert_eq!(cluster.active_with_index(1).len(), others, "{limit:?}");
+        for _ in 0..4 {
+            cluster.finish_all_pods(0);
+            cluster.advance(1);
+            cluster.settle();
+        }
+        assert_eq!(cluster.counts(), (3, 1, 0, 0), "{limit:?}");
+    }
 }

@@ -46,7 +46,7 @@ mod index_audit;
 #[cfg(test)]
 mod indexed_scenario_tests;
 #[cfg(test)]
-mod interruption_tests;
+pub(crate) mod interruption_tests;
 #[cfg(test)]
 mod invariant_tests;
 #[cfg(test)]

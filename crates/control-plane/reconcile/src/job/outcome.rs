@@ -155,7 +155,7 @@ pub fn decide(
 /// Fails the Job if too many indexes failed, or if all finished and any failed (step 6).
 fn check_failed_indexes(spec: &JobSpec, progress: &IndexProgress) -> Option<JobOutcome> {
     let failed = progress.failed.len();
-    if spec.max_failed_indexes.is_some_and(|max| progress.count_own_failures() > i64::from(max)) {
+    if progress.exceeds_failure_limit(spec, 0) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(JobOutcome::failure("MaxFailedIndexesExceeded", message));
     }

@@ -84,7 +84,7 @@ pub fn fails_index(spec: &JobSpec, pod: &Pod) -> bool {
     })
 }
 
-/// Returns the indexes that are in back-off, and the earliest retry time.
+/// Returns the indexes that are in back-off, in ascending order, and the earliest retry time.
 pub fn find_indexes_in_backoff(
     spec: &JobSpec,
     waiting: &BTreeMap<i32, &Pod>,

@@ -65,6 +65,8 @@ pub struct IndexState<'a> {
 /// The inputs to a scaling decision.
 pub struct ScalingInput<'a> {
     pub spec: &'a JobSpec,
+    /// Whether the Job runs a command, whose items give up their slots while they await a retry.
+    pub is_command: bool,
     /// Whether Pods with a node may finish although they exceed the parallelism.
     pub spares_bound_pods: bool,
     pub active: &'a [PodSummary<'a>],
@@ -138,16 +140,23 @@ pub fn plan_changes<'a>(input: &ScalingInput<'a>) -> PodChanges<'a> {
             ..PodChanges::default()
         };
     };
-    // Back-off is per index, so other indexes can use the slot meanwhile (4.9.2).
     let (backing_off, delayed_until) = waiting
         .map(|waiting| {
             per_index::find_indexes_in_backoff(input.spec, waiting, input.settings, input.now)
         })
         .unwrap_or_default();
-    let busy = indexes
-        .active
-        .union(terminating.iter().filter_map(|summary| summary.index).chain(backing_off));
-    let create = indexes.progress.find_pending(&busy, batch);
+    let busy = indexes.active.union(terminating.iter().filter_map(|summary| summary.index));
+    // As upstream, an index of a manifest keeps its slot during its back-off (4.9.2).
+    let slots = if input.is_command { usize::MAX } else { missing };
+    let mut create = match waiting.filter(|_| input.is_command) {
+        // These retries can end the Job, so no new item starts before them.
+        Some(waiting) if indexes.progress.exceeds_failure_limit(input.spec, waiting.len()) => {
+            waiting.keys().copied().filter(|index| !busy.contains(*index)).collect()
+        }
+        _ => indexes.progress.find_pending(&busy, slots.min(batch + backing_off.len())),
+    };
+    create.retain(|index| backing_off.binary_search(index).is_err());
+    create.truncate(batch);
     let truncated = missing > batch && create.len() == batch;
     PodChanges {
         truncated,

@@ -60,8 +60,9 @@ impl BatchBuilder<'_> {
             .union(live.flat_map(|batch| batch.remaining.iter().copied()));
         let BatchLimits { size, time_slice } = self.choose_limits(ledger, batches, &busy);
         let mut pods = Vec::new();
-        for (failures, indexes) in group_waiting(ledger, &busy, count * size).into_iter().rev() {
-            let max_fails = self.limit_failures(ledger, failures);
+        let max_fails = self.limit_failures(ledger);
+        let new_items = if ledger.holds_new_items(self.spec, batches) { 0 } else { count * size };
+        for (failures, indexes) in group_waiting(ledger, &busy, new_items).into_iter().rev() {
             let mut rest = &indexes[..];
             while pods.len() < count
                 && let Some(assignment) =
@@ -78,13 +79,12 @@ impl BatchBuilder<'_> {
         pods
     }
 
-    /// Returns how many items with this many `failures` may fail in one Pod, or `None` if that
-    /// cannot exceed `maxFailedIndexes`.
+    /// Returns how many items may fail in one Pod, or `None` if they cannot exceed
+    /// `maxFailedIndexes`. Items with retries left count too, because they can hold back new ones.
     ///
     /// A Pod knows nothing of the failures in others, so it ends at its first. The exception is the
     /// limit that the API requires of a very large Job, which would cost thousands of Pods.
-    fn limit_failures(&self, ledger: &ItemLedger, failures: i32) -> Option<NonZeroU32> {
-        self.spec.backoff_limit_per_index.filter(|limit| failures >= *limit)?;
+    fn limit_failures(&self, ledger: &ItemLedger) -> Option<NonZeroU32> {
         let limit = i64::from(self.spec.max_failed_indexes?);
         let items = i64::from(ledger.progress.limit);
         if items <= MANY_COMPLETIONS || limit < MANY_COMPLETIONS_LIMIT {

@@ -3,7 +3,7 @@
 //! Items between attempts are listed in a condition, such as
 //! `failures=1 indexes=3,8-11; failures=2 indexes=5 after=2027-01-01T00:00:20Z`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
@@ -88,6 +88,15 @@ impl ItemLedger {
             retry.after = retry.after.filter(|after| *after > now).map(|after| after.min(latest));
         }
         new_failures
+    }
+
+    /// Returns whether the items that await a retry could exceed `maxFailedIndexes`, so that no new
+    /// item may start. A retry stops waiting when it is the current item of a Pod.
+    pub(crate) fn holds_new_items(&self, spec: &JobSpec, batches: &[BatchPod<'_>]) -> bool {
+        let live = batches.iter().filter(|batch| !batch.has_ended);
+        let current: BTreeSet<&i32> = live.filter_map(|batch| batch.remaining.first()).collect();
+        let waiting = self.retries.keys().filter(|index| !current.contains(index)).count();
+        waiting > 0 && self.progress.exceeds_failure_limit(spec, waiting)
     }
 
     /// Returns when the next back-off delay ends.

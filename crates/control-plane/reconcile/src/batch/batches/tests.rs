@@ -2,16 +2,24 @@
 
 #![allow(clippy::unwrap_used)]
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use k8s_openapi::api::{batch::v1::JobSpec, core::v1::PodCondition};
 use piecework_batch_api::items::{
     Inputs, ItemIndexes, MAX_LINE_BYTES,
     batch::{Assignment, PROGRESS_CONDITION, Progress},
+    steering::BATCH_DRAIN_ANNOTATION,
 };
 use proptest::prelude::*;
 
-use crate::job::{conditions, extension_tests::annotate, pods, test_cluster::TestCluster};
+use crate::job::{
+    conditions, extension_tests::annotate, interruption_tests::create_job as create_command, pods,
+    test_cluster::TestCluster,
+};
 
 /// Creates a Job with two Pods at a time and no retries.
 fn create_job(size: &str, items: i32, change: impl FnOnce(&mut JobSpec)) -> TestCluster {
@@ -112,6 +120,69 @@ fn a_limit_on_failures_ends_each_batch_at_its_first() {
         for uid in expect_batches(&mut cluster, &["0-9", "10-19"]) {
             assert_eq!(read_assignment(&cluster, &uid).max_fails.map(u32::from), expected);
         }
+    }
+}
+
+#[test]
+fn a_retry_that_could_end_a_command_holds_back_new_items() {
+    let mut cluster = create_job("10", 40, |spec| {
+        spec.backoff_limit_per_index = Some(1);
+        spec.max_failed_indexes = Some(0);
+    });
+    annotate(&mut cluster, "command", "true");
+    let uids = expect_batches(&mut cluster, &["0-9", "10-19"]);
+    report(&mut cluster, &uids[0], "failed=0");
+    cluster.finish_pod(&uids[0], 1);
+    expect_batches(&mut cluster, &["10-19"]);
+    let annotations = cluster.pods[&uids[1]].metadata.annotations.as_ref().unwrap();
+    assert!(annotations.contains_key(BATCH_DRAIN_ANNOTATION));
+    report(&mut cluster, &uids[1], "succeeded=10");
+    cluster.finish_pod(&uids[1], 0);
+    expect_batches(&mut cluster, &[]);
+    cluster.advance(10);
+    expect_batches(&mut cluster, &["0", "1-9,11"]);
+}
+
+proptest! {
+    /// Every attempt fails, in any order and at any time.
+    #[test]
+    fn a_failing_command_reaches_few_items_whatever_its_retries(
+        size in prop::sample::select(&[None, Some("1"), Some("10"), Some("auto")][..]),
+        (parallelism, retries, max_fails) in (1..5, 0..4, 1..5),
+        steps in prop::collection::vec((any::<prop::sample::Index>(), 0..8i64), 1..20),
+    ) {
+        let mut cluster = create_command(Some(200));
+        cluster.change_spec(|spec| {
+            spec.parallelism = Some(parallelism);
+            spec.backoff_limit_per_index = Some(retries);
+            spec.max_failed_indexes = Some(max_fails - 1);
+        });
+        size.into_iter().for_each(|size| annotate(&mut cluster, "batch", size));
+        let mut reached = BTreeSet::new();
+        for (choice, seconds) in steps.iter().cycle().take(500) {
+            let wait = cluster.settle();
+            if conditions::find_true(&cluster.status(), conditions::FAILURE_TARGET).is_some() {
+                break;
+            }
+            let active = cluster.active();
+            if active.is_empty() {
+                cluster.now = wait.unwrap();
+                continue;
+            }
+            let first_item = |uid: &String| pods::parse_pod_index(&cluster.pods[uid], 200).unwrap();
+            reached.extend(active.iter().map(first_item));
+            let uid = choice.get(&active);
+            if size.is_some() {
+                prop_assert_eq!(read_assignment(&cluster, uid).max_fails.map(u32::from), Some(1));
+                let item = read_assignment(&cluster, uid).indexes.iter().next().unwrap();
+                report(&mut cluster, uid, &format!("failed={item}"));
+            }
+            cluster.finish_pod(uid, 1);
+            cluster.advance(*seconds);
+        }
+        let reason = "FailureTarget/MaxFailedIndexesExceeded".to_owned();
+        prop_assert!(cluster.conditions().contains(&reason));
+        prop_assert!((reached.len() as i32) < parallelism + max_fails, "{reached:?}");
     }
 }
 

@@ -37,6 +37,8 @@ impl<'a> JobSync<'a> {
     pub(super) fn run_batches(mut self, stored: IndexProgress) -> Plan {
         let batches = self.read_batches();
         let ledger = self.count_items(stored, &batches);
+        let holds_new_items = ledger.holds_new_items(self.spec, &batches);
+        self.plan.stages.extend(steering::plan_annotations(self.job, &self, holds_new_items));
         let snapshot = JobSnapshot {
             succeeded: ledger.progress.completed.len(),
             backoff: self.state.backoff.clone(),

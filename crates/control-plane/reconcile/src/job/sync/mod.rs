@@ -137,12 +137,12 @@ impl<'a> JobSync<'a> {
 
     /// Completes and returns the plan.
     pub fn run(mut self) -> Plan {
-        self.plan.stages.extend(steering::plan_annotations(self.job, &self));
         if self.extensions.batch.is_some()
             && let Some(stored) = self.tally.progress.take()
         {
             return self.run_batches(stored);
         }
+        self.plan.stages.extend(steering::plan_annotations(self.job, &self, false));
         let snapshot = JobSnapshot::new(&self);
         if gang::disrupts_all(self.spec) {
             if !self.has_gang_succeeded(&snapshot) {
@@ -263,6 +263,7 @@ impl<'a> JobSync<'a> {
         let settings = backoff::resolve_settings(self.job, &self.state.settings);
         let changes = scaling::plan_changes(&scaling::ScalingInput {
             spec: self.spec,
+            is_command: is_command(&self.job.metadata),
             spares_bound_pods: steering::spares_bound_pods(self.job),
             active: &snapshot.active,
             terminating: &snapshot.terminating,
