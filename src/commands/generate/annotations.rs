@@ -399,7 +399,7 @@ const INTERNAL: Section = Section {
         ),
         (
             "piecework.dev/job-index-disruption-count",
-            "Pod: how many ignored failures of its index were disruptions.",
+            "Pod: how many failures of its index do not lengthen the retry delay.",
         ),
         (
             piecework_batch_api::attempts::FAIL_ON_FAULT_ANNOTATION,

@@ -1,4 +1,4 @@
-//! A disruption that the failure policy ignores costs neither retries nor time (spec/jobs.md 4.7).
+//! What deletions and disruptions cost a Job in retries and time (spec/jobs.md 4.7, 4.9.5).
 #![allow(clippy::unwrap_used)]
 
 use serde_json::{Value, json};
@@ -128,5 +128,87 @@ fn a_node_that_rejects_every_pod_causes_no_tight_loop() {
     for mut cluster in start_jobs(&on_disruption("Ignore")) {
         assert_eq!([137; 3].map(|code| fail_pod(&mut cluster, reject, code)), [10, 20, 40]);
         assert_eq!(cluster.counts(), (0, 0, 1, 0));
+    }
+}
+
+/// The Jobs of [`start_jobs`] without a failure policy, and with enough retries.
+fn start_plain_jobs() -> [TestCluster; 3] {
+    start_jobs(&ignore_sigkill()).map(|mut cluster| {
+        cluster.change_spec(|spec| {
+            spec.pod_failure_policy = None;
+            spec.backoff_limit = Some(9);
+            spec.backoff_limit_per_index = spec.backoff_limit_per_index.and(Some(9));
+        });
+        cluster.start(&cluster.active()[0]);
+        cluster.settle();
+        cluster
+    })
+}
+
+#[test]
+fn a_deletion_causes_no_delay_and_resets_the_back_off() {
+    for mut cluster in start_plain_jobs() {
+        assert_eq!([1; 2].map(|code| fail_pod(&mut cluster, |_, _| {}, code)), [10, 20]);
+        assert_eq!([143; 3].map(|code| fail_pod(&mut cluster, TestCluster::delete, code)), [0; 3]);
+        assert_eq!([1; 2].map(|code| fail_pod(&mut cluster, |_, _| {}, code)), [10, 20]);
+        assert_eq!(cluster.counts(), (0, 7, 1, 0));
+    }
+}
+
+#[test]
+fn a_deleted_pod_that_exits_with_zero_fails_however_soon_it_exits() {
+    for syncs in 0..3 {
+        for mut cluster in start_plain_jobs() {
+            let uid = cluster.active().remove(0);
+            cluster.delete(&uid);
+            for _ in 0..syncs {
+                cluster.observe_all();
+                cluster.apply(&cluster.plan(), usize::MAX);
+            }
+            cluster.finish_pod(&uid, 0);
+            cluster.settle();
+            assert_eq!(cluster.counts(), (0, 1, 1, 0), "after {syncs} syncs");
+            assert!(cluster.state.seen_terminating.is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_deleted_pod_that_exits_with_zero_fails_while_its_replacement_cannot_start() {
+    for mut cluster in start_plain_jobs() {
+        let uid = cluster.active().remove(0);
+        cluster.delete(&uid);
+        cluster.change_spec(|spec| spec.suspend = Some(true));
+        cluster.settle();
+        cluster.finish_pod(&uid, 0);
+        cluster.settle();
+        cluster.change_spec(|spec| spec.suspend = Some(false));
+        cluster.settle();
+        assert_eq!(cluster.counts(), (0, 1, 1, 0));
+    }
+}
+
+#[test]
+fn a_grace_period_tells_a_new_controller_that_the_deletion_came_first() {
+    for mut cluster in start_plain_jobs() {
+        let uid = cluster.active().remove(0);
+        cluster.delete(&uid);
+        let mut pod = cluster.pods[&uid].clone();
+        pod.status.as_mut().unwrap().phase = Some("Succeeded".into());
+        cluster.put(&uid, pod);
+        cluster.crash();
+        cluster.settle();
+        assert_eq!(cluster.counts(), (0, 1, 1, 0));
+    }
+}
+
+#[test]
+fn a_pod_that_is_deleted_after_its_success_has_succeeded() {
+    for mut cluster in start_plain_jobs() {
+        let uid = cluster.active().remove(0);
+        cluster.finish_pod(&uid, 0);
+        cluster.delete(&uid);
+        cluster.settle();
+        assert_eq!(cluster.counts(), (1, 0, 0, 0));
     }
 }

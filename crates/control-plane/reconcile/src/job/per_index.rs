@@ -19,7 +19,7 @@ use super::{
 pub const FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-failure-count";
 /// Annotation: failures of this index that the failure policy ignored; absent while there are none.
 pub const IGNORED_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
-/// Annotation: how many of the ignored failures were disruptions; absent while there are none.
+/// Annotation: how many of the failures do not lengthen the delay; absent while there are none.
 pub const DISRUPTION_COUNT: &str = "piecework.dev/job-index-disruption-count";
 
 /// The failure counts of an index at the time a Pod was created.
@@ -29,7 +29,8 @@ pub struct IndexFailures {
     pub counted: i32,
     /// Failures that the Pod failure policy ignored.
     pub ignored: i32,
-    /// The part of `ignored` that does not lengthen the back-off delay.
+    /// The failures that do not lengthen the back-off delay: ignored disruptions, and all those up
+    /// to the latest deletion.
     pub disruptions: i32,
 }
 
@@ -52,7 +53,7 @@ impl IndexFailures {
     /// Returns the counts for the replacement of this failed Pod.
     pub fn for_replacement(spec: &JobSpec, pod: &Pod) -> Self {
         let before = IndexFailures::from_pod(pod);
-        match failure_policy::evaluate(spec, pod) {
+        let mut after = match failure_policy::evaluate(spec, pod) {
             FailureAction::Ignore => IndexFailures {
                 ignored: before.ignored.saturating_add(1),
                 disruptions: before
@@ -61,7 +62,12 @@ impl IndexFailures {
                 ..before
             },
             _ => IndexFailures { counted: before.counted.saturating_add(1), ..before },
+        };
+        // A deletion resets the delay, as it does without a limit per index (4.7.1).
+        if pods::is_deleting(pod) {
+            after.disruptions = after.counted.saturating_add(after.ignored);
         }
+        after
     }
 
     fn without_disruptions(self) -> u32 {
@@ -92,7 +98,7 @@ pub fn find_indexes_in_backoff(
     now: Timestamp,
 ) -> (Vec<i32>, Option<Timestamp>) {
     let compute_retry_time = |pod: &Pod| {
-        if failure_policy::is_ignored_disruption(spec, pod) {
+        if pods::is_deleting(pod) || failure_policy::is_ignored_disruption(spec, pod) {
             return now;
         }
         let delay = backoff::compute_delay(

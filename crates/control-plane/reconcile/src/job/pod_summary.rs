@@ -43,6 +43,7 @@ impl<'a> PodSummary<'a> {
     /// Summarizes `pod`. `adopted` is true if this sync adopts it.
     pub fn new(pod: &'a Pod, adopted: bool, spec: &JobSpec, tracked_state: &TrackedState) -> Self {
         let state = match pods::phase(pod) {
+            "Succeeded" if has_failed_by_deletion(pod, spec, tracked_state) => PodState::Failed,
             "Succeeded" => PodState::Succeeded,
             "Failed" => PodState::Failed,
             // It cannot be bound any more, so its item need not wait for the garbage collector.
@@ -82,6 +83,18 @@ impl<'a> PodSummary<'a> {
     pub fn sort_key(&self) -> (Timestamp, &'a str) {
         sort_key(self.pod)
     }
+}
+
+/// Returns whether the Pod was considered failed while it was terminating, which its exit code
+/// cannot undo (4.9.5). The outcome of a command is its node's decision.
+fn has_failed_by_deletion(pod: &Pod, spec: &JobSpec, state: &TrackedState) -> bool {
+    if !pods::is_deleting(pod) || replacement::requires_terminal_phase(spec) {
+        return false;
+    }
+    // A Pod that is deleted after it has finished gets no grace period.
+    let has_grace_period = pod.metadata.deletion_grace_period_seconds.unwrap_or(0) > 0;
+    let was_seen = state.seen_terminating.contains(ownership::uid(&pod.metadata));
+    (has_grace_period || was_seen) && !is_command(&pod.metadata)
 }
 
 /// Returns a key that sorts Pods by creation time, then UID.

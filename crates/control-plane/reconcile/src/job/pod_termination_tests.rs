@@ -46,6 +46,7 @@ fn compute_expected_counts(
     for target in targets {
         match target {
             TargetState::Pending | TargetState::Running => {}
+            TargetState::DeletedAndExited(0) if !policy && !only_terminal => failed += 1,
             TargetState::Exited(0) | TargetState::DeletedAndExited(0) => succeeded += 1,
             TargetState::Exited(IGNORED) | TargetState::DeletedAndExited(IGNORED) if policy => {}
             TargetState::Exited(_) | TargetState::DeletedAndExited(_) => failed += 1,
@@ -99,7 +100,10 @@ proptest! {
         cluster.observe_all();
         let plan = cluster.plan();
         cluster.apply(&plan, stages);
+        // Only a controller that saw the deletion knows that it came before the exit (4.9.5).
+        let seen_terminating = cluster.state.seen_terminating.clone();
         cluster.crash();
+        cluster.state.seen_terminating = seen_terminating;
         cluster.settle();
         let (succeeded, failed, ..) = cluster.counts();
         prop_assert_eq!(

@@ -11,7 +11,6 @@ use super::{
     indexed::{self, IndexProgress},
     outcome,
     pod_summary::{self, PodState, PodSummary},
-    pods,
     state::BackoffRecord,
     sync::JobSync,
 };
@@ -64,12 +63,16 @@ impl<'a> JobSnapshot<'a> {
         // would reset the back-off on every sync.
         let is_recorded = |summary: &PodSummary<'_>| {
             let stored = tally.progress.as_ref().zip(summary.index);
-            pods::has_succeeded(summary.pod)
+            summary.state == PodState::Succeeded
                 && stored.is_some_and(|(stored, index)| stored.completed.contains(index))
         };
         let fresh = fresh.filter(|summary| !is_recorded(summary));
-        let (mut new_failed, new_succeeded): (Vec<&Pod>, Vec<&Pod>) =
-            fresh.map(|summary| summary.pod).partition(|pod| !pods::has_succeeded(pod));
+        let list_fresh = |failed: bool| -> Vec<&Pod> {
+            let matching = fresh.clone().filter(|summary| summary.failed == failed);
+            matching.map(|summary| summary.pod).collect()
+        };
+        let mut new_failed = list_fresh(true);
+        let new_succeeded = list_fresh(false);
         let succeeded = match &progress {
             Some(progress) => progress.completed.len(),
             None => {

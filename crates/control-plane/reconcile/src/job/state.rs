@@ -1,8 +1,8 @@
 //! The controller's in-memory state for one Job: expectations and back-off (spec/jobs.md 4.2,
 //! 4.7.1).
 //!
-//! The applier and the informers update it with [`Observation`]s. It is not persisted, since losing
-//! it only shortens a back-off delay.
+//! The applier and the informers update it with [`Observation`]s. It is not persisted. Losing it
+//! shortens a back-off delay, and lets a deleted Pod that has since exited with 0 succeed (4.9.5).
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -103,6 +103,9 @@ pub struct TrackedState {
     pub expected_since: Option<Timestamp>,
     /// UIDs of Pods whose finalizer is gone although the cache may still show it.
     pub finalizers_removed: BTreeSet<String>,
+    /// UIDs of tracked Pods that were seen terminating. Once its node has completed the deletion,
+    /// a Pod no longer shows whether it was deleted before or after its exit.
+    pub seen_terminating: BTreeSet<String>,
     /// resourceVersion of this controller's last write of the Job.
     pub written_revision: Option<u64>,
     /// When that write succeeded.
@@ -141,6 +144,8 @@ pub enum Observation {
     DeletionFailed { pod_uid: String },
     /// The cache first shows a Pod of this Job as terminating or deleted.
     DeletionSeen { pod_uid: String, at: Timestamp },
+    /// The cache shows a tracked Pod that is being deleted and has not finished.
+    TerminatingSeen { pod_uid: String },
     /// The finalizer was removed, or the Pod no longer exists.
     FinalizerRemoved { pod_uid: String },
     /// The cache shows the Pod without the finalizer or gone.
@@ -209,11 +214,15 @@ impl TrackedState {
                     self.backoff = BackoffRecord::default();
                 }
             }
+            Observation::TerminatingSeen { pod_uid } => {
+                self.seen_terminating.insert(pod_uid);
+            }
             Observation::FinalizerRemoved { pod_uid } => {
                 self.finalizers_removed.insert(pod_uid);
             }
             Observation::FinalizerRemovalSeen { pod_uid } => {
                 self.finalizers_removed.remove(&pod_uid);
+                self.seen_terminating.remove(&pod_uid);
             }
             Observation::StatusWritten { job_uid, resource_version, backoff, terminal, at } => {
                 self.written_at = Some(at);
@@ -294,6 +303,8 @@ pub fn derive_observations(
     }
     if !is_tracked(new) {
         observations.push(Observation::FinalizerRemovalSeen { pod_uid: pod_uid.clone() });
+    } else if pods::is_deleting(pod) && !pods::has_terminated(pod) {
+        observations.push(Observation::TerminatingSeen { pod_uid: pod_uid.clone() });
     }
     let is_deleted = |pod: Option<&Pod>| pod.is_none_or(pods::is_deleting);
     if is_deleted(new) && old.is_none_or(|pod| !pods::is_deleting(pod)) {
