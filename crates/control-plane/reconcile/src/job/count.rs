@@ -97,11 +97,14 @@ pub struct RecordedPods {
 }
 
 /// Records the UIDs and completed indexes of `candidates` in the tally (step 2).
+///
+/// `is_stopping` means that an earlier sync stored the outcome, and may have deleted Pods for it.
 pub fn record_pods(
     tally: &mut PodTally,
     candidates: &[PodSummary<'_>],
     spec: &JobSpec,
     outcome: Option<&JobOutcome>,
+    is_stopping: bool,
 ) -> RecordedPods {
     let failing = matches!(outcome, Some(JobOutcome::Failure { .. }));
     let is_early_success = outcome.is_some_and(JobOutcome::is_early_success);
@@ -121,7 +124,7 @@ pub fn record_pods(
             let ignored = failure_policy::evaluate(spec, pod) == FailureAction::Ignore;
             // Pods stopped by an early success are not failures, even if first seen after a crash
             // (4.9.4).
-            let stopped = is_early_success && pods::is_deleting(pod);
+            let stopped = is_early_success && is_stopping && pods::is_deleting(pod);
             ((summary.failed || failing) && !ignored && !stopped).then_some(TallyEntry::Failed)
         };
         // Indexed Jobs skip Pods without a valid index and count one success per index.

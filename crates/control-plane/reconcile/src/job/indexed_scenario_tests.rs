@@ -526,3 +526,35 @@ fn a_re_added_index_has_all_its_retries_after_its_last_pod_was_deleted() {
     }
     assert_eq!(read_failure_count(&cluster, 1), 0);
 }
+
+#[test]
+fn a_success_policy_counts_the_failure_of_a_pod_that_someone_else_deleted() {
+    // With three indexes, one Pod is left for the policy to stop.
+    for (size, per_index) in [(2, None), (2, Some(1)), (3, None), (3, Some(1))] {
+        for applied_stages in 0..6 {
+            let mut cluster = indexed_job(size, size, |spec| {
+                spec.backoff_limit_per_index = per_index;
+                spec.pod_replacement_policy = Some("Failed".into());
+                spec.success_policy =
+                    serde_json::from_value(json!({"rules": [{"succeededCount": 1}]})).ok();
+            });
+            cluster.settle();
+            let uids = cluster.active();
+            uids.iter().for_each(|uid| cluster.start(uid));
+            cluster.delete(&uids[1]);
+            cluster.finish_pod(&uids[1], 143);
+            cluster.finish_pod(&uids[0], 0);
+            cluster.observe_all();
+            cluster.apply(&cluster.plan(), applied_stages);
+            cluster.crash();
+            cluster.settle();
+            cluster.finish_all_pods(143);
+            cluster.settle();
+            assert_eq!(
+                (cluster.counts(), cluster.conditions()[1].as_str()),
+                ((1, 1, 0, 0), "Complete/SuccessPolicy"),
+                "{size} {per_index:?}, crash after {applied_stages} stages"
+            );
+        }
+    }
+}

@@ -23,7 +23,7 @@ use piecework_batch_api::{attempts::is_command, extensions::JobExtensions};
 
 use super::{
     Plan, Stage, TrackedState, backoff, conditions,
-    count::PodTally,
+    count::{self, PodTally},
     creation,
     outcome::{self, JobOutcome},
     pod_summary::{self, PodState, PodSummary},
@@ -216,6 +216,13 @@ impl<'a> JobSync<'a> {
             // Store the outcome first. Otherwise a later sync could mistake the terminating Pods
             // for failures and decide differently.
             let mut interim_status = self.planned_status.0.clone();
+            // The earlier failures go with it, since no later sync could tell a Pod that someone
+            // else has deleted from those that are stopped now.
+            if outcome::from_conditions(&self.status).is_none() {
+                let mut failed = snapshot.uncounted.clone();
+                failed.retain(|summary| summary.failed);
+                count::record_pods(&mut self.tally, &failed, self.spec, None, false);
+            }
             // Drop indexes beyond a reduced `completions`.
             self.tally.write(&mut interim_status);
             outcome.set_interim_condition(&mut interim_status, self.now);

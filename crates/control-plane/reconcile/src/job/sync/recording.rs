@@ -12,7 +12,7 @@ use crate::{
     batch::oom,
     job::{
         Stage, coalescing, count,
-        outcome::JobOutcome,
+        outcome::{self, JobOutcome},
         pod_summary::{self, PodSummary},
         snapshot::JobSnapshot,
         status,
@@ -57,10 +57,11 @@ impl<'a> JobSync<'a> {
         let is_tracked = |summary: &PodSummary<'_>| {
             !decision.surplus_uids.contains(summary.uid) && summary.is_tracked()
         };
+        let recorded_uids = self.tally.uncounted_uids();
         let recorded_pods = self
             .owned
             .iter()
-            .filter(|summary| snapshot.recorded_uids.contains(summary.uid) && is_tracked(summary));
+            .filter(|summary| recorded_uids.contains(summary.uid) && is_tracked(summary));
         let still_tracked: BTreeSet<&str> = recorded_pods.map(|summary| summary.uid).collect();
         self.tally.flush(|uid| still_tracked.contains(uid));
         if let (Some(stored), Some(progress)) = (self.tally.progress.as_mut(), &snapshot.progress) {
@@ -88,8 +89,10 @@ impl<'a> JobSync<'a> {
                 .filter(|summary| !waiting.contains(summary.uid))
                 .collect()
         };
+        let is_stopping = outcome::from_conditions(&self.status).is_some();
+        let outcome = decision.outcome.as_ref();
         let recorded =
-            count::record_pods(&mut self.tally, &candidates, self.spec, decision.outcome.as_ref());
+            count::record_pods(&mut self.tally, &candidates, self.spec, outcome, is_stopping);
         if recorded.limited {
             self.plan.requeue(self.now);
         }
