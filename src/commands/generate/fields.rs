@@ -1,7 +1,5 @@
 //! Renders docs/reference/fields.md from the tables that the API server enforces.
 
-use std::collections::BTreeMap;
-
 use piecework_api::supported::{self, RejectWhen, Restriction};
 
 use super::NOTICE;
@@ -13,52 +11,39 @@ pub fn render() -> String {
 {NOTICE}
 
 Every field is either accepted, or rejected at creation with an error that names it. A few accepted
-fields [have no effect](compat.md#fields). `.**` includes all nested fields.
+fields [have no effect](compat.md#fields).
 
-## Job
+## Rejected Job fields
 
 Paths are relative to `spec`.
 
-### Accepted Job fields
-
-{accepted_job}
-### Rejected Job fields
-
 {rejected_job}
-## Pod
+## Rejected Pod fields
 
 Paths are relative to a Pod's `spec` or a Job's `spec.template.spec`. `containers[]` also covers
-init containers, except for fields that Kubernetes allows only on app containers and sidecars.
+init and ephemeral containers.
 
-### Accepted Pod fields
+{rejected_pod}
+## Accepted fields
 
-Fields that accept only some values, such as `resources.limits`, are in the next section.
+The types are those of the Kubernetes API, as `kubectl explain` shows them. An `EphemeralContainer`
+also has the fields of a `Container`. The tables above take precedence, and also have the fields
+that accept only some values, such as `resources.limits`.
 
-{accepted_pod}
-### Rejected Pod fields
-
-{rejected_pod}",
-        accepted_job = render_accepted(supported::SUPPORTED_JOB_FIELDS),
+{accepted}",
         rejected_job = render_rejected(supported::JOB),
-        accepted_pod = render_accepted(supported::SUPPORTED_POD_FIELDS),
         rejected_pod = render_rejected(supported::POD),
+        accepted = render_accepted(),
     )
 }
 
-/// Returns a table with one row for each object that contains accepted fields.
-fn render_accepted(paths: &[&str]) -> String {
-    let mut by_parent: BTreeMap<Option<&str>, Vec<&str>> = BTreeMap::new();
-    for &path in paths {
-        let (parent, name) = match path.trim_end_matches(".**").rfind('.') {
-            Some(dot) => (Some(&path[..dot]), &path[dot + 1..]),
-            None => (None, path),
-        };
-        by_parent.entry(parent).or_default().push(name);
-    }
-    let mut table = String::from("| In | Fields |\n|---|---|\n");
-    for (parent, mut names) in by_parent {
-        names.sort_unstable();
-        table += &format!("| `{}` | {} |\n", parent.unwrap_or("spec"), format_names(&names));
+/// Returns a table with one row for each type that has accepted fields.
+fn render_accepted() -> String {
+    let mut types = supported::SUPPORTED_FIELDS.to_vec();
+    types.sort_unstable();
+    let mut table = String::from("| Type | Fields |\n|---|---|\n");
+    for (name, fields) in types {
+        table += &format!("| `{name}` | {} |\n", format_names(&Vec::from_iter(fields.split(' '))));
     }
     table
 }

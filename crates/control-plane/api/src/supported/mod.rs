@@ -10,9 +10,7 @@ mod tree;
 use std::sync::LazyLock;
 
 use piecework_json::Value;
-pub use rows::{
-    CLAIM, JOB, POD, SAFE_SYSCTLS, SERVICE, SUPPORTED_JOB_FIELDS, SUPPORTED_POD_FIELDS, VOLUME,
-};
+pub use rows::{CLAIM, JOB, POD, SAFE_SYSCTLS, SERVICE, SUPPORTED_FIELDS, VOLUME};
 use tree::RestrictionTree;
 
 use crate::{
@@ -47,9 +45,14 @@ pub enum RejectWhen {
     ResourceNotIn(&'static [&'static str]),
 }
 
-static JOB_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(JOB));
+const JOB_SPEC: &str = "io.k8s.api.batch.v1.JobSpec";
+const POD_SPEC: &str = "io.k8s.api.core.v1.PodSpec";
+
+static JOB_RULES: LazyLock<RestrictionTree> =
+    LazyLock::new(|| RestrictionTree::new(JOB).allow_only(SUPPORTED_FIELDS, JOB_SPEC));
 static GANG_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(rows::GANG));
-static POD_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(POD));
+static POD_RULES: LazyLock<RestrictionTree> =
+    LazyLock::new(|| RestrictionTree::new(POD).allow_only(SUPPORTED_FIELDS, POD_SPEC));
 static HOST_PROCESS_RULES: LazyLock<RestrictionTree> =
     LazyLock::new(|| RestrictionTree::new(rows::HOST_PROCESS));
 static CLAIM_RULES: LazyLock<RestrictionTree> = LazyLock::new(|| RestrictionTree::new(CLAIM));

@@ -9,6 +9,9 @@ const fn row(pattern: &'static str, when: RejectWhen, message: &'static str) -> 
     Restriction { pattern, when, message }
 }
 
+/// Applies to each Job or Pod field that has no row and is not in [`SUPPORTED_FIELDS`].
+pub(super) const UNLISTED: Restriction = row("", Present, "does not support this field: remove it");
+
 /// Unsupported fields of a Job's `spec`, excluding its template.
 pub const JOB: &[Restriction] = &[
     row("scheduling.resourceClaims", Set, "does not allocate devices by claims"),
@@ -98,6 +101,14 @@ pub const VOLUME: &[Restriction] = &[
 pub const POD: &[Restriction] = &[
     // Containers.
     row("containers[].lifecycle.postStart.tcpSocket", Present, HOOK_TCP),
+    row("containers[].lifecycle.postStart.httpGet.protocol", Present, NO_HTTP_PROTOCOL),
+    row("containers[].lifecycle.preStop.httpGet.protocol", Present, NO_HTTP_PROTOCOL),
+    row("containers[].livenessProbe.grpc.mode", Present, NO_GRPC_MODE),
+    row("containers[].livenessProbe.httpGet.protocol", Present, NO_HTTP_PROTOCOL),
+    row("containers[].readinessProbe.grpc.mode", Present, NO_GRPC_MODE),
+    row("containers[].readinessProbe.httpGet.protocol", Present, NO_HTTP_PROTOCOL),
+    row("containers[].startupProbe.grpc.mode", Present, NO_GRPC_MODE),
+    row("containers[].startupProbe.httpGet.protocol", Present, NO_HTTP_PROTOCOL),
     row("containers[].volumeDevices", Set, "does not attach block devices"),
     row(
         "containers[].restartPolicyRules[].action",
@@ -215,246 +226,219 @@ pub const SAFE_SYSCTLS: &[&str] = &[
 pub(super) const NO_APP_ARMOR: &str = "does not load AppArmor profiles";
 const HOOK_TCP: &str =
     "does not support tcpSocket lifecycle hooks, which Kubernetes does not run either";
+const NO_GRPC_MODE: &str = "always probes gRPC without TLS: remove the field";
+const NO_HTTP_PROTOCOL: &str = "does not let probes and hooks choose a protocol: remove the field";
 const NO_PERSISTENT: &str = "supports only hostPath, local and nfs PersistentVolumes";
 
-/// Supported fields of a Job's `spec`. `**` matches all nested fields.
-pub const SUPPORTED_JOB_FIELDS: &[&str] = &[
-    "parallelism",
-    "completions",
-    "activeDeadlineSeconds",
-    "backoffLimit",
-    "backoffLimitPerIndex",
-    "completionMode",
-    "selector.**",
-    "manualSelector",
-    "ttlSecondsAfterFinished",
-    "managedBy",
-    "maxFailedIndexes",
-    "podFailurePolicy.**",
-    "podReplacementPolicy",
-    "scheduling.disruptionMode.all",
-    "scheduling.disruptionMode.single",
-    "scheduling.schedulingPolicy.basic",
-    "scheduling.schedulingPolicy.gang.minCount",
-    "successPolicy.**",
-    "suspend",
-    "template.metadata.**",
-    // Checked separately as a Pod spec.
-    "template.spec.**",
-];
-
-/// Supported fields of a Pod's `spec`.
-pub const SUPPORTED_POD_FIELDS: &[&str] = &[
-    "activeDeadlineSeconds",
-    "affinity.nodeAffinity.**",
-    "affinity.podAffinity.**",
-    "affinity.podAntiAffinity.**",
-    "automountServiceAccountToken",
-    "dnsConfig.**",
-    "dnsPolicy",
-    "enableServiceLinks",
-    // Supported like other containers. Validation rejects the fields they may not have.
-    "ephemeralContainers.**",
-    "hostAliases.**",
-    "hostNetwork",
-    "hostIPC",
-    "hostPID",
-    "hostUsers",
-    "hostname",
-    "imagePullSecrets.**",
-    "hostnameOverride",
-    "nodeName",
-    "nodeSelector.**",
-    "overhead.**",
-    "preemptionPolicy",
-    "priority",
-    "priorityClassName",
-    "readinessGates.**",
+/// The supported fields of each type that occurs in a Job's or Pod's `spec`, separated by spaces.
+/// A row of [`JOB`] or [`POD`] takes precedence at its path.
+///
+/// There are no wildcards, so that a field that a newer schema adds is rejected until it is listed.
+pub const SUPPORTED_FIELDS: &[(&str, &str)] = &[
+    // Jobs.
+    ("JobSchedulingConfiguration", "disruptionMode schedulingPolicy"),
+    (
+        "JobSpec",
+        "activeDeadlineSeconds backoffLimit backoffLimitPerIndex completionMode completions \
+         managedBy manualSelector maxFailedIndexes parallelism podFailurePolicy \
+         podReplacementPolicy scheduling selector successPolicy suspend template \
+         ttlSecondsAfterFinished",
+    ),
+    ("PodFailurePolicy", "rules"),
+    ("PodFailurePolicyOnExitCodesRequirement", "containerName operator values"),
+    ("PodFailurePolicyOnPodConditionsPattern", "status type"),
+    ("PodFailurePolicyRule", "action onExitCodes onPodConditions"),
+    ("PodTemplateSpec", "metadata spec"),
+    ("SuccessPolicy", "rules"),
+    ("SuccessPolicyRule", "succeededCount succeededIndexes"),
+    ("WorkloadPodGroupDisruptionMode", "all single"),
+    ("WorkloadPodGroupGangSchedulingPolicy", "minCount"),
+    ("WorkloadPodGroupSchedulingPolicy", "basic gang"),
+    // Metadata and references.
+    ("LabelSelector", "matchExpressions matchLabels"),
+    ("LabelSelectorRequirement", "key operator values"),
+    ("LocalObjectReference", "name"),
+    ("ManagedFieldsEntry", "apiVersion fieldsType fieldsV1 manager operation subresource time"),
+    (
+        "ObjectMeta",
+        "annotations creationTimestamp deletionGracePeriodSeconds deletionTimestamp finalizers \
+         generateName generation labels managedFields name namespace ownerReferences \
+         resourceVersion selfLink uid",
+    ),
+    ("OwnerReference", "apiVersion blockOwnerDeletion controller kind name uid"),
+    // A Pod with another `schedulerName` waits until that scheduler binds it.
+    (
+        "PodSpec",
+        "activeDeadlineSeconds affinity automountServiceAccountToken containers dnsConfig \
+         dnsPolicy enableServiceLinks ephemeralContainers hostAliases hostIPC hostNetwork hostPID \
+         hostUsers hostname hostnameOverride imagePullSecrets initContainers nodeName \
+         nodeSelector os overhead preemptionPolicy priority priorityClassName readinessGates \
+         resourceClaims resources restartPolicy runtimeClassName schedulerName schedulingGates \
+         securityContext serviceAccount serviceAccountName setHostnameAsFQDN \
+         shareProcessNamespace subdomain terminationGracePeriodSeconds tolerations \
+         topologySpreadConstraints volumes",
+    ),
+    // An ephemeral container also has the fields of a container. Validation rejects those that it
+    // may not have.
+    (
+        "Container",
+        "args command env envFrom image imagePullPolicy lifecycle livenessProbe name ports \
+         readinessProbe resizePolicy resources restartPolicy restartPolicyRules securityContext \
+         startupProbe stdin stdinOnce terminationMessagePath terminationMessagePolicy tty \
+         volumeMounts workingDir",
+    ),
+    ("EphemeralContainer", "targetContainerName"),
+    // Scheduling.
+    ("Affinity", "nodeAffinity podAffinity podAntiAffinity"),
+    (
+        "NodeAffinity",
+        "preferredDuringSchedulingIgnoredDuringExecution \
+         requiredDuringSchedulingIgnoredDuringExecution",
+    ),
+    ("NodeSelector", "nodeSelectorTerms"),
+    ("NodeSelectorRequirement", "key operator values"),
+    ("NodeSelectorTerm", "matchExpressions matchFields"),
+    (
+        "PodAffinity",
+        "preferredDuringSchedulingIgnoredDuringExecution \
+         requiredDuringSchedulingIgnoredDuringExecution",
+    ),
+    (
+        "PodAffinityTerm",
+        "labelSelector matchLabelKeys mismatchLabelKeys namespaceSelector namespaces topologyKey",
+    ),
+    (
+        "PodAntiAffinity",
+        "preferredDuringSchedulingIgnoredDuringExecution \
+         requiredDuringSchedulingIgnoredDuringExecution",
+    ),
+    ("PodSchedulingGate", "name"),
+    ("PreferredSchedulingTerm", "preference weight"),
+    ("Toleration", "effect key operator tolerationSeconds value"),
+    (
+        "TopologySpreadConstraint",
+        "labelSelector matchLabelKeys maxSkew minDomains nodeAffinityPolicy nodeTaintsPolicy \
+         topologyKey whenUnsatisfiable",
+    ),
+    ("WeightedPodAffinityTerm", "podAffinityTerm weight"),
+    // Other parts of Pods and containers.
+    ("Capabilities", "add drop"),
+    ("ConfigMapEnvSource", "name optional"),
+    ("ConfigMapKeySelector", "key name optional"),
+    ("ContainerPort", "containerPort hostIP hostPort name protocol"),
+    ("ContainerRestartRule", "exitCodes"),
+    ("ContainerRestartRuleOnExitCodes", "operator values"),
+    ("EnvFromSource", "configMapRef prefix secretRef"),
+    ("EnvVar", "name value valueFrom"),
+    ("EnvVarSource", "configMapKeyRef fieldRef fileKeyRef resourceFieldRef secretKeyRef"),
+    ("ExecAction", "command"),
+    ("FileKeySelector", "key optional path volumeName"),
+    ("GRPCAction", "port service"),
+    ("HTTPGetAction", "host httpHeaders path port scheme"),
+    ("HTTPHeader", "name value"),
+    ("HostAlias", "hostnames ip"),
+    ("Lifecycle", "postStart preStop stopSignal"),
+    ("ObjectFieldSelector", "apiVersion fieldPath"),
+    ("PodDNSConfig", "nameservers options searches"),
+    ("PodDNSConfigOption", "name value"),
+    ("PodReadinessGate", "conditionType"),
+    (
+        "PodSecurityContext",
+        "appArmorProfile fsGroup fsGroupChangePolicy runAsGroup runAsNonRoot runAsUser \
+         seLinuxChangePolicy seLinuxOptions seccompProfile supplementalGroups \
+         supplementalGroupsPolicy sysctls windowsOptions",
+    ),
+    (
+        "Probe",
+        "exec failureThreshold grpc httpGet initialDelaySeconds periodSeconds successThreshold \
+         tcpSocket terminationGracePeriodSeconds timeoutSeconds",
+    ),
+    ("ResourceFieldSelector", "containerName divisor resource"),
+    ("ResourceRequirements", "claims"),
+    ("SeccompProfile", "localhostProfile type"),
+    ("SecretEnvSource", "name optional"),
+    ("SecretKeySelector", "key name optional"),
+    (
+        "SecurityContext",
+        "allowPrivilegeEscalation appArmorProfile capabilities privileged procMount \
+         readOnlyRootFilesystem runAsGroup runAsNonRoot runAsUser seLinuxOptions seccompProfile \
+         windowsOptions",
+    ),
+    ("SleepAction", "seconds"),
+    ("Sysctl", "value"),
+    ("TCPSocketAction", "host port"),
     // The Pod stays unschedulable, as on a cluster that lacks its claims.
-    "resourceClaims.**",
-    "containers[].resources.claims.**",
-    "restartPolicy",
-    "runtimeClassName",
-    // Pods of another scheduler wait until it binds them.
-    "schedulerName",
-    "schedulingGates.**",
-    "serviceAccount",
-    "serviceAccountName",
-    "shareProcessNamespace",
-    "setHostnameAsFQDN",
-    "subdomain",
-    "terminationGracePeriodSeconds",
-    "tolerations.**",
-    "topologySpreadConstraints.**",
-    "securityContext.fsGroup",
-    "securityContext.fsGroupChangePolicy",
-    "securityContext.runAsGroup",
-    "securityContext.runAsNonRoot",
-    "securityContext.runAsUser",
-    "securityContext.seccompProfile.localhostProfile",
-    "securityContext.seccompProfile.type",
-    "securityContext.supplementalGroups",
-    "securityContext.supplementalGroupsPolicy",
-    "securityContext.sysctls[].value",
+    ("PodResourceClaim", "name resourceClaimName resourceClaimTemplateName"),
+    ("ResourceClaim", "name request"),
     // No effect, as on a Linux node without SELinux.
-    "securityContext.seLinuxChangePolicy",
-    "securityContext.seLinuxOptions.**",
-    "securityContext.windowsOptions.**",
-    "containers[].securityContext.seLinuxOptions.**",
-    "containers[].securityContext.windowsOptions.**",
-    // Containers.
-    "containers[].args",
-    "containers[].command",
-    "containers[].env[].name",
-    "containers[].env[].value",
-    "containers[].env[].valueFrom.configMapKeyRef.**",
-    "containers[].env[].valueFrom.fieldRef.**",
-    "containers[].env[].valueFrom.fileKeyRef.**",
-    "containers[].env[].valueFrom.resourceFieldRef.**",
-    "containers[].env[].valueFrom.secretKeyRef.**",
-    "containers[].envFrom.**",
-    "containers[].image",
-    "containers[].imagePullPolicy",
-    "containers[].lifecycle.postStart.exec.**",
-    "containers[].lifecycle.postStart.httpGet.**",
-    "containers[].lifecycle.postStart.sleep.**",
-    "containers[].lifecycle.preStop.exec.**",
-    "containers[].lifecycle.preStop.httpGet.**",
-    "containers[].lifecycle.preStop.sleep.**",
-    // Fails when it runs, as on a kubelet, which does not affect the container.
-    "containers[].lifecycle.preStop.tcpSocket.**",
-    "containers[].lifecycle.stopSignal",
-    "containers[].livenessProbe.exec.**",
-    "containers[].livenessProbe.failureThreshold",
-    "containers[].livenessProbe.grpc.**",
-    "containers[].livenessProbe.httpGet.**",
-    "containers[].livenessProbe.initialDelaySeconds",
-    "containers[].livenessProbe.periodSeconds",
-    "containers[].livenessProbe.successThreshold",
-    "containers[].livenessProbe.tcpSocket.**",
-    "containers[].livenessProbe.terminationGracePeriodSeconds",
-    "containers[].livenessProbe.timeoutSeconds",
-    "containers[].name",
-    "containers[].ports[].containerPort",
-    "containers[].ports[].hostIP",
-    "containers[].ports[].hostPort",
-    "containers[].ports[].name",
-    "containers[].ports[].protocol",
-    "containers[].readinessProbe.exec.**",
-    "containers[].readinessProbe.failureThreshold",
-    "containers[].readinessProbe.grpc.**",
-    "containers[].readinessProbe.httpGet.**",
-    "containers[].readinessProbe.initialDelaySeconds",
-    "containers[].readinessProbe.periodSeconds",
-    "containers[].readinessProbe.successThreshold",
-    "containers[].readinessProbe.tcpSocket.**",
-    "containers[].readinessProbe.terminationGracePeriodSeconds",
-    "containers[].readinessProbe.timeoutSeconds",
+    ("SELinuxOptions", "level role type user"),
+    (
+        "WindowsSecurityContextOptions",
+        "gmsaCredentialSpec gmsaCredentialSpecName hostProcess runAsUserName",
+    ),
     // No effect, because in-place resize is not implemented.
-    "containers[].resizePolicy.**",
-    "containers[].restartPolicy",
-    "containers[].restartPolicyRules[].exitCodes.**",
-    "containers[].securityContext.allowPrivilegeEscalation",
-    "containers[].securityContext.capabilities.**",
-    "containers[].securityContext.privileged",
-    "containers[].securityContext.procMount",
-    "containers[].securityContext.readOnlyRootFilesystem",
-    "containers[].securityContext.runAsGroup",
-    "containers[].securityContext.runAsNonRoot",
-    "containers[].securityContext.runAsUser",
-    "containers[].securityContext.seccompProfile.localhostProfile",
-    "containers[].securityContext.seccompProfile.type",
-    "containers[].startupProbe.exec.**",
-    "containers[].startupProbe.failureThreshold",
-    "containers[].startupProbe.grpc.**",
-    "containers[].startupProbe.httpGet.**",
-    "containers[].startupProbe.initialDelaySeconds",
-    "containers[].startupProbe.periodSeconds",
-    "containers[].startupProbe.successThreshold",
-    "containers[].startupProbe.tcpSocket.**",
-    "containers[].startupProbe.terminationGracePeriodSeconds",
-    "containers[].startupProbe.timeoutSeconds",
-    "containers[].stdin",
-    "containers[].stdinOnce",
-    "containers[].terminationMessagePath",
-    "containers[].terminationMessagePolicy",
-    "containers[].tty",
-    "containers[].volumeMounts[].mountPath",
-    "containers[].volumeMounts[].mountPropagation",
-    "containers[].volumeMounts[].name",
-    "containers[].volumeMounts[].readOnly",
-    "containers[].volumeMounts[].recursiveReadOnly",
-    "containers[].volumeMounts[].subPath",
-    "containers[].volumeMounts[].subPathExpr",
-    "containers[].workingDir",
-    "volumes[].name",
-    "volumes[].configMap.defaultMode",
-    "volumes[].configMap.items[].key",
-    "volumes[].configMap.items[].mode",
-    "volumes[].configMap.items[].path",
-    "volumes[].configMap.optional",
-    "volumes[].configMap.name",
-    "volumes[].downwardAPI.defaultMode",
-    "volumes[].downwardAPI.items[].fieldRef.**",
-    "volumes[].downwardAPI.items[].mode",
-    "volumes[].downwardAPI.items[].path",
-    "volumes[].downwardAPI.items[].resourceFieldRef.**",
-    "volumes[].persistentVolumeClaim.**",
-    "volumes[].ephemeral.volumeClaimTemplate.metadata.**",
-    "volumes[].ephemeral.volumeClaimTemplate.spec.accessModes",
-    "volumes[].ephemeral.volumeClaimTemplate.spec.resources.**",
-    "volumes[].ephemeral.volumeClaimTemplate.spec.selector.**",
-    "volumes[].ephemeral.volumeClaimTemplate.spec.storageClassName",
-    "volumes[].ephemeral.volumeClaimTemplate.spec.volumeName",
-    "volumes[].projected.defaultMode",
-    "volumes[].projected.sources[].configMap.items[].key",
-    "volumes[].projected.sources[].configMap.items[].mode",
-    "volumes[].projected.sources[].configMap.items[].path",
-    "volumes[].projected.sources[].configMap.name",
-    "volumes[].projected.sources[].configMap.optional",
-    "volumes[].projected.sources[].downwardAPI.items[].fieldRef.**",
-    "volumes[].projected.sources[].downwardAPI.items[].mode",
-    "volumes[].projected.sources[].downwardAPI.items[].path",
-    "volumes[].projected.sources[].downwardAPI.items[].resourceFieldRef.**",
-    "volumes[].projected.sources[].secret.items[].key",
-    "volumes[].projected.sources[].secret.items[].mode",
-    "volumes[].projected.sources[].secret.items[].path",
-    "volumes[].projected.sources[].secret.name",
-    "volumes[].projected.sources[].secret.optional",
-    "volumes[].projected.sources[].serviceAccountToken.audience",
-    "volumes[].projected.sources[].serviceAccountToken.expirationSeconds",
-    "volumes[].projected.sources[].serviceAccountToken.path",
-    "volumes[].emptyDir.mode",
-    "volumes[].emptyDir.sizeLimit",
-    "volumes[].hostPath.path",
-    "volumes[].hostPath.type",
-    "volumes[].image.**",
-    "volumes[].nfs.**",
-    "volumes[].secret.defaultMode",
-    "volumes[].secret.items[].key",
-    "volumes[].secret.items[].mode",
-    "volumes[].secret.items[].path",
-    "volumes[].secret.optional",
-    "volumes[].secret.secretName",
+    ("ContainerResizePolicy", "resourceName restartPolicy"),
+    // A `tcpSocket` hook fails when it runs, as on a kubelet, which does not affect the container.
+    ("LifecycleHandler", "exec httpGet sleep tcpSocket"),
+    // Volumes.
+    ("ConfigMapProjection", "items name optional"),
+    ("ConfigMapVolumeSource", "defaultMode items name optional"),
+    ("DownwardAPIProjection", "items"),
+    ("DownwardAPIVolumeFile", "fieldRef mode path resourceFieldRef"),
+    ("DownwardAPIVolumeSource", "defaultMode items"),
+    ("EmptyDirVolumeSource", "mode sizeLimit"),
+    ("EphemeralVolumeSource", "volumeClaimTemplate"),
+    ("HostPathVolumeSource", "path type"),
+    ("ImageVolumeSource", "pullPolicy reference"),
+    ("KeyToPath", "key mode path"),
+    ("NFSVolumeSource", "path readOnly server"),
+    ("PersistentVolumeClaimSpec", "accessModes resources selector storageClassName volumeName"),
+    ("PersistentVolumeClaimTemplate", "metadata spec"),
+    ("PersistentVolumeClaimVolumeSource", "claimName readOnly"),
+    ("ProjectedVolumeSource", "defaultMode sources"),
+    ("SecretProjection", "items name optional"),
+    ("SecretVolumeSource", "defaultMode items optional secretName"),
+    ("ServiceAccountTokenProjection", "audience expirationSeconds path"),
+    (
+        "Volume",
+        "awsElasticBlockStore azureDisk azureFile cephfs cinder configMap csi downwardAPI \
+         emptyDir ephemeral fc flexVolume flocker gcePersistentDisk gitRepo glusterfs hostPath \
+         image iscsi name nfs persistentVolumeClaim photonPersistentDisk portworxVolume projected \
+         quobyte rbd scaleIO secret storageos vsphereVolume",
+    ),
+    (
+        "VolumeMount",
+        "mountPath mountPropagation name readOnly recursiveReadOnly subPath subPathExpr",
+    ),
+    ("VolumeProjection", "configMap downwardAPI secret serviceAccountToken"),
+    ("VolumeResourceRequirements", "limits requests"),
     // A node mounts a directory in place of these.
-    "volumes[].awsElasticBlockStore.**",
-    "volumes[].azureDisk.**",
-    "volumes[].azureFile.**",
-    "volumes[].cephfs.**",
-    "volumes[].cinder.**",
-    "volumes[].csi.**",
-    "volumes[].fc.**",
-    "volumes[].flexVolume.**",
-    "volumes[].flocker.**",
-    "volumes[].gcePersistentDisk.**",
-    "volumes[].gitRepo.**",
-    "volumes[].glusterfs.**",
-    "volumes[].iscsi.**",
-    "volumes[].photonPersistentDisk.**",
-    "volumes[].portworxVolume.**",
-    "volumes[].quobyte.**",
-    "volumes[].rbd.**",
-    "volumes[].scaleIO.**",
-    "volumes[].storageos.**",
-    "volumes[].vsphereVolume.**",
+    ("AWSElasticBlockStoreVolumeSource", "fsType partition readOnly volumeID"),
+    ("AzureDiskVolumeSource", "cachingMode diskName diskURI fsType kind readOnly"),
+    ("AzureFileVolumeSource", "readOnly secretName shareName"),
+    ("CSIVolumeSource", "driver fsType nodePublishSecretRef readOnly volumeAttributes"),
+    ("CephFSVolumeSource", "monitors path readOnly secretFile secretRef user"),
+    ("CinderVolumeSource", "fsType readOnly secretRef volumeID"),
+    ("FCVolumeSource", "fsType lun readOnly targetWWNs wwids"),
+    ("FlexVolumeSource", "driver fsType options readOnly secretRef"),
+    ("FlockerVolumeSource", "datasetName datasetUUID"),
+    ("GCEPersistentDiskVolumeSource", "fsType partition pdName readOnly"),
+    ("GitRepoVolumeSource", "directory repository revision"),
+    ("GlusterfsVolumeSource", "endpoints path readOnly"),
+    (
+        "ISCSIVolumeSource",
+        "chapAuthDiscovery chapAuthSession fsType initiatorName iqn iscsiInterface lun portals \
+         readOnly secretRef targetPortal",
+    ),
+    ("PhotonPersistentDiskVolumeSource", "fsType pdID"),
+    ("PortworxVolumeSource", "fsType readOnly volumeID"),
+    ("QuobyteVolumeSource", "group readOnly registry tenant user volume"),
+    ("RBDVolumeSource", "fsType image keyring monitors pool readOnly secretRef user"),
+    (
+        "ScaleIOVolumeSource",
+        "fsType gateway protectionDomain readOnly secretRef sslEnabled storageMode storagePool \
+         system volumeName",
+    ),
+    ("StorageOSVolumeSource", "fsType readOnly secretRef volumeName volumeNamespace"),
+    ("VsphereVirtualDiskVolumeSource", "fsType storagePolicyID storagePolicyName volumePath"),
 ];

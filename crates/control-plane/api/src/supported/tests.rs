@@ -192,62 +192,82 @@ fn metadata_of_a_stored_object_can_always_change() {
     assert!(!validation::validate_create(kind, &new, &[]).is_empty());
 }
 
-/// Every schema field is supported or rejected, and every row names a schema field.
+#[test]
+fn rejects_the_protocols_of_probes_and_hooks() {
+    let http = json!({"httpGet": {"port": 80, "protocol": "HTTP2"}});
+    let grpc = json!({"grpc": {"port": 80, "mode": "TLS"}});
+    let mut containers = Vec::new();
+    for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        containers.extend([json!({probe: http.clone()}), json!({probe: grpc.clone()})]);
+    }
+    for hook in ["postStart", "preStop"] {
+        containers.push(json!({"lifecycle": {hook: http.clone()}}));
+    }
+    for container in containers {
+        for list in ["containers", "initContainers"] {
+            assert_eq!(pod(json!({list: [container.clone()]})).len(), 1, "{list}: {container}");
+        }
+    }
+}
+
+#[test]
+fn a_field_is_rejected_until_it_is_listed() {
+    let mut supported = SUPPORTED_FIELDS.to_vec();
+    supported.retain(|(name, _)| *name != "Toleration");
+    supported.push(("Toleration", "key"));
+    let rules = RestrictionTree::new(POD).allow_only(&supported, POD_SPEC);
+    let errors = rules.check(&json!({"tolerations": [{"key": "a", "value": "b"}]}), "spec");
+    assert_eq!(
+        Vec::from_iter(errors.iter().map(ToString::to_string)),
+        ["spec.tolerations[0].value: Forbidden: piecework does not support this field: remove it"]
+    );
+}
+
+/// The field reference is complete only if no field is rejected merely for being unlisted.
 #[test]
 fn every_field_is_in_one_of_the_lists() {
-    for (definition, supported, restrictions) in [
-        ("io.k8s.api.core.v1.PodSpec", SUPPORTED_POD_FIELDS, POD),
-        ("io.k8s.api.batch.v1.JobSpec", SUPPORTED_JOB_FIELDS, JOB),
-    ] {
-        let mut walker =
-            SchemaWalker { supported, restrictions, used: Default::default(), missing: vec![] };
-        walker.visit_fields(schema::definition(definition).unwrap(), "");
-        assert!(
-            walker.missing.is_empty(),
-            "{definition}: neither supported nor rejected: {:#?}",
-            walker.missing
-        );
-        let rows = supported.iter().copied().chain(restrictions.iter().map(|r| r.pattern));
-        let unknown: Vec<&str> = rows.filter(|row| !walker.used.contains(*row)).collect();
-        assert!(unknown.is_empty(), "{definition}: rows that name no field: {unknown:#?}");
+    for (root, rules, restrictions) in [(POD_SPEC, &POD_RULES, POD), (JOB_SPEC, &JOB_RULES, JOB)] {
+        let mut paths = Vec::new();
+        let spec = fill_object(schema::definition(root).unwrap(), "", &mut paths);
+        let mut errors = Vec::from_iter(rules.check(&spec, "").iter().map(ToString::to_string));
+        errors.retain(|error| error.ends_with(rows::UNLISTED.message));
+        assert!(errors.is_empty(), "{root}: neither supported nor rejected: {errors:#?}");
+        for row in restrictions {
+            assert!(paths.iter().any(|path| path == row.pattern), "no field {}", row.pattern);
+        }
     }
 }
 
-struct SchemaWalker {
-    supported: &'static [&'static str],
-    restrictions: &'static [Restriction],
-    used: std::collections::BTreeSet<&'static str>,
-    missing: Vec<String>,
-}
-
-impl SchemaWalker {
-    fn visit_fields(&mut self, definition: &Definition, prefix: &str) {
-        for field in &definition.fields {
-            self.visit_field(&format!("{prefix}{}", field.name), &field.field_type);
+#[test]
+fn every_supported_field_exists() {
+    for (name, fields) in SUPPORTED_FIELDS {
+        for field in fields.split(' ') {
+            let has_it =
+                |type_: &Definition| type_.short_name() == *name && type_.field(field).is_some();
+            assert!(schema::definitions().iter().any(has_it), "no field {name}.{field}");
         }
     }
+}
 
-    fn visit_field(&mut self, path: &str, field_type: &Type) {
-        // Container rows also apply to init containers.
-        let path = &path.replacen("initContainers[]", "containers[]", 1);
-        let wildcard = format!("{path}.**");
-        if let Some(row) =
-            self.supported.iter().copied().find(|row| *row == path || *row == wildcard)
-        {
-            self.used.insert(row);
-            return;
+/// Returns an object in which every field is present, and adds their patterns to `paths`.
+fn fill_object(definition: &Definition, prefix: &str, paths: &mut Vec<String>) -> Value {
+    let mut object = json!({});
+    for field in &definition.fields {
+        let path = format!("{prefix}{}", field.name);
+        object[field.name.as_str()] = fill_value(&field.field_type, &path, paths);
+        paths.push(path);
+    }
+    object
+}
+
+fn fill_value(field_type: &Type, path: &str, paths: &mut Vec<String>) -> Value {
+    match field_type {
+        Type::Object(id) => fill_object(id.get(), &format!("{path}."), paths),
+        Type::List(item) => json!([fill_value(item, &format!("{path}[]"), paths)]),
+        Type::Map(value) => {
+            assert!(!matches!(**value, Type::Object(_)), "no rule reaches the fields in {path}");
+            json!({})
         }
-        if let Some(row) = self.restrictions.iter().find(|row| row.pattern == path) {
-            self.used.insert(row.pattern);
-            return;
-        }
-        match field_type {
-            Type::Object(id) => self.visit_fields(id.get(), &format!("{path}.")),
-            Type::List(item) => match item.as_ref() {
-                Type::Object(id) => self.visit_fields(id.get(), &format!("{path}[].")),
-                _ => self.missing.push(path.to_owned()),
-            },
-            _ => self.missing.push(path.to_owned()),
-        }
+        _ => json!("x"),
     }
 }

@@ -7,8 +7,11 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use piecework_json::Value;
 
-use super::Restriction;
-use crate::status::FieldError;
+use super::{POD_SPEC, Restriction, rows::UNLISTED};
+use crate::{
+    schema::{self, Definition, Type},
+    status::FieldError,
+};
 
 /// Path segment that matches every list item.
 const ITEMS: &str = "[]";
@@ -37,6 +40,51 @@ impl RestrictionTree {
             }
         }
         tree
+    }
+
+    /// Also rejects the fields below the type `root` that have no rule and are not `supported`.
+    pub(super) fn allow_only(mut self, supported: &[(&str, &str)], root: &str) -> Self {
+        let root = schema::definition(root).expect("the embedded schema defines Jobs and Pods");
+        self.reject_unlisted(supported, root);
+        self
+    }
+
+    fn reject_unlisted(&mut self, supported: &[(&str, &str)], definition: &Definition) {
+        let name = definition.short_name();
+        let is_own =
+            |listed: &str| listed == name || (listed, name) == ("Container", "EphemeralContainer");
+        let lists = supported.iter().filter(|(listed, _)| is_own(listed));
+        let listed = Vec::from_iter(lists.flat_map(|(_, fields)| fields.split(' ')));
+        for field in &definition.fields {
+            let node = self.get_or_insert_node(&field.name);
+            if !node.rows.is_empty() {
+                continue;
+            }
+            match listed.contains(&field.name.as_str()) {
+                true => node.reject_unlisted_within(supported, &field.field_type),
+                false => node.rows.push((usize::MAX, &UNLISTED)),
+            }
+        }
+        self.children.retain(|_, node| !node.is_empty());
+    }
+
+    fn reject_unlisted_within(&mut self, supported: &[(&str, &str)], field_type: &Type) {
+        match field_type {
+            // A Job's template is checked against the rules for Pods.
+            Type::Object(id) if id.get().name != POD_SPEC => {
+                self.reject_unlisted(supported, id.get())
+            }
+            Type::List(item) => {
+                let items = self.children.entry(ITEMS.to_owned()).or_default();
+                items.reject_unlisted_within(supported, item);
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether no rule applies to this field or any below it.
+    fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.children.values().all(Self::is_empty)
     }
 
     /// Returns the node for a pattern, creating it if needed.
