@@ -31,8 +31,8 @@ pub struct PolicyRecord {
     owes_webhook: bool,
     /// Whether the Job has failed with a notice, and was not cancelled.
     may_have_notice: bool,
-    /// Whether it was ever deleted in the foreground, which abandons its notice.
-    lost_dependents: bool,
+    /// Whether it was deleted before it failed or in the foreground, which abandons its notice.
+    is_notice_abandoned: bool,
     /// The number of Jobs that were created for its notice.
     notices: u32,
 }
@@ -158,8 +158,9 @@ impl Audit {
         let record = &mut self.jobs.entry(uid.to_owned()).or_default().policies;
         record.may_have_notice |= annotation(job, "on-failure").is_string()
             && find_true_condition(job, "Failed").is_some_and(|end| end["reason"] != "Cancelled");
-        record.lost_dependents |= self.requested_deletions.contains(name)
+        record.is_notice_abandoned |= self.requested_deletions.contains(name)
             && to_string_set(&job["metadata"]["finalizers"]).contains("foregroundDeletion");
+        record.is_notice_abandoned |= is_deleting(job) && !is_finished(job);
         let Some(owner) = controller_uid(job, "Job").filter(|_| before.is_null()) else {
             return Ok(());
         };
@@ -174,8 +175,8 @@ impl Audit {
     /// Checks, at quiescence, that no failure has gone without its notice.
     pub(crate) fn check_missing_notices(&self) -> Result<(), Violation> {
         let missing = self.jobs.values().find(|job| {
-            let PolicyRecord { may_have_notice, lost_dependents, notices, .. } = job.policies;
-            may_have_notice && !lost_dependents && notices == 0
+            let PolicyRecord { may_have_notice, is_notice_abandoned, notices, .. } = job.policies;
+            may_have_notice && !is_notice_abandoned && notices == 0
         });
         missing.map_or(Ok(()), |job| fail_invariant("a failed Job gets its notice", &job.name))
     }
