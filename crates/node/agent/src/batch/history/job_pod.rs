@@ -11,11 +11,11 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use piecework_api::owner::GroupKind;
+use piecework_api::{owner::GroupKind, strategy::CONTROLLER_UID_LABELS};
 use piecework_batch_api::{
     attempts::needs_record,
     history::{Attempt, ContainerRole, PARENT_JOB_UID_LABEL},
-    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION},
+    items::{COMPLETION_INDEX_ANNOTATION, INDEX_ANNOTATION, INPUT_ANNOTATION, batch::is_batch},
 };
 use piecework_fs::{Durability, write_atomic};
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,12 @@ pub fn find_job_uid(pod: &Pod) -> Option<&str> {
 }
 
 fn find_controller_uid(pod: &Pod) -> Option<&str> {
-    let owners = pod.metadata.owner_references.as_ref()?;
+    let owners = pod.metadata.owner_references.as_deref().unwrap_or_default();
+    // The Job may adopt an orphaned batch again, and could not count its items without progress.
+    if owners.is_empty() && is_batch(pod) {
+        let labels = pod.metadata.labels.as_ref()?;
+        return CONTROLLER_UID_LABELS.iter().find_map(|key| labels.get(*key)).map(String::as_str);
+    }
     let owner = owners.iter().find(|owner| owner.controller == Some(true))?;
     GroupKind::JOB.matches(owner).then_some(&owner.uid)
 }
