@@ -18,9 +18,11 @@ use crate::{
     filter::{self, NodeInfo},
     ledger::{Ledger, Share},
     lifetime,
+    patience::Patience,
     placer::Placer,
     preemption::nominated_node,
     requests::{self, Amounts, Demand, amount},
+    reservation::Reservation,
     unit::{self, priority},
 };
 
@@ -96,6 +98,10 @@ pub(crate) struct Hold<'a> {
     /// Whether a Pod must end first that has run for more than half of the holder's wait. That
     /// eventually excludes every Pod of bounded length, so that the holder cannot starve.
     waits_for_long_pod: bool,
+    /// Set while a Pod without a time limit must end first.
+    pub patience: Option<Patience>,
+    /// Whether `patience` has run out, so that the hold applies to nobody.
+    has_lapsed: bool,
     rank: Share,
     has_refused: Cell<bool>,
 }
@@ -105,11 +111,12 @@ impl<'a> Hold<'a> {
         holder: &'a Pod,
         needs: &Needs<'a>,
         shortages: BTreeSet<String>,
-        had_devices: bool,
-        mut backfill: Backfill,
+        previous: Option<Reservation>,
         placer: &Placer<'a>,
         ledger: &Ledger<'_>,
     ) -> Self {
+        let (had_devices, mut backfill, patience) =
+            previous.map(|old| (old.had_devices, old.backfill, old.patience)).unwrap_or_default();
         let namespace = unit::namespace(holder);
         let node_infos = &placer.node_infos;
         let mut cleared = node_infos.clone();
@@ -134,6 +141,12 @@ impl<'a> Hold<'a> {
         let created = holder.metadata.creation_timestamp.as_ref().map_or(ledger.now, |time| time.0);
         let waits_for_long_pod = must_wait_for(needs, &cleared, |pod| {
             lifetime::measure_run_time(pod, ledger.now) > ledger.now.duration_since(created) / 2
+        });
+        let patience = Patience::advance(patience, ledger.now, |run_time| {
+            must_wait_for(needs, &cleared, |pod| {
+                lifetime::time_limit(pod).is_none()
+                    && lifetime::measure_run_time(pod, ledger.now) >= run_time
+            })
         });
         // Otherwise the namespace could renew its own Pods while others take the devices.
         let lacks_devices =
@@ -163,6 +176,8 @@ impl<'a> Hold<'a> {
             rank: placer.holds.applicant_rank,
             waits_for_own_pod,
             waits_for_long_pod,
+            patience,
+            has_lapsed: patience.is_some_and(|wait| wait.ends_at <= ledger.now),
             has_refused: Cell::new(false),
         }
     }
@@ -181,7 +196,9 @@ impl<'a> Hold<'a> {
         let is_foreign = unit::namespace(pod) != self.namespace;
         let is_ahead =
             self.waits_for_long_pod && rank < self.rank && priority(pod) == self.priority;
-        priority(pod) > self.priority || (is_foreign && (self.waits_for_own_pod || is_ahead))
+        self.has_lapsed
+            || priority(pod) > self.priority
+            || (is_foreign && (self.waits_for_own_pod || is_ahead))
     }
 
     /// Returns the idle capacity for which the holder's namespace is charged, if any.

@@ -51,6 +51,7 @@ mod hold;
 mod ledger;
 mod lifetime;
 mod memory;
+mod patience;
 mod placer;
 pub mod pod_affinity;
 pub mod pods;

@@ -133,7 +133,9 @@ impl Memory {
     /// Returns when, after `now`, another round is needed even if nothing changes.
     pub fn find_next_round(&self, now: Timestamp) -> Option<Timestamp> {
         let times = self.evictions.iter().map(|(time, _)| *time).chain(self.kept_until);
-        times.filter(|time| *time > now).min()
+        let firm = self.reservations.iter().filter(|reservation| reservation.is_firm);
+        let lapses = firm.filter_map(|reservation| Some(reservation.patience?.ends_at));
+        times.chain(lapses).filter(|time| *time > now).min()
     }
 
     /// Ranks a Job whose first waiting Pod dates from `created`.

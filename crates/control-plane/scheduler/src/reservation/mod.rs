@@ -22,6 +22,7 @@ use crate::{
     filter,
     hold::{Hold, Needs, find_shortages, locate},
     ledger::Ledger,
+    patience::Patience,
     placer::Placer,
     queue::RequirementsHash,
     requests::{self, Demand},
@@ -39,11 +40,12 @@ pub(crate) struct Reservation {
     pub holder: Arc<Pod>,
     /// The node of each required Pod.
     nodes: Vec<String>,
-    backfill: Backfill,
+    pub backfill: Backfill,
+    pub patience: Option<Patience>,
     /// Whether the devices were free at some point. CPU and memory then stay reserved, or the unit
     /// could lose them and the devices in turn forever.
-    had_devices: bool,
-    is_firm: bool,
+    pub had_devices: bool,
+    pub is_firm: bool,
 }
 
 impl Reservation {
@@ -122,17 +124,7 @@ impl<'a> Planner<'a> {
                 return;
             }
         }
-        let (had_devices, backfill) =
-            previous.map(|old| (old.had_devices, old.backfill)).unwrap_or_default();
-        let hold = Rc::new(Hold::new(
-            unit.first(),
-            &needs,
-            shortages,
-            had_devices,
-            backfill,
-            placer,
-            ledger,
-        ));
+        let hold = Rc::new(Hold::new(unit.first(), &needs, shortages, previous, placer, ledger));
         placer.holds.add(hold.clone());
         self.grants.push(Grant { unit, nodes, hold, is_firm });
     }
@@ -235,6 +227,7 @@ impl<'a> Planner<'a> {
                 holder: unit.first().clone(),
                 nodes: nodes.iter().copied().map(str::to_owned).collect(),
                 backfill,
+                patience: hold.patience,
                 had_devices: !hold.lacks_devices,
                 is_firm,
             });
@@ -259,6 +252,7 @@ impl<'a> Planner<'a> {
                 holder,
                 nodes: Vec::new(),
                 backfill: Backfill::default(),
+                patience: None,
                 had_devices: false,
                 is_firm: true,
             });

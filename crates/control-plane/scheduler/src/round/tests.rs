@@ -273,30 +273,70 @@ fn reservation_that_blocks_nobody_does_not_prevent_another() {
     assert_eq!(cluster.submit("c/medium", 1, 3, json!({})).finish(1, 3), ["c/medium"]);
 }
 
+/// Returns a node that is idle for `a/large`, and on which `c/small` waits after 100 hours of use.
+fn build_idle_node(sleeper: &str, mut spec: Value) -> Cluster {
+    spec["overhead"] = json!({"cpu": "1m"});
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("c/earlier", 1, 4, json!({})).settle();
+    cluster.wait(100 * HOUR).finish(0, 1);
+    cluster.submit(sleeper, 1, 0, spec).settle();
+    cluster.submit("a/large", 1, 4, json!({})).submit("c/small", 1, 1, json!({}));
+    assert_eq!(cluster.settle(), NOTHING);
+    cluster
+}
+
 #[test]
 fn holder_is_charged_for_idle_capacity_until_others_are_ahead() {
-    for (sleeper, mut spec) in [("b/sleep", json!({})), ("a/sleep", limit(100_000 * HOUR))] {
-        spec["overhead"] = json!({"cpu": "1m"});
-        let mut cluster = Cluster::new(&[4]);
-        cluster.submit("c/earlier", 1, 4, json!({})).settle();
-        cluster.wait(100 * HOUR).finish(0, 1);
-        cluster.submit(sleeper, 1, 0, spec).settle();
-        cluster.submit("a/large", 1, 4, json!({})).submit("c/small", 1, 1, json!({})).settle();
-        // Usage decays meanwhile, so the charge exceeds it in less than 100 hours.
-        let hours = (1..100).find(|_| cluster.wait(HOUR).settle() == ["c/small"]);
-        assert!(hours > Some(60), "{sleeper}: {hours:?}");
-        assert!(!cluster.memory.is_charging());
-    }
+    let mut cluster = build_idle_node("a/sleep", limit(100_000 * HOUR));
+    // Usage decays meanwhile, so the charge exceeds it in less than 100 hours.
+    let hours = (1..100).find(|_| cluster.wait(HOUR).settle() == ["c/small"]);
+    assert!(hours > Some(60), "{hours:?}");
+    assert!(!cluster.memory.is_charging());
+}
+
+#[test]
+fn reservation_behind_a_pod_without_time_limit_lapses_and_keeps_its_turn() {
+    let mut cluster = build_idle_node("b/notebook", json!({}));
+    let lapse = cluster.memory.find_next_round(cluster.now()).unwrap();
+    assert_eq!(lapse.as_second() - cluster.seconds, 30);
+    assert_eq!(cluster.wait(29).settle(), NOTHING);
+    assert_eq!(cluster.wait(1).settle(), ["c/small"]);
+    assert!(!cluster.memory.is_charging());
+    assert_eq!(cluster.wait(HOUR).submit("a/own", 1, 1, json!({})).settle(), ["a/own"]);
+    cluster.placed.clear();
+    assert_eq!(cluster.submit("d/newcomer", 1, 1, json!({})).settle(), ["a/large"]);
+}
+
+#[test]
+fn wait_for_a_second_pod_without_time_limit_does_not_depend_on_the_first() {
+    let mut cluster = build_idle_node("b/notebook", json!({}));
+    assert_eq!(cluster.wait(20 * HOUR).settle(), ["c/small"]);
+    assert_eq!(cluster.submit("c/next", 1, 1, json!({})).wait(HOUR).settle(), ["c/next"]);
+    assert_eq!(cluster.submit("c/last", 1, 1, json!({})).finish(0, 1), NOTHING);
+    assert_eq!(cluster.wait(120).settle(), ["c/last"]);
+}
+
+#[test]
+fn lapsed_reservation_outlasts_a_stream_of_pods_without_time_limit() {
+    let mut cluster = Cluster::new(&[4]);
+    cluster.submit("a/sweep", 200, 1, json!({})).settle();
+    cluster.submit("b/large", 1, 4, json!({})).settle();
+    // Each of the small Pods runs for an hour.
+    let quarters = (1..40).find(|_| {
+        cluster.wait(HOUR / 4).settle();
+        cluster.finish(0, 1) == ["b/large"]
+    });
+    assert!(quarters.is_some());
 }
 
 #[test]
 fn namespace_of_lower_rank_does_not_starve_a_large_pod() {
     let mut cluster = Cluster::new(&[4]);
     cluster.submit("a/earlier", 1, 4, json!({})).settle();
-    cluster.wait(1000 * HOUR).submit("b/first", 3, 1, json!({})).finish(0, 1);
+    cluster.wait(1000 * HOUR).submit("b/first", 3, 1, limit(5 * HOUR)).finish(0, 1);
     // Refusing the small Pod makes the reservation firm.
     cluster.submit("a/large", 1, 4, json!({})).submit("a/small", 1, 1, json!({})).settle();
-    assert_eq!(cluster.submit("b/sweep", 50, 1, json!({})).settle(), ["b/sweep"]);
+    assert_eq!(cluster.submit("b/sweep", 50, 1, limit(5 * HOUR)).settle(), ["b/sweep"]);
     // Each of these Pods runs for four hours.
     let hours = (1..=12).find(|_| cluster.wait(HOUR).finish(0, 1) == ["a/large"]);
     assert!(hours > Some(4), "{hours:?}");
@@ -305,7 +345,8 @@ fn namespace_of_lower_rank_does_not_starve_a_large_pod() {
 #[test]
 fn whole_node_pods_with_their_drains_get_as_much_cpu_time_as_small_ones() {
     let mut cluster = Cluster::new(&[4]);
-    cluster.submit("a/large", 50, 4, json!({})).submit("b/small", 90, 1, json!({})).settle();
+    let spec = || limit(5 * HOUR);
+    cluster.submit("a/large", 50, 4, spec()).submit("b/small", 90, 1, spec()).settle();
     let mut difference = 0i32;
     let mut large_hours = 0;
     for _ in 0..50 {
@@ -368,10 +409,10 @@ fn usage_before_a_restart_counts_half_after_a_half_life() {
     }
 }
 
-/// Returns a node with one idle CPU, which is reserved behind a Pod without a timeout.
+/// Returns a node with one idle CPU, which is reserved behind a long Pod.
 fn build_reserved_node() -> Cluster {
     let mut cluster = Cluster::new(&[2]);
-    cluster.submit("a/long", 1, 1, json!({})).settle();
+    cluster.submit("a/long", 1, 1, limit(100 * HOUR)).settle();
     cluster.submit("b/large", 1, 2, json!({})).settle();
     cluster
 }
