@@ -409,6 +409,10 @@ const INTERNAL: Section = Section {
             piecework_batch_api::attempts::FAILED_PLACEMENTS_ANNOTATION,
             "Pod: the nodes and devices on which its items have failed.",
         ),
+        (
+            piecework_batch_api::attempts::LAST_RETRY_ANNOTATION,
+            "Pod: it may wait for devices on which its item has not failed.",
+        ),
         ("piecework.dev/oom-next-memory", "Pod: the memory limits of a retry after an OOM kill."),
         (
             piecework_api::gang::MIN_COUNT_ANNOTATION,

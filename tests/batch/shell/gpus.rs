@@ -34,6 +34,24 @@ fn host_items_divide_the_visible_gpus_without_a_spec(account: Account) {
 }
 
 #[host_test(Root)]
+fn last_retry_waits_for_the_working_gpu() {
+    Shell::new(Account::Root).check(
+        r#"
+        export CUDA_VISIBLE_DEVICES=0,1
+        run='piecework run --cdi-spec-dir . --host --gpus 1 --cpus 0.1 -j2 --array 1-4 --shell'
+        item='[ $CUDA_VISIBLE_DEVICES != 1 ] || exit 1; until [ -e go ]; do sleep 0.1; done'
+        $run --name patient --retries 1 -- "$item" &
+        eventually 'piecework why patient | grep "last retry waits for another device"'
+        touch go
+        wait $!
+        exits 1 $run --name hasty -- '[ $CUDA_VISIBLE_DEVICES != 1 ] || { echo >>failed; exit 1; }
+            until [ "$(wc -l <failed)" -ge 2 ]; do sleep 0.1; done'
+        piecework why hasty | grep 'set CUDA_VISIBLE_DEVICES=0$'
+        "#,
+    );
+}
+
+#[host_test(Root)]
 fn a_spec_offers_only_the_visible_gpus() {
     prepare(Account::Rootless).check(
         r#"

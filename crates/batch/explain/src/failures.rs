@@ -138,6 +138,16 @@ fn explain_lost_items(snapshot: &JobSnapshot, explanation: &mut Explanation) {
 
 fn describe_device_remedy(group: &FailureGroup) -> Option<String> {
     let node = group.node.as_ref().filter(|_| !group.devices.is_empty())?;
+    let working = group.selectable_devices.iter().filter_map(|name| name.split_once('='));
+    let (kinds, names): (Vec<&str>, Vec<&str>) = working.unzip();
+    if let Some(&kind) = kinds.first() {
+        let names = names.join(",");
+        return Some(match kind {
+            "nvidia.com/gpu" => format!("To avoid that GPU, set CUDA_VISIBLE_DEVICES={names}"),
+            "amd.com/gpu" => format!("To avoid that GPU, set ROCR_VISIBLE_DEVICES={names}"),
+            _ => "To avoid that device, remove it from its CDI spec.".to_owned(),
+        });
+    }
     Some(format!(
         "An administrator can take a faulty device out of service: kubectl annotate node {node} \
          {DISABLED_DEVICES_ANNOTATION}={}",

@@ -253,6 +253,15 @@ fn shows_the_error_line_and_the_shared_device() {
 }
 
 #[test]
+fn a_local_run_is_told_to_select_the_working_gpus() {
+    let mut group = json!({"node": "n", "devices": ["nvidia.com/gpu=1"]});
+    check(&[(json!({"failures": [group]}), "kubectl annotate node n")]);
+    group["selectableDevices"] = json!(["nvidia.com/gpu=0", "nvidia.com/gpu=2"]);
+    let input = json!({"failures": [group]});
+    check(&[(input.clone(), "CUDA_VISIBLE_DEVICES=0,2"), (input, "!kubectl")]);
+}
+
+#[test]
 fn names_a_lost_node_and_its_items() {
     let single = pod("Running", json!({"running": {}}));
     let mut batch = single.clone();

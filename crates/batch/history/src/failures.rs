@@ -190,6 +190,11 @@ fn collect_groups(
         group.indexes = indexes.iter().take(LISTED_INDEXES).collect();
         group.all_indexes = indexes.to_string();
         keep_suspect_place(group, &working);
+        if !group.devices.is_empty() && is_local(db, job)? {
+            let mut others = BTreeSet::from_iter(working.iter().flat_map(|(_, devices)| devices));
+            others.retain(|device| !group.devices.contains(device));
+            group.selectable_devices = others.into_iter().cloned().collect();
+        }
     }
     groups.sort_by_key(|group| Reverse(group.attempts));
     Ok(groups)
@@ -233,6 +238,11 @@ fn merge_rare_lines(
     let mark = |group: FailureGroup| FailureGroup { is_remainder: true, error_line: None, ..group };
     kept.extend(remainders.into_values().map(mark));
     kept
+}
+
+fn is_local(db: &Connection, job: i64) -> Result<bool> {
+    let sql = "SELECT id FROM jobs WHERE id = ? AND run IS NOT NULL";
+    Ok(!db.query_all(sql, [job], |row| row.get::<i64>(0))?.is_empty())
 }
 
 /// Returns the nodes and devices of the latest successes.

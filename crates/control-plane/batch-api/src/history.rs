@@ -367,4 +367,7 @@ pub struct FailureGroup {
     /// The devices that all attempts had, if others succeeded with other devices of `node`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<String>,
+    /// The devices of those successes, if the Job is a local `run`, whose user can select them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub selectable_devices: Vec<String>,
 }

@@ -48,6 +48,7 @@ pub mod diagnosis;
 pub mod filter;
 pub mod gang;
 mod hold;
+mod last_retry;
 mod ledger;
 mod lifetime;
 mod memory;

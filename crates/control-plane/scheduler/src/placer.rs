@@ -12,6 +12,7 @@ use crate::{
     diagnosis::{Diagnosis, FitError, Rejection, RejectionCounts},
     filter::{self, NodeInfo, NodeRejection},
     hold::{Hold, Holds},
+    last_retry,
     pod_affinity::AffinityState,
     preemption::{self, VictimSearch},
     requests::Demand,
@@ -104,7 +105,7 @@ impl<'a> Placer<'a> {
 
     fn decide(&mut self, pod: &'a Arc<Pod>, preemption: Preemption) -> Option<SchedulingDecision> {
         let Snapshot { namespaces, claims, .. } = self.snapshot;
-        let Placer { node_infos, holds, only_node, reserved_volumes, search, .. } = self;
+        let Placer { snapshot, node_infos, holds, only_node, reserved_volumes, search, .. } = self;
         let unschedulable = |diagnosis, keeps_nomination| {
             Some(SchedulingDecision::Unschedulable {
                 pod: pod.clone(),
@@ -154,6 +155,7 @@ impl<'a> Placer<'a> {
         let affinity = LazyCell::new(|| AffinityState::new(pod, node_infos, namespaces));
         let spread = LazyCell::new(|| SpreadState::new(pod, node_infos));
         let claim_in_use = claims.has_exclusive_conflict(pod, node_infos);
+        let has_alternative = last_retry::has_alternative(pod, &demand, node_infos, snapshot);
         let check_placement = |node_info: &NodeInfo| {
             let check_storage =
                 || claims.find_volumes(pod, &node_info.node, reserved_volumes).err();
@@ -162,6 +164,10 @@ impl<'a> Placer<'a> {
                 .or_else(check_storage)
                 .or_else(|| spread.check_node(node_info))
                 .or_else(|| affinity.check_node(node_info))
+                .or_else(|| {
+                    (has_alternative && !last_retry::has_untried_device(pod, &demand, node_info))
+                        .then_some(Rejection::FailedDevices)
+                })
         };
         let mut rejections = RejectionCounts::default();
         let mut resolvable = BTreeSet::new();

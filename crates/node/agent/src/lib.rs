@@ -181,7 +181,7 @@ async fn run_agent(
     let context = Arc::new(Context::new(
         &options,
         &host_info,
-        client.clone(),
+        (client.clone(), cache.clone()),
         runtime,
         images,
         clock,

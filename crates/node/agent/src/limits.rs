@@ -182,6 +182,10 @@ pub const ACCOUNT_RETRY_PERIOD: Duration = Duration::from_secs(3);
 /// How long a retry waits for a device on which its item has not failed. A finished Pod releases
 /// its devices only after the scheduler has counted them as free.
 pub const DEVICE_PREFERENCE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a last retry checks whether another device is still worth waiting for.
+pub const DEVICE_WAIT_POLL_PERIOD: Duration = Duration::from_secs(1);
+/// How often it repeats the Event that explains its wait, which would otherwise expire.
+pub const DEVICE_WAIT_EVENT_PERIOD: Duration = Duration::from_secs(600);
 /// Interval between runtime readiness checks.
 pub const RUNTIME_CHECK_PERIOD: Duration = Duration::from_secs(10);
 /// Timeout for a runtime readiness check or image listing, so that Lease renewal is not blocked.

@@ -4,7 +4,9 @@ mod failed_placement;
 mod interruption;
 mod pod_items;
 
-pub use failed_placement::{FAILED_PLACEMENTS_ANNOTATION, FailedPlacement};
+pub use failed_placement::{
+    FAILED_PLACEMENTS_ANNOTATION, FailedPlacement, LAST_RETRY_ANNOTATION, LastRetry,
+};
 pub use interruption::{
     FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, is_command, is_interrupted, needs_record,
 };

@@ -2,13 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use k8s_openapi::api::{
+    batch::v1::{Job, JobSpec},
+    core::v1::Pod,
+};
 use piecework_batch_api::{
-    attempts::{FailedPlacement, is_command},
+    attempts::{FailedPlacement, LAST_RETRY_ANNOTATION, is_command},
     items::batch::{Assignment, Progress},
 };
 
 use crate::job::{
+    per_index::IndexFailures,
     pod_summary::{self, PodState, PodSummary},
     pods,
 };
@@ -35,7 +39,23 @@ pub(crate) fn annotate(job: &Job, owned: &[PodSummary<'_>], creations: &mut [Pod
     for (pod, failed) in creations.iter_mut().zip(failures) {
         let failed = pod_summary::collect_sorted(failed.into_iter());
         FailedPlacement::annotate(pod, failed.iter().rev().map(|summary| summary.pod));
+        let failures = IndexFailures::from_pod(pod).counted;
+        if job.spec.as_ref().is_some_and(|spec| is_last_on_devices(spec, failures)) {
+            let annotations = pod.metadata.annotations.get_or_insert_default();
+            annotations.insert(LAST_RETRY_ANNOTATION.into(), "true".into());
+        }
     }
+}
+
+/// Returns whether an item with this many `failures` has its last retry, and needs devices. The
+/// members of a gang do not count, because they cannot wait for each other to end.
+pub(crate) fn is_last_on_devices(spec: &JobSpec, failures: i32) -> bool {
+    let containers = spec.template.spec.iter().flat_map(|pod| &pod.containers);
+    let mut limits = containers.filter_map(|found| found.resources.as_ref()?.limits.as_ref());
+    failures > 0
+        && spec.backoff_limit_per_index == Some(failures)
+        && spec.scheduling.is_none()
+        && limits.any(|limits| limits.keys().any(|resource| resource.contains('/')))
 }
 
 /// Includes an item that met a node fault, but not one that a deletion has stopped.

@@ -30,13 +30,15 @@ pub enum Rejection {
     ExistingAntiAffinity,
     /// The Pod would fit, but the capacity is reserved for another one.
     Reserved,
+    /// The last retry of an item waits for a device on which it has not failed.
+    FailedDevices,
     PreemptionUnhelpful,
     NoVictims,
 }
 
 impl Rejection {
     /// The variants without data. The parser recognizes only those listed here.
-    pub(super) const FIXED: [Self; 18] = [
+    pub(super) const FIXED: [Self; 19] = [
         Self::MissingSpec,
         Self::Cordoned,
         Self::NodeName,
@@ -53,6 +55,7 @@ impl Rejection {
         Self::AntiAffinity,
         Self::ExistingAntiAffinity,
         Self::Reserved,
+        Self::FailedDevices,
         Self::PreemptionUnhelpful,
         Self::NoVictims,
     ];
@@ -100,6 +103,7 @@ impl fmt::Display for Rejection {
                 "node(s) didn't satisfy existing pods anti-affinity rules"
             }
             Self::Reserved => "node(s) were reserved for a pod ahead in the queue",
+            Self::FailedDevices => "node(s) had only devices on which the item has failed",
             Self::PreemptionUnhelpful => "Preemption is not helpful for scheduling",
             Self::NoVictims => "No preemption victims found for incoming pod",
         })

@@ -9,6 +9,7 @@ use std::{
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::gang;
+use piecework_batch_api::attempts::{FailedPlacement, LastRetry};
 use piecework_batch_api::extensions::SUBMITTED_AT_ANNOTATION;
 use piecework_codec::Codec;
 
@@ -68,6 +69,7 @@ impl RequirementsHash {
         let mut hasher = DefaultHasher::new();
         Demand::from_pod(pod).hash(&mut hasher);
         (lifetime::time_limit(pod), gang::annotated_min_count(pod)).hash(&mut hasher);
+        LastRetry::from_pod(pod).map(|_| FailedPlacement::read_all(pod)).hash(&mut hasher);
         claims::keys(pod).for_each(|claim| claim.hash(&mut hasher));
         if let Some(spec) = &pod.spec {
             (

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use k8s_openapi::api::core::v1::{Namespace, Node};
-use piecework_api::share_weight;
+use piecework_api::{share_weight, strategy::CONTROLLER_UID_LABELS};
 use piecework_batch_api::{
     files::COLLECT_ANNOTATION,
     items::batch::{BATCH_INDEXES_ANNOTATION, BATCH_SLICE_ANNOTATION, ITEM_TIMEOUT_ANNOTATION},
@@ -71,6 +71,7 @@ impl Cluster {
         let metadata = json!({
             "namespace": namespace,
             "creationTimestamp": self.now().to_string(),
+            "labels": {CONTROLLER_UID_LABELS[0]: job},
             "ownerReferences": [{
                 "apiVersion": "batch/v1",
                 "kind": "Job",
@@ -480,4 +481,36 @@ fn overrunning_backfill_is_evicted_only_after_delaying_the_holder_by_the_bound()
     cluster.finish(0, 1);
     assert_eq!(list_overdue(cluster.wait(2 * HOUR - 1)), NOTHING);
     assert_eq!(list_overdue(cluster.wait(1)), ["c/stuck"]);
+}
+
+#[test]
+fn last_retry_waits_for_a_node_with_a_device_on_which_it_has_not_failed() {
+    use piecework_batch_api::attempts::{FAILED_PLACEMENTS_ANNOTATION, LAST_RETRY_ANNOTATION};
+
+    // (The Job on the other GPU, whether the retry is the last, when the retry starts)
+    for (other, is_last, expected) in
+        [("a/sweep", false, Some(0)), ("a/sweep", true, None), ("b/other", true, Some(10))]
+    {
+        let mut cluster = Cluster::new(&[1, 1]);
+        cluster.submit(other, 1, 1, gpu()).settle();
+        let node = if cluster.placed[0].node == "n0" { "n1" } else { "n0" };
+        let failed = json!([{"node": node, "devices": ["example.com/gpu=0"]}]).to_string();
+        let owner =
+            json!({"apiVersion": "batch/v1", "kind": "Job", "uid": "a/sweep", "controller": true});
+        let metadata = json!({
+            "namespace": "a",
+            "creationTimestamp": cluster.now().to_string(),
+            "labels": {CONTROLLER_UID_LABELS[0]: "a/sweep"},
+            "ownerReferences": [owner],
+            "annotations":
+                {FAILED_PLACEMENTS_ANNOTATION: failed, LAST_RETRY_ANNOTATION: is_last.to_string()},
+        });
+        cluster.queue.insert(&pod("retry", "1", "0", json!({"metadata": metadata, "spec": gpu()})));
+        let minutes = (0..20).find(|minute| !cluster.wait(60.min(minute * 60)).settle().is_empty());
+        assert_eq!(minutes, expected, "{other} {is_last}");
+        if minutes.is_none() {
+            assert_eq!(cluster.finish(0, 1), ["a/sweep"]);
+            assert_ne!(cluster.placed[0].node, node);
+        }
+    }
 }

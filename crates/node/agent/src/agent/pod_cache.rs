@@ -31,8 +31,12 @@ const FINISHED_POD_PROJECTION: Projection = AllBut(&[
 pub fn decode(text: &str) -> serde_json::Result<Pod> {
     // Only a heuristic, since a label can match too.
     if text.contains(r#""phase":"Succeeded""#) || text.contains(r#""phase":"Failed""#) {
-        let pod = decoding::decode(text, FINISHED_POD_PROJECTION)?;
+        let mut pod: Pod = decoding::decode(text, FINISHED_POD_PROJECTION)?;
         if has_terminated(&pod) {
+            if text.contains(r#""allocatedResourcesStatus""#) {
+                // A last retry finds by the labels on which devices its Job has succeeded.
+                pod.metadata.labels = decoding::decode_full::<Pod>(text)?.metadata.labels;
+            }
             return Ok(pod);
         }
     }

@@ -9,10 +9,10 @@ pub mod status_delay;
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use permits::Permits;
 use piecework_api::node_labels::TEMPORARY_LABEL;
-use piecework_client::{clock::Clock, recorder::Recorder};
+use piecework_client::{clock::Clock, informer::Cache, recorder::Recorder};
 use piecework_images::server::ServerImage;
 use piecework_runtime::{Runtime, account::PodAccount};
 use root_ca::RootCaCache;
@@ -45,6 +45,8 @@ use crate::{
 /// Clients, caches and limits shared by all Pod workers.
 pub struct Context {
     pub client: kube::Client,
+    /// The Pods of this node.
+    pub pods: Cache<Pod>,
     pub runtime: Arc<dyn Runtime>,
     pub images: Images,
     pub uploads: UploadCache,
@@ -98,7 +100,7 @@ impl Context {
     pub fn new(
         options: &Options,
         host_info: &HostInfo,
-        client: kube::Client,
+        (client, pods): (kube::Client, Cache<Pod>),
         runtime: Arc<dyn Runtime>,
         images: Images,
         clock: Arc<dyn Clock>,

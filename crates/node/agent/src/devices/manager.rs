@@ -172,7 +172,13 @@ impl DeviceManager {
         }
     }
 
-    async fn wait_for_alternatives(&self, uid: &str, requests: &DeviceCounts, failed: &[String]) {
+    /// Waits while the Pod would get a `failed` device only because others are in use.
+    pub async fn wait_for_alternatives(
+        &self,
+        uid: &str,
+        requests: &DeviceCounts,
+        failed: &[String],
+    ) {
         let mut freed = self.freed.notified();
         while self.allocator.lock().lacks_alternatives(uid, requests, failed) {
             freed.await;

@@ -18,6 +18,11 @@ impl Cancellation {
 
     /// Runs `work`, or returns `None` if the flag is set when this future is first polled.
     pub async fn run_unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        if self.0.load(Ordering::Relaxed) { None } else { Some(work.await) }
+        if self.is_set() { None } else { Some(work.await) }
+    }
+
+    /// Returns whether work that has not begun should be skipped.
+    pub fn is_set(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
     }
 }

@@ -13,6 +13,7 @@ mod completions;
 mod desired;
 pub mod exit;
 mod image_pull;
+mod last_retry;
 mod placement;
 pub mod pod_volumes;
 mod reports;

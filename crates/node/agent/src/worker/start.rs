@@ -7,7 +7,9 @@ use piecework_batch_api::attempts::FailedPlacement;
 use piecework_client::error_log::format_api_error;
 use piecework_runtime::{ContainerSpec, ContainerState, ContainerStatus, account::PodAccount};
 
-use super::{account, cancellation::Cancellation, exit, pod_volumes::PodVolumes, sources};
+use super::{
+    account, cancellation::Cancellation, exit, last_retry, pod_volumes::PodVolumes, sources,
+};
 use crate::{
     batch::{charges, launch},
     context::{Context, events, permits::StartKind},
@@ -37,7 +39,7 @@ use crate::{
 
 const CONFIG_ERROR: &str = "CreateContainerConfigError";
 const CREATE_ERROR: &str = "CreateContainerError";
-const WAITING_FOR_DEVICES: &str = "WaitingForDevices";
+pub(super) const WAITING_FOR_DEVICES: &str = "WaitingForDevices";
 
 /// The container whose PID namespace an ephemeral container joins.
 #[derive(Debug, Clone)]
@@ -359,9 +361,8 @@ async fn try_start(
         charges::record_start(context, pod, &claims)
             .map_err(|error| create_error(format!("failed to record the Pod's claims: {error}")))?;
     }
-    let mut failures = FailedPlacement::read_all(pod);
-    failures.retain(|failed| failed.node == context.facts.node_name);
-    let failed = Vec::from_iter(failures.into_iter().flat_map(|failed| failed.devices));
+    let failed = FailedPlacement::list_devices(pod, &context.facts.node_name);
+    last_retry::wait_for_other_device(context, pod, &failed, &cancellation).await;
     let acquired = context.devices.acquire(uid, pod_spec, &container.name, &failed).await;
     let mut devices = acquired.map_err(|error| match error {
         DeviceError::Unavailable { .. }

@@ -24,7 +24,7 @@ use super::{
     sizing::{BatchLimits, Sample},
 };
 use crate::{
-    batch::items,
+    batch::{items, retry_placement},
     job::{
         indexed,
         observed::LoadedInputs,
@@ -63,6 +63,9 @@ impl BatchBuilder<'_> {
         let max_fails = self.limit_failures(ledger);
         let new_items = if ledger.holds_new_items(self.spec, batches) { 0 } else { count * size };
         for (failures, indexes) in group_waiting(ledger, &busy, new_items).into_iter().rev() {
+            // Each item may have to avoid another device.
+            let is_alone = retry_placement::is_last_on_devices(self.spec, failures);
+            let size = if is_alone { 1 } else { size };
             let mut rest = &indexes[..];
             while pods.len() < count
                 && let Some(assignment) =

@@ -441,3 +441,26 @@ fn only_the_retry_of_a_failed_item_avoids_its_node() {
         |uid| piecework_batch_api::attempts::FailedPlacement::read_all(&cluster.pods[uid]).len();
     assert_eq!(Vec::from_iter(active.iter().map(count)), [0, 0, 1, 0]);
 }
+
+#[test]
+fn last_retries_on_devices_are_marked_and_run_alone() {
+    let mut cluster = create_job("2", 4, |spec| {
+        spec.backoff_limit_per_index = Some(1);
+        let limits = serde_json::json!({"example.com/gpu": "1"});
+        let pod = serde_json::json!({
+            "restartPolicy": "Never",
+            "containers": [{"name": "main", "resources": {"limits": limits}}],
+        });
+        spec.template.spec = Some(piecework_codec::from_value(pod).unwrap());
+    });
+    annotate(&mut cluster, "command", "true");
+    let first = expect_batches(&mut cluster, &["0,1", "2,3"]);
+    report(&mut cluster, &first[0], "failed=0,1 elapsedMs=1");
+    cluster.settle();
+    cluster.advance(60);
+    cluster.change_spec(|spec| spec.parallelism = Some(4));
+    let active = expect_batches(&mut cluster, &["0,1", "2,3", "0", "1"]);
+    let is_last =
+        |uid| piecework_batch_api::attempts::LastRetry::from_pod(&cluster.pods[uid]).is_some();
+    assert_eq!(Vec::from_iter(active.iter().map(is_last)), [false, false, true, true]);
+}
