@@ -225,6 +225,8 @@ fn explain_idle(snapshot: &JobSnapshot, explanation: &mut Explanation) {
         && let (Some(reason), Some(message)) = (&event.reason, &event.message)
     {
         explanation.add_cause(reason, message);
+    } else if let Some(cause) = find_interruption(snapshot) {
+        explanation.add_cause("Interrupted", format!("an item will run again: {cause}"));
     } else if job.status.as_ref().is_none_or(|status| status.start_time.is_none()) {
         explanation.add_cause("NotStarted", "the Job controller has not started the Job yet");
     } else if job.status.as_ref().is_some_and(|status| status.succeeded > Some(0)) {
@@ -233,6 +235,13 @@ fn explain_idle(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     } else {
         explanation.add_cause("NoRunningPod", "no Pod was seen running, but none reports an error");
     }
+}
+
+/// Returns the node fault that ended the Job's newest Pod, after which the Job pauses.
+fn find_interruption(snapshot: &JobSnapshot) -> Option<&str> {
+    let newest = snapshot.pods.iter().max_by_key(|pod| pods::creation_time(pod))?;
+    let fault = piecework_api::pod::condition(newest, "DisruptionTarget")?;
+    fault.message.as_deref().filter(|_| snapshot.is_from_options())
 }
 
 fn note_deadlines(snapshot: &JobSnapshot, explanation: &mut Explanation) {

@@ -5,12 +5,10 @@ use std::{
     fs::File,
     io,
     os::fd::{AsFd, BorrowedFd},
-    path::Path,
 };
 
 use nix::sys::{
     prctl,
-    resource::{UsageWho, getrusage},
     signal::SigSet,
     stat::{Mode, umask},
 };
@@ -20,6 +18,7 @@ use piecework_snapshot::{named_files, relocation};
 use crate::{
     container_files::{LeftoverMemory, OomCounter, PassedFiles, TerminationMessage},
     control::{CONTROL_FILE, ControlReader},
+    disk_blame::DiskBlame,
     exit::{ExitCause, ItemExit, TIMEOUT_MESSAGE},
     journal::{Frame, JOURNAL_FILE, JournalWriter},
     output::ItemPipes,
@@ -105,33 +104,6 @@ fn run_plan(
     Ok(exit.code)
 }
 
-/// Fails if an item has failed while its container's filesystem, which is on the node's data disk,
-/// is full, unless its writes have reached `blame_at`. If the item had another reason of its
-/// own, its next attempt shows that.
-fn check_disk(exit: &ItemExit, blame_at: u64) -> io::Result<()> {
-    let has_error = exit.cause == ExitCause::Exited && exit.code != 0;
-    if has_error && count_written_bytes() < blame_at && full_disk::is_full(Path::new("/")) {
-        let message = format!("it exited with {} while the node's disk was full", exit.code);
-        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
-    }
-    Ok(())
-}
-
-/// Returns the value of [`count_written_bytes`] from which the next item has filled the disk
-/// itself: it has then taken half of what was free, and a hundredth of the disk.
-fn compute_blame_mark() -> u64 {
-    let Ok(disk) = rustix::fs::statvfs("/") else { return u64::MAX };
-    let blocks = (disk.f_bavail / 2).max(disk.f_blocks / 100);
-    count_written_bytes().saturating_add(blocks.saturating_mul(disk.f_frsize))
-}
-
-/// Returns the bytes that all ended processes of items have written to files.
-fn count_written_bytes() -> u64 {
-    const BLOCK_BYTES: u64 = 512;
-    let blocks = getrusage(UsageWho::RUSAGE_CHILDREN).map_or(0, |usage| usage.block_writes());
-    u64::try_from(blocks).unwrap_or(0).saturating_mul(BLOCK_BYTES)
-}
-
 /// Returns the exit of the container.
 fn run_items(
     supervisor: &mut Supervisor<'_>,
@@ -163,7 +135,7 @@ fn run_items(
             break;
         }
         let item = plan.items.get(position);
-        let blame_at = (plan.is_command && files.is_in_container()).then(compute_blame_mark);
+        let blame = DiskBlame::begin(plan, files.is_in_container());
         let mut exit = match journal {
             Some(journal) => capture_item(supervisor, plan, item, journal, &logs)?,
             None => supervisor.run_item(item, None)?,
@@ -178,8 +150,8 @@ fn run_items(
         if is_killed && exit.cause == ExitCause::Exited {
             exit.cause = ExitCause::OutOfMemory;
         }
-        if let Some(blame_at) = blame_at {
-            check_disk(&exit, blame_at)?;
+        if let Some(blame) = blame {
+            blame.check(&exit)?;
         }
         if exit.cause == ExitCause::TimedOut {
             exit.message = TIMEOUT_MESSAGE.into();

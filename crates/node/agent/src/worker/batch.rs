@@ -124,6 +124,15 @@ impl BatchRead {
                 || (self.container.failed
                     && spec::has_work_directory(&pod, &self.container.container));
             let has_no_room = matches!(error, RequestError::NoRoom(_));
+            if has_no_room
+                && should_make_room
+                && self.container.failed
+                && !self.container.interrupted
+                && self.tracker.has_reported_finished_items()
+            {
+                // The item has failed by its own fault, and would only fill the disk again.
+                return self.tracker.report_without_output(reporter, report).await;
+            }
             if (has_no_room && should_make_room)
                 || grace_period_end.is_some_and(|end| end.0 <= context.clock.now())
             {

@@ -150,18 +150,29 @@ impl BatchTracker {
         has_error && self.reader.as_ref().is_some_and(JournalReader::is_cut)
     }
 
+    /// Returns whether every item before the one that ended with the container is acknowledged.
+    pub fn has_reported_finished_items(&self) -> bool {
+        self.page.is_none()
+    }
+
     /// Reports that the current item has no result, and will run again.
     pub async fn abandon(&self, reporter: &Reporter, mut container: Report) {
+        let attempt = &mut container.attempt;
+        if !attempt.interrupted {
+            attempt.reason = UNRECORDED_REASON.into();
+            attempt.message = UNRECORDED_MESSAGE.into();
+            attempt.mark_interrupted();
+        }
+        self.report_without_output(reporter, container).await;
+    }
+
+    /// Reports the end of the container as that of the current item, whose output is lost.
+    pub async fn report_without_output(&self, reporter: &Reporter, mut container: Report) {
         let attempt = &mut container.attempt;
         if self.kind != JournalKind::SingleCommand {
             let Some(index) = self.progress.running else { return };
             attempt.index = Some(index);
             attempt.input = None;
-        }
-        if !attempt.interrupted {
-            attempt.reason = UNRECORDED_REASON.into();
-            attempt.message = UNRECORDED_MESSAGE.into();
-            attempt.mark_interrupted();
         }
         attempt.output = OutputState::Lost;
         reporter.report_with(container, |_| Output::EMPTY).await;
