@@ -103,6 +103,10 @@ pub async fn execute(options: ServerOptions) -> anyhow::Result<()> {
     }
     let thresholds = &config.housekeeping.eviction.thresholds;
     config.content.thresholds = config.run_agent.then(|| thresholds.clone());
+    config.content.node = config.run_agent.then(|| config.node_name.clone());
+    if let Some(group) = &config.team {
+        crate::team::warn_about_shared_disk(group, &config.state_dir);
+    }
     let image_dir = config.image_dir.clone();
     let directory = config.state_dir.clone();
     let mut control_plane = ControlPlane::start(config).await?;

@@ -30,6 +30,8 @@ pub struct ContentConfig {
     pub quota_bytes: Option<u64>,
     /// Those of the server's own node, which content must not reach.
     pub thresholds: Option<Thresholds>,
+    /// The name of the server's own node.
+    pub node: Option<String>,
 }
 
 /// Where a server stores new content.
@@ -46,7 +48,14 @@ impl ContentConfig {
     /// Selects the content of `data_dir`, with no quota.
     pub fn new(data_dir: &Path, mode: HistoryMode) -> Self {
         let location = ContentLocation::DataDir;
-        Self { data_dir: data_dir.to_owned(), mode, location, quota_bytes: None, thresholds: None }
+        Self {
+            data_dir: data_dir.to_owned(),
+            mode,
+            location,
+            quota_bytes: None,
+            thresholds: None,
+            node: None,
+        }
     }
 
     /// Attaches the store to `apiserver`, after its history. `has_peers` says whether other servers
@@ -87,6 +96,8 @@ impl ContentConfig {
             has_peers,
             mode: self.mode,
             quota_bytes: self.quota_bytes,
+            // Peers store nothing on their disks, and must all give the same answer.
+            node: self.node.clone().filter(|_| !has_peers),
         };
         Ok(apiserver.set_content(options).await?)
     }

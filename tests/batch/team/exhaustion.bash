@@ -1,4 +1,4 @@
-# The steps of exhaustion.rs. About 200 MiB are free, so a member's default budget is about 50 MiB.
+# The steps of exhaustion.rs. About 200 MiB are free, and most tests set a budget of 50 MiB.
 
 # Alice's work
 
@@ -42,7 +42,30 @@ print_more_than_the_logs_can_keep() {
   piecework results a | cmp - printed
 }
 
+# Runs a container that holds 40 MiB until the gate opens.
+hold_storage() {
+  mkdir gate
+  piecework submit --name holder --image busybox --mount ./gate:/gate -- sh -c '
+    head -c 40m /dev/zero >/tmp/held && touch /gate/started
+    until [ -e /gate/open ]; do sleep 0.1; done'
+  eventually "[ -e gate/started ]"
+}
+
+check_interruption() {
+  eventually "kubectl get pods -o json | grep 'did not cause: data outside piecework'"
+  eventually "piecework why holder | tee why | grep -i 'disk'"
+  cat why >&2
+}
+
 # Bob's attempts
+
+# preallocate OPTIONS...: the item runs once.
+preallocate() {
+  piecework submit --name greedy --image busybox "$@"
+  exits 1 piecework wait greedy
+  piecework get pods -o name | wc -l | equals 1
+  eventually "piecework history greedy | grep 'Attempts: *1 (1 failed)'"
+}
 
 # shellcheck disable=SC2016
 WRITE='i=0; while dd if=/dev/zero of="part-$((i += 1))" bs=1M count=1; do sleep 0.05; done'
@@ -95,6 +118,9 @@ fill_claim() { write_to_claim "$WRITE"; }
 allocate_disk_at_once() {
   # shellcheck disable=SC2016
   write_to_claim 'fallocate -l $(($(stat -f -c "%a * %S" .) / 5 * 4)) file; sleep 900'
+  # The node stops the Pod first, and the server learns of the claim's size a moment later.
+  eventually 'kubectl run probe --image busybox --dry-run=server 2>&1 | tee refusal || true
+    grep pvc/CLAIM refusal'
   piecework submit --name waiting --host -- true
   eventually "piecework why waiting | tee why | grep pvc/CLAIM"
 }

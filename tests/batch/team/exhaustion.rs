@@ -27,6 +27,7 @@ impl Variant for Exhaustion {
     ];
 }
 
+const QUOTA: &str = "piecework.dev/storage=50Mi";
 const SMALL_QUOTA: &str = "piecework.dev/storage=30Mi";
 
 /// Puts the data directory on a small filesystem, in which the agent also stores the binary.
@@ -36,19 +37,54 @@ const MOUNT_SMALL_DISK: &str = "size=$(($(stat -c %s bin/piecework) / 1048576 + 
     mount -o loop data.ext4 data
     chmod 700 data";
 
+fn start_on_small_disk(arguments: &[&str]) -> Team {
+    let directory = HostDirectory::create();
+    run_checked(Command::new("sh").args(["-ec", MOUNT_SMALL_DISK]).current_dir(&directory.0));
+    Team::start_in(directory, arguments)
+}
+
 fn call(login: &Login, functions: &str) {
     login.ok(&format!("{SCRIPT}\nset -x\n{functions}"));
 }
 
 #[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
 fn a_member_who_exhausts_storage_stops_nobody_else(Exhaustion(exhaust, delete): Exhaustion) {
-    let directory = HostDirectory::create();
-    run_checked(Command::new("sh").args(["-ec", MOUNT_SMALL_DISK]).current_dir(&directory.0));
-    let team = Team::start_in(directory, &[]);
+    let team = start_on_small_disk(&[]);
+    team.admin().ok(&["create", "quota", "all", "-n", "piecework-policy", "--hard", QUOTA]);
     call(&team.alice, "store_results; start_job");
     call(&team.bob, &format!("piecework kubeconfig; {exhaust}"));
     call(&team.alice, "check_work");
     call(&team.bob, &format!("{delete}; check_recovery"));
+}
+
+#[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
+fn data_outside_piecework_interrupts_a_member_and_fails_nothing() {
+    let team = start_on_small_disk(&["--eviction-pressure-transition-period=1s"]);
+    call(&team.alice, "piecework kubeconfig; hold_storage");
+    // This leaves less than the eviction threshold, but enough for the server to write.
+    let fill = "fallocate -l $(($(stat -f -c '%a * %S' data) - 7000000)) data/filler";
+    run_checked(Command::new("sh").args(["-ec", fill]).current_dir(team.path()));
+    call(&team.alice, "check_interruption");
+    std::fs::remove_file(team.path().join("data/filler")).unwrap();
+    call(&team.alice, "touch gate/open; piecework wait holder");
+}
+
+/// The options and script of an item that allocates more than the disk has.
+#[derive(Clone, Copy)]
+struct Preallocation(&'static str);
+
+impl Variant for Preallocation {
+    const ALL: &[(&str, Self)] = &[
+        ("sleeping", Self("-- sh -c 'fallocate -l 2G file; sleep 900'")),
+        ("exiting", Self("-- fallocate -l 2G file")),
+        ("batch", Self("--array 1-1 --batch 2 -- sh -c 'fallocate -l 2G file; sleep 900'")),
+    ];
+}
+
+#[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
+fn an_item_that_preallocates_the_disk_fails_once(Preallocation(options): Preallocation) {
+    let team = start_on_small_disk(&[]);
+    call(&team.bob, &format!("preallocate {options}"));
 }
 
 #[host_test(Root)]

@@ -200,7 +200,8 @@ fn explain_constraints(spec: &PodSpec, nodes: &[NodeInfo], explanation: &mut Exp
         .collect();
     if is_disk_full {
         let note = "A node's disk is or was almost full. The node accepts Pods again once it has \
-                    had enough free space for 5 minutes.";
+                    had enough free space for 5 minutes. Data outside piecework, such as home \
+                    directories, can fill it too.";
         explanation.notes.push(note.into());
     }
     if !tainted.is_empty() {

@@ -202,7 +202,11 @@ async fn run_agent(
     let housekeeping_enabled = options.housekeeping.is_some();
     let housekeeping = options.housekeeping.unwrap_or_default();
     let image_collector = eviction::image_gc::ImageGc::default();
-    let disk_scanner = eviction::usage::DiskScanner::new(Arc::clone(&context), cache.clone());
+    let disk_scanner = eviction::usage::DiskScanner::new(
+        Arc::clone(&context),
+        cache.clone(),
+        housekeeping.eviction.thresholds.clone(),
+    );
     let mut eviction_monitor = eviction::monitor::EvictionMonitor::new(
         Arc::clone(&context),
         cache.clone(),

@@ -113,10 +113,9 @@ pub async fn usage(context: &Context, options: UsageOptions) -> Result<(), Failu
 fn list_storage_columns(member: &MemberStorage) -> Vec<(&'static str, u64)> {
     let sums = member.sum_by_kind();
     let kinds = StorageKind::ALL.map(|kind| (kind.name(), sums.get(&kind).copied().unwrap_or(0)));
-    [("stored", member.used_bytes()), ("budget", member.budget_bytes)]
-        .into_iter()
-        .chain(kinds)
-        .collect()
+    let budget =
+        member.node_budgets.values().copied().fold(member.budget_bytes, u64::saturating_add);
+    [("stored", member.used_bytes()), ("budget", budget)].into_iter().chain(kinds).collect()
 }
 
 fn build_storage_object(member: &MemberStorage) -> Value {

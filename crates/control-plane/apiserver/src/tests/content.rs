@@ -14,6 +14,7 @@ fn build_options(directory: &Bucket, mode: HistoryMode) -> ContentOptions {
         directory: directory.clone(),
         bucket: None,
         has_peers: false,
+        node: None,
         mode,
         quota_bytes: Some(2 * MAX_BODY_BYTES as u64),
     }

@@ -30,6 +30,7 @@ pub(crate) async fn start(budget: &str) -> TestServer {
         directory: Bucket::directory(&server._dir.path().join("content")),
         bucket: None,
         has_peers: false,
+        node: Some("head".into()),
         mode: HistoryMode::Server,
         quota_bytes: Some(MIB),
     };
@@ -140,7 +141,34 @@ async fn members_and_nodes_read_the_report() {
     let disk = Bucket::directory(server._dir.path()).measure_disk().unwrap();
     let [alice, _] = &read_report(&server).await.items[..] else { panic!("two members") };
     assert!(alice.is_default_budget);
-    assert!((disk.capacity / 50..=disk.capacity / 4).contains(&alice.budget_bytes));
+    assert_eq!(alice.budget_bytes, disk.capacity / 4);
+}
+
+#[tokio::test]
+async fn a_default_budget_limits_only_what_its_disk_holds() {
+    let server = start("10Mi").await;
+    let pods = "/api/v1/namespaces/alice/pods";
+    let add_node = async |name: &str, capacity: &str, claims: u64| {
+        let held = json!({"alice": {"claims": claims}}).to_string();
+        let metadata = json!({"name": name, "annotations": {(NODE_ANNOTATION): held}});
+        let status = json!({"capacity": {"ephemeral-storage": capacity}});
+        let node = json!({"metadata": metadata, "status": status});
+        server.post("/api/v1/nodes", &node).await.expect(201);
+        let is_known = |alice: &MemberStorage| alice.nodes.contains_key(name);
+        wait_until(&server, async || {
+            read_report(&server).await.items.first().is_some_and(is_known)
+        })
+        .await;
+    };
+    add_node("large", "8Pi", 1 << 50).await;
+    add_node("head", "4Mi", 2 * MIB).await;
+    server.post(pods, &pod("early")).await.expect(201);
+    upload(&connect(&server, "alice"), 1).await.unwrap();
+
+    add_node("small", "4Mi", 2 * MIB).await;
+    let refusal = server.post(pods, &pod("late")).await;
+    let expected = "uses 2Mi of its storage budget of 1Mi on node small";
+    assert!(refusal.code == 403 && refusal.text.contains(expected), "{}", refusal.text);
 }
 
 #[tokio::test]

@@ -68,6 +68,9 @@ impl StorageKind {
 pub struct StorageReport {
     /// Sorted by namespace.
     pub items: Vec<MemberStorage>,
+    /// The node that shares the server's disk, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_node: Option<String>,
 }
 
 /// One member's storage and budget.
@@ -75,11 +78,16 @@ pub struct StorageReport {
 #[serde(default, rename_all = "camelCase")]
 pub struct MemberStorage {
     pub namespace: String,
-    /// The limit for the sum of `server` and all `nodes`.
+    /// The limit for the sum of `server` and those `nodes` that are not in `node_budgets`.
     pub budget_bytes: u64,
-    /// Whether no ResourceQuota sets the budget. Each node then also limits what it holds to
-    /// [`compute_default_budget`] of its own disk.
+    /// Whether no ResourceQuota sets the budget. Each disk then has its own.
     pub is_default_budget: bool,
+    /// The default budgets of those `nodes` that do not share the server's disk.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub node_budgets: BTreeMap<String, u64>,
+    /// Set by [`Self::select_budget`] if the result is about this node's own disk.
+    #[serde(skip)]
+    pub only_node: Option<String>,
     /// What the content store and the history hold.
     pub server: StorageAmounts,
     /// What each node last reported, by its name.
@@ -87,6 +95,27 @@ pub struct MemberStorage {
 }
 
 impl MemberStorage {
+    /// Returns the part that counts against the budget of `node`, or else of the server.
+    pub fn select_budget(&self, node: Option<&str>) -> Self {
+        let mut part = Self { node_budgets: BTreeMap::new(), ..self.clone() };
+        match node.and_then(|node| self.node_budgets.get_key_value(node)) {
+            Some((node, budget)) => {
+                part.budget_bytes = *budget;
+                part.only_node = Some(node.clone());
+                part.server.clear();
+                part.nodes.retain(|name, _| name == node);
+            }
+            None => part.nodes.retain(|name, _| !self.node_budgets.contains_key(name)),
+        }
+        part
+    }
+
+    /// Returns one part for each budget.
+    pub fn split_by_budget(&self) -> impl Iterator<Item = Self> {
+        let nodes = self.node_budgets.keys().map(|node| Some(node.as_str()));
+        [None].into_iter().chain(nodes).map(|node| self.select_budget(node))
+    }
+
     /// Returns the amounts of the server and all nodes together.
     pub fn sum_by_kind(&self) -> StorageAmounts {
         let mut sums = self.server.clone();
@@ -118,6 +147,9 @@ impl MemberStorage {
             format_size(self.used_bytes()),
             format_size(self.budget_bytes)
         );
+        if let Some(node) = &self.only_node {
+            text += &format!(" on node {node}");
+        }
         let amounts = Vec::from_iter(
             kinds.iter().map(|(kind, bytes)| format!("{} {}", kind.name(), format_size(*bytes))),
         );
@@ -136,9 +168,8 @@ impl MemberStorage {
     }
 }
 
-/// Returns the budget of a member without a quota: a quarter of the space that all members hold or
-/// could still take on a filesystem. One member's writes thus do not change another's budget. The
-/// lower bound spares small users when something else fills the disk. All values are bytes.
-pub fn compute_default_budget(capacity: u64, available: u64, held_by_members: u64) -> u64 {
-    (available.saturating_add(held_by_members) / 4).max(capacity / 50)
+/// Returns the budget of a member without a quota on a filesystem of `capacity` bytes. It ignores
+/// the free space, which others could take.
+pub fn compute_default_budget(capacity: u64) -> u64 {
+    capacity / 4
 }

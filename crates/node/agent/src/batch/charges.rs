@@ -137,7 +137,7 @@ impl Allowance {
         record_start(context, pod, &[]).ok()?;
         let report = fetch_report(context).await?;
         let space = DiskSpace::read(context.paths.data())?;
-        let members = budget::limit_to_disk(report, &context.facts.node_name, &space);
+        let members = budget::select_budgets(&report, &context.facts.node_name, &space);
         let member = members.iter().find(|member| member.namespace == *namespace)?;
         let headroom = budget::compute_headroom(member);
         let mut shared = context.charges.remaining.lock();

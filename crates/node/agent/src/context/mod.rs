@@ -21,7 +21,7 @@ use shared_reads::SharedReads;
 use status_delay::NewPods;
 use tokio::sync::{OnceCell, watch};
 
-use super::images::Images;
+use super::{host::stats::DiskSpace, images::Images};
 use crate::{
     Options,
     batch::{
@@ -74,6 +74,8 @@ pub struct Context {
     pub permits: Permits,
     /// Pending evictions by Pod UID, watched by the workers.
     pub evictions: watch::Sender<BTreeMap<String, PodEviction>>,
+    /// The data disk when each Pod last started a container, which excludes its images.
+    pub disk_at_start: parking_lot::Mutex<BTreeMap<String, DiskSpace>>,
     /// Number of new Pods with no status update yet.
     pub new_pods: NewPods,
     pub server_latency: ServerLatency,
@@ -127,6 +129,8 @@ impl Context {
                 .unwrap_or_default(),
         };
         Context {
+            pods,
+            disk_at_start: Default::default(),
             history: Reporter::open(client.clone(), paths.spool(), MAX_SPOOLED_OUTPUT_BYTES),
             uploads: UploadCache::open(paths.uploads()),
             item_caches: ItemCaches::new(paths.clone()),
@@ -175,8 +179,9 @@ impl Context {
         });
     }
 
-    /// Clears the pending eviction of a finished or deleted Pod.
+    /// Clears the pending eviction of a finished or deleted Pod, and what would decide its blame.
     pub fn forget_eviction(&self, uid: &str) {
+        self.disk_at_start.lock().remove(uid);
         // No need to wake the workers.
         self.evictions.send_if_modified(|evictions| {
             evictions.remove(uid);

@@ -46,6 +46,8 @@ pub struct NodeScan<'a> {
     /// The sizes of the members' unfinished Pods, by UID.
     pub pod_sizes: BTreeMap<String, TreeSize>,
     pub disk: DiskSpace,
+    /// The free bytes below which the node evicts Pods.
+    pub reserve: u64,
 }
 
 /// What the node holds for one member. Amounts are bytes.
@@ -79,7 +81,7 @@ type SettledSizes = BTreeMap<(PathBuf, Option<SystemTime>), TreeSize>;
 pub struct BudgetEnforcer {
     /// The server's last answer, which applies while it is unreachable.
     report: StorageReport,
-    recent: budget::RecentBudgets,
+    mark: budget::DiskMark,
     /// [`Holdings::sizes`] of each member when they were last within their budget.
     baselines: Option<BTreeMap<String, BTreeMap<PathBuf, u64>>>,
     settled: SettledSizes,
@@ -88,6 +90,12 @@ pub struct BudgetEnforcer {
 }
 
 impl BudgetEnforcer {
+    /// Notes that the node holds nothing for any member, so that all they store later is growth.
+    pub fn record_absence(&mut self, scan: &NodeScan<'_>) {
+        self.baselines = Some(BTreeMap::new());
+        self.mark.update(&[], &scan.context.facts.node_name, &scan.disk, scan.reserve);
+    }
+
     /// Measures the members of `notes` and acts on the result. Returns all members' storage.
     pub async fn enforce(
         &mut self,
@@ -113,9 +121,10 @@ impl BudgetEnforcer {
             let amounts = holdings.get(&member.namespace).map(|held| held.amounts.clone());
             member.nodes.insert(node.clone(), amounts.unwrap_or_default());
         }
-        let mut members = budget::limit_to_disk(report, node, &scan.disk);
-        self.recent.smooth(&mut members, context.clock.now());
-        let mut changes = self.report.items.iter().zip(&members);
+        let members = budget::select_budgets(&report, node, &scan.disk);
+        self.mark.update(&members, node, &scan.disk, scan.reserve);
+        let published = budget::select_budgets(&self.report, node, &scan.disk);
+        let mut changes = published.iter().zip(&members);
         let mut should_publish = changes.any(|(old, new)| budget::is_noticeable(old, new, node));
         let is_first = self.baselines.is_none();
         let baselines = self.baselines.get_or_insert_default();
@@ -130,7 +139,8 @@ impl BudgetEnforcer {
                 continue;
             };
             let baseline = baselines.entry(namespace.clone()).or_default();
-            match member.describe_excess().filter(|_| !is_first) {
+            let filling = self.mark.describe_filling(member, node, &scan.disk, scan.reserve);
+            match member.describe_excess().or(filling).filter(|_| !is_first) {
                 Some(message) => stop_writers(context, &held, baseline, &message),
                 None => baseline.clone_from(&held.sizes),
             }

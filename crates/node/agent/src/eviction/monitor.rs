@@ -28,7 +28,7 @@ use crate::{
         disk,
         disk_usage::{self, TreeSize},
         psi::MemoryStalls,
-        stats,
+        stats::{self, DiskSpace},
     },
     limits::{EVICTION_WAIT_SECONDS, PRESSURE_PERIOD},
     pod::{observed::PodEviction, spec},
@@ -307,12 +307,14 @@ impl<'a> EvictionMonitor<'a> {
             .collect();
         ranking::retain_effective(&mut candidates, shortage);
         ranking::sort(&mut candidates);
-        let first = candidates.first().and_then(|first| {
-            usages
-                .iter()
-                .find(|pod_usage| pod_usage.pod.metadata.uid.as_deref() == Some(first.uid.as_str()))
+        let find_usage = |candidate: &EvictionCandidate| {
+            usages.iter().find(|usage| usage.pod.metadata.uid.as_ref() == Some(&candidate.uid))
+        };
+        let culprit = candidates.iter().find(|candidate| {
+            find_usage(candidate)
+                .is_some_and(|usage| self.is_at_fault(&usage.pod, candidate, &usages, shortage))
         });
-        let Some(pod_usage) = first else {
+        let Some(pod_usage) = culprit.or(candidates.first()).and_then(find_usage) else {
             tracing::warn!(
                 signal = shortage.signal.name(),
                 "the node is low on resources, and no eviction would help"
@@ -320,16 +322,45 @@ impl<'a> EvictionMonitor<'a> {
             return;
         };
         let uid = pod_usage.pod.metadata.uid.clone().unwrap_or_default();
-        let message = ranking::format_eviction_message(
-            &pod_usage.pod,
-            shortage,
-            &pod_usage.split_by_container(shortage.signal),
-        );
-        // A repetition would fill the disk again. A manifest has its own failure policy.
-        let is_at_fault = is_command(&pod_usage.pod.metadata) && candidates[0].has_caused(shortage);
-        self.context.evict(&uid, PodEviction { message, by_pressure: !is_at_fault });
+        let pod = &pod_usage.pod;
+        let is_bystander = culprit.is_none()
+            && shortage.signal.is_disk()
+            && (is_command(&pod.metadata) || spec::belongs_to_member(pod));
+        let message = if is_bystander {
+            let in_pods = usages.iter().map(|usage| usage.disk.total.bytes).sum();
+            let disk = DiskSpace::read(self.context.paths.data()).unwrap_or_default();
+            ranking::format_disk_cause(&disk, self.scanner.held_bytes().max(in_pods))
+        } else {
+            let containers = pod_usage.split_by_container(shortage.signal);
+            ranking::format_eviction_message(pod, shortage, &containers)
+        };
+        self.context.evict(&uid, PodEviction { message, by_pressure: culprit.is_none() });
         self.terminating = Some((uid, self.context.clock.now()));
         self.has_waited = false;
+    }
+
+    /// Returns whether `pod` must fail, because a repetition would fill the disk again. A manifest
+    /// has its own failure policy, and the scanner has already stopped a member who is to blame.
+    fn is_at_fault(
+        &self,
+        pod: &Pod,
+        candidate: &EvictionCandidate,
+        usages: &[PodUsage],
+        shortage: &Shortage,
+    ) -> bool {
+        let before = self.context.disk_at_start.lock().get(&candidate.uid).copied();
+        let Some(before) = before else { return false };
+        let was_available = match shortage.signal {
+            Signal::NodeInodesFree | Signal::ImageInodesFree => before.free_inodes,
+            _ => before.free_bytes,
+        };
+        let was_available = i64::try_from(was_available).unwrap_or(i64::MAX);
+        let owners = &pod.metadata.owner_references;
+        let siblings = usages.iter().filter(|usage| usage.pod.metadata.owner_references == *owners);
+        let used_by_job = siblings.filter_map(|usage| usage.amount(shortage.signal)).sum();
+        is_command(&pod.metadata)
+            && !spec::belongs_to_member(pod)
+            && candidate.has_caused(shortage, was_available, used_by_job)
     }
 
     /// Removes logs of finished Pods and returns `true` if any were removed. `largest` is the

@@ -28,6 +28,7 @@ use crate::{
     pressure::{
         budget,
         storage_limits::{self, StorageUsage},
+        threshold::Thresholds,
     },
     resolve::container::build_container_id,
     volumes::host_directory,
@@ -40,6 +41,7 @@ pub struct DiskScanner {
     /// Directories on the filesystems to which Pods write: the data directory, and where host
     /// processes work.
     disks: [PathBuf; 2],
+    thresholds: Thresholds,
     budgets: tokio::sync::Mutex<BudgetEnforcer>,
     /// The last scan's result, if the node has members.
     summary: parking_lot::Mutex<Option<MemberSummary>>,
@@ -49,21 +51,35 @@ pub struct DiskScanner {
 struct MemberSummary {
     /// See [`DiskScanner::excess_share`].
     excess_share: f64,
+    /// What the node holds for all members.
+    held_bytes: u64,
     /// What can be written before the next scan, if members' Pods are running.
     rescan_bytes: Option<u64>,
 }
 
 impl DiskScanner {
     /// Creates a scanner for the node's `pods`.
-    pub fn new(context: Arc<Context>, pods: Cache<Pod>) -> Self {
+    pub fn new(context: Arc<Context>, pods: Cache<Pod>, thresholds: Thresholds) -> Self {
         let disks = [context.paths.data().to_owned(), host_directory::find_parent()];
-        Self { context, pods, disks, budgets: Default::default(), summary: Default::default() }
+        Self {
+            context,
+            pods,
+            disks,
+            thresholds,
+            budgets: Default::default(),
+            summary: Default::default(),
+        }
     }
 
     /// Returns the fraction of the data disk that members hold beyond their budgets, or `None` if
     /// the node has no members.
     pub fn excess_share(&self) -> Option<f64> {
         self.summary.lock().map(|summary| summary.excess_share)
+    }
+
+    /// Returns the bytes that the node holds for all members.
+    pub fn held_bytes(&self) -> u64 {
+        self.summary.lock().map_or(0, |summary| summary.held_bytes)
     }
 
     /// Scans periodically, and early if a member may have exceeded their budget.
@@ -109,17 +125,21 @@ impl DiskScanner {
                 pod_sizes.insert(uid.to_owned(), total);
             }
         }
+        let [disk, _] = self.read_space().await;
+        let has_writers = !pod_sizes.is_empty();
+        let reserve = self.thresholds.compute_disk_reserve(disk.capacity);
+        let scan = NodeScan { context, pods: &pods, pod_sizes, disk, reserve };
         if notes.is_empty() {
+            budgets.record_absence(&scan);
             *self.summary.lock() = None;
             return;
         }
-        let [disk, _] = self.read_space().await;
-        let has_writers = !pod_sizes.is_empty();
-        let scan = NodeScan { context, pods: &pods, pod_sizes, disk };
         let members = budgets.enforce(&scan, &notes).await;
-        let excess = budget::sum_excess(&members, &context.facts.node_name);
+        let node = &context.facts.node_name;
+        let excess = budget::sum_excess(&members, node);
         *self.summary.lock() = Some(MemberSummary {
             excess_share: excess as f64 / disk.capacity.max(1) as f64,
+            held_bytes: members.iter().map(|member| budget::sum_on_node(member, node)).sum(),
             rescan_bytes: has_writers
                 .then(|| budget::compute_rescan_bytes(&members, disk.available())),
         });

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use jiff::{SignedDuration, Timestamp};
+use piecework_api::quantity::format_size;
 use piecework_batch_api::usage::storage::{
     MemberStorage, StorageAmounts, StorageReport, compute_default_budget,
 };
@@ -17,27 +17,57 @@ const CHANGE_DIVISOR: u64 = 20;
 /// At least this fraction of the free space is written between two early scans, which would
 /// otherwise never pause while a member is close to their budget.
 const RESCAN_DIVISOR: u64 = 50;
-/// How long a default budget outlasts a fall.
-const BUDGET_MEMORY: SignedDuration = SignedDuration::from_secs(10);
+/// A disk is running low once less than this fraction of it is free above the eviction threshold.
+const LOW_SPACE_DIVISOR: u64 = 10;
 
-/// The default budgets of recent scans, by namespace.
+/// The state of the node's disk before it began to run low, which shows who has filled it.
 ///
-/// They dip whenever the free space has fallen by data that is not charged yet, or not any more.
-/// One member's burst must not put another over their budget.
+/// Budgets do not follow the free space, so a member can fill a disk within theirs.
 #[derive(Default)]
-pub struct RecentBudgets(Vec<(Timestamp, BTreeMap<String, u64>)>);
+pub struct DiskMark {
+    available: u64,
+    /// What each member held on the node, by namespace.
+    held: BTreeMap<String, u64>,
+}
 
-impl RecentBudgets {
-    /// Raises each default budget to its highest value in the last scan or ten seconds.
-    pub fn smooth(&mut self, members: &mut [MemberStorage], now: Timestamp) {
-        let mut current = BTreeMap::new();
-        for member in members.iter_mut().filter(|member| member.is_default_budget) {
-            current.insert(member.namespace.clone(), member.budget_bytes);
-            let earlier = self.0.iter().filter_map(|(_, budgets)| budgets.get(&member.namespace));
-            member.budget_bytes = earlier.copied().fold(member.budget_bytes, u64::max);
+impl DiskMark {
+    /// Moves the mark to the present, unless the disk is running low. `reserve` is the free space
+    /// below which the node evicts.
+    pub fn update(
+        &mut self,
+        members: &[MemberStorage],
+        node: &str,
+        disk: &DiskSpace,
+        reserve: u64,
+    ) {
+        let enough = reserve.saturating_add(disk.capacity / LOW_SPACE_DIVISOR);
+        if disk.available() >= self.available.min(enough) {
+            let held =
+                |member: &MemberStorage| (member.namespace.clone(), sum_on_node(member, node));
+            *self = Self { available: disk.available(), held: members.iter().map(held).collect() };
         }
-        self.0.retain(|(at, _)| now.duration_since(*at).abs() < BUDGET_MEMORY);
-        self.0.push((now, current));
+    }
+
+    /// Says so if the disk is short, and the member took at least half of what it has lost.
+    pub fn describe_filling(
+        &self,
+        member: &MemberStorage,
+        node: &str,
+        disk: &DiskSpace,
+        reserve: u64,
+    ) -> Option<String> {
+        let before = self.held.get(&member.namespace).copied().unwrap_or(0);
+        let taken = sum_on_node(member, node).saturating_sub(before);
+        let lost = self.available.saturating_sub(disk.available());
+        (disk.available() <= reserve && lost > 0 && taken >= lost / 2).then(|| {
+            format!(
+                "namespace {} has filled the disk of node {node}: it wrote {} when {} was free; \
+                 write less, or ask an administrator for more disk space",
+                member.namespace,
+                format_size(taken),
+                format_size(self.available)
+            )
+        })
     }
 }
 
@@ -45,23 +75,20 @@ fn sum(amounts: &StorageAmounts) -> u64 {
     amounts.values().copied().fold(0, u64::saturating_add)
 }
 
-fn sum_on_node(member: &MemberStorage, node: &str) -> u64 {
+/// Returns what `node` holds for a member.
+pub fn sum_on_node(member: &MemberStorage, node: &str) -> u64 {
     member.nodes.get(node).map_or(0, sum)
 }
 
-/// Returns the members, with each default budget lowered to what `node`'s own disk allows.
-pub fn limit_to_disk(report: StorageReport, node: &str, disk: &DiskSpace) -> Vec<MemberStorage> {
-    let mut members = report.items;
-    // The server's data may be on this disk too, as far as that is in use.
-    let held = members.iter().map(|member| sum_on_node(member, node) + sum(&member.server));
-    let held =
-        held.fold(0, u64::saturating_add).min(disk.capacity.saturating_sub(disk.available()));
-    let local_budget = compute_default_budget(disk.capacity, disk.available(), held);
-    for member in members.iter_mut().filter(|member| member.is_default_budget) {
-        let elsewhere = member.used_bytes() - sum_on_node(member, node);
-        member.budget_bytes = member.budget_bytes.min(elsewhere.saturating_add(local_budget));
-    }
-    members
+/// Returns each member's budget on `node`, with the storage that counts against it.
+pub fn select_budgets(report: &StorageReport, node: &str, disk: &DiskSpace) -> Vec<MemberStorage> {
+    let select = |mut member: MemberStorage| {
+        if member.is_default_budget && report.server_node.as_deref() != Some(node) {
+            member.node_budgets.insert(node.to_owned(), compute_default_budget(disk.capacity));
+        }
+        member.select_budget(Some(node))
+    };
+    report.items.iter().cloned().map(select).collect()
 }
 
 /// Returns what the member can still store.
@@ -77,10 +104,11 @@ pub fn sum_excess(members: &[MemberStorage], node: &str) -> u64 {
     members.iter().map(excess).fold(0, u64::saturating_add)
 }
 
-/// Returns how much can be written before a member may have exceeded their budget.
+/// Returns how much can be written before a member may have exceeded their budget, or has taken
+/// half of the `available` space.
 pub fn compute_rescan_bytes(members: &[MemberStorage], available: u64) -> u64 {
     let headroom = members.iter().map(compute_headroom).min().unwrap_or(0);
-    headroom.max(available / RESCAN_DIVISOR).max(NEGLIGIBLE_BYTES)
+    headroom.min(available / 2).max(available / RESCAN_DIVISOR).max(NEGLIGIBLE_BYTES)
 }
 
 /// Returns whether a Pod or claim adds storage. `baseline` is its size when its member was last
@@ -117,34 +145,50 @@ mod tests {
         }
     }
 
+    fn build_disk(free: u64) -> DiskSpace {
+        DiskSpace { capacity: 1000 * MIB, free_bytes: free * MIB, ..DiskSpace::default() }
+    }
+
     #[test]
-    fn a_small_disk_lowers_only_default_budgets() {
-        let default = |member| MemberStorage { is_default_budget: true, ..member };
-        let items =
-            vec![default(member(900, 40, 500)), default(member(50, 0, 0)), member(900, 60, 0)];
-        let disk = |free_inodes| DiskSpace {
-            capacity: 500 * MIB,
-            free_bytes: 300 * MIB,
-            free_inodes,
-            inode_bytes: MIB,
+    fn a_default_budget_belongs_to_one_disk_and_ignores_its_free_space() {
+        let default = MemberStorage {
+            is_default_budget: true,
+            node_budgets: [("there".into(), 9000 * MIB)].into(),
+            server: [(StorageKind::Files, 7 * MIB)].into(),
+            ..member(100, 40, 500)
         };
-        for (free_inodes, expected) in [(500, [600, 50, 900]), (20, [530, 30, 900])] {
-            let report = StorageReport { items: items.clone() };
-            let members = limit_to_disk(report, "here", &disk(free_inodes));
-            let budgets = members.iter().map(|member| member.budget_bytes / MIB);
-            assert_eq!(Vec::from_iter(budgets), expected);
+        let items = vec![default, member(900, 60, 500)];
+        for (server_node, expected) in
+            [(None, [(40, 250), (560, 900)]), (Some("here".into()), [(47, 100), (560, 900)])]
+        {
+            let report = StorageReport { items: items.clone(), server_node };
+            for free in [900, 0] {
+                let members = select_budgets(&report, "here", &build_disk(free));
+                let sizes = members.iter().map(|it| (it.used_bytes() / MIB, it.budget_bytes / MIB));
+                assert_eq!(Vec::from_iter(sizes), expected);
+            }
         }
     }
 
     #[test]
-    fn a_default_budget_falls_only_if_it_stays_low() {
-        let mut recent = RecentBudgets::default();
-        for (second, budget, expected) in
-            [(0, 100, 100), (60, 10, 100), (61, 90, 90), (62, 10, 90), (80, 10, 90), (81, 10, 10)]
-        {
-            let mut members = [MemberStorage { is_default_budget: true, ..member(budget, 0, 0) }];
-            recent.smooth(&mut members, Timestamp::UNIX_EPOCH + SignedDuration::from_secs(second));
-            assert_eq!(members[0].budget_bytes / MIB, expected, "at {second} s");
+    fn only_the_member_who_took_the_last_space_has_filled_the_disk() {
+        // Each scan finds what the member holds and what is free.
+        for (scans, expected) in [
+            (&[(0, 200), (200, 0)][..], true),
+            (&[(0, 200), (60, 140), (120, 80), (185, 15)], true),
+            (&[(0, 200), (170, 30)], false),
+            (&[(0, 900), (240, 660), (240, 0)], false),
+            (&[(0, 900), (0, 25), (10, 15)], false),
+            (&[(200, 0)], false),
+        ] {
+            let mut mark = DiskMark::default();
+            let mut message = None;
+            for &(held, free) in scans {
+                let members = [member(250, held, 0)];
+                mark.update(&members, "here", &build_disk(free), 20 * MIB);
+                message = mark.describe_filling(&members[0], "here", &build_disk(free), 20 * MIB);
+            }
+            assert_eq!(message.is_some(), expected, "{scans:?}");
         }
     }
 

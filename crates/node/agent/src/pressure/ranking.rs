@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_api::{
     pod::priority,
-    quantity::{Quantity, canonicalize, format_bytes},
+    quantity::{Quantity, canonicalize, format_bytes, format_size},
 };
 use piecework_batch_api::host_process::is_host_pod;
 
@@ -16,9 +16,12 @@ use super::{
     signal::{Pressure, Signal},
     state::Shortage,
 };
-use crate::pod::{
-    resources::{compute_pod_requests, get_quantity},
-    spec,
+use crate::{
+    host::stats::DiskSpace,
+    pod::{
+        resources::{compute_pod_requests, get_quantity},
+        spec,
+    },
 };
 
 /// Pods of this priority and above are never evicted (upstream's SystemCriticalPriority).
@@ -55,11 +58,12 @@ impl EvictionCandidate {
         }
     }
 
-    /// Returns whether the Pod is to blame for a disk shortage: what it uses beyond its request
-    /// covers all that is missing, and is more than the node keeps in reserve.
-    pub fn has_caused(&self, shortage: &Shortage) -> bool {
+    /// Returns whether the Pod is to blame for a disk shortage: it uses more beyond its request than
+    /// the node keeps in reserve, and its Job holds half of what was lost since the Pod started.
+    pub fn has_caused(&self, shortage: &Shortage, was_available: i64, used_by_job: i64) -> bool {
         let excess = self.used.unwrap_or(0).saturating_sub(self.requested);
-        shortage.signal.is_disk() && excess >= shortage.threshold
+        let lost = was_available.saturating_sub(shortage.observed.available);
+        shortage.signal.is_disk() && excess >= shortage.threshold && used_by_job >= lost / 2
     }
 }
 
@@ -136,6 +140,22 @@ pub fn format_eviction_message(
         }
     }
     message
+}
+
+/// Tells a Pod that did not fill the disk what did. `held` is what Pods and members hold, in bytes.
+pub fn format_disk_cause(disk: &DiskSpace, held: u64) -> String {
+    let outside = disk.capacity.saturating_sub(disk.available()).saturating_sub(held);
+    let (cause, bytes, remedy) = if outside >= held {
+        ("data outside piecework's Jobs, such as home directories,", outside, "free some space")
+    } else {
+        ("the data of all Jobs together", held, "see `piecework usage`")
+    };
+    format!(
+        "The node's disk is nearly full, which this Pod did not cause: {cause} takes {} of {}; \
+         {remedy}",
+        format_size(bytes),
+        format_size(disk.capacity)
+    )
 }
 
 /// Returns the rejection message if node pressure prevents admitting the Pod. Memory pressure alone
@@ -267,8 +287,29 @@ mod tests {
             let candidate =
                 EvictionCandidate { uid: String::new(), priority: 0, used: Some(used), requested };
             let shortage = Shortage { signal, threshold: 1000, observed };
-            assert_eq!(candidate.has_caused(&shortage), expected, "{signal:?} {used}");
+            assert_eq!(
+                candidate.has_caused(&shortage, 40_000, used),
+                expected,
+                "{signal:?} {used}"
+            );
         }
+    }
+
+    #[test]
+    fn blames_no_job_for_space_that_others_took() {
+        let observed = Measurement { available: 0, capacity: 50_000 };
+        let shortage = Shortage { signal: Signal::NodeDiskAvailable, threshold: 1000, observed };
+        let candidate =
+            EvictionCandidate { uid: String::new(), priority: 0, used: Some(5000), requested: 0 };
+        assert!(!candidate.has_caused(&shortage, 40_000, 5000));
+        assert!(candidate.has_caused(&shortage, 40_000, 35_000));
+    }
+
+    #[test]
+    fn names_what_fills_the_disk() {
+        let disk = DiskSpace { capacity: 4 << 30, ..DiskSpace::default() };
+        assert!(format_disk_cause(&disk, 1 << 30).contains("home directories, takes 3Gi of 4Gi"));
+        assert!(format_disk_cause(&disk, 3 << 30).contains("all Jobs together takes 3Gi of 4Gi"));
     }
 
     #[test]

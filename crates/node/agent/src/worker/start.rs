@@ -14,7 +14,7 @@ use crate::{
     batch::{charges, launch},
     context::{Context, events, permits::StartKind},
     devices::manager::DeviceError,
-    host::disk,
+    host::{disk, stats::DiskSpace},
     images::{access, selection::PodImages, volumes::add_layers},
     limits::MAX_PREVIOUS_LOGS,
     node_status::self_check,
@@ -387,6 +387,9 @@ async fn try_start(
         max_log_bytes: context.max_log_bytes.or(runtime_spec.max_log_bytes),
         ..runtime_spec
     };
+    if let Some(space) = DiskSpace::read(context.paths.data()) {
+        context.disk_at_start.lock().insert(uid.to_owned(), space);
+    }
     let started = context.permits.run_start(
         pod,
         StartKind::Container,

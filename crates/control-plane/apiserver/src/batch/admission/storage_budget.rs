@@ -1,4 +1,4 @@
-//! Keeps a team member who is over their storage budget from adding to it.
+//! Keeps a team member who is over a storage budget from adding to it.
 
 use piecework_api::admission::quota::QuotaError;
 use piecework_batch_api::{
@@ -32,9 +32,9 @@ async fn check(review: &AdmissionReview<'_>, measure: fn(&MemberStorage) -> u64)
         // Usually cached, so other namespaces cost no read.
         && find_account(review).await?.is_some()
         && let Some(member) = Box::pin(content.find_member(namespace)).await?
-        && measure(&member) > member.budget_bytes
+        && let Some(part) = member.split_by_budget().find(|part| measure(part) > part.budget_bytes)
     {
-        return Err(review.forbid(&QuotaError::OverBudget(member.describe()).to_string()));
+        return Err(review.forbid(&QuotaError::OverBudget(part.describe()).to_string()));
     }
     Ok(())
 }

@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use piecework_api::{admission::quota::parse_hard_limits, meta, reserved::BUDGET_RESOURCE};
+use piecework_api::{
+    admission::quota::parse_hard_limits, meta, quantity::Quantity, reserved::BUDGET_RESOURCE,
+};
 use piecework_batch_api::{
     team::read_annotation,
     usage::storage::{
@@ -93,7 +95,7 @@ impl Content {
             let measurement = tokio::spawn(async move {
                 let started = Instant::now();
                 match content.measure_members().await {
-                    Ok(items) => *content.reports.report.lock() = Arc::new(StorageReport { items }),
+                    Ok(report) => *content.reports.report.lock() = Arc::new(report),
                     Err(error) => tracing::debug!(%error, "failed to measure members' storage"),
                 }
                 content.reports.outdated.lock().retain(|_, deleted_at| *deleted_at > started);
@@ -112,7 +114,7 @@ impl Content {
         Ok(found.is_some_and(|found| read_annotation(&found.object).is_some()))
     }
 
-    async fn measure_members(&self) -> ApiResult<Vec<MemberStorage>> {
+    async fn measure_members(&self) -> ApiResult<StorageReport> {
         let mut namespaces = lookup::list_objects(&self.storage, "v1", "Namespace", None).await?;
         namespaces.retain(|namespace| read_annotation(&namespace.object).is_some());
         let results = match self.history.as_ref().filter(|_| !namespaces.is_empty()) {
@@ -127,21 +129,24 @@ impl Content {
             let text = node.object["metadata"]["annotations"][NODE_ANNOTATION].as_str();
             let mut held: NodeStorage =
                 text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+            let name = meta::name(&node.object);
+            let capacity = node.object["status"]["capacity"]["ephemeral-storage"].as_str();
+            let capacity = capacity.and_then(|text| Quantity::parse(text).ok());
+            let capacity = capacity.map_or(u64::MAX, |bytes| bytes.value().unsigned_abs());
             for member in &mut members {
-                if let Some(amounts) = held.remove(&member.namespace) {
-                    member.nodes.insert(meta::name(&node.object).to_owned(), amounts);
+                let Some(amounts) = held.remove(&member.namespace) else { continue };
+                member.nodes.insert(name.to_owned(), amounts);
+                if member.is_default_budget && self.options.node.as_deref() != Some(name) {
+                    member.node_budgets.insert(name.to_owned(), compute_default_budget(capacity));
                 }
             }
         }
         if let Some(disk) = self.options.directory.measure_disk() {
-            // Some of it can be on other disks.
-            let held = members.iter().map(MemberStorage::used_bytes).fold(0, u64::saturating_add);
-            let held = held.min(disk.capacity.saturating_sub(disk.available));
             for member in members.iter_mut().filter(|member| member.is_default_budget) {
-                member.budget_bytes = compute_default_budget(disk.capacity, disk.available, held);
+                member.budget_bytes = compute_default_budget(disk.capacity);
             }
         }
-        Ok(members)
+        Ok(StorageReport { items: members, server_node: self.options.node.clone() })
     }
 
     /// Finds a member's quota and what the server holds. What cannot be read keeps its last size.
@@ -173,7 +178,7 @@ impl Content {
             budget_bytes: budget.unwrap_or(u64::MAX),
             is_default_budget: budget.is_none(),
             server,
-            nodes: BTreeMap::new(),
+            ..MemberStorage::default()
         })
     }
 }
@@ -181,6 +186,7 @@ impl Content {
 /// Returns what a member's budget leaves for their content. What a node sends is leaving its Pods,
 /// so those do not count then.
 pub(super) fn compute_allowance(member: &MemberStorage, is_from_node: bool) -> Allowance {
+    let member = member.select_budget(None);
     let used =
         if is_from_node { member.sum_without(StorageKind::Pods) } else { member.used_bytes() };
     let content = member.server.iter().filter(|(kind, _)| **kind != StorageKind::Results);

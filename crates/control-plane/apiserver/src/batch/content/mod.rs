@@ -35,6 +35,8 @@ pub struct ContentOptions {
     pub mode: HistoryMode,
     /// The limit of each namespace that is not a team member's.
     pub quota_bytes: Option<u64>,
+    /// The node that shares the data directory, and therefore the members' default budgets.
+    pub node: Option<String>,
 }
 
 /// The repositories of all namespaces.

@@ -144,7 +144,7 @@ impl HistoryRequest<'_> {
     async fn describe_full_budget(&self) -> ApiResult<Option<String>> {
         let content = self.exchange.state.registry.admission.content.get();
         let Some((content, namespace)) = content.zip(self.namespace) else { return Ok(None) };
-        let member = content.find_member(namespace).await?;
+        let member = content.find_member(namespace).await?.map(|found| found.select_budget(None));
         let full = member.filter(|found| found.sum_without(StorageKind::Pods) > found.budget_bytes);
         Ok(full.map(|member| member.describe()))
     }
