@@ -1,13 +1,33 @@
-//! TLS client configurations that trust the host's CAs or any server.
+//! TLS client configurations that trust the host's CAs, given ones or any server.
 
-use std::sync::Arc;
+mod verifier;
+
+use std::{fs, io, path::Path, sync::Arc};
 
 use rustls::{
     ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::ring::default_provider,
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject},
 };
+
+pub use verifier::{Verifier, parse_certificate};
+
+/// Reads every certificate of a PEM bundle. Other sections, such as keys, are skipped.
+///
+/// # Errors
+///
+/// Fails with `InvalidData` if the file is malformed or has no certificate.
+pub fn read_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
+    let invalid = |message| io::Error::new(io::ErrorKind::InvalidData, message);
+    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&fs::read(path)?)
+        .collect::<Result<_, _>>()
+        .map_err(|error| invalid(format!("is not valid PEM: {error}")))?;
+    if certificates.is_empty() {
+        return Err(invalid("contains no PEM certificate".to_owned()));
+    }
+    Ok(certificates)
+}
 
 /// Reads the host's CA certificates from disk. Unreadable ones are logged and skipped.
 pub fn load_host_certificates() -> Vec<CertificateDer<'static>> {
@@ -39,10 +59,25 @@ pub fn load_host_config() -> Result<ClientConfig, rustls::Error> {
 ///
 /// See [`load_host_config`].
 pub fn build_insecure_config() -> Result<ClientConfig, rustls::Error> {
+    build_with_verifier(Arc::new(NoVerifier))
+}
+
+/// Returns a configuration with a [`Verifier`] that trusts only `trusted`.
+///
+/// # Errors
+///
+/// See [`load_host_config`].
+pub fn build_config(trusted: Vec<CertificateDer<'static>>) -> Result<ClientConfig, rustls::Error> {
+    build_with_verifier(Arc::new(Verifier::new(|| trusted)))
+}
+
+fn build_with_verifier(
+    verifier: Arc<dyn ServerCertVerifier>,
+) -> Result<ClientConfig, rustls::Error> {
     Ok(ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(NoVerifier))
+        .with_custom_certificate_verifier(verifier)
         .with_no_client_auth())
 }
 

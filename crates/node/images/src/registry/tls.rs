@@ -1,27 +1,19 @@
 //! TLS client configuration for registries.
-//!
-//! Certificates are verified by webpki. Two common kinds that webpki rejects and containerd
-//! accepts are verified here: a certificate that is itself in the trust store, and one that a
-//! trusted CA issued with `CA:TRUE`. `openssl req -x509` produces both by default.
 
 use std::{
+    io::ErrorKind,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::Arc,
 };
 
+use piecework_tls::{Verifier, parse_certificate};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        ResolvesClientCert,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::ParsedCertificate,
+    ClientConfig, SignatureScheme,
+    client::{ResolvesClientCert, danger::ServerCertVerifier},
+    crypto::{self, CryptoProvider},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     sign::CertifiedKey,
 };
-use x509_parser::{certificate::X509Certificate, x509::X509Version};
 
 use crate::Error;
 
@@ -65,11 +57,7 @@ impl TlsSettings {
         let verifier: Arc<dyn ServerCertVerifier> = if self.skip_verify {
             Arc::new(piecework_tls::NoVerifier)
         } else {
-            Arc::new(RegistryCertVerifier {
-                configured,
-                trusted: OnceLock::new(),
-                algorithms: provider.signature_verification_algorithms,
-            })
+            Arc::new(Verifier::new(move || [configured, load_host_certificates()].concat()))
         };
         Ok(ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -80,17 +68,11 @@ impl TlsSettings {
     }
 }
 
-/// Reads every certificate of a PEM bundle. Other sections, such as keys, are skipped.
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let pem = std::fs::read(path)
-        .map_err(|error| Error::io(format!("read {}", path.display()), error))?;
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem)
-        .collect::<Result<_, _>>()
-        .map_err(|error| Error::Invalid(format!("{} is not valid PEM: {error}", path.display())))?;
-    if certificates.is_empty() {
-        return Err(Error::Invalid(format!("{} contains no PEM certificate", path.display())));
-    }
-    Ok(certificates)
+    piecework_tls::read_certificates(path).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => Error::Invalid(format!("{} {error}", path.display())),
+        _ => Error::io(format!("read {}", path.display()), error),
+    })
 }
 
 fn read_identity(
@@ -120,116 +102,6 @@ fn load_host_certificates() -> Vec<CertificateDer<'static>> {
     }
     certificates
 }
-
-fn parse_certificate(der: &[u8]) -> Option<X509Certificate<'_>> {
-    x509_parser::parse_x509_certificate(der).ok().map(|(_, certificate)| certificate)
-}
-
-/// webpki lets every trust anchor sign, but a trusted server certificate vouches only for itself.
-fn can_issue(certificate: &X509Certificate<'_>) -> bool {
-    certificate.is_ca() || certificate.version() == X509Version::V1
-}
-
-fn check_validity(
-    certificate: &X509Certificate<'_>,
-    now: UnixTime,
-) -> Result<(), CertificateError> {
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    match certificate.validity() {
-        validity if now < validity.not_before.timestamp() => Err(CertificateError::NotValidYet),
-        validity if now > validity.not_after.timestamp() => Err(CertificateError::Expired),
-        _ => Ok(()),
-    }
-}
-
-#[derive(Debug)]
-struct RegistryCertVerifier {
-    configured: Vec<CertificateDer<'static>>,
-    /// `configured` and the host's certificates. Loaded on demand: plain HTTP needs none.
-    trusted: OnceLock<Vec<CertificateDer<'static>>>,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl RegistryCertVerifier {
-    /// CAs with name constraints do not count, because only webpki evaluates those.
-    fn is_issued_by(&self, leaf: &X509Certificate<'_>, ca: &X509Certificate<'_>) -> bool {
-        let key = &ca.public_key().subject_public_key.data;
-        let signature = &leaf.signature_value.data;
-        ca.subject().as_raw() == leaf.issuer().as_raw()
-            && matches!(ca.name_constraints(), Ok(None))
-            && self.algorithms.all.iter().any(|algorithm| {
-                algorithm.verify_signature(key, leaf.tbs_certificate.as_ref(), signature).is_ok()
-            })
-    }
-}
-
-impl ServerCertVerifier for RegistryCertVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let trusted = self
-            .trusted
-            .get_or_init(|| [self.configured.clone(), load_host_certificates()].concat());
-        let mut issuers = trusted
-            .iter()
-            .filter_map(|der| Some((der, parse_certificate(der)?)))
-            .filter(|(_, ca)| can_issue(ca) && check_validity(ca, now).is_ok());
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let leaf = parse_certificate(end_entity).ok_or(CertificateError::BadEncoding)?;
-        let is_pinned = trusted.iter().any(|der| der.as_ref() == end_entity.as_ref());
-        if is_pinned || leaf.is_ca() {
-            if !is_pinned && !issuers.any(|(_, ca)| self.is_issued_by(&leaf, &ca)) {
-                return Err(CertificateError::UnknownIssuer.into());
-            }
-            check_validity(&leaf, now)?;
-            let usage = leaf.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
-            if usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any) {
-                return Err(CertificateError::InvalidPurpose.into());
-            }
-        } else {
-            let mut roots = RootCertStore::empty();
-            roots.add_parsable_certificates(issuers.map(|(der, _)| der.clone()));
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )?;
-        }
-        verify_server_name(&parsed, server_name)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> SignatureResult {
-        crypto::verify_tls12_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> SignatureResult {
-        crypto::verify_tls13_signature(message, certificate, signed, &self.algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
-}
-
-type SignatureResult = Result<HandshakeSignatureValid, rustls::Error>;
 
 /// Presents the first client certificate from a CA that the server accepts.
 #[derive(Debug)]
