@@ -4,7 +4,7 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt, chown},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
@@ -58,6 +58,25 @@ impl Postgres {
     /// Returns the URL of a database, without the password.
     pub fn url(&self, database: &str) -> String {
         format!("postgresql://test@{}:{}/{database}?sslmode=disable", self.address, self.port)
+    }
+
+    /// Returns the TCP port.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Restarts the server with a certificate and its key, both in PEM format.
+    pub fn enable_tls(&mut self, certificate: &str, key: &str) {
+        self.crash();
+        let data = self.directory.path().join("data");
+        fs::write(data.join("postgresql.auto.conf"), "ssl = on\n").unwrap();
+        for (name, content) in [("server.crt", certificate), ("server.key", key)] {
+            let path = data.join(name);
+            fs::write(&path, content).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+            chown(&path, Some(data.metadata().unwrap().uid()), None).unwrap();
+        }
+        self.resume();
     }
 
     /// Creates an empty database, and returns its URL.

@@ -68,9 +68,7 @@ impl From<rusqlite::Error> for Error {
 
 impl From<tokio_postgres::Error> for Error {
     fn from(error: tokio_postgres::Error) -> Self {
-        // The details of a database error can quote a user's row.
-        let cause = error.as_db_error().map(|cause| cause.message().to_owned());
-        let message = format!("PostgreSQL: {}", cause.unwrap_or(format_error_chain(&error)));
+        let message = format!("PostgreSQL: {}", describe_postgres_error(&error));
         match error.code() {
             Some(&SqlState::DISK_FULL) => Error::Full,
             // A key is too long for an index. That must not hold up other Jobs.
@@ -78,6 +76,12 @@ impl From<tokio_postgres::Error> for Error {
             _ => Error::Unavailable(message),
         }
     }
+}
+
+/// Leaves out the details of a database error, which can quote a user's row.
+pub(crate) fn describe_postgres_error(error: &tokio_postgres::Error) -> String {
+    let cause = error.as_db_error().map(|cause| cause.message().to_owned());
+    cause.unwrap_or_else(|| format_error_chain(error))
 }
 
 impl From<piecework_content::Error> for Error {

@@ -21,6 +21,7 @@ mod fence;
 mod inputs;
 mod items;
 mod lock;
+mod login;
 mod objects;
 mod outputs;
 mod owner;

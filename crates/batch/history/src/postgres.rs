@@ -44,6 +44,9 @@ pub(crate) struct Session {
     pub(crate) storage: Arc<SharedStorage>,
     client: Client,
     task: AbortHandle,
+    /// The storage's count at the login. Any later timeout retires this session, or each idle
+    /// connection to a frozen host would hold up another request.
+    earlier_timeouts: u64,
     /// Set by any failure, because PostgreSQL would turn a later commit into a rollback.
     has_failed: Cell<bool>,
     is_in_transaction: Cell<bool>,
@@ -52,11 +55,12 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn connect(storage: &Arc<SharedStorage>) -> Result<Self> {
-        let (client, connection) = storage.wait(storage.config.connect(storage.tls.clone()))?;
+        let (client, task) = storage.runtime.block_on(storage.login.connect())?;
         Ok(Session {
             storage: storage.clone(),
             client,
-            task: storage.runtime.spawn(connection).abort_handle(),
+            task,
+            earlier_timeouts: storage.count_timeouts(),
             has_failed: Cell::new(false),
             is_in_transaction: Cell::new(false),
             cursors: Cell::new(0),
@@ -64,7 +68,10 @@ impl Session {
     }
 
     pub(crate) fn is_ready(&self) -> bool {
-        !self.has_failed.get() && !self.is_in_transaction.get() && !self.client.is_closed()
+        !self.has_failed.get()
+            && !self.is_in_transaction.get()
+            && !self.client.is_closed()
+            && self.earlier_timeouts == self.storage.count_timeouts()
     }
 
     pub(crate) fn transact<T>(

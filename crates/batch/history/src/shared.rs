@@ -1,23 +1,24 @@
 //! The database and the bucket of an archive that several servers share (ADR 0070).
 
-use std::{net::IpAddr, path::PathBuf, sync::OnceLock, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use piecework_content::Bucket;
 use tokio::{runtime::Handle, time::timeout};
-use tokio_postgres::{
-    Config,
-    config::{Host, SslMode, TargetSessionAttrs},
-};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::{
     Error, Result,
     connection::{Connection, INDEXES, SCHEMA_VERSION, TABLES},
+    login::Login,
     retention, usage,
 };
 
-/// How long one host may take to accept a connection, unless the URL says otherwise.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the database or the bucket may take to respond.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Lets one of several servers that start together create the tables. The number is arbitrary.
@@ -28,8 +29,9 @@ const MARKER: &str = "archive";
 
 /// A PostgreSQL database for records and small outputs, and a bucket for large outputs.
 pub struct SharedStorage {
-    pub(crate) config: Config,
-    pub(crate) tls: MakeRustlsConnect,
+    pub(crate) login: Login,
+    pub(crate) response_timeout: Duration,
+    timeouts: AtomicU64,
     pub(crate) runtime: Handle,
     pub(crate) spool: PathBuf,
     bucket: Bucket,
@@ -40,11 +42,13 @@ impl SharedStorage {
     /// Sends no request. Large outputs pass through the private directory `spool`. `runtime` does
     /// the I/O, so the archive must not be called from its asynchronous tasks.
     ///
-    /// Connections to other hosts use TLS with the host's CAs, unless `url` has `sslmode=disable`.
+    /// Connections to other hosts use TLS, unless `url` has `sslmode=disable`. They trust the
+    /// certificates in its `sslrootcert`, or else the host's CAs.
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Invalid`] if `url` is malformed or has a password. Errors never quote it.
+    /// Returns [`Error::Invalid`] if `url` is malformed or has a password, which errors never
+    /// quote.
     pub fn new(
         url: &str,
         password: Option<&str>,
@@ -52,27 +56,15 @@ impl SharedStorage {
         spool: PathBuf,
         runtime: Handle,
     ) -> Result<Self> {
-        let expected = "expected postgresql://USER@HOST/DATABASE, with sslmode=require or disable";
-        let mut config: Config = url.parse().map_err(|_| Error::Invalid(expected.to_owned()))?;
-        if config.get_password().is_some() {
-            let message = "other users can see a password in the URL; set PGPASSWORD instead";
-            return Err(Error::Invalid(message.to_owned()));
-        }
-        if let Some(password) = password {
-            config.password(password);
-        }
-        if config.get_ssl_mode() == SslMode::Prefer {
-            let is_local = config.get_hosts().iter().all(is_loopback)
-                && config.get_hostaddrs().iter().all(IpAddr::is_loopback);
-            config.ssl_mode(if is_local { SslMode::Disable } else { SslMode::Require });
-        }
-        config.connect_timeout(config.get_connect_timeout().copied().unwrap_or(CONNECT_TIMEOUT));
-        // A standby could lack a result that a status already counts.
-        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
-        let tls = piecework_tls::load_host_config()
-            .map_err(|error| Error::Unavailable(error.to_string()))?;
-        let tls = MakeRustlsConnect::new(tls);
-        Ok(Self { config, tls, runtime, spool, bucket, archive_id: OnceLock::new() })
+        Ok(Self {
+            login: Login::new(url, password)?,
+            response_timeout: RESPONSE_TIMEOUT,
+            timeouts: AtomicU64::new(0),
+            runtime,
+            spool,
+            bucket,
+            archive_id: OnceLock::new(),
+        })
     }
 
     /// Returns the part of the bucket that has the outputs.
@@ -89,10 +81,17 @@ impl SharedStorage {
         &self,
         request: impl Future<Output = std::result::Result<T, impl Into<Error>>>,
     ) -> Result<T> {
-        match self.runtime.block_on(async { timeout(RESPONSE_TIMEOUT, request).await }) {
-            Ok(response) => response.map_err(Into::into),
-            Err(_) => Err(Error::Unavailable(format!("no response in {RESPONSE_TIMEOUT:?}"))),
-        }
+        let limit = self.response_timeout;
+        let Ok(response) = self.runtime.block_on(async { timeout(limit, request).await }) else {
+            self.timeouts.fetch_add(1, Ordering::Relaxed);
+            return Err(Error::Unavailable(format!("no response in {limit:?}")));
+        };
+        response.map_err(Into::into)
+    }
+
+    /// Returns how many requests have timed out.
+    pub(crate) fn count_timeouts(&self) -> u64 {
+        self.timeouts.load(Ordering::Relaxed)
     }
 
     /// Checks that a new connection leads to the same archive as the first, which may create it.
@@ -137,9 +136,4 @@ impl SharedStorage {
         }
         Ok(())
     }
-}
-
-fn is_loopback(host: &Host) -> bool {
-    let Host::Tcp(name) = host else { return true };
-    name == "localhost" || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }

@@ -1,11 +1,26 @@
 //! Runs the other tests on PostgreSQL, and tests what only a shared archive has.
 
-use std::{collections::BTreeSet, env, process::Command, sync::LazyLock};
+use std::{
+    collections::BTreeSet,
+    env,
+    process::Command,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use piecework_content::Bucket;
 use piecework_harness::Postgres;
-use tokio::runtime::Runtime;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    runtime::Runtime,
+    sync::watch,
+};
 
 use super::*;
 
@@ -28,11 +43,14 @@ pub(super) fn connect(url: &str, directory: &TempDir) -> Result<Archive> {
         Postgres::execute(url, &format!("CREATE SCHEMA {schema}"));
     }
     drop(schemas);
-    let url = format!("{url}&options=-csearch_path%3D{schema}");
+    Archive::connect(build_storage(&format!("{url}&options=-csearch_path%3D{schema}"), directory)?)
+}
+
+fn build_storage(url: &str, directory: &TempDir) -> Result<SharedStorage> {
     let bucket = Bucket::directory(&directory.path().join("bucket"));
     let spool = directory.path().join("spool");
     let runtime = RUNTIME.handle().clone();
-    Archive::connect(SharedStorage::new(&url, Some(Postgres::PASSWORD), bucket, spool, runtime)?)
+    SharedStorage::new(url, Some(Postgres::PASSWORD), bucket, spool, runtime)
 }
 
 #[test]
@@ -152,4 +170,107 @@ fn check_restart_and_replacement(server: &mut Postgres) {
     server.crash();
     server.resume();
     assert!(archive.get_summary("a").unwrap_err().to_string().contains("another history"));
+}
+
+/// A host that forwards to a server until it is frozen. It then keeps its connections open and
+/// accepts new ones, as the kernel does for a stopped process.
+struct Proxy {
+    port: u16,
+    is_frozen: watch::Sender<bool>,
+    connections: Arc<AtomicUsize>,
+}
+
+impl Proxy {
+    fn start(server: &Postgres) -> Self {
+        let target = ("127.0.0.1", server.port());
+        let listener = RUNTIME.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (is_frozen, receiver) = watch::channel(false);
+        let connections = Arc::new(AtomicUsize::new(0));
+        let counter = connections.clone();
+        RUNTIME.spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                counter.fetch_add(1, SeqCst);
+                let server = TcpStream::connect(target).await.unwrap();
+                tokio::spawn(Self::forward(client, server, receiver.clone()));
+            }
+        });
+        Self { port, is_frozen, connections }
+    }
+
+    async fn forward(
+        mut client: TcpStream,
+        mut server: TcpStream,
+        mut is_frozen: watch::Receiver<bool>,
+    ) {
+        tokio::select! {
+            biased;
+            _ = is_frozen.wait_for(|is_frozen| *is_frozen) => {}
+            _ = copy_bidirectional(&mut client, &mut server) => return,
+        }
+        std::future::pending().await
+    }
+}
+
+#[test]
+#[ignore = "requires PostgreSQL"]
+fn a_frozen_host_is_passed_over_while_running_and_at_the_start() {
+    let server = Postgres::start();
+    let directory = tempfile::tempdir().unwrap();
+    let primary = Proxy::start(&server);
+    let hosts = format!("127.0.0.1:{},localhost:{}", primary.port, server.port());
+    let url = format!("postgresql://test@{hosts}/postgres?connect_timeout=3");
+    let mut storage = build_storage(&url, &directory).unwrap();
+    storage.response_timeout = Duration::from_secs(5);
+    let archive = Archive::connect(storage).unwrap();
+    add(&archive, "a", [attempt(0, false, b"kept")]);
+    // Nested reads leave two idle connections.
+    archive.database.read(|_| archive.get_summary("a")).unwrap();
+    let before = primary.connections.load(SeqCst);
+
+    primary.is_frozen.send_replace(true);
+    assert!(archive.get_summary("a").unwrap_err().to_string().contains("no response"));
+    // Neither the other idle connection nor the writer's waits for the frozen host again.
+    assert_eq!(read_output(&archive, "a", 0).1, b"kept");
+    add(&archive, "b", []);
+    assert_eq!(primary.connections.load(SeqCst), before + 1);
+
+    let restarted = Archive::connect(build_storage(&url, &directory).unwrap()).unwrap();
+    restarted.get_summary("b").unwrap();
+}
+
+fn create_ca(name: &str) -> CertifiedIssuer<'static, KeyPair> {
+    let mut parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap()
+}
+
+#[test]
+#[ignore = "requires PostgreSQL"]
+fn verify_full_checks_the_hosts_name_and_trusts_only_sslrootcert() {
+    let mut server = Postgres::start();
+    let port = server.port();
+    let directory = tempfile::tempdir().unwrap();
+    let try_connect = |host: &str, trusted: String| {
+        let path = directory.path().join("ca.crt");
+        fs::write(&path, trusted).unwrap();
+        let options = format!("sslmode=verify-full&sslrootcert={}", path.display());
+        let url = format!("postgresql://test@{host}:{port}/postgres?{options}");
+        let archive = build_storage(&url, &directory).and_then(Archive::connect);
+        archive.map(drop).map_err(|error| error.to_string())
+    };
+    let [ca, other] = ["ca", "other"].map(create_ca);
+    assert!(try_connect("localhost", ca.pem()).unwrap_err().contains("does not support TLS"));
+
+    let key = KeyPair::generate().unwrap();
+    let parameters = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    server.enable_tls(&parameters.signed_by(&key, &ca).unwrap().pem(), &key.serialize_pem());
+    try_connect("localhost", other.pem() + &ca.pem()).unwrap();
+    assert!(try_connect("localhost", other.pem()).unwrap_err().contains("UnknownIssuer"));
+    assert!(try_connect("127.0.0.1", ca.pem()).unwrap_err().contains("not valid for name"));
+
+    // `openssl req -x509` makes a server's own certificate a CA.
+    server.enable_tls(&ca.pem(), &ca.key().serialize_pem());
+    try_connect("localhost", ca.pem()).unwrap();
 }
