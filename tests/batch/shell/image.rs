@@ -46,6 +46,31 @@ fn runs_share_one_copy_of_the_executable(account: Account) {
     );
 }
 
+#[smoke_test(Root)]
+fn items_do_not_share_files_that_are_named_after_a_pid(account: Account) {
+    Shell::with_busybox(account).check(
+        r#"
+        piecework run --image busybox --here -j2 --array 1-2 --shell -- '
+            echo {} > tmp.$$; touch ready.{}
+            until [ -e ready.1 ] && [ -e ready.2 ]; do sleep 0.05; done
+            cp tmp.$$ out.{}'
+        cat out.1 out.2 | xargs | equals '1 2'
+        "#,
+    );
+}
+
+#[host_test(Root)]
+fn an_item_can_tell_whether_another_items_pid_is_alive(account: Account) {
+    Shell::with_busybox(account)
+        .check(include_str!("image/an_item_can_tell_whether_another_items_pid_is_alive.bash"));
+}
+
+#[host_test(Root)]
+fn pids_differ_between_runs_batches_retries_and_gangs(account: Account) {
+    Shell::with_busybox(account)
+        .check(include_str!("image/pids_differ_between_runs_batches_retries_and_gangs.bash"));
+}
+
 #[host_test(Root)]
 fn supplementary_groups_apply() {
     let shell = Shell::with_busybox(Account::Rootless);

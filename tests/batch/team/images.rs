@@ -1,6 +1,6 @@
 //! Members' imported images, which reach the node only through the server.
 
-use std::process::Command;
+use std::{collections::BTreeSet, process::Command};
 
 use piecework_fixture::{busybox_layout, usage::poll_output};
 use piecework_harness::host_test;
@@ -24,6 +24,14 @@ fn start_team() -> Team {
     copy.args(["-r", "--no-preserve=mode"]).arg(busybox_layout()).arg(team.path().join("layout"));
     run_checked(&mut copy);
     team
+}
+
+#[host_test(Root)]
+fn members_items_have_different_pids() {
+    let team = start_team();
+    let run = "piecework run --attach --image busybox --array 1-2 --batch off --shell -- 'echo $$'";
+    let output = team.alice.ok(run) + &team.bob.ok(run);
+    assert_eq!(output.lines().collect::<BTreeSet<_>>().len(), 4, "{output}");
 }
 
 #[host_test(Root)]

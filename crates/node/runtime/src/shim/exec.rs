@@ -208,7 +208,7 @@ fn child_main(
         .and_then(|()| user_namespace::enter(&plan.intent, plan.users.as_ref(), install));
     installed.map_or_else(
         |error| error.to_string(),
-        |streams| plan.program.execute(plan.user.clone(), streams, report, || Ok(())),
+        |streams| plan.program.execute(plan.user.clone(), None, streams, report, || Ok(())),
     )
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod hooks;
 mod lent_nodes;
 mod oom;
 mod pause;
+mod pid_range;
 pub(crate) mod pod_namespaces;
 mod process;
 pub(crate) mod protocol;

@@ -19,6 +19,7 @@ use serde::Serialize;
 use super::{
     lent_nodes::LentNodes,
     oom::OomGroup,
+    pid_range::PidRange,
     process::child::Child,
     protocol,
     rootfs::{
@@ -473,9 +474,11 @@ fn start_in_container(
         namespaces: init::open_namespaces(intent)?,
         streams: child_ends,
         user_record,
+        pid_range: PidRange::prepare(intent)?,
     };
     let mut child = init.start()?;
     child.lent_nodes = init.root.lent_nodes;
+    child.pid_range = init.pid_range;
     let mut scratch = init.root.scratch;
     let message = scratch.message.take();
     Ok(StartedProcess { child, oom, restricts_devices, message, scratch: Some(scratch) })

@@ -45,9 +45,10 @@ pub fn receive_notification(listener: BorrowedFd<'_>) -> io::Result<libc::seccom
     Ok(notification)
 }
 
-/// Fails the intercepted call `id` with `errno`.
-pub fn reject_call(listener: BorrowedFd<'_>, id: u64, errno: i32) -> io::Result<()> {
-    let response = libc::seccomp_notif_resp { id, val: 0, error: -errno, flags: 0 };
+/// Fails the intercepted call `id` with `errno`, or else lets the kernel run it.
+pub fn respond(listener: BorrowedFd<'_>, id: u64, errno: Option<i32>) -> io::Result<()> {
+    let flags = if errno.is_none() { libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32 } else { 0 };
+    let response = libc::seccomp_notif_resp { id, val: 0, error: -errno.unwrap_or(0), flags };
     // SAFETY: the kernel reads one `seccomp_notif_resp`.
     Errno::result(unsafe {
         libc::ioctl(listener.as_raw_fd(), libc::SECCOMP_IOCTL_NOTIF_SEND, &raw const response)

@@ -22,7 +22,7 @@ use crate::{
     Error, ExitUsage,
     error::Context as _,
     host::process,
-    shim::{lent_nodes::LentNodes, seccomp::listener::SeccompListener},
+    shim::{lent_nodes::LentNodes, pid_range::PidRange, seccomp::listener::SeccompListener},
     sys,
 };
 
@@ -37,6 +37,8 @@ pub struct Child {
     pub listener: Option<SeccompListener>,
     /// Must be dropped before the exit is recorded.
     pub lent_nodes: Option<LentNodes>,
+    /// Must be kept for as long as the child runs.
+    pub pid_range: Option<PidRange>,
 }
 
 impl Child {
@@ -89,7 +91,7 @@ impl Child {
         };
         let (pid, pidfd) = sys::process::clone(flags, cgroup, &in_child)
             .context(|| "clone the container process".into())?;
-        let mut child = Child { pid, pidfd, listener: None, lent_nodes: None };
+        let mut child = Child { pid, pidfd, listener: None, lent_nodes: None, pid_range: None };
         drop(report_end);
         if let Some(report) = report.take() {
             child.listener = report.wait(|| on_pause(pid)).inspect_err(|_| child.kill())?;

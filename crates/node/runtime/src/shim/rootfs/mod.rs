@@ -33,7 +33,9 @@ use self::{
     devices::Devices, empty_namespace::EmptyNamespace, image_volumes::ImageVolume,
     scratch::Scratch,
 };
-use super::{lent_nodes::LentNodes, process::user::ResolvedUser, user_namespace::UserNamespace};
+use super::{
+    lent_nodes::LentNodes, pid_range, process::user::ResolvedUser, user_namespace::UserNamespace,
+};
 use crate::{
     Error,
     error::Context as _,
@@ -88,10 +90,12 @@ impl Rootfs {
     /// Sets up the mounts in a private mount namespace and pivots into the rootfs.
     ///
     /// Returns the result of `resolve_user`, which runs before anything is mounted over the image.
-    /// With a `hook_root`, `run_hooks` runs between the mounts and the pivot.
+    /// With a `hook_root`, `run_hooks` runs between the mounts and the pivot. The PID namespace
+    /// continues at `first_pid`, if that is given.
     pub fn enter(
         &self,
         intent: &StartIntent,
+        first_pid: Option<u32>,
         resolve_user: impl FnOnce() -> Option<ResolvedUser>,
         run_hooks: impl FnOnce() -> Result<(), Error>,
     ) -> Result<Option<ResolvedUser>, Error> {
@@ -164,6 +168,10 @@ impl Rootfs {
                     mount_base(target, kind, *flags, &options, security.privileged).context(step)?
                 }
             }
+        }
+        // The host's `/proc/sys` can be read-only, and the container's is about to be.
+        if let Some(pid) = first_pid {
+            pid_range::continue_at(pid).context(|| "set the container's next PID".into())?;
         }
         self.devices.populate().context(|| "populate /dev".into())?;
         mount_cgroups(&self.cgroups, &cgroups, security.privileged)

@@ -3,7 +3,10 @@
 //! seccompiler compiles the argument comparisons. It supports one 64-bit ABI per program and tests
 //! call numbers one by one, so the dispatch on ABI and number is generated here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use seccompiler::{
     BackendError, BpfProgram, SeccompAction, SeccompCondition, SeccompFilter, SeccompRule,
@@ -11,6 +14,7 @@ use seccompiler::{
 };
 
 use super::abi::Abi;
+use crate::shim::pid_range::{LOWEST_PID, PID_LIMIT};
 
 // Opcodes of classic BPF.
 const LOAD: u16 = 0x20;
@@ -23,6 +27,7 @@ const RETURN: u16 = 0x06;
 const NUMBER_OFFSET: u32 = 0;
 const ARCHITECTURE_OFFSET: u32 = 4;
 const FIRST_ARGUMENT_OFFSET: u32 = 16;
+const SECOND_ARGUMENT_OFFSET: u32 = 24;
 
 /// The filter result that fails a call with `ENOSYS`.
 pub const RETURN_ENOSYS: u32 = libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32;
@@ -97,6 +102,26 @@ pub fn intercept(number: u32, first_argument: Option<u32>, action: u32) -> BpfPr
         encode(IF_EQUAL, 0, argument.len() as u8 + 1, number),
     ];
     [call, argument, vec![encode(RETURN, 0, 0, action)]].concat()
+}
+
+/// Builds a program prefix that passes `kill(pid, 0)` to the listener if `pid` could belong to
+/// another item. Probes within `own_pids` stay in the kernel, where no signal can interrupt them.
+pub fn intercept_probes(own_pids: &Range<u32>) -> BpfProgram {
+    // The long jumps lead past the end of the prefix.
+    vec![
+        encode(LOAD, 0, 0, ARCHITECTURE_OFFSET),
+        encode(IF_EQUAL, 0, 10, Abi::Native.audit_arch()),
+        encode(LOAD, 0, 0, NUMBER_OFFSET),
+        encode(IF_EQUAL, 0, 8, libc::SYS_kill as u32),
+        encode(LOAD, 0, 0, SECOND_ARGUMENT_OFFSET),
+        encode(IF_EQUAL, 0, 6, 0),
+        encode(LOAD, 0, 0, FIRST_ARGUMENT_OFFSET),
+        encode(IF_AT_LEAST, 0, 4, LOWEST_PID),
+        encode(IF_AT_LEAST, 3, 0, PID_LIMIT),
+        encode(IF_AT_LEAST, 0, 1, own_pids.start),
+        encode(IF_AT_LEAST, 0, 1, own_pids.end),
+        encode(RETURN, 0, 0, libc::SECCOMP_RET_USER_NOTIF),
+    ]
 }
 
 /// Joins sections into a program. A call through any other ABI kills the process.

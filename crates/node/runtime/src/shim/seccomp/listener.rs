@@ -1,14 +1,16 @@
-//! Handles the one call that the default filter passes to the shim: `socketcall(SYS_SOCKET)`.
+//! Handles the calls that the default filter passes to the shim: `socketcall(SYS_SOCKET)`, and a
+//! command's `kill(pid, 0)`.
 //!
-//! See seccomp_unotify(2), and `socketcall` for the reason.
+//! See seccomp_unotify(2), and `socketcall` and `pid_range` for the reasons.
 
 use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::event::{PollFd, PollFlags};
 
-use crate::sys;
+use super::abi::Abi;
+use crate::{shim::pid_range, sys};
 
-/// The notification descriptor of one installed filter. Once it is closed, the call fails with
+/// The notification descriptor of one installed filter. Once it is closed, the calls fail with
 /// ENOSYS.
 pub struct SeccompListener(pub OwnedFd);
 
@@ -25,9 +27,17 @@ impl SeccompListener {
             return events.is_empty().then_some(self);
         }
         if let Ok(request) = sys::seccomp::receive_notification(self.0.as_fd()) {
-            redirect(request.pid as i32, child);
-            // A redirected call no longer waits for this response.
-            let _ = sys::seccomp::reject_call(self.0.as_fd(), request.id, libc::ENOSYS);
+            let errno = if request.data.arch == Abi::Native.audit_arch() {
+                // As on the host, EPERM says that the process exists but cannot be signalled.
+                let pid = request.data.args[0] as i32;
+                let exists = child.is_some_and(|init| pid_range::is_used_elsewhere(init, pid));
+                exists.then_some(libc::EPERM)
+            } else {
+                redirect(request.pid as i32, child);
+                // A redirected call no longer waits for this response.
+                Some(libc::ENOSYS)
+            };
+            let _ = sys::seccomp::respond(self.0.as_fd(), request.id, errno);
         }
         Some(self)
     }

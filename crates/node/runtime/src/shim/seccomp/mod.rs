@@ -11,7 +11,7 @@ mod profile;
 #[cfg(target_arch = "x86_64")]
 mod socketcall;
 
-use std::{collections::BTreeSet, io, os::fd::OwnedFd, sync::Arc};
+use std::{collections::BTreeSet, io, ops::Range, os::fd::OwnedFd, sync::Arc};
 
 use parking_lot::Mutex;
 use seccompiler::{
@@ -80,14 +80,17 @@ pub fn precompile() {
 
 /// Installs a filter for this process. It needs `no_new_privs` or CAP_SYS_ADMIN.
 ///
-/// Returns the descriptor for a `SeccompListener` if the filter needs one.
+/// Returns the descriptor for a `SeccompListener` if the filter needs one. With `own_pids`, that
+/// also receives the probes for other PIDs.
 ///
 /// # Errors
 ///
 /// Fails if the kernel rejects the filter.
-pub fn install(program: &BpfProgram) -> io::Result<Option<OwnedFd>> {
-    if bpf::notifies(program) {
-        match sys::seccomp::install_filter_with_listener(program) {
+pub fn install(program: &BpfProgram, own_pids: Option<&Range<u32>>) -> io::Result<Option<OwnedFd>> {
+    let mut extended = own_pids.map(bpf::intercept_probes).unwrap_or_default();
+    extended.extend_from_slice(program);
+    if bpf::notifies(&extended) {
+        match sys::seccomp::install_filter_with_listener(&extended) {
             Ok(listener) => return Ok(Some(listener)),
             // A process has at most one listener, and a container around this node may hold it.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => {}

@@ -24,6 +24,7 @@ use crate::{
     },
     shim::{
         hooks::ContainerHooks,
+        pid_range::PidRange,
         process::{
             child::{Child, die_with_shim},
             command,
@@ -48,6 +49,8 @@ pub struct InitProcess<'a> {
     pub streams: ChildStdio,
     /// `records::USER`, open for writing.
     pub user_record: File,
+    /// The reservation of a command's PIDs.
+    pub pid_range: Option<PidRange>,
 }
 
 /// Opens the namespaces that the Pod's containers share, except the user namespace.
@@ -139,8 +142,17 @@ impl InitProcess<'_> {
 
     /// Runs in the child and returns only on failure. See `Child::start`.
     fn run(&self, report: BorrowedFd<'_>) -> String {
-        let InitProcess { intent, layout, root, program, hooks, namespaces, streams, user_record } =
-            self;
+        let InitProcess {
+            intent,
+            layout,
+            root,
+            program,
+            hooks,
+            namespaces,
+            streams,
+            user_record,
+            ..
+        } = self;
         let run_hooks =
             |stage| hooks.map_or(Ok(()), |hooks| hooks.run(stage, std::process::id() as i32));
         let run_create_hooks = || {
@@ -148,6 +160,11 @@ impl InitProcess<'_> {
             command::wait_for_shim(report).context(|| "wait for the createRuntime hooks".into())?;
             run_hooks(HookStage::CreateContainer)
         };
+        let pids = match self.pid_range.as_ref().map(PidRange::reserve).transpose() {
+            Ok(pids) => pids,
+            Err(error) => return format!("reserve a range of PIDs: {error}"),
+        };
+        let first_pid = pids.as_ref().map(|pids| pids.start);
         let enter = || -> Result<(InstalledStdio, Option<ResolvedUser>), Error> {
             let _ = nix::unistd::setsid();
             nix::sys::stat::umask(Mode::from_bits_truncate(0o022));
@@ -159,7 +176,8 @@ impl InitProcess<'_> {
             }
             // Unshare after joining the cgroups, which become the namespace's root.
             unshare(CloneFlags::CLONE_NEWCGROUP).context(|| "create a cgroup namespace".into())?;
-            let user = root.enter(intent, || program.resolve_user().ok(), run_create_hooks)?;
+            let user =
+                root.enter(intent, first_pid, || program.resolve_user().ok(), run_create_hooks)?;
             if let Some(user) = &user {
                 let step = || "record the container's user".into();
                 let mut file = user_record;
@@ -176,7 +194,9 @@ impl InitProcess<'_> {
         enter().map_or_else(
             |error| error.to_string(),
             |(streams, user)| {
-                program.execute(user, streams, report, || run_hooks(HookStage::StartContainer))
+                program.execute(user, pids.as_ref(), streams, report, || {
+                    run_hooks(HookStage::StartContainer)
+                })
             },
         )
     }

@@ -9,6 +9,7 @@
 use std::{
     ffi::CString,
     io,
+    ops::Range,
     os::{
         fd::{AsFd, BorrowedFd},
         unix::ffi::OsStrExt,
@@ -24,7 +25,7 @@ use nix::{
 use seccompiler::BpfProgram;
 
 use crate::{
-    ContainerSpec, Error, Rlimit, SandboxSpec,
+    ContainerSpec, Error, Rlimit, SandboxSpec, Seccomp,
     host::{rlimits, rootless},
     safe_path,
     shim::{
@@ -59,6 +60,9 @@ pub struct Program {
     no_new_privileges: bool,
     /// Seccomp filters in installation order. Empty if unconfined.
     filters: Arc<Vec<BpfProgram>>,
+    /// Whether the shim may answer probes for PIDs. It would misread those from a nested PID
+    /// namespace, and a custom profile is applied unchanged.
+    forwards_probes: bool,
     rlimits: Vec<Rlimit>,
 }
 
@@ -102,6 +106,8 @@ impl Program {
             no_new_privileges: !container.security.privileged
                 && !container.security.allow_privilege_escalation,
             filters: seccomp::build_filters(&container.security, &capabilities.names)?,
+            forwards_probes: matches!(container.security.seccomp, Seccomp::RuntimeDefault)
+                && capabilities.mask & capabilities::SYS_ADMIN == 0,
             rlimits: container.rlimits.clone(),
             capabilities,
         })
@@ -121,20 +127,23 @@ impl Program {
     ///
     /// `streams` are chowned to the user. Without an `image_user` the user is looked up again,
     /// since a volume may define it. `before_exec` runs last, under the container's confinement.
+    /// The shim answers probes for PIDs outside `own_pids`.
     pub fn execute(
         &self,
         image_user: Option<ResolvedUser>,
+        own_pids: Option<&Range<u32>>,
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
         before_exec: impl FnOnce() -> Result<(), Error>,
     ) -> String {
-        let Err(reason) = self.try_execute(image_user, streams, report, before_exec);
+        let Err(reason) = self.try_execute(image_user, own_pids, streams, report, before_exec);
         reason
     }
 
     fn try_execute(
         &self,
         image_user: Option<ResolvedUser>,
+        own_pids: Option<&Range<u32>>,
         streams: InstalledStdio,
         report: BorrowedFd<'_>,
         before_exec: impl FnOnce() -> Result<(), Error>,
@@ -185,10 +194,11 @@ impl Program {
         // Undo the shim's opt-out from transparent huge pages.
         let _ = nix::sys::prctl::set_thp_disable(false);
         for filter in self.filters.iter() {
-            if let Some(listener) = seccomp::install(filter)
-                .map_err(|error| format!("apply the seccomp filter: {error}"))?
+            if let Some(listener) =
+                seccomp::install(filter, own_pids.filter(|_| self.forwards_probes))
+                    .map_err(|error| format!("apply the seccomp filter: {error}"))?
             {
-                // Only 32-bit programs need the listener, so losing it does not fail the start.
+                // Few programs need the listener, so losing it does not fail the start.
                 let _ = control::send_descriptors(report, &[listener.as_fd()]);
             }
         }
