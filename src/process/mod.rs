@@ -51,6 +51,7 @@ pub fn bootstrap() -> Option<ExitCode> {
     if let Some(code) = crate::doctor::probes::dispatch(&arguments) {
         return Some(code);
     }
+    piecework_store::embedded::prevent_sparse_files();
     // Partly used huge pages inflate an idle server. mimalloc's `no_thp` feature does not cover
     // hosts where they are set to `always`. The shim enables them again for containers.
     let _ = prctl::set_thp_disable(true);

@@ -29,12 +29,13 @@ impl SmallDisk {
         SmallDisk(path)
     }
 
-    fn ext4(path: PathBuf, size: &str) -> Self {
+    fn ext4(path: PathBuf, size: &str, options: &[&str]) -> Self {
         let file = path.with_extension("ext4");
         fs::create_dir(&path).unwrap();
         assert!(
             Command::new("mke2fs")
                 .args(["-q", "-t", "ext4"])
+                .args(options)
                 .arg(&file)
                 .arg(size)
                 .output()
@@ -51,6 +52,22 @@ impl SmallDisk {
                 .success()
         );
         SmallDisk(path)
+    }
+
+    fn fill(&self) {
+        // Large writes leave a few blocks free, so continue with smaller ones.
+        for (number, bytes) in
+            (0..).zip(std::iter::successors(Some(1 << 20), |bytes| Some((bytes / 2).max(1024))))
+        {
+            let mut file = fs::File::create(self.0.join(format!("filling-{number}"))).unwrap();
+            while std::io::Write::write_all(&mut file, &vec![0; bytes])
+                .and_then(|()| file.sync_data())
+                .is_ok()
+            {}
+            if file.metadata().unwrap().len() == 0 && bytes == 1024 {
+                break;
+            }
+        }
     }
 }
 
@@ -148,7 +165,7 @@ fn command_that_fills_the_disk_fails_once() {
         ),
         ("refused", "", "cat /dev/zero > /big"),
     ] {
-        let disk = SmallDisk::ext4(directory.path().join(name), &format!("{mebibytes}M"));
+        let disk = SmallDisk::ext4(directory.path().join(name), &format!("{mebibytes}M"), &[]);
         import_busybox(&disk.0);
         let mut server = Server::start_in(&disk.0, &[&format!("--eviction-hard={thresholds}")]);
         let k = Kubectl::new(&newest_kubectl(), &server, name);
@@ -245,28 +262,42 @@ fn container_survives_a_full_disk() {
 #[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
 fn killed_server_restarts_on_a_full_disk() {
     let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
-    let disk = SmallDisk::ext4(directory.path().join("data"), "200m");
+    let disk = SmallDisk::ext4(directory.path().join("data"), "200m", &[]);
     let mut server = Server::start_in(&disk.0, &[]);
     let k = Kubectl::new(&newest_kubectl(), &server, "restart");
     k.ok(&["create", "configmap", "old"]);
     server.kill();
-    // Large writes leave a few blocks free, so continue with smaller ones.
-    for (number, bytes) in
-        (0..).zip(std::iter::successors(Some(1 << 20), |bytes| Some((bytes / 2).max(1024))))
-    {
-        let mut file = fs::File::create(disk.0.join(format!("filling-{number}"))).unwrap();
-        while std::io::Write::write_all(&mut file, &vec![0; bytes])
-            .and_then(|()| file.sync_data())
-            .is_ok()
-        {}
-        if file.metadata().unwrap().len() == 0 && bytes == 1024 {
-            break;
-        }
-    }
+    disk.fill();
     let mut server = Server::start_at(&disk.0, server.url.trim_start_matches("https://"), &[]);
     k.ok(&["delete", "configmap", "old"]);
     assert!(fs::read_to_string(disk.0.with_extension("log")).unwrap().contains("No space left"));
     server.stop();
+}
+
+/// With blocks smaller than a page, a few free KiB are enough to extend SQLite's mapped index, but
+/// not to use it.
+#[host_test(Root, Program("mke2fs"), KernelFile("/dev/loop-control"))]
+fn history_is_readable_on_a_full_disk_with_small_blocks() {
+    let directory = tempfile::Builder::new().prefix("piecework-test-").tempdir().unwrap();
+    let disk = SmallDisk::ext4(directory.path().join("disk"), "64m", &["-b", "1024"]);
+    let invoke = |arguments: &[&str]| {
+        let mut command = Command::new(binary_path());
+        command.arg(arguments[0]).arg("--data-dir").arg(disk.0.join("data"));
+        command.args(&arguments[1..]).output().unwrap()
+    };
+    assert!(invoke(&["run", "--name", "early", "--host", "--", "true"]).status.success());
+    let spare = fs::File::create(disk.0.join("spare")).unwrap();
+    let spare_kib = 40;
+    std::io::Write::write_all(&mut &spare, &vec![0; spare_kib << 10]).unwrap();
+    spare.sync_all().unwrap();
+    disk.fill();
+    for free_kib in (0..=spare_kib).step_by(2) {
+        spare.set_len(((spare_kib - free_kib) << 10) as u64).unwrap();
+        spare.sync_all().unwrap();
+        let output = invoke(&["history"]);
+        assert!(output.status.success(), "with {free_kib} KiB free: {output:?}");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("early"), "{output:?}");
+    }
 }
 
 /// A Pod that keeps forking gets at most 90% of the PIDs and is evicted, while another Pod keeps

@@ -29,6 +29,7 @@ pub use options::{
     RESIDENT_BYTES,
 };
 use outage::FailureFlag;
+pub use sqlite::vfs::dense_files::prevent_sparse_files;
 use sqlite::{
     checkpoint,
     database::Database,

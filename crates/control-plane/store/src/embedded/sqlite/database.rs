@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, params};
+use rusqlite::{Connection, OpenFlags, OptionalExtension, Row, ffi::SQLITE_IOERR_SHMSIZE, params};
 
 use super::{
     replay::{self, ReplayState},
@@ -126,7 +126,14 @@ pub(crate) fn connect(file: &Path, synced: bool) -> Result<Connection, Error> {
         connection.pragma_update(None, "journal_size_limit", WAL_LIMIT_BYTES as i64)?;
         Ok(connection)
     };
-    open().map_err(|cause| Error::backend(&format!("open {}", file.display()), cause))
+    open().map_err(|cause| {
+        let operation = format!("open {}", file.display());
+        // SQLite calls this only an I/O error.
+        if cause.sqlite_error().is_some_and(|code| code.extended_code == SQLITE_IOERR_SHMSIZE) {
+            return Error::backend(&operation, "the disk is full; free some space");
+        }
+        Error::backend(&operation, cause)
+    })
 }
 
 impl Database {

@@ -9,5 +9,5 @@ pub(super) mod checkpoint;
 pub(super) mod database;
 pub(super) mod history_reader;
 mod replay;
-mod vfs;
+pub(super) mod vfs;
 pub(super) mod wal_reservation;

@@ -11,6 +11,8 @@
 //! Connections must use `synchronous = FULL` and the default `locking_mode`, because the shim
 //! detects the end of a transaction or checkpoint from syncs and lock releases.
 //!
+//! `dense_files` changes the `unix` VFS itself, so it also applies to connections without the shim.
+//!
 //! # Safety
 //!
 //! SQLite calls a file's methods only between `xOpen` and `xClose`, passes buffers of the stated
@@ -29,6 +31,7 @@ macro_rules! unix {
 }
 
 mod database_file;
+pub(in crate::embedded) mod dense_files;
 #[cfg(test)]
 mod tests;
 mod wal_file;
