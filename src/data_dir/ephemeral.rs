@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::Context;
 use piecework_runtime::{
-    host::privileges::can_mount,
+    host::{privileges::can_mount, process::boot_id},
     linux::{LinuxOptions, LinuxRuntime},
 };
 use tempfile::TempDir;
@@ -30,7 +30,7 @@ use crate::control_plane::{
 const PREFIX: &str = "run-";
 /// Locked while the directory is in use. The kernel releases the lock when the process exits.
 const LOCK_FILE: &str = "alive";
-/// Exists if the run records history.
+/// Exists if the run records history, and holds the ID of the boot in which it started.
 const HISTORY_MARKER: &str = "records-history";
 /// Links to the data directory if the server belongs to `piecework with`, which keeps no claims.
 const DISPOSABLE_MARKER: &str = "disposable";
@@ -64,14 +64,14 @@ impl EphemeralDir {
             .context("failed to rename the ephemeral server's lock file")?;
         let created = Self { directory, _lock: lock };
         if can_mount() {
-            created.create_marker(MOUNTS_MARKER)?;
+            created.create_marker(MOUNTS_MARKER, "")?;
         }
         Ok(created)
     }
 
     /// Lets a later run archive the remaining attempts if this one is killed.
     pub fn enable_recovery(&self) -> anyhow::Result<()> {
-        self.create_marker(HISTORY_MARKER)
+        self.create_marker(HISTORY_MARKER, boot_id())
     }
 
     /// Marks the directory as that of `piecework with`.
@@ -80,9 +80,9 @@ impl EphemeralDir {
         symlink(data_dir, &path).with_context(|| format!("failed to create {}", path.display()))
     }
 
-    fn create_marker(&self, name: &str) -> anyhow::Result<()> {
+    fn create_marker(&self, name: &str, content: &str) -> anyhow::Result<()> {
         let path = self.path().join(name);
-        fs::write(&path, "").with_context(|| format!("failed to create {}", path.display()))
+        fs::write(&path, content).with_context(|| format!("failed to create {}", path.display()))
     }
 
     /// Returns the directory's path.
@@ -192,9 +192,14 @@ async fn remove(directory: &Path, history: &HistoryConfig) -> anyhow::Result<()>
             lifetime: Default::default(),
             rlimits: Vec::new(),
         })?;
-        if directory.join(HISTORY_MARKER).exists() {
+        if let Ok(boot) = fs::read(directory.join(HISTORY_MARKER)) {
             match Box::pin(recovery::archive_run(directory, runtime.as_ref(), history)).await {
                 Ok(found) => owners = found,
+                // The run's files are not synced, so damage is normal after a power loss. Its
+                // recorded results are safe, and its other items do not count as done.
+                Err(error) if boot != boot_id().as_bytes() => {
+                    tracing::debug!("cannot recover a run from before the last boot: {error:#}")
+                }
                 Err(error) => {
                     tracing::warn!("the history of a killed run is incomplete: {error:#}")
                 }

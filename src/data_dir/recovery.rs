@@ -24,6 +24,9 @@ pub async fn archive_run(
     runtime: &dyn Runtime,
     history: &HistoryConfig,
 ) -> anyhow::Result<ClaimOwners> {
+    // A power loss can leave the unsynced keys empty. Nothing trusts them any more, so the server
+    // may as well generate new ones.
+    let _ = piecework_fs::remove_tree(&directory.join("pki"));
     let config = ControlPlaneConfig {
         history: Some(history.clone()),
         content: ContentConfig::new(&history.directory.with_file_name(""), history.mode),

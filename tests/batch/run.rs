@@ -204,6 +204,32 @@ fn next_run_archives_the_attempts_of_a_killed_run() {
 }
 
 #[host_test(Root)]
+fn next_run_is_silent_about_keys_that_were_never_synced() {
+    check_next_run_after_damage("truncate -s0 pki/*/*");
+}
+
+#[host_test(Root)]
+fn next_run_is_silent_about_a_store_that_a_power_loss_has_torn() {
+    check_next_run_after_damage(
+        "echo earlier-boot >records-history; truncate -s0 store/*; seq 9999 >store/store.db",
+    );
+}
+
+/// Kills a run, and applies `script` to its working directory.
+fn check_next_run_after_damage(script: &str) {
+    let workspace = Workspace::new();
+    let mut child = workspace.start("run --host --shell -- 'echo started; exec sleep 1000'");
+    child.kill().unwrap();
+    child.wait().unwrap();
+    let mut damage = Command::new("sh");
+    damage.args(["-ec", &format!("cd run-*; {script}")]).current_dir(workspace.path("data"));
+    assert!(damage.status().unwrap().success());
+    let (out, err) = workspace.expect(0, "run --name next --host -- echo next");
+    assert_eq!(out, "next\n");
+    assert!(err.lines().all(|line| line.starts_with("job/next ")), "{err}");
+}
+
+#[host_test(Root)]
 fn forced_quit_archives_output_and_the_original_ttl() {
     let workspace = Workspace::new();
     let spec = "  backoffLimit: 0\n  ttlSecondsAfterFinished: 7\n";
