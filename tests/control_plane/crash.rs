@@ -60,7 +60,7 @@ fn a_sweep_keeps_its_results_under_faults() {
 #[host_test(Root, Program("mke2fs"), Program("nft"), Program("ss"), KernelFile("/dev/loop7"))]
 fn sweeps_keep_their_results_under_every_kind_of_fault() {
     let summary = run_sweep_rounds(25..38);
-    assert_eq!(summary.faults.len(), 7, "a kind of fault is missing: {summary}");
+    assert_eq!(summary.faults.len(), 8, "a kind of fault is missing: {summary}");
 }
 
 fn run_sweep_rounds(rounds: Range<u32>) -> sweeps::Summary {
@@ -68,7 +68,7 @@ fn run_sweep_rounds(rounds: Range<u32>) -> sweeps::Summary {
     let summary = sweeps::run(&sweeps::Options {
         program: binary_path().into(),
         directory: directory.path().to_owned(),
-        // None of these rounds has a fault that takes minutes.
+        // None of these rounds has a fault that takes minutes, such as a silent proxy.
         seed: 1,
         rounds,
         // A round takes up to two loop devices, and one other test can take two more

@@ -1,12 +1,15 @@
 //! The machines, processes and network of a round.
 //!
 //! The agent, the client and the driver each reach the server at another loopback address, so that
-//! the firewall can cut off one of them.
+//! the firewall can cut off one of them. In some rounds the client's address is that of a proxy.
 
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::{
+    batch::v1::Job,
+    core::v1::{Node, Pod},
+};
 use kube::{
     Api, ResourceExt,
     api::{DeleteParams, ListParams, Patch, PatchParams},
@@ -17,6 +20,7 @@ use tokio::process::Command;
 use super::{
     machine::{Machine, execute, kill_child},
     plan::{Cut, Entry, Peer, Plan, Role},
+    proxy::Proxy,
 };
 use crate::{
     AgentMode,
@@ -26,6 +30,8 @@ use crate::{
 
 const NODE: &str = "worker";
 const LISTEN_ADDRESS: &str = "0.0.0.0";
+const SERVER_PORT: u16 = 6443;
+const PROXY_PORT: u16 = 6444;
 const AGENT_ADDRESS: &str = "127.0.0.2";
 const CLIENT_ADDRESS: &str = "127.0.0.3";
 /// A node with a loopback address gets no serving certificate.
@@ -42,11 +48,12 @@ pub struct Cluster<'a> {
     plan: &'a Plan,
     /// The server's host, followed by that of a separate agent.
     hosts: Vec<Host>,
+    proxy: Option<Proxy>,
 }
 
 impl<'a> Cluster<'a> {
     pub fn new(program: &'a Path, directory: &'a Path, plan: &'a Plan) -> Self {
-        Self { program, directory, plan, hosts: Vec::new() }
+        Self { program, directory, plan, hosts: Vec::new(), proxy: None }
     }
 
     pub async fn start(&mut self) -> Result<()> {
@@ -55,9 +62,15 @@ impl<'a> Cluster<'a> {
         if self.plan.entry == Entry::Run {
             return Ok(());
         }
-        let server = self.machine(Role::Server);
-        let kubeconfig =
-            fs::read_to_string(server.kubeconfig()?)?.replace(LISTEN_ADDRESS, CLIENT_ADDRESS);
+        let port = if self.plan.has_proxy { PROXY_PORT } else { SERVER_PORT };
+        if self.plan.has_proxy {
+            let proxy = Proxy::start((CLIENT_ADDRESS, port), ("127.0.0.1", SERVER_PORT));
+            self.proxy = Some(proxy.await.context("failed to start the proxy")?);
+        }
+        let kubeconfig = fs::read_to_string(self.machine(Role::Server).kubeconfig()?)?.replace(
+            &format!("{LISTEN_ADDRESS}:{SERVER_PORT}"),
+            &format!("{CLIENT_ADDRESS}:{port}"),
+        );
         ensure!(kubeconfig.contains(CLIENT_ADDRESS), "the kubeconfig has an unexpected address");
         fs::write(self.directory.join("kubeconfig"), kubeconfig)?;
         if self.plan.agent == AgentMode::Separate {
@@ -116,11 +129,12 @@ impl<'a> Cluster<'a> {
         let name = if role == Role::Server { "server" } else { "agent" };
         let mut command = self.build(Some(role), &[name, &self.machine(role).data_flag()])?;
         if role == Role::Server {
-            command.args([&format!("--listen={LISTEN_ADDRESS}:6443"), "--job-backoff-cap=2s"]);
+            command.arg(format!("--listen={LISTEN_ADDRESS}:{SERVER_PORT}"));
+            command.arg("--job-backoff-cap=2s");
             command.args(["--tls-san", AGENT_ADDRESS, "--tls-san", CLIENT_ADDRESS]);
             command.args(self.plan.history_flag());
         } else {
-            command.arg(format!("--server=https://{AGENT_ADDRESS}:6443"));
+            command.arg(format!("--server=https://{AGENT_ADDRESS}:{SERVER_PORT}"));
             command.args(["--node-ip", NODE_ADDRESS]);
             command.args(["--token-file=../token", "--node-lease-duration=8s"]);
         }
@@ -166,6 +180,15 @@ impl<'a> Cluster<'a> {
 
     pub async fn reconnect(&self) -> Result<()> {
         execute(Command::new("nft").arg("delete table ip partition")).await.map(drop)
+    }
+
+    pub fn silence_proxy(&self) -> Result<()> {
+        self.proxy.as_ref().context("the round has no proxy")?.silence_connections();
+        Ok(())
+    }
+
+    pub async fn connect_to_jobs(&self) -> Result<Api<Job>> {
+        Ok(Api::default_namespaced(connect(&self.machine(Role::Server).kubeconfig()?).await?))
     }
 
     /// Deletes the Node, and returns when its Pods have failed. With `force`, this makes the

@@ -115,27 +115,32 @@ impl Ledger {
         Ok(found)
     }
 
-    /// Parses the mixed lines of all attempts, and returns the finished executions that are whole.
+    /// Parses the mixed lines of all attempts, and returns the finished executions whose every line
+    /// appears exactly once.
     pub fn parse_interleaved(&self, output: &str) -> Result<Vec<Execution>> {
         let Entries { started, mut finished, .. } = self.read()?;
         let mut counts = BTreeMap::from_iter(started.iter().map(|each| (each.prefix(), 0)));
-        let mut stray_lines = 0;
+        let mut stray_prefixes = Vec::new();
         for line in output.split_inclusive('\n') {
             let (prefix, text) = line.split_at(line.rfind(' ').map_or(0, |space| space + 1));
             match counts.get_mut(prefix) {
                 Some(count) if self.lines.get(*count).is_some_and(|next| next == text) => {
                     *count += 1
                 }
-                _ => stray_lines += 1,
+                _ => stray_prefixes.push(prefix),
             }
         }
         // An interrupted attempt can end within a line.
         let interrupted = started.len() - collect_indexes(&finished).len();
+        let stray_lines = stray_prefixes.len();
         ensure!(
             stray_lines <= interrupted,
             "{stray_lines} lines are cut, repeated or out of order"
         );
-        finished.retain(|execution| counts.get(&execution.prefix()) == Some(&self.lines.len()));
+        finished.retain(|execution| {
+            let prefix = execution.prefix();
+            counts.get(&prefix) == Some(&self.lines.len()) && !stray_prefixes.contains(&&*prefix)
+        });
         Ok(finished)
     }
 

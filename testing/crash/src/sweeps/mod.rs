@@ -9,6 +9,7 @@ mod cluster;
 mod ledger;
 mod machine;
 mod plan;
+mod proxy;
 mod round;
 
 use std::{

@@ -6,6 +6,9 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 
 use crate::AgentMode;
 
+/// One round in this many has a silent proxy, which costs its readers a minute or more.
+const SILENT_PROXY_PERIOD: u32 = 20;
+
 /// The command that starts the sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry {
@@ -67,6 +70,8 @@ pub enum Fault {
         peer: Peer,
         cut: Cut,
     },
+    /// The clients' open connections discard all data for good, but stay open. New ones work.
+    SilentProxy,
     /// Deletes the Node during a partition. Its Pods are deleted by force, or else left to the
     /// garbage collector, which takes about a minute.
     DeleteNode {
@@ -104,6 +109,10 @@ pub struct Plan {
     pub pause: Duration,
     pub collects: bool,
     pub has_slow_reader: bool,
+    /// Whether `logs -f` reads the sweep too, as a second client.
+    pub follows_logs: bool,
+    /// Whether clients connect through a proxy, whose silence is then the first fault.
+    pub has_proxy: bool,
     pub steps: Vec<Step>,
     /// Whether the server loses power as soon as the sweep is reported as complete.
     pub ends_with_power_loss: bool,
@@ -112,7 +121,13 @@ pub struct Plan {
 impl Plan {
     pub fn generate(seed: u64, round: u32) -> Self {
         let random = &mut StdRng::seed_from_u64(seed.rotate_left(32) ^ u64::from(round));
-        let entry = choose(random, &[Entry::Run, Entry::Attach, Entry::Attach, Entry::Submit]);
+        // The round's number decides this, so that tests can avoid the slow rounds.
+        let has_proxy = round.is_multiple_of(SILENT_PROXY_PERIOD);
+        let entry = if has_proxy {
+            choose(random, &[Entry::Attach, Entry::Attach, Entry::Submit])
+        } else {
+            choose(random, &[Entry::Run, Entry::Attach, Entry::Attach, Entry::Submit])
+        };
         let is_separate = entry != Entry::Run && random.random_bool(0.6);
         let mut modes = vec![Mode::Default, Mode::Default, Mode::BatchOff, Mode::Single];
         if entry != Entry::Submit {
@@ -148,6 +163,8 @@ impl Plan {
             } else {
                 0.8
             }),
+            follows_logs: has_proxy || (entry != Entry::Run && round.is_multiple_of(2)),
+            has_proxy,
             steps: Vec::new(),
             ends_with_power_loss: random.random_bool(0.25),
         };
@@ -156,7 +173,7 @@ impl Plan {
     }
 
     fn add_steps(&mut self, random: &mut StdRng) {
-        let min_steps = u32::from(self.retention == Retention::Ample);
+        let min_steps = u32::from(self.retention == Retention::Ample || self.has_proxy);
         let mut after_items = 1;
         for _ in 0..random.random_range(min_steps..min_steps + 3) {
             let fault = self.choose_fault(random);
@@ -183,6 +200,9 @@ impl Plan {
         };
         // Only the first fault can be one that takes minutes, so that the round ends in time.
         let is_first = self.steps.is_empty();
+        if is_first && self.has_proxy {
+            return Fault::SilentProxy;
+        }
         let cut = match random.random::<f64>() {
             ..0.1 if is_first => Cut::HalfOpen,
             ..0.7 => Cut::Reset,
@@ -196,7 +216,7 @@ impl Plan {
         if self.entry != Entry::Submit && !self.kills_client() {
             faults.push(Fault::KillClient);
         }
-        if self.entry == Entry::Attach && !self.kills_client() {
+        if self.follows_logs || (self.entry == Entry::Attach && !self.kills_client()) {
             faults.push(Fault::Partition { peer: Peer::Client, cut });
         }
         if self.agent == AgentMode::Separate {
@@ -231,12 +251,14 @@ impl Plan {
         let mut names = Vec::from_iter(self.steps.iter().map(|step| match step.fault {
             Fault::Kill(_) | Fault::KillClient => "kills",
             Fault::Partition { .. } => "partitions",
+            Fault::SilentProxy => "silent proxies",
             Fault::DeleteNode { .. } => "deleted Nodes",
             Fault::FillDisk { .. } => "full disks",
             Fault::PowerLoss(_) => "power losses",
         }));
         names.extend(self.ends_with_power_loss.then_some("power losses"));
         names.extend(self.has_slow_reader.then_some("slow readers"));
+        names.extend(self.follows_logs.then_some("followed logs"));
         names.extend(self.history_flag().map(|_| "small histories"));
         names
     }
@@ -250,6 +272,7 @@ impl fmt::Display for Plan {
         parts.extend(self.collects.then(|| "--collect".into()));
         parts.extend(self.history_flag().map(String::from));
         parts.extend(self.has_slow_reader.then(|| "slow reader".into()));
+        parts.extend(self.follows_logs.then(|| "logs -f".into()));
         parts.extend(self.steps.iter().map(|step| format!("{:?}", step.fault)));
         parts.extend(self.ends_with_power_loss.then(|| "final power loss".into()));
         formatter.write_str(&parts.join(", "))

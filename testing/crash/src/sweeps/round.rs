@@ -39,6 +39,8 @@ struct Round<'a> {
     activity: String,
     /// The executions that the last successful reader has delivered.
     delivered: Vec<Execution>,
+    /// The executions that `logs -f` has printed whole, if it has succeeded.
+    followed: Option<Vec<Execution>>,
 }
 
 pub async fn run(
@@ -57,6 +59,7 @@ pub async fn run(
         gate: File::create(directory.join("gate"))?,
         activity: String::new(),
         delivered: Vec::new(),
+        followed: None,
     };
     match timeout(options.timeout, round.execute()).await {
         Ok(result) => {
@@ -85,7 +88,9 @@ impl Round<'_> {
             self.cluster.power_on(Role::Server).await?;
         }
         self.observe_history().await?;
-        self.check_results().await
+        self.check_results().await?;
+        self.findings.check(Violation::FalseSuccess, self.compare_followed());
+        Ok(())
     }
 
     async fn run_sweep(&mut self) -> Result<()> {
@@ -97,6 +102,7 @@ impl Round<'_> {
         if plan.entry == Entry::Submit {
             client.child.wait().await?;
         }
+        let follower = if plan.follows_logs { self.follow_logs(&mut client).await? } else { None };
         for (position, step) in plan.steps.iter().enumerate() {
             if !self.wait_for_items(step.after_items, &mut client).await? {
                 break;
@@ -123,7 +129,31 @@ impl Round<'_> {
             let waited = self.invoke("wait", &["wait", JOB]).await?;
             self.findings.check(Violation::CommandFailed, waited.expect_code(0));
         }
+        if let Some(follower) = follower {
+            self.begin("waiting for logs -f to exit")?;
+            self.check_follower(&follower.finish().await?);
+        }
         Ok(())
+    }
+
+    /// Starts `logs -f` once the Job exists. Returns `None` if `client` exits without a Job.
+    async fn follow_logs(&mut self, client: &mut Client) -> Result<Option<Client>> {
+        self.begin("waiting for the Job")?;
+        let jobs = self.cluster.connect_to_jobs().await?;
+        loop {
+            let has_exited = client.child.try_wait()?.is_some();
+            if jobs.get_opt(JOB).await?.is_some() {
+                break;
+            } else if has_exited {
+                return Ok(None);
+            }
+            sleep(POLL_PERIOD).await;
+        }
+        let command = self.cluster.build_remote(None, &["logs", "-f", "--all", JOB])?;
+        let follower = self.spawn("logs", command, false)?;
+        // A command may fail if its server is down from the start, so the faults have to wait.
+        follower.wait_for_output().await?;
+        Ok(Some(follower))
     }
 
     fn start_sweep(&mut self) -> Result<Client> {
@@ -188,6 +218,7 @@ impl Round<'_> {
             }
             Fault::KillClient => client.child.kill().await?,
             Fault::Partition { peer, cut } => self.cluster.disconnect(peer, cut).await?,
+            Fault::SilentProxy => self.cluster.silence_proxy()?,
             Fault::DeleteNode { .. } => self.cluster.disconnect(Peer::Agent, Cut::Reset).await?,
             Fault::FillDisk { role, free_kib } => {
                 filler = Some(self.cluster.machine(role).fill_disk(free_kib << 10)?);
@@ -202,7 +233,7 @@ impl Round<'_> {
         self.begin(&format!("ending {:?}", step.fault))?;
         match step.fault {
             Fault::Kill(role) => self.cluster.start_daemon(role).await?,
-            Fault::KillClient => {}
+            Fault::KillClient | Fault::SilentProxy => {}
             Fault::Partition { .. } => self.cluster.reconnect().await?,
             Fault::DeleteNode { force } => {
                 self.cluster.delete_node(force).await?;
@@ -290,6 +321,28 @@ impl Round<'_> {
         Ok(())
     }
 
+    fn check_follower(&mut self, logs: &Delivery) {
+        if logs.status.success() {
+            let found = self.parse_output(logs, Mode::LineBuffer, &(0..self.plan.items).collect());
+            let checked = found.map(|found| self.followed = Some(found));
+            self.findings.check(Violation::FalseSuccess, checked.context(logs.name.clone()));
+        } else {
+            let may_be_gone = self.plan.retention == Retention::Overflow;
+            self.findings.check(Violation::CommandFailed, logs.expect_code(i32::from(may_be_gone)));
+        }
+    }
+
+    /// Checks that the executions that `logs -f` has printed include the successful ones. Only the
+    /// other readers can tell those from executions that finished but were never recorded.
+    fn compare_followed(&self) -> Result<()> {
+        let Some(followed) = &self.followed else { return Ok(()) };
+        let mut common = self.delivered.clone();
+        common.retain(|execution| followed.contains(execution));
+        let missing = &collect_indexes(&self.delivered) - &collect_indexes(&common);
+        ensure!(missing.is_empty(), "logs lacks the successful execution of items {missing:?}");
+        Ok(())
+    }
+
     async fn check_results(&mut self) -> Result<()> {
         let plan = self.plan;
         let may_be_gone = plan.retention == Retention::Overflow;
@@ -355,6 +408,32 @@ impl Round<'_> {
         }
     }
 
+    /// Returns the executions whose output is whole, and fails unless each of `items` has one.
+    fn parse_output(
+        &self,
+        delivery: &Delivery,
+        mode: Mode,
+        items: &BTreeSet<u32>,
+    ) -> Result<Vec<Execution>> {
+        let mut found = match mode {
+            Mode::LineBuffer => self.ledger.parse_interleaved(&delivery.stdout)?,
+            _ => self.ledger.parse_grouped(&delivery.stdout)?,
+        };
+        let missing = items - &collect_indexes(&found);
+        ensure!(missing.is_empty(), "the output of items {missing:?} is missing or not exact");
+        ensure!(
+            mode != Mode::KeepOrder || found.is_sorted_by_key(|each| each.index),
+            "the items are out of order"
+        );
+
+        found.retain(|each| {
+            delivery.stderr.matches(&format!("stderr of {}\n", each.token)).count() == 1
+        });
+        let missing = items - &collect_indexes(&found);
+        ensure!(missing.is_empty(), "the stderr of items {missing:?} is missing or repeated");
+        Ok(found)
+    }
+
     /// Compares a command's output and files with the ledger, and with the previous reader's.
     fn compare(
         &mut self,
@@ -363,21 +442,7 @@ impl Round<'_> {
         owed: BTreeSet<u32>,
         files: Option<&Path>,
     ) -> Result<()> {
-        let mut found = match mode {
-            Mode::LineBuffer => self.ledger.parse_interleaved(&delivery.stdout)?,
-            _ => self.ledger.parse_grouped(&delivery.stdout)?,
-        };
-        let missing = &owed - &collect_indexes(&found);
-        ensure!(missing.is_empty(), "the output of items {missing:?} is missing");
-        ensure!(
-            mode != Mode::KeepOrder || found.is_sorted_by_key(|each| each.index),
-            "the items are out of order"
-        );
-
-        found.retain(|each| delivery.stderr.contains(&format!("stderr of {}\n", each.token)));
-        let missing = &owed - &collect_indexes(&found);
-        ensure!(missing.is_empty(), "the stderr of items {missing:?} is missing");
-
+        let found = self.parse_output(delivery, mode, &owed)?;
         if let Some(directory) = files {
             for index in owed {
                 self.ledger.check_file(directory, index, &found)?;
