@@ -19,6 +19,8 @@ const CHANGE_DIVISOR: u64 = 20;
 const RESCAN_DIVISOR: u64 = 50;
 /// A disk is running low once less than this fraction of it is free above the eviction threshold.
 const LOW_SPACE_DIVISOR: u64 = 10;
+/// Whoever took less than this fraction of a disk has not filled it, however short it already was.
+const MIN_BLAME_DIVISOR: u64 = 100;
 
 /// The state of the node's disk before it began to run low, which shows who has filled it.
 ///
@@ -59,7 +61,8 @@ impl DiskMark {
         let before = self.held.get(&member.namespace).copied().unwrap_or(0);
         let taken = sum_on_node(member, node).saturating_sub(before);
         let lost = self.available.saturating_sub(disk.available());
-        (disk.available() <= reserve && lost > 0 && taken >= lost / 2).then(|| {
+        let limit = (lost / 2).max(disk.capacity / MIN_BLAME_DIVISOR);
+        (disk.available() <= reserve && lost > 0 && taken >= limit).then(|| {
             format!(
                 "namespace {} has filled the disk of node {node}: it wrote {} when {} was free; \
                  write less, or ask an administrator for more disk space",
@@ -180,6 +183,7 @@ mod tests {
             (&[(0, 900), (240, 660), (240, 0)], false),
             (&[(0, 900), (0, 25), (10, 15)], false),
             (&[(200, 0)], false),
+            (&[(0, 15), (2, 13)], false),
         ] {
             let mut mark = DiskMark::default();
             let mut message = None;
