@@ -37,8 +37,9 @@ pub struct Memory {
     ended: VecDeque<(Timestamp, Arc<PlacedPod>)>,
     /// The backfilled Pods that delayed a holder in the last round, with their deadlines.
     pub(crate) evictions: Vec<(Timestamp, Arc<Pod>)>,
-    /// When the first place that the last round kept for a successor is given up.
-    pub(crate) kept_until: Option<Timestamp>,
+    /// When the first of the last round's waits ends: that of a place for a successor, or that of a
+    /// last retry for another device.
+    pub(crate) wait_ends_at: Option<Timestamp>,
     job_turns: BTreeMap<String, JobTurn>,
     job_turn_count: u64,
     /// In order of precedence.
@@ -132,7 +133,7 @@ impl Memory {
 
     /// Returns when, after `now`, another round is needed even if nothing changes.
     pub fn find_next_round(&self, now: Timestamp) -> Option<Timestamp> {
-        let times = self.evictions.iter().map(|(time, _)| *time).chain(self.kept_until);
+        let times = self.evictions.iter().map(|(time, _)| *time).chain(self.wait_ends_at);
         let firm = self.reservations.iter().filter(|reservation| reservation.is_firm);
         let lapses = firm.filter_map(|reservation| Some(reservation.patience?.ends_at));
         times.chain(lapses).filter(|time| *time > now).min()

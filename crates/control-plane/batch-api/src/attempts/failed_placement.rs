@@ -13,6 +13,8 @@ pub const FAILED_PLACEMENTS_ANNOTATION: &str = "piecework.dev/failed-placements"
 /// On a Pod with devices: `true` if its item has no further retry, so that it may wait for devices
 /// on which it has not failed.
 pub const LAST_RETRY_ANNOTATION: &str = "piecework.dev/last-retry";
+/// The scheduler's reason for keeping a last retry off a node.
+pub const FAILED_DEVICES_REASON: &str = "node(s) had only devices on which the item has failed";
 const MAX_PLACEMENTS: usize = 16;
 /// How long a last retry waits for devices that its own Job is not using.
 const MAX_WAIT_FOR_OTHER_JOBS: SignedDuration = SignedDuration::from_mins(10);
@@ -81,7 +83,11 @@ impl<'a> LastRetry<'a> {
 
     /// Returns whether it still waits for devices that other Jobs hold, which may never end.
     pub fn waits_for_other_jobs(&self, now: Timestamp) -> bool {
-        let created = self.0.metadata.creation_timestamp.as_ref();
-        created.is_some_and(|created| now.duration_since(created.0) < MAX_WAIT_FOR_OTHER_JOBS)
+        self.find_wait_end().is_some_and(|end| now < end)
+    }
+
+    /// Returns when it stops waiting for devices that other Jobs hold.
+    pub fn find_wait_end(&self) -> Option<Timestamp> {
+        self.0.metadata.creation_timestamp.as_ref()?.0.checked_add(MAX_WAIT_FOR_OTHER_JOBS).ok()
     }
 }

@@ -5,7 +5,8 @@ mod interruption;
 mod pod_items;
 
 pub use failed_placement::{
-    FAILED_PLACEMENTS_ANNOTATION, FailedPlacement, LAST_RETRY_ANNOTATION, LastRetry,
+    FAILED_DEVICES_REASON, FAILED_PLACEMENTS_ANNOTATION, FailedPlacement, LAST_RETRY_ANNOTATION,
+    LastRetry,
 };
 pub use interruption::{
     FAIL_ON_FAULT_ANNOTATION, INTERRUPTED_CONDITION, is_command, is_interrupted, needs_record,

@@ -8,7 +8,10 @@ use k8s_openapi::api::{
     core::v1::{ContainerStatus, Pod},
 };
 use piecework_api::pod::condition;
-use piecework_batch_api::extensions::{JobExtensions, reason};
+use piecework_batch_api::{
+    attempts::{FAILED_DEVICES_REASON, LastRetry},
+    extensions::{JobExtensions, reason},
+};
 
 use crate::job::{
     conditions,
@@ -164,7 +167,7 @@ fn find_pending_deadline(owned: &[PodSummary<'_>], limit: SignedDuration) -> Opt
 
 /// Returns since when a pending Pod has made no progress, or `None` if it is not waiting.
 fn find_wait_start(pod: &Pod) -> Option<Timestamp> {
-    if pods::phase(pod) != "Pending" {
+    if pods::phase(pod) != "Pending" || waits_for_other_device(pod) {
         return None;
     }
     let mut since = pods::creation_time(pod);
@@ -180,6 +183,20 @@ fn find_wait_start(pod: &Pod) -> Option<Timestamp> {
         .filter(|initialized| initialized.status == "True" && has_init_containers(pod))
         .and_then(|initialized| initialized.last_transition_time.as_ref());
     Some(initialized.map_or(since, |time| since.max(time.0)))
+}
+
+/// Returns whether the Pod is a last retry that may be passing over a device on purpose. Its status
+/// does not show such a wait on a node, so there only a reported problem counts.
+fn waits_for_other_device(pod: &Pod) -> bool {
+    if LastRetry::from_pod(pod).is_none() {
+        return false;
+    }
+    if piecework_api::pod::node(pod).is_none() {
+        return describe_wait(pod).contains(FAILED_DEVICES_REASON);
+    }
+    pods::iter_container_statuses(pod)
+        .filter_map(|status| status.state.as_ref()?.waiting.as_ref())
+        .all(|waiting| waiting.message.is_none())
 }
 
 fn has_init_containers(pod: &Pod) -> bool {
@@ -230,8 +247,34 @@ fn describe_wait(pod: &Pod) -> String {
 #[cfg(test)]
 mod tests {
     use k8s_openapi::api::core::v1::PodCondition;
+    use piecework_batch_api::attempts::LAST_RETRY_ANNOTATION;
+    use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_wait_of_a_last_retry_for_another_device_does_not_count() {
+        let unschedulable = |message: &str| {
+            let condition = json!({"type": "PodScheduled", "status": "False", "message": message});
+            json!({"phase": "Pending", "conditions": [condition]})
+        };
+        let waiting = |message: Option<&str>| {
+            let container = json!({"name": "c", "state": {"waiting": {"message": message}}});
+            json!({"phase": "Pending", "containerStatuses": [container]})
+        };
+        for (is_last, node, status, counts) in [
+            ("true", None, unschedulable(FAILED_DEVICES_REASON), false),
+            ("true", None, unschedulable("Insufficient cpu"), true),
+            ("true", Some("n"), waiting(None), false),
+            ("true", Some("n"), waiting(Some("no such image")), true),
+            ("false", Some("n"), waiting(None), true),
+        ] {
+            let metadata = json!({"annotations": {LAST_RETRY_ANNOTATION: is_last}});
+            let pod = json!({"metadata": metadata, "spec": {"nodeName": node}, "status": status});
+            let pod: Pod = piecework_codec::from_value(pod).unwrap();
+            assert_eq!(find_wait_start(&pod).is_some(), counts, "{pod:?}");
+        }
+    }
 
     #[test]
     fn scheduler_message_round_trips_through_a_missed_start() {

@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use piecework_batch_api::attempts::FAILED_DEVICES_REASON;
+
 const INSUFFICIENT: &str = "Insufficient ";
 
 /// Why a Pod cannot use a node.
@@ -103,7 +105,7 @@ impl fmt::Display for Rejection {
                 "node(s) didn't satisfy existing pods anti-affinity rules"
             }
             Self::Reserved => "node(s) were reserved for a pod ahead in the queue",
-            Self::FailedDevices => "node(s) had only devices on which the item has failed",
+            Self::FailedDevices => FAILED_DEVICES_REASON,
             Self::PreemptionUnhelpful => "Preemption is not helpful for scheduling",
             Self::NoVictims => "No preemption victims found for incoming pod",
         })

@@ -11,6 +11,7 @@ use std::{
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
+use piecework_batch_api::attempts::LastRetry;
 
 use crate::{
     Memory, SchedulingDecision, SchedulingOrder, Snapshot, claims, filter, gang,
@@ -39,7 +40,9 @@ pub fn schedule(snapshot: &Snapshot<'_>, memory: &mut Memory) -> Vec<SchedulingD
     queue.sort_by_cached_key(|pod| QueuePosition::from_pod(pod));
     let units: Vec<Unit<'_>> = gang::form_units(snapshot, queue);
     let placer = Placer::new(snapshot, snapshot.cluster.view());
-    memory.kept_until = None;
+    let retries =
+        snapshot.pending.iter().filter_map(|pod| LastRetry::from_pod(pod)?.find_wait_end());
+    memory.wait_ends_at = retries.filter(|end| *end > snapshot.now).min();
     let mut round = Round {
         planner: Planner::new(std::mem::take(&mut memory.reservations)),
         placer,
@@ -174,7 +177,8 @@ impl<'a> Round<'a, '_> {
             {
                 node_info.nominate(pod, demand);
                 self.ledger.charge(pod, demand);
-                self.memory.kept_until = self.memory.kept_until.into_iter().chain([*until]).min();
+                self.memory.wait_ends_at =
+                    self.memory.wait_ends_at.into_iter().chain([*until]).min();
             }
             !goes_first
         });

@@ -506,6 +506,11 @@ fn last_retry_waits_for_a_node_with_a_device_on_which_it_has_not_failed() {
                 {FAILED_PLACEMENTS_ANNOTATION: failed, LAST_RETRY_ANNOTATION: is_last.to_string()},
         });
         cluster.queue.insert(&pod("retry", "1", "0", json!({"metadata": metadata, "spec": gpu()})));
+        if expected == Some(10) {
+            assert!(cluster.settle().is_empty());
+            let next = cluster.memory.find_next_round(cluster.now()).unwrap();
+            assert_eq!(next.as_second(), cluster.seconds + 600);
+        }
         let minutes = (0..20).find(|minute| !cluster.wait(60.min(minute * 60)).settle().is_empty());
         assert_eq!(minutes, expected, "{other} {is_last}");
         if minutes.is_none() {
