@@ -10,7 +10,7 @@ use piecework_batch_api::{
     history::{Attempt, FailureGroup, JobOutcome, OutputState},
     items::{ItemIndexes, Parameters, steering},
     run_time::{self, DEFAULT_RUN_TIME_ANNOTATION, MAX_RUN_TIME_ANNOTATION},
-    sweep::{Continuation, SweepStatus},
+    sweep::{Continuation, SweepStatus, uses_resume},
 };
 
 use crate::{
@@ -317,12 +317,19 @@ fn suggest_rerun(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     let memory = scheduling::suggest_request(snapshot, "memory").or(memory);
     let cpus = scheduling::suggest_request(snapshot, "cpu");
     note_unmet_dependencies(snapshot, explanation);
-    let name = snapshot.name();
-    let mut arguments = vec!["rerun", name.as_str(), "--failed"];
+    let mut options = Vec::new();
     for (flag, value) in [("--cpus", &cpus), ("--memory", &memory), ("--timeout", &timeout)] {
-        arguments.extend(value.iter().flat_map(|value| [flag, value]));
+        options.extend(value.iter().flat_map(|value| [flag, value]));
     }
-    explanation.suggest(snapshot.format_command(&arguments));
+    if uses_resume(&snapshot.job) {
+        // `rerun` would not notice that a fix has made the other results stale.
+        let options = [&["--resume"], &options[..]].concat().join(" ");
+        explanation.notes.push(format!("To continue, repeat the command with {options}."));
+    } else {
+        let name = snapshot.name();
+        let arguments = [&["rerun", &name, "--failed"], &options[..]].concat();
+        explanation.suggest(snapshot.format_command(&arguments));
+    }
     let [cpus, memory] =
         [cpus, memory].map(|amount| amount.filter(|text| text != scheduling::UNKNOWN_AMOUNT));
     explanation.rerun = Some(RerunHint { cpus, memory, timeout });

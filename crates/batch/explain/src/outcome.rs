@@ -98,9 +98,14 @@ pub fn explain(snapshot: &JobSnapshot, explanation: &mut Explanation) {
     explanation.add_cause(reason, message.unwrap_or_default());
     if reason == "MaxFailedIndexesExceeded" {
         let job = &snapshot.job;
-        let finished = ItemIndexes::completed(job).len() + ItemIndexes::failed(job).len();
-        let total = ItemIndexes::from_job(job).unwrap_or_default().len();
-        if let rest @ 1.. = total.saturating_sub(finished) {
+        let mut rest = ItemIndexes::from_job(job).unwrap_or_default();
+        // An item that was awaiting a retry is among the listed failures, but not in the status.
+        let listed =
+            snapshot.failures.iter().flat_map(|group| ItemIndexes::parse(&group.all_indexes));
+        for counted in listed.chain([ItemIndexes::completed(job), ItemIndexes::failed(job)]) {
+            rest = rest.difference(&counted);
+        }
+        if let rest @ 1.. = rest.len() {
             explanation
                 .notes
                 .push(format!("{} did not start or finish.", count(rest.into(), "item")));

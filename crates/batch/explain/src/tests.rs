@@ -491,3 +491,18 @@ fn a_command_is_explained_by_its_items() {
     snapshot.inputs.insert(1, encode("scale"));
     assert!(!explain(&snapshot).to_string().contains("All 2"));
 }
+
+#[test]
+fn an_item_that_awaited_a_retry_is_counted_once() {
+    let spec = json!({"completionMode": "Indexed", "completions": 10, "maxFailedIndexes": 1});
+    let mut status = failed("MaxFailedIndexesExceeded");
+    status["failedIndexes"] = "0,1".into();
+    let mut snapshot = build_snapshot(&json!({"spec": spec, "status": status}));
+    let group = piecework_batch_api::history::FailureGroup {
+        items: 3,
+        all_indexes: "0-2".into(),
+        ..Default::default()
+    };
+    snapshot.failures.push(group);
+    assert!(explain(&snapshot).to_string().contains("7 items did not start or finish"));
+}

@@ -24,6 +24,12 @@ pub const RERUN_OF_LABEL: &str = RERUN_OF_ANNOTATION;
 /// Separates the sweep's name from the number in the name of a rerun.
 pub const NAME_INFIX: &str = "-rerun-";
 
+/// Returns whether a command was started with `--resume`.
+pub fn uses_resume(job: &Job) -> bool {
+    let text = find_annotation(job, DEPENDS_ON_ANNOTATION).unwrap_or_default();
+    serde_json::from_str::<serde_json::Value>(text).is_ok_and(|found| found["resume"] == true)
+}
+
 /// The place of a Job in its sweep, and the items that it leaves to earlier Jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
