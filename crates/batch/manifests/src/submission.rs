@@ -4,6 +4,7 @@
 
 use std::{
     collections::BTreeSet,
+    path::PathBuf,
     pin::{Pin, pin},
 };
 
@@ -22,10 +23,10 @@ use piecework_client::{
         ApiClient, Failure, Reporter, append_query, discovery::Resources, object::SelectedObject,
     },
 };
-use piecework_explain::text::format_command;
+use piecework_explain::text::{count, format_command};
 use piecework_jobs::{
     authorship::find_other_user,
-    build::{host, notice::find_own, portability, schedule::Schedule},
+    build::{host, notice::find_own, portability, rerun::format_name, schedule::Schedule},
     caller::Caller,
     collect::collects_files,
     fields::{is_command_job, is_job, reads_stdin, uses_host},
@@ -45,6 +46,7 @@ use piecework_jobs::{
         ttl,
         upload::check_stored,
     },
+    sweep::Execution,
     sweep::SweepBase,
 };
 use serde_json::{Value, json};
@@ -374,9 +376,8 @@ impl<'a> Submission<'a> {
         created.is_on_kubernetes = self.is_on_kubernetes;
         let base = self.base.take().unwrap_or_default();
         created.earlier = base.shares.into();
-        for path in base.replaceable.iter().filter(|_| !self.request.detach) {
-            // A file that stays is reported as a conflict when its successor arrives.
-            let _ = std::fs::remove_file(path);
+        if let Some(newest) = base.newest.filter(|_| !self.request.detach) {
+            self.remove_replaced(&base.replaceable, &newest, reporter);
         }
         let server = (self.request.server.as_ref())
             .map(|server| format!(" {}", server.describe(&created.object.namespace)));
@@ -388,6 +389,22 @@ impl<'a> Submission<'a> {
         self.all_jobs.push(created.clone());
         self.jobs.push(created.clone());
         Ok(gang::create_service(client, &created).await?)
+    }
+
+    /// Deletes the downloaded files of the results in `earlier` that are being replaced.
+    fn remove_replaced(&self, paths: &[PathBuf], earlier: &Execution, reporter: &dyn Reporter) {
+        // A file that stays is reported as a conflict when its successor arrives.
+        let removed = paths.iter().filter(|path| std::fs::remove_file(path).is_ok()).count();
+        if removed > 0 {
+            let name = format_name(&earlier.job, &earlier.place.name, earlier.place.number);
+            let mut arguments = vec!["results", &name, "--dir", &name];
+            if self.request.namespace != self.client.default_namespace() {
+                arguments.extend(["-n", &self.request.namespace]);
+            }
+            let command = format_command(&arguments, &self.request.server_arguments);
+            let files = count(removed as u64, "collected file");
+            reporter.report(&format!("removed {files} of stale results; for a copy: {command}"));
+        }
     }
 
     /// Returns the caller, unless their variables would go to another user. Fails if that user's
