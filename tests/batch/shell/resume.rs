@@ -42,6 +42,53 @@ fn collected_files_reach_no_later_item() {
 }
 
 #[host_test(Root)]
+fn shared_files_are_logs_only_if_items_append_or_were_stopped() {
+    let script =
+        include_str!("resume/shared_files_are_logs_only_if_items_append_or_were_stopped.bash");
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn uploaded_files_can_affect_items_that_do_not_name_them() {
+    let script = include_str!("resume/uploaded_files_can_affect_items_that_do_not_name_them.bash");
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
+fn a_running_job_satisfies_only_an_unchanged_submission() {
+    let script = r#"
+        trap 'touch go; piecework server --stop' EXIT
+        submit() { piecework submit --name a --resume --host "$@" --shell -- 'sh s.sh >> log'; }
+        echo 'until [ -e go ]; do echo waiting; sleep 0.1; done' > s.sh
+        submit
+        eventually '[ -s log ]'
+        exits 0 submit
+        grep 'already running' out err
+        exits 2 submit --stale rerun
+        echo true >> s.sh
+        exits 2 submit
+        grep 'has not finished' err"#;
+    Shell::new(Account::Rootless).check(script);
+}
+
+#[host_test(Root)]
+fn files_beyond_the_size_of_a_record_are_not_called_new() {
+    let script = r#"
+        mkdir d
+        for number in $(seq 2000); do echo $number > d/$number; done
+        resume() { piecework run --name a --resume --host "$@" -- true d/*; }
+        resume
+        exits 2 resume
+        grep 'names too many files' err
+        grep 'is new' err && false
+        resume --stale keep
+        resume
+        echo edited > d/7
+        exits 2 resume"#;
+    Shell::new(Account::Root).check(script);
+}
+
+#[host_test(Root)]
 fn only_another_version_of_the_image_is_a_change() {
     let shell = Shell::with_busybox(Account::Root);
     piecework_images::write_empty_layout(&shell.path("empty")).unwrap();

@@ -27,7 +27,7 @@ fn a_rerun_never_drops_overridden_fields() {
         $resume.hostname=kept -- hostname
         $resume.hostname=kept -- hostname | equals kept
         exits 2 $resume.hostname=other -- hostname
-        grep -e '--set differs' err
+        grep -e '--set has changed' err
         piecework rerun a --retries 1 | equals kept
         exits 2 piecework rerun a -- uname -n
         grep -e --set err

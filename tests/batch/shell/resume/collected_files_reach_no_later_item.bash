@@ -31,5 +31,7 @@ rm -r made/a piecework-conflicts
 
 : > ~/ran
 rm -f $(grep -rlx B2 ../data/content)
+echo mine > made/mine
 resume | xargs | equals 'a b c'
 equals b < ~/ran
+grep 'Warning: not uploading made/mine, which may belong to a lost result' ~/err

@@ -22,7 +22,6 @@ refuses 'e2 has changed (1 item)' edit
 gunzip z3.gz
 refuses 'z3 has changed (1 item)' zip
 rm log
-exits 0 log
-grep 'Warning: what finished items wrote to log is gone' err
+refuses 'log was deleted (4 items)' log
 rm c4.out
 refuses 'c4.out was deleted (1 item)' copy

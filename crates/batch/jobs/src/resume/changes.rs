@@ -15,6 +15,9 @@ pub(super) fn compute_digest(text: &str) -> u32 {
     u32::from_str_radix(&Digest::of(text.as_bytes()).hex()[..8], 16).unwrap_or_default()
 }
 
+/// How many results the user has kept, by the digest of their changes.
+pub(super) type Acceptance = BTreeMap<u32, usize>;
+
 /// The items that each change affects, by its description and its evidence.
 #[derive(Default)]
 pub(super) struct Changes(BTreeMap<(String, String), Vec<u32>>);
@@ -28,24 +31,24 @@ impl Changes {
         }
     }
 
-    /// Removes the changes whose digests are `accepted`, or all with `None`. Returns the digests of
-    /// those that it has removed.
+    /// Removes the changes that are `accepted`, or all with `None`, and returns their acceptance.
     ///
     /// A digest covers a group of changes, so that any number fits into an annotation. A further
-    /// change in a group raises all of it again.
-    pub fn accept(&mut self, accepted: Option<&BTreeSet<u32>>) -> BTreeSet<u32> {
+    /// change in a group raises all of it again, and so does an item that returns to the list.
+    pub fn accept(&mut self, accepted: Option<&Acceptance>) -> Acceptance {
         let mut groups = BTreeMap::<u32, Vec<_>>::new();
         for (key, items) in std::mem::take(&mut self.0) {
             let digest = compute_digest(&format!("{key:?}"));
             groups.entry(digest % ACCEPTANCE_GROUPS).or_default().push((key, items));
         }
-        let mut removed = BTreeSet::new();
+        let mut removed = Acceptance::new();
         for group in groups.into_values() {
             let keys = Vec::from_iter(group.iter().map(|(key, _)| key));
             let digest = compute_digest(&format!("{keys:?}"));
-            match accepted {
-                Some(accepted) if !accepted.contains(&digest) => self.0.extend(group),
-                _ => _ = removed.insert(digest),
+            let results = group.iter().map(|(_, items)| items.len()).sum();
+            match accepted.map_or(Some(&results), |accepted| accepted.get(&digest)) {
+                Some(&limit) if results <= limit => _ = removed.insert(digest, limit),
+                _ => self.0.extend(group),
             }
         }
         removed
@@ -96,6 +99,17 @@ mod tests {
         let mut later = build(&[("a", "2", 0), ("b", "3", 1), ("c", "2", 2)]);
         assert_eq!(later.accept(Some(&accepted)).len(), 1);
         assert_eq!(Vec::from_iter(later.list_items().iter()), [1, 2]);
+    }
+
+    #[test]
+    fn an_acceptance_covers_no_more_results_than_were_counted() {
+        let both = [("a", "2", 0), ("a", "2", 1)];
+        let mut grown = build(&both);
+        grown.accept(Some(&build(&both[..1]).accept(None)));
+        assert_eq!(grown.list_items().len(), 2);
+
+        let accepted = build(&both).accept(None);
+        assert_eq!(build(&both[..1]).accept(Some(&accepted)), accepted);
     }
 
     #[test]

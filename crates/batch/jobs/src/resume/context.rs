@@ -18,7 +18,10 @@ use piecework_snapshot::named_files::{self, FileState};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::{changes::compute_digest, files::FileView};
+use super::{
+    changes::{Acceptance, compute_digest},
+    files::FileView,
+};
 use crate::{
     access::{find_annotation, job_spec, main_container, set_annotation, set_variable},
     build::{
@@ -44,9 +47,10 @@ const SYSTEM_DIRECTORIES: [&str; 4] = ["/bin", "/sbin", "/usr/bin", "/usr/sbin"]
 #[serde(default)]
 pub(super) struct Context {
     /// A digest of each thing, by the words that name it in a message.
-    digests: BTreeMap<String, u32>,
-    /// See [`super::changes::Changes::accept`].
-    pub accepted: BTreeSet<u32>,
+    pub digests: BTreeMap<String, u32>,
+    pub accepted: Acceptance,
+    /// See [`piecework_batch_api::sweep::uses_resume`].
+    pub resume: bool,
 }
 
 impl Context {

@@ -10,10 +10,11 @@ use std::{
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use piecework_batch_api::{
     files::UPLOAD_DIRECTORY_ANNOTATION,
+    history::JobOutcome,
     items::{ItemIndexes, raw_bytes},
 };
 use piecework_client::untyped::Failure;
-use piecework_snapshot::named_files::{FileState, Observation, is_stable, list_paths};
+use piecework_snapshot::named_files::{FileState, Observation, Role, is_stable, list_paths};
 
 use super::changes::Changes;
 use crate::{
@@ -26,6 +27,9 @@ use crate::{
 
 /// A file with one of these extensions that all items name is their code, not their output.
 const SCRIPT_EXTENSIONS: [&str; 8] = ["sh", "bash", "py", "R", "jl", "pl", "rb", "js"];
+const OVERFLOWED: &str = "an item names too many files to compare them";
+const CHANGED_IN_USE: &str =
+    "changed while it was in use\nif the items write it themselves, --stale keep is right";
 
 /// Translates the paths that a Job's items see to those of this machine.
 pub(super) struct FileView {
@@ -63,8 +67,9 @@ impl FileView {
 #[derive(Default)]
 pub(super) struct Naming {
     pub items: Vec<u32>,
-    is_output: bool,
+    pub role: Role,
     is_script: bool,
+    is_named_by_all: bool,
 }
 
 /// Returns the paths that the items of `job` name, as they are on this machine. `job` must have all
@@ -96,10 +101,10 @@ pub(super) fn list_named(
             value.map(|(_, bytes)| &bytes[..]).or_else(|| find_shared(wanted))
         };
         let index = indexes.next();
-        for (word, is_output) in list_paths(&arguments, &find) {
+        for (word, role) in list_paths(&arguments, &find) {
             let naming = words.entry(word).or_default();
             naming.items.extend(index);
-            naming.is_output |= is_output;
+            naming.role = naming.role.max(role);
         }
         Ok(())
     })?;
@@ -123,7 +128,10 @@ pub(super) fn list_named(
         let is_code = word.starts_with(".") || SCRIPT_EXTENSIONS.contains(&extension);
         let naming = named.entry(path).or_default();
         naming.items.extend(found.items);
-        naming.is_output |= found.is_output;
+        naming.items.sort();
+        naming.items.dedup();
+        naming.is_named_by_all = naming.items.len() == items.indexes.len() as usize;
+        naming.role = naming.role.max(found.role);
         naming.is_script |= is_code && fixed.contains_key(&word);
     }
     Ok(named)
@@ -134,10 +142,12 @@ struct Sighting {
     observation: Observation,
     /// Those of their items whose results count.
     items: Vec<u32>,
+    /// Whether an attempt may have failed or been interrupted since, which leaves no record.
+    has_unrecorded_successors: bool,
 }
 
 /// Adds the changes of files outside the upload, in the directory `upload` if there is one. `done`
-/// has the items with a result. Returns the shared outputs that have lost contents. Blocks.
+/// has the items with a result. Returns the logs that have lost contents. Blocks.
 pub(super) fn compare(
     survey: &Survey,
     done: &ItemIndexes,
@@ -147,40 +157,38 @@ pub(super) fn compare(
 ) -> Vec<String> {
     // The newest sighting of each file comes first.
     let mut files = HashMap::<PathBuf, Vec<Sighting>>::new();
+    let mut overflowed = Vec::new();
+    let mut has_unrecorded_successors = false;
     for (share, summary) in survey.iter() {
+        has_unrecorded_successors |= share.execution.outcome != JobOutcome::Complete;
         let view = FileView::from_job(&share.execution.job);
         let current = share.map_own_indexes();
         for (line, own) in summary.named_files.iter().rev() {
             let own = ItemIndexes::parse(own).unwrap_or_default();
             let items = own.iter().filter_map(|index| current.get(&index).copied());
-            let items = items.filter(|index| done.contains(*index));
+            let items = Vec::from_iter(items.filter(|index| done.contains(*index)));
             let Some(observation) = Observation::decode(line) else {
-                let description = "the command names too many files to compare them".to_owned();
-                changes.add(description, share.execution.uid().into(), items);
+                changes.add(OVERFLOWED.into(), share.execution.uid().into(), items.iter().copied());
+                overflowed.extend(items);
                 continue;
             };
             if let Some(path) = view.translate(&observation.path) {
-                files
-                    .entry(path)
-                    .or_default()
-                    .push(Sighting { observation, items: items.collect() });
+                let sighting = Sighting { observation, items, has_unrecorded_successors };
+                files.entry(path).or_default().push(sighting);
             }
         }
     }
-    let here = std::env::current_dir().unwrap_or_default();
-    let show = |path: &Path| path.strip_prefix(&here).unwrap_or(path).display().to_string();
     let unnamed = Naming::default();
     let mut emptied = Vec::new();
     for (path, sightings) in &files {
         let now = FileState::read(path, sightings[0].observation.after);
         let naming = named.get(path).unwrap_or(&unnamed);
-        let is_written_by_all = sightings.iter().all(|each| each.observation.has_changed());
-        let file = NamedFile { now, naming, sightings, is_written_by_all };
+        let file = NamedFile::new(now, naming, sightings);
         let newest = &sightings[0].observation;
-        if file.is_shared_output(newest) && now.size() < newest.after.size() {
+        if file.is_log(newest) && now.size() < newest.after.size() {
             emptied.push(show(path));
         }
-        for Sighting { observation, items } in sightings {
+        for Sighting { observation, items, .. } in sightings {
             if let Some(verb) = file.judge(observation) {
                 let evidence =
                     format!("{:?}", [observation.after, now].map(FileState::fingerprint));
@@ -188,9 +196,10 @@ pub(super) fn compare(
             }
         }
     }
+    let overflowed = ItemIndexes::from_iter(overflowed);
     let is_uploaded = |path: &Path| upload.is_some_and(|directory| path.starts_with(directory));
     for (path, naming) in
-        named.iter().filter(|(path, naming)| !naming.is_output && !is_uploaded(path))
+        named.iter().filter(|(path, naming)| naming.role == Role::Unknown && !is_uploaded(path))
     {
         let sightings = files.get(path).map_or(&[][..], Vec::as_slice);
         let seen = ItemIndexes::from_iter(sightings.iter().flat_map(|each| &each.items).copied());
@@ -206,56 +215,141 @@ pub(super) fn compare(
             let now = FileState::read(path, FileState::Missing);
             // An empty file is a marker or a lock, such as one that an interrupted item has left.
             if now.size() > Some(0) {
-                changes.add(
-                    format!("{} is new", show(path)),
-                    format!("{:?}", now.fingerprint()),
-                    blind,
-                );
+                let evidence = format!("{path:?} {:?}", now.fingerprint());
+                let (unknown, unaware): (Vec<_>, _) =
+                    blind.partition(|index| overflowed.contains(*index));
+                changes.add(OVERFLOWED.into(), evidence.clone(), unknown.into_iter());
+                changes.add(format!("{} is new", show(path)), evidence, unaware.into_iter());
             }
         }
     }
     emptied
 }
 
+/// Lists the files outside the upload that hold what one of `items` has appended. Blocks.
+pub(super) fn list_appended(
+    named: &HashMap<PathBuf, Naming>,
+    items: &ItemIndexes,
+    upload: Option<&Path>,
+) -> Vec<String> {
+    let targets = named.iter().filter(|(path, naming)| {
+        naming.role == Role::Append
+            && naming.items.iter().any(|index| items.contains(*index))
+            && !upload.is_some_and(|directory| path.starts_with(directory))
+            && path.is_file()
+    });
+    targets.map(|(path, _)| show(path)).collect()
+}
+
+fn show(path: &Path) -> String {
+    let here = std::env::current_dir().unwrap_or_default();
+    path.strip_prefix(&here).unwrap_or(path).display().to_string()
+}
+
 /// All that is known about one file.
 struct NamedFile<'a> {
     now: FileState,
     naming: &'a Naming,
-    sightings: &'a [Sighting],
-    is_written_by_all: bool,
+    newest: &'a Sighting,
+    /// Whether every item that names it has changed it, each in its own way.
+    is_written_by_each: bool,
 }
 
-impl NamedFile<'_> {
+impl<'a> NamedFile<'a> {
+    fn new(now: FileState, naming: &'a Naming, sightings: &'a [Sighting]) -> Self {
+        let newest = &sightings[0];
+        let start = newest.observation.before;
+        let mut all = sightings.iter().map(|each| &each.observation);
+        // Items that all start from the same contents may only have witnessed the user's edits.
+        let is_own = naming.items.len() <= 1
+            || (start.size() == Some(0) && sightings.len() > 1)
+            || all.clone().any(|each| each.before.fingerprint() != start.fingerprint());
+        let is_written_by_each = is_own && !naming.is_script && all.all(Observation::has_changed);
+        Self { now, naming, newest, is_written_by_each }
+    }
+
     /// Says how the file has changed for the items of one observation, if it has.
     fn judge(&self, observation: &Observation) -> Option<&'static str> {
-        let is_written = observation.is_output || observation.has_changed();
-        // A later run of the item may have written it again.
-        let expected = if is_written { &self.sightings[0].observation } else { observation }.after;
+        let is_written = self.is_output(observation);
+        // Another item, or a later run of this one, may have written it again.
+        let expected = if is_written { &self.newest.observation } else { observation }.after;
         match self.now {
-            _ if self.is_shared_output(observation) => None,
-            _ if is_written && !self.is_output(observation) => Some("changed while it was in use"),
+            _ if self.is_log(observation) => None,
+            _ if observation.has_changed() && !is_written => Some(CHANGED_IN_USE),
             now if now.fingerprint() == expected.fingerprint() => None,
             FileState::Missing => Some("was deleted"),
             _ => Some("has changed"),
         }
     }
 
-    /// Returns whether several items write the file, as with a log. No result depends on that, and
-    /// items that fail or are interrupted write to it without a record.
-    fn is_shared_output(&self, observation: &Observation) -> bool {
+    /// Returns whether the file need not be as the last success left it. Either several items
+    /// append to it, or all write it, and some may have done so without a record.
+    fn is_log(&self, observation: &Observation) -> bool {
+        let Sighting { observation: last, has_unrecorded_successors, .. } = self.newest;
+        let has_later_writes =
+            *has_unrecorded_successors && self.naming.is_named_by_all && last.before != last.after;
         self.naming.items.len() > 1
-            && (observation.is_output || (observation.has_changed() && self.is_output(observation)))
+            && (observation.role == Role::Append
+                || (has_later_writes && self.is_output(observation)))
     }
 
-    /// Returns whether the work has written the file, as opposed to the user while it ran.
+    /// Returns whether the items have written the file, as opposed to the user while they ran.
     fn is_output(&self, observation: &Observation) -> bool {
-        // One edit by the user looks the same to all items that were running.
-        let is_own = self.naming.items.len() <= 1 || self.sightings.len() > 1;
-        match observation.before {
-            _ if observation.is_output => true,
-            FileState::Missing => true,
-            _ if self.naming.is_script => false,
-            before => before.size() == Some(0) || (self.is_written_by_all && is_own),
+        observation.role != Role::Unknown
+            || observation.before == FileState::Missing
+            || self.is_written_by_each
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges a file that three items name, of a sweep that has `total`. Each line has the role and
+    /// the sizes before and after one item, newest first. Returns whether a result is stale.
+    fn is_stale(lines: &[&str], now: &str, total: usize, is_interrupted: bool) -> bool {
+        let decode = |line: &str| {
+            let [role, before, after] = Vec::from_iter(line.split(' '))[..] else { panic!() };
+            let [before, after] = [before, after]
+                .map(|size| if size == "-" { size.into() } else { format!("{size}:0:0:0:0") });
+            Observation::decode(&format!("{role} {before} {after} /a")).unwrap()
+        };
+        let sightings = Vec::from_iter(lines.iter().map(|line| Sighting {
+            observation: decode(line),
+            items: Vec::new(),
+            has_unrecorded_successors: is_interrupted,
+        }));
+        let naming =
+            Naming { items: vec![0, 1, 2], is_named_by_all: total == 3, ..Naming::default() };
+        let file = NamedFile::new(decode(&format!("< - {now}")).after, &naming, &sightings);
+        sightings.iter().any(|each| file.judge(&each.observation).is_some())
+    }
+
+    #[test]
+    fn edits_during_a_run_do_not_turn_an_input_into_a_log() {
+        assert!(is_stale(&["< 1 3", "< 1 2"], "3", 3, false));
+        assert!(is_stale(&["< 0 2"], "2", 3, false));
+        assert!(is_stale(&["< 2 2", "< 1 2"], "2", 3, false));
+    }
+
+    #[test]
+    fn a_shared_output_must_be_as_the_work_left_it() {
+        for lines in [["< 2 3", "< 1 2"], ["< 0 3", "< 0 2"], ["> 3 3", "> - 3"]] {
+            assert!(!is_stale(&lines, "3", 3, false), "{lines:?}");
+            assert!(is_stale(&lines, "4", 3, false), "{lines:?}");
+            assert!(is_stale(&lines, "-", 3, false), "{lines:?}");
         }
+    }
+
+    #[test]
+    fn an_interrupt_explains_only_changes_of_a_file_that_all_items_write() {
+        assert!(!is_stale(&["< 2 3", "< 1 2"], "4", 3, true));
+        assert!(is_stale(&["> 2 3", "> - 2"], "-", 6, true));
+        assert!(is_stale(&["> 3 3"], "4", 3, true));
+    }
+
+    #[test]
+    fn no_result_depends_on_a_file_to_which_several_items_append() {
+        assert!(!is_stale(&[">> 1 3"], "-", 6, false));
     }
 }

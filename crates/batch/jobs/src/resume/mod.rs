@@ -6,22 +6,30 @@ mod context;
 mod files;
 mod uploads;
 
-use std::path::PathBuf;
+use std::{collections::HashMap, os::unix::fs::MetadataExt, path::PathBuf};
 
 use futures::TryStreamExt;
+use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::ConfigMap};
 use kube::ResourceExt;
 use piecework_batch_api::{
-    extensions::JobExtensions,
+    extensions::{JobExtensions, SUBMITTED_AT_ANNOTATION},
     history::JobOutcome,
     items::{ItemIndexes, Parameters},
 };
 use piecework_client::untyped::{ApiClient, Failure, limits::RECONNECT_DELAY};
 use piecework_explain::text::{count, format_list, neutralize};
+use piecework_snapshot::named_files::Role;
 
 pub use self::context::record;
-use self::{changes::Changes, context::Context, uploads::Collected};
+use self::{
+    changes::Changes,
+    context::Context,
+    files::Naming,
+    uploads::{Collected, UploadUse},
+};
 use crate::{
+    access::job_spec,
     authorship::find_other_user,
     build::{
         sources::Source,
@@ -82,6 +90,7 @@ pub async fn plan(
     let sweep = loop {
         if let Some(caller) = &request.caller {
             record(client, &request.namespace, job, caller).await?;
+            Context { resume: true, ..Context::from_job(job).unwrap_or_default() }.write(job);
         }
         let Some(sweep) = find_sweep(client, request, job).await? else {
             let base = SweepBase { name, ..SweepBase::default() };
@@ -98,7 +107,10 @@ pub async fn plan(
         if !is_active && !sweep.is_stopping().await? {
             break sweep;
         } else if request.detach {
-            let is_same = context::compare(&sweep.newest.job, job).is_empty();
+            let named = files::list_named(job, &items, command.inputs, request.caller.as_ref())?;
+            let is_same = command.policy.is_none()
+                && context::compare(&sweep.newest.job, job).is_empty()
+                && !has_newer_files(&sweep.newest.job, &named, command.upload.as_deref());
             if is_active && is_same && is_running(&sweep, &items).await? {
                 return Ok(ResumePlan::Running(sweep.newest.job.into()));
             }
@@ -146,13 +158,16 @@ async fn select(
     if uses_work_directory(command.job) {
         let store = open_retrying_store(client, &request.namespace).await?;
         let files = collected.insert(Collected::load(store, &survey, newest).await?);
-        files.hide(command.job, command.upload.as_deref_mut(), newest);
+        let guessed = files.hide(command.job, command.upload.as_deref_mut(), newest);
+        let reason = "may belong to a lost result; move your own inputs out of the --collect paths";
+        warn(client, &guessed, |paths| format!("not uploading {paths}, which {reason}"));
         damaged.extend(files.list_lost());
     }
     let done = survey.whole.difference(&ItemIndexes::from_iter(damaged));
     let lost = survey.succeeded.difference(&done);
 
-    let mut changes = find_changes(client, request, command, items, &survey, &done).await?;
+    let named = files::list_named(command.job, items, command.inputs, request.caller.as_ref())?;
+    let mut changes = find_changes(client, request, command, &named, &survey, &done).await?;
     let mut context = Context::from_job(command.job).unwrap_or_default();
     let earlier = Context::from_job(newest).unwrap_or_default();
     context.accepted = changes.accept(Some(&earlier.accepted));
@@ -169,7 +184,15 @@ async fn select(
             return Err(refuse(sweep.name(), &problem));
         }
         Some(StalePolicy::Rerun) => {
-            client.inform(&format!("replacing {amount}:{}", changes.describe()))
+            client.inform(&format!("replacing {amount}:{}", changes.describe()));
+            let logs = files::list_appended(
+                &named,
+                &stale,
+                command.upload.as_deref().map(Upload::directory),
+            );
+            warn(client, &logs, |paths| {
+                format!("what those items appended to {paths} stays there")
+            });
         }
         Some(StalePolicy::Keep) => {
             client.report(&format!("keeping {amount} that may be stale:{}", changes.describe()));
@@ -221,7 +244,7 @@ async fn find_changes(
     client: &ApiClient,
     request: &SubmitRequest,
     command: &mut Resumption<'_>,
-    items: &ItemList,
+    named: &HashMap<PathBuf, Naming>,
     survey: &Survey,
     done: &ItemIndexes,
 ) -> Result<Changes, Failure> {
@@ -229,16 +252,14 @@ async fn find_changes(
     if done.is_empty() {
         return Ok(changes);
     }
-    let Resumption { job, inputs, sources, upload, .. } = command;
-    let named = files::list_named(job, items, inputs, request.caller.as_ref())?;
+    let Resumption { job, sources, upload, .. } = command;
     let upload = upload.as_deref();
-    let emptied = files::compare(survey, done, &named, upload.map(Upload::directory), &mut changes);
-    if !emptied.is_empty() {
-        let paths = neutralize(&format_list(&emptied, emptied.len() as u64));
-        client.report(&format!("Warning: what finished items wrote to {paths} is gone, and they will not write it again"));
-    }
+    let emptied = files::compare(survey, done, named, upload.map(Upload::directory), &mut changes);
+    warn(client, &emptied, |paths| {
+        format!("what finished items wrote to {paths} is gone, and they will not write it again")
+    });
     let lists = sources.iter().filter_map(|source| std::fs::canonicalize(source.find_file()?).ok());
-    let lists = Vec::from_iter(lists);
+    let upload = upload.map(|upload| UploadUse { upload, named, lists: lists.collect(), survey });
     let mut image = CurrentImage::find(client, request, job).await?;
     for (share, _) in survey.iter() {
         let earlier = &share.execution.job;
@@ -253,12 +274,31 @@ async fn find_changes(
         {
             changes.add(description, evidence, own.iter());
         }
-        if let Some(upload) = upload {
+        if let Some(upload) = &upload {
             let store = open_retrying_store(client, &request.namespace).await?;
-            uploads::compare(&*store, upload, earlier, &own, &named, &lists, &mut changes).await?;
+            uploads::compare(&*store, upload, earlier, &own, &mut changes).await?;
         }
     }
     Ok(changes)
+}
+
+/// Returns whether a file that the items may read was touched after `running` had been submitted.
+/// Running items have no records yet, so only the time can tell.
+fn has_newer_files(
+    running: &Job,
+    named: &HashMap<PathBuf, Naming>,
+    upload: Option<&Upload>,
+) -> bool {
+    let annotations = job_spec(running).template.metadata.iter().flat_map(|all| &all.annotations);
+    let submitted =
+        annotations.filter_map(|all| all.get(SUBMITTED_AT_ANNOTATION)?.parse().ok()).next();
+    let inputs = named.iter().filter(|(_, naming)| naming.role == Role::Unknown);
+    let uploaded = upload.into_iter().flat_map(|upload| {
+        upload.selection().entries().iter().map(|entry| upload.directory().join(&entry.path))
+    });
+    let paths = inputs.map(|(path, _)| path.clone()).chain(uploaded);
+    let mut files = paths.filter_map(|path| path.metadata().ok()).filter(|found| found.is_file());
+    files.any(|file| Timestamp::new(file.ctime(), file.ctime_nsec() as i32).ok() > submitted)
 }
 
 /// Returns whether the newest execution is on its way to complete `items`.
@@ -292,7 +332,7 @@ async fn find_sweep(
     let earlier = &sweep.newest.job;
     if let Some(directory) = sweep.newest.directory().filter(|path| !is_here(Some(path))) {
         let directory = neutralize(directory);
-        client.report(&format!("the last job/{name} belongs to {directory}, and is not continued"));
+        client.inform(&format!("the last job/{name} belongs to {directory}, and is not continued"));
         return Ok(None);
     }
     if let Some(caller) = &request.caller
@@ -320,6 +360,14 @@ fn describe_parameters(job: &Job) -> String {
         (Some(_), _) => format!("{:?}", Parameters::from_job(job).names()),
         (None, Some(_)) => "--array".into(),
         (None, None) => "a single one".into(),
+    }
+}
+
+/// Prints a warning about `paths`, unless there are none.
+fn warn(client: &ApiClient, paths: &[String], describe: impl Fn(String) -> String) {
+    if !paths.is_empty() {
+        let list = neutralize(&format_list(paths, paths.len() as u64));
+        client.report(&format!("Warning: {}", describe(list)));
     }
 }
 

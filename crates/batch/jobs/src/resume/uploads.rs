@@ -1,6 +1,7 @@
 //! Keeps collected files out of a resumed sweep's upload, and compares that with earlier ones.
 
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet, HashMap},
     path::{Path, PathBuf},
     sync::Arc,
@@ -12,7 +13,7 @@ use piecework_batch_api::{files::UPLOAD_ANNOTATION, items::ItemIndexes};
 use piecework_client::untyped::Failure;
 use piecework_content::{BlobStore, check_root};
 use piecework_snapshot::{
-    Entry, Error, Kind, Snapshot,
+    Entry, Error, Kind, Patterns, Snapshot,
     named_files::{FileState, MAX_SMALL_FILE_BYTES},
     relocation::Relocation,
 };
@@ -93,22 +94,31 @@ impl Collected {
     }
 
     /// Makes the items of `job` start without the files and directories that were downloaded after
-    /// `newest` had been submitted.
-    pub fn hide(&self, job: &mut Job, upload: Option<&mut Upload>, newest: &Job) {
-        let patterns = read_patterns(job);
+    /// `newest` had been submitted. Returns the files that it has only guessed to be such.
+    pub fn hide(&self, job: &mut Job, upload: Option<&mut Upload>, newest: &Job) -> Vec<String> {
         // The paths of lost files are not known.
-        let has_losses = self.list_lost().next().is_some();
-        let is_downloaded = |path: &Path| {
-            let is_collected = self.paths.contains(path)
+        let patterns = read_patterns(job).filter(|_| self.list_lost().next().is_some());
+        let is_collected = |path: &Path| {
+            self.paths.contains(path)
                 || [CONFLICTS_DIRECTORY, FAILED_DIRECTORY].iter().any(|top| path.starts_with(top))
-                || (has_losses && patterns.as_ref().is_some_and(|all| all.matches(path)));
-            is_collected && self.upload.find(path).is_none()
         };
-        upload.into_iter().for_each(|upload| upload.omit(is_downloaded));
+        let is_downloaded = |path: &Path| {
+            (is_collected(path) || patterns.as_ref().is_some_and(|all| all.matches(path)))
+                && self.upload.find(path).is_none()
+        };
+        let mut guessed = Vec::new();
+        if let Some(upload) = upload {
+            let files = upload.selection().entries().iter().filter(|it| it.kind != Kind::Directory);
+            let unknown =
+                files.filter(|file| is_downloaded(&file.path) && !is_collected(&file.path));
+            guessed.extend(unknown.map(|file| file.path.display().to_string()));
+            upload.omit(is_downloaded);
+        }
         let earlier = read_relocation(newest).directories;
         let Relocation { mut directories, .. } = read_relocation(job);
         directories.retain(|path| earlier.contains(path) || !is_downloaded(path));
         write_relocation(job, &Relocation { directories, ..read_relocation(job) });
+        guessed
     }
 
     /// Lists the downloaded files of `items` that are still as they were collected. The history has
@@ -134,16 +144,24 @@ impl Collected {
     }
 }
 
-/// Adds the differences between `upload` and that of the `earlier` Job, which has run `items`.
+/// Tells which results the files of a new upload affect.
+pub(super) struct UploadUse<'a> {
+    pub upload: &'a Upload,
+    pub named: &'a HashMap<PathBuf, Naming>,
+    /// The files that hold the items. One that no item names is no input.
+    pub lists: Vec<PathBuf>,
+    pub survey: &'a Survey,
+}
+
+/// Adds the differences between a new upload and that of the `earlier` Job, which has run `items`.
 ///
-/// A file that only some items name affects only those. One of `lists` that none names is no input.
+/// A file that only some items name affects only those. It affects all if a glob matches it, or if
+/// it has changed and no finished item names it, because then they may have read it in another way.
 pub(super) async fn compare(
     store: &dyn BlobStore,
-    upload: &Upload,
+    UploadUse { upload, named, lists, survey }: &UploadUse<'_>,
     earlier: &Job,
     items: &ItemIndexes,
-    named: &HashMap<PathBuf, Naming>,
-    lists: &[PathBuf],
     changes: &mut Changes,
 ) -> Result<(), Failure> {
     let root = find_annotation(earlier, UPLOAD_ANNOTATION).unwrap_or_default();
@@ -154,6 +172,14 @@ pub(super) async fn compare(
     let is_small = |entry: &Entry| entry.size() <= MAX_SMALL_FILE_BYTES;
     let equal = snapshot.list_equal(store, upload.directory(), is_small).await;
     let equal = equal.map_err(describe_error)?;
+    let newest = survey.iter().next().map_or(earlier, |(share, _)| &share.execution.job);
+    let newest = load_upload(store, newest).await?.unwrap_or_default();
+    let globs = LazyCell::new(|| {
+        let words =
+            named.keys().filter_map(|path| path.strip_prefix(upload.directory()).ok()?.to_str());
+        let globs = words.filter(|word| word.contains(['*', '?', '[', '{']));
+        Vec::from_iter(globs.filter_map(|glob| Patterns::new(&[glob.to_owned()]).ok()))
+    });
     let entries = snapshot.entries().iter().chain(upload.selection().entries());
     let files = entries.filter(|entry| entry.kind != Kind::Directory);
     for path in BTreeSet::from_iter(files.map(|entry| &entry.path)) {
@@ -172,10 +198,20 @@ pub(super) async fn compare(
             },
         };
         let local = upload.directory().join(path);
+        // An earlier resume has judged what is in the newest upload, even if it was interrupted.
+        let stamp = |entry: &Entry| (entry.size(), entry.mtime);
+        let is_just_edited = snapshot.find(path).is_some()
+            && newest.find(path).map(stamp) != upload.selection().find(path).map(stamp);
+        let is_own = |naming: &Naming| {
+            (!is_just_edited || naming.items.iter().any(|i| survey.succeeded.contains(*i)))
+                && !globs.iter().any(|glob| glob.matches(path))
+        };
         let affected = match named.get(&local) {
-            Some(naming) => naming.items.iter().copied().filter(|i| items.contains(*i)).collect(),
+            Some(naming) if is_own(naming) => {
+                naming.items.iter().copied().filter(|i| items.contains(*i)).collect()
+            }
             None if lists.contains(&local) => continue,
-            None => items.clone(),
+            _ => items.clone(),
         };
         let now = FileState::read(&local, FileState::Missing).fingerprint();
         changes.add(

@@ -272,7 +272,8 @@ impl Sweep {
         {
             return Err(Failure::usage(format!(
                 "the command of job/{} uses {spelling}, so its items must keep their places; add \
-                 new ones at the end, or run all items again",
+                 new ones at the end, or start anew: drop --resume or --failed, or use another \
+                 --name",
                 self.name()
             )));
         }

@@ -15,7 +15,7 @@ use std::{
 
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use rustix::fs::FileType;
-pub use words::{NamedPaths, list_paths};
+pub use words::{NamedPaths, Role, list_paths};
 
 use crate::Stamp;
 
@@ -48,6 +48,8 @@ pub struct FileVersion {
     pub size: u64,
     mtime: i64,
     ctime: i64,
+    /// Differs after a copy or on another node, so it only decides whether a file is read again.
+    inode: u64,
     /// The CRC-32 of a small file that could be read.
     checksum: Option<u32>,
 }
@@ -57,14 +59,14 @@ impl FileState {
     /// been touched since it was `known`. Blocks.
     pub fn read(path: &Path, known: Self) -> Self {
         let Ok(stamp) = rustix::fs::stat(path).map(Stamp::from) else { return Self::Missing };
-        let Stamp { size, mtime, ctime, .. } = stamp;
+        let Stamp { size, mtime, ctime, inode, .. } = stamp;
+        let version = |checksum| Self::File(FileVersion { size, mtime, ctime, inode, checksum });
         match known {
             _ if stamp.file_type() != FileType::RegularFile => Self::Other,
-            Self::File(old) if (old.size, old.mtime, old.ctime) == (size, mtime, ctime) => known,
+            Self::File(old) if version(old.checksum) == known => known,
             _ => {
                 let bytes = (size <= MAX_SMALL_FILE_BYTES).then(|| fs::read(path).ok()).flatten();
-                let checksum = bytes.map(|bytes| crc32fast::hash(&bytes));
-                Self::File(FileVersion { size, mtime, ctime, checksum })
+                version(bytes.map(|bytes| crc32fast::hash(&bytes)))
             }
         }
     }
@@ -87,9 +89,9 @@ impl FileState {
         match self {
             Self::Missing => "-".into(),
             Self::Other => "d".into(),
-            Self::File(FileVersion { size, mtime, ctime, checksum }) => {
+            Self::File(FileVersion { size, mtime, ctime, inode, checksum }) => {
                 let checksum = checksum.map(|sum| sum.to_string()).unwrap_or_default();
-                format!("{size}:{mtime}:{ctime}:{checksum}")
+                format!("{size}:{mtime}:{ctime}:{inode}:{checksum}")
             }
         }
     }
@@ -98,10 +100,11 @@ impl FileState {
         Some(match Vec::from_iter(text.split(':'))[..] {
             ["-"] => Self::Missing,
             ["d"] => Self::Other,
-            [size, mtime, ctime, checksum] => Self::File(FileVersion {
+            [size, mtime, ctime, inode, checksum] => Self::File(FileVersion {
                 size: size.parse().ok()?,
                 mtime: mtime.parse().ok()?,
                 ctime: ctime.parse().ok()?,
+                inode: inode.parse().ok()?,
                 checksum: checksum.parse().ok(),
             }),
             _ => return None,
@@ -114,8 +117,7 @@ impl FileState {
 pub struct Observation {
     /// Absolute, as the item sees it.
     pub path: PathBuf,
-    /// Whether the command redirects output to it.
-    pub is_output: bool,
+    pub role: Role,
     pub before: FileState,
     pub after: FileState,
 }
@@ -133,14 +135,22 @@ impl Observation {
         };
         Some(Self {
             path: OsString::from_vec(percent_decode_str(path).collect()).into(),
-            is_output: role == ">",
+            role: match role {
+                ">>" => Role::Append,
+                ">" => Role::Write,
+                _ => Role::Unknown,
+            },
             before: FileState::decode(before)?,
             after: FileState::decode(if after == "=" { before } else { after })?,
         })
     }
 
     fn encode(&self) -> String {
-        let role = if self.is_output { '>' } else { '<' };
+        let role = match self.role {
+            Role::Append => ">>",
+            Role::Write => ">",
+            Role::Unknown => "<",
+        };
         let after = if self.after == self.before { "=".into() } else { self.after.encode() };
         let path = percent_encode(self.path.as_os_str().as_bytes(), ESCAPED);
         format!("{role} {} {after} {path}\n", self.before.encode())
@@ -169,7 +179,7 @@ impl FileWatcher {
     /// paths that lead out of it count, because the upload is compared as a whole.
     pub fn start(&mut self, paths: NamedPaths, directory: &Path, is_copy: bool) {
         let last = std::mem::take(&mut self.files);
-        for (path, is_output) in paths {
+        for (path, role) in paths {
             let mut path = directory.join(path);
             if is_copy {
                 path = path.canonicalize().unwrap_or(path);
@@ -178,9 +188,9 @@ impl FileWatcher {
             if is_watched && is_stable(&path) && !(is_copy && path.starts_with(directory)) {
                 let known = last.get(&path).map_or(FileState::Missing, |last| last.after);
                 let before = FileState::read(&path, known);
-                let observation =
-                    Observation { path: path.clone(), is_output, before, after: before };
-                self.files.entry(path).or_insert(observation).is_output |= is_output;
+                let observation = Observation { path: path.clone(), role, before, after: before };
+                let file = self.files.entry(path).or_insert(observation);
+                file.role = file.role.max(role);
             }
         }
     }
@@ -227,6 +237,15 @@ mod tests {
     }
 
     #[test]
+    fn another_file_with_the_same_size_and_times_is_read() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let now = FileState::read(file.path(), FileState::Missing);
+        let FileState::File(version) = now else { panic!("{now:?}") };
+        let other = FileVersion { inode: version.inode + 1, checksum: Some(7), ..version };
+        assert_eq!(FileState::read(file.path(), FileState::File(other)), now);
+    }
+
+    #[test]
     fn records_what_an_item_has_read_written_and_deleted() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
@@ -235,17 +254,19 @@ mod tests {
         }
         let mut watcher = FileWatcher::new(vec![root.into()]);
         let names = ["read\n%", "deleted", "written", "word", "/etc/passwd"];
-        watcher.start(names.map(|name| (name.into(), name == "written")).into(), root, false);
+        let mut paths = NamedPaths::from(names.map(|name| (name.into(), Role::Unknown)));
+        paths.insert("written".into(), Role::Append);
+        watcher.start(paths, root, false);
         fs::rename(root.join("deleted"), root.join("written")).unwrap();
         let record = watcher.finish();
         let summarize = |line| {
             let found = Observation::decode(line).unwrap();
-            (found.path.clone(), found.is_output, found.before.size(), found.after.size())
+            (found.path.clone(), found.role, found.before.size(), found.after.size())
         };
         let expected = [
-            (root.join("deleted"), false, Some(1), None),
-            (root.join("read\n%"), false, Some(1), Some(1)),
-            (root.join("written"), true, None, Some(1)),
+            (root.join("deleted"), Role::Unknown, Some(1), None),
+            (root.join("read\n%"), Role::Unknown, Some(1), Some(1)),
+            (root.join("written"), Role::Append, None, Some(1)),
         ];
         assert_eq!(Vec::from_iter(record.lines().map(summarize)), expected);
     }

@@ -1,19 +1,37 @@
 //! Finds the words of a command that may be paths.
 //!
-//! This follows the quotes and plain variables of a shell, and nothing else. A word that is no file
-//! does no harm, so every argument is also read as a script, in case it is that of `sh -c`.
+//! This follows the quotes, plain variables, redirections and `cd` of a shell. A word that is no
+//! file does no harm, so every argument is also read as a script, in case it is that of `sh -c`.
 
-use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
 
 /// How often a quoted word is split again, as for `sh -c 'cat "$(ls a)"'`.
 const MAX_NESTING: usize = 3;
 const MAX_PATH_BYTES: usize = 4096;
 const SEPARATORS: &[u8] = b" \t\n;&|<>()`";
+/// These surround the paths within a word, as in `--in=a.csv,b.csv`, `@args` or a Python list.
+const PUNCTUATION: &[u8] = b"=,:@[]{}";
 /// Holds an item's value. With several values, `_1`, `_2` and so on follow.
 const INPUT_VARIABLE: &str = "PIECEWORK_INPUT";
 
-/// The paths that a command may name, each with whether output is redirected to it.
-pub type NamedPaths = BTreeMap<PathBuf, bool>;
+/// What a command is seen to do with a path. If it has several roles, the last one here counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Role {
+    #[default]
+    Unknown,
+    /// The target of `>`.
+    Write,
+    /// The target of `>>` or `tee -a`.
+    Append,
+}
+
+/// The paths that a command may name.
+pub type NamedPaths = BTreeMap<PathBuf, Role>;
 
 /// Searches the `arguments`, the item's values and the exported bash functions that they call.
 /// `find_variable` looks in the command's environment.
@@ -21,11 +39,12 @@ pub fn list_paths<'a>(
     arguments: &[Vec<u8>],
     find_variable: &dyn Fn(&str) -> Option<&'a [u8]>,
 ) -> NamedPaths {
-    let mut search = Search { find_variable, paths: NamedPaths::new() };
-    arguments.iter().for_each(|argument| search.add_word(argument, false, 0));
+    let mut search =
+        Search { find_variable, paths: NamedPaths::new(), state: ShellState::default() };
+    arguments.iter().for_each(|argument| search.add_word(argument, 0));
     let numbered = (1..).map_while(|number| find_variable(&format!("{INPUT_VARIABLE}_{number}")));
     for value in numbered.chain(find_variable(INPUT_VARIABLE)) {
-        search.add_word(value, false, MAX_NESTING);
+        search.add_word(value, MAX_NESTING);
     }
     search.paths
 }
@@ -33,16 +52,34 @@ pub fn list_paths<'a>(
 struct Search<'a, 'b> {
     find_variable: &'b dyn Fn(&str) -> Option<&'a [u8]>,
     paths: NamedPaths,
+    state: ShellState,
+}
+
+/// What the earlier words mean for the next one.
+#[derive(Default)]
+struct ShellState {
+    previous: Vec<u8>,
+    role: Role,
+    /// Where the last `cd` leads without the earlier ones, which a subshell undoes, and with them.
+    directories: Vec<PathBuf>,
 }
 
 impl Search<'_, '_> {
-    fn add_word(&mut self, word: &[u8], is_output: bool, depth: usize) {
-        let value = word.iter().position(|byte| *byte == b'=').map(|end| &word[end + 1..]);
-        let is_new = self.add_path(word, is_output);
-        value.inspect(|value| _ = self.add_path(value, false));
+    fn add_word(&mut self, word: &[u8], depth: usize) {
+        let role = std::mem::take(&mut self.state.role);
+        let is_new = self.add_path(word, role);
+        if let Some(end) = word.iter().position(|byte| *byte == b'=') {
+            self.add_path(&word[end + 1..], Role::Unknown);
+        }
+        self.state.advance(word);
         if depth < MAX_NESTING && word.iter().any(|byte| SEPARATORS.contains(byte)) {
             self.add_script(word, depth + 1);
-        } else if is_new
+        } else if word.iter().any(|byte| PUNCTUATION.contains(byte)) {
+            for piece in word.split(|byte| PUNCTUATION.contains(byte)) {
+                self.add_path(piece, Role::Unknown);
+            }
+        }
+        if is_new
             && let Ok(name) = str::from_utf8(word)
             && let Some(body) = (self.find_variable)(&format!("BASH_FUNC_{name}%%"))
         {
@@ -51,60 +88,88 @@ impl Search<'_, '_> {
     }
 
     /// Returns whether the word is a path that had not been seen.
-    fn add_path(&mut self, word: &[u8], is_output: bool) -> bool {
+    fn add_path(&mut self, word: &[u8], role: Role) -> bool {
         if word.is_empty() || word.starts_with(b"-") || word.len() > MAX_PATH_BYTES {
             return false;
         }
-        let count = self.paths.len();
-        *self.paths.entry(OsString::from_vec(word.to_vec()).into()).or_default() |= is_output;
-        self.paths.len() > count
+        let path = Path::new(OsStr::from_bytes(word));
+        let is_new = !self.paths.contains_key(path);
+        let moved = self.state.directories.iter().map(|directory| directory.join(path));
+        for path in moved.chain([path.to_owned()]) {
+            let known = self.paths.entry(path).or_default();
+            *known = role.max(*known);
+        }
+        is_new
     }
 
     fn add_script(&mut self, mut rest: &[u8], depth: usize) {
         let mut word = Vec::new();
         let mut quote = None;
-        let mut is_output = false;
         while let Some(&byte) = rest.split_off_first() {
             match (byte, quote) {
                 (b'\'' | b'"', None) => quote = Some(byte),
                 _ if quote == Some(byte) => quote = None,
                 (b'\\', None | Some(b'"')) => word.extend(rest.split_off_first()),
-                (b'$', None | Some(b'"')) if let Some(name) = take_variable_name(&mut rest) => {
-                    word.extend((self.find_variable)(name).unwrap_or_default());
+                (b'$', None | Some(b'"'))
+                    if let Some((name, default)) = take_variable(&mut rest) =>
+                {
+                    let value = (self.find_variable)(name).filter(|value| !value.is_empty());
+                    word.extend(value.unwrap_or(default));
                 }
                 (b'~', None) if word.is_empty() => {
                     word.extend((self.find_variable)("HOME").unwrap_or_default());
                 }
                 (_, None) if SEPARATORS.contains(&byte) => {
                     if !word.is_empty() {
-                        self.add_word(&std::mem::take(&mut word), is_output, depth);
-                        is_output = false;
+                        self.add_word(&std::mem::take(&mut word), depth);
                     }
-                    is_output |= byte == b'>';
+                    if byte == b'>' {
+                        let is_first = self.state.role == Role::Unknown;
+                        self.state.role = if is_first { Role::Write } else { Role::Append };
+                    }
                 }
                 _ => word.push(byte),
             }
         }
-        self.add_word(&word, is_output, depth);
+        self.add_word(&word, depth);
     }
 }
 
-/// Consumes `NAME` or `{NAME}` at the start of `text`.
-fn take_variable_name<'a>(text: &mut &'a [u8]) -> Option<&'a str> {
+impl ShellState {
+    fn advance(&mut self, word: &[u8]) {
+        match (&self.previous[..], word) {
+            (b"tee", b"-a" | b"--append") => self.role = Role::Append,
+            (b"cd", _) => {
+                let target = PathBuf::from(OsStr::from_bytes(word));
+                let nested = self.directories.last().map(|last| last.join(&target));
+                self.directories = [target].into_iter().chain(nested).collect();
+            }
+            _ => {}
+        }
+        word.clone_into(&mut self.previous);
+    }
+}
+
+/// Consumes `NAME`, `{NAME}` or `{NAME:-DEFAULT}` at the start of `text`, and returns both parts.
+fn take_variable<'a>(text: &mut &'a [u8]) -> Option<(&'a str, &'a [u8])> {
     let inner = text.strip_prefix(b"{");
     let start = inner.unwrap_or(text);
     let length = start.iter().take_while(|c| c.is_ascii_alphanumeric() || **c == b'_').count();
-    let (name, rest) = start.split_at(length);
+    let (name, mut rest) = start.split_at(length);
     let name = str::from_utf8(name).ok().filter(|name| !name.is_empty())?;
+    let mut default = &[][..];
+    if let Some(tail) = inner.and(rest.strip_prefix(b":-")) {
+        (default, rest) = tail.split_at(tail.iter().position(|byte| *byte == b'}')?);
+    }
     *text = if inner.is_some() { rest.strip_prefix(b"}")? } else { rest };
-    Some(name)
+    Some((name, default))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Marks the targets of redirections with `>`.
+    /// Marks the targets of redirections with `>` or `>>`.
     fn list(arguments: &[&str]) -> Vec<String> {
         let find = |name: &str| match name {
             "HOME" => Some(&b"/home/a"[..]),
@@ -114,8 +179,8 @@ mod tests {
             _ => None,
         };
         let arguments = Vec::from_iter(arguments.iter().map(|word| word.as_bytes().to_vec()));
-        let format = |(path, is_output): (PathBuf, bool)| {
-            format!("{}{}", if is_output { ">" } else { "" }, path.display())
+        let format = |(path, role): (PathBuf, Role)| {
+            format!("{}{}", ">".repeat(role as usize), path.display())
         };
         list_paths(&arguments, &find).into_iter().map(format).collect()
     }
@@ -133,7 +198,20 @@ mod tests {
             (&["sh", "-c", "echo '$DATA'"], "$DATA"),
             (&["sh", "-c", r#"echo "$(cat nested)""#], "nested"),
             (&["sh", "-c", "fit"], "fit.py"),
-            (&["sh", "-c", "echo a 2>> log; cat b"], ">log"),
+            (&["sh", "-c", "echo a 2>> log; cat b"], ">>log"),
+            (&["sh", "-c", "echo a >log; cat b"], ">log"),
+            (&["sh", "-c", "echo a | tee -a log"], ">>log"),
+            (&["tee", "--append", "log"], ">>log"),
+            (&["grep", ">", "a.fa"], "a.fa"),
+            (&["python3", "-c", r#"open("data.csv", "r")"#], "data.csv"),
+            (&["fit", "--in=a.csv,b.csv"], "a.csv"),
+            (&["fit", "--in", "a.csv,b.csv"], "b.csv"),
+            (&["fit", "@args.txt"], "args.txt"),
+            (&["sh", "-c", "cd sub && cat f"], "sub/f"),
+            (&["sh", "-c", "cd a; cd b; cat f"], "a/b/f"),
+            (&["sh", "-c", "(cd a; true); (cd b; cat f)"], "b/f"),
+            (&["sh", "-c", "cat ${UNSET:-cfg}/a"], "cfg/a"),
+            (&["sh", "-c", "cat ${HOME:-cfg}/a"], "/home/a/a"),
             (&["sh", "-c", "echo a >log; cat b"], "b"),
         ] {
             let found = list(arguments);
