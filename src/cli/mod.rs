@@ -29,7 +29,7 @@ use std::{
 
 use clap::{ArgMatches, Args, Parser, Subcommand, parser::ValueSource};
 use k8s_openapi::api::core::v1::Taint;
-use piecework_api::names;
+use piecework_api::{InvalidValue, names};
 use piecework_cli::options::parse_duration;
 
 use self::{
@@ -283,9 +283,11 @@ pub struct AgentOptions {
 }
 
 /// Parses `key=value:Effect` or `key:Effect`, as `kubectl taint` does.
-fn parse_taint(text: &str) -> Result<Taint, String> {
+fn parse_taint(text: &str) -> Result<Taint, InvalidValue> {
     let error = || {
-        format!("invalid taint {text:?}; expected KEY[=VALUE]:EFFECT, such as gpu=true:NoSchedule")
+        InvalidValue::new(format!(
+            "invalid taint {text:?}; expected KEY[=VALUE]:EFFECT, such as gpu=true:NoSchedule"
+        ))
     };
     let (key_value, effect) = text.rsplit_once(':').ok_or_else(error)?;
     let (key, value) = key_value
@@ -299,31 +301,29 @@ fn parse_taint(text: &str) -> Result<Taint, String> {
     Ok(Taint { key: key.into(), value, effect: effect.into(), time_added: None })
 }
 
-fn parse_hash(text: &str) -> Result<String, String> {
+fn parse_hash(text: &str) -> Result<String, InvalidValue> {
     const DIGITS: usize = 64;
     match text.strip_prefix("sha256:") {
         Some(hex) if hex.len() == DIGITS && hex.bytes().all(|byte| byte.is_ascii_hexdigit()) => {
             Ok(text.to_ascii_lowercase())
         }
-        _ => Err("expected sha256: and 64 hexadecimal digits".into()),
+        _ => Err(InvalidValue::new("expected sha256: and 64 hexadecimal digits")),
     }
 }
 
-fn parse_label(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
+fn parse_label(text: &str) -> Result<(String, String), InvalidValue> {
+    let (key, value) =
+        text.split_once('=').ok_or_else(|| InvalidValue::new("expected KEY=VALUE"))?;
     if !piecework_api::node_labels::may_set(key) {
-        return Err("a node cannot set this label on itself; use `kubectl label node`".into());
+        return Err(InvalidValue::new(
+            "a node cannot set this label on itself; use `kubectl label node`",
+        ));
     }
     // Validate early. An agent whose Node is rejected retries forever, while its Pods are
     // considered lost.
-    match names::validate_qualified_name(key)
-        .into_iter()
-        .chain(names::validate_label_value(value))
-        .next()
-    {
-        Some(error) => Err(error),
-        None => Ok((key.into(), value.into())),
-    }
+    reject_problems(names::validate_qualified_name(key))?;
+    reject_problems(names::validate_label_value(value))?;
+    Ok((key.into(), value.into()))
 }
 
 #[derive(Debug, Clone, Args)]
@@ -457,35 +457,33 @@ pub struct ImageOptions {
 }
 
 /// Parses an IP address or a DNS name with an optional `*.` prefix.
-fn parse_certificate_name(text: &str) -> Result<String, String> {
-    if text.parse::<IpAddr>().is_ok() {
-        return Ok(text.to_owned());
+fn parse_certificate_name(text: &str) -> Result<String, InvalidValue> {
+    if text.parse::<IpAddr>().is_err() {
+        reject_problems(names::validate_dns_subdomain(text.strip_prefix("*.").unwrap_or(text)))?;
     }
-    names::validate_dns_subdomain(text.strip_prefix("*.").unwrap_or(text))
-        .into_iter()
-        .next()
-        .map_or_else(|| Ok(text.to_owned()), Err)
+    Ok(text.to_owned())
+}
+
+/// Parses `NAME` or `NAME=local`.
+fn parse_class_alias(text: &str) -> Result<String, InvalidValue> {
+    let name = text.strip_suffix("=local").unwrap_or(text);
+    if name.contains('=') {
+        return Err(InvalidValue::new("only the class `local` can have aliases"));
+    }
+    reject_problems(names::validate_dns_subdomain(name))?;
+    Ok(name.to_owned())
 }
 
 /// Parses a node name, which must also be a valid value for the `kubernetes.io/hostname` label.
-/// Parses `NAME` or `NAME=local`.
-fn parse_class_alias(text: &str) -> Result<String, String> {
-    let name = text.strip_suffix("=local").unwrap_or(text);
-    if name.contains('=') {
-        return Err("only the class `local` can have aliases".to_owned());
-    }
-    names::validate_dns_subdomain(name).into_iter().next().map_or_else(|| Ok(name.to_owned()), Err)
+fn parse_node_name(text: &str) -> Result<String, InvalidValue> {
+    reject_problems(names::validate_dns_subdomain(text))?;
+    reject_problems(names::validate_label_value(text))?;
+    Ok(text.to_owned())
 }
 
-fn parse_node_name(text: &str) -> Result<String, String> {
-    match names::validate_dns_subdomain(text)
-        .into_iter()
-        .chain(names::validate_label_value(text))
-        .next()
-    {
-        Some(error) => Err(error),
-        None => Ok(text.to_owned()),
-    }
+/// Fails with the first of the problems that a validator has found.
+fn reject_problems(problems: Vec<String>) -> Result<(), InvalidValue> {
+    problems.first().map_or(Ok(()), |problem| Err(InvalidValue::new(problem)))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::bail;
 use clap::Args;
 use piecework_agent::{EvictionOptions, Housekeeping, ReservedMemory, pressure::threshold};
+use piecework_api::InvalidValue;
 use piecework_cli::options::parse_duration;
 use piecework_runtime::{Rlimit, linux::cni::CniPaths};
 
@@ -148,16 +149,14 @@ impl NodeOptions {
     }
 }
 
-fn parse_runtime(text: &str) -> Result<RuntimeChoice, String> {
-    let socket = || {
-        text.strip_prefix("cri=")
-            .and_then(piecework_runtime::cri::parse_socket_address)
-            .map(RuntimeChoice::Cri)
-    };
-    match text {
-        "embedded" => Ok(RuntimeChoice::Embedded),
-        _ => socket().ok_or_else(|| "expected embedded or cri=unix:///path/to/socket".into()),
+fn parse_runtime(text: &str) -> Result<RuntimeChoice, InvalidValue> {
+    if text == "embedded" {
+        return Ok(RuntimeChoice::Embedded);
     }
+    let socket = text.strip_prefix("cri=").and_then(piecework_runtime::cri::parse_socket_address);
+    socket
+        .map(RuntimeChoice::Cri)
+        .ok_or_else(|| InvalidValue::new("expected embedded or cri=unix:///path/to/socket"))
 }
 
 fn parse_thresholds(text: &str) -> Result<threshold::Thresholds, threshold::ParseError> {

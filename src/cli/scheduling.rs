@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
+use piecework_api::InvalidValue;
 use piecework_cli::options::parse_duration;
 use piecework_controllers::SchedulingOrder;
 
@@ -26,7 +27,9 @@ impl From<OrderFlag> for SchedulingOrder {
 /// # Errors
 ///
 /// Fails unless `text` is a positive duration.
-pub fn parse_half_life(text: &str) -> Result<Duration, String> {
-    let half_life = parse_duration(text).map_err(|error| error.to_string())?;
-    if half_life.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(half_life) }
+pub fn parse_half_life(text: &str) -> Result<Duration, InvalidValue> {
+    match parse_duration(text)? {
+        Duration::ZERO => Err(InvalidValue::new("must be greater than zero")),
+        half_life => Ok(half_life),
+    }
 }

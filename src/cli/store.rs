@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use piecework_api::quantity::Quantity;
+use piecework_api::{InvalidValue, quantity::Quantity};
 use piecework_apiserver::STORE_LIMIT_BYTES;
 
 #[derive(Debug, Clone, Args)]
@@ -153,13 +153,15 @@ impl std::fmt::Display for StoreLocation {
     }
 }
 
-fn parse_location(text: &str) -> Result<StoreLocation, String> {
+fn parse_location(text: &str) -> Result<StoreLocation, InvalidValue> {
     match text.strip_prefix("embedded:") {
-        Some(url) if url.contains("://") => Err("embedded: takes a local path, not a URL".into()),
+        Some(url) if url.contains("://") => {
+            Err(InvalidValue::new("embedded: takes a local path, not a URL"))
+        }
         Some(directory) if !directory.is_empty() => Ok(StoreLocation::Embedded(directory.into())),
         _ => parse_etcd_endpoints(text)
             .map(StoreLocation::Etcd)
-            .map_err(|_| "expected embedded:DIR or etcd=URL[,URL...]".into()),
+            .map_err(|_| InvalidValue::new("expected embedded:DIR or etcd=URL[,URL...]")),
     }
 }
 
@@ -172,36 +174,38 @@ pub enum StoreChoice {
     Etcd(Vec<String>),
 }
 
-fn parse_store(text: &str) -> Result<StoreChoice, String> {
+fn parse_store(text: &str) -> Result<StoreChoice, InvalidValue> {
     match text {
         "embedded" => Ok(StoreChoice::Embedded),
         _ => parse_etcd_endpoints(text).map(StoreChoice::Etcd),
     }
 }
 
-fn parse_bucket(text: &str) -> Result<String, &'static str> {
-    text.starts_with("s3://").then(|| text.to_owned()).ok_or("expected s3://BUCKET/PREFIX")
+fn parse_bucket(text: &str) -> Result<String, InvalidValue> {
+    text.starts_with("s3://")
+        .then(|| text.to_owned())
+        .ok_or_else(|| InvalidValue::new("expected s3://BUCKET/PREFIX"))
 }
 
-pub(super) fn parse_limit(text: &str) -> Result<usize, String> {
+pub(super) fn parse_limit(text: &str) -> Result<usize, InvalidValue> {
     let bytes =
         Quantity::parse(text).ok().and_then(|quantity| usize::try_from(quantity.value()).ok());
     bytes
         .filter(|bytes| *bytes >= 1 << 20)
-        .ok_or_else(|| "expected a size of 1Mi or more, such as 512Mi or 4Gi".into())
+        .ok_or_else(|| InvalidValue::new("expected a size of 1Mi or more, such as 512Mi or 4Gi"))
 }
 
 /// Parses `etcd=URL[,URL...]`.
-fn parse_etcd_endpoints(text: &str) -> Result<Vec<String>, String> {
+fn parse_etcd_endpoints(text: &str) -> Result<Vec<String>, InvalidValue> {
     let Some(list) = text.strip_prefix("etcd=") else {
-        return Err("expected embedded or etcd=URL[,URL...]".into());
+        return Err(InvalidValue::new("expected embedded or etcd=URL[,URL...]"));
     };
     let endpoints: Vec<String> =
         list.split(',').map(|url| url.trim().trim_end_matches('/').to_owned()).collect();
     match endpoints.iter().find(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
-        Some(url) => {
-            Err(format!("invalid endpoint {url:?}; expected a URL such as https://10.0.0.1:2379"))
-        }
+        Some(url) => Err(InvalidValue::new(format!(
+            "invalid endpoint {url:?}; expected a URL such as https://10.0.0.1:2379"
+        ))),
         None => Ok(endpoints),
     }
 }

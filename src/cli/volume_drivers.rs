@@ -3,25 +3,30 @@
 use std::{collections::BTreeMap, os::unix::fs::MetadataExt, path::Path};
 
 use anyhow::bail;
+use piecework_api::InvalidValue;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 
 /// Splits `DRIVER=DIR`.
-pub(super) fn parse(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse(text: &str) -> Result<(String, String), InvalidValue> {
     let (driver, directory) = text.split_once('=').unwrap_or_default();
     if driver.is_empty() || driver.contains(',') || !directory.starts_with('/') {
-        return Err("expected one driver and an absolute path: a.example.com=/srv/a".into());
+        return Err(InvalidValue::new(
+            "expected one driver and an absolute path: a.example.com=/srv/a",
+        ));
     }
     let mut follows_attribute = false;
     for part in directory.split('/').filter(|part| !part.is_empty()) {
         let key = part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
         if key == Some("") || key.unwrap_or(part).contains(['{', '}']) {
-            return Err(format!(
+            return Err(InvalidValue::new(format!(
                 "{part}: a placeholder is a whole component with a name in braces"
-            ));
+            )));
         }
         let is_attribute = key.is_some_and(|key| key != "namespace");
         if follows_attribute && !is_attribute {
-            return Err(format!("{part} must come before the attributes, which Pods choose"));
+            return Err(InvalidValue::new(format!(
+                "{part} must come before the attributes, which Pods choose"
+            )));
         }
         follows_attribute = is_attribute;
     }

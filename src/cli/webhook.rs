@@ -7,9 +7,7 @@ use piecework_client::{
     clock::SystemClock,
     untyped::{ApiClient, Silent},
 };
-use piecework_controllers::webhook::{
-    FailureReport, InvalidKey, SigningKey, UrlPrefix, WebhookOptions,
-};
+use piecework_controllers::webhook::{FailureReport, SigningKey, UrlPrefix, WebhookOptions};
 use piecework_jobs::why::gather_for_owner;
 
 #[derive(Debug, Clone, Args)]
@@ -43,7 +41,6 @@ async fn read_failure(client: kube::Client, job: Job) -> FailureReport {
     FailureReport { text: render_job(&snapshot).0, groups: snapshot.failures }
 }
 
-fn read_key(path: &str) -> Result<SigningKey, String> {
-    let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
-    text.parse().map_err(|error: InvalidKey| error.to_string())
+fn read_key(path: &str) -> anyhow::Result<SigningKey> {
+    Ok(std::fs::read_to_string(path)?.parse()?)
 }

@@ -8,6 +8,7 @@ use std::{
 
 use nix::unistd::{AccessFlags, User, access, geteuid};
 use piecework_agent::pressure::signal::{Measurement, Observations, Signal};
+use piecework_apiserver::SignInError;
 use piecework_runtime::{
     host::rootless,
     linux::{
@@ -34,6 +35,13 @@ const PROGRAMS: [&str; 5] = ["nft", "newuidmap", "newgidmap", "slirp4netns", "us
 /// Created by Docker, Podman and systemd-nspawn.
 const CONTAINER_MARKERS: [&str; 3] =
     ["/.dockerenv", "/run/.containerenv", "/run/host/container-manager"];
+
+/// What the host's team server says about the user.
+#[derive(Debug)]
+pub struct TeamMember {
+    pub namespace: String,
+    pub warning: Option<String>,
+}
 
 /// A snapshot of the host, as the current user sees it.
 #[derive(Debug, Default)]
@@ -67,8 +75,8 @@ pub struct HostFacts {
     /// Bytes and inodes, if the filesystem limits them.
     pub disk: Observations,
     pub probes: ProbeResults,
-    /// If the host has a team server, the user's namespace there or the problem with it.
-    pub team: Option<Result<String, String>>,
+    /// The result of signing in to the host's team server, if it has one.
+    pub team: Option<Result<TeamMember, SignInError>>,
     /// Unlike `team`, also set for root.
     pub has_team_server: bool,
 }
@@ -82,8 +90,8 @@ impl HostFacts {
     pub async fn gather(data_dir: PathBuf) -> anyhow::Result<Self> {
         let probes = probes::run(&data_dir).await?;
         let team = sign_in().await.transpose().map(|login| {
-            let credentials = login.map_err(|error| error.to_string())?.credentials;
-            credentials.warning.map_or(Ok(credentials.namespace), Err)
+            let credentials = login?.credentials;
+            Ok(TeamMember { namespace: credentials.namespace, warning: credentials.warning })
         });
         let uid = geteuid();
         let user = User::from_uid(uid).ok().flatten().map_or(uid.to_string(), |user| user.name);

@@ -30,8 +30,15 @@ use crate::{data_dir, process};
 /// The first argument that makes the binary the probe process.
 const COMMAND: &str = "doctor-probes";
 
-/// The result of an operation, or `None` if it was not tried.
-pub type Attempt<T = ()> = Option<Result<T, String>>;
+/// How an operation went in the probe process.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Probe<T = ()> {
+    #[default]
+    NotTried,
+    Passed(T),
+    /// Holds the text for the report, because the error itself stays in the probe process.
+    Failed(String),
+}
 
 /// What the probe process found.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -39,16 +46,16 @@ pub struct ProbeResults {
     /// Why the data directory cannot be used.
     pub data_dir_error: Option<String>,
     /// Includes a user namespace unless the user is root.
-    pub namespaces: Attempt,
+    pub namespaces: Probe,
     /// The highest group ID that containers can use.
     pub max_id: Option<u32>,
     /// Whether `slirp4netns` started.
     pub has_slirp: Option<bool>,
     pub has_overlayfs: Option<bool>,
-    pub overlay: Attempt,
-    pub nftables: Attempt,
-    pub firewall: Attempt<AllowedTraffic>,
-    pub container: Attempt,
+    pub overlay: Probe,
+    pub nftables: Probe,
+    pub firewall: Probe<AllowedTraffic>,
+    pub container: Probe,
 }
 
 /// Runs the probe process for the absolute path `data_dir`.
@@ -107,7 +114,7 @@ fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<
             return Ok(());
         }
     };
-    results.namespaces = Some(Ok(()));
+    results.namespaces = Probe::Passed(());
     results.max_id = Some(rootless::read_max_gid());
     results.has_slirp = session.as_ref().map(RootlessSession::has_started_slirp);
     results.has_overlayfs = Some(probe::has_overlayfs());
@@ -115,7 +122,7 @@ fn try_operations(scratch: &Path, results: &mut ProbeResults) -> anyhow::Result<
     if results.data_dir_error.is_none() {
         results.overlay = record(probe::try_overlay(&scratch.join("overlay")));
     }
-    if results.overlay == Some(Ok(())) {
+    if results.overlay == Probe::Passed(()) {
         results.container = record(run_container(scratch));
     }
     // A runtime that failed to open or close leaves mounts, which would keep the session alive.
@@ -168,6 +175,6 @@ pub fn find_existing_ancestor(path: &Path) -> &Path {
     path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(path)
 }
 
-fn record<T>(result: Result<T, impl Into<anyhow::Error>>) -> Attempt<T> {
-    Some(result.map_err(|error| format_error_chain(&*error.into())))
+fn record<T>(result: Result<T, impl Into<anyhow::Error>>) -> Probe<T> {
+    result.map_or_else(|error| Probe::Failed(format_error_chain(&*error.into())), Probe::Passed)
 }

@@ -664,7 +664,7 @@ async fn load(
 ) -> Result<Workload, RunError> {
     let files = ManifestSources { command_line: read_command_line(), ..files };
     if files.files.is_empty() {
-        target.reject_argument_count(&files.command_line).map_err(RunError::rejected)?;
+        target.reject_argument_count(&files.command_line)?;
     }
     let mut workload = submission::load_workload(files, job, caller.clone()).await?;
     // Loading may have read it.

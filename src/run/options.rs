@@ -13,6 +13,7 @@ use piecework_cli::{
         AdaptOptions, FieldOptions, ManifestFormat, ManifestSources, OutputOptions, RerunSelection,
     },
 };
+use piecework_manifests::error::RunError;
 
 use crate::cli::{
     Arguments, JobOptions, devices::DeviceOptions, history::HistoryFlags,
@@ -176,14 +177,16 @@ impl TargetOptions {
     /// # Errors
     ///
     /// Fails if the namespace is a number, unless the option is spelled out.
-    pub fn reject_argument_count(&self, words: &[String]) -> Result<(), String> {
+    pub fn reject_argument_count(&self, words: &[String]) -> Result<(), RunError> {
         let mut options = words.iter().take_while(|word| *word != "--");
         let is_spelled_out = options.any(|word| word.starts_with("--namespace"));
         match &self.namespace {
-            Some(count) if count.parse::<u32>().is_ok() && !is_spelled_out => Err(format!(
-                "-n is a namespace here, not a number of arguments as in xargs; remove it to pass \
-                 one item to each command, or write --namespace {count}"
-            )),
+            Some(count) if count.parse::<u32>().is_ok() && !is_spelled_out => {
+                Err(RunError::rejected(format!(
+                    "-n is a namespace here, not a number of arguments as in xargs; remove it to \
+                     pass one item to each command, or write --namespace {count}"
+                )))
+            }
             _ => Ok(()),
         }
     }

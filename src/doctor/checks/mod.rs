@@ -9,10 +9,12 @@ mod users;
 
 use std::path::Path;
 
+use piecework_apiserver::SignInError;
 use piecework_explain::text::quote;
 
 use super::{
-    facts::HostFacts,
+    facts::{HostFacts, TeamMember},
+    probes::Probe,
     report::{CheckResult, Finding, Report, Status},
 };
 
@@ -45,19 +47,20 @@ pub fn evaluate(facts: &HostFacts) -> Report {
     Report { ok, checks: checks.collect() }
 }
 
-fn check_team(team: &Result<String, String>) -> Finding {
+fn check_team(team: &Result<TeamMember, SignInError>) -> Finding {
     match team {
-        Ok(namespace) => Finding::ok(format!(
+        Ok(TeamMember { warning: Some(warning), .. }) => Finding::warning(warning, Vec::new()),
+        Ok(TeamMember { namespace, .. }) => Finding::ok(format!(
             "you can submit to the namespace {namespace}; the other checks concern local runs"
         )),
-        Err(problem) => Finding::warning(problem, Vec::new()),
+        Err(error) => Finding::warning(error.to_string(), Vec::new()),
     }
 }
 
 fn check_container(facts: &HostFacts, has_failure: bool) -> Finding {
     match &facts.probes.container {
-        Some(Ok(())) => Finding::ok("ran a test container"),
-        Some(Err(error)) if !has_failure => {
+        Probe::Passed(()) => Finding::ok("ran a test container"),
+        Probe::Failed(error) if !has_failure => {
             let mut fix = vec![run_as_root(facts, "dmesg | tail  # may show what was denied")];
             fix.extend(facts.in_container.then(|| PRIVILEGED_CONTAINER.into()));
             Finding::failure(format!("the test container failed: {error}"), fix)

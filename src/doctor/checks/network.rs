@@ -2,7 +2,7 @@
 
 use piecework_runtime::linux::probe::AllowedTraffic;
 
-use super::{BLOCKED, Finding, HostFacts, ROOTLESS_ONLY, install_package, run_as_root};
+use super::{BLOCKED, Finding, HostFacts, Probe, ROOTLESS_ONLY, install_package, run_as_root};
 
 pub(super) fn check_nftables(facts: &HostFacts) -> Finding {
     match &facts.probes.nftables {
@@ -10,9 +10,9 @@ pub(super) fn check_nftables(facts: &HostFacts) -> Finding {
             "no nft, so Pods cannot reach Services or the internet",
             [install_package(facts, "nftables")],
         ),
-        None => Finding::ok("nft is installed"),
-        Some(Ok(())) => Finding::ok("loaded the rules of a Pod network"),
-        Some(Err(error)) => {
+        Probe::NotTried => Finding::ok("nft is installed"),
+        Probe::Passed(()) => Finding::ok("loaded the rules of a Pod network"),
+        Probe::Failed(error) => {
             let modules = "nf_tables nft_chain_nat nft_ct nft_fib_ipv4 nft_masq nft_nat nft_numgen";
             Finding::failure(error, [run_as_root(facts, &format!("modprobe -a {modules}"))])
         }
@@ -40,8 +40,8 @@ pub(super) fn check_slirp(facts: &HostFacts) -> Finding {
 pub(super) fn check_firewall(facts: &HostFacts) -> Finding {
     let AllowedTraffic { input, forward } = match &facts.probes.firewall {
         _ if facts.uid != 0 => return Finding::skipped("rootless Pods need no rules"),
-        Some(Ok(allowed)) => *allowed,
-        Some(Err(error)) if facts.probes.namespaces == Some(Ok(())) => {
+        Probe::Passed(allowed) => *allowed,
+        Probe::Failed(error) if facts.probes.namespaces == Probe::Passed(()) => {
             return Finding::skipped(format!("not tested: {error}"));
         }
         _ => return Finding::skipped(BLOCKED),

@@ -3,7 +3,7 @@
 use piecework_agent::pressure::{signal::Signal, threshold::Thresholds};
 use piecework_explain::text::format_bytes;
 
-use super::{BLOCKED, Finding, HostFacts, PRIVILEGED_CONTAINER, quote_path, run_as_root};
+use super::{BLOCKED, Finding, HostFacts, PRIVILEGED_CONTAINER, Probe, quote_path, run_as_root};
 
 /// Enough for a server's databases and one small image.
 const MIN_FREE_BYTES: u64 = 16 << 20;
@@ -62,10 +62,10 @@ pub(super) fn check_overlay(facts: &HostFacts) -> Finding {
     }
     let filesystem = &facts.filesystem;
     let message = match &facts.probes.overlay {
-        Some(Ok(())) => return Finding::ok(format!("mounted one on {filesystem}")),
+        Probe::Passed(()) => return Finding::ok(format!("mounted one on {filesystem}")),
         _ if filesystem == "overlay" => "the data directory is itself on overlayfs".into(),
-        Some(Err(error)) => format!("the data directory is on {filesystem}: failed to {error}"),
-        None => return Finding::skipped(BLOCKED),
+        Probe::Failed(error) => format!("the data directory is on {filesystem}: failed to {error}"),
+        Probe::NotTried => return Finding::skipped(BLOCKED),
     };
     let mut fix = choose_other_directory();
     if facts.in_container {

@@ -22,7 +22,7 @@ fn diagnose(change: impl FnOnce(&mut HostFacts)) -> String {
         cgroups: build_cgroups(true, &[]),
         ..Default::default()
     };
-    facts.probes.namespaces = Some(Ok(()));
+    facts.probes.namespaces = Probe::Passed(());
     change(&mut facts);
     let report = evaluate(&facts);
     let mut problems = (report.checks.iter())
@@ -53,7 +53,7 @@ fn blames_a_restriction_only_if_namespaces_are_denied() {
     ] {
         assert_problem("user-namespaces Failure", fix, |facts| {
             facts.sysctls = [sysctl].into();
-            facts.probes.namespaces = Some(Err("denied".into()));
+            facts.probes.namespaces = Probe::Failed("denied".into());
         });
     }
 }
@@ -108,7 +108,7 @@ fn reports_a_failed_container_unless_another_failure_explains_it() {
     ] {
         assert_problem(problem, fix, |facts| {
             facts.kernel_release = release.into();
-            facts.probes.container = Some(Err("denied".into()));
+            facts.probes.container = Probe::Failed("denied".into());
         });
     }
 }

@@ -4,7 +4,7 @@ use piecework_explain::text::quote;
 use piecework_runtime::host::features::IDS_PER_POD;
 
 use super::{
-    Finding, HostFacts, PRIVILEGED_CONTAINER, ROOTLESS_ONLY, install_package, quote_path,
+    Finding, HostFacts, PRIVILEGED_CONTAINER, Probe, ROOTLESS_ONLY, install_package, quote_path,
     run_as_root, write_file,
 };
 use crate::doctor::facts::{APPARMOR_RESTRICTION, MAX_USER_NAMESPACES, UNPRIVILEGED_CLONE};
@@ -18,7 +18,7 @@ pub(super) fn check_privileges(facts: &HostFacts) -> Finding {
     let problem = match (facts.missing_capability, &facts.probes.namespaces) {
         _ if facts.uid != 0 => return Finding::ok(format!("rootless, as user {}", facts.user)),
         (Some(capability), _) => format!("root lacks {capability}"),
-        (None, Some(Err(error))) => error.clone(),
+        (None, Probe::Failed(error)) => error.clone(),
         _ if facts.in_user_namespace => return Finding::ok("root in a user namespace"),
         _ => return Finding::ok("root"),
     };
@@ -34,9 +34,9 @@ pub(super) fn check_user_namespaces(facts: &HostFacts) -> Finding {
             return Finding::warning("disabled, so hostUsers: false fails", raise_limit());
         }
         _ if facts.uid == 0 => return Finding::skipped(ROOTLESS_ONLY),
-        None => return Finding::skipped(super::BLOCKED),
-        Some(Ok(())) => return Finding::ok("created one"),
-        Some(Err(error)) => error,
+        Probe::NotTried => return Finding::skipped(super::BLOCKED),
+        Probe::Passed(()) => return Finding::ok("created one"),
+        Probe::Failed(error) => error,
     };
     let restrictions = [
         (MAX_USER_NAMESPACES, 0, raise_limit()),

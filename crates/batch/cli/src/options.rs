@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use piecework_api::InvalidValue;
 
 use crate::since::parse_age;
 
@@ -301,24 +302,20 @@ pub struct WaitOptions {
 ///
 /// # Errors
 ///
-/// Returns [`ParseError::InvalidDuration`] if the value is malformed or negative.
-pub fn parse_duration(text: &str) -> Result<Duration, ParseError> {
+/// Fails if the value is malformed or negative.
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     let parsed =
         piecework_api::duration::parse(text).and_then(|duration| Duration::try_from(duration).ok());
-    parsed.ok_or_else(|| ParseError::InvalidDuration(text.to_owned()))
+    parsed.ok_or_else(|| {
+        InvalidValue::new(format!(
+            "invalid duration {text:?}: expected a value such as 30s, 5m or 1h30m"
+        ))
+    })
 }
 
 /// Also accepts kubectl's plain number.
-fn parse_grace_seconds(text: &str) -> Result<i64, ParseError> {
+fn parse_grace_seconds(text: &str) -> Result<i64, InvalidValue> {
     text.parse().or_else(|_| Ok(parse_duration(text)?.as_secs_f64().ceil() as i64))
-}
-
-/// An invalid option value.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ParseError {
-    /// The value is not a non-negative duration in Go syntax.
-    #[error("invalid duration {0:?}: expected a value such as 30s, 5m or 1h30m")]
-    InvalidDuration(String),
 }
 
 #[cfg(test)]

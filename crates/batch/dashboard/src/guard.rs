@@ -30,7 +30,7 @@ const RESPONSE_HEADERS: [(&str, &str); 7] = [
 pub async fn isolate_origin(request: Request, next: Next) -> Response {
     let mut response = match check_origin(&request) {
         Ok(()) => next.run(request).await,
-        Err(message) => ApiError::forbidden(message).into_response(),
+        Err(error) => error.into_response(),
     };
     for (name, value) in RESPONSE_HEADERS {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
@@ -38,10 +38,12 @@ pub async fn isolate_origin(request: Request, next: Next) -> Response {
     response
 }
 
-fn check_origin(request: &Request) -> Result<(), &'static str> {
+fn check_origin(request: &Request) -> Result<(), ApiError> {
     let get = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or(""));
     let host = get("host").filter(|host| is_loopback(host));
-    let host = host.ok_or("the dashboard is only served as 127.0.0.1 or localhost")?;
+    let host = host.ok_or_else(|| {
+        ApiError::forbidden("the dashboard is only served as 127.0.0.1 or localhost")
+    })?;
     // Other sites may link to a page, since opening one changes nothing.
     let is_link =
         get("sec-fetch-dest") == Some("document") && !request.uri().path().starts_with("/ui/api");
@@ -50,7 +52,7 @@ fn check_origin(request: &Request) -> Result<(), &'static str> {
     if is_own_origin && (is_own_site || is_link) {
         Ok(())
     } else {
-        Err("the dashboard does not accept requests from other websites")
+        Err(ApiError::forbidden("the dashboard does not accept requests from other websites"))
     }
 }
 

@@ -43,6 +43,28 @@ pub struct JobUpdate {
     pub timeout: Option<Duration>,
 }
 
+/// Why a running Job cannot be changed. Callers put the message after one that names the Job.
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error("it has already finished; `piecework rerun` runs it again")]
+    Finished,
+    #[error("this is not a piecework server; cancel the Job and use `piecework rerun`")]
+    ForeignServer,
+    #[error("it is managed by {0}")]
+    ForeignController(String),
+    #[error("the members of a gang only run together; remove -j")]
+    Gang,
+    #[error(
+        "it comes from a manifest, so -j {count} would stop some of its {active} Pods; to do \
+         that, change spec.parallelism with kubectl"
+    )]
+    WouldStopPods { count: u32, active: u32 },
+    #[error("a manifest with batches or files has a fixed time limit")]
+    FixedTimeout,
+    #[error("--timeout is too large")]
+    TimeoutTooLarge,
+}
+
 /// Changes the limits of `job`, and its recorded options.
 ///
 /// # Errors
@@ -70,33 +92,30 @@ pub async fn update_job(
     Ok(format!("{} updated", format_title(job)))
 }
 
-/// Returns the reason why nothing would act on a change.
-fn check_controller(job: &Job, history: Option<&HistoryClient>) -> Result<(), String> {
+/// Fails unless a piecework Job controller is still working on `job`, and so would see a change.
+fn check_controller(job: &Job, history: Option<&HistoryClient>) -> Result<(), Refusal> {
     let manager = find_manager(job);
     if is_finished(job) {
-        Err("it has already finished; `piecework rerun` runs it again".into())
+        Err(Refusal::Finished)
     } else if history.is_none() {
-        Err("this is not a piecework server; cancel the Job and use `piecework rerun`".into())
+        Err(Refusal::ForeignServer)
     } else if manager != BUILTIN_MANAGER && !manager.starts_with(PREFIX) {
-        Err(format!("it is managed by {manager}"))
+        Err(Refusal::ForeignController(manager.into()))
     } else {
         Ok(())
     }
 }
 
-fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, String> {
+fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, Refusal> {
     let mut patch = json!({"metadata": {"annotations": {}}});
     let mut changes = Vec::new();
     if let Some(count) = update.parallelism {
         if min_count(job_spec(job)).is_some() || uses_gang(job) {
-            return Err("the members of a gang only run together; remove -j".into());
+            return Err(Refusal::Gang);
         }
         let active = job_status(job).active.unwrap_or(0).unsigned_abs();
         if !has_item_records(job) && count < active {
-            return Err(format!(
-                "it comes from a manifest, so -j {count} would stop some of its {active} Pods; to \
-                 do that, change spec.parallelism with kubectl"
-            ));
+            return Err(Refusal::WouldStopPods { count, active });
         }
         let items = SweepStatus::from_job(job, JobOutcome::Active).items.unwrap_or(u64::MAX);
         patch["spec"] = json!({"parallelism": items.min(count.into())});
@@ -104,10 +123,10 @@ fn build_patch(job: &Job, update: JobUpdate) -> Result<Value, String> {
     }
     if let Some(timeout) = update.timeout {
         if !is_command_job(job) && (uses_batches(job) || uses_work_directory(job)) {
-            return Err("a manifest with batches or files has a fixed time limit".into());
+            return Err(Refusal::FixedTimeout);
         }
         let seconds = timeout.as_secs().to_string();
-        parse_timeout(&seconds).map_err(|_| "--timeout is too large")?;
+        parse_timeout(&seconds).map_err(|_| Refusal::TimeoutTooLarge)?;
         patch["metadata"]["annotations"][ITEM_TIMEOUT_ANNOTATION] = seconds.into();
         changes.push(("timeout", json!(timeout)));
     }
@@ -140,7 +159,7 @@ pub async fn cancel_items(
     if is_finished(&job) {
         return Ok(format!("{title} has already finished"));
     }
-    check_controller(&job, history).map_err(refuse)?;
+    check_controller(&job, history).map_err(|refusal| refuse(refusal.to_string()))?;
     if !has_item_records(&job) {
         return Err(refuse("it comes from a manifest; remove --index to cancel all of it".into()));
     }
@@ -224,6 +243,6 @@ mod tests {
             assert_eq!(patch.is_ok(), is_accepted, "{is_command} {scheduling} {update:?}");
         }
         let job = build_job(true, &Value::Null);
-        assert!(check_controller(&job, None).unwrap_err().contains("not a piecework server"));
+        assert!(matches!(check_controller(&job, None), Err(Refusal::ForeignServer)));
     }
 }

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use clap::{Args, ValueEnum};
 use k8s_openapi::api::core::v1::Node;
-use piecework_api::{metrics::Usage, quantity::Quantity};
+use piecework_api::{InvalidValue, metrics::Usage, quantity::Quantity};
 use piecework_batch_api::history::PARENT_JOB_LABEL;
 use piecework_client::{
     path::{cluster_path, escape},
@@ -101,7 +101,7 @@ struct UsageRow {
     memory_percent: Option<u64>,
 }
 
-fn parse_target(text: &str) -> Result<(Subject, Option<String>), String> {
+fn parse_target(text: &str) -> Result<(Subject, Option<String>), InvalidValue> {
     let (kind, name) = text.split_once('/').map_or((text, None), |(kind, name)| (kind, Some(name)));
     let name = name.map(str::to_owned);
     match kind {
@@ -109,7 +109,7 @@ fn parse_target(text: &str) -> Result<(Subject, Option<String>), String> {
         "po" | "pod" | "pods" => Ok((Subject::Pods, name)),
         "no" | "node" | "nodes" => Ok((Subject::Nodes, name)),
         _ if check_argument(text).is_ok() => Ok((Subject::Jobs, Some(text.to_owned()))),
-        _ => Err("expected jobs, pods, nodes or one object, such as job/NAME".into()),
+        _ => Err(InvalidValue::new("expected jobs, pods, nodes or one object, such as job/NAME")),
     }
 }
 

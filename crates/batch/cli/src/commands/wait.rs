@@ -134,11 +134,10 @@ impl WaitGoal {
 ///
 /// Fails if it is not a duration.
 pub fn parse_timeout(text: &str) -> Result<Duration, Failure> {
-    let timeout = match text.strip_prefix('-') {
-        Some(magnitude) => parse_duration(magnitude).map(|_| WEEK),
-        None => parse_duration(text),
-    };
-    timeout.map_err(|error| Failure::Usage(error.to_string()))
+    Ok(match text.strip_prefix('-') {
+        Some(magnitude) => parse_duration(magnitude).map(|_| WEEK)?,
+        None => parse_duration(text)?,
+    })
 }
 
 /// Waits until all selected objects meet the goal.

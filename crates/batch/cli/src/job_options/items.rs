@@ -4,6 +4,7 @@ use clap::{
     Arg, ArgMatches, Args, Command, FromArgMatches, builder::NonEmptyStringValueParser,
     error::ErrorKind,
 };
+use piecework_api::InvalidValue;
 use piecework_batch_api::items::ItemIndexes;
 use piecework_jobs::build::sources::Source;
 
@@ -96,7 +97,7 @@ impl FromArgMatches for ItemOptions {
     }
 }
 
-fn parse_values(text: &str) -> Result<Source, &'static str> {
+fn parse_values(text: &str) -> Result<Source, InvalidValue> {
     let is_name = |name: &str| {
         name.starts_with(char::is_alphabetic)
             && name.chars().all(|c| c.is_alphanumeric() || "_-.".contains(c))
@@ -104,6 +105,8 @@ fn parse_values(text: &str) -> Result<Source, &'static str> {
     let (name, values) = text
         .split_once('=')
         .filter(|(name, values)| is_name(name) && !values.is_empty())
-        .ok_or("expected a name and its values, such as rate=0.1,0.01")?;
+        .ok_or_else(|| {
+            InvalidValue::new("expected a name and its values, such as rate=0.1,0.01")
+        })?;
     Ok(Source::Values { name: name.into(), values: values.split(',').map(Into::into).collect() })
 }

@@ -196,21 +196,29 @@ fn parse_name(text: &str) -> Result<String, InvalidValue> {
     Ok(name)
 }
 
-fn check_image(text: &str) -> Result<String, String> {
-    Reference::parse(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+fn check_image(text: &str) -> Result<String, piecework_images::Error> {
+    Reference::parse(text).map(|_| text.to_owned())
 }
 
-fn parse_mount(text: &str) -> Result<Mount, String> {
+fn parse_mount(text: &str) -> Result<Mount, InvalidValue> {
     let (source, destination, is_read_only) = match text.split(':').collect::<Vec<_>>()[..] {
         [source, destination] | [source, destination, "rw"] => (source, destination, false),
         [source, destination, "ro"] => (source, destination, true),
-        _ => return Err("expected SRC:DST or SRC:DST:ro, such as ./data:/data:ro".into()),
+        _ => {
+            return Err(InvalidValue::new(
+                "expected SRC:DST or SRC:DST:ro, such as ./data:/data:ro",
+            ));
+        }
     };
     let path = match PathBuf::from(source).canonicalize() {
         Ok(path) => path,
         // It may exist only on the nodes.
         Err(_) if source.starts_with('/') => source.into(),
-        Err(error) => return Err(format!("cannot mount {source}: {error}; create it first")),
+        Err(error) => {
+            return Err(InvalidValue::new(format!(
+                "cannot mount {source}: {error}; create it first"
+            )));
+        }
     };
     let kind = match path.metadata().map(|found| found.file_type()) {
         Ok(kind) if kind.is_file() => "File",
@@ -221,46 +229,52 @@ fn parse_mount(text: &str) -> Result<Mount, String> {
         Ok(kind) if kind.is_fifo() => "",
         _ => "Directory",
     };
-    let source = path.to_str().ok_or("the path is not valid UTF-8; rename it")?.to_owned();
+    let source = path
+        .to_str()
+        .ok_or_else(|| InvalidValue::new("the path is not valid UTF-8; rename it"))?
+        .to_owned();
     Ok(Mount {
         source,
         kind: kind.into(),
-        destination: parse_container_path(destination).map_err(|error| error.to_string())?,
+        destination: parse_container_path(destination)?,
         is_read_only,
     })
 }
 
-fn parse_upload(text: &str) -> Result<PathBuf, String> {
-    let path = PathBuf::from(text).canonicalize().map_err(|error| error.to_string())?;
-    path.is_dir().then_some(path).ok_or_else(|| "expected a directory, such as .".into())
+fn parse_upload(text: &str) -> Result<PathBuf, InvalidValue> {
+    let path =
+        PathBuf::from(text).canonicalize().map_err(|error| InvalidValue::new(error.to_string()))?;
+    path.is_dir()
+        .then_some(path)
+        .ok_or_else(|| InvalidValue::new("expected a directory, such as ."))
 }
 
-fn parse_grace_period(text: &str) -> Result<Duration, String> {
+fn parse_grace_period(text: &str) -> Result<Duration, InvalidValue> {
     // kubectl's option of this name takes plain seconds.
     (text.parse().map(Duration::from_secs).ok().or_else(|| parse_duration(text).ok()))
         .filter(|period| period.subsec_nanos() == 0)
-        .ok_or_else(|| "expected whole seconds, such as 30s or 5m".into())
+        .ok_or_else(|| InvalidValue::new("expected whole seconds, such as 30s or 5m"))
 }
 
-fn check_duration(text: &str) -> Result<String, String> {
-    parse_duration(text).map(|_| text.to_owned()).map_err(|error| error.to_string())
+fn check_duration(text: &str) -> Result<String, InvalidValue> {
+    parse_duration(text).map(|_| text.to_owned())
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), String> {
+fn parse_variable(text: &str) -> Result<(String, String), InvalidValue> {
     match text.split_once('=') {
-        Some(("", _)) => Err("expected NAME=VALUE".into()),
+        Some(("", _)) => Err(InvalidValue::new("expected NAME=VALUE")),
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
         None => std::env::var(text)
             .map(|value| (text.to_owned(), value))
-            .map_err(|error| format!("{error}; export it, or use {text}=VALUE")),
+            .map_err(|error| InvalidValue::new(format!("{error}; export it, or use {text}=VALUE"))),
     }
 }
 
-fn parse_stale(text: &str) -> Result<StalePolicy, &'static str> {
+fn parse_stale(text: &str) -> Result<StalePolicy, InvalidValue> {
     match text {
         "rerun" => Ok(StalePolicy::Rerun),
         "keep" => Ok(StalePolicy::Keep),
-        _ => Err("expected rerun or keep"),
+        _ => Err(InvalidValue::new("expected rerun or keep")),
     }
 }
 

@@ -59,8 +59,9 @@ pub async fn submit_and_follow(
         }
     };
     let documents = &workload.documents;
+    let monitor = BlockerMonitor::new(&context.client, documents, &request.submit.namespace);
     let mut monitor =
-        pin!(BlockerMonitor::new(&context.client, documents, &request.submit.namespace).wait());
+        pin!(async { RunError { message: monitor.wait().await, exit_code: REJECTED } });
     let mut code = COMPLETE;
     let mut is_blocked = false;
     for (number, stage) in (1..).zip(&stages) {
@@ -104,8 +105,8 @@ pub async fn submit_and_follow(
         };
         is_blocked = result.is_err();
         code = result.unwrap_or_else(|report| {
-            progress.print_note(&report);
-            REJECTED
+            progress.print_note(&report.message);
+            report.exit_code
         });
     }
     // The caller removes the remaining containers together with the server.
@@ -138,15 +139,15 @@ pub async fn submit_and_follow(
 }
 
 /// Follows the Jobs of the current stage to their end, or prints their names for `submit`.
-/// Returns the exit code, or as an error the report of `blocker`.
+/// Returns the exit code. Fails if `blocker` reports first that the Jobs can never finish.
 async fn follow_jobs(
     context: &Context,
     request: &RunRequest,
     submission: &mut Submission<'_>,
     mut interrupts: Pin<&mut impl Stream<Item = Signal>>,
-    blocker: impl Future<Output = String>,
+    blocker: impl Future<Output = RunError>,
     progress: &mut Progress,
-) -> Result<u8, String> {
+) -> Result<u8, RunError> {
     let jobs = &submission.jobs;
     if request.submit.detach {
         if let Some(cron_job) = &submission.cron_job {

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use piecework_api::InvalidValue;
 use piecework_client::untyped::Failure;
 use piecework_jobs::caller::Caller;
 use piecework_manifests::{
@@ -45,12 +46,14 @@ pub struct ManifestSources {
     pub command_line: Vec<String>,
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), String> {
+fn parse_variable(text: &str) -> Result<(String, String), InvalidValue> {
     match text.split_once('=') {
         Some((name, value)) => Ok((name.into(), value.into())),
-        None => std::env::var(text)
-            .map(|value| (text.into(), value))
-            .map_err(|_| format!("{text} is unset or not UTF-8; export it, or use {text}=VALUE")),
+        None => std::env::var(text).map(|value| (text.into(), value)).map_err(|_| {
+            InvalidValue::new(format!(
+                "{text} is unset or not UTF-8; export it, or use {text}=VALUE"
+            ))
+        }),
     }
 }
 
@@ -92,9 +95,11 @@ pub struct FieldOptions {
     pub overrides: Vec<FieldOverride>,
 }
 
-fn parse_named_path(text: &str) -> Result<(String, PathBuf), &'static str> {
+fn parse_named_path(text: &str) -> Result<(String, PathBuf), InvalidValue> {
     let parts = text.split_once('=').filter(|(name, path)| !name.is_empty() && !path.is_empty());
-    parts.map(|(name, path)| (name.into(), path.into())).ok_or("expected NAME=PATH")
+    parts
+        .map(|(name, path)| (name.into(), path.into()))
+        .ok_or_else(|| InvalidValue::new("expected NAME=PATH"))
 }
 
 impl From<AdaptOptions> for Adaptations {

@@ -7,6 +7,7 @@ use piecework_batch_api::{
     items::{PathPart, Placeholder},
     launcher,
 };
+use piecework_client::untyped::Failure;
 use piecework_explain::text::quote;
 
 use super::{
@@ -22,11 +23,11 @@ use crate::fields::escape;
 ///
 /// # Errors
 ///
-/// Returns the right spelling for a placeholder that is unknown or would become code.
+/// Fails if a placeholder is unknown or its value would run as code, and suggests another spelling.
 pub fn translate(
     options: &CommandSpec,
     grid: Option<&Grid>,
-) -> Result<(Vec<String>, BTreeMap<String, Placeholder>), String> {
+) -> Result<(Vec<String>, BTreeMap<String, Placeholder>), Failure> {
     reject_source_separators(options)?;
     let mut parser = build_parser(options, grid);
     let script = [options.command.join(" ")];
@@ -37,19 +38,19 @@ pub fn translate(
     let input_variable = Placeholder::INPUT.variable();
     let has_placeholder = !words.iter().flatten().all(is_literal);
     if parser.has_empty_object && (parser.has_bare_placeholder || !has_placeholder) {
-        return Err("{} in JSON is ambiguous; write {1} for the item's value, or {{}} for an \
-                    empty object"
-            .into());
+        return Err(Failure::usage(
+            "{} in JSON is ambiguous; write {1} for the item's value, or {{}} for an empty object",
+        ));
     }
     if !has_placeholder {
         if let Some(suspicion) = parser.suspicion.take() {
-            return Err(suspicion);
+            return Err(Failure::usage(suspicion));
         }
         if grid.is_some() && !(options.shell && script[0].contains(&input_variable)) {
             if options.shell && script[0].trim_end().ends_with([';', '&', '|']) {
-                return Err(
-                    "--shell would run the values as a command; write {} where they belong".into(),
-                );
+                return Err(Failure::usage(
+                    "--shell would run the values as a command; write {} where they belong",
+                ));
             }
             if options.shell {
                 // After a final newline, the values would be a command of their own.
@@ -70,12 +71,14 @@ pub fn translate(
     }
     if let Some(program) = texts.first().filter(|_| !options.shell && !options.keep_entrypoint) {
         if program.starts_with('-') && options.image.is_some() {
-            return Err(format!(
+            return Err(Failure::usage(format!(
                 "{program:?} is not a program's name; to pass it to the image's entrypoint, add \
                  --keep-entrypoint"
-            ));
+            )));
         } else if is_command_line(&words[0]) {
-            return Err(format!("{program:?} is not a program's name; add --shell"));
+            return Err(Failure::usage(format!(
+                "{program:?} is not a program's name; add --shell"
+            )));
         }
     }
     if options.keep_entrypoint {
@@ -132,7 +135,7 @@ fn build_parser<'a>(options: &'a CommandSpec, grid: Option<&Grid>) -> TemplatePa
 }
 
 /// Rejects GNU parallel's `:::`, unless that program is the one to receive it.
-fn reject_source_separators(options: &CommandSpec) -> Result<(), String> {
+fn reject_source_separators(options: &CommandSpec) -> Result<(), Failure> {
     let words = options.command.iter().take_while(|word| !word.ends_with("parallel"));
     for word in words.filter(|_| options.replace.is_none()) {
         let option = match word.as_str() {
@@ -141,23 +144,23 @@ fn reject_source_separators(options: &CommandSpec) -> Result<(), String> {
             ":::+" | "::::+" => "--each-row FILE",
             _ => continue,
         };
-        return Err(format!(
+        return Err(Failure::usage(format!(
             "{word} is not supported; put {option} before --, or add -I {{}} to pass it on as text"
-        ));
+        )));
     }
     Ok(())
 }
 
 /// Rejects `-c 'cat {}'`, because the entrypoint may be a shell. `-c {}.yaml` is not a script.
-fn reject_entrypoint_script(words: &[Vec<Token>], texts: &[String]) -> Result<(), String> {
+fn reject_entrypoint_script(words: &[Vec<Token>], texts: &[String]) -> Result<(), Failure> {
     let mut preceding = vec!["sh".to_owned()];
     for (word, text) in words.iter().zip(texts) {
         let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));
         if has_text && is_command_line(word) && interpreters::expects_script(&preceding) {
-            return Err(format!(
+            return Err(Failure::usage(format!(
                 "the entrypoint may run the values in {text:?} as code; pass them as separate \
                  arguments, or use --shell instead of --keep-entrypoint"
-            ));
+            )));
         }
         preceding.push(text.clone());
     }
@@ -173,12 +176,13 @@ fn is_command_line(word: &[Token]) -> bool {
     word.contains(&Token::Literal(' ')) && !word.iter().all(is_literal)
 }
 
-fn format_script(words: &[Vec<Token>], options: &CommandSpec) -> Result<Vec<String>, String> {
+fn format_script(words: &[Vec<Token>], options: &CommandSpec) -> Result<Vec<String>, Failure> {
     let tokens: Vec<Token> = words.join(&Token::Separator);
     if !tokens.iter().any(|token| matches!(token, Token::Literal(c) if !c.is_whitespace())) {
-        return Err("--shell needs a script after --; to run each value as a command, remove \
-                    --shell and use -- sh -c {}"
-            .into());
+        return Err(Failure::usage(
+            "--shell needs a script after --; to run each value as a command, remove --shell and \
+             use -- sh -c {}",
+        ));
     }
     let text = script::write(&tokens)?;
     let shell = if options.host { script::BASH } else { script::BASH_OR_SH };
@@ -186,7 +190,7 @@ fn format_script(words: &[Vec<Token>], options: &CommandSpec) -> Result<Vec<Stri
 }
 
 /// Writes `$(VARIABLE)` references, which the node expands once. `texts` are the words as typed.
-fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, String> {
+fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, Failure> {
     let is_input =
         |token: &Token| matches!(token, Token::Value(_, class) if *class > ValueClass::Index);
     let format_word = |tokens: &[Token]| {
@@ -200,20 +204,19 @@ fn format_words(words: &[Vec<Token>], texts: &[String]) -> Result<Vec<String>, S
     for (number, word) in words.iter().enumerate() {
         let has_text = word.iter().any(|token| matches!(token, Token::Value(_, ValueClass::Text)));
         if has_text && interpreters::forwards_to_shell(&texts[..number]) {
-            return Err(
-                "this command passes values with special characters to a shell; send them \
-                        as input instead, as in --shell -- 'printf %s {} | ssh HOST xargs -0 wc'"
-                    .into(),
-            );
+            return Err(Failure::usage(
+                "this command passes values with special characters to a shell; send them as \
+                 input instead, as in --shell -- 'printf %s {} | ssh HOST xargs -0 wc'",
+            ));
         }
         if !word.iter().any(is_literal) {
             arguments.extend(word.split(|token| *token == Token::Separator).map(format_word));
         } else if word.iter().any(is_input) && interpreters::expects_script(&texts[..number]) {
-            return Err(format!(
+            return Err(Failure::usage(format!(
                 "the shell would run the values in this script as code; to have them quoted, use \
                  --shell -- '{}'",
                 texts[number].replace('\'', r"'\''")
-            ));
+            )));
         } else {
             arguments.push(format_word(word));
         }

@@ -331,7 +331,7 @@ fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Contain
         image_pull_policy: Some("IfNotPresent".into()),
         ..Container::default()
     };
-    let (words, variables) = arguments::translate(options, grid).map_err(Failure::usage)?;
+    let (words, variables) = arguments::translate(options, grid)?;
     if !words.is_empty() {
         let uses_entrypoint = options.keep_entrypoint || options.command.is_empty();
         let field = if uses_entrypoint { &mut container.args } else { &mut container.command };

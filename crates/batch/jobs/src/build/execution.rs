@@ -107,7 +107,7 @@ pub fn apply(job: &mut Job, options: &ExecutionSpec, caller_cpus: u32) -> Result
             set_annotation(job, annotation, delay);
         }
     }
-    script::check_variables(main_container(job)).map_err(Failure::usage)?;
+    script::check_variables(main_container(job))?;
     apply_memory_cap(job, options)
 }
 

@@ -19,19 +19,29 @@ use crate::{
 const MAX_OPTIONS_BYTES: usize = 64 << 10;
 const MAX_COMMAND_LINE_BYTES: usize = 1000;
 
+/// Why a Job has no usable options. Callers put the message after one that names the Job.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OptionsError {
+    #[error("it comes from a manifest, or its command exceeds 64 KiB")]
+    NotRecorded,
+    #[error("this version cannot read its options")]
+    Unreadable,
+    #[error("its manifest has been edited")]
+    Edited,
+}
+
 impl CommandSpec {
-    /// Reads the options of a command, without its name and sources.
-    ///
-    /// # Errors
-    ///
-    /// Fails with the reason why `job` has none, which continues "because".
-    pub(crate) fn from_job(job: &Job) -> Result<Self, &'static str> {
-        let text = find_annotation(job, OPTIONS_ANNOTATION)
-            .ok_or("it comes from a manifest, or its command exceeds 64 KiB")?;
-        let options: Self =
-            serde_json::from_str(text).map_err(|_| "this version cannot read its options")?;
-        let is_true = is_command_job(job) && options.host == uses_host(job);
-        is_true.then_some(options).ok_or("its manifest has been edited")
+    /// Reads the options that `job` was built from. Its name and its sources of items are not
+    /// recorded, so those fields are empty.
+    pub(crate) fn from_job(job: &Job) -> Result<Self, OptionsError> {
+        let text = find_annotation(job, OPTIONS_ANNOTATION).ok_or(OptionsError::NotRecorded)?;
+        let options: Self = serde_json::from_str(text).map_err(|_| OptionsError::Unreadable)?;
+        // Anyone who edits the Job can leave the annotation behind. Building a Job from it could
+        // then move a command from a container to the host.
+        if !is_command_job(job) || options.host != uses_host(job) {
+            return Err(OptionsError::Edited);
+        }
+        Ok(options)
     }
 
     /// Adds the arguments of `--set` to the options of `job`, if it has any.

@@ -73,6 +73,11 @@ const ADVISORY: &[&str] = &[
 /// The launcher implements these for a command.
 const ITEM_ANNOTATIONS: [&str; 2] = [INDEXES_ANNOTATION, INPUTS_ANNOTATION];
 
+/// The options and annotations of a Job that cannot work on Kubernetes.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.join(", "))]
+struct Obstacles(Vec<String>);
+
 /// Makes `job` run on Kubernetes. Repeating this changes nothing. `sources` are the options that
 /// gave its items, if they are known.
 ///
@@ -161,7 +166,7 @@ fn try_translate(
     sources: &[Source],
     mut obstacles: Vec<String>,
     reporter: &dyn Reporter,
-) -> Result<(), String> {
+) -> Result<(), Obstacles> {
     if job_spec(job).managed_by.as_ref().is_some_and(|name| name.starts_with(PREFIX)) {
         return Ok(());
     }
@@ -173,7 +178,7 @@ fn try_translate(
         launcher.as_ref().and_then(|launcher| find_launcher_obstacle(job, sources, launcher)),
     );
     if !obstacles.is_empty() {
-        return Err(obstacles.join(", "));
+        return Err(Obstacles(obstacles));
     }
     if is_command_job(job) {
         pod_cache::add(job);

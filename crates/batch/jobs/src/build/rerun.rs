@@ -165,13 +165,14 @@ impl Template<'_> {
         random: [u8; 5],
     ) -> Result<(Vec<ConfigMap>, Job), Failure> {
         let name = Continuation::from_job(self.newest).name;
-        let refuse = |reason| {
+        let refuse = |reason: &str| {
             Failure::usage(format!(
                 "cannot change the command, items or files of job/{name}, because {reason}; start \
                  a new Job with `piecework run`"
             ))
         };
-        let mut options = CommandSpec::from_job(self.newest).map_err(refuse)?.merge(changes)?;
+        let recorded = CommandSpec::from_job(self.newest);
+        let mut options = recorded.map_err(|error| refuse(&error.to_string()))?.merge(changes)?;
         if !options.set.is_empty() {
             return Err(refuse("the fields from its --set would be lost"));
         }

@@ -86,6 +86,33 @@ pub(super) struct Column {
     pub class: ValueClass,
 }
 
+/// Why the file of `--each-line` or `--each-row` cannot be used. Lines and rows count from 1.
+#[derive(Debug, thiserror::Error)]
+enum InputError {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Csv(#[from] csv::Error),
+    #[error("line {0} contains a NUL byte; add -0 if it separates items")]
+    NulInLine(u64),
+    #[error(
+        "line {0} is longer than {MAX_LINE_BYTES} bytes; put the data into a file and list the \
+         file's name"
+    )]
+    LongLine(u64),
+    #[error("the table contains a NUL byte; save it as CSV in UTF-8")]
+    NulInTable,
+    #[error("the table has only one row; give it a header and at least one item")]
+    SingleRow,
+    #[error("row {0} has an unclosed quote; write a quote as \"\"\"\"")]
+    UnclosedQuote(u64),
+    #[error(
+        "row {number} has {actual} fields but the header has {expected}; give it one value for \
+         each column, and quote values that contain the separator, as in \"a,b\""
+    )]
+    FieldCount { number: u64, actual: usize, expected: usize },
+}
+
 /// The rows of one source.
 #[derive(Debug, Default)]
 struct Table {
@@ -152,9 +179,8 @@ impl Grid {
                 "only one source can read standard input; pass files to the others",
             ));
         }
-        let tables: Result<Vec<Table>, String> =
-            sources.iter().map(|source| load_table(source, read)).collect();
-        let grid = Self { tables: tables.map_err(Failure::usage)? };
+        let tables = sources.iter().map(|source| load_table(source, read));
+        let grid = Self { tables: tables.collect::<Result<_, _>>()? };
         let names = grid.list_names();
         if let Some(number) = (0..names.len()).find(|n| names[..*n].contains(&names[*n])) {
             let name = &names[number];
@@ -276,12 +302,12 @@ fn describe_excess(subject: &str) -> String {
 fn load_table(
     source: &Source,
     read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
-) -> Result<Table, String> {
+) -> Result<Table, Failure> {
     match source {
         Source::Array(indexes) => {
             let row_bytes = indexes.len().to_string().len() + VALUE_OVERHEAD_BYTES;
             if indexes.len() as usize > MAX_INPUT_BYTES / row_bytes {
-                return Err(describe_excess("the grid"));
+                return Err(Failure::usage(describe_excess("the grid")));
             }
             let mut table = Table::new([None]);
             indexes.iter().for_each(|index| table.push(index.to_string().as_bytes()));
@@ -294,29 +320,26 @@ fn load_table(
             Ok(table)
         }
         Source::Lines { file, is_null_separated } => read(file)
-            .map_err(|error| error.to_string())
+            .map_err(InputError::from)
             .and_then(|bytes| parse_lines(&bytes, *is_null_separated))
-            .map_err(|problem| format!("--each-line {file}: {problem}")),
+            .map_err(|problem| Failure::usage(format!("--each-line {file}: {problem}"))),
         Source::Rows { file } => read(file)
-            .map_err(|error| error.to_string())
+            .map_err(InputError::from)
             .and_then(|bytes| parse_rows(&bytes, file))
-            .map_err(|problem| format!("--each-row {file}: {problem}")),
+            .map_err(|problem| Failure::usage(format!("--each-row {file}: {problem}"))),
     }
 }
 
-fn parse_lines(bytes: &[u8], is_null_separated: bool) -> Result<Table, String> {
+fn parse_lines(bytes: &[u8], is_null_separated: bool) -> Result<Table, InputError> {
     let mut table = Table::new([None]);
     let separator = if is_null_separated { 0 } else { b'\n' };
     for (number, line) in (1u64..).zip(bytes.split(|byte| *byte == separator)) {
         let line = line.strip_suffix(b"\r").filter(|_| !is_null_separated).unwrap_or(line);
         if line.contains(&0) {
-            return Err(format!("line {number} contains a NUL byte; add -0 if it separates items"));
+            return Err(InputError::NulInLine(number));
         }
         if line.len() > MAX_LINE_BYTES {
-            return Err(format!(
-                "line {number} is longer than {MAX_LINE_BYTES} bytes; put the data into a file \
-                 and list the file's name"
-            ));
+            return Err(InputError::LongLine(number));
         }
         if !line.is_empty() {
             table.push(line);
@@ -325,9 +348,9 @@ fn parse_lines(bytes: &[u8], is_null_separated: bool) -> Result<Table, String> {
     Ok(table)
 }
 
-fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, String> {
+fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, InputError> {
     if bytes.contains(&0) {
-        return Err("the table contains a NUL byte; save it as CSV in UTF-8".into());
+        return Err(InputError::NulInTable);
     }
     let mut header = bytes.iter().take_while(|byte| **byte != b'\n');
     let is_tsv = file.ends_with(".tsv") || header.any(|byte| *byte == b'\t');
@@ -340,29 +363,24 @@ fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, String> {
         .from_reader(input);
     let mut table = Table::default();
     for (number, record) in (1u64..).zip(reader.into_byte_records()) {
-        let record = record.map_err(|error| error.to_string())?;
+        let record = record?;
         let actual = record.len();
         let expected = table.columns.len();
         if record.as_slice() == b"\0" {
             // A single row is more likely an item that lacks its header.
             if number == 2 {
-                return Err(
-                    "the table has only one row; give it a header and at least one item".into()
-                );
+                return Err(InputError::SingleRow);
             }
             break;
         } else if record.as_slice().ends_with(b"\0") {
-            return Err(format!("row {number} has an unclosed quote; write a quote as \"\"\"\""));
+            return Err(InputError::UnclosedQuote(number));
         } else if number == 1 {
             let names = record.iter().map(|name| String::from_utf8_lossy(name).trim().to_owned());
             table = Table::new(names.map(|name| (!name.is_empty()).then_some(name)));
         } else if actual == expected {
             record.iter().for_each(|value| table.push(value));
         } else {
-            return Err(format!(
-                "row {number} has {actual} fields but the header has {expected}; give it one value \
-                 for each column, and quote values that contain the separator, as in \"a,b\""
-            ));
+            return Err(InputError::FieldCount { number, actual, expected });
         }
     }
     Ok(table)

@@ -1,6 +1,7 @@
 //! Finds the placeholders in the words of a command, and tells them from other uses of braces.
 
 use piecework_batch_api::items::{PathPart, Placeholder};
+use piecework_client::untyped::Failure;
 
 use super::sources::{Column, ValueClass};
 
@@ -21,6 +22,24 @@ pub(super) enum Token {
     Separator,
 }
 
+/// Why braces that look like a placeholder cannot be used. The message follows those braces.
+#[derive(Debug, PartialEq, thiserror::Error)]
+enum PlaceholderError {
+    #[error("needs --each-line; with --array, use {{}} for the index")]
+    PathOfIndex,
+    #[error(
+        "(the job slot) is not supported; use --gpus 1 to give each item its own GPU, {{#}} for \
+         its index"
+    )]
+    JobSlot,
+    #[error("(a Perl expression) is not supported; use {{.}}, {{/}}, {{//}}, {{/.}} or --shell")]
+    PerlExpression,
+    #[error("is not supported; use {{.}}, {{/}}, {{//}}, {{/.}} or {{#}}")]
+    UnsupportedModifier,
+    #[error("is not a value of these items; use {choices}, add values with --each or --each-row")]
+    UnknownValue { choices: String },
+}
+
 /// Parses the words of one command.
 pub(super) struct TemplateParser<'a> {
     /// Empty if the command has no items, and so no placeholders.
@@ -39,7 +58,7 @@ pub(super) struct TemplateParser<'a> {
 
 impl TemplateParser<'_> {
     /// Splits a word into tokens, or says how to correct it.
-    pub fn parse(&mut self, word: &str) -> Result<Vec<Token>, String> {
+    pub fn parse(&mut self, word: &str) -> Result<Vec<Token>, Failure> {
         let mut tokens = Vec::new();
         let mut offset = 0;
         while let Some(next) = word[offset..].chars().next() {
@@ -75,7 +94,7 @@ impl TemplateParser<'_> {
         &mut self,
         before: &str,
         rest: &str,
-    ) -> Result<Option<(Vec<Token>, usize)>, String> {
+    ) -> Result<Option<(Vec<Token>, usize)>, Failure> {
         let Some((body, after)) = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'))
         else {
             return Ok(None);
@@ -104,10 +123,10 @@ impl TemplateParser<'_> {
         self.has_bare_placeholder |= body.is_empty();
         let is_count = body.parse::<u32>().is_ok() && expects_count(before);
         match self.resolve(body) {
-            Ok(Some(_)) if is_count => Err(format!(
+            Ok(Some(_)) if is_count => Err(Failure::usage(format!(
                 "{{{body}}} is ambiguous here; write {{{{{body}}}}} to pass it on as text, or use \
                  {{}} or a name for the value"
-            )),
+            ))),
             Ok(Some(tokens)) => Ok(Some((tokens, body.len() + 2))),
             _ if is_count || is_foreign_syntax(before) => Ok(None),
             Ok(None) => {
@@ -118,14 +137,14 @@ impl TemplateParser<'_> {
                 }
                 Ok(None)
             }
-            Err(problem) => {
-                Err(format!("{{{body}}} {problem}, or write {{{{{body}}}}} to pass it on as text"))
-            }
+            Err(problem) => Err(Failure::usage(format!(
+                "{{{body}}} {problem}, or write {{{{{body}}}}} to pass it on as text"
+            ))),
         }
     }
 
     /// Interprets the text between two braces. Returns `None` if it is ordinary text.
-    fn resolve(&self, body: &str) -> Result<Option<Vec<Token>>, String> {
+    fn resolve(&self, body: &str) -> Result<Option<Vec<Token>>, PlaceholderError> {
         for part in PathPart::ALL {
             let Some(name) = body.strip_suffix(part.modifier()) else { continue };
             let column = self.find_column(name);
@@ -133,7 +152,7 @@ impl TemplateParser<'_> {
                 continue;
             }
             if part != PathPart::Whole && (self.select)(0, part) == Placeholder::Index {
-                return Err("needs --each-line; with --array, use {} for the index".into());
+                return Err(PlaceholderError::PathOfIndex);
             }
             return Ok(Some(match column {
                 Some(column) => vec![self.select_one(column, part)],
@@ -145,19 +164,14 @@ impl TemplateParser<'_> {
         let is_perl = body.trim_start_matches(char::is_numeric).starts_with('=');
         Err(match body {
             "#" => return Ok(Some(vec![Token::Value(Placeholder::Index, ValueClass::Index)])),
-            "%" => "(the job slot) is not supported; use --gpus 1 to give each item its own GPU, \
-                    {#} for its index"
-                .into(),
-            _ if is_perl && body.ends_with('=') => {
-                "(a Perl expression) is not supported; use {.}, {/}, {//}, {/.} or --shell".into()
-            }
+            "%" => PlaceholderError::JobSlot,
+            _ if is_perl && body.ends_with('=') => PlaceholderError::PerlExpression,
             ".." | "/.." | "./" | "+/" | "+." | "+.." | "##" => {
-                "is not supported; use {.}, {/}, {//}, {/.} or {#}".into()
+                PlaceholderError::UnsupportedModifier
             }
-            _ if name.parse::<i32>().is_ok() || (has_names && is_name(name)) => format!(
-                "is not a value of these items; use {}, add values with --each or --each-row",
-                self.format_choices()
-            ),
+            _ if name.parse::<i32>().is_ok() || (has_names && is_name(name)) => {
+                PlaceholderError::UnknownValue { choices: self.format_choices() }
+            }
             _ => return Ok(None),
         })
     }

@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use piecework_batch_api::extensions::{
     ON_FAILURE_ANNOTATION, WEBHOOK_DELIVERED_CONDITION, WEBHOOK_FINALIZER, WEBHOOK_URL_ANNOTATION,
 };
-use piecework_client::untyped::{ApiClient, Reporter};
+use piecework_client::untyped::{ApiClient, Failure, Reporter};
 use tokio::time::{Instant, sleep};
 
 use super::{created::CreatedJob, notice};
@@ -13,6 +13,16 @@ use crate::{
     limits::{WEBHOOK_POLL_INTERVAL, WEBHOOK_WAIT_TIMEOUT},
     requests::get_job,
 };
+
+/// Why a webhook is not known to be delivered.
+#[derive(Debug, thiserror::Error)]
+enum DeliveryError {
+    #[error(transparent)]
+    Request(#[from] Failure),
+    /// Holds the message of the Job's delivery condition, if there is one.
+    #[error("{}", .0.as_deref().unwrap_or("no attempt has finished"))]
+    Undelivered(Option<String>),
+}
 
 /// Waits until all deliveries have ended, and reports those that failed. Only webhooks time out.
 pub async fn wait_for_delivery(client: &ApiClient, jobs: &[CreatedJob], reporter: &dyn Reporter) {
@@ -37,11 +47,10 @@ async fn wait_for_job(
     job: &CreatedJob,
     deadline: Instant,
     reporter: &dyn Reporter,
-) -> Result<(), String> {
+) -> Result<(), DeliveryError> {
     let mut is_announced = false;
     loop {
-        let stored = get_job(client, &job.object.namespace, &job.object.name).await;
-        let stored = stored.map_err(|error| error.to_string())?;
+        let stored = get_job(client, &job.object.namespace, &job.object.name).await?;
         let mut conditions = job_status(&stored).conditions.iter().flatten();
         let delivery = conditions.find(|condition| condition.type_ == WEBHOOK_DELIVERED_CONDITION);
         if delivery.is_some_and(|delivery| delivery.status == "True") {
@@ -50,7 +59,7 @@ async fn wait_for_job(
         let message = delivery.and_then(|delivery| delivery.message.as_deref());
         let is_pending = stored.finalizers().iter().any(|name| name == WEBHOOK_FINALIZER);
         if !is_pending || Instant::now() >= deadline {
-            return Err(message.unwrap_or("no attempt has finished").into());
+            return Err(DeliveryError::Undelivered(message.map(String::from)));
         }
         if let Some(message) = message.filter(|_| !is_announced) {
             is_announced = true;

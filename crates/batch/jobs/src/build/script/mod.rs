@@ -9,6 +9,7 @@ mod tests;
 
 use k8s_openapi::api::core::v1::Container;
 pub(super) use piecework_batch_api::host_process::BASH;
+use piecework_client::untyped::Failure;
 use scanner::{Quoting, Scanner, Scope};
 
 use super::{interpreters, sources::ValueClass, template::Token};
@@ -43,20 +44,20 @@ pub(super) fn find_unportable_variable(container: &Container) -> Option<&str> {
 }
 
 /// Fails if the container's script starts through `sh`, and may lose a variable on the way.
-pub(super) fn check_variables(container: &Container) -> Result<(), String> {
+pub(super) fn check_variables(container: &Container) -> Result<(), Failure> {
     let launcher = Vec::from_iter(BASH_OR_SH.iter().map(|word| escape(word)));
     let uses_sh = container.command.as_ref().is_some_and(|words| words.starts_with(&launcher));
     match find_unportable_variable(container) {
-        Some(name) if uses_sh => Err(format!(
+        Some(name) if uses_sh => Err(Failure::usage(format!(
             "--shell starts the image's `sh`, which may drop --env {name}; set it in the script, \
              as in env {name}=VALUE PROGRAM"
-        )),
+        ))),
         _ => Ok(()),
     }
 }
 
 /// Returns the script for `tokens`, or explains why a placeholder is unsafe where it stands.
-pub(super) fn write(tokens: &[Token]) -> Result<String, String> {
+pub(super) fn write(tokens: &[Token]) -> Result<String, Failure> {
     let source = String::from_iter(tokens.iter().map(|token| match token {
         Token::Literal(character) => *character,
         Token::Value(..) => '_',
@@ -83,12 +84,12 @@ pub(super) fn write(tokens: &[Token]) -> Result<String, String> {
     Ok(script)
 }
 
-fn refuse<T>(place: &str, fix: &str) -> Result<T, String> {
-    Err(format!("--shell cannot quote a placeholder {place}; {fix}"))
+fn refuse<T>(position: &str, fix: &str) -> Result<T, Failure> {
+    Err(Failure::usage(format!("--shell cannot quote a placeholder {position}; {fix}")))
 }
 
 /// Fails where no reference to a variable would stand for exactly its value.
-fn check_position(scanner: &Scanner, class: ValueClass, rest: &str) -> Result<(), String> {
+fn check_position(scanner: &Scanner, class: ValueClass, rest: &str) -> Result<(), Failure> {
     const ASSIGN: &str = "assign it first, as in x={}, and write $x there";
     let scope = &scanner.scope;
     match scope.quoting {
@@ -131,7 +132,7 @@ fn format_reference(
     variable: &str,
     class: ValueClass,
     rest: &str,
-) -> Result<String, String> {
+) -> Result<String, Failure> {
     let is_awk = interpreters::expects_awk_program(&scope.words) && !scope.word.starts_with('-');
     if is_awk && class > ValueClass::Word {
         return format_awk_reference(scope, variable, class, rest);
@@ -152,7 +153,7 @@ fn format_awk_reference(
     variable: &str,
     class: ValueClass,
     rest: &str,
-) -> Result<String, String> {
+) -> Result<String, Failure> {
     let [before, after] =
         [&scope.word, rest].map(|code| code.replace(r"\\", "").replace("\\\"", ""));
     if scope.quoting == Quoting::Single

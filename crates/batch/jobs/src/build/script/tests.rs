@@ -48,7 +48,7 @@ const CONTEXTS: &[&str] = &[
     ": \\\n  a && @@",
 ];
 
-fn generate(template: &str, class: ValueClass) -> Result<String, String> {
+fn generate(template: &str, class: ValueClass) -> Result<String, Failure> {
     let parts = template.split("{}").map(|part| Vec::from_iter(part.chars().map(Token::Literal)));
     write(&Vec::from_iter(parts).join(&Token::Value(Placeholder::INPUT, class)))
 }
@@ -136,7 +136,7 @@ fn refuses_placeholders_that_quoting_cannot_protect() {
         (r#"env -i awk 'BEGIN { print "{}" }'"#, ValueClass::Text, "ENVIRON"),
         (r#"awk 'BEGIN { print "{}" + 1 }'"#, ValueClass::Text, "ENVIRON"),
     ] {
-        let error = generate(template, class).unwrap_err();
+        let error = generate(template, class).unwrap_err().to_string();
         assert!(error.contains(expected), "{template}: {error}");
     }
 }
