@@ -5,6 +5,7 @@ use std::{cmp::Reverse, sync::Arc};
 use k8s_openapi::api::{
     authentication::v1::{SelfSubjectReview, UserInfo},
     batch::v1::Job,
+    core::v1::Namespace,
 };
 use kube::ResourceExt;
 use piecework_batch_api::{
@@ -77,11 +78,12 @@ pub async fn list_own_unfinished_jobs(
 async fn belongs_to_member(client: &ApiClient, namespace: &str) -> Result<bool, Failure> {
     match client.get(&format!("/api/v1/namespaces/{}", escape(namespace))).await {
         Err(failure) if matches!(failure.code(), 403 | 404) => Ok(false),
-        found => Ok(found?["metadata"]["annotations"][ACCOUNT_ANNOTATION].is_string()),
+        found => Ok(decode::<Namespace>(&found?)?.annotations().contains_key(ACCOUNT_ANNOTATION)),
     }
 }
 
-pub(crate) async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {
+/// Asks the server who the client is.
+pub async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {
     let review = client.post(REVIEW_PATH, &encode(&SelfSubjectReview::default())?).await?;
     let status = decode::<SelfSubjectReview>(&review)?.status;
     Ok(status.and_then(|status| status.user_info).unwrap_or_default())

@@ -11,11 +11,11 @@ use piecework_client::{
     untyped::{ApiClient, Failure, watcher},
 };
 use piecework_reconcile::cron::trigger::{build_job, find_active_jobs, parse_number};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{
-    control::ensure_not_held, history::HistoryClient, limits::TRIGGER_ATTEMPTS, requests,
-    scheduled_runs::format_record_selector,
+    control::ensure_not_held, fields::encode, history::HistoryClient, limits::TRIGGER_ATTEMPTS,
+    requests, scheduled_runs::format_record_selector,
 };
 
 /// Creates a Job from the CronJob `name` and returns it.
@@ -75,9 +75,8 @@ impl ManualRun<'_> {
         let path = namespace_path::<Job>(self.namespace);
         let jobs = self.list_jobs().await?;
         self.check_forbidden(&jobs)?;
-        let job = piecework_codec::to_value(&build_job(&self.cron_job, &jobs, self.last_number))
-            .map_err(|error| Failure::usage(format!("failed to encode the Job: {error}")))?;
-        let stored = client.post(&path, &json!(job)).await?;
+        let job = build_job(&self.cron_job, &jobs, self.last_number);
+        let stored = client.post(&path, &encode(&job)?).await?;
         match self.policy() {
             // Deleting last keeps the active Job if the new one is rejected, and leaves no moment
             // at which another trigger sees no Job.

@@ -3,22 +3,23 @@
 use std::{cell::Cell, pin::pin};
 
 use futures::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, StreamExt, TryStreamExt, stream};
-use k8s_openapi::api::core::v1::Pod;
-use piecework_api::workload;
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use kube::ResourceExt;
+use piecework_api::{pod::phase, workload};
 use piecework_client::{
     path::{escape, object_path},
     untyped::{
-        ApiClient, Failure, append_query,
+        Failure, append_query,
         discovery::{Resource, Resources},
         watcher::{Change, follow, list},
     },
 };
 use piecework_jobs::{
     limits::{MAX_LOG_LINE_BYTES, MAX_LOG_STREAMS},
+    requests::decode,
     scheduled_runs::{check_argument, resolve_to_job},
     sweep::Sweep,
 };
-use serde_json::Value;
 
 use super::{job_logs, select::resolve_namespace};
 use crate::{Context, limits::FIRST_POD_TIMEOUT, options::LogsOptions};
@@ -61,10 +62,11 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     let resources = Resources::discover(&context.client).await?;
     let pods = select_pods(context, &resources, &options, &namespace).await?;
     let mut streams = Vec::new();
-    for pod in &pods {
-        let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-        for container in select_containers(context, &options, pod)? {
-            let path = build_log_path(&namespace, name, &container, &options);
+    for pod in pods {
+        let name = pod.name_any();
+        let template = PodTemplateSpec { metadata: Some(pod.metadata), spec: pod.spec };
+        for container in select_containers(context, &options, &template)? {
+            let path = build_log_path(&namespace, &name, &container, &options);
             streams.push((format!("[pod/{name}/{container}] "), path));
         }
     }
@@ -87,8 +89,8 @@ pub async fn logs(context: &Context, mut options: LogsOptions) -> Result<(), Fai
     stream::iter(streams.into_iter().enumerate().map(Ok))
         .try_for_each_concurrent(concurrency, async |(index, (prefix, path))| {
             let prefix = if with_prefix { prefix } else { String::new() };
-            let mut lines = LineReader::open(&context.client, &path).await?;
-            while let Some(line) = lines.next().await? {
+            let mut lines = Box::pin(context.client.open_stream(&path).await?);
+            while let Some(line) = read_line(&mut lines).await.map_err(describe_read_error)? {
                 let is_partial = line.len() == MAX_LOG_LINE_BYTES;
                 let (line_break, prefix) =
                     match partial_line_owner.replace(is_partial.then_some(index)) {
@@ -118,10 +120,7 @@ async fn copy_log(context: &Context, path: &str) -> Result<(), Failure> {
     let mut source = context.client.open_stream(path).await?;
     let mut buffer = vec![0; MAX_LOG_LINE_BYTES];
     loop {
-        let count = source
-            .read(&mut buffer)
-            .await
-            .map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))?;
+        let count = source.read(&mut buffer).await.map_err(describe_read_error)?;
         if count == 0 {
             return Ok(());
         }
@@ -129,29 +128,12 @@ async fn copy_log(context: &Context, path: &str) -> Result<(), Failure> {
     }
 }
 
-/// Reads a log line by line, without newlines. Lines longer than `MAX_LOG_LINE_BYTES` are split.
-pub struct LineReader {
-    source: Box<dyn AsyncBufRead + Send + Unpin>,
+fn describe_read_error(error: std::io::Error) -> Failure {
+    Failure::Connection(format!("failed to read the log stream: {error}"))
 }
 
-impl LineReader {
-    /// Opens the log at `path`.
-    pub async fn open(client: &ApiClient, path: &str) -> Result<Self, Failure> {
-        Ok(Self { source: Box::new(client.open_stream(path).await?) })
-    }
-
-    /// Returns the next line, or `None` at the end of the log.
-    ///
-    /// # Errors
-    ///
-    /// Returns [`Failure::Connection`] if the stream is interrupted.
-    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Failure> {
-        read_line(&mut self.source)
-            .await
-            .map_err(|e| Failure::Connection(format!("failed to read the log stream: {e}")))
-    }
-}
-
+/// Returns the next line without its newline, or `None` at the end of the log. A line longer than
+/// `MAX_LOG_LINE_BYTES` is split.
 async fn read_line(source: &mut (impl AsyncBufRead + Unpin)) -> std::io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let count = source.take(MAX_LOG_LINE_BYTES as u64).read_until(b'\n', &mut line).await?;
@@ -196,30 +178,25 @@ async fn select_pods(
     resources: &Resources,
     options: &LogsOptions,
     namespace: &str,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Pod>, Failure> {
     let pod_resource = resources.find("pods")?;
+    let collection = pod_resource.collection_path(Some(namespace));
+    let build_path = |selector: &str| append_query(&collection, &[("labelSelector", selector)]);
     if let Some(selector) = &options.selector {
-        let (pods, _) = list(
-            &context.client,
-            &append_query(
-                &pod_resource.collection_path(Some(namespace)),
-                &[("labelSelector", selector)],
-            ),
-        )
-        .await?;
+        let (pods, _) = list(&context.client, &build_path(selector)).await?;
         if pods.is_empty() {
             context
                 .terminal
                 .write_stderr_line(&format!("No resources found in {namespace} namespace."));
         }
-        return Ok(pods);
+        return pods.iter().map(decode).collect();
     }
     let target = options.target.as_deref().unwrap_or_default();
     let (kind, name) = target.split_once('/').unwrap_or(("pod", target));
     let resource = resources.find(kind)?;
     let object = context.client.get(&resource.object_path(namespace, name)).await?;
     if resource == pod_resource {
-        return Ok(vec![object]);
+        return Ok(vec![decode(&object)?]);
     }
     let selector = workload::format_selector(&object.into()).ok_or_else(|| {
         let reason = match resource.group.contains('.') {
@@ -231,11 +208,7 @@ async fn select_pods(
             resource.full_singular()
         ))
     })?;
-    let path = append_query(
-        &pod_resource.collection_path(Some(namespace)),
-        &[("labelSelector", &selector)],
-    );
-    let mut pods = wait_for_pods(context, resource, name, &path).await?;
+    let mut pods = wait_for_pods(context, resource, name, &build_path(&selector)).await?;
     if options.all_pods {
         return Ok(pods);
     }
@@ -244,7 +217,7 @@ async fn select_pods(
         context.terminal.write_stderr_line(&format!(
             "Found {} pods, using pod/{}",
             pods.len(),
-            pods[0]["metadata"]["name"].as_str().unwrap_or_default()
+            pods[0].name_any()
         ));
     }
     pods.truncate(1);
@@ -257,13 +230,15 @@ async fn wait_for_pods(
     resource: &Resource,
     name: &str,
     path: &str,
-) -> Result<Vec<Value>, Failure> {
+) -> Result<Vec<Pod>, Failure> {
     let waiting = async {
         let mut changes = pin!(follow(&context.client, path));
         while let Some(change) = changes.next().await {
             match change? {
-                Change::Listed(items) if !items.is_empty() => return Ok(items),
-                Change::Changed(item) => return Ok(vec![item]),
+                Change::Listed(items) if !items.is_empty() => {
+                    return items.iter().map(decode).collect();
+                }
+                Change::Changed(item) => return Ok(vec![decode(&item)?]),
                 _ => {}
             }
         }
@@ -280,18 +255,13 @@ async fn wait_for_pods(
 }
 
 /// Returns a sort key: running Pods first, then finished, then pending. Ties go to the newest.
-fn log_priority(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
-    let phase = match pod["status"]["phase"].as_str() {
-        Some("Running") => 0,
-        Some("Succeeded" | "Failed") => 1,
+fn log_priority(pod: &Pod) -> impl Ord + use<> {
+    let rank = match phase(pod) {
+        "Running" => 0,
+        "Succeeded" | "Failed" => 1,
         _ => 2,
     };
-    (
-        phase,
-        std::cmp::Reverse(
-            pod["metadata"]["creationTimestamp"].as_str().unwrap_or_default().to_string(),
-        ),
-    )
+    (rank, std::cmp::Reverse(pod.creation_timestamp()))
 }
 
 /// Returns the containers of a Pod or Pod template that `options` select.
@@ -302,15 +272,15 @@ fn log_priority(pod: &Value) -> (u8, std::cmp::Reverse<String>) {
 pub fn select_containers(
     context: &Context,
     options: &LogsOptions,
-    pod: &Value,
+    pod: &PodTemplateSpec,
 ) -> Result<Vec<String>, Failure> {
     if let Some(container) = options.named_container() {
         return Ok(vec![container.clone()]);
     }
     if options.all_containers {
-        return Ok(
-            [container_names(pod, "initContainers"), container_names(pod, "containers")].concat()
-        );
+        let spec = pod.spec.clone().unwrap_or_default();
+        let containers = spec.init_containers.into_iter().flatten().chain(spec.containers);
+        return Ok(containers.map(|container| container.name).collect());
     }
     let (chosen, notices) = choose_default_container(pod)?;
     if options.selector.is_none() {
@@ -319,40 +289,26 @@ pub fn select_containers(
     Ok(vec![chosen])
 }
 
-/// Returns the names in the container list `field` of a Pod or Pod template.
-fn container_names(pod: &Value, field: &str) -> Vec<String> {
-    pod["spec"][field]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|c| c["name"].as_str().map(str::to_string))
-        .collect()
-}
-
 /// Returns the default container and the notices that kubectl prints about the choice.
-fn choose_default_container(pod: &Value) -> Result<(String, Vec<String>), Failure> {
-    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-    let regular = container_names(pod, "containers");
-    let mut all_names = regular.clone();
-    all_names.extend(
-        container_names(pod, "ephemeralContainers").iter().map(|name| format!("{name} (ephem)")),
-    );
-    all_names
-        .extend(container_names(pod, "initContainers").iter().map(|name| format!("{name} (init)")));
+fn choose_default_container(pod: &PodTemplateSpec) -> Result<(String, Vec<String>), Failure> {
+    let metadata = pod.metadata.clone().unwrap_or_default();
+    let spec = pod.spec.clone().unwrap_or_default();
+    let name = metadata.name.unwrap_or_default();
+    let ephemeral = spec.ephemeral_containers.iter().flatten();
+    let init = spec.init_containers.iter().flatten();
+    let mut all_names = Vec::from_iter(spec.containers.iter().map(|each| each.name.clone()));
+    all_names.extend(ephemeral.map(|each| format!("{} (ephem)", each.name)));
+    all_names.extend(init.map(|each| format!("{} (init)", each.name)));
     let mut notices = Vec::new();
-    if let Some(annotated) = pod["metadata"]["annotations"][DEFAULT_CONTAINER]
-        .as_str()
-        .filter(|annotated| !annotated.is_empty())
-    {
-        if all_names.iter().any(|name| name.split(' ').next() == Some(annotated)) {
+    let annotations = metadata.annotations.unwrap_or_default();
+    if let Some(annotated) = annotations.get(DEFAULT_CONTAINER).filter(|name| !name.is_empty()) {
+        if all_names.iter().any(|name| name.split(' ').next() == Some(annotated.as_str())) {
             return Ok((annotated.to_string(), notices));
         }
         notices.push(format!("Default container name \"{annotated}\" not found in pod {name}"));
     }
-    let chosen = regular
-        .into_iter()
-        .next()
-        .ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?;
+    let first = spec.containers.into_iter().next();
+    let chosen = first.ok_or_else(|| Failure::usage(format!("pod/{name} has no containers")))?.name;
     if all_names.len() > 1 {
         notices.push(format!("Defaulted container \"{chosen}\" out of: {}", all_names.join(", ")));
     }
@@ -360,6 +316,7 @@ fn choose_default_container(pod: &Value) -> Result<(String, Vec<String>), Failur
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use std::time::Duration;
 
@@ -443,9 +400,13 @@ mod tests {
             pod["spec"]["containers"] = containers.clone();
             let expected: (String, Vec<String>) =
                 (chosen.into(), notices.into_iter().map(str::to_string).collect());
-            assert_eq!(choose_default_container(&pod).ok(), Some(expected), "{pod}");
+            assert_eq!(
+                choose_default_container(&decode(&pod).unwrap()).ok(),
+                Some(expected),
+                "{pod}"
+            );
         }
-        assert!(choose_default_container(&json!({})).is_err());
+        assert!(choose_default_container(&PodTemplateSpec::default()).is_err());
     }
 
     #[test]
@@ -483,10 +444,9 @@ mod tests {
     #[test]
     fn prefers_running_then_newest_pod() {
         let pod = |name: &str, phase: &str, time: &str| {
-            json!({
-                "metadata": {"name": name, "creationTimestamp": time},
-                "status": {"phase": phase},
-            })
+            let time = format!("2026-01-01T00:00:0{time}Z");
+            let metadata = json!({"name": name, "creationTimestamp": time});
+            decode::<Pod>(&json!({"metadata": metadata, "status": {"phase": phase}})).unwrap()
         };
         let mut pods = [
             pod("waiting", "Pending", "3"),
@@ -495,7 +455,7 @@ mod tests {
             pod("runs", "Running", "0"),
         ];
         pods.sort_by_key(log_priority);
-        let names: Vec<_> = pods.iter().map(|p| p["metadata"]["name"].clone()).collect();
+        let names: Vec<_> = pods.iter().map(Pod::name_any).collect();
         assert_eq!(names, ["runs", "newer", "failed", "waiting"]);
     }
 }

@@ -1,6 +1,6 @@
 //! The `top` command: shows the CPU and memory that Jobs, Pods or nodes are using.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
 use clap::{Args, ValueEnum};
 use k8s_openapi::api::core::v1::Node;
@@ -10,7 +10,10 @@ use piecework_client::{
     path::{cluster_path, escape},
     untyped::{Failure, append_query},
 };
-use piecework_jobs::scheduled_runs::{check_argument, resolve_to_job};
+use piecework_jobs::{
+    requests::list_typed,
+    scheduled_runs::{check_argument, resolve_to_job},
+};
 use piecework_manifests::json::format_pretty;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -204,7 +207,7 @@ async fn read_rows(
         }
     }
     if subject == Subject::Nodes {
-        match context.client.get(&append_query(&cluster_path::<Node>(), &query)).await {
+        match list_typed(&context.client, &append_query(&cluster_path::<Node>(), &query)).await {
             // The `view` role can read the metrics of Nodes, but not the Nodes.
             Err(failure) if failure.code() == 403 => {}
             nodes => add_percentages(&mut rows, &nodes?),
@@ -240,13 +243,16 @@ fn build_rows(subject: Subject, metrics: &Value) -> Vec<UsageRow> {
     rows.collect()
 }
 
-fn add_percentages(rows: &mut [UsageRow], nodes: &Value) {
-    for node in nodes["items"].as_array().into_iter().flatten() {
+fn add_percentages(rows: &mut [UsageRow], nodes: &[Arc<Node>]) {
+    for node in nodes {
         let percent = |resource: &str, used_nano: i128| {
-            let total = Quantity::parse(node["status"]["allocatable"][resource].as_str()?).ok()?;
+            let allocatable = node.status.as_ref()?.allocatable.as_ref()?;
+            let total = Quantity::parse(&allocatable.get(resource)?.0).ok()?;
             u64::try_from((used_nano * 100).checked_div(total.nano)?).ok()
         };
-        if let Some(row) = rows.iter_mut().find(|row| node["metadata"]["name"] == row.name) {
+        if let Some(row) =
+            rows.iter_mut().find(|row| node.metadata.name.as_ref() == Some(&row.name))
+        {
             row.cpu_percent = percent("cpu", row.usage.cpu_nanocores.into());
             row.memory_percent =
                 percent("memory", i128::from(row.usage.memory_bytes) * 1_000_000_000);

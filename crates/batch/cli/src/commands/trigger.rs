@@ -1,6 +1,7 @@
 //! The `trigger` command: starts a CronJob's Job now, subject to its concurrency policy.
 
 use clap::Args;
+use k8s_openapi::api::batch::v1::Job;
 use piecework_client::untyped::Failure;
 use piecework_jobs::{requests, trigger::start_job};
 use piecework_manifests::json::format_pretty;
@@ -35,7 +36,7 @@ pub struct TriggerOptions {
 pub async fn trigger(context: &Context, options: TriggerOptions) -> Result<(), Failure> {
     let namespace = resolve_namespace(context, &options.scope);
     let job = start_job(&context.client, namespace, &options.name).await?;
-    let name = job["metadata"]["name"].as_str().unwrap_or_default();
+    let name = requests::decode::<Job>(&job)?.metadata.name.unwrap_or_default();
     context.terminal.write_result(&match options.output.as_deref() {
         Some("json") => format_pretty(&job),
         Some(_) => format!("job.batch/{name}\n"),

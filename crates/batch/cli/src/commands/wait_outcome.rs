@@ -28,7 +28,7 @@ use piecework_jobs::{
     sweep::{Sweep, confirm_successes, is_here},
 };
 use piecework_manifests::{error::FAILED, json::format_pretty};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -59,11 +59,10 @@ struct AwaitedJob {
 
 impl AwaitedJob {
     /// Takes a later version, whose outcome is `otherwise` unless it has finished.
-    fn update(&mut self, job: &Value, otherwise: JobOutcome) -> Result<(), Failure> {
-        self.job = requests::decode(job)?;
+    fn update(&mut self, job: Job, otherwise: JobOutcome) {
+        self.job = job;
         self.outcome = determine_outcome(&self.job).map_or(otherwise, |(outcome, _)| outcome);
         self.problem = None;
-        Ok(())
     }
 
     /// Withdraws a completion that the Job's Pods do not prove, or that cannot be checked.
@@ -342,14 +341,18 @@ async fn wait_for_update(context: &Context, awaited: &mut AwaitedJob) -> Result<
         let mut changes = pin!(follow(&context.client, &path));
         while let Some(change) = changes.next().await {
             let (job, otherwise) = match change? {
-                Change::Listed(mut jobs) => (jobs.pop().unwrap_or_default(), JobOutcome::Active),
+                Change::Listed(mut jobs) => match jobs.pop() {
+                    Some(job) => (job, JobOutcome::Active),
+                    None => break,
+                },
                 Change::Changed(job) => (job, JobOutcome::Active),
                 Change::Deleted(job) => (job, JobOutcome::Interrupted),
             };
-            if job["metadata"]["uid"] != uid {
+            let job: Job = requests::decode(&job)?;
+            if job.metadata.uid.as_ref() != Some(&uid) {
                 break;
             }
-            awaited.update(&job, otherwise)?;
+            awaited.update(job, otherwise);
             if awaited.outcome != JobOutcome::Active {
                 return Ok(());
             }
@@ -361,5 +364,6 @@ async fn wait_for_update(context: &Context, awaited: &mut AwaitedJob) -> Result<
     let gone = || Failure::usage(format!("job/{name} was deleted, and no history has its outcome"));
     let history = HistoryClient::discover(&context.client).await?.ok_or_else(gone)?;
     let record = history.find(&namespace, &uid).await?.ok_or_else(gone)?;
-    awaited.update(&record.job.ok_or_else(gone)?, record.outcome)
+    awaited.update(requests::decode(&record.job.ok_or_else(gone)?)?, record.outcome);
+    Ok(())
 }

@@ -61,14 +61,12 @@ async fn render_manifest(
 }
 
 async fn choose_gpu(client: &ApiClient, count: u16) -> Result<String, ApiError> {
-    let nodes = match client.get(&cluster_path::<Node>()).await {
+    let nodes = match requests::list_typed::<Node>(client, &cluster_path::<Node>()).await {
         Err(failure) if failure.code() == 403 => return Ok(gpus::DEFAULT_KIND.into()),
         result => result?,
     };
     let mut supply = DeviceSupply::default();
-    for node in nodes["items"].as_array().into_iter().flatten() {
-        supply.add_node(&requests::decode(node)?);
-    }
+    nodes.iter().for_each(|node| supply.add_node(node));
     Ok(supply.choose_kind("the server", count)?)
 }
 

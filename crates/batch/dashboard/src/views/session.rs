@@ -14,9 +14,9 @@ use piecework_client::{
     path::cluster_path,
     untyped::{ApiClient, Failure},
 };
-use piecework_jobs::history::HistoryClient;
+use piecework_jobs::{authorship::read_user, history::HistoryClient, requests::list_typed};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::{ApiError, Gateway, Mode};
 
@@ -66,27 +66,23 @@ pub fn routes() -> Router<Gateway> {
 
 async fn get_session(State(gateway): State<Gateway>) -> Result<Json<Session>, ApiError> {
     let client = gateway.api();
-    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let all_namespaces = cluster_path::<Namespace>();
-    let (review, list) = tokio::join!(
-        client.post("/apis/authentication.k8s.io/v1/selfsubjectreviews", &review),
-        client.get(&all_namespaces),
-    );
-    let review = ignore_refusal(review)?;
+    let (user, list) =
+        tokio::join!(read_user(&client), list_typed::<Namespace>(&client, &all_namespaces));
+    let user = ignore_refusal(user)?;
     let list = ignore_refusal(list)?;
     let mut namespaces = BTreeSet::from([gateway.default_namespace.clone()]);
     if gateway.mode == Mode::History {
         namespaces.extend(list_archived_namespaces(&client).await.unwrap_or_default());
     } else {
-        let items = list["items"].as_array().into_iter().flatten();
-        namespaces.extend(items.filter_map(|item| Some(item["metadata"]["name"].as_str()?.into())));
+        namespaces.extend(list.iter().filter_map(|namespace| namespace.metadata.name.clone()));
     }
     let confined = gateway.mode == Mode::Server && is_confined(&gateway).await?;
     Ok(Json(Session {
         confined,
         mode: gateway.mode,
         server: gateway.server,
-        user: review["status"]["userInfo"]["username"].as_str().unwrap_or("unknown").into(),
+        user: user.username.unwrap_or_else(|| "unknown".into()),
         version: env!("CARGO_PKG_VERSION"),
         default_namespace: gateway.default_namespace,
         namespaces,
@@ -101,9 +97,9 @@ async fn is_confined(gateway: &Gateway) -> Result<bool, Failure> {
     Ok(!jobs || (!records && HistoryClient::discover(&gateway.api()).await?.is_some()))
 }
 
-fn ignore_refusal(result: Result<Value, Failure>) -> Result<Value, Failure> {
+fn ignore_refusal<T: Default>(result: Result<T, Failure>) -> Result<T, Failure> {
     match result {
-        Err(failure) if matches!(failure.code(), 403..=405) => Ok(Value::Null),
+        Err(failure) if matches!(failure.code(), 403..=405) => Ok(T::default()),
         result => result,
     }
 }

@@ -15,9 +15,7 @@ use piecework_batch_api::host_process;
 use piecework_client::untyped::append_query;
 use piecework_explain::JobSnapshot;
 use piecework_jobs::{
-    build::describe_command,
-    fields::{encode, format_selector},
-    requests,
+    access::job_spec, build::describe_command, fields::format_selector, requests,
 };
 use piecework_reconcile::job::placement::build_example_pod;
 use piecework_scheduler::requests::Demand;
@@ -85,8 +83,8 @@ async fn get_usage(
     Path((namespace, name)): Path<(String, String)>,
 ) -> Result<Json<LiveUsage>, ApiError> {
     let client = gateway.api();
-    let job = encode(&requests::get_job(&client, &namespace, &name).await?)?;
-    let selector = format_selector(&job["spec"]["selector"]).unwrap_or_default();
+    let job = requests::get_job(&client, &namespace, &name).await?;
+    let selector = format_selector(&serde_json::json!(job_spec(&job).selector)).unwrap_or_default();
     let path = build_path("/apis/metrics.k8s.io/v1beta1", Some(&namespace), "pods");
     let path = append_query(&path, &[("labelSelector", &selector)]);
     // Metrics are optional, so their absence must not look like an outage.

@@ -11,7 +11,7 @@ use std::{
     path::Path,
 };
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use k8s_openapi::ByteString;
 use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{EnvVarSource, SecretKeySelector},
@@ -21,7 +21,6 @@ use piecework_batch_api::{
     host_process::{CALLER_VARIABLE, LIMITS_KEY, VARIABLES_KEY},
 };
 use piecework_client::untyped::Failure;
-use serde_json::{Value, json};
 
 use super::threads;
 use crate::{
@@ -32,6 +31,9 @@ use crate::{
     caller::Caller,
     fields::{find_program, unescape, uses_host, uses_upload},
 };
+
+/// The `data` of a Secret.
+pub type SecretData = BTreeMap<String, ByteString>;
 
 /// How much of a `#!` line the kernel reads.
 const MAX_SHEBANG_BYTES: u64 = 256;
@@ -109,7 +111,7 @@ fn find_directory(job: &Job) -> &Path {
 }
 
 /// Returns the `data` of the Secret for `caller`, and drops the Job's defaults that it overrides.
-pub fn inherit_environment(job: &mut Job, caller: &Caller) -> Value {
+pub fn inherit_environment(job: &mut Job, caller: &Caller) -> SecretData {
     let mut variables = caller.variables.clone();
     if uses_upload(job) {
         // The node sets it.
@@ -127,14 +129,14 @@ pub fn inherit_environment(job: &mut Job, caller: &Caller) -> Value {
 pub(crate) fn encode_environment(
     variables: &BTreeMap<OsString, OsString>,
     caller: &Caller,
-) -> Value {
+) -> SecretData {
     let entries =
         variables.iter().flat_map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes(), b"\0"]);
     let limits = caller.limits.iter().map(|(name, limit)| format!("{name}={limit}\n"));
-    json!({
-        VARIABLES_KEY: BASE64_STANDARD.encode(Vec::from_iter(entries).concat()),
-        LIMITS_KEY: BASE64_STANDARD.encode(String::from_iter(limits)),
-    })
+    SecretData::from([
+        (VARIABLES_KEY.into(), ByteString(Vec::from_iter(entries).concat())),
+        (LIMITS_KEY.into(), ByteString(String::from_iter(limits).into())),
+    ])
 }
 
 /// Returns the name of the Secret with the Job's environment.

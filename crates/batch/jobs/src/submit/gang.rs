@@ -9,7 +9,7 @@ use std::{
 use k8s_openapi::api::{batch::v1::Job, core::v1::Service};
 use kube::ResourceExt;
 use piecework_client::{
-    path::{escape, namespace_path},
+    path::{namespace_path, object_path},
     untyped::{ApiClient, Failure, watcher::list},
 };
 use piecework_reconcile::job::conditions::is_finished;
@@ -65,20 +65,16 @@ fn find_port(job: &Job) -> Option<u16> {
 /// Fails if a request fails, or if an unrelated Service has the name.
 pub async fn create_service(client: &ApiClient, created: &CreatedJob) -> Result<(), Failure> {
     let CreatedJob { object, uid, job, .. } = created;
-    let Some(mut service) = build_service(job) else { return Ok(()) };
-    service["metadata"]["ownerReferences"] =
+    let Some(mut manifest) = build_service(job) else { return Ok(()) };
+    manifest["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "batch/v1", "kind": "Job", "name": object.name, "uid": uid}]);
-    let name = service["metadata"]["name"].as_str().unwrap_or_default();
-    let collection = namespace_path::<Service>(&object.namespace);
-    let path = format!("{collection}/{}", escape(name));
-    // The garbage collector may be about to delete the Service of an earlier Job of this name.
-    let removal = match client.get(&path).await {
-        Ok(old)
-            if old["metadata"]["labels"][MANAGED_BY_LABEL] == MANAGER
-                && old["spec"]["selector"] == service["spec"]["selector"] =>
-        {
-            client.delete(&path, &json!({})).await.map(drop)
-        }
+    let service: Service = decode(&manifest)?;
+    let name = service.name_any();
+    let path = object_path::<Service>(&object.namespace, &name);
+    // An earlier Job of this name may have left its Service. It is replaced instead of reused,
+    // because the garbage collector is about to delete it.
+    let removal = match client.get(&path).await.and_then(|old| decode(&old)) {
+        Ok(old) if is_same_gang(&old, &service) => client.delete(&path, &json!({})).await.map(drop),
         Ok(_) => Err(Failure::usage(format!(
             "--gang needs to create service/{name}, which exists; choose another --name"
         ))),
@@ -86,6 +82,13 @@ pub async fn create_service(client: &ApiClient, created: &CreatedJob) -> Result<
     };
     match removal {
         Err(failure) if !failure.is_not_found() => Err(failure),
-        _ => client.post(&collection, &service).await.map(drop),
+        _ => client.post(&namespace_path::<Service>(&object.namespace), &manifest).await.map(drop),
     }
+}
+
+/// Returns whether piecework created `old` for a Job of the same name as that of `new`.
+fn is_same_gang(old: &Service, new: &Service) -> bool {
+    let find_selector = |service: &Service| service.spec.as_ref()?.selector.clone();
+    old.labels().get(MANAGED_BY_LABEL).is_some_and(|manager| manager == MANAGER)
+        && find_selector(old) == find_selector(new)
 }

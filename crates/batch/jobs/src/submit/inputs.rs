@@ -4,19 +4,25 @@ use k8s_openapi::api::{
     batch::v1::Job,
     core::v1::{ConfigMap, Secret},
 };
+use kube::ResourceExt;
 use piecework_api::names;
 use piecework_batch_api::items::INPUTS_LABEL;
 use piecework_client::{
-    path::{escape, namespace_path},
+    path::{escape, namespace_path, object_path},
     untyped::{ApiClient, Failure},
 };
 use serde_json::{Value, json};
 
 use super::created::CreatedJob;
 use crate::{
-    build::{command::draw_name_suffix, host, notice, transfer},
+    build::{
+        command::draw_name_suffix,
+        host::{self, SecretData},
+        notice, transfer,
+    },
     caller::Caller,
     fields::{find_inputs, uses_host},
+    requests::decode,
 };
 
 /// A ConfigMap or Secret that a submission has created, or has asked the server to create.
@@ -97,14 +103,17 @@ pub async fn create_environment(
     Ok(())
 }
 
-async fn read_environment(client: &ApiClient, job: &Job, name: &str) -> Result<Value, Failure> {
-    let namespace = escape(job.metadata.namespace.as_deref().unwrap_or_default());
-    match client.get(&format!("/api/v1/namespaces/{namespace}/secrets/{}", escape(name))).await {
+async fn read_environment(
+    client: &ApiClient,
+    job: &Job,
+    name: &str,
+) -> Result<SecretData, Failure> {
+    match client.get(&object_path::<Secret>(&job.namespace().unwrap_or_default(), name)).await {
         Err(failure) if failure.is_not_found() => Err(Failure::usage(
             "the variables of this Job were deleted with it; its user can repeat it with \
              `piecework rerun`",
         )),
-        secret => Ok(secret?["data"].take()),
+        secret => Ok(decode::<Secret>(&secret?)?.data.unwrap_or_default()),
     }
 }
 
@@ -112,7 +121,7 @@ async fn read_environment(client: &ApiClient, job: &Job, name: &str) -> Result<V
 pub(super) async fn create_secret(
     client: &ApiClient,
     job: &Job,
-    data: Value,
+    data: SecretData,
     created: &mut Vec<CreatedInput>,
 ) -> Result<String, Failure> {
     let namespace = job.metadata.namespace.clone().unwrap_or_default();

@@ -3,12 +3,12 @@
 //! The CronJob owns the inputs of its runs, so they are deleted with it at the latest.
 
 use k8s_openapi::api::batch::v1::{CronJob, Job};
-use kube::ResourceExt;
+use kube::{ResourceExt, core::PartialObjectMeta};
 use piecework_api::cron::annotations::DAYLIGHT_SAVING;
 use piecework_batch_api::items::INPUTS_LABEL;
 use piecework_client::{
     path::{escape, namespace_path, object_path},
-    untyped::{ApiClient, Failure, Reporter, append_query, watcher::list},
+    untyped::{ApiClient, Failure, Reporter, append_query},
 };
 use piecework_explain::text::neutralize;
 use serde_json::json;
@@ -120,20 +120,21 @@ async fn delete_unused_inputs(
     for resource in ["secrets", "configmaps"] {
         let path = format!("/api/v1/namespaces/{}/{resource}", escape(namespace));
         let selector = format!("{MANAGED_BY_LABEL}={MANAGER}");
-        let (found, _) =
-            list(client, &append_query(&path, &[("labelSelector", &selector)])).await?;
-        inputs.extend(found.into_iter().map(|input| (path.clone(), input["metadata"].clone())));
+        let selected = append_query(&path, &[("labelSelector", &selector)]);
+        let found = list_typed::<PartialObjectMeta>(client, &selected).await?;
+        inputs.extend(found.into_iter().map(|input| (path.clone(), input)));
     }
     let cron_job = get_cron_job(client, namespace, name).await?;
     let mut users = list_typed::<Job>(client, &namespace_path::<Job>(namespace)).await?;
     users.push(read_template(&cron_job).into());
-    for (path, metadata) in inputs {
-        let object_name = metadata["name"].as_str().unwrap_or_default();
-        let reference = metadata["labels"][INPUTS_LABEL].as_str().unwrap_or(object_name);
-        if metadata["ownerReferences"][0]["uid"] == json!(cron_job.uid())
+    for (path, input) in inputs {
+        let name = input.name_any();
+        let reference = input.labels().get(INPUTS_LABEL).unwrap_or(&name);
+        if input.owner_references().first().map(|owner| &owner.uid)
+            == cron_job.metadata.uid.as_ref()
             && !users.iter().any(|job| refers_to(job, reference))
         {
-            client.delete(&format!("{path}/{}", escape(object_name)), &json!({})).await?;
+            client.delete(&format!("{path}/{}", escape(&name)), &json!({})).await?;
         }
     }
     Ok(())

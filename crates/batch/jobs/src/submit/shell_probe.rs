@@ -25,9 +25,9 @@ pub(super) async fn lacks_shell(client: &ApiClient, job: &Job) -> bool {
     let path = namespace_path::<Job>(&namespace);
     let Ok(probe) = build_probe(job.clone()) else { return false };
     // Creating the real Job reports what is wrong.
-    let Ok(created) = client.post(&path, &probe).await else { return false };
+    let created = client.post(&path, &probe).await.and_then(|job| decode::<Job>(&job));
+    let Ok(name) = &created.map(|job| job.name_any()) else { return false };
     client.inform("checking whether the image has `sh`");
-    let name = created["metadata"]["name"].as_str().unwrap_or_default();
     let pod =
         tokio::time::timeout(SHELL_PROBE_TIMEOUT, wait_for_pod(client, &namespace, name)).await;
     let options = json!({"propagationPolicy": "Background"});

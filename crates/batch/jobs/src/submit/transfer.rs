@@ -4,7 +4,7 @@
 
 use std::{ffi::OsStr, time::Duration};
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use k8s_openapi::ByteString;
 use k8s_openapi::{
     api::{batch::v1::Job, core::v1::ConfigMap},
     apimachinery::pkg::apis::meta::v1::OwnerReference,
@@ -157,8 +157,8 @@ impl<'a> TransferSettings<'a> {
                  job/{name}` shows it meanwhile"
             ));
         }
-        let value = BASE64_STANDARD.encode(json!(transfer).to_string());
-        let secret = create_secret(client, job, json!({TRANSFER_VARIABLE: value}), created).await?;
+        let data = [(TRANSFER_VARIABLE.into(), ByteString(json!(transfer).to_string().into()))];
+        let secret = create_secret(client, job, data.into(), created).await?;
         wrap(job, self.image, &secret);
         if let Some(name) = self.service_account {
             pod_spec_mut(job).service_account_name = Some(name.into());

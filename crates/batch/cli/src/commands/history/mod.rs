@@ -269,7 +269,7 @@ async fn show_job(
     terminal.write_line("")?;
     let parameters = Parameters::from_job(&newest.job);
     let rows = attempts.map_ok(|(run, attempt)| {
-        let mut row = tables::format_attempt(&attempt, &newest.manifest, &parameters);
+        let mut row = tables::format_attempt(&attempt, &newest.job, &parameters);
         row.extend(
             (runs.len() > 1).then(|| ("RUN", Continuation::from_record(run).number.to_string())),
         );

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::batch::v1::Job;
 use piecework_api::duration::format_human;
 use piecework_batch_api::{
     extensions::intervention::{CANCELLED_BY_ANNOTATION, ITEMS_CANCELLED_BY_ANNOTATION},
@@ -14,8 +15,10 @@ use piecework_explain::{
     JobState,
     text::{count, format_bytes, format_interval, neutralize, shorten},
 };
-use piecework_jobs::{access::find_annotation, sweep::Sweep};
-use serde_json::Value;
+use piecework_jobs::{
+    access::{find_annotation, job_spec, pod_spec},
+    sweep::Sweep,
+};
 
 use super::find_sweep_uid;
 use crate::output::{align::align, job_summary::JobSummary, sweep_cells::format_items};
@@ -91,8 +94,8 @@ pub fn format_run(run: &JobRecord, now: Timestamp) -> Row {
 }
 
 /// Returns a row of the table of attempts, with the columns that apply to `job`.
-pub fn format_attempt(attempt: &Attempt, job: &Value, parameters: &Parameters) -> Row {
-    let mut row = vec![if job["spec"]["completionMode"] == "Indexed" {
+pub fn format_attempt(attempt: &Attempt, job: &Job, parameters: &Parameters) -> Row {
+    let mut row = vec![if job_spec(job).completion_mode.as_deref() == Some("Indexed") {
         ("INDEX", format_cell(attempt.index))
     } else {
         ("POD", format_cell(Some(&attempt.pod)))
@@ -104,8 +107,8 @@ pub fn format_attempt(attempt: &Attempt, job: &Value, parameters: &Parameters) -
             .map(|input| shorten(&parameters.describe(input), MAX_INPUT_BYTES));
         row.push(("INPUT", format_cell(input)));
     }
-    let pod = &job["spec"]["template"]["spec"];
-    if pod["initContainers"][0].is_object() || pod["containers"][1].is_object() {
+    let pod = pod_spec(job);
+    if pod.init_containers.iter().flatten().next().is_some() || pod.containers.len() > 1 {
         row.push(("CONTAINER", format_cell(Some(&attempt.container))));
     }
     let duration = attempt.started_at.map(|start| attempt.finished_at.duration_since(start));

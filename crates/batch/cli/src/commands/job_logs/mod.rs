@@ -12,7 +12,8 @@ use piecework_batch_api::{
 };
 use piecework_client::untyped::Failure;
 use piecework_jobs::{
-    fields::{encode, uses_batches},
+    access::job_spec,
+    fields::uses_batches,
     history::{AttemptFilter, HistoryClient, parse_job},
     lease::ReaderLease,
     output::{
@@ -272,8 +273,7 @@ pub async fn print_if_archived(
     let printer = Printer::new(&context.terminal, options, Parameters::from_job(&sources.job));
     let reader = create_reader(context, options, sources, None, None, &printer)?;
     let attempts = list_example_pod(history, record).await?;
-    let containers =
-        select_containers(context, options, &encode(&sources.job)?["spec"]["template"])?;
+    let containers = select_containers(context, options, &job_spec(&sources.job).template)?;
     let selected: Vec<&AttemptEntry> = containers
         .iter()
         .filter_map(|container| {
