@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args, ValueEnum};
 
-use crate::config::{find_key, to_variable_name};
+/// The start of the name of each variable that sets a flag.
+pub const VARIABLE_PREFIX: &str = "PIECEWORK_";
 
 #[derive(Debug, Clone, Args)]
 pub struct ConfigFlags {
@@ -23,6 +24,16 @@ pub struct ConfigFlags {
 pub enum LogFormat {
     Text,
     Json,
+}
+
+/// Returns the key of a flag, unless only the command line can set it.
+pub fn find_key(flag: &Arg) -> Option<&str> {
+    flag.get_long().filter(|_| flag.get_help_heading() != Some(super::personal::HEADING))
+}
+
+/// Returns the variable for a long flag name, such as `PIECEWORK_DATA_DIR` for `data-dir`.
+pub fn to_variable_name(key: &str) -> String {
+    format!("{VARIABLE_PREFIX}{}", key.to_uppercase().replace('-', "_"))
 }
 
 /// Names the flag's variable in its help. [`Arg::env`] would also make clap read the variable.

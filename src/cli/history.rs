@@ -1,14 +1,11 @@
 //! The history flags of `server` and `run`.
 
-use std::{path::Path, time::Duration};
+use std::time::Duration;
 
 use clap::Args;
-use piecework_apiserver::HistoryMode;
 use piecework_cli::since::parse_age;
-use piecework_history::RetentionOverrides;
 
 use super::store::parse_limit;
-use crate::control_plane::history::HistoryConfig;
 
 #[derive(Debug, Clone, Default, Args)]
 pub struct HistoryFlags {
@@ -31,21 +28,6 @@ pub struct HistoryFlags {
         help_heading = "History"
     )]
     pub no_history: bool,
-}
-
-impl HistoryFlags {
-    /// Returns the configuration of the archive in `data_dir`.
-    pub fn to_config(&self, data_dir: &Path, mode: HistoryMode) -> HistoryConfig {
-        HistoryConfig {
-            ends_with_job: self.no_history,
-            limits: RetentionOverrides {
-                max_age_seconds: self.history_max_age.map(|age| age.as_secs()),
-                max_failure_age_seconds: self.history_max_failure_age.map(|age| age.as_secs()),
-                max_bytes: self.history_max_size.map(|bytes| bytes as u64),
-            },
-            ..HistoryConfig::new(data_dir, mode)
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,8 +7,8 @@ use std::{
 };
 
 use super::suggest;
+use crate::cli::config::{VARIABLE_PREFIX, to_variable_name};
 
-const PREFIX: &str = "PIECEWORK_";
 /// The start of the variables that hold an item's values.
 const INPUT_PREFIX: &str = "PIECEWORK_INPUT_";
 
@@ -41,11 +41,6 @@ const RESERVED: &[&str] = &[
     "DIES_AFTER_STAGE",
 ];
 
-/// Returns the variable for a long flag name, such as `PIECEWORK_DATA_DIR` for `data-dir`.
-pub fn to_variable_name(key: &str) -> String {
-    format!("{PREFIX}{}", key.to_uppercase().replace('-', "_"))
-}
-
 /// The parts of a process's environment that configure piecework.
 #[derive(Debug)]
 pub struct Environment {
@@ -65,7 +60,7 @@ impl Environment {
     /// Reads this process's environment. Call it before entering a user namespace, in which every
     /// user is root.
     pub fn capture() -> Self {
-        let config_home = if crate::data_dir::is_root() {
+        let config_home = if nix::unistd::geteuid().is_root() {
             Some("/etc".into())
         } else {
             let read =
@@ -82,7 +77,7 @@ impl Environment {
         let variables = variables
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
             .filter(|(name, value)| {
-                name.strip_prefix(PREFIX).is_some_and(|suffix| !RESERVED.contains(&suffix))
+                name.strip_prefix(VARIABLE_PREFIX).is_some_and(|suffix| !RESERVED.contains(&suffix))
                     && !name.starts_with(INPUT_PREFIX)
                     && !value.is_empty()
                     && !is_service_link(name, value)
@@ -98,7 +93,7 @@ impl Environment {
     /// Returns the variables that correspond to none of `keys`.
     pub(super) fn find_unknown(&self, keys: &[&str]) -> Vec<UnknownVariable> {
         let describe = |name: &String| {
-            let key = suggest(&name[PREFIX.len()..], keys);
+            let key = suggest(&name[VARIABLE_PREFIX.len()..], keys);
             let is_typo = key.is_some_and(|key| {
                 // Two edits turn a short word into an unrelated one, such as PORT into ROOT.
                 let max_edits = if key.len() > 6 { 2 } else { 1 };

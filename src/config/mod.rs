@@ -17,10 +17,13 @@ use std::{ffi::OsString, io::Write, path::PathBuf};
 
 use clap::{Command, FromArgMatches};
 
-pub use self::environment::{Environment, to_variable_name};
+pub use self::environment::Environment;
 use self::resolver::Resolver;
 use crate::{
-    cli::{Arguments, build_ignored_flag_warnings, config::LogFormat},
+    cli::{
+        Arguments, build_ignored_flag_warnings,
+        config::{LogFormat, find_key, to_variable_name},
+    },
     process::logging::format_json_line,
 };
 
@@ -96,11 +99,6 @@ pub fn has_file(subcommand: &str, environment: &Environment) -> bool {
 pub fn find_host_team() -> Option<String> {
     let text = std::fs::read_to_string("/etc/piecework/server.toml").ok()?;
     Some(text.parse::<toml::Table>().ok()?.get("team")?.as_str()?.into())
-}
-
-/// Returns the key of a flag, unless only the command line can set it.
-pub fn find_key(flag: &clap::Arg) -> Option<&str> {
-    flag.get_long().filter(|_| flag.get_help_heading() != Some(crate::cli::personal::HEADING))
 }
 
 /// Returns the keys that `subcommand` accepts, which are none unless it has `--config`.

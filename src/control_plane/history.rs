@@ -10,6 +10,7 @@ use piecework_apiserver::{ApiServer, HistoryMode};
 use piecework_history::{Archive, Retention, RetentionOverrides};
 
 use super::history_location::SharedHistory;
+use crate::cli::history::HistoryFlags;
 
 /// The archive's directory in a data directory.
 pub const DIRECTORY: &str = "history";
@@ -25,6 +26,21 @@ pub struct HistoryConfig {
     pub limits: RetentionOverrides,
     /// Whether a server's new records are removed with their Job.
     pub ends_with_job: bool,
+}
+
+impl HistoryFlags {
+    /// Returns the configuration of the archive in `data_dir`.
+    pub fn to_config(&self, data_dir: &Path, mode: HistoryMode) -> HistoryConfig {
+        HistoryConfig {
+            ends_with_job: self.no_history,
+            limits: RetentionOverrides {
+                max_age_seconds: self.history_max_age.map(|age| age.as_secs()),
+                max_failure_age_seconds: self.history_max_failure_age.map(|age| age.as_secs()),
+                max_bytes: self.history_max_size.map(|bytes| bytes as u64),
+            },
+            ..HistoryConfig::new(data_dir, mode)
+        }
+    }
 }
 
 impl HistoryConfig {

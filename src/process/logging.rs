@@ -51,9 +51,13 @@ pub(crate) fn format_json_line(level: Level, message: &str) -> String {
     format!("{line}\n")
 }
 
+pub(super) fn is_color_disabled() -> bool {
+    env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+}
+
 fn uses_color() -> bool {
     std::io::stderr().is_terminal()
-        && !super::is_color_disabled()
+        && !is_color_disabled()
         && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
 }
 

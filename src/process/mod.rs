@@ -56,15 +56,11 @@ pub fn bootstrap() -> Option<ExitCode> {
     // hosts where they are set to `always`. The shim enables them again for containers.
     let _ = prctl::set_thp_disable(true);
     // `console` lets CLICOLOR_FORCE override NO_COLOR.
-    if is_color_disabled() {
+    if logging::is_color_disabled() {
         console::set_colors_enabled(false);
         console::set_colors_enabled_stderr(false);
     }
     None
-}
-
-fn is_color_disabled() -> bool {
-    std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
 }
 
 /// Undoes [`bootstrap`], so that a user's command does not inherit its settings.

@@ -15,7 +15,7 @@ use piecework_batch_api::{
     run_time, sweep, team,
 };
 
-use super::NOTICE;
+use super::markdown::NOTICE;
 use crate::cli::EXTERNAL_MANAGER;
 
 struct Section {

@@ -2,7 +2,7 @@
 
 use piecework_api::supported::{self, RejectWhen, Restriction};
 
-use super::NOTICE;
+use super::markdown::NOTICE;
 
 pub fn render() -> String {
     format!(

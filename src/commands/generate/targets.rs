@@ -2,7 +2,7 @@
 
 use piecework_jobs::build::targets::{OPTIONS, Support};
 
-use super::NOTICE;
+use super::markdown::NOTICE;
 
 pub fn render() -> String {
     let mut page = format!(

@@ -15,8 +15,8 @@ use piecework_reconcile::cron::{Settings, resolve_run_times};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    cache::list_permitted,
     job_row::{JobEntry, JobRow, sort_newest_first},
+    namespaces::list_permitted,
     warnings::Warnings,
 };
 use crate::{ApiError, Gateway, Mode};

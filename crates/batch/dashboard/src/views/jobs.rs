@@ -13,8 +13,8 @@ use piecework_explain::JobState;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    cache::list_permitted,
     job_row::{JobEntry, JobRow, sort_newest_first},
+    namespaces::list_permitted,
     nodes::PodDemand,
     queue,
     rates::RateTracker,

@@ -13,6 +13,7 @@ mod job_row;
 pub mod jobs;
 mod live_attempts;
 mod log;
+mod namespaces;
 pub mod nodes;
 mod phases;
 mod queue;

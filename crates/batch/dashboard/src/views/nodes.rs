@@ -17,7 +17,7 @@ use piecework_scheduler::requests::{Amounts, Demand, POD_SLOTS, parse_amounts};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{cache::list_permitted, warnings::Warnings};
+use super::{namespaces::list_permitted, warnings::Warnings};
 use crate::{ApiError, Gateway, Mode};
 
 const METRICS_PATH: &str = "/apis/metrics.k8s.io/v1beta1/nodes";

@@ -14,7 +14,7 @@ use piecework_jobs::queue::read_queue;
 use serde::Deserialize;
 
 use super::{
-    cache::{build_path, list_permitted},
+    namespaces::{build_path, list_permitted},
     session::is_allowed,
     warnings::Warnings,
 };

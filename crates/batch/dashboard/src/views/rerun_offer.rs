@@ -9,7 +9,7 @@ use piecework_jobs::{
     history::HistoryClient,
 };
 
-use super::{cache::build_path, job_row::JobRow};
+use super::{job_row::JobRow, namespaces::build_path};
 
 /// Returns whether a rerun needs input, variables or credentials that only a terminal has.
 pub async fn needs_terminal(client: &ApiClient, snapshot: &JobSnapshot) -> bool {

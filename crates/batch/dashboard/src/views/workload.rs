@@ -21,7 +21,7 @@ use piecework_reconcile::job::placement::build_example_pod;
 use piecework_scheduler::requests::Demand;
 use serde::Serialize;
 
-use super::{cache::build_path, nodes::Resources};
+use super::{namespaces::build_path, nodes::Resources};
 use crate::{ApiError, Gateway};
 
 /// The programs and requests of each Pod, and the devices that all of them hold.

@@ -9,7 +9,6 @@ use k8s_openapi::{
 use piecework_api::{InvalidValue, quantity::Quantity};
 use serde::{Deserialize, Serialize};
 
-use super::spec::CommandSpec;
 use crate::access::{main_container_mut, remove_keys, set_resource};
 
 /// The value of `--cpus`.
@@ -54,13 +53,6 @@ impl Cpus {
     }
 }
 
-impl CommandSpec {
-    /// Returns whether each item waits for one CPU because `--cpus` is not given.
-    pub(crate) fn takes_default_cpu(&self) -> bool {
-        self.is_queued && self.execution.cpus.is_none()
-    }
-}
-
 /// Requests one CPU for each item. It gets no limit, so it can use those that are idle.
 pub(super) fn request_default(job: &mut Job) {
     let resources = main_container_mut(job).resources.get_or_insert_default();
@@ -70,6 +62,7 @@ pub(super) fn request_default(job: &mut Job) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::build::spec::CommandSpec;
     use crate::{
         access::{find_limit, find_variable, main_container},
         build::{command::build, rerun::Template, spec::ExecutionSpec},

@@ -49,6 +49,13 @@ pub struct CommandSpec {
     pub policies: PolicySpec,
 }
 
+impl CommandSpec {
+    /// Returns whether each item waits for one CPU because `--cpus` is not given.
+    pub(crate) fn takes_default_cpu(&self) -> bool {
+        self.is_queued && self.execution.cpus.is_none()
+    }
+}
+
 /// How items run. These settings also apply to a manifest that is rerun.
 ///
 /// Each field has the meaning of the corresponding flag of `piecework run`.

@@ -8,11 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use http::StatusCode;
 use k8s_openapi::api::{batch::v1::CronJob, core::v1::Node};
-use piecework_client::{
-    informer::decoding::decode_full,
-    path::{cluster_path, escape},
-    untyped::ApiClient,
-};
+use piecework_client::{informer::decoding::decode_full, path::cluster_path, untyped::ApiClient};
 use piecework_explain::queue::{QueueView, UNFINISHED_PODS};
 
 use self::{records::RecordCache, throttle::Throttle, watch::WatchCache};
@@ -20,11 +16,11 @@ use super::{
     items::ItemTable,
     job::Diagnosis,
     job_row::JobEntry,
+    namespaces::build_path,
     nodes::{NodeRow, PodDemand},
     rates::RateTracker,
     result_fields::FieldTable,
     runs::EarlierItems,
-    warnings::Warnings,
 };
 use crate::ApiError;
 
@@ -84,32 +80,6 @@ impl Caches {
         self.pods
             .list(client, &path, UNFINISHED_PODS, |pod| Ok(PodDemand::new(&decode_full(pod)?)))
             .await
-    }
-}
-
-/// Calls `list` for `namespace`, where an empty one means all. If the user cannot list all
-/// namespaces, uses `default` with a warning. Also returns the namespace that was listed.
-pub(super) async fn list_permitted<'a, T, F: Future<Output = Result<T, ApiError>>>(
-    namespace: &'a str,
-    default: &'a str,
-    warnings: &mut Warnings,
-    list: impl Fn(Option<&'a str>) -> F,
-) -> Result<(T, Option<&'a str>), ApiError> {
-    let namespace = (!namespace.is_empty()).then_some(namespace);
-    match list(namespace).await {
-        Err(error) if error.status == StatusCode::FORBIDDEN && namespace.is_none() => {}
-        result => return Ok((result?, namespace)),
-    }
-    let objects = list(Some(default)).await?;
-    warnings.add(format!("You cannot list all namespaces, so only {default} is included."));
-    Ok((objects, Some(default)))
-}
-
-/// Returns the path of a collection in one namespace or in all.
-pub(super) fn build_path(prefix: &str, namespace: Option<&str>, resource: &str) -> String {
-    match namespace {
-        Some(namespace) => format!("{prefix}/namespaces/{}/{resource}", escape(namespace)),
-        None => format!("{prefix}/{resource}"),
     }
 }
 
