@@ -22,12 +22,13 @@ pub mod webhook;
 pub mod with;
 
 use std::{
+    ffi::OsString,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
 
-use clap::{ArgMatches, Args, Parser, Subcommand, parser::ValueSource};
+use clap::{ArgMatches, Args, CommandFactory, Parser, Subcommand, parser::ValueSource};
 use k8s_openapi::api::core::v1::Taint;
 use piecework_api::{InvalidValue, names};
 use piecework_cli::options::parse_duration;
@@ -217,6 +218,19 @@ pub fn build_ignored_flag_warnings(matches: &ArgMatches) -> Vec<String> {
     ignored
         .map(|(flag, switch)| format!("--{flag} has no effect with --{switch}").replace('_', "-"))
         .collect()
+}
+
+/// Returns the long names of those of `flags` that are set in `args`. The arguments are parsed
+/// again, because the parsed options cannot tell a given value from a default.
+pub fn list_given_flags(
+    flags: &clap::Command,
+    args: impl IntoIterator<Item = OsString>,
+) -> Vec<&str> {
+    let Ok(matches) = Arguments::command().try_get_matches_from(args) else { return Vec::new() };
+    let Some((_, matches)) = matches.subcommand() else { return Vec::new() };
+    let is_given = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+    let given = flags.get_arguments().filter(|flag| is_given(flag.get_id().as_str()));
+    given.filter_map(clap::Arg::get_long).collect()
 }
 
 #[derive(Debug, Clone, Args)]

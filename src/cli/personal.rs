@@ -2,9 +2,9 @@
 
 use std::ffi::OsString;
 
-use clap::{Args, CommandFactory, parser::ValueSource};
+use clap::Args;
 
-use super::{Arguments, ServerOptions};
+use super::{ServerOptions, list_given_flags};
 
 /// The flags under this heading are actions, which no variable or file can set.
 pub const HEADING: &str = "Personal server";
@@ -35,14 +35,8 @@ impl PersonalFlags {
 
     /// Returns a flag in `args` that only a server itself can honour.
     pub fn find_ignored_flag(args: impl IntoIterator<Item = OsString>) -> Option<String> {
-        let matches = Arguments::command().try_get_matches_from(args).ok()?;
-        let (_, matches) = matches.subcommand()?;
-        ServerOptions::augment_args(clap::Command::new("server"))
-            .get_arguments()
-            .filter(|flag| {
-                matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
-            })
-            .filter_map(clap::Arg::get_long)
+        list_given_flags(&ServerOptions::augment_args(clap::Command::new("server")), args)
+            .into_iter()
             .find(|name| !["start", "stop", "install", "data-dir"].contains(name))
             .map(|name| format!("--{name}"))
     }

@@ -8,25 +8,22 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 
 /// Splits `DRIVER=DIR`.
 pub(super) fn parse(text: &str) -> Result<(String, String), InvalidValue> {
+    let refuse = |reason: &str| Err(InvalidValue::new(reason));
     let (driver, directory) = text.split_once('=').unwrap_or_default();
     if driver.is_empty() || driver.contains(',') || !directory.starts_with('/') {
-        return Err(InvalidValue::new(
-            "expected one driver and an absolute path: a.example.com=/srv/a",
-        ));
+        return refuse("expected one driver and an absolute path: a.example.com=/srv/a");
     }
     let mut follows_attribute = false;
     for part in directory.split('/').filter(|part| !part.is_empty()) {
         let key = part.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
         if key == Some("") || key.unwrap_or(part).contains(['{', '}']) {
-            return Err(InvalidValue::new(format!(
+            return refuse(&format!(
                 "{part}: a placeholder is a whole component with a name in braces"
-            )));
+            ));
         }
         let is_attribute = key.is_some_and(|key| key != "namespace");
         if follows_attribute && !is_attribute {
-            return Err(InvalidValue::new(format!(
-                "{part} must come before the attributes, which Pods choose"
-            )));
+            return refuse(&format!("{part} must come before the attributes, which Pods choose"));
         }
         follows_attribute = is_attribute;
     }

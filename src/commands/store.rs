@@ -154,10 +154,7 @@ async fn open(
 }
 
 fn resolve_data_dir(explicit: Option<PathBuf>) -> anyhow::Result<PathBuf> {
-    match explicit {
-        Some(directory) => Ok(directory),
-        None => data_dir::default_path(),
-    }
+    explicit.map_or_else(data_dir::default_path, Ok)
 }
 
 async fn backup(options: BackupOptions) -> anyhow::Result<()> {

@@ -20,7 +20,7 @@ use piecework_client::{
 };
 
 use crate::{
-    cli::{TokenCommand, TokenCreateOptions, TokenOptions},
+    cli::{TokenCommand, TokenOptions},
     client::{
         interactive,
         kubeconfig::{convert_kubeconfig, load_config, read_kubeconfig, to_external_url},
@@ -36,12 +36,7 @@ const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 ///
 /// Fails if a flag or the kubeconfig is invalid, or if the token cannot be created or printed.
 pub async fn execute(options: TokenOptions) -> anyhow::Result<()> {
-    match options.command {
-        TokenCommand::Create(options) => create(options).await,
-    }
-}
-
-async fn create(options: TokenCreateOptions) -> anyhow::Result<()> {
+    let TokenCommand::Create(options) = options.command;
     if let Some(group) = options.groups.iter().find(|group| !bootstrap_token::is_valid_group(group))
     {
         bail!(

@@ -88,10 +88,7 @@ pub fn is_root() -> bool {
 ///
 /// Fails if the directory is a shared system location, belongs to another user or is not writable.
 pub fn prepare(path: Option<PathBuf>) -> anyhow::Result<PathBuf> {
-    let path = match path {
-        Some(path) => path,
-        None => default_path()?,
-    };
+    let path = path.map_or_else(default_path, Ok)?;
     let hint = || {
         format!(
             "cannot use data directory {}: specify a writable one with --data-dir",

@@ -136,10 +136,8 @@ pub async fn run(
     };
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
     let local = (!attach).then_some(&temporary);
-    let requesting =
-        request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
-    unless_interrupted(requesting, &mut interrupts).await?;
-    unless_interrupted(size_for(&mut workload, connection.as_ref()), &mut interrupts).await?;
+    let fitting = fit_to_nodes(&mut workload, gpus, connection.as_ref(), local, &server, &target);
+    unless_interrupted(fitting, &mut interrupts).await?;
     let request = build_request(&target, &server, &caller, connection.as_ref(), printing);
     let request = RunRequest { upload, resumes: workload.resumes, ..request };
     let changes = Adaptations::from(changes);
@@ -263,9 +261,8 @@ pub async fn submit(options: SubmitOptions, mut caller: Caller) -> anyhow::Resul
         Ok(Some(connection))
     };
     let connection = unless_interrupted(Box::pin(connecting), &mut interrupts).await?;
-    let requesting = request_gpus(&mut workload, gpus, connection.as_ref(), None, &server, &target);
-    unless_interrupted(requesting, &mut interrupts).await?;
-    unless_interrupted(size_for(&mut workload, connection.as_ref()), &mut interrupts).await?;
+    let fitting = fit_to_nodes(&mut workload, gpus, connection.as_ref(), None, &server, &target);
+    unless_interrupted(fitting, &mut interrupts).await?;
     let mut request =
         build_request(&target, &server, &caller, connection.as_ref(), OutputOptions::default());
     let check = Check {
@@ -353,10 +350,8 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
     }
     let gpus = workload.gpus.take();
     let local = Some(&temporary);
-    let requesting =
-        request_gpus(&mut workload, gpus, connection.as_ref(), local, &server, &target);
-    unless_interrupted(requesting, &mut interrupts).await?;
-    unless_interrupted(size_for(&mut workload, connection.as_ref()), &mut interrupts).await?;
+    let fitting = fit_to_nodes(&mut workload, gpus, connection.as_ref(), local, &server, &target);
+    unless_interrupted(fitting, &mut interrupts).await?;
     match connection {
         _ if target.dry_run => print_manifest(workload, &target),
         Some(connection) => {
@@ -411,9 +406,11 @@ async fn preview_resume(
     Ok(workload.resume(&client, &request, |_| {}).await?)
 }
 
-/// Applies `--gpus` for the connected server, or else for the temporary one. A dry run that has
-/// neither tries to connect if it needs the kind of GPU.
-async fn request_gpus(
+/// Chooses what depends on the nodes: the kind of GPU for `--gpus`, and the default of `-j`.
+///
+/// The nodes are those of the connected server, or else this machine. A dry run that has neither
+/// tries to connect if it needs the kind of GPU.
+async fn fit_to_nodes(
     workload: &mut Workload,
     gpus: Option<GpuRequest>,
     connection: Option<&Connection>,
@@ -421,29 +418,24 @@ async fn request_gpus(
     server: &ServerFlags,
     target: &TargetOptions,
 ) -> Result<(), RunError> {
-    let Some(gpus) = gpus else { return Ok(()) };
-    let host = temporary.filter(|_| connection.is_none()).map(LocalHost::new);
-    let on_server = |client| GpuSource::Server(ApiClient::new(client, Terminal::standard()));
-    let source = match (connection, &host) {
-        (Some(connection), _) => on_server(connection.client.clone()),
-        (None, Some(host)) => GpuSource::Machine(host.node().clone()),
-        (None, None) if gpus.kind.is_some() => GpuSource::Unknown,
-        (None, None) => (connect(server).await)
-            .map_or(GpuSource::Unknown, |connection| on_server(connection.client)),
-    };
-    let result = workload.request_gpus(gpus, source, target.dry_run, &Terminal::standard()).await;
-    if let Some(host) = host.filter(|_| result.is_err()) {
-        host.print_device_notes();
-        print_note("to use the GPUs of a running server, use `piecework run --attach`");
+    if let Some(gpus) = gpus {
+        let host = temporary.filter(|_| connection.is_none()).map(LocalHost::new);
+        let on_server = |client| GpuSource::Server(ApiClient::new(client, Terminal::standard()));
+        let source = match (connection, &host) {
+            (Some(connection), _) => on_server(connection.client.clone()),
+            (None, Some(host)) => GpuSource::Machine(host.node().clone()),
+            (None, None) if gpus.kind.is_some() => GpuSource::Unknown,
+            (None, None) => (connect(server).await)
+                .map_or(GpuSource::Unknown, |connection| on_server(connection.client)),
+        };
+        let result =
+            workload.request_gpus(gpus, source, target.dry_run, &Terminal::standard()).await;
+        if let Some(host) = host.filter(|_| result.is_err()) {
+            host.print_device_notes();
+            print_note("to use the GPUs of a running server, use `piecework run --attach`");
+        }
+        result?;
     }
-    result
-}
-
-/// Chooses the default of `-j` for the connected server, if there is one.
-async fn size_for(
-    workload: &mut Workload,
-    connection: Option<&Connection>,
-) -> Result<(), RunError> {
     let Some(Connection { client, .. }) = connection else { return Ok(()) };
     Ok(workload.choose_parallelism(&ApiClient::new(client.clone(), Terminal::standard())).await?)
 }
@@ -583,21 +575,17 @@ fn build_request(
             is_ephemeral_server: connection.is_none(),
             server: connection.and_then(|connection| connection.server.clone()),
             server_arguments: server.to_arguments(None),
-            warning_file: None,
             image_dir: connection.and_then(|server| Some(server.data_dir.as_ref()?.join("images"))),
-            detach: false,
-            original_uids: Default::default(),
             caller: Some(caller.clone()),
+            ..SubmitRequest::default()
         },
         server_flags: server.clone(),
         not_found_hint: connection.and_then(|connection| connection.not_found_hint.clone()),
-        final_note: None,
-        resumes: false,
+
         stdin_client: connection.map(|connection| connection.client.clone()),
         output,
         prints_json: target.output.is_some(),
-        scratch_history: None,
-        upload: None,
+        ..RunRequest::default()
     }
 }
 

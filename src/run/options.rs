@@ -4,7 +4,7 @@
 
 use std::{ffi::OsString, path::PathBuf};
 
-use clap::{Arg, ArgGroup, Args, CommandFactory, builder::Resettable, parser::ValueSource};
+use clap::{Arg, ArgGroup, Args, builder::Resettable};
 use piecework_cli::{
     JobAccess, JobQuery, ServerFlags,
     job_options::{CommandOptions, PolicyOptions},
@@ -16,7 +16,7 @@ use piecework_cli::{
 use piecework_manifests::error::RunError;
 
 use crate::cli::{
-    Arguments, JobOptions, devices::DeviceOptions, history::HistoryFlags,
+    JobOptions, devices::DeviceOptions, history::HistoryFlags, list_given_flags,
     registry::RegistryOptions, ui::DashboardOptions,
 };
 
@@ -248,16 +248,8 @@ impl TemporaryServerOptions {
         }
     }
 
-    /// Returns one of these flags if `args` contains any. The arguments are parsed again to tell
-    /// explicit flags from defaults.
+    /// Returns one of these flags if `args` contains any.
     pub fn find_explicit_flag(args: impl IntoIterator<Item = OsString>) -> Option<String> {
-        let matches = Arguments::command().try_get_matches_from(args).ok()?;
-        let (_, matches) = matches.subcommand()?;
-        Self::build_command()
-            .get_arguments()
-            .find(|flag| {
-                matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine)
-            })
-            .and_then(|flag| Some(format!("--{}", flag.get_long()?)))
+        list_given_flags(&Self::build_command(), args).first().map(|name| format!("--{name}"))
     }
 }

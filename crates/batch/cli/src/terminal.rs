@@ -98,9 +98,7 @@ impl Terminal {
 
     /// Writes a line to stderr, ignoring errors.
     pub fn write_stderr_line(&self, text: &str) {
-        let mut err = self.err.lock();
-        let _ = writeln!(err, "{text}");
-        let _ = err.flush();
+        self.write_stderr(format!("{text}\n").as_bytes());
     }
 }
 

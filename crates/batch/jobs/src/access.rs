@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use k8s_openapi::{
     api::{
         batch::v1::{Job, JobSpec, JobStatus},
-        core::v1::{Container, EnvVar, EnvVarSource, PodSpec},
+        core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, PodSpec},
     },
     apimachinery::pkg::api::resource::Quantity,
 };
@@ -104,6 +104,12 @@ pub(crate) fn find_variable<'a>(container: &'a Container, name: &str) -> Option<
 pub(crate) fn add_reference(container: &mut Container, name: &str, source: EnvVarSource) {
     let variable = EnvVar { name: name.into(), value: None, value_from: Some(source) };
     container.env.get_or_insert_default().push(variable);
+}
+
+/// Returns the source of a variable whose value is a field of its Pod.
+pub(crate) fn select_field(field_path: String) -> EnvVarSource {
+    let field_ref = Some(ObjectFieldSelector { field_path, api_version: None });
+    EnvVarSource { field_ref, ..EnvVarSource::default() }
 }
 
 /// Sets a variable of the main container to a literal value, or removes it.

@@ -4,7 +4,6 @@ use k8s_openapi::{
     api::batch::v1::{CronJob, Job},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
-use kube::ResourceExt;
 use piecework_api::custom_owner::CustomOwner;
 use piecework_batch_api::{
     extensions::{
@@ -65,8 +64,7 @@ pub async fn request_cancellation(
              {CANCEL_ANNOTATION}; suspend or delete the Job instead"
         )));
     }
-    let metadata = json!({"uid": job.metadata.uid, "annotations": {CANCEL_ANNOTATION: "true"}});
-    let mut patch = json!({"metadata": metadata});
+    let mut patch = json!({"metadata": {"annotations": {CANCEL_ANNOTATION: "true"}}});
     if history.is_none() && find_manager(job) == BUILTIN_MANAGER {
         // Kubernetes ignores the annotation, and the deadline of a suspended Job.
         patch["spec"] = json!({"activeDeadlineSeconds": 0, "suspend": false});
@@ -75,8 +73,7 @@ pub async fn request_cancellation(
                 seconds.to_string().into();
         }
     }
-    let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
-    client.merge_patch(&path, &patch).await?;
+    requests::patch_job(client, job, patch).await?;
     Ok(format!("{} cancelled", format_title(job)))
 }
 

@@ -55,8 +55,17 @@ pub async fn patch_job_spec(client: &ApiClient, job: &Job, spec: Value) -> Resul
             "job/{name} has already finished; `piecework rerun` runs it again"
         )));
     }
+    patch_job(client, job, json!({"spec": spec})).await
+}
+
+/// Sends a merge patch, which the server rejects if another Job has taken the name.
+pub(crate) async fn patch_job(
+    client: &ApiClient,
+    job: &Job,
+    mut patch: Value,
+) -> Result<(), Failure> {
+    patch["metadata"]["uid"] = json!(job.metadata.uid);
     let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
-    let patch = json!({"metadata": {"uid": job.metadata.uid}, "spec": spec});
     client.merge_patch(&path, &patch).await.map(drop)
 }
 

@@ -17,10 +17,7 @@ use piecework_batch_api::{
     },
     sweep::{Continuation, OPTIONS_ANNOTATION, SweepStatus},
 };
-use piecework_client::{
-    path::object_path,
-    untyped::{ApiClient, Failure},
-};
+use piecework_client::untyped::{ApiClient, Failure};
 use piecework_explain::text::format_title;
 use piecework_reconcile::job::{BUILTIN_MANAGER, conditions::is_finished};
 use serde_json::{Value, json};
@@ -31,7 +28,7 @@ use crate::{
     control::find_manager,
     fields::{is_command_job, uses_batches, uses_work_directory},
     history::HistoryClient,
-    requests,
+    requests::{get_job, patch_job},
     submit::capacity,
 };
 
@@ -81,7 +78,7 @@ pub async fn update_job(
     let patch = check_controller(job, history)
         .and_then(|()| build_patch(job, update))
         .map_err(|reason| Failure::usage(format!("cannot update job/{name}: {reason}")))?;
-    send_patch(client, job, patch).await?;
+    patch_job(client, job, patch).await?;
     if let Some(count) = update.parallelism {
         let wanted = count.min(job_spec(job).completions.map_or(count, i32::unsigned_abs));
         let nodes = capacity::list_nodes(client, job).await.unwrap_or_default();
@@ -173,11 +170,11 @@ pub async fn cancel_items(
         let before = list_cancelled(&job.metadata);
         let all: ItemIndexes = before.iter().chain(open.iter()).collect();
         let annotations = json!({CANCELLED_ITEMS_ANNOTATION: all.to_string()});
-        match send_patch(client, &job, json!({"metadata": {"annotations": annotations}})).await {
+        match patch_job(client, &job, json!({"metadata": {"annotations": annotations}})).await {
             // The server rejects a list that lacks what another client has added meanwhile.
             Err(failure) if failure.code() == 422 => {
                 let namespace = job.namespace().unwrap_or_default();
-                let current = requests::get_job(client, &namespace, &job.name_any()).await?;
+                let current = get_job(client, &namespace, &job.name_any()).await?;
                 if current.uid() != job.uid() || list_cancelled(&current.metadata) == before {
                     return Err(failure);
                 }
@@ -188,12 +185,6 @@ pub async fn cancel_items(
     }
     let noun = if open.len() == 1 { "item" } else { "items" };
     Ok(format!("{title} {noun} {open} cancelled"))
-}
-
-async fn send_patch(client: &ApiClient, job: &Job, mut patch: Value) -> Result<(), Failure> {
-    patch["metadata"]["uid"] = json!(job.metadata.uid);
-    let path = object_path::<Job>(&job.namespace().unwrap_or_default(), &job.name_any());
-    client.merge_patch(&path, &patch).await.map(drop)
 }
 
 #[cfg(test)]
@@ -213,7 +204,7 @@ mod tests {
             "template": {"spec": pod},
         });
         let job = json!({"metadata": {"annotations": annotations}, "spec": spec, "status": {"active": 2}});
-        requests::decode(&job).unwrap()
+        crate::requests::decode(&job).unwrap()
     }
 
     #[test]

@@ -50,11 +50,8 @@ pub async fn apply(context: &Context, options: ApplyOptions) -> Result<(), Failu
             .await
         {
             Ok((resource, outcome, stored)) => {
-                let title = format!(
-                    "{}/{}",
-                    resource.full_singular(),
-                    stored["metadata"]["name"].as_str().unwrap_or_default()
-                );
+                let name = stored["metadata"]["name"].as_str().unwrap_or_default();
+                let title = format!("{}/{name}", resource.full_singular());
                 let suffix = if dry_run.is_empty() { "" } else { " (server dry run)" };
                 context.terminal.write_result(&match format {
                     OutputFormat::Json => json::format_pretty(&strip_managed_fields(&stored)),

@@ -71,11 +71,7 @@ pub async fn get(context: &Context, options: GetOptions) -> Result<(), Failure> 
 }
 
 fn build_collection_path(context: &Context, options: &GetOptions, resource: &Resource) -> String {
-    let namespace = if options.all_namespaces {
-        None
-    } else {
-        Some(resolve_namespace(context, &options.scope))
-    };
+    let namespace = (!options.all_namespaces).then(|| resolve_namespace(context, &options.scope));
     append_query(
         &resource.collection_path(namespace),
         &[
@@ -194,11 +190,8 @@ async fn fetch_tables(
     mut add: impl FnMut(Value),
 ) -> Result<(), Failure> {
     for name in names {
-        match context
-            .client
-            .get_as(&resource.object_path(resolve_namespace(context, &options.scope), name), TABLE)
-            .await
-        {
+        let path = resource.object_path(resolve_namespace(context, &options.scope), name);
+        match context.client.get_as(&path, TABLE).await {
             Ok(response) => add(response),
             Err(failure) if is_ignored(options, &failure) => {}
             Err(failure) => failures.push(failure),
@@ -275,9 +268,8 @@ async fn print_objects(
     let mut version = String::new();
     for ResourceQuery { resource, names } in queries {
         if names.is_empty() {
-            let result =
-                watcher::list(&context.client, &build_collection_path(context, options, resource))
-                    .await;
+            let path = build_collection_path(context, options, resource);
+            let result = watcher::list(&context.client, &path).await;
             let Some((items, list_version)) = defer_forbidden(result, &mut failures)? else {
                 continue;
             };
@@ -288,16 +280,10 @@ async fn print_objects(
             continue;
         }
         for name in names {
-            match context
-                .client
-                .get(&resource.object_path(resolve_namespace(context, &options.scope), name))
-                .await
-            {
+            let path = resource.object_path(resolve_namespace(context, &options.scope), name);
+            match context.client.get(&path).await {
                 Ok(object) => {
-                    version = object["metadata"]["resourceVersion"]
-                        .as_str()
-                        .unwrap_or_default()
-                        .to_string();
+                    version = watcher::find_version(&object).unwrap_or_default().to_owned();
                     objects.push((resource, object));
                 }
                 Err(failure) if is_ignored(options, &failure) => {}
@@ -343,11 +329,8 @@ async fn print_objects(
 }
 
 fn format_qualified_name(resource: &Resource, object: &Value) -> String {
-    format!(
-        "{}/{}",
-        resource.full_singular(),
-        object["metadata"]["name"].as_str().unwrap_or_default()
-    )
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    format!("{}/{name}", resource.full_singular())
 }
 
 /// Prints one object. `stream` adds a separator for multi-document output.

@@ -249,10 +249,7 @@ async fn remove(target: &ImageTarget, reference: &str) -> Result<(), Error> {
         }
     }
     let Some(store) = &target.store else { return Ok(()) };
-    let is_pinned: PinCheck = match &target.is_pinned {
-        Some(check) => check.clone(),
-        None => Arc::new(|_: &str| false),
-    };
+    let is_pinned = target.is_pinned.clone().unwrap_or_else(|| Arc::new(|_: &str| false));
     let removal = match store.remove_unpinned(reference, is_pinned).await {
         Err(piecework_images::Error::NotFound(_)) if is_removed => return Ok(()),
         result => result?,

@@ -155,6 +155,7 @@ fn build_log_path(namespace: &str, pod: &str, container: &str, options: &LogsOpt
     let since = options
         .since
         .map(|since| i64::try_from(since.as_secs_f64().ceil() as u64).unwrap_or(i64::MAX));
+    let limit = options.limit_bytes.filter(|bytes| *bytes > 0).map(|bytes| bytes.to_string());
     append_query(
         &format!("/api/v1/namespaces/{}/pods/{}/log", escape(namespace), escape(pod)),
         &[
@@ -165,10 +166,7 @@ fn build_log_path(namespace: &str, pod: &str, container: &str, options: &LogsOpt
             ("timestamps", flag(options.timestamps)),
             ("sinceSeconds", &number(since)),
             ("sinceTime", options.since_time.as_deref().unwrap_or_default()),
-            (
-                "limitBytes",
-                &options.limit_bytes.filter(|b| *b > 0).map(|b| b.to_string()).unwrap_or_default(),
-            ),
+            ("limitBytes", &limit.unwrap_or_default()),
         ],
     )
 }
@@ -244,14 +242,11 @@ async fn wait_for_pods(
         }
         Ok(vec![])
     };
-    match tokio::time::timeout(FIRST_POD_TIMEOUT, waiting).await {
-        Ok(result) => result,
-        Err(_) => Err(Failure::usage(format!(
-            "timed out waiting for a Pod of {}/{name} after {}s",
-            resource.full_singular(),
-            FIRST_POD_TIMEOUT.as_secs()
-        ))),
-    }
+    tokio::time::timeout(FIRST_POD_TIMEOUT, waiting).await.map_err(|_| {
+        let kind = resource.full_singular();
+        let seconds = FIRST_POD_TIMEOUT.as_secs();
+        Failure::usage(format!("timed out waiting for a Pod of {kind}/{name} after {seconds}s"))
+    })?
 }
 
 /// Returns a sort key: running Pods first, then finished, then pending. Ties go to the newest.

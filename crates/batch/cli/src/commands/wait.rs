@@ -239,24 +239,15 @@ async fn wait_until(
 ) -> Result<WaitOutcome, Failure> {
     if *goal == WaitGoal::Delete {
         return match context.client.get(&object.path()).await {
-            Ok(found) => wait_for_deletion(
-                &context.client,
-                object,
-                found["metadata"]["uid"].as_str().unwrap_or_default(),
-            )
-            .await
-            .map(|()| WaitOutcome::Met),
+            Ok(found) => {
+                let uid = found["metadata"]["uid"].as_str().unwrap_or_default();
+                wait_for_deletion(&context.client, object, uid).await.map(|()| WaitOutcome::Met)
+            }
             Err(failure) if failure.is_not_found() => Ok(WaitOutcome::Absent),
             Err(failure) => Err(failure),
         };
     }
-    let check_exists = || async {
-        // Fetch the object to get the server's NotFound message.
-        match context.client.get(&object.path()).await {
-            Err(failure) => Err(failure),
-            Ok(_) => Ok(()),
-        }
-    };
+
     let mut changes = pin!(follow(&context.client, &object.watch_path()));
     while let Some(change) = changes.next().await {
         let present = match change? {
@@ -270,7 +261,8 @@ async fn wait_until(
             Some(item) if goal.is_met(&item)? => return Ok(WaitOutcome::Met),
             Some(_) => {}
             None if *goal == WaitGoal::Create => {}
-            None => check_exists().await?,
+            // This request fails with the server's own NotFound message.
+            None => drop(context.client.get(&object.path()).await?),
         }
     }
     Ok(WaitOutcome::NotMet)

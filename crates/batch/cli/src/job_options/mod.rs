@@ -201,24 +201,17 @@ fn check_image(text: &str) -> Result<String, piecework_images::Error> {
 }
 
 fn parse_mount(text: &str) -> Result<Mount, InvalidValue> {
+    let refuse = |reason: &str| Err(InvalidValue::new(reason));
     let (source, destination, is_read_only) = match text.split(':').collect::<Vec<_>>()[..] {
         [source, destination] | [source, destination, "rw"] => (source, destination, false),
         [source, destination, "ro"] => (source, destination, true),
-        _ => {
-            return Err(InvalidValue::new(
-                "expected SRC:DST or SRC:DST:ro, such as ./data:/data:ro",
-            ));
-        }
+        _ => return refuse("expected SRC:DST or SRC:DST:ro, such as ./data:/data:ro"),
     };
     let path = match PathBuf::from(source).canonicalize() {
         Ok(path) => path,
         // It may exist only on the nodes.
         Err(_) if source.starts_with('/') => source.into(),
-        Err(error) => {
-            return Err(InvalidValue::new(format!(
-                "cannot mount {source}: {error}; create it first"
-            )));
-        }
+        Err(error) => return refuse(&format!("cannot mount {source}: {error}; create it first")),
     };
     let kind = match path.metadata().map(|found| found.file_type()) {
         Ok(kind) if kind.is_file() => "File",
@@ -229,24 +222,19 @@ fn parse_mount(text: &str) -> Result<Mount, InvalidValue> {
         Ok(kind) if kind.is_fifo() => "",
         _ => "Directory",
     };
-    let source = path
-        .to_str()
-        .ok_or_else(|| InvalidValue::new("the path is not valid UTF-8; rename it"))?
-        .to_owned();
-    Ok(Mount {
-        source,
-        kind: kind.into(),
-        destination: parse_container_path(destination)?,
-        is_read_only,
-    })
+    let Some(source) = path.to_str() else {
+        return refuse("the path is not valid UTF-8; rename it");
+    };
+    let destination = parse_container_path(destination)?;
+    Ok(Mount { source: source.into(), kind: kind.into(), destination, is_read_only })
 }
 
 fn parse_upload(text: &str) -> Result<PathBuf, InvalidValue> {
-    let path =
-        PathBuf::from(text).canonicalize().map_err(|error| InvalidValue::new(error.to_string()))?;
-    path.is_dir()
-        .then_some(path)
-        .ok_or_else(|| InvalidValue::new("expected a directory, such as ."))
+    match PathBuf::from(text).canonicalize() {
+        Ok(path) if path.is_dir() => Ok(path),
+        Ok(_) => Err(InvalidValue::new("expected a directory, such as .")),
+        Err(error) => Err(InvalidValue::new(error.to_string())),
+    }
 }
 
 fn parse_grace_period(text: &str) -> Result<Duration, InvalidValue> {

@@ -54,8 +54,16 @@ impl JobSummary {
         let SweepStatus { name, items, succeeded, failed, .. } = status;
         let namespace = namespace.into();
         let uid = uid.into();
-        let command = None;
-        let directory = None;
-        Self { name, namespace, uid, state, items, succeeded, failed, command, directory }
+        Self {
+            name,
+            namespace,
+            uid,
+            state,
+            items,
+            succeeded,
+            failed,
+            command: None,
+            directory: None,
+        }
     }
 }

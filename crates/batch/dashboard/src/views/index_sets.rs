@@ -1,6 +1,7 @@
 //! Groups the items of an Indexed Job by state.
 
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
+use piecework_api::pod::container_statuses;
 use piecework_batch_api::items::{ItemIndexes, Position, batch::Progress};
 use piecework_explain::JobSnapshot;
 use piecework_reconcile::job::pods::{self, parse_pod_index};
@@ -52,9 +53,8 @@ impl ItemActivity {
 }
 
 fn is_running(pod: &Pod) -> bool {
-    let Some(status) = pod.status.as_ref().filter(|_| pods::is_active(pod)) else { return false };
-    let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
-    containers.flatten().flat_map(|container| &container.state).any(|state| state.running.is_some())
+    let mut states = container_statuses(pod).flat_map(|container| &container.state);
+    pods::is_active(pod) && states.any(|state| state.running.is_some())
 }
 
 impl IndexSets {

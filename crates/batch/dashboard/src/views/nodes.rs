@@ -225,11 +225,7 @@ impl PodDemand {
             None => ("Pod".into(), pod.metadata.name.clone().unwrap_or_default()),
         };
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
-        let is_running = (pod.status.iter())
-            .flat_map(|status| {
-                status.init_container_statuses.iter().chain(&status.container_statuses)
-            })
-            .flatten()
+        let is_running = container_statuses(pod)
             .any(|container| container.state.as_ref().is_some_and(|state| state.running.is_some()));
         let running_for = ownership::controller(&pod.metadata).filter(|_| is_running);
         Self {

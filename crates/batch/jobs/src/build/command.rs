@@ -6,7 +6,7 @@ use k8s_openapi::api::{
     batch::v1::{Job, JobSpec},
     core::v1::{
         ConfigMap, Container, EmptyDirVolumeSource, EnvVar, EnvVarSource, HostPathVolumeSource,
-        ObjectFieldSelector, PodSpec, PodTemplateSpec, Volume, VolumeMount,
+        PodSpec, PodTemplateSpec, Volume, VolumeMount,
     },
 };
 use kube::{ResourceExt, core::ObjectMeta};
@@ -28,7 +28,7 @@ use super::{
     validate::validate,
 };
 use crate::{
-    access::{add_reference, job_spec_mut, pod_spec_mut, set_annotation},
+    access::{add_reference, job_spec_mut, pod_spec_mut, select_field, set_annotation},
     caller::{Caller, UnixUser},
     fields::{
         HERE_VOLUME, HOSTNAME_LABEL, MANAGED_BY_LABEL, MANAGER, find_inputs, is_single_command,
@@ -338,14 +338,7 @@ fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Contain
         *field = Some(words);
     }
     for (variable, placeholder) in variables {
-        let path = match placeholder {
-            // Works on Kubernetes too. The Job controller substitutes other item indexes.
-            Placeholder::Index => format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']"),
-            _ => placeholder.field_path(),
-        };
-        let field_ref = Some(ObjectFieldSelector { field_path: path, api_version: None });
-        let source = EnvVarSource { field_ref, ..EnvVarSource::default() };
-        add_reference(&mut container, &variable, source);
+        add_reference(&mut container, &variable, select_placeholder(placeholder));
     }
     if grid.is_some_and(Grid::has_raw_bytes) {
         let name = raw_bytes::VARIABLE.to_owned();
@@ -358,6 +351,16 @@ fn build_container(options: &CommandSpec, grid: Option<&Grid>) -> Result<Contain
         container.working_dir = Some(path);
     }
     Ok(container)
+}
+
+/// Returns the source of the variable that holds the value of `placeholder`.
+pub(super) fn select_placeholder(placeholder: Placeholder) -> EnvVarSource {
+    select_field(match placeholder {
+        // Kubernetes sets this annotation too. Where an item's index differs from its completion
+        // index, piecework's Job controller substitutes the item's.
+        Placeholder::Index => format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']"),
+        _ => placeholder.field_path(),
+    })
 }
 
 /// Returns the random bytes that make generated names unique.

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::{
     batch::v1::Job,
-    core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod},
+    core::v1::{EnvVar, Pod},
 };
 use kube::ResourceExt;
 use piecework_api::pod::condition;
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     access::{
         add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
-        pod_spec, pod_spec_mut,
+        pod_spec, pod_spec_mut, select_field,
     },
     fields::{MANAGED_BY_LABEL, MANAGER, is_command_job, uses_host},
 };
@@ -114,8 +114,7 @@ fn add_variables(job: &mut Job, size: u16, is_host: bool) {
         ("PIECEWORK_GANG", format!("metadata.labels['{JOB_NAME_LABEL}']")),
         ("RANK", format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']")),
     ] {
-        let field_ref = Some(ObjectFieldSelector { field_path, api_version: None });
-        add_reference(container, name, EnvVarSource { field_ref, ..EnvVarSource::default() });
+        add_reference(container, name, select_field(field_path));
     }
     let format_host = |rank: u16| match is_host {
         true => "127.0.0.1".to_owned(),

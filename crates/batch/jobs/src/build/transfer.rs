@@ -5,8 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use k8s_openapi::api::{
     batch::v1::{Job, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule},
     core::v1::{
-        Container, EnvVarSource, ObjectFieldSelector, Pod, ResourceRequirements, SecretKeySelector,
-        Volume, VolumeMount,
+        Container, EnvVarSource, Pod, ResourceRequirements, SecretKeySelector, Volume, VolumeMount,
     },
 };
 use kube::ResourceExt;
@@ -29,10 +28,11 @@ use piecework_batch_api::{
     },
 };
 
+use super::command::select_placeholder;
 use crate::{
     access::{
         add_reference, find_variable, job_spec, job_spec_mut, main_container, main_container_mut,
-        pod_spec, pod_spec_mut, remove_annotations, retain, set_annotation,
+        pod_spec, pod_spec_mut, remove_annotations, retain, select_field, set_annotation,
     },
     fields::{is_command_job, uses_work_directory},
 };
@@ -153,15 +153,10 @@ pub(crate) fn remove(job: &mut Job) {
             && POD_VARIABLES.iter().all(|(name, _)| variable.name != *name)
     });
     for variable in container.env.iter_mut().flatten() {
-        let path = match variable.value.as_deref().and_then(parse_reference) {
-            Some((_, Placeholder::Index)) => {
-                format!("metadata.annotations['{COMPLETION_INDEX_ANNOTATION}']")
-            }
-            Some((_, placeholder)) => placeholder.field_path(),
-            None => continue,
-        };
-        variable.value = None;
-        variable.value_from = Some(select_field(path));
+        if let Some((_, placeholder)) = variable.value.as_deref().and_then(parse_reference) {
+            variable.value = None;
+            variable.value_from = Some(select_placeholder(placeholder));
+        }
     }
     container.command = Some(find_command(container).to_vec());
 }
@@ -235,11 +230,6 @@ fn build_interruption_rule() -> PodFailurePolicyRule {
         on_exit_codes: Some(codes),
         on_pod_conditions: None,
     }
-}
-
-fn select_field(field_path: String) -> EnvVarSource {
-    let field_ref = Some(ObjectFieldSelector { field_path, api_version: None });
-    EnvVarSource { field_ref, ..EnvVarSource::default() }
 }
 
 fn add_volume(job: &mut Job, name: &str, path: &str) {

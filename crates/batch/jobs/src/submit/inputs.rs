@@ -86,7 +86,7 @@ pub async fn create_environment(
         (Some(caller), _) if notice::find_own(job, caller).is_some() => {
             Some(host::encode_environment(&caller.variables, caller))
         }
-        (_, Some(earlier)) => Some(read_environment(client, job, &earlier).await?),
+        (_, Some(earlier)) => Some(read_secret(client, job, &earlier).await?),
         _ => None,
     };
     if let Some(data) = data {
@@ -95,7 +95,7 @@ pub async fn create_environment(
     }
     let data = match (caller, host::find_secret(job)) {
         (Some(caller), _) if host::runs_as(job, caller) => host::inherit_environment(job, caller),
-        (_, Some(earlier)) if uses_host(job) => read_environment(client, job, earlier).await?,
+        (_, Some(earlier)) if uses_host(job) => read_secret(client, job, earlier).await?,
         _ => return Ok(()),
     };
     let name = create_secret(client, job, data, created).await?;
@@ -103,11 +103,7 @@ pub async fn create_environment(
     Ok(())
 }
 
-async fn read_environment(
-    client: &ApiClient,
-    job: &Job,
-    name: &str,
-) -> Result<SecretData, Failure> {
+async fn read_secret(client: &ApiClient, job: &Job, name: &str) -> Result<SecretData, Failure> {
     match client.get(&object_path::<Secret>(&job.namespace().unwrap_or_default(), name)).await {
         Err(failure) if failure.is_not_found() => Err(Failure::usage(
             "the variables of this Job were deleted with it; its user can repeat it with \

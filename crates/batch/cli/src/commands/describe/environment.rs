@@ -5,11 +5,11 @@
 use piecework_api::quantity::Quantity;
 use serde_json::Value;
 
-use super::text::{Description, format_scalar};
+use super::text::{Description, format_scalar, iter_list};
 
 /// Writes `envFrom` and `env`. `pod` is the Pod's metadata, or `None` for a template.
 pub fn describe_environment(container: &Value, pod: Option<&Value>, out: &mut Description) {
-    let list = |field: &str| container[field].as_array().into_iter().flatten();
+    let list = |field: &str| iter_list(&container[field]);
     let sources: Vec<String> = list("envFrom").map(format_source).collect();
     if !sources.is_empty() {
         out.write_section("Environment Variables from", sources);

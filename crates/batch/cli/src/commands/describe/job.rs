@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::{
     template,
-    text::{Description, format_controller, format_elapsed, format_scalar, format_time},
+    text::{Description, format_controller, format_elapsed, format_scalar, format_time, iter_list},
 };
 
 /// The list of completed indexes is truncated at the first comma after this many characters.
@@ -19,11 +19,8 @@ pub fn describe_job(job: &Value, out: &mut Description) {
     out.write_field(0, "Name", format_scalar(&metadata["name"]));
     out.write_field(0, "Namespace", format_scalar(&metadata["namespace"]));
     if !spec["selector"].is_null() {
-        out.write_field(
-            0,
-            "Selector",
-            format_selector(&spec["selector"]).unwrap_or_else(|| "<none>".into()),
-        );
+        let selector = format_selector(&spec["selector"]);
+        out.write_field(0, "Selector", selector.as_deref().unwrap_or("<none>"));
     }
     out.write_map(0, "Labels", &metadata["labels"]);
     out.write_annotations(0, &metadata["annotations"]);
@@ -98,29 +95,18 @@ pub fn describe_cron_job(cron_job: &Value, out: &mut Description) {
     let deadline =
         spec["startingDeadlineSeconds"].as_i64().map_or("<unset>".to_string(), |s| format!("{s}s"));
     out.write_field(0, "Starting Deadline Seconds", deadline);
-    out.write_field(
-        0,
-        "Selector",
-        format_selector(&job_spec["selector"]).unwrap_or_else(|| "<unset>".into()),
-    );
+    let selector = format_selector(&job_spec["selector"]);
+    out.write_field(0, "Selector", selector.as_deref().unwrap_or("<unset>"));
     out.write_field(0, "Parallelism", format_or_unset(&job_spec["parallelism"]));
     out.write_field(0, "Completions", format_or_unset(&job_spec["completions"]));
     if let Some(seconds) = job_spec["activeDeadlineSeconds"].as_i64() {
         out.write_field(0, "Active Deadline Seconds", format!("{seconds}s"));
     }
     template::describe_template(&job_spec["template"], out);
-    let last = if status["lastScheduleTime"].is_null() {
-        "<unset>".to_string()
-    } else {
-        format_time(&status["lastScheduleTime"])
-    };
-    out.write_field(0, "Last Schedule Time", last);
-    let active: Vec<String> = status["active"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|reference| format_scalar(&reference["name"]))
-        .collect();
+    let last = status.get("lastScheduleTime").filter(|time| !time.is_null());
+    out.write_field(0, "Last Schedule Time", last.map_or("<unset>".into(), format_time));
+    let active: Vec<String> =
+        iter_list(&status["active"]).map(|reference| format_scalar(&reference["name"])).collect();
     out.write_field(
         0,
         "Active Jobs",

@@ -90,10 +90,8 @@ async fn find_by_name_or_prefix(
 fn describe_one(context: &Context, object: &Value, events: &[Value]) -> String {
     let now = context.clock.now();
     let mut out = text::Description::default();
-    match (
-        object["apiVersion"].as_str().unwrap_or_default(),
-        object["kind"].as_str().unwrap_or_default(),
-    ) {
+    let read = |field: &str| object[field].as_str().unwrap_or_default();
+    match (read("apiVersion"), read("kind")) {
         ("batch/v1", "Job") => job::describe_job(object, &mut out),
         ("batch/v1", "CronJob") => job::describe_cron_job(object, &mut out),
         ("apps/v1", "Deployment" | "ReplicaSet" | "StatefulSet")

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::{
     template::{LivePod, describe_containers, describe_resources, format_tolerations},
-    text::{Description, format_controller, format_scalar, format_time},
+    text::{Description, format_controller, format_scalar, format_time, iter_list},
     volumes::describe_volumes,
 };
 use crate::output::table::format_labels;
@@ -81,12 +81,8 @@ pub fn describe_pod(pod: &Value, out: &mut Description) {
 }
 
 fn describe_addresses(status: &Value, out: &mut Description) {
-    let addresses: Vec<String> = status["podIPs"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|ip| format_scalar(&ip["ip"]))
-        .collect();
+    let addresses: Vec<String> =
+        iter_list(&status["podIPs"]).map(|ip| format_scalar(&ip["ip"])).collect();
     if addresses.is_empty() {
         out.write_field(0, "IPs", "<none>");
     } else {
@@ -98,7 +94,7 @@ fn describe_addresses(status: &Value, out: &mut Description) {
 }
 
 fn describe_conditions(status: &Value, out: &mut Description) {
-    let conditions: Vec<&Value> = status["conditions"].as_array().into_iter().flatten().collect();
+    let conditions: Vec<&Value> = iter_list(&status["conditions"]).collect();
     if !conditions.is_empty() {
         out.write_line(0, "Conditions:");
         out.write_line(1, "Type\tStatus");

@@ -3,7 +3,7 @@
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::text::{Description, format_scalar};
+use super::text::{Description, format_scalar, iter_list};
 
 /// Characters that must be percent-encoded in a URL path.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
@@ -58,8 +58,7 @@ fn format_action(probe: &Value) -> String {
         format!("{}:{}", format_scalar(&action["host"]), format_scalar(&action["port"]))
     };
     if exec.is_object() {
-        let command: Vec<String> =
-            exec["command"].as_array().into_iter().flatten().map(format_scalar).collect();
+        let command: Vec<String> = iter_list(&exec["command"]).map(format_scalar).collect();
         format!("exec [{}]", command.join(" ").replace('\n', "\\n"))
     } else if http.is_object() {
         let path = format_scalar(&http["path"]);

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{
     environment::describe_environment,
     probes::describe_probes,
-    text::{Description, format_scalar, format_time, to_sorted_pairs},
+    text::{Description, format_scalar, format_time, iter_list, to_sorted_pairs},
     volumes::describe_volumes,
 };
 use crate::output::table::format_labels;
@@ -56,7 +56,7 @@ pub fn describe_containers(
     out: &mut Description,
 ) {
     out.write_line(depth, &format!("{title}:"));
-    for container in containers.as_array().into_iter().flatten() {
+    for container in iter_list(containers) {
         out.write_line(0, &format!("{}{}:", name_indent(depth), format_scalar(&container["name"])));
         let mut fields = Description::default();
         // A container has no status until a node picks up the Pod.
@@ -85,7 +85,7 @@ fn describe_container(
     }
     describe_ports(container, out);
     for (title, field) in [("Command", "command"), ("Args", "args")] {
-        let arguments: Vec<&Value> = container[field].as_array().into_iter().flatten().collect();
+        let arguments: Vec<&Value> = iter_list(&container[field]).collect();
         if !arguments.is_empty() {
             out.write_line(0, &format!("{title}:"));
             for argument in arguments {
@@ -150,8 +150,7 @@ fn describe_ports(container: &Value, out: &mut Description) {
 }
 
 fn describe_mounts(container: &Value, out: &mut Description) {
-    let mut mounts: Vec<&Value> =
-        container["volumeMounts"].as_array().into_iter().flatten().collect();
+    let mut mounts: Vec<&Value> = iter_list(&container["volumeMounts"]).collect();
     mounts.sort_by_key(|mount| format_scalar(&mount["mountPath"]));
     let lines: Vec<String> = mounts
         .into_iter()
@@ -202,10 +201,7 @@ fn describe_state(title: &str, state: &Value, out: &mut Description) {
 
 /// Formats each toleration as `key=value:Effect op=Exists for 300s`, in sorted order.
 pub fn format_tolerations(list: &Value) -> Vec<String> {
-    let mut lines: Vec<String> = list
-        .as_array()
-        .into_iter()
-        .flatten()
+    let mut lines: Vec<String> = iter_list(list)
         .map(|toleration| {
             let mut line = format_scalar(&toleration["key"]);
             for (separator, field) in [("=", "value"), (":", "effect")] {

@@ -92,6 +92,11 @@ fn truncate(line: &str) -> String {
     if short.len() < line.len() { format!("{short}...") } else { short }
 }
 
+/// Iterates over a JSON array. Any other value has no elements.
+pub fn iter_list(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
+}
+
 /// Returns the entries of a JSON object, sorted by key.
 pub fn to_sorted_pairs(map: &Value) -> Vec<(String, String)> {
     let mut pairs: Vec<(String, String)> = map

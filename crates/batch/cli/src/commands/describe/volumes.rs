@@ -4,12 +4,12 @@ use serde_json::Value;
 
 use super::{
     template::name_indent,
-    text::{Description, format_scalar, to_sorted_pairs},
+    text::{Description, format_scalar, iter_list, to_sorted_pairs},
 };
 
 /// Writes each entry of `spec.volumes` with its source.
 pub fn describe_volumes(depth: usize, volumes: &Value, out: &mut Description) {
-    let volumes: Vec<&Value> = volumes.as_array().into_iter().flatten().collect();
+    let volumes: Vec<&Value> = iter_list(volumes).collect();
     if volumes.is_empty() {
         return out.write_field(depth, "Volumes", "<none>");
     }
@@ -86,7 +86,7 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
                 "DownwardAPI (a volume populated by information about the pod)".into(),
             );
             out.write_line(2, "Items:");
-            for item in source["items"].as_array().into_iter().flatten() {
+            for item in iter_list(&source["items"]) {
                 let from = [&item["fieldRef"]["fieldPath"], &item["resourceFieldRef"]["resource"]]
                     .map(format_scalar)
                     .concat();
@@ -98,7 +98,7 @@ fn describe_source(kind: &str, source: &Value, out: &mut Description) {
                 "Type",
                 "Projected (a volume that contains injected data from multiple sources)".into(),
             );
-            for source in source["sources"].as_array().into_iter().flatten() {
+            for source in iter_list(&source["sources"]) {
                 if let Some(secret) = source.get("secret") {
                     write_field("SecretName", format_scalar(&secret["name"]));
                     write_field("Optional", optional(secret));
