@@ -1,4 +1,7 @@
 //! Records a command's options in its Job, so that they can be compared and changed (ADR 0066).
+//!
+//! The annotation is a JSON object with the fields of [`CommandSpec`] that differ from their
+//! defaults. `rerun` merges its changes into them, and `--resume` compares them with its own.
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{
@@ -15,7 +18,7 @@ use crate::{
     fields::{is_command_job, uses_host},
 };
 
-/// Longer options are not recorded, because all annotations share 256 KiB.
+/// Longer options are not recorded, because a Job's annotations are limited to 256 KiB in total.
 const MAX_OPTIONS_BYTES: usize = 64 << 10;
 const MAX_COMMAND_LINE_BYTES: usize = 1000;
 
@@ -51,8 +54,9 @@ impl CommandSpec {
         }
     }
 
+    /// Writes these options to `job`, together with the command line that lists show.
     pub(super) fn record(&self, job: &mut Job) {
-        let text = Value::Object(self.list_given()).to_string();
+        let text = Value::Object(self.list_non_default()).to_string();
         if text.len() <= MAX_OPTIONS_BYTES {
             set_annotation(job, OPTIONS_ANNOTATION, text);
         } else {
@@ -67,18 +71,20 @@ impl CommandSpec {
         set_annotation(job, COMMAND_LINE_ANNOTATION, line);
     }
 
-    /// Formats the words after `--` for a shell, which needs no quotes around a placeholder.
+    /// Formats the words after `--` as the user would type them in a shell.
     pub fn quote_command(&self) -> String {
         let words = self.command.iter().map(|word| {
-            let rest = word.replace("{#}", "x").replace(['{', '}'], "x");
-            let may_expand = word.contains(',') || word.contains("..");
-            if quote(&rest) == rest && !may_expand { word.clone() } else { quote(word) }
+            // A shell leaves the braces of a placeholder alone, but expands `{a,b}` and `{1..3}`.
+            let unbraced = word.replace("{#}", "x").replace(['{', '}'], "x");
+            let needs_quotes =
+                quote(&unbraced) != unbraced || word.contains(',') || word.contains("..");
+            if needs_quotes { quote(word) } else { word.clone() }
         });
         Vec::from_iter(words).join(" ")
     }
 
     /// Returns the options that differ from their defaults, by field name.
-    fn list_given(&self) -> Map<String, Value> {
+    fn list_non_default(&self) -> Map<String, Value> {
         let [given, defaults] =
             [self, &Self::default()].map(|spec| serde_json::to_value(spec).unwrap_or_default());
         let Value::Object(mut given) = given else { return Map::new() };
@@ -86,12 +92,16 @@ impl CommandSpec {
         given
     }
 
-    /// Returns these options with the `changes` of a rerun. Variables, mounts and patterns are
-    /// added. Any other option replaces its earlier value, and those that contradict it.
+    /// Returns these options with the `changes` of a rerun.
+    ///
+    /// `--env`, `--mount` and `--collect` add to the earlier lists. Any other option replaces its
+    /// earlier value, and removes the earlier options that it cannot be combined with.
     pub fn merge(mut self, changes: &Self) -> Result<Self, Failure> {
-        self.remove_contradicted(changes);
-        let mut given = self.list_given();
-        given.extend(changes.list_given());
+        self.remove_replaced_entries(changes);
+        self.remove_conflicting_limits(changes);
+        self.remove_conflicting_modes(changes);
+        let mut given = self.list_non_default();
+        given.extend(changes.list_non_default());
         let mut merged: Self = serde_json::from_value(given.into())
             .map_err(|error| Failure::usage(format!("cannot combine the options: {error}")))?;
         merged.execution.env = [self.execution.env, changes.execution.env.clone()].concat();
@@ -100,18 +110,27 @@ impl CommandSpec {
         Ok(merged)
     }
 
-    fn remove_contradicted(&mut self, changes: &Self) {
-        // The same items would stop the Job again, before the rest ran.
-        self.execution.max_fails = None;
-        let execution = &mut self.execution;
-        let new = &changes.execution;
-        execution.env.retain(|(name, _)| new.env.iter().all(|(other, _)| other != name));
-        execution.batch.take_if(|_| new.max_memory.is_some());
-        execution.max_memory.take_if(|cap| new.has_outgrown(cap));
-        let mounts = &changes.mount;
-        self.mount.retain(|old| mounts.iter().all(|new| new.destination != old.destination));
+    /// Removes the list entries that `changes` set again, so that the merged lists have each once.
+    fn remove_replaced_entries(&mut self, changes: &Self) {
+        let variables = &changes.execution.env;
+        self.execution.env.retain(|(name, _)| variables.iter().all(|(new, _)| new != name));
+        self.mount.retain(|old| changes.mount.iter().all(|new| new.destination != old.destination));
         self.collect.retain(|pattern| !changes.collect.contains(pattern));
-        // Joining several words into a script would lose their quotes.
+    }
+
+    fn remove_conflicting_limits(&mut self, changes: &Self) {
+        // With the earlier `--max-fails`, the same failures would stop the rerun before it reached
+        // the items that have not run yet.
+        self.execution.max_fails = None;
+        // `--max-memory` needs a Pod for each item, and must not be below `--memory`.
+        self.execution.batch.take_if(|_| changes.execution.max_memory.is_some());
+        self.execution.max_memory.take_if(|cap| changes.execution.has_outgrown(cap));
+    }
+
+    /// Removes the earlier choices of how the command starts and in which directory it works, where
+    /// `changes` make another.
+    fn remove_conflicting_modes(&mut self, changes: &Self) {
+        // A new command of several words is not a script: joining them would lose their quotes.
         self.shell &= changes.command.len() <= 1 && !changes.keep_entrypoint;
         self.keep_entrypoint &= !changes.shell && !changes.host;
         self.shared_dir &= changes.image.is_none() && changes.upload.is_none();
@@ -121,9 +140,11 @@ impl CommandSpec {
             self.here = false;
             self.mount.clear();
         } else if self.host && changes.image.is_some() {
-            // The command goes on reading and writing the same files.
-            (self.host, self.here) = (false, self.upload.is_none());
+            // In the image, the command keeps its directory, unless it works in an upload.
+            self.host = false;
+            self.here = self.upload.is_none();
         }
+        // `--here` and `--workdir` exclude each other, and also `--upload` and `--collect`.
         if changes.here || changes.workdir.is_some() {
             self.upload = None;
             self.workdir = None;
@@ -135,8 +156,8 @@ impl CommandSpec {
         }
     }
 
-    /// Names the options, other than the command, with which an item would compute something else
-    /// than with `other`. An image or an upload is compared by its contents instead.
+    /// Names the options that differ from `other` and can change an item's result. The caller
+    /// compares the command, the image and the uploaded files separately.
     pub fn list_differences(&self, other: &Self) -> Vec<String> {
         let flags = [
             ("--shell", self.shell != other.shell),
@@ -147,17 +168,18 @@ impl CommandSpec {
             ("--workdir", self.workdir != other.workdir),
             ("--set", self.set != other.set),
             ("--gang", self.gang != other.gang),
-            ("--mount", list_unshared(&self.mount, &other.mount).next().is_some()),
-            ("--collect", list_unshared(&self.collect, &other.collect).next().is_some()),
+            ("--mount", subtract_common(&self.mount, &other.mount).next().is_some()),
+            ("--collect", subtract_common(&self.collect, &other.collect).next().is_some()),
         ];
         let flags = flags.into_iter().filter(|(_, differs)| *differs).map(|(flag, _)| flag.into());
-        // The values may be secrets.
-        let variables = list_unshared(&self.execution.env, &other.execution.env);
+        // Only the names are listed, because the values may be secrets.
+        let variables = subtract_common(&self.execution.env, &other.execution.env);
         let variables = variables.map(|(name, _)| format!("--env {name}"));
         flags.chain(std::collections::BTreeSet::from_iter(variables)).collect()
     }
 }
 
-fn list_unshared<'a, T: PartialEq>(left: &'a [T], right: &'a [T]) -> impl Iterator<Item = &'a T> {
+/// Returns the elements that are in only one of the two lists.
+fn subtract_common<'a, T: PartialEq>(left: &'a [T], right: &'a [T]) -> impl Iterator<Item = &'a T> {
     left.iter().chain(right).filter(|each| left.contains(each) != right.contains(each))
 }
