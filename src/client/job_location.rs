@@ -99,7 +99,7 @@ impl ServerJob {
 impl Locator {
     /// Tells the user of a command that names no Job that the local history has others.
     fn point_to_local_history(&self) -> anyhow::Result<()> {
-        if self.is_only_place() || self.source == Source::DataDirFlag {
+        if self.is_history_selected() || self.source == Source::DataDirFlag {
             return Ok(());
         }
         let there = self.describe_server();
@@ -149,7 +149,7 @@ impl Locator {
                 bail!("job/{name} is {here}, but job/{other} is not; use one command for each")
             }
             (Some(_), None) => print_note(&format!("Using {names} {here}.")),
-            (None, Some(_)) if self.selected.is_ok() && !self.is_only_place() => {
+            (None, Some(_)) if self.selected.is_ok() && !self.is_history_selected() => {
                 print_note(&format!("Using {names} {there}."));
             }
             (None, _) => {}
@@ -179,7 +179,7 @@ impl Locator {
     ) -> anyhow::Result<Option<LocalJob>> {
         let Some(local) = self.find_local_job(reference) else { return Ok(None) };
         if local.metadata.uid == reference.name {
-            return Ok((!self.is_only_place()).then_some(local));
+            return Ok((!self.is_history_selected()).then_some(local));
         }
         let submission = match self.source {
             Source::DataDirFlag => None,
@@ -199,10 +199,12 @@ impl Locator {
             return Ok(None);
         }
         match found {
-            // The server chooses among its own Jobs.
-            _ if local.run_id.is_none() && self.is_only_place() => return Ok(None),
+            // The Job belongs to the selected directory's own server, which resolves the name
+            // itself.
+            _ if local.run_id.is_none() && self.is_history_selected() => return Ok(None),
             Ok(None) => {}
-            // A server can read the runs in its history, but they are not its own.
+            // The server has found the same Job. It can read the record of a local run, but cannot
+            // control that run.
             Ok(Some(job)) if job.uid == local.metadata.uid => {
                 if local.run_id.is_none() || self.access != JobAccess::Control {
                     return Ok(None);
@@ -262,7 +264,7 @@ impl Locator {
     }
 
     /// Returns whether the selection is the local history, or the server that serves it.
-    fn is_only_place(&self) -> bool {
+    fn is_history_selected(&self) -> bool {
         let path = self.selected.as_ref().ok().and_then(Selection::data_dir);
         path.is_some_and(|path| {
             path.canonicalize().ok() == self.history.data_dir.canonicalize().ok()

@@ -18,8 +18,8 @@ use super::{
 ///
 /// # Errors
 ///
-/// Fails if there is none, or if a place where it may be cannot be read. If the local history has a
-/// Job, an unreachable server causes only a warning, as it does with a name.
+/// Fails if there is none, or if the server or a local history cannot be read. If the local history
+/// has a Job, an unreachable server causes only a warning, as it does with a name.
 pub async fn find(flags: &ServerFlags, scope: &Scope) -> anyhow::Result<LastJob> {
     let local = selection::find_data_dir(flags).filter(|_| !is_isolated(flags));
     let mut directories = BTreeSet::from_iter(local);

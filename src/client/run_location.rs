@@ -69,7 +69,7 @@ async fn find_position(
         .filter_map(|history| history.find_job(namespace, &reference.name).ok()?)
         .max_by_key(|job| (is_here(job.directory.as_deref()), job.started_at))?;
     let position = runs.iter().position(|run| Some(&run.info.id) == job.run_id.as_ref())?;
-    // The history can be read for longer than a server that is about to stop.
+    // Once the Job has finished, the run's server is about to stop, so the history is read instead.
     if job.outcome != JobOutcome::Active && open_scratch_history(&runs[position]).is_none() {
         return None;
     }

@@ -151,17 +151,17 @@ impl Selection {
             return self.connect_to_server(Purpose::Use).await;
         };
         let elsewhere = "Choose a server with --kubeconfig or --context.";
-        let place = path.display();
+        let directory = path.display();
         ensure!(
             LocalHistory::open(&path).is_some(),
-            "no Job history was found in {place}. {elsewhere}"
+            "no Job history was found in {directory}. {elsewhere}"
         );
         if read_state(&path) == Some(ServerState::Stopped { has_work: true }) {
             print_note(&format!("Warning: {}", personal::describe_stop(&path)));
         }
         Ok(Connection {
             not_found_hint: Some(format!(
-                "Only the Job history in {place} was searched. {elsewhere}"
+                "Only the Job history in {directory} was searched. {elsewhere}"
             )),
             data_dir: Some(path.clone()),
             ..Connection::new(offline::serve_history(&path).await?, None)

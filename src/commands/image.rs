@@ -66,7 +66,8 @@ async fn probe_target(options: &mut ImageOptions) -> anyhow::Result<()> {
     const ADVICE: &str = "for this host's images, use --local";
     let selection = select(&to_server_flags(options)).await;
     let selection = selection.map_err(|error| anyhow!("{error:#}; {ADVICE}"))?;
-    // A directory's images serve all namespaces.
+    // The images of a data directory are available in all namespaces, so `--namespace` needs the
+    // server.
     if let Some(path) = selection.data_dir().filter(|_| options.namespace.is_none()) {
         options.local = matches!(selection, Selection::Directory { .. });
         // The default directory is created if it is missing.
@@ -123,7 +124,8 @@ pub async fn execute(options: ImageOptions) -> anyhow::Result<()> {
             Some(namespace) => NamespaceImages::new(&client, namespace),
             None => NamespaceImages::choose(&client).await?,
         };
-        // A directory's administrator is refused only by a server on etcd that has no bucket.
+        // For the administrator of a data directory, `choose` returns the shared namespace unless
+        // the server refuses to store images, as it does on etcd without a bucket.
         let stores_images = options.is_remote || images.namespace == SHARED_NAMESPACE;
         let url =
             server.map(|server| format!("{} ({})", server.url, server.label)).unwrap_or_default();

@@ -125,7 +125,8 @@ fn prepare_process(process: &mut Process, command: &mut Command) -> anyhow::Resu
             options.temporary.directory =
                 options.server.data_dir.clone().or_else(find_enclosing_data_dir);
         }
-        // These have read their own configuration, and must not fall back to another file.
+        // These commands have already read their own configuration file. Setting the directory
+        // keeps `data_dir::default_path` from reading another one.
         Command::Server(options) if options.data_dir.is_none() => {
             options.data_dir = Some(data_dir::standard_path()?);
         }

@@ -78,7 +78,8 @@ async fn copy_store(options: CopyOptions) -> anyhow::Result<()> {
             Pki::open_shared(&pki, &*to).await?;
         }
     }
-    // The history stays behind, so the cluster must not start without it.
+    // The history is not copied. The claim keeps a server without this directory from starting on
+    // the copy.
     if let StoreLocation::Embedded(directory) = &options.from
         && directory.join(history::DIRECTORY).is_dir()
     {

@@ -88,7 +88,8 @@ struct Source {
 }
 
 impl Source {
-    /// Chooses the place of the named Job. Without one, that is the chosen server.
+    /// Chooses the run, server or history that has the named Job. Without a name, that is the
+    /// chosen server.
     async fn choose(options: &UiOptions, query: &JobQuery) -> anyhow::Result<Self> {
         if let Some(run) = find_run(&options.server, query).await? {
             run.release();

@@ -17,7 +17,7 @@ use super::read_cluster_uid;
 pub const DIRECTORY: &str = "content";
 /// Contains `s3://BUCKET/PREFIX/CLUSTER_UID` if the last server of a data directory had a bucket.
 const BUCKET_FILE: &str = "content-bucket";
-/// Exists from a restore until the server has a bucket's prefix to itself.
+/// Marks a restored data directory until its server has found an unused prefix in a bucket.
 const RESTORED_FILE: &str = "content-restored";
 
 /// The location and quota of the content store.
@@ -28,7 +28,7 @@ pub struct ContentConfig {
     pub location: ContentLocation,
     /// The limit of each namespace that is not a team member's.
     pub quota_bytes: Option<u64>,
-    /// Those of the server's own node, which content must not reach.
+    /// The eviction thresholds of the server's own node. Storing content must not cross them.
     pub thresholds: Option<Thresholds>,
     /// The name of the server's own node.
     pub node: Option<String>,
@@ -96,7 +96,7 @@ impl ContentConfig {
             has_peers,
             mode: self.mode,
             quota_bytes: self.quota_bytes,
-            // Peers store nothing on their disks, and must all give the same answer.
+            // Servers that have peers keep no content on their own nodes, so they name none.
             node: self.node.clone().filter(|_| !has_peers),
         };
         Ok(apiserver.set_content(options).await?)

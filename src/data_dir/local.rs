@@ -14,7 +14,7 @@ use piecework_fs::is_network_directory;
 ///
 /// # Errors
 ///
-/// Fails if there is no private place for it.
+/// Fails if no private local directory can be created.
 pub fn prepare(data_dir: &Path) -> anyhow::Result<PathBuf> {
     if !is_network_directory(data_dir) {
         return Ok(data_dir.to_owned());

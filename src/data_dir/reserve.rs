@@ -1,7 +1,8 @@
 //! Sets disk space aside, so that a full disk hides neither a program's outcome nor its notice.
 //!
 //! Any program can take the space that is released. It is therefore released in small steps and
-//! only on demand, half of it only for notices, and what is left of it is taken back.
+//! only on demand, and whatever stays unused is reserved again. Half of it is kept for
+//! `--on-failure` commands, called notices.
 
 use std::{convert::Infallible, path::Path, time::Duration};
 
@@ -20,7 +21,8 @@ const START_CHUNKS: usize = 2;
 const OUTPUT_CHUNKS: usize = 24;
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 
-/// Reserves space in `directory` if it can, and lends it as `find_need` asks once the disk is full.
+/// Reserves space in `directory` if it can. Once the disk is full, releases as much as the result
+/// of `find_need` calls for.
 pub async fn hold(directory: &Path, find_need: impl AsyncFn() -> Need) -> Infallible {
     let Ok(space) = tempfile::tempfile_in(directory) else { return std::future::pending().await };
     // Each chunk comes with an empty file, because a disk can also run out of inodes.
@@ -48,7 +50,8 @@ pub async fn hold(directory: &Path, find_need: impl AsyncFn() -> Need) -> Infall
     }
 }
 
-/// Returns how many chunks to hold next. The steps grow only while nothing takes the `room`.
+/// Returns how many chunks to hold next. `room` is the free space in chunks. At most twice as much
+/// is made free, so a program that keeps filling the disk gets only one chunk at a time.
 fn choose_size(need: Need, capacity: usize, held: usize, room: usize) -> usize {
     let (kept, wanted) = match need {
         Need::Nothing => return capacity,
@@ -71,7 +74,7 @@ mod tests {
     use super::*;
 
     /// Returns the chunks that are held after many periods, in which a writer may take all room.
-    fn settle(need: Need, mut held: usize, mut room: usize, has_writer: bool) -> usize {
+    fn converge(need: Need, mut held: usize, mut room: usize, has_writer: bool) -> usize {
         for _ in 0..2 * MAX_CHUNKS {
             let size = choose_size(need, MAX_CHUNKS, held, room).min(held + room);
             room = if has_writer { 0 } else { held + room - size };
@@ -82,21 +85,21 @@ mod tests {
 
     #[test]
     fn only_the_needed_room_is_released() {
-        assert_eq!(settle(Need::Start, 64, 0, false), 64 - START_CHUNKS);
-        assert_eq!(settle(Need::Outcome, 64, 0, false), 64 - OUTPUT_CHUNKS);
-        assert_eq!(settle(Need::Notice, 32, 0, false), 32 - START_CHUNKS);
+        assert_eq!(converge(Need::Start, 64, 0, false), 64 - START_CHUNKS);
+        assert_eq!(converge(Need::Outcome, 64, 0, false), 64 - OUTPUT_CHUNKS);
+        assert_eq!(converge(Need::Notice, 32, 0, false), 32 - START_CHUNKS);
     }
 
     #[test]
     fn a_writer_cannot_take_the_space_of_later_notices() {
-        assert_eq!(settle(Need::Nothing, 64, 0, true), 64);
-        assert_eq!(settle(Need::Start, 64, 0, true), 32);
-        assert_eq!(settle(Need::Outcome, 64, 0, true), 32);
+        assert_eq!(converge(Need::Nothing, 64, 0, true), 64);
+        assert_eq!(converge(Need::Start, 64, 0, true), 32);
+        assert_eq!(converge(Need::Outcome, 64, 0, true), 32);
     }
 
     #[test]
     fn unused_room_is_taken_back() {
-        assert_eq!(settle(Need::Nothing, 40, 20, false), 60);
-        assert_eq!(settle(Need::Start, 40, 20, false), 60 - START_CHUNKS);
+        assert_eq!(converge(Need::Nothing, 40, 20, false), 60);
+        assert_eq!(converge(Need::Start, 40, 20, false), 60 - START_CHUNKS);
     }
 }

@@ -1,4 +1,5 @@
-//! Recognizes the places that kill all their processes when they end.
+//! Detects whether this process runs in an item or a Slurm allocation, which kill all their
+//! processes when they end.
 
 use piecework_runtime::host::process::read_proc_file;
 use procfs::{FromRead, process::Stat};
@@ -27,15 +28,15 @@ impl Enclosure {
 
     /// Explains why no personal server starts here, and what to do instead.
     pub(super) fn explain(self) -> String {
-        let (place, alternative) = match self {
+        let (enclosure, alternative) = match self {
             Self::Item => ("an item of another Job", "start that Job with `piecework submit` too"),
             Self::SlurmAllocation => {
                 ("a Slurm allocation", "name a server outside it with --kubeconfig")
             }
         };
         format!(
-            "cannot start a personal server inside {place}, because it would be killed when that \
-             ends; do the work here with `piecework run`, or {alternative}"
+            "cannot start a personal server inside {enclosure}, because it would be killed when \
+             that ends; do the work here with `piecework run`, or {alternative}"
         )
     }
 }

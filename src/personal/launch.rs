@@ -57,7 +57,8 @@ const INHERITED_VARIABLES: [&str; 14] = [
 pub enum Purpose {
     /// It reads or controls what is there.
     Use,
-    /// It brings new work, which ends a stop and must not get a server that is worse than a new one.
+    /// It brings new work. That restarts a stopped server, and replaces one that is outdated or has
+    /// lower limits than a new one would.
     Submit { uses_gpus: bool },
 }
 
@@ -229,8 +230,8 @@ async fn launch(data_dir: &Path) -> anyhow::Result<()> {
     };
     result.map_err(|error| {
         let output = read_from(&log, offset).unwrap_or_default();
-        let place = data_dir.display();
-        anyhow!("cannot start a personal server for {place}: {error:#}\n{}", output.trim_end())
+        let directory = data_dir.display();
+        anyhow!("cannot start a personal server for {directory}: {error:#}\n{}", output.trim_end())
     })
 }
 

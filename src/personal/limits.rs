@@ -1,4 +1,5 @@
-//! Keeps the priority, CPU affinity and resource limits of one command from all later Jobs.
+//! Keeps later Jobs from inheriting the priority, CPU affinity and resource limits of the command
+//! that starts a personal server.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +32,8 @@ const RESOURCES: [(&str, Resource, u64); 9] = [
 /// before starting a thread, because each has its own priority and affinity.
 pub fn reset() {
     reset_priority();
-    // The first process lacks the CPUs that the host reserves for special work.
+    // The new mask is the union of this process's and that of PID 1, which excludes the CPUs that
+    // the host reserves for special work.
     let masks =
         Vec::from_iter([0, 1].into_iter().flat_map(|pid| sched_getaffinity(Pid::from_raw(pid))));
     let mut cpus = CpuSet::new();
@@ -61,14 +63,14 @@ impl Limits {
             // A server never runs above the normal priority.
             stat => 20 - stat.map_or(0, |stat| stat.nice.max(0).unsigned_abs()),
         };
-        let shares = [
+        let resources = [
             ("priority", priority),
             ("CPUs", allocation::count_cpus()),
             ("memory", allocation::read_memory_limit().unwrap_or(u64::MAX)),
         ];
         let hard_limits = (RESOURCES.into_iter())
             .filter_map(|(name, resource, _)| Some((name, getrlimit(resource).ok()?.1)));
-        Self(hard_limits.chain(shares).map(|(name, limit)| (name.into(), limit)).collect())
+        Self(hard_limits.chain(resources).map(|(name, limit)| (name.into(), limit)).collect())
     }
 
     /// Lists the names of the limits that are lower than in `other`. Returns `None` if none is.

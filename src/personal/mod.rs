@@ -54,7 +54,7 @@ pub fn exists(data_dir: &Path) -> bool {
 }
 
 /// Returns whether the directory can get a personal server. It cannot if the user has run or
-/// configured `piecework server` or an agent, whose place it must not take.
+/// configured `piecework server` or an agent, which would then find the directory in use.
 pub fn is_unused(data_dir: &Path) -> bool {
     !["agent.lock", "kubeconfig", "store"].iter().any(|file| data_dir.join(file).exists())
         && !config::has_file("server", &Environment::capture())

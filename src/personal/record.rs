@@ -31,7 +31,7 @@ pub struct ServerRecord {
     pub state: ServerState,
     /// The process that wrote the record.
     pub process: ProcessIdentity,
-    /// Those of that process.
+    /// The limits of that process.
     pub limits: Limits,
     version: String,
 }

@@ -159,7 +159,7 @@ pub async fn run(
             None => {
                 let host = LocalHost::new(&temporary);
                 let verdict = check.rehearse(&mut workload, &host).await;
-                // If a server starts, its agent reports them.
+                // If a server starts, its agent prints these notes.
                 if verdict.is_err() || check.is_standalone || target.dry_run {
                     host.print_device_notes();
                 }
@@ -315,7 +315,8 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
                 ))
                 .into());
             }
-            // Items of a killed run may have succeeded since.
+            // Cleaning up records the last results of a killed run, which the rerun must not
+            // repeat.
             if !target.dry_run {
                 prepare_data_dir(&temporary).await?;
             }
@@ -344,7 +345,7 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
         return Ok(COMPLETE);
     };
     if !target.dry_run && request.submit.caller.is_some() {
-        // A list of items may have come from it.
+        // Standard input is inspected again, because a list of items may have been read from it.
         let caller = Caller { stdin: inspect_stdin(), ..caller };
         workload.connect_caller(&caller, true, &printing.open_terminal())?;
     }
@@ -367,7 +368,8 @@ pub async fn rerun(options: RerunOptions, caller: Caller) -> anyhow::Result<u8> 
     }
 }
 
-/// Keeps local runs away from a sweep on a server, which may share their history.
+/// Locks the sweep that a command continues on a server. The server may use the same history as
+/// local runs, which must not continue that sweep at the same time.
 async fn lock_sweep(
     workload: &Workload,
     request: &RunRequest,
@@ -448,7 +450,8 @@ async fn run_on_temporary_server(
     mut interrupts: Interrupts,
 ) -> anyhow::Result<u8> {
     let shared = data_dir::prepare(options.directory.clone())?;
-    // Its holder may be killed, so this precedes the cleanup.
+    // The lock is taken before the cleanup. If its holder is killed meanwhile, the cleanup then
+    // records that run's results.
     let _lock = unless_interrupted(
         sweep_lock::acquire(&shared, &workload, &request.submit),
         &mut interrupts,
@@ -484,7 +487,8 @@ async fn run_on_temporary_server(
         )
     };
     if options.history.no_history {
-        // Both are removed with the server.
+        // The history and the content go into the run's directory, which is removed with the
+        // server.
         config.content.location = ContentLocation::Scratch(ephemeral.path().to_owned());
         config.history = Some(HistoryConfig::new(ephemeral.path(), HistoryMode::Temporary));
         let history = ScratchHistory { is_needed: false.into(), kept_path: ephemeral.kept_path() };
@@ -495,7 +499,7 @@ async fn run_on_temporary_server(
     let scratch_history = request.scratch_history.clone();
     let jobs = request.submit.original_uids.clone();
     if workload.is_command() {
-        // As in a shell, it can use whatever space is left.
+        // As in a shell, a command can use whatever disk space is left.
         config.housekeeping.eviction.thresholds.ignore_disks();
     }
     let mut control_plane = ControlPlane::start(config).await?;
@@ -503,7 +507,8 @@ async fn run_on_temporary_server(
     RunInfo { pid: std::process::id(), id, shares_stdin }.publish(ephemeral.path());
     let mut client = control_plane.admin_client();
     if let Some(history) = LocalHistory::open(&base).filter(|_| options.history.no_history) {
-        // The name must stop meaning an earlier Job.
+        // The data directory's history will not have this Job. Noting the submission keeps its name
+        // from selecting an earlier Job there.
         client = history.track_submissions(client, "a temporary server with --no-history".into());
     }
     let runtime = control_plane.runtime().filter(|_| workload.is_command());
@@ -655,7 +660,7 @@ async fn load(
         target.reject_argument_count(&files.command_line)?;
     }
     let mut workload = submission::load_workload(files, job, caller.clone()).await?;
-    // Loading may have read it.
+    // Loading may have consumed standard input.
     caller.stdin = inspect_stdin();
     if !target.dry_run {
         workload.connect_caller(caller, is_followed, &Terminal::standard())?;

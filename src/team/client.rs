@@ -66,7 +66,8 @@ pub async fn sign_in() -> Result<Option<Login>, SignInError> {
     Err(SignInError::Unavailable(format!("{reason} ({}); {advice}", path.display())))
 }
 
-/// Returns whether the caller is known not to be in a group. Root's stands for an unknown one.
+/// Returns whether the caller is known not to be in a group. GID 0 means that the server could not
+/// look up the team's group.
 fn is_outside_of(gid: u32) -> bool {
     let account = Account::find_by_uid(nix::unistd::geteuid().as_raw());
     gid != 0

@@ -107,18 +107,18 @@ impl PodStore {
         let open =
             |name| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
         let requests = open(REQUEST_FILE)?;
-        let receipts = open(RECEIPT_FILE)?;
+        let replies = open(RECEIPT_FILE)?;
         loop {
             let mut pause = Duration::ZERO;
-            while read_number(&requests)? == read_number(&receipts)? {
+            while read_number(&requests)? == read_number(&replies)? {
                 pause = lengthen_pause(pause);
                 tokio::time::sleep(pause).await;
             }
             let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
             let stored = store_bundle(bundle, &self.blobs).await;
-            let receipt = stored.map(|stored| stored.root);
-            let receipt = receipt.map_err(|error| transfer.redact(error.to_string()));
-            write_receipt(&receipts, read_number(&requests)?, receipt)?;
+            let reply = stored.map(|stored| stored.root);
+            let reply = reply.map_err(|error| transfer.redact(error.to_string()));
+            write_receipt(&replies, read_number(&requests)?, reply)?;
         }
     }
 

@@ -50,8 +50,8 @@ const MESSAGE_PATH: &str = "/dev/termination-log";
 const CERTIFICATES_VARIABLE: &str = "SSL_CERT_FILE";
 /// The usual stop signals of images.
 const STOP_SIGNALS: [Signal; 3] = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGQUIT];
-/// Items that finish within this time share an object. The runner waits for a record after twice
-/// as long.
+/// The records of items that finish within this time are written as one object. The runner pauses
+/// if a record takes twice as long.
 const RECORD_PERIOD: Duration = Duration::from_secs(1);
 
 type StopRequests = BoxStream<'static, ()>;

@@ -238,7 +238,8 @@ async fn join(
         trust,
         directory: state_dir.join("node-identity"),
         node_name: name.to_owned(),
-        // Its host may also be that of the server or of other nodes.
+        // A temporary node gets no address in its certificate, because the server or other nodes
+        // may run on the same host.
         address: (!options.temporary).then_some(address),
     };
     let membership = piecework_join::join(join_options, clock).await?;

@@ -69,7 +69,7 @@ pub struct Context {
     pub clock: Arc<dyn Clock>,
     /// Whether `client` reaches the temporary server of another process's `piecework run`.
     pub is_run: bool,
-    /// The further runs that a command covers if it names no Job.
+    /// The contexts of each `piecework run` in progress, for a command that names no Job.
     pub runs: Vec<Context>,
 }
 
@@ -90,7 +90,7 @@ impl Context {
         Self { client: self.client.with_server_options(&flags.format(None)), ..self }
     }
 
-    /// Returns the contexts of the further runs, and then this one.
+    /// Returns the contexts in [`Self::runs`], and then this one.
     fn iter_all(&self) -> impl Iterator<Item = &Self> {
         self.runs.iter().chain([self])
     }

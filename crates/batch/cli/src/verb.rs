@@ -166,7 +166,7 @@ impl Verb {
             Self::Update(verb) => JobQuery::new(Control, &verb.options.scope, [&verb.options.job]),
             Self::Top(verb) => verb.options.build_job_query(),
             Self::Usage(_) => JobQuery { access: Read, jobs: Vec::new() },
-            // It deletes the Jobs that it cannot update.
+            // `apply --force` deletes the Jobs that it cannot update.
             Self::Apply(WithServer { options, .. }) if options.force => {
                 let query = JobQuery { access: Control, jobs: Vec::new() };
                 query.add_manifests(&options.scope, options.objects.as_deref())

@@ -91,7 +91,8 @@ pub async fn read_user(client: &ApiClient) -> Result<UserInfo, Failure> {
 
 fn compare_user(job: &Job, user: UserInfo, uid: u32) -> Option<String> {
     let is_in = |group: &str| user.groups.iter().flatten().any(|each| each == group);
-    // A Pod's Jobs have the submitter of that Pod.
+    // A Job that a Pod creates gets that Pod's submitter, so a service account never matches the
+    // name. It counts as the owner of the Jobs in its namespace.
     if is_in(&format!("system:serviceaccounts:{}", job.namespace().unwrap_or_default())) {
         return None;
     }
@@ -99,7 +100,8 @@ fn compare_user(job: &Job, user: UserInfo, uid: u32) -> Option<String> {
     if user.username.as_deref() != Some(submitter) {
         return Some(submitter.to_owned());
     }
-    // The administrators of all data directories have the same name.
+    // Every data directory's administrator has the same user name, so only the Unix account tells
+    // two of them apart.
     let account: AccountId = find_annotation(job, ACCOUNT_ANNOTATION)?.parse().ok()?;
     (is_in("system:masters") && account.uid != uid).then_some(account.name)
 }

@@ -25,7 +25,7 @@ use serde_json::json;
 
 use crate::{access::job_spec, history::HistoryClient, kueue, requests, sweep::Sweep};
 
-/// Returns the newest execution of the sweep that a name or UID means.
+/// Returns the newest run of the sweep that a name or UID means.
 ///
 /// # Errors
 ///
@@ -66,7 +66,8 @@ pub async fn request_cancellation(
     }
     let mut patch = json!({"metadata": {"annotations": {CANCEL_ANNOTATION: "true"}}});
     if history.is_none() && find_manager(job) == BUILTIN_MANAGER {
-        // Kubernetes ignores the annotation, and the deadline of a suspended Job.
+        // Kubernetes ignores the annotation, so an expired deadline stops the Job instead. The
+        // deadline applies only if the Job is not suspended.
         patch["spec"] = json!({"activeDeadlineSeconds": 0, "suspend": false});
         if let Some(seconds @ 1..) = job_spec(job).active_deadline_seconds {
             patch["metadata"]["annotations"][ORIGINAL_DEADLINE_ANNOTATION] =

@@ -1,4 +1,5 @@
-//! Finds out whether a failure notice depends on the space that a server has set aside.
+//! Finds out whether an `--on-failure` command, called a notice, needs the disk space that a server
+//! has reserved.
 
 use jiff::tz::TimeZone;
 use k8s_openapi::api::batch::v1::{CronJob, Job};
@@ -15,7 +16,7 @@ use piecework_reconcile::{
     ownership::has_finalizer,
 };
 
-/// What needs disk space on the way to a notice, from the least to the most urgent.
+/// What needs disk space for a notice to be delivered, from the least to the most urgent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Need {
     Nothing,

@@ -92,7 +92,8 @@ async fn fetch(client: &ApiClient, path: &str) -> Result<Option<QueueView>, Fail
             Err(Failure::Status(status))
         }
         Err(failure) if matches!(failure.code(), 401 | 429 | 500..) => Err(failure),
-        // Kubernetes sends a 403, or a 404 in plain text. An outage fails the fallback.
+        // Kubernetes sends a 403, or a 404 in plain text. If the cause is an outage instead, the
+        // caller's next request reports it.
         Err(_) => Ok(None),
     }
 }

@@ -118,7 +118,8 @@ fn check(sweep: &Sweep, spec: &RerunSpec) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether an execution without items changes the sweep's outcome or later resumes.
+/// Returns whether a rerun that has no items to run must still be created, because it changes the
+/// sweep's outcome or the options that a later `--resume` compares.
 fn is_worth_recording(sweep: &Sweep, job: &Job, changes: &CommandSpec) -> bool {
     let has_news = sweep.status().outcome != JobOutcome::Complete
         || needs_rebuild(&sweep.newest.job, changes)

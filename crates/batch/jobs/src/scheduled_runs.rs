@@ -56,7 +56,7 @@ pub async fn resolve(
         return schedule.or_else(|_| Ok(Named::Job(parse_job(argument)?)));
     }
     let name = parse_job(argument)?;
-    // The lookup of the Job reports any failure.
+    // Failures are ignored here, because the command reports them when it reads the Job.
     let client = &client.silence();
     let cron_job = get_cron_job(client, namespace, &name).await.ok();
     let job = get_job(client, namespace, &name).await.ok();
@@ -148,7 +148,8 @@ pub async fn find_last_run(
     namespace: &str,
     schedule: &str,
 ) -> Result<Option<String>, Failure> {
-    // Jobs come first, because each is recorded before it is removed.
+    // Jobs are listed before records. A Job is recorded before it is removed, so this order cannot
+    // miss one.
     let jobs = list_typed::<Job>(client, &namespace_path::<Job>(namespace)).await?;
     let existing = jobs.iter().filter_map(|job| {
         let owner = ownership::controller(&job.metadata)?;

@@ -45,11 +45,13 @@ pub fn to_count(counter: Option<i32>) -> u64 {
 /// Sums the items of the sweeps of `jobs`, or returns `None` if one has no fixed number.
 pub fn count_items<'a>(mut jobs: impl Iterator<Item = &'a Job>) -> Option<ItemCounts> {
     jobs.try_fold(ItemCounts::default(), |sum, job| {
-        let place = Continuation::from_job(job);
+        let continuation = Continuation::from_job(job);
         let sweep = SweepStatus::from_job(job, JobOutcome::Active);
         Some(ItemCounts {
             total: sum.total + sweep.items?,
-            earlier: sum.earlier + u64::from(place.succeeded) + u64::from(place.failed),
+            earlier: sum.earlier
+                + u64::from(continuation.succeeded)
+                + u64::from(continuation.failed),
             active: sum.active + to_count(job_status(job).active),
             succeeded: sum.succeeded + sweep.succeeded,
             failed: sum.failed + sweep.failed,
@@ -177,7 +179,7 @@ pub struct ItemCounts {
     pub succeeded: u64,
     /// Items that will not be retried.
     pub failed: u64,
-    /// The part of `succeeded` and `failed` that comes from earlier executions.
+    /// The part of `succeeded` and `failed` that comes from earlier runs.
     pub earlier: u64,
 }
 

@@ -171,7 +171,8 @@ pub async fn cancel_items(
         let all: ItemIndexes = before.iter().chain(open.iter()).collect();
         let annotations = json!({CANCELLED_ITEMS_ANNOTATION: all.to_string()});
         match patch_job(client, &job, json!({"metadata": {"annotations": annotations}})).await {
-            // The server rejects a list that lacks what another client has added meanwhile.
+            // Cancelled items cannot be removed, so the server rejects this list if another client
+            // has added some meanwhile. The loop then tries again with those included.
             Err(failure) if failure.code() == 422 => {
                 let namespace = job.namespace().unwrap_or_default();
                 let current = get_job(client, &namespace, &job.name_any()).await?;

@@ -27,7 +27,8 @@ pub async fn start_job(client: &ApiClient, namespace: &str, name: &str) -> Resul
     let cron_job = requests::get_cron_job(client, namespace, name).await?;
     ensure_not_held(&format!("cronjob/{name}"), &cron_job.metadata)?;
     let history = HistoryClient::discover(&client.silence()).await?;
-    // This precedes the list of Jobs, so that simultaneous triggers still choose the same name.
+    // The history is read before the Jobs are listed, so that simultaneous triggers still choose
+    // the same name.
     let last_number = match &history {
         Some(history) => find_last_number(history, namespace, name).await,
         None => None,

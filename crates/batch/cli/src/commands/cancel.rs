@@ -86,7 +86,8 @@ async fn cancel_own_jobs(
     let namespace = resolve_namespace(context, scope);
     let history = HistoryClient::discover_on_server(&context.client).await?;
     let mut results = Vec::new();
-    // Newest first, so that a waiting Job does not start in the place of a cancelled one.
+    // Cancel the newest first, so that a waiting Job does not start when a running one is
+    // cancelled.
     for job in
         list_own_unfinished_jobs(&context.client, namespace, scope.namespace.is_some()).await?
     {

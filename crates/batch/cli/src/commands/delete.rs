@@ -39,7 +39,7 @@ pub async fn delete(context: &Context, options: DeleteOptions) -> Result<(), Fai
         all_namespaces: options.all_namespaces,
     };
     let mut selected = select(context, &resources, &options.scope, selection).await?;
-    // A definition takes its objects with it.
+    // CustomResourceDefinitions go last, because deleting one also deletes its objects.
     selected.sort_by_key(|object| object.resource.group == custom::GROUP);
     if matches!(options.cascade.as_str(), "true" | "false") {
         let replacement = if options.cascade == "true" { "background" } else { "orphan" };

@@ -135,7 +135,7 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     let name = name.as_ref();
     let mut rows = Vec::new();
     let mut failures = Vec::new();
-    // Every run has this host as its node.
+    // Nodes come only from the server, because each `piecework run` would list this host again.
     for source in context.runs.iter().filter(|_| subject != Subject::Nodes).chain([context]) {
         match read_rows(source, &options, name).await {
             Ok(found) => rows.extend(found),
@@ -145,7 +145,7 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     if rows.is_empty() && !failures.is_empty() {
         return Failure::combine(failures);
     }
-    let place = match subject == Subject::Nodes || options.all_namespaces {
+    let scope = match subject == Subject::Nodes || options.all_namespaces {
         true => String::new(),
         false => format!(" in namespace {}", resolve_namespace(context, &options.scope)),
     };
@@ -157,7 +157,7 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     if let Some(name) = name {
         rows.retain(|row| row.name == *name);
         if rows.is_empty() {
-            return Err(Failure::usage(format!("no {noun} named {name:?}{place}")));
+            return Err(Failure::usage(format!("no {noun} named {name:?}{scope}")));
         }
     }
     match options.sort_by {
@@ -168,7 +168,7 @@ pub async fn top(context: &Context, options: TopOptions) -> Result<(), Failure> 
     if options.output.is_some() {
         terminal.write_result(&format_pretty(&json!({"items": rows})))?;
     } else if rows.is_empty() {
-        terminal.write_stderr_line(&format!("No {noun}s{place}."));
+        terminal.write_stderr_line(&format!("No {noun}s{scope}."));
     } else {
         terminal.write_result(&format_table(&rows, &options))?;
     }
@@ -216,7 +216,8 @@ async fn read_rows(
     Ok(rows)
 }
 
-/// Returns one row for each object, ordered by name. A Job is the sum of its Pods and theirs.
+/// Returns one row for each object, ordered by name. A Job's row is the sum of its Pods and of the
+/// Pods that those own.
 fn build_rows(subject: Subject, metrics: &Value) -> Vec<UsageRow> {
     let mut groups: BTreeMap<_, Vec<Usage>> = BTreeMap::new();
     for item in metrics["items"].as_array().into_iter().flatten() {

@@ -38,7 +38,7 @@ pub struct UpdateOptions {
     pub scope: Scope,
 }
 
-/// Changes the newest execution of a sweep.
+/// Changes the newest run of a sweep.
 ///
 /// # Errors
 ///

@@ -45,10 +45,10 @@ use crate::{
 
 const UNREACHABLE: &str = "Unreachable";
 
-/// The last known state of a sweep's newest execution.
+/// The last known state of a sweep's newest run.
 struct AwaitedJob {
     job: Job,
-    /// The outcome of this execution alone.
+    /// The outcome of this run alone.
     outcome: JobOutcome,
     /// Unset if only the history has the Job.
     exists: bool,
@@ -58,14 +58,15 @@ struct AwaitedJob {
 }
 
 impl AwaitedJob {
-    /// Takes a later version, whose outcome is `otherwise` unless it has finished.
+    /// Replaces the Job with a later version. If that has not finished, its outcome is `otherwise`.
     fn update(&mut self, job: Job, otherwise: JobOutcome) {
         self.job = job;
         self.outcome = determine_outcome(&self.job).map_or(otherwise, |(outcome, _)| outcome);
         self.problem = None;
     }
 
-    /// Withdraws a completion that the Job's Pods do not prove, or that cannot be checked.
+    /// Checks the Pods of a completed Job on a server without history. Changes the outcome if an
+    /// item was stopped before it finished, or if the check fails.
     async fn confirm(&mut self, context: &Context, limit: Duration) -> Result<(), Failure> {
         let result = timeout(limit, confirm_successes(&context.client, &self.job))
             .await
@@ -295,7 +296,8 @@ async fn find_job(
     let (sweep, failure) = Sweep::find_available(client, &object.namespace, &reference).await?;
     let has_history = sweep.reader.history.is_some();
     let newest = if is_named { sweep.newest } else { sweep.advance().await?.newest };
-    // Only an unfinished execution is known to have no successor in the history.
+    // If the history could not be read, it may have a later run. Only a run that is still active,
+    // and was started in this directory, is certainly the last.
     let is_certain = newest.outcome == JobOutcome::Active && is_here(newest.directory());
     if let Some(failure) = failure.filter(|_| is_command(&newest.job.metadata) && !is_certain) {
         return Err(failure);

@@ -27,7 +27,7 @@ pub struct JobSummary {
 }
 
 impl JobSummary {
-    /// Reads the newest execution of a sweep, whose own outcome is `outcome`.
+    /// Reads the newest run of a sweep, whose own outcome is `outcome`.
     pub fn from_job(job: &Job, outcome: JobOutcome) -> Self {
         let status = SweepStatus::from_job(job, outcome);
         let state = JobState::from_job(job, status.outcome);
@@ -38,7 +38,7 @@ impl JobSummary {
         }
     }
 
-    /// Reads the record of the newest execution of a sweep.
+    /// Reads the record of the newest run of a sweep.
     pub fn from_record(record: &JobRecord) -> Self {
         let uid = record.rerun_of.as_ref().unwrap_or(&record.metadata.uid);
         let status = SweepStatus::from_record(record);

@@ -258,7 +258,8 @@ async fn follow_jobs(
             follower.salvage_files(interrupts.next(), progress).await;
             follower.report_files(progress);
             let code = report_failure(progress, &failure);
-            // The watches wait through an outage, but not for new credentials.
+            // The watches retry during an outage, but end if the credentials are rejected. The Job
+            // then continues without this command.
             if can_detach && matches!(failure.code(), 401 | 403) {
                 follower.report_detachment(progress);
                 return Ok(DETACHED);

@@ -211,7 +211,7 @@ async fn diagnose(gateway: Gateway, snapshot: JobSnapshot) -> Result<Diagnosis, 
     Ok(diagnosis)
 }
 
-/// Adds deleted dependencies.
+/// Looks up in the history the dependencies that no longer exist as Jobs.
 async fn read_related(
     history: &HistoryClient,
     record: &JobRecord,
@@ -288,7 +288,7 @@ fn list_dependencies(snapshot: &JobSnapshot) -> Vec<RelatedJob> {
     related
 }
 
-/// Not even `piecework rerun` repeats the Job of an operator.
+/// Returns whether the Job has ended and can be rerun. A Job that an operator controls cannot.
 fn can_rerun(row: &JobRow) -> bool {
     row.has_ended() && (row.archived || row.finished_at.is_some()) && row.controller.is_none()
 }

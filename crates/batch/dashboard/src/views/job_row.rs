@@ -90,7 +90,7 @@ impl JobRow {
             let indexes = status.failed_indexes.as_deref().unwrap_or_default();
             u64::from(ItemIndexes::parse(indexes).unwrap_or_default().len())
         });
-        let place = Continuation::from_job(&snapshot.job);
+        let continuation = Continuation::from_job(&snapshot.job);
         let state = determine_state(snapshot);
         let sweep = SweepStatus::from_job(&snapshot.job, JobOutcome::Active);
         let annotation = |key: &str| find_annotation(&snapshot.job, key).map(str::to_owned);
@@ -105,7 +105,7 @@ impl JobRow {
             namespace: metadata.namespace.clone().unwrap_or_default(),
             name: sweep.name,
             run_name: metadata.name.clone().unwrap_or_default(),
-            run_number: place.number,
+            run_number: continuation.number,
             original_uid: find_original_uid(&snapshot.job).to_owned(),
             command: annotation(COMMAND_LINE_ANNOTATION),
             directory: annotation(DIRECTORY_ANNOTATION),
@@ -123,11 +123,11 @@ impl JobRow {
             completions: sweep.items,
             parallelism: spec.and_then(|spec| spec.parallelism),
             succeeded: sweep.succeeded,
-            failed: failed_items.unwrap_or(count(status.failed)) + u64::from(place.failed),
+            failed: failed_items.unwrap_or(count(status.failed)) + u64::from(continuation.failed),
             active: count(status.active.filter(|_| !snapshot.is_archived)),
             rate: None,
             eta_seconds: None,
-            other_items: place.count_other_items(),
+            other_items: continuation.count_other_items(),
             finished_items: count(status.succeeded) + failed_items.unwrap_or(0),
             was_suspended: status.conditions.iter().flatten().any(|c| c.type_ == "Suspended"),
         }
@@ -138,12 +138,12 @@ impl JobRow {
         let JobRecord { metadata, totals, .. } = record;
         let failed_items = record.failed_items.map(u64::from);
         let sweep = SweepStatus::from_record(record);
-        let place = Continuation::from_record(record);
+        let continuation = Continuation::from_record(record);
         Self {
             namespace: metadata.namespace.clone(),
             name: sweep.name,
             run_name: metadata.name.clone(),
-            run_number: place.number,
+            run_number: continuation.number,
             original_uid: record.rerun_of.as_ref().unwrap_or(&metadata.uid).clone(),
             command: record.command.clone(),
             directory: record.directory.clone(),
@@ -160,11 +160,11 @@ impl JobRow {
             completions: sweep.items,
             parallelism: None,
             succeeded: sweep.succeeded,
-            failed: failed_items.unwrap_or(totals.failed_attempts) + u64::from(place.failed),
+            failed: failed_items.unwrap_or(totals.failed_attempts) + u64::from(continuation.failed),
             active: 0,
             rate: None,
             eta_seconds: None,
-            other_items: place.count_other_items(),
+            other_items: continuation.count_other_items(),
             finished_items: totals.succeeded_items + failed_items.unwrap_or(0),
             was_suspended: false,
         }

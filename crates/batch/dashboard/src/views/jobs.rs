@@ -147,7 +147,8 @@ async fn add_wait_reasons(
     Ok(())
 }
 
-/// The history learns of the start only when an attempt ends.
+/// Returns whether only its Pods can show that a Job is running, or since when. The history learns
+/// of the start only when an attempt ends.
 fn needs_pods(JobEntry { row, may_be_running, .. }: &JobEntry) -> bool {
     *may_be_running || (row.state == JobState::Running && !row.archived && row.started_at.is_none())
 }
@@ -269,12 +270,12 @@ mod tests {
         };
         original.metadata.name = "a".into();
         original.metadata.uid = "u0".into();
-        let place = json!({"name": "a", "number": 1, "previous": 0, "succeeded": 8});
+        let continuation = json!({"name": "a", "number": 1, "previous": 0, "succeeded": 8});
         let mut rerun = JobRecord {
             outcome: JobOutcome::Complete,
             command: Some("fixed".into()),
             rerun_of: Some("u0".into()),
-            sweep: serde_json::from_value(place).unwrap(),
+            sweep: serde_json::from_value(continuation).unwrap(),
             ..JobRecord::default()
         };
         rerun.totals.items = Some(2);

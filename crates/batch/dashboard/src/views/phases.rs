@@ -27,8 +27,9 @@ pub struct Phase {
     end: Option<Timestamp>,
 }
 
-/// Returns when the attempt ended that `attempt` retries, given finished attempts of its index.
-/// `is_one_item` says whether their Pods replace each other.
+/// Returns when the back-off before `attempt` began, which is the end of the attempt that it
+/// retries. `finished` has the finished attempts with the same index. `is_one_item` says whether a
+/// new Pod retries an earlier Pod's work.
 pub fn find_back_off_start(
     attempt: &Attempt,
     finished: &[&Attempt],

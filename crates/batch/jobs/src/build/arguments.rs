@@ -89,7 +89,7 @@ pub fn translate(
     Ok((arguments?, variables))
 }
 
-/// Returns whether the command has a place for the values of `grid`.
+/// Returns whether the command has a placeholder for the values of `grid`.
 pub fn has_placeholder(options: &CommandSpec, grid: Option<&Grid>) -> bool {
     let mut parser = build_parser(options, grid);
     options.command.iter().any(|word| match parser.parse(word) {
@@ -171,7 +171,8 @@ fn is_literal(token: &Token) -> bool {
     matches!(token, Token::Literal(_))
 }
 
-/// Recognizes a quoted command with a placeholder, which no later check of the program would see.
+/// Returns whether one word looks like a whole command line, such as `'gzip {}'`. The later check
+/// that the program exists skips a name with a placeholder, so it would miss this mistake.
 fn is_command_line(word: &[Token]) -> bool {
     word.contains(&Token::Literal(' ')) && !word.iter().all(is_literal)
 }

@@ -68,8 +68,8 @@ pub fn build(
         }),
         status: None,
     };
-    // An item must not start again while it is terminating. That policy alone would accept an exit
-    // with 0 on SIGTERM as a success.
+    // The replacement policy keeps an item from starting again while its Pod is terminating. The
+    // annotation makes that Pod fail even if its program exits with 0 on SIGTERM.
     job_spec_mut(&mut job).pod_replacement_policy = Some("Failed".into());
     set_annotation(&mut job, extensions::FAIL_STOPPED_PODS_ANNOTATION, "true");
     set_annotation(&mut job, extensions::COMMAND_ANNOTATION, "true");
@@ -80,7 +80,8 @@ pub fn build(
         } else if options.upload.is_none() {
             select_node(&mut job, &caller.hostname);
         }
-        // On the caller's own server, root in a container is the caller.
+        // The default suits a rootless node, which maps root in a container to the caller. The
+        // preflight check corrects the user for other nodes.
         let root = UnixUser::default();
         set_user(&mut job, if options.host { &caller.user } else { &root });
     }
@@ -191,7 +192,8 @@ pub(super) fn store_lines(
     lines: impl IntoIterator<Item = impl AsRef<str>>,
     random: [u8; 5],
 ) -> Result<Vec<ConfigMap>, Failure> {
-    // The garbage collector may be about to delete the inputs of an earlier Job of this name.
+    // The name is random, because the garbage collector may be about to delete the inputs of an
+    // earlier Job of the same name.
     let name = names::generate(&format!("{}-inputs-", job.name_any()), random);
     let (inputs, chunks) = Inputs::split(&name, lines)
         .map_err(|error| Failure::usage(format!("cannot store the items: {error}")))?;
@@ -286,7 +288,7 @@ fn build_pod_spec(
     let here = directory.filter(|_| options.here);
     let mut targets = options.mount.iter().map(|mount| mount.destination.as_str()).chain(here);
     if !targets.any(|target| Path::new(SHARED_MEMORY_PATH).starts_with(target)) {
-        // The node sizes this by the memory limit. A container's default is 64 MiB.
+        // Without this volume, /dev/shm has only 64 MiB. With it, the size is the memory limit.
         let source = EmptyDirVolumeSource { medium: Some("Memory".into()), ..Default::default() };
         let volume = Volume { name: "shm".into(), empty_dir: Some(source), ..Volume::default() };
         add_volume(&mut pod, volume, SHARED_MEMORY_PATH, false);

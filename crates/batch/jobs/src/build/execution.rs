@@ -39,7 +39,8 @@ use crate::{
 /// The first and the longest retry delay of a command Job.
 const BACKOFF: [(&str, &str); 2] = [(BASE_ANNOTATION, "1s"), (CAP_ANNOTATION, "30s")];
 
-/// Makes an Indexed Job run exactly `items`. A range from 0 needs no extension.
+/// Makes an Indexed Job run exactly `items`. If they are 0 to N-1, `spec.completions` is enough.
+/// Otherwise an annotation lists them.
 pub fn set_items(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
     let count = i64::from(items.len());
     let spec = job_spec_mut(job);
@@ -120,7 +121,7 @@ pub fn set_timeout(job: &mut Job, timeout: Duration) -> Result<(), Failure> {
 
 fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure> {
     let Some(batching) = options.batch else {
-        // Memory grows for a whole Pod, so each item needs one.
+        // `--max-memory` raises the limit of a whole Pod, so each item needs its own Pod.
         if options.max_memory.is_some() {
             remove_annotations(job, &[BATCH_ANNOTATION]);
         }
@@ -140,7 +141,8 @@ fn apply_batching(job: &mut Job, options: &ExecutionSpec) -> Result<(), Failure>
     Ok(())
 }
 
-/// Puts the items of a host command into batches, since they have no container to share (ADR 0072).
+/// Runs the items of a host command in batches by default. Unlike items in a container, they cannot
+/// tell that they use the same Pod (ADR 0072).
 pub(super) fn apply_default_batches(job: &mut Job, options: &CommandSpec) {
     let ExecutionSpec { batch, max_memory, .. } = &options.execution;
     let has_items = options.gang.is_none() && job_spec(job).completions > Some(1);

@@ -68,8 +68,8 @@ pub fn request_upload(job: &mut Job, directory: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Gives items the directories that the patterns name and `directory` has, such as an ignored `out`
-/// for `out/*`. Blocks.
+/// Makes each item start with the output directories that exist in `directory`. For `--collect
+/// 'out/*'` that is `out`, which an upload may leave out. Blocks.
 pub fn mirror_output_directories(job: &mut Job, directory: &Path) {
     let Some(patterns) = read_patterns(job) else { return };
     let parents = patterns.list_parents();

@@ -23,9 +23,10 @@ use crate::{
 };
 
 const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
-/// The default of `MASTER_PORT`. It is separate so that updating it never overrides `--env`.
+/// Holds the default of `MASTER_PORT`. The submission updates this variable instead of
+/// `MASTER_PORT` itself, so that a value from `--env` stays.
 pub(crate) const PORT_VARIABLE: &str = "PIECEWORK_GANG_PORT";
-/// Likewise, the default of `PET_NPROC_PER_NODE`.
+/// Holds the default of `PET_NPROC_PER_NODE`, for the same reason as [`PORT_VARIABLE`].
 pub(super) const SLOTS_VARIABLE: &str = "PIECEWORK_GANG_SLOTS";
 
 /// Returns whether the Job was built with `--gang`.

@@ -114,7 +114,7 @@ fn find_directory(job: &Job) -> &Path {
 pub fn inherit_environment(job: &mut Job, caller: &Caller) -> SecretData {
     let mut variables = caller.variables.clone();
     if uses_upload(job) {
-        // The node sets it.
+        // The node sets `PWD` to the item's own copy of the upload.
         variables.remove(OsStr::new("PWD"));
     } else if caller.directory.as_deref() != Some(find_directory(job)) {
         variables.insert("PWD".into(), find_directory(job).into());

@@ -1,4 +1,4 @@
-//! Records the command of `--on-failure` in a Job, with the place and user to run it with.
+//! Records the command of `--on-failure` in a Job, with its node, directory and user.
 
 use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::extensions::{Notice, ON_FAILURE_ANNOTATION};

@@ -51,7 +51,7 @@ const GANG_WARNING: &str = "Warning: on Kubernetes, the members of --gang are sc
     separately, so some may wait for others that do not fit; `piecework why` shows that, and \
     --timeout limits it";
 
-/// Ignoring these does not change what runs.
+/// The annotations that Kubernetes may ignore, because they do not change what runs.
 const ADVISORY: &[&str] = &[
     ACCOUNT_ANNOTATION,
     BASE_ANNOTATION,
@@ -102,7 +102,7 @@ pub fn export(job: &mut Job, sources: &[Source], reporter: &dyn Reporter) {
     // Users have other names on other servers.
     remove_annotations(job, &[SUBMITTER_ANNOTATION]);
     forget_options(job);
-    // Only a submission can connect these to a bucket.
+    // On Kubernetes these options need a bucket, which is set up only when a Job is submitted.
     let transfers = [(UPLOAD_ANNOTATION, "--upload"), (COLLECT_ANNOTATION, "--collect")]
         .into_iter()
         .filter_map(|(key, flag)| find_annotation(job, key).map(|_| flag.to_owned()))
@@ -160,7 +160,8 @@ pub(crate) fn build_without_shell(job: &Job) -> Option<Job> {
     (!runs_shell && plan_launcher(&plain).is_none()).then_some(plain)
 }
 
-/// Translates the Job, or returns `obstacles` together with those that it finds.
+/// Translates the Job if nothing prevents that. `obstacles` are those that the caller has already
+/// found, and the error includes them.
 fn try_translate(
     job: &mut Job,
     sources: &[Source],
@@ -187,11 +188,13 @@ fn try_translate(
         launcher.install(pod_spec_mut(job));
     }
     if gang::uses_gang(job) {
-        // Without retries, the first failure still stops all members.
+        // Kubernetes cannot schedule the members together. A gang there has no retries, so its
+        // first failure still stops all members.
         job_spec_mut(job).scheduling = None;
         reporter.report(GANG_WARNING);
     } else if is_command_job(job)
-        // What was read cannot be given to another attempt.
+        // Standard input cannot be read again, so such a command must not restart after an
+        // eviction.
         && !reads_stdin(job)
         && pod_spec(job).restart_policy.as_deref() == Some("Never")
     {

@@ -74,8 +74,8 @@ const KUEUE_ADMISSION_KEYS: [&str; 5] = [
     "kueue.x-k8s.io/workload",
 ];
 
-/// Returns whether `changes` need a Job that is built from options. The others can be made to a
-/// copy of any Job.
+/// Returns whether `changes` require building the Job again from its recorded options. Other
+/// changes, such as a new memory limit, can be applied to a copy of any Job.
 pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
     let CommandSpec { name, image, upload, is_queued, execution, policies, .. } = changes.clone();
     let image = image.filter(|_| !uses_host(earlier));
@@ -92,12 +92,13 @@ pub fn needs_rebuild(earlier: &Job, changes: &CommandSpec) -> bool {
         }
 }
 
-/// The source of a Job that runs all items of a sweep, and is not linked to it yet.
+/// What a rerun is made from. The resulting Job has all items of the sweep. The caller then selects
+/// the items to run, and links the Job to the sweep.
 pub struct Template<'a> {
     pub newest: &'a Job,
     /// The last Job that ran all items.
     pub first: &'a Job,
-    /// With their lines.
+    /// The items of the sweep, with their input lines.
     pub items: &'a ItemList,
 }
 
@@ -200,8 +201,8 @@ impl Template<'_> {
         Ok((inputs, job))
     }
 
-    /// Keeps what the submission has added to the options: versions of files, standard input, and
-    /// the directory of its notice.
+    /// Copies from the newest Job what is not part of its options: the exact image, the uploaded
+    /// snapshot, the `--on-failure` command and the use of standard input.
     fn keep_submitted(&self, job: &mut Job, options: &CommandSpec) {
         let keeps_image = !options.host && !uses_host(self.newest);
         if keeps_image {
@@ -258,11 +259,12 @@ pub fn narrow(job: &mut Job, items: &ItemIndexes) -> Result<(), Failure> {
         )));
     }
     if ItemIndexes::from_job(job).as_ref() != Some(items) {
-        // Its rules count and name completions of the whole Job.
+        // A success policy counts and names the original completions, so it is wrong for a subset.
         job_spec_mut(job).success_policy = None;
     }
     if items.len() == 1 && uses_host(job) && BatchSize::from_job(job) == Some(BatchSize::Auto) {
-        // Only a single command can print more than its disk holds.
+        // A single item runs without a batch, because only then can its output exceed the node's
+        // free disk space.
         remove_annotations(job, &[BATCH_ANNOTATION]);
     }
     execution::set_items(job, items)

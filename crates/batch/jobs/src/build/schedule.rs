@@ -60,7 +60,8 @@ impl Schedule {
                  because each run adds a number; shorten it"
             )));
         }
-        // These are the rules of a piecework server, which needs no translation.
+        // Validation uses the rules of a piecework server, so it gets the Job as it was before any
+        // translation for Kubernetes.
         let mut plain = job.clone();
         super::portability::restore(&mut plain);
         validate_as("CronJob", &self.build(&plain))?;

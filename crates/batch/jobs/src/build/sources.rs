@@ -196,7 +196,8 @@ impl Grid {
         Ok(Some(grid))
     }
 
-    /// Gives each empty source a row, because a Job has parameters only if it has an input line.
+    /// Gives each empty source a dummy row. A Job records its parameter names only if it has at
+    /// least one input line.
     pub fn fill_empty_sources(&mut self) {
         for table in self.tables.iter_mut().filter(|table| table.count_rows() == 0) {
             (0..table.columns.len()).for_each(|_| table.push(b"0"));
@@ -354,7 +355,8 @@ fn parse_rows(bytes: &[u8], file: &str) -> Result<Table, InputError> {
     }
     let mut header = bytes.iter().take_while(|byte| **byte != b'\n');
     let is_tsv = file.ends_with(".tsv") || header.any(|byte| *byte == b'\t');
-    // The parser accepts a quote that is never closed. Such a field swallows this last record.
+    // The CSV parser accepts a quote that is never closed. To detect one, a last record with only a
+    // NUL byte is appended: an unclosed field then ends with that byte.
     let input = Read::chain(bytes, &b"\n\0"[..]);
     let reader = csv::ReaderBuilder::new()
         .delimiter(if is_tsv { b'\t' } else { b',' })

@@ -48,7 +48,8 @@ pub(super) struct TemplateParser<'a> {
     pub select: fn(usize, PathPart) -> Placeholder,
     /// The value of `-I`.
     pub replace: Option<&'a str>,
-    /// Describes braces that were probably meant as a placeholder if the command has no other.
+    /// The error to report if the command turns out to have no placeholder. It describes braces
+    /// that were probably meant as one.
     pub suspicion: Option<String>,
     /// Whether `{}` has been taken for an empty JSON object.
     pub has_empty_object: bool,

@@ -37,7 +37,7 @@ use crate::{
     fields::{is_command_job, uses_work_directory},
 };
 
-/// Explains [`is_possible`].
+/// The error message for a Job that fails [`is_possible`].
 pub(crate) const REQUIREMENT: &str = "on Kubernetes, a Job with a bucket needs one container, and a \
     command after -- without --keep-entrypoint";
 const WORK_VOLUME: &str = "piecework-work";
@@ -51,7 +51,8 @@ pub(crate) fn is_possible(job: &Job) -> bool {
 
 /// Returns what keeps Kubernetes from running the Job's batches.
 pub(crate) fn find_batch_obstacle(job: &Job) -> Option<&'static str> {
-    // A large Job has this limit without asking for it.
+    // Every large Job gets `MANY_COMPLETIONS_LIMIT`, so that value does not come from
+    // `--max-fails`.
     let limit =
         job_spec(job).max_failed_indexes.filter(|n| i64::from(*n) != MANY_COMPLETIONS_LIMIT);
     match BatchSize::from_job(job)? {
@@ -86,7 +87,8 @@ pub(crate) fn wrap(job: &mut Job, image: &str, secret: &str) {
     if let Some(seconds) = pod_spec_mut(job).active_deadline_seconds.take() {
         set_annotation(job, ITEM_TIMEOUT_ANNOTATION, seconds.to_string());
     }
-    // A Job whose items cannot simply start again has no policy.
+    // Only a Job whose items can safely restart has a failure policy. Others must not ignore an
+    // interruption.
     if let Some(policy) = &mut job_spec_mut(job).pod_failure_policy {
         policy.rules.push(build_interruption_rule());
     }
@@ -172,7 +174,7 @@ pub(crate) fn identify_item(job: &Job, attempt: &mut Attempt) -> bool {
     find_batch_size(job) == 1 && attempt.container_role == ContainerRole::Main
 }
 
-/// Like [`identify_item`], for a Pod. That of a batch is left without an index.
+/// Like [`identify_item`], but annotates a Pod. A Pod that runs a batch of items gets no index.
 pub(crate) fn annotate_item(job: &Job, pod: &mut Pod) {
     let mut attempt = identify_pod(pod);
     if !identify_item(job, &mut attempt) {

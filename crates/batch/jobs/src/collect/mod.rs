@@ -58,7 +58,8 @@ pub fn collects_files(job: &Job) -> bool {
 }
 
 /// Returns the directory that `job` has uploaded if that is within the current one, and otherwise
-/// the current one. Whoever can edit the Job could name any directory.
+/// the current one. The annotation is not trusted further, because whoever can edit the Job could
+/// name any directory.
 pub fn choose_directory(job: &Job) -> PathBuf {
     let Ok(current) = std::env::current_dir() else { return ".".into() };
     find_annotation(job, UPLOAD_DIRECTORY_ANNOTATION)
@@ -67,7 +68,8 @@ pub fn choose_directory(job: &Job) -> PathBuf {
         .unwrap_or(current)
 }
 
-/// Downloads the files of a Job's items, and keeps track of those that are not in their place.
+/// Downloads the files of a Job's items, and keeps track of those that did not get their intended
+/// path.
 pub struct Downloader {
     client: ApiClient,
     job: Job,
@@ -79,7 +81,7 @@ pub struct Downloader {
     umask: Option<u32>,
     store: OnceCell<Arc<dyn BlobStore>>,
     /// The directories that were searched for abandoned downloads.
-    swept: Mutex<BTreeSet<PathBuf>>,
+    cleaned: Mutex<BTreeSet<PathBuf>>,
     received_bytes: AtomicU64,
     report: Mutex<Report>,
 }
@@ -95,7 +97,7 @@ impl Downloader {
             separates_items: false,
             umask: None,
             store: OnceCell::new(),
-            swept: Mutex::default(),
+            cleaned: Mutex::default(),
             received_bytes: AtomicU64::new(0),
             report: Mutex::default(),
         }
@@ -111,9 +113,9 @@ impl Downloader {
         Self { outputs: Arc::new(items), ..self }
     }
 
-    /// Gives every item the directory `INDEX` if two successful ones have collected the same path.
-    /// Returns the relative paths that their files will get, which are all unless
-    /// [`Self::lacks_files`].
+    /// Decides where files go. If two successful items have collected the same path, every item
+    /// gets its own directory `INDEX`. Returns the relative paths of all files, except for the
+    /// items that [`Self::lacks_files`] reports as unreadable.
     pub async fn plan_layout(&mut self) -> Result<Vec<PathBuf>, Failure> {
         let [namespace, uid] =
             [self.job.namespace(), self.job.uid()].map(Option::unwrap_or_default);
@@ -189,7 +191,7 @@ impl Downloader {
         let outputs = self.outputs.clone();
         let prefix = self.choose_prefix(index);
         let layout = ItemLayout { patterns, outputs, prefix, name, has_succeeded };
-        self.sweep(&snapshot).await?;
+        self.remove_abandoned(&snapshot).await?;
         let all = snapshot.clone();
         let directory = self.directory.clone();
         let compare = move || {
@@ -202,13 +204,13 @@ impl Downloader {
             let entries = snapshot.entries().iter().filter(|entry| entry.kind != Kind::Directory);
             let mut placements = Vec::from_iter(entries.map(|entry| {
                 let placement = match needed.find(&entry.path) {
-                    Some(_) => layout.place(&staging, entry),
+                    Some(_) => layout.deliver(&staging, entry),
                     None if has_succeeded => Ok(Placement::InPlace { bytes: entry.size() }),
                     None => Ok(Placement::OfFailedItem),
                 };
                 (layout.prefix.join(&entry.path), placement.unwrap_or_else(Placement::Unwritten))
             }));
-            placements.extend(layout.place_empty_directories(&staging, snapshot.entries()));
+            placements.extend(layout.create_empty_directories(&staging, snapshot.entries()));
             placements
         })
         .await?;
@@ -239,12 +241,12 @@ impl Downloader {
     }
 
     /// Removes abandoned downloads. A subdirectory can have some if it is on another filesystem.
-    async fn sweep(&self, snapshot: &Snapshot) -> Result<(), BoxError> {
+    async fn remove_abandoned(&self, snapshot: &Snapshot) -> Result<(), BoxError> {
         let mut paths = vec![self.directory.clone()];
         for entry in snapshot.entries().iter().filter(|entry| entry.kind == Kind::Directory) {
             paths.push(self.directory.join(&entry.path));
         }
-        paths.retain(|path| self.swept.lock().insert(path.clone()));
+        paths.retain(|path| self.cleaned.lock().insert(path.clone()));
         let remove = move || paths.iter().for_each(|path| PartialDirectory::remove_abandoned(path));
         Ok(spawn_blocking(remove).await?)
     }
@@ -310,7 +312,7 @@ impl ItemLayout {
         (enters_git(&entry.path) || links_to_git).then_some("it leads into .git")
     }
 
-    /// Returns the relative path that [`Self::place`] gives a file unless it has a conflict.
+    /// Returns the relative path that [`Self::deliver`] gives a file unless it has a conflict.
     fn locate(&self, entry: &Entry) -> Option<PathBuf> {
         if self.find_refusal(entry).is_some() {
             None
@@ -321,8 +323,8 @@ impl ItemLayout {
         }
     }
 
-    /// Returns those that cannot be created.
-    fn place_empty_directories(
+    /// Creates the item's empty directories, and returns those that could not be created.
+    fn create_empty_directories(
         &self,
         staging: &Staging,
         entries: &[Entry],
@@ -338,14 +340,14 @@ impl ItemLayout {
         entries.iter().filter(is_empty).filter_map(create).collect()
     }
 
-    fn place(&self, staging: &Staging, entry: &Entry) -> std::io::Result<Placement> {
+    fn deliver(&self, staging: &Staging, entry: &Entry) -> std::io::Result<Placement> {
         Ok(if let Some(reason) = self.find_refusal(entry) {
             Placement::Refused(reason)
         } else if !self.has_succeeded {
             staging.set_aside(entry, FAILED_DIRECTORY, &self.name)?;
             Placement::OfFailedItem
         } else if let Some(path) = self.locate(entry)
-            && staging.place(entry, &path)?
+            && staging.move_to(entry, &path)?
         {
             Placement::InPlace { bytes: entry.size() }
         } else {

@@ -1,4 +1,4 @@
-//! Counts the files that were downloaded, and describes those that are not in their place.
+//! Counts the downloaded files, and describes those that did not get their intended path.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,7 +23,7 @@ pub(super) enum Placement {
         bytes: u64,
     },
     OfFailedItem,
-    /// Its path is taken, so it has this one.
+    /// Another file has its intended path, so it was written to this path instead.
     Conflict(PathBuf),
     Refused(&'static str),
     Unwritten(io::Error),
@@ -33,7 +33,7 @@ pub(super) enum Placement {
 pub(super) struct Report {
     /// The items that were downloaded.
     pub items: BTreeSet<u32>,
-    /// The item of each file that is in its place.
+    /// For each file that got its intended path, the index of its item.
     owners: BTreeMap<PathBuf, u32>,
     bytes: u64,
     files_of_failed_items: u64,

@@ -67,7 +67,7 @@ impl Staging {
 
     /// Moves a file or link to the relative `path`, unless an equal one is there. Returns `false`
     /// if something else has that path, or if a parent is not a real directory.
-    pub fn place(&self, entry: &Entry, path: &Path) -> io::Result<bool> {
+    pub fn move_to(&self, entry: &Entry, path: &Path) -> io::Result<bool> {
         let parent = match self.create_directories(path.parent().unwrap_or(path)) {
             Err(error) if error.kind() == ErrorKind::NotADirectory => return Ok(false),
             parent => parent?,
@@ -96,7 +96,7 @@ impl Staging {
         let directory = self.create_directories(Path::new(area))?;
         ignore_contents(&locate(&directory))?;
         let path = Path::new(area).join(item).join(&entry.path);
-        if self.place(entry, &path)? {
+        if self.move_to(entry, &path)? {
             return Ok(path);
         }
         Err(io::Error::other(format!("{} exists and differs", path.display())))
@@ -144,7 +144,7 @@ pub(super) fn ignore_contents(directory: &Path) -> io::Result<()> {
 
 /// Fails with [`ErrorKind::AlreadyExists`] instead of replacing `target`.
 fn move_file(source: &Path, target: &Path) -> io::Result<()> {
-    // Only saves the sync.
+    // The rename checks this too. Checking first avoids a needless sync.
     if target.symlink_metadata().is_ok() {
         return Err(ErrorKind::AlreadyExists.into());
     }

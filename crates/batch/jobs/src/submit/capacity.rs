@@ -15,7 +15,8 @@ use crate::{
     requests::list_typed,
 };
 
-/// For Kubernetes, whose nodes serve others too, and for a server whose nodes are unknown.
+/// The default of `-j` if the nodes are unknown, and on Kubernetes, whose nodes also run other
+/// work.
 const FALLBACK: i32 = 8;
 
 /// Gives a command without `-j` one item for each CPU of the server's nodes. A command that is
@@ -83,7 +84,7 @@ pub(crate) async fn list_nodes(client: &ApiClient, job: &Job) -> Result<Vec<Arc<
 
 /// Gives each item the CPUs of the largest node, so that it leaves none free wherever it fits.
 fn take_all_cpus(job: &mut Job, nodes: &[Arc<Node>]) -> Result<(), Failure> {
-    // Only its other requests may rule out a node.
+    // The CPU request is removed first, so that only the Job's other requests can rule out a node.
     Cpus::Zero.apply(main_container_mut(job), 0);
     let rank = |node: &&Arc<Node>| (count_slots(job, node) > 0, is_open(node), count_cpus(node));
     let largest = nodes.iter().max_by_key(rank).ok_or_else(|| {
@@ -130,7 +131,7 @@ fn list_requests(job: &Job) -> BTreeMap<&str, &str> {
     lists.flatten().flatten().map(|(resource, amount)| (&**resource, &*amount.0)).collect()
 }
 
-/// Returns how often the node has `amount` of a resource.
+/// Returns how many times `amount` fits into what the node has of a resource.
 fn divide(node: &Node, resource: &str, amount: &str) -> u32 {
     let parse = |text: &str| Quantity::parse(text).map_or(0, |amount| amount.nano);
     let quotient = find_allocatable(node, resource).map_or(0, parse).checked_div(parse(amount));

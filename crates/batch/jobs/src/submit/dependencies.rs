@@ -61,7 +61,8 @@ async fn check_dependency(
         Err(_) if !is_temporary => return Ok(None),
         sweep => sweep?,
     };
-    // The Job controller knows no directories, and takes the last Job of the name.
+    // The user means the Job from this directory, but the Job controller ignores directories and
+    // would wait for the last Job of that name.
     if let Ok(last) = sweep.reader.get(name).await
         && find_original_uid(&last.job) != find_original_uid(&sweep.newest.job)
     {

@@ -1,4 +1,4 @@
-//! Gives a `--gang` Job its place to meet: a port of the host, or a Service.
+//! Lets the members of a `--gang` Job find each other, through a port of the host or a Service.
 
 use std::{
     collections::BTreeSet,
@@ -40,8 +40,8 @@ pub async fn assign_port(client: &ApiClient, job: &mut Job) -> Result<(), Failur
     let others = others.iter().filter_map(|other| decode::<Job>(other).ok());
     let taken: BTreeSet<u16> =
         others.filter(|other| !is_finished(other)).filter_map(|other| find_port(&other)).collect();
-    // Process IDs keep apart the gangs that cannot be listed: those of simultaneous commands, other
-    // users and other servers.
+    // Gangs of simultaneous commands, other users and other servers are not in that list. Starting
+    // the search at an offset from the process ID makes a collision with them unlikely.
     let offset = std::process::id() as usize % HOST_PORTS.len();
     let mut ports = HOST_PORTS.skip(offset).chain(HOST_PORTS.take(offset));
     let is_free = |port: &u16| {

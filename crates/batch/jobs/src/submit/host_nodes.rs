@@ -32,7 +32,7 @@ pub(super) fn runs_anywhere(job: &Job) -> bool {
 
 /// Restricts the Job to the nodes that can run it, and returns one of them unless the server has
 /// none yet. `has_account` is set in a team member's namespace.
-pub(super) fn place(
+pub(super) fn restrict_nodes(
     job: &mut Job,
     mut nodes: Vec<Node>,
     caller: &Caller,
@@ -49,7 +49,8 @@ pub(super) fn place(
         requirements.push(require(HOST_PROCESSES_LABEL, vec!["true".into()]));
         owners.insert(caller.user.uid.to_string());
         if !must_wait && !nodes.iter().any(|node| owners.contains(&read_owner(node))) {
-            // The default user is the owner of a rootless node. It must never reach another node.
+            // No node can run the Job as the caller, so it runs as the owner of a rootless node.
+            // The affinity below keeps it off other nodes, where that default user would be root.
             owners = nodes.iter().map(read_owner).collect();
             pod_spec_mut(job).security_context = None;
             if let Some(context) = &mut main_container_mut(job).security_context {
@@ -75,7 +76,7 @@ pub(super) fn place(
     let required = affinity
         .required_during_scheduling_ignored_during_execution
         .get_or_insert(NodeSelector { node_selector_terms: vec![NodeSelectorTerm::default()] });
-    // A manifest keeps its own requirements. Those of an earlier placement are replaced.
+    // The manifest's own requirements stay. Those that an earlier submission added are replaced.
     for term in &mut required.node_selector_terms {
         let expressions = term.match_expressions.get_or_insert_default();
         expressions.retain(|each| ![HOST_PROCESSES_LABEL, ROOT_UID_LABEL].contains(&&*each.key));
@@ -92,7 +93,7 @@ pub(super) fn place(
         reporter.inform(NO_NODE_NOTE);
     }
     if !host::runs_as(job, caller) {
-        // A rerun would get a copy of the earlier variables.
+        // With the reference, a rerun would copy the earlier Job's variables for another account.
         host::set_secret(job, None);
         reporter.report(
             "this Job runs as an account of the nodes, without the variables of this shell; pass \
@@ -139,7 +140,7 @@ mod tests {
                 Some(piecework_batch_api::host_process::IMAGE.into());
             host::set_secret(&mut job, Some("earlier"));
             command::set_user(&mut job, &caller.user);
-            place(&mut job, nodes.into(), &caller, false, &Silent).unwrap();
+            restrict_nodes(&mut job, nodes.into(), &caller, false, &Silent).unwrap();
             let pod = encode(pod_spec(&job)).unwrap();
             assert_eq!(host::runs_as(&job, &caller), runs_as_caller);
             assert_eq!(host::find_secret(&job).is_some(), runs_as_caller);
@@ -165,7 +166,8 @@ mod tests {
         let job = json!({"spec": {"parallelism": 2, "template": {"spec": pod}}});
         let mut job: Job = decode(&job).unwrap();
         for _ in 0..2 {
-            let node = place(&mut job, nodes.to_vec(), &Caller::default(), false, &Silent).unwrap();
+            let node = restrict_nodes(&mut job, nodes.to_vec(), &Caller::default(), false, &Silent)
+                .unwrap();
             assert_eq!(read_label(&node.unwrap(), "cpus"), "4");
             let pod = encode(pod_spec(&job)).unwrap();
             let term = &pod["affinity"]["nodeAffinity"][required]["nodeSelectorTerms"][0];

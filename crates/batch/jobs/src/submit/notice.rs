@@ -34,7 +34,8 @@ pub async fn check(
 ) -> Result<(), Failure> {
     let own = request.caller.as_ref().and_then(|caller| notice::find_own(job, caller));
     let (Some(caller), Some(mut own)) = (&request.caller, own) else {
-        // It could wait forever, or run on the host without the caller having asked for that.
+        // A temporary server refuses another user's command. That could wait forever for its node,
+        // or run on this host although the caller has not asked for it.
         if request.is_ephemeral_server && Notice::from_job(job).is_some() {
             return Err(Failure::usage(format!(
                 "the --on-failure command of job/{} is another user's; remove the annotation \

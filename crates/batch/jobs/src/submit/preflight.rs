@@ -106,12 +106,18 @@ pub async fn check(
     let mut nodes: Vec<Node> = nodes.iter().map(decode).collect::<Result<_, _>>()?;
     let node = match local {
         Some((caller, _)) if host_nodes::runs_anywhere(job) && !is_ephemeral_server => {
-            match host_nodes::place(job, nodes, caller, policy.has_account, client.reporter())? {
+            match host_nodes::restrict_nodes(
+                job,
+                nodes,
+                caller,
+                policy.has_account,
+                client.reporter(),
+            )? {
                 Some(node) => node,
                 None => return Ok(None),
             }
         }
-        Some((caller, flag)) => place_on_local_node(job, nodes, caller, flag)?,
+        Some((caller, flag)) => pin_to_local_node(job, nodes, caller, flag)?,
         None => nodes.pop().unwrap_or_default(),
     };
     if is_ephemeral_server {
@@ -165,7 +171,7 @@ pub async fn check_history(
     let advice = match failure.code() {
         403 => "ask for permission to get jobrecords and their subresources",
         _ if request.is_ephemeral_server => "repair it, or use --no-history",
-        // The items wait for it.
+        // On a running server, the items wait until the history works again.
         _ => return Ok(()),
     };
     Err(Failure::usage(format!("a command's results need the history: {failure}; {advice}")))
@@ -180,7 +186,7 @@ pub(super) fn find_boot_id(node: &Node) -> Option<&str> {
 }
 
 /// Pins the Job to the node on the caller's machine, and returns that node.
-fn place_on_local_node(
+fn pin_to_local_node(
     job: &mut Job,
     nodes: Vec<Node>,
     caller: &Caller,
@@ -273,7 +279,7 @@ mod tests {
             });
             let mut job = Job::default();
             let placed =
-                place_on_local_node(&mut job, vec![decode(&node).unwrap()], &caller, "--here");
+                pin_to_local_node(&mut job, vec![decode(&node).unwrap()], &caller, "--here");
             let user =
                 pod_spec(&job).security_context.as_ref().and_then(|context| context.run_as_user);
             assert_eq!((placed.is_ok(), user), (expected.is_some(), expected));

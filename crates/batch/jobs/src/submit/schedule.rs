@@ -24,8 +24,8 @@ use crate::{
     requests::{decode, get_cron_job, list_typed},
 };
 
-/// Stores `cron_job`, and returns the server's version. Leaves `inputs` in place only if no CronJob
-/// can refer to them, so that the caller can then delete them.
+/// Stores `cron_job`, and returns the server's version. Afterwards, `inputs` has only the objects
+/// that no CronJob can refer to, which the caller may delete.
 ///
 /// # Errors
 ///
@@ -55,7 +55,7 @@ pub async fn store(
             reporter.report(&format!("Warning: failed to delete unused inputs: {failure}"));
         }
         cron_job.metadata = earlier.metadata.clone();
-        // The UID guards the update. The version changes with each run.
+        // The resource version changes with each run, so only the UID is used as a precondition.
         cron_job.metadata.resource_version = None;
         cron_job.spec.suspend = earlier.spec.suspend;
     }
@@ -108,8 +108,8 @@ async fn check_replaceable(
 
 /// Deletes the inputs of a CronJob that neither its template nor a Job uses.
 ///
-/// This precedes a replacement, which thus keeps the inputs of the version that it replaces: the
-/// controller may still start a run from that.
+/// Call this before replacing the CronJob. The inputs of the version being replaced then stay,
+/// because the controller may still start a run from it.
 async fn delete_unused_inputs(
     client: &ApiClient,
     namespace: &str,

@@ -81,7 +81,8 @@ impl<'a> TransferSettings<'a> {
     ) -> Result<Option<Self>, Failure> {
         remove_annotations(job, &[BUCKET_ANNOTATION]);
         let has_bucket = caller.and_then(|caller| find_variable(caller, BUCKET_VARIABLE)).is_some();
-        // A schedule can outlast its objects in the bucket, so it has none unless it must.
+        // Objects in the bucket expire while a schedule goes on, so a schedule uses the bucket only
+        // if it has batches or files.
         let is_preferred = has_bucket && (uses_batches(job) || (is_possible(job) && !is_scheduled));
         if !(is_preferred || uses_work_directory(job)) || client.is_piecework().await? {
             return Ok(None);

@@ -238,7 +238,7 @@ pub async fn reuse(
     let store = open_retrying_store(client, namespace).await?;
     let snapshot =
         Snapshot::load(&*store, &root).await.map_err(|error| describe_unusable(&root, &error))?;
-    // The earlier Job's results have arrived since.
+    // The directory may now have files that the earlier Job collected, which its snapshot lacks.
     let is_result = |path: &Path| {
         read_patterns(job).is_some_and(|all| {
             all.matches(path) || all.list_parents().iter().any(|parent| parent.starts_with(path))

@@ -166,7 +166,8 @@ async fn list_jobs(
     let labels = options.selector.as_deref().unwrap_or_default();
     let now = context.clock.now();
     let since = options.since.map(|since| since.resolve(now).as_second());
-    // A list that the server has filtered could lack the newest run of a sweep.
+    // A sweep is shown by its newest run, which may not match the filter. So the filter only
+    // selects sweeps, and their rows come from an unfiltered list.
     let mut selected = None::<BTreeSet<String>>;
     if !labels.is_empty() || schedule.is_some() {
         let fields = schedule.map(scheduled_runs::format_record_selector).unwrap_or_default();
@@ -213,7 +214,7 @@ fn describe_job(newest: &JobRecord) -> Value {
     job
 }
 
-/// Describes one execution as JSON, without the rest of its sweep.
+/// Describes one run as JSON, without the rest of its sweep.
 fn describe_run(run: &JobRecord) -> Value {
     json!({
         "name": run.metadata.name,

@@ -40,7 +40,7 @@ pub(super) async fn describe_item(reader: &mut ResultReader<'_>, item: &ItemResu
     let input = reader.read_input(item).await;
     let values = input.map(|input| parameters.decode(&input)).unwrap_or_default();
     let values = Vec::from_iter(values.iter().map(|value| raw_bytes::escape(value)));
-    let execution = reader.find_execution(item);
+    let run = reader.find_execution(item);
     let is_running = reader.is_running(item);
     let mut attempt = item.attempt().cloned().unwrap_or_default();
     if item.outcome == ItemOutcome::Cancelled {
@@ -62,8 +62,8 @@ pub(super) async fn describe_item(reader: &mut ResultReader<'_>, item: &ItemResu
         json!(duration.map(|duration| duration.as_micros().max(0) as f64 / 1e6)),
         json!(attempt.cpu_microseconds.map(|microseconds| microseconds as f64 / 1e6)),
         json!(attempt.peak_memory_bytes),
-        json!(execution.map(|execution| execution.job.name_any())),
-        json!(execution.and_then(|execution| execution.command_line())),
+        json!(run.map(|run| run.job.name_any())),
+        json!(run.and_then(|run| run.command_line())),
     ]);
     cells
 }

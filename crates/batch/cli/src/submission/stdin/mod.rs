@@ -113,7 +113,8 @@ impl Session {
                 if !owns(&self.job.job, &pod) || !attached.insert(path.clone()) {
                     continue;
                 }
-                // The command may simply have exited without reading.
+                // The server also refuses to attach to a command that has exited, which is no
+                // error.
                 if let Some(refusal) = self.attach(&path).await?
                     && timeout(CLEANUP_TIMEOUT, wait_for_exit(&client, &self.job, path))
                         .await
@@ -134,7 +135,8 @@ impl Session {
                  input; run it again"
             )));
         }
-        // As with ssh, this also takes the input of an enclosing `while read` loop.
+        // The note helps users whose enclosing `while read` loop has lost its input, as it would to
+        // ssh.
         Ok((bytes > 0 && !has_terminal(&self.job.job))
             .then(|| format!("sent {bytes} bytes of standard input to {name}")))
     }
@@ -167,7 +169,8 @@ impl Session {
             _ = resizing => return Ok(None),
             Err(failure) = send_input(&mut self.source, stdin, tty) => return Err(failure),
         };
-        // Input that fits into the command's pipe does not wait in any buffer on the way.
+        // If all input fits into the command's pipe, none of it can be waiting in a buffer that a
+        // lost connection discards.
         let is_delivered = !tty && self.source.has_ended && self.source.total_bytes <= CHUNK_BYTES;
         match exit {
             Err(ExitError::Remote(reason)) => return Ok(Some(reason)),

@@ -82,10 +82,10 @@ impl<T: Send + Sync + 'static> Throttle<T> {
             },
             None => (spawn(), None),
         };
-        let share =
+        let clone_read =
             || ThrottledRead { result: result.clone(), previous: previous.clone(), used_at: now };
-        reads.insert(key, share());
-        share()
+        reads.insert(key, clone_read());
+        clone_read()
     }
 }
 

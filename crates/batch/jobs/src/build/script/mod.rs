@@ -88,7 +88,7 @@ fn refuse<T>(position: &str, fix: &str) -> Result<T, Failure> {
     Err(Failure::usage(format!("--shell cannot quote a placeholder {position}; {fix}")))
 }
 
-/// Fails where no reference to a variable would stand for exactly its value.
+/// Fails if a reference to a variable at this position would not expand to exactly the value.
 fn check_position(scanner: &Scanner, class: ValueClass, rest: &str) -> Result<(), Failure> {
     const ASSIGN: &str = "assign it first, as in x={}, and write $x there";
     let scope = &scanner.scope;
@@ -141,7 +141,8 @@ fn format_reference(
         Quoting::Single => format!("'\"${{{variable}}}\"'"),
         Quoting::DollarSingle => format!("'\"${{{variable}}}\"$'"),
         _ if scope.is_expression(rest) => format!("${{{variable}}}"),
-        // Leaving the quotes lets a preview replace every reference in the same way.
+        // Closing and reopening the double quotes gives the reference its usual form, `"${NAME}"`,
+        // which `--dry-run -o commands` replaces with the value.
         Quoting::Double => format!("\"\"${{{variable}}}\"\""),
         _ => format!("\"${{{variable}}}\""),
     })

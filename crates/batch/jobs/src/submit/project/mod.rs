@@ -119,10 +119,10 @@ impl<'a> References<'a> {
         if relocated.starts_with('/') && !relocated.contains(':') {
             let forms = [format!("${name}"), format!("${{{name}}}")].into_iter();
             let forms = forms.chain((name == "HOME").then(|| "~".into()));
-            // A longer name is added later, and must be tried first.
+            // Variables arrive in sorted order, so inserting at the front tries `$AB` before `$A`.
             self.expansions.splice(..0, forms.map(|form| (form, value.to_owned())));
         }
-        // Programs skip a missing entry of a search path without a word.
+        // Programs silently skip a missing entry of a search path, so each entry must be uploaded.
         for entry in value.split(':').filter(|_| name.ends_with("PATH")) {
             let Ok(real) = directory.join(entry).canonicalize() else { continue };
             if Path::new(entry).starts_with("..") {
@@ -210,7 +210,8 @@ impl<'a> References<'a> {
         let mut named = BTreeSet::<PathBuf>::new();
         for word in std::mem::take(&mut self.words) {
             let path = directory.join(&word);
-            // An empty directory would hide that a pattern lacks its files.
+            // The parent of a glob is not created, because an empty directory would hide that its
+            // files were not uploaded.
             if !word.starts_with('/') && !word.contains(['*', '?', '[']) {
                 self.parents.extend(path.parent().map(Path::to_owned));
             }
@@ -248,7 +249,8 @@ impl<'a> References<'a> {
                 continue;
             }
             if self.finder.is_in_environment(&path) {
-                // It leads to the original environment. Without it, another Python would run.
+                // `bin/activate` is uploaded although its environment is not, because it activates
+                // the original environment. Without it, another Python would run.
                 if self.is_host && path.ends_with("bin/activate") {
                     self.words.insert(word);
                 }
@@ -280,7 +282,8 @@ impl<'a> References<'a> {
     fn find_link_target(&self, link: &Path, written: &Path) -> Option<PathBuf> {
         let PathFinder { directory, mounts, relocation, .. } = &self.finder;
         let real = directory.join(link).canonicalize().ok();
-        // The first would lead to the original code, and the second hide results from --collect.
+        // A link to a parent of the uploaded directory would lead to the original files. A link
+        // that stands for an output directory would hide results from `--collect`.
         if real.as_ref().is_some_and(|real| directory.starts_with(real))
             || relocation.directories.contains(link)
         {
