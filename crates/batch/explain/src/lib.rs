@@ -61,7 +61,7 @@ pub use remedy::{Argument, Remedy};
 pub use retry::needs_pods;
 pub use snapshot::JobSnapshot;
 pub use state::{JobState, determine_state};
-pub use storage::predict_bindings;
+pub use storage::{BindingError, predict_bindings};
 pub use storing::STORING_REASONS;
 pub use suspension::describe_operator_hold;
 pub use unready_nodes::describe_unready_nodes;

@@ -10,8 +10,24 @@ use piecework_api::volume_binding::{self, is_accessible_from};
 use piecework_reconcile::volumes::{self, ClaimUsage, StorageSnapshot, VolumeStep};
 use piecework_scheduler::filter;
 
-/// An existing volume, `None` for one that will be provisioned, or the reason why there is neither.
-type Binding = Result<Option<Arc<PersistentVolume>>, String>;
+/// Why a claim never gets a volume.
+#[derive(Debug, thiserror::Error)]
+pub enum BindingError {
+    #[error("storage class {class:?} needs the provisioner {provisioner}, which does not run here")]
+    NoProvisioner { class: String, provisioner: String },
+    #[error("no volume of storage class {class:?} matches on this machine")]
+    NoMatch { class: String },
+    #[error("PersistentVolume {0:?} not found")]
+    VolumeMissing(String),
+    #[error("PersistentVolume {0:?} is tied to another node")]
+    OnOtherNode(String),
+    /// The volume controller would publish an Event with this message.
+    #[error("{message}")]
+    Event { message: String },
+}
+
+/// An existing volume, or `None` for one that will be provisioned.
+type Binding = Result<Option<Arc<PersistentVolume>>, BindingError>;
 
 /// Returns what each new claim is bound to once a Pod on `node` uses it.
 pub fn predict_bindings(
@@ -58,14 +74,14 @@ fn predict_binding(
                 let found =
                     snapshot.classes.iter().find(|c| c.metadata.name.as_deref() == Some(class));
                 return Err(match (*reason, found) {
-                    ("ExternalProvisioning", Some(found)) => format!(
-                        "storage class {class:?} needs the provisioner {}, which does not run here",
-                        found.provisioner
-                    ),
+                    ("ExternalProvisioning", Some(found)) => BindingError::NoProvisioner {
+                        class: class.to_owned(),
+                        provisioner: found.provisioner.clone(),
+                    },
                     ("WaitForFirstConsumer", _) => {
-                        format!("no volume of storage class {class:?} matches on this machine")
+                        BindingError::NoMatch { class: class.to_owned() }
                     }
-                    _ => message.clone(),
+                    _ => BindingError::Event { message: message.clone() },
                 });
             }
             VolumeStep::PatchVolume { volume, patch } => {
@@ -79,10 +95,10 @@ fn predict_binding(
     }
     let Some(chosen) = chosen else { return Ok(None) };
     match snapshot.volumes.iter().find(|volume| volume.metadata.name.as_deref() == Some(chosen)) {
-        None => Err(format!("PersistentVolume {chosen:?} not found")),
+        None => Err(BindingError::VolumeMissing(chosen.to_owned())),
         Some(volume) if snapshot.nodes.iter().any(|node| is_accessible_from(volume, node)) => {
             Ok(Some(volume.clone()))
         }
-        Some(_) => Err(format!("PersistentVolume {chosen:?} is tied to another node")),
+        Some(_) => Err(BindingError::OnOtherNode(chosen.to_owned())),
     }
 }

@@ -4,7 +4,9 @@
 //! the kernel completes even for a frozen server. It therefore gets one address at a time.
 
 use std::{
+    io,
     net::IpAddr,
+    result,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -23,6 +25,17 @@ use crate::{Error, Result, error::describe_postgres_error};
 /// How long the login at one address may take, unless the URL has a `connect_timeout`.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DEFAULT_PORT: u16 = 5432;
+
+/// Why the login at one host failed.
+#[derive(Debug, thiserror::Error)]
+enum HostError {
+    #[error(transparent)]
+    Lookup(#[from] io::Error),
+    #[error("{}", describe_postgres_error(.0))]
+    Connect(#[from] tokio_postgres::Error),
+    #[error("no response in {0:?}")]
+    TimedOut(Duration),
+}
 
 /// The hosts of a database, and the settings for logging in to them.
 pub(crate) struct Login {
@@ -72,7 +85,8 @@ impl Login {
         let first = self.preferred.load(Ordering::Relaxed);
         for index in (first..self.hosts.len()).chain(0..first) {
             let host = &self.hosts[index];
-            let mut note_failure = |cause| failures.push(format!("{}: {cause}", describe(host)));
+            let mut note_failure =
+                |cause: HostError| failures.push(format!("{}: {cause}", describe(host)));
             let addresses = self.limit(resolve(host)).await.map_err(&mut note_failure);
             for address in addresses.unwrap_or_default() {
                 match self.limit(self.log_in(&address)).await {
@@ -88,20 +102,19 @@ impl Login {
         Err(Error::Unavailable(format!("cannot log in to PostgreSQL at {}", failures.join("; "))))
     }
 
-    async fn log_in(&self, address: &Config) -> Attempt<(Client, AbortHandle)> {
-        let connected = address.connect(self.tls.clone()).await;
-        let (client, connection) = connected.map_err(|error| describe_postgres_error(&error))?;
+    async fn log_in(&self, address: &Config) -> result::Result<(Client, AbortHandle), HostError> {
+        let (client, connection) = address.connect(self.tls.clone()).await?;
         Ok((client, tokio::spawn(connection).abort_handle()))
     }
 
-    async fn limit<T>(&self, step: impl Future<Output = Attempt<T>>) -> Attempt<T> {
+    async fn limit<T>(
+        &self,
+        step: impl Future<Output = result::Result<T, HostError>>,
+    ) -> result::Result<T, HostError> {
         let result = timeout(self.timeout, step).await;
-        result.unwrap_or_else(|_| Err(format!("no response in {:?}", self.timeout)))
+        result.unwrap_or(Err(HostError::TimedOut(self.timeout)))
     }
 }
-
-/// The result of a step at one host, or the cause of its failure.
-type Attempt<T> = std::result::Result<T, String>;
 
 /// Returns the settings and the value of `sslrootcert`, which tokio-postgres does not know.
 fn parse_url(url: &str) -> Result<(Config, Option<String>)> {
@@ -182,11 +195,11 @@ fn copy_without_hosts(config: &Config) -> Config {
 }
 
 /// Returns a copy of one host's settings for each of its addresses.
-async fn resolve(host: &Config) -> Attempt<Vec<Config>> {
+async fn resolve(host: &Config) -> result::Result<Vec<Config>, HostError> {
     let ([Host::Tcp(name)], []) = (host.get_hosts(), host.get_hostaddrs()) else {
         return Ok(vec![host.clone()]);
     };
-    let addresses = lookup_host((name.as_str(), 0)).await.map_err(|error| error.to_string())?;
+    let addresses = lookup_host((name.as_str(), 0)).await?;
     Ok(addresses.map(|address| host.clone().hostaddr(address.ip()).clone()).collect())
 }
 

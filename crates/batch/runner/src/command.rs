@@ -180,6 +180,7 @@ fn is_text(path: &CStr) -> bool {
     count.is_ok_and(|count| !start[..count].contains(&0))
 }
 
-fn to_c_string(text: impl Into<Vec<u8>>) -> Result<CString, String> {
-    CString::new(text).map_err(|_| "exec: the item contains a NUL byte".to_owned())
+fn to_c_string(text: impl Into<Vec<u8>>) -> Result<CString, StartError> {
+    CString::new(text)
+        .map_err(|_| StartError::from("exec: the item contains a NUL byte".to_owned()))
 }

@@ -56,7 +56,7 @@ impl Patterns {
         let mut patterns = Vec::new();
         for text in texts {
             let reject = |reason: String| Error::Pattern { pattern: text.clone(), reason };
-            let names = split(text).map_err(reject)?;
+            let names = split(text)?;
             let joined = names.join("/");
             let glob = GlobBuilder::new(&joined).literal_separator(true).build();
             globs.add(glob.map_err(|error| reject(error.kind().to_string()))?);
@@ -208,19 +208,20 @@ fn resolve_target(link: &Path, target: &Path) -> PathBuf {
     path
 }
 
-/// Returns the components of a pattern, or what is wrong with it.
-fn split(text: &str) -> Result<Vec<&str>, String> {
+/// Returns the components of a pattern, if it is valid.
+fn split(text: &str) -> Result<Vec<&str>> {
+    let reject = |reason: String| Err(Error::Pattern { pattern: text.to_owned(), reason });
     let names = Vec::from_iter(text.split('/').filter(|name| !matches!(*name, "" | ".")));
     if text.is_empty() || text.len() > MAX_PATTERN_BYTES {
-        return Err(format!("it must have 1 to {MAX_PATTERN_BYTES} bytes"));
+        return reject(format!("it must have 1 to {MAX_PATTERN_BYTES} bytes"));
     }
     if text.starts_with('/') || names.contains(&"..") {
-        return Err("use a path within the working directory, such as out/*".into());
+        return reject("use a path within the working directory, such as out/*".into());
     }
     let unescaped = text.replace("\\{", "");
     let mut groups = unescaped.split('{').skip(1).filter_map(|rest| rest.split_once('}'));
     if groups.any(|(inside, _)| !inside.contains(',')) {
-        return Err("use * instead of a placeholder; each item has its own directory".into());
+        return reject("use * instead of a placeholder; each item has its own directory".into());
     }
     Ok(if names.is_empty() { vec!["*"] } else { names })
 }

@@ -203,5 +203,6 @@ fn check_host_path(volume: &Volume) -> Option<String> {
         (HostPathKind::FileOrCreate, None) => HostPathKind::File,
         (kind, _) => kind,
     };
-    setup::prepare(&VolumePreparation::HostPath { path: path.into(), kind }).err()
+    let prepared = setup::prepare(&VolumePreparation::HostPath { path: path.into(), kind });
+    prepared.err().map(|error| error.to_string())
 }

@@ -68,7 +68,7 @@ pub async fn save(paths: &Paths, uid: &str, record: &PodRecord) -> bool {
         tests::simulate_slow_disk(&path, &bytes);
         write_atomic(&path, &bytes, 0o644, durability)
     });
-    let written = written.await.map_err(io::Error::other).and_then(|result| result);
+    let written = written.await.flatten();
     if let Err(error) = &written {
         tracing::warn!(uid, %error, "failed to write Pod record");
     }

@@ -57,7 +57,7 @@ impl Rehearsal<'_> {
                     self.bound_volumes.entry(namespace).or_default().extend(bound);
                     continue;
                 }
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             };
             if !self.blame_rejected_storage(claim, name) {
                 let storage_class = volume_binding::explicit_class(claim).map(str::to_owned);

@@ -9,10 +9,15 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, Pod};
+use piecework_api::InvalidValue;
 use piecework_batch_api::{
     extensions::{UMASK_ANNOTATION, parse_umask},
     files::{CACHE_DIRECTORY, CACHE_VARIABLE, COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns},
-    items::{Placeholder, batch::Assignment, raw_bytes},
+    items::{
+        Placeholder,
+        batch::{Assignment, AssignmentError},
+        raw_bytes,
+    },
 };
 use piecework_runner::{
     COMMAND, DIRECTORY,
@@ -28,7 +33,10 @@ use piecework_runner::{
 use piecework_runtime::{ContainerSpec, Mount, MountOwner, account::PodAccount};
 
 use super::{
-    files::{item_cache::CacheOwner, upload},
+    files::{
+        item_cache::CacheOwner,
+        upload::{self, UploadError},
+    },
     history::job_pod::find_command_container,
     journal::{self, control},
 };
@@ -48,6 +56,35 @@ use crate::{
     volumes::host_directory,
 };
 
+/// Why a container cannot be set up to start the runner.
+#[derive(Debug, thiserror::Error)]
+pub enum LaunchError {
+    #[error("{COLLECT_ANNOTATION} {0}")]
+    Patterns(InvalidValue),
+    #[error("cannot mount {mount}; choose a path outside {reserved}")]
+    ReservedMount { mount: String, reserved: &'static str },
+    #[error("failed to create the cache directory: {0}")]
+    CacheDirectory(io::Error),
+    #[error("failed to create the working directory: {0}")]
+    WorkDirectory(io::Error),
+    #[error("failed to create {}: {source}", directory.display())]
+    RunnerFiles { directory: PathBuf, source: io::Error },
+    #[error("failed to install the runner in {}: {source}", directory.display())]
+    Install { directory: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Assignment(#[from] AssignmentError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Namespace(#[from] piecework_images::Error),
+    #[error(transparent)]
+    Plan(#[from] serde_json::Error),
+    #[error(transparent)]
+    Upload(#[from] UploadError),
+    #[error(transparent)]
+    Task(#[from] io::Error),
+}
+
 /// Changes `spec` to start the runner, if it has a command, a batch or files to transfer.
 pub async fn prepare(
     context: &Context,
@@ -55,9 +92,9 @@ pub async fn prepare(
     images: &PodImages,
     account: Option<&PodAccount>,
     spec: &mut ContainerSpec,
-) -> Result<(), String> {
+) -> Result<(), LaunchError> {
     let assignment = match journal::find_container(inputs.pod) == Some(&spec.name) {
-        true => Assignment::from_pod(inputs.pod).map_err(|error| error.to_string())?,
+        true => Assignment::from_pod(inputs.pod)?,
         false => None,
     };
     let has_files = has_work_directory(inputs.pod, &spec.name);
@@ -66,7 +103,7 @@ pub async fn prepare(
     }
     let mut plan = build_plan(inputs, spec);
     if let Some(assignment) = &assignment {
-        add_items(&mut plan, inputs, assignment, spec).map_err(|error| error.0)?;
+        add_items(&mut plan, inputs, assignment, spec)?;
     }
     Box::pin(add_cache(context, inputs, images, spec)).await?;
     plan.awaits_records = find_command_container(inputs.pod) == Some(&spec.name);
@@ -102,7 +139,7 @@ pub async fn prepare(
         spec.mounts.push(build_mount(&context.paths.runner(), PROGRAM_DIRECTORY, true));
     }
     if assignment.is_none() {
-        let json = serde_json::to_string(&plan).map_err(|error| error.to_string())?;
+        let json = serde_json::to_string(&plan)?;
         spec.env.push((PLAN_VARIABLE.into(), json));
     }
     if plan.has_journal && inputs.attempt == 0 {
@@ -117,7 +154,7 @@ async fn add_cache(
     inputs: &ContainerInputs<'_>,
     images: &PodImages,
     spec: &mut ContainerSpec,
-) -> Result<(), String> {
+) -> Result<(), LaunchError> {
     let mut variables = inputs.container.env.iter().flatten();
     if !spec.is_command || variables.any(|variable| variable.name == CACHE_VARIABLE) {
         return Ok(());
@@ -125,15 +162,14 @@ async fn add_cache(
     let namespace_uid = images.fetch_namespace_uid(context, inputs.pod).await;
     let owner = CacheOwner {
         namespace: inputs.pod.metadata.namespace.clone().unwrap_or_default(),
-        namespace_uid: namespace_uid.map_err(|error| error.to_string())?.into(),
+        namespace_uid: namespace_uid?.into(),
         user: spec.user.split(':').next().unwrap_or_default().into(),
         is_host: spec.host.is_some(),
     };
     let caches = context.item_caches.clone();
     let uid = spec.sandbox.clone();
     let source = disk::run_blocking(move || caches.acquire(&owner, &uid)).await?;
-    let source =
-        source.map_err(|error| format!("failed to create the cache directory: {error}"))?;
+    let source = source.map_err(LaunchError::CacheDirectory)?;
     let path = match spec.host {
         Some(_) => source.display().to_string(),
         None => CACHE_DIRECTORY.into(),
@@ -152,22 +188,26 @@ fn set_variable(spec: &mut ContainerSpec, name: &str, value: String) {
     spec.env.push((name.into(), value));
 }
 
-async fn add_control(context: &Context, pod: &Pod, spec: &mut ContainerSpec) -> Result<(), String> {
+async fn add_control(
+    context: &Context,
+    pod: &Pod,
+    spec: &mut ContainerSpec,
+) -> Result<(), LaunchError> {
     let directory = context.paths.batch(&spec.sandbox);
     let initial = control::read(pod);
     pass_file(spec, directory.join(CONTROL_FILE), CONTROL_FILE, true);
     let create = move || {
         control::create(&directory, &initial)
-            .map_err(|error| format!("failed to create {}: {error}", directory.display()))
+            .map_err(|source| LaunchError::RunnerFiles { directory, source })
     };
-    disk::run_blocking(create).await.flatten()
+    disk::run_blocking(create).await?
 }
 
 async fn add_journal(
     context: &Context,
     plan: Plan,
     spec: &mut ContainerSpec,
-) -> Result<(), String> {
+) -> Result<(), LaunchError> {
     let directory = context.paths.batch(&spec.sandbox);
     pass_file(spec, directory.join(JOURNAL_FILE), JOURNAL_FILE, false);
     if !plan.items.is_empty() {
@@ -175,9 +215,9 @@ async fn add_journal(
     }
     let create = move || {
         create_files(&directory, &plan)
-            .map_err(|error| format!("failed to create {}: {error}", directory.display()))
+            .map_err(|source| LaunchError::RunnerFiles { directory, source })
     };
-    disk::run_blocking(create).await.flatten()
+    disk::run_blocking(create).await?
 }
 
 /// Passes the upload and the outbox, and replaces the working directory.
@@ -186,9 +226,9 @@ async fn add_item_files(
     pod: &Pod,
     account: Option<&PodAccount>,
     spec: &mut ContainerSpec,
-) -> Result<PlannedFiles, String> {
+) -> Result<PlannedFiles, LaunchError> {
     let patterns = find_annotation(pod, COLLECT_ANNOTATION).map(parse_patterns).transpose();
-    let patterns = patterns.map_err(|error| format!("{COLLECT_ANNOTATION} {error}"))?;
+    let patterns = patterns.map_err(LaunchError::Patterns)?;
     let paths = context.paths.clone();
     let uid = spec.sandbox.clone();
     let account = account.cloned();
@@ -203,8 +243,7 @@ async fn add_item_files(
         fs::set_permissions(&parent, Permissions::from_mode(0o777)).map(|()| parent)
     };
     let parent = disk::run_blocking(create).await?;
-    let parent =
-        parent.map_err(|error| format!("failed to create the working directory: {error}"))?;
+    let parent = parent.map_err(LaunchError::WorkDirectory)?;
     let directory = set_work_directory(spec, parent)?;
     let link = context.paths.upload(&spec.sandbox);
     let shared = context.paths.batch(&spec.sandbox);
@@ -227,7 +266,7 @@ async fn add_item_files(
 
 /// Returns the working directory as the runner sees it. The runner creates it in the node's
 /// directory `parent`, so that it belongs to the item's user.
-fn set_work_directory(spec: &mut ContainerSpec, parent: PathBuf) -> Result<PathBuf, String> {
+fn set_work_directory(spec: &mut ContainerSpec, parent: PathBuf) -> Result<PathBuf, LaunchError> {
     let (target, name) = WORK_DIRECTORY.rsplit_once('/').unwrap_or_default();
     let directory = if spec.host.is_some() {
         spec.working_dir = "/".into();
@@ -236,7 +275,10 @@ fn set_work_directory(spec: &mut ContainerSpec, parent: PathBuf) -> Result<PathB
         if let Some(mount) =
             spec.mounts.iter().find(|mount| Path::new(&mount.target).starts_with(target))
         {
-            return Err(format!("cannot mount {}; choose a path outside {target}", mount.target));
+            return Err(LaunchError::ReservedMount {
+                mount: mount.target.clone(),
+                reserved: target,
+            });
         }
         spec.mounts.push(Mount {
             source: parent,
@@ -260,15 +302,14 @@ fn pass_file(spec: &mut ContainerSpec, path: PathBuf, name: &str, read_only: boo
     }
 }
 
-async fn install_runner(context: &Context) -> Result<Vec<String>, String> {
+async fn install_runner(context: &Context) -> Result<Vec<String>, LaunchError> {
     let directory = context.paths.runner();
     let cache = context.runner_cache.clone();
     let copy = move || {
-        install(&directory, cache.as_deref()).map_err(|error| {
-            format!("failed to install the runner in {}: {error}", directory.display())
-        })
+        install(&directory, cache.as_deref())
+            .map_err(|source| LaunchError::Install { directory, source })
     };
-    disk::run_blocking(copy).await.flatten()
+    disk::run_blocking(copy).await?
 }
 
 fn build_plan(inputs: &ContainerInputs<'_>, spec: &ContainerSpec) -> Plan {

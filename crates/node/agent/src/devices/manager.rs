@@ -80,7 +80,7 @@ impl DeviceManager {
     /// # Errors
     ///
     /// Fails without effect if a new kind cannot be recorded.
-    pub async fn set_inventory(&self, inventory: Inventory) -> Result<(), String> {
+    pub async fn set_inventory(&self, inventory: Inventory) -> io::Result<()> {
         let previous = self.capacity.borrow().clone();
         let known = previous.keys().map(|kind| (kind.clone(), 0));
         let capacity: DeviceCounts = known.chain(inventory.count()).collect();
@@ -144,7 +144,8 @@ impl DeviceManager {
         let allocation = self.allocate(uid, &requests, failed).await?;
         // Each container writes it, because the write for another may be pending or have failed.
         let path = self.paths.device_allocation(uid);
-        write_record(path, &allocation).await.map_err(DeviceError::Record)?;
+        let written = write_record(path, &allocation).await;
+        written.map_err(|error| DeviceError::Record(error.to_string()))?;
 
         let allocator = self.allocator.lock();
         let mut devices = Vec::new();
@@ -237,11 +238,10 @@ fn read_record<T: DeserializeOwned + Default>(path: &Path) -> Result<T, Error> {
     }
 }
 
-async fn write_record(path: PathBuf, record: &impl Serialize) -> Result<(), String> {
-    let bytes = serde_json::to_vec(record).map_err(|error| error.to_string())?;
+async fn write_record(path: PathBuf, record: &impl Serialize) -> io::Result<()> {
+    let bytes = serde_json::to_vec(record)?;
     let write = move || {
-        write_atomic(&path, &bytes, 0o644, Durability::Synced)
-            .map_err(|error| format!("{}: {error}", path.display()))
+        write_atomic(&path, &bytes, 0o644, Durability::Synced).map_err(disk::add_path(&path))
     };
     disk::run_blocking(write).await.flatten()
 }

@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    io,
     sync::Arc,
 };
 
@@ -26,6 +27,19 @@ use crate::{
     },
     pod::spec,
 };
+
+/// Why unused images could not be removed.
+#[derive(Debug, thiserror::Error)]
+pub enum ImageGcError {
+    #[error("blocked by image pulls in progress")]
+    PullsInProgress,
+    #[error(transparent)]
+    Images(#[from] piecework_images::Error),
+    #[error(transparent)]
+    Runtime(#[from] piecework_runtime::Error),
+    #[error(transparent)]
+    DiskUsage(#[from] io::Error),
+}
 
 /// First-seen and last-used times by image ID.
 #[derive(Debug, Default)]
@@ -91,7 +105,7 @@ impl ImageGc {
         loop {
             tokio::time::sleep(IMAGE_COLLECTION_PERIOD).await;
             if let Err(error) = self.collect(&context, &pods, &housekeeping).await {
-                tracing::warn!(error, "image garbage collection failed; will retry");
+                tracing::warn!(%error, "image garbage collection failed; will retry");
             }
         }
     }
@@ -101,7 +115,7 @@ impl ImageGc {
         context: &Context,
         pods: &Cache<Pod>,
         housekeeping: &Housekeeping,
-    ) -> Result<(), String> {
+    ) -> Result<(), ImageGcError> {
         let mut history = self.history.lock().await;
         let candidates = find_candidates(context, pods, &mut history).await?;
         if read_disk_usage_percent(context).await? < housekeeping.image_high_percent {
@@ -123,7 +137,11 @@ impl ImageGc {
     /// # Errors
     ///
     /// Fails if images or sandboxes cannot be listed, or if pulls keep blocking removal.
-    pub async fn remove_unused(&self, context: &Context, pods: &Cache<Pod>) -> Result<(), String> {
+    pub async fn remove_unused(
+        &self,
+        context: &Context,
+        pods: &Cache<Pod>,
+    ) -> Result<(), ImageGcError> {
         let mut history = self.history.lock().await;
         'retry: for _ in 0..IMAGE_REMOVAL_ATTEMPTS {
             let candidates = find_candidates(context, pods, &mut history).await?;
@@ -136,7 +154,7 @@ impl ImageGc {
             }
             return Ok(());
         }
-        Err("blocked by image pulls in progress".into())
+        Err(ImageGcError::PullsInProgress)
     }
 }
 
@@ -144,11 +162,11 @@ async fn find_candidates(
     context: &Context,
     pods: &Cache<Pod>,
     history: &mut ImageHistory,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<String>, ImageGcError> {
     if is_shared(context) {
         return Ok(Vec::new());
     }
-    let images = context.images.list().await.map_err(|error| error.to_string())?;
+    let images = context.images.list().await?;
     let used = list_image_users(context, &pods.list()).await?.into_keys().collect();
     let now = context.clock.now();
     history.update(&images, &used, now);
@@ -185,10 +203,10 @@ pub(super) type ImageUsers = BTreeMap<String, BTreeSet<String>>;
 pub(super) async fn list_image_users(
     context: &Context,
     pods: &[Arc<Pod>],
-) -> Result<ImageUsers, String> {
+) -> Result<ImageUsers, piecework_runtime::Error> {
     let mut by_id = ImageUsers::new();
     let mut by_name = ImageUsers::new();
-    for sandbox in context.runtime.list().await.map_err(|error| error.to_string())? {
+    for sandbox in context.runtime.list().await? {
         for image in sandbox.containers.into_values().map(|container| container.image_id) {
             let users = if image.contains('@') { &mut by_name } else { &mut by_id };
             users.entry(image).or_default().insert(sandbox.id.clone());
@@ -218,11 +236,9 @@ pub(super) async fn list_image_users(
     Ok(by_id)
 }
 
-async fn read_disk_usage_percent(context: &Context) -> Result<u64, String> {
+async fn read_disk_usage_percent(context: &Context) -> io::Result<u64> {
     let root = context.images.root().unwrap_or(context.paths.data()).to_owned();
-    let stats = disk::run_blocking(move || rustix::fs::statvfs(&root))
-        .await?
-        .map_err(|error| error.to_string())?;
+    let stats = disk::run_blocking(move || rustix::fs::statvfs(&root)).await??;
     let total = stats.f_blocks.max(1);
     let free = stats.f_bavail;
     Ok(100 - (free.min(total) * 100).div_ceil(total))

@@ -237,7 +237,7 @@ impl<'a> EvictionMonitor<'a> {
             return Some(shortage);
         }
         if let Err(error) = self.images.remove_unused(&self.context, &self.pods).await {
-            tracing::warn!(error, "failed to remove unused images");
+            tracing::warn!(%error, "failed to remove unused images");
         }
         self.update_conditions().await.shortage
     }

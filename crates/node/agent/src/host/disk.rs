@@ -12,14 +12,19 @@ use piecework_fs::remove_tree;
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Runs a blocking closure.
+/// Runs a blocking closure. Fails only if it panics or the runtime shuts down.
 pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, String> {
+) -> io::Result<T> {
     match Handle::current().runtime_flavor() {
         RuntimeFlavor::CurrentThread => Ok(work()),
-        _ => tokio::task::spawn_blocking(work).await.map_err(|error| error.to_string()),
+        _ => tokio::task::spawn_blocking(work).await.map_err(io::Error::other),
     }
+}
+
+/// Returns a function that puts `path` in front of an error's message.
+pub fn add_path(path: &Path) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
 /// Returns the sorted entry names of a directory, or an empty list if it is unreadable.
@@ -53,7 +58,7 @@ pub fn set_topdir_flag(directory: &Path) -> io::Result<()> {
 /// Returns any I/O error other than `NotFound`.
 pub async fn remove_directory(path: &Path) -> io::Result<()> {
     let path = path.to_path_buf();
-    run_blocking(move || remove_if_exists(&path)).await.map_err(io::Error::other)?
+    run_blocking(move || remove_if_exists(&path)).await?
 }
 
 /// Removes several directories recursively in one blocking task, logging errors.

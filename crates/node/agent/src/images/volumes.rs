@@ -12,16 +12,29 @@ use crate::{context::Context, resolve::ResolveError};
 /// Admission restricts the host image only as a container's.
 pub const HOST_IMAGE_REFUSAL: &str = "the host image cannot be a volume; use a hostPath volume";
 
+/// Why an image cannot be mounted.
+#[derive(Debug, thiserror::Error)]
+enum ImageVolumeError {
+    #[error("image volumes require the built-in runtime, and this node uses a CRI runtime")]
+    CriRuntime,
+    #[error("{HOST_IMAGE_REFUSAL}")]
+    HostImage,
+    #[error("image {0:?} is not on the node")]
+    Missing(String),
+    #[error(transparent)]
+    Images(#[from] piecework_images::Error),
+}
+
 fn find_source<'a>(pod: &'a Pod, mount: &VolumeMount) -> Option<&'a ImageVolumeSource> {
     let volumes = pod.spec.as_ref()?.volumes.as_ref()?;
     volumes.iter().find(|volume| volume.name == mount.name)?.image.as_ref()
 }
 
-fn check_mountable(context: &Context, source: &ImageVolumeSource) -> Result<(), &'static str> {
+fn check_mountable(context: &Context, source: &ImageVolumeSource) -> Result<(), ImageVolumeError> {
     if matches!(context.images, Images::Runtime(_)) {
-        Err("image volumes require the built-in runtime, and this node uses a CRI runtime")
+        Err(ImageVolumeError::CriRuntime)
     } else if source.reference.as_deref().is_some_and(host::is_reserved) {
-        Err(HOST_IMAGE_REFUSAL)
+        Err(ImageVolumeError::HostImage)
     } else {
         Ok(())
     }
@@ -71,15 +84,15 @@ async fn find_layers(
     pod: &Pod,
     images: &PodImages,
     source: &ImageVolumeSource,
-) -> Result<Vec<PathBuf>, String> {
+) -> Result<Vec<PathBuf>, ImageVolumeError> {
     check_mountable(context, source)?;
     let reference = source.reference.as_deref().unwrap_or_default();
-    let describe_absence = || format!("image {reference:?} is not on the node");
-    let selected = images.get(reference).ok_or_else(describe_absence)?;
+    let missing = || ImageVolumeError::Missing(reference.to_owned());
+    let selected = images.get(reference).ok_or_else(missing)?;
     let found = access::find(context, pod, images, &selected).await;
-    let image = found.map_err(|error| error.to_string())?.ok_or_else(describe_absence)?;
+    let image = found?.ok_or_else(missing)?;
     if image.layers.iter().any(|layer| layer == Path::new("/")) {
-        return Err(HOST_IMAGE_REFUSAL.into());
+        return Err(ImageVolumeError::HostImage);
     }
     Ok(image.layers)
 }

@@ -1,6 +1,7 @@
 //! Parses the options of a log request (`PodLogOptions` in the API reference).
 
 use jiff::{SignedDuration, Timestamp};
+use piecework_api::InvalidValue;
 use piecework_logs::{Format, Stream, TextOptions};
 use serde::Deserialize;
 
@@ -66,16 +67,18 @@ impl LogQuery {
     ///
     /// # Errors
     ///
-    /// Returns a message if it is malformed or conflicts with `tailLines`.
-    pub fn parse_attempt(&self) -> Result<(Option<u32>, Option<u32>), String> {
+    /// Fails if it is malformed or conflicts with `tailLines`.
+    pub fn parse_attempt(&self) -> Result<(Option<u32>, Option<u32>), InvalidValue> {
         let Some(text) = &self.attempt else { return Ok((None, None)) };
         let mut numbers = text.splitn(2, '.').map(str::parse::<u32>);
         match (numbers.next().transpose(), numbers.next().transpose()) {
             (_, Ok(Some(_))) if self.tail_lines.is_some() => {
-                Err("tailLines cannot be combined with the attempt of an item".into())
+                Err(InvalidValue::new("tailLines cannot be combined with the attempt of an item"))
             }
             (Ok(restart), Ok(index)) => Ok((restart, index)),
-            _ => Err(format!("attempt {text:?} is neither RESTART nor RESTART.INDEX")),
+            _ => Err(InvalidValue::new(format!(
+                "attempt {text:?} is neither RESTART nor RESTART.INDEX"
+            ))),
         }
     }
 
@@ -83,40 +86,49 @@ impl LogQuery {
     ///
     /// # Errors
     ///
-    /// Returns a message that names the invalid parameter.
-    pub fn to_options(&self, now: Timestamp) -> Result<LogOptions, String> {
+    /// The error names the invalid parameter.
+    pub fn to_options(&self, now: Timestamp) -> Result<LogOptions, InvalidValue> {
         let since = match (
             self.since_seconds,
             self.since_time.as_deref().filter(|text| !text.is_empty()),
         ) {
             (Some(_), Some(_)) => {
-                return Err("at most one of sinceTime or sinceSeconds may be specified".into());
+                return Err(InvalidValue::new(
+                    "at most one of sinceTime or sinceSeconds may be specified",
+                ));
             }
             (Some(seconds), None) => {
                 if seconds < 1 {
-                    return Err("sinceSeconds must be greater than 0".into());
+                    return Err(InvalidValue::new("sinceSeconds must be greater than 0"));
                 }
                 now.saturating_sub(SignedDuration::from_secs(seconds)).ok()
             }
-            (None, Some(text)) => {
-                Some(text.parse().map_err(|error| format!("sinceTime {text:?}: {error}"))?)
-            }
+            (None, Some(text)) => Some(
+                text.parse()
+                    .map_err(|error| InvalidValue::new(format!("sinceTime {text:?}: {error}")))?,
+            ),
             (None, None) => None,
         };
         if self.limit_bytes == Some(0) {
-            return Err("limitBytes must be greater than 0".into());
+            return Err(InvalidValue::new("limitBytes must be greater than 0"));
         }
         let stream = match self.stream.as_deref().unwrap_or_default() {
             "" | "All" => None,
             "Stdout" => Some(Stream::Stdout),
             "Stderr" => Some(Stream::Stderr),
-            other => return Err(format!("stream {other:?} is not one of All, Stdout, Stderr")),
+            other => {
+                return Err(InvalidValue::new(format!(
+                    "stream {other:?} is not one of All, Stdout, Stderr"
+                )));
+            }
         };
         let format = match self.format.as_deref().unwrap_or_default() {
             "" | "text" => Format::Text,
             "cri" if is_true(self.packed.as_deref()) => Format::Stored,
             "cri" => Format::Cri,
-            other => return Err(format!("format {other:?} is not one of text, cri")),
+            other => {
+                return Err(InvalidValue::new(format!("format {other:?} is not one of text, cri")));
+            }
         };
         Ok(LogOptions {
             follow: is_true(self.follow.as_deref()),

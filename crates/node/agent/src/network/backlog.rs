@@ -27,10 +27,10 @@ impl ServiceBacklog {
     }
 
     /// Runs an update of the DNS names and rules, which must read the caches when it is polled.
-    pub(super) async fn apply(
+    pub(super) async fn apply<E>(
         &self,
-        update: impl Future<Output = Result<(), String>>,
-    ) -> Result<(), String> {
+        update: impl Future<Output = Result<(), E>>,
+    ) -> Result<(), E> {
         let seen = self.seen.load(Ordering::SeqCst);
         let result = update.await;
         // No Pod waits while updates fail, because it may not need Services.
@@ -67,21 +67,21 @@ mod tests {
         let backlog = ServiceBacklog::default();
         let overtaken = async {
             backlog.record_change();
-            Ok(())
+            Ok::<_, ()>(())
         };
         assert!(backlog.apply(overtaken).await.is_ok());
         assert_eq!(backlog.pause().now_or_never(), None);
         let mut flush = pin!(backlog.flush());
         assert_eq!(flush.as_mut().now_or_never(), None);
         assert_eq!(backlog.pause().now_or_never(), Some(()));
-        assert!(backlog.apply(async { Ok(()) }).await.is_ok());
+        assert!(backlog.apply(async { Ok::<_, ()>(()) }).await.is_ok());
         assert_eq!(flush.now_or_never(), Some(()));
     }
 
     #[tokio::test(start_paused = true)]
     async fn failing_updates_delay_no_pod() {
         let backlog = ServiceBacklog::default();
-        assert!(backlog.apply(async { Err("no rules".into()) }).await.is_err());
+        assert!(backlog.apply(async { Err("no rules") }).await.is_err());
         backlog.record_change();
         assert_eq!(backlog.flush().now_or_never(), Some(()));
     }

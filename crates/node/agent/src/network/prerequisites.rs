@@ -24,6 +24,22 @@ use crate::{
     limits::{NODE_RETRY_BASE, NODE_RETRY_CAP},
 };
 
+/// Why the Node must stay NotReady.
+#[derive(Debug, thiserror::Error)]
+enum PrerequisiteError {
+    #[error(
+        "the agent is forbidden to list {resource}; \
+         apply piecework's deploy/agent/rbac.yaml to the cluster"
+    )]
+    Forbidden { resource: String },
+    #[error("failed to list {resource}: {}", format_api_error(source))]
+    List { resource: String, source: Box<kube::Error> },
+    #[error("failed to get the Node: {}", format_api_error(.0))]
+    GetNode(Box<kube::Error>),
+    #[error("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")]
+    NoPodCidr,
+}
+
 /// The checks that apply to one node.
 pub(crate) struct Prerequisites {
     client: Client,
@@ -63,7 +79,7 @@ impl Prerequisites {
         }
     }
 
-    async fn check(&self) -> Result<(), String> {
+    async fn check(&self) -> Result<(), PrerequisiteError> {
         if self.needs_services {
             self.check_list::<Service>().await?;
             self.check_list::<EndpointSlice>().await?;
@@ -73,28 +89,24 @@ impl Prerequisites {
         }
         if self.needs_pod_cidr {
             let node = Api::<Node>::all(self.client.clone()).get_opt(&self.node).await;
-            let node = node
-                .map_err(|error| format!("failed to get the Node: {}", format_api_error(&error)))?;
-            node.as_ref()
-                .and_then(routes::pod_cidr)
-                .ok_or("the Node has no IPv4 spec.podCIDR yet (--wait-for-pod-cidr)")?;
+            let node = node.map_err(|error| PrerequisiteError::GetNode(error.into()))?;
+            node.as_ref().and_then(routes::pod_cidr).ok_or(PrerequisiteError::NoPodCidr)?;
         }
         Ok(())
     }
 
     async fn check_list<K: Resource<DynamicType = ()> + Clone + Codec + Debug>(
         &self,
-    ) -> Result<(), String> {
-        let resource = K::plural(&());
+    ) -> Result<(), PrerequisiteError> {
+        let resource = K::plural(&()).into_owned();
         match Api::<K>::all(self.client.clone()).list(&ListParams::default().limit(1)).await {
             Ok(_) => Ok(()),
             // `sync` tolerates kinds that the server does not serve.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            Err(kube::Error::Api(status)) if status.code == 403 => Err(format!(
-                "the agent is forbidden to list {resource}; \
-                 apply piecework's deploy/agent/rbac.yaml to the cluster"
-            )),
-            Err(error) => Err(format!("failed to list {resource}: {}", format_api_error(&error))),
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                Err(PrerequisiteError::Forbidden { resource })
+            }
+            Err(error) => Err(PrerequisiteError::List { resource, source: error.into() }),
         }
     }
 }

@@ -28,6 +28,25 @@ use crate::{
     registration::COMPONENT,
 };
 
+const HOW_TO_SWITCH: &str = "remove all Pods and restart the agent to switch";
+
+/// Why this node has no Pod CIDR that other nodes can route to.
+#[derive(Debug, thiserror::Error)]
+pub enum PodCidrError {
+    #[error("Pods are running in {in_use}, but the Node's podCIDR is {assigned}; {HOW_TO_SWITCH}")]
+    Mismatch { in_use: AddressRange, assigned: AddressRange },
+    #[error("Pods are running in {0}, which is in use or was rejected; {HOW_TO_SWITCH}")]
+    Unavailable(AddressRange),
+    #[error("Pods are running in {in_use}, which was rejected ({reason}); {HOW_TO_SWITCH}")]
+    Rejected { in_use: AddressRange, reason: String },
+    #[error("failed to find a free Pod CIDR after {POD_CIDR_ATTEMPTS} attempts")]
+    NoneFree,
+    #[error("{}", format_api_error(.0))]
+    Api(#[from] kube::Error),
+    #[error(transparent)]
+    Runtime(#[from] piecework_runtime::Error),
+}
+
 /// Returns the Node's IPv4 Pod CIDR.
 pub fn pod_cidr(node: &Node) -> Option<AddressRange> {
     let spec: &NodeSpec = node.spec.as_ref()?;
@@ -100,13 +119,13 @@ pub async fn assign_pod_cidr(
     runtime: &dyn Runtime,
     cluster: &ClusterNetwork,
     node: &Node,
-) -> Result<(), String> {
+) -> Result<(), PodCidrError> {
     let nodes: Api<Node> = Api::all(client.clone());
     let name = node.metadata.name.as_deref().unwrap_or_default();
-    let describe = |error: kube::Error| format_api_error(&error);
+
     let mut rejected = Vec::new();
     for _ in 0..POD_CIDR_ATTEMPTS {
-        let node_list = list_nodes(&nodes).await.map_err(describe)?;
+        let node_list = list_nodes(&nodes).await?;
         let assigned = node_list
             .iter()
             .find(|node| node.metadata.name.as_deref() == Some(name))
@@ -119,22 +138,13 @@ pub async fn assign_pod_cidr(
             others.filter_map(pod_cidr).chain(hosts).chain(rejected.iter().copied()).collect();
         let chosen = runtime
             .choose_network(assigned, hash_node_name(name), cluster.service_range, &unavailable)
-            .await
-            .map_err(|error| error.to_string())?;
+            .await?;
         let Some(chosen) = chosen else { return Ok(()) };
         match assigned {
             Some(assigned) if assigned == chosen => return Ok(()),
-            Some(assigned) => {
-                return Err(format!(
-                    "Pods are running in {chosen}, but the Node's podCIDR is {assigned}; \
-                     remove all Pods and restart the agent to switch"
-                ));
-            }
+            Some(assigned) => return Err(PodCidrError::Mismatch { in_use: chosen, assigned }),
             None if unavailable.iter().any(|range| range.overlaps(chosen)) => {
-                return Err(format!(
-                    "Pods are running in {chosen}, which is in use or was rejected; \
-                     remove all Pods and restart the agent to switch"
-                ));
+                return Err(PodCidrError::Unavailable(chosen));
             }
             None => {}
         }
@@ -145,10 +155,10 @@ pub async fn assign_pod_cidr(
             // Another node claimed it concurrently, or it is a range that an administrator assigned
             // before the Node was deleted.
             Err(kube::Error::Api(status)) if status.code == 422 => rejected.push(chosen),
-            Err(error) => return Err(describe(error)),
+            Err(error) => return Err(error.into()),
         }
     }
-    Err(format!("failed to find a free Pod CIDR after {POD_CIDR_ATTEMPTS} attempts"))
+    Err(PodCidrError::NoneFree)
 }
 
 /// Lists the Nodes, retrying transient errors. Giving up would let the first Pod pick a CIDR that
@@ -181,11 +191,8 @@ pub async fn publish_pod_cidr(
     cluster: &ClusterNetwork,
     name: &str,
     range: AddressRange,
-) -> Result<(), String> {
-    let chosen = runtime
-        .choose_network(Some(range), 0, cluster.service_range, &[])
-        .await
-        .map_err(|error| error.to_string())?;
+) -> Result<(), PodCidrError> {
+    let chosen = runtime.choose_network(Some(range), 0, cluster.service_range, &[]).await?;
     if chosen.is_none() {
         return Ok(());
     }
@@ -193,13 +200,9 @@ pub async fn publish_pod_cidr(
     match patch::<Node>(&nodes, name, COMPONENT, &Patch::Merge(build_pod_cidr_patch(range))).await {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 422 => {
-            let reason = &status.message;
-            Err(format!(
-                "Pods are running in {range}, which was rejected ({reason}); \
-                 remove all Pods and restart the agent to switch"
-            ))
+            Err(PodCidrError::Rejected { in_use: range, reason: status.message })
         }
-        Err(error) => Err(format_api_error(&error)),
+        Err(error) => Err(error.into()),
     }
 }
 

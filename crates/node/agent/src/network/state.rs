@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    io,
     net::{IpAddr, Ipv4Addr, SocketAddrV4},
     sync::{
         Arc, Once,
@@ -45,6 +46,19 @@ use super::{
     services::{ServiceKind, Services},
 };
 use crate::limits::{FIRST_RULES_WAIT, FORWARDING_RETRY_CAP, SERVICES_WAIT, WRITE_RETRY_BASE};
+
+/// Why the node's network could not be set up or updated.
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    #[error("timed out waiting for the initial Service list")]
+    ServicesTimedOut,
+    #[error("failed to start the DNS server on {address}: {source}")]
+    Dns { address: Ipv4Addr, source: io::Error },
+    #[error("failed to listen on {address}: {source}")]
+    Listen { address: Ipv4Addr, source: io::Error },
+    #[error(transparent)]
+    Runtime(#[from] Error),
+}
 
 /// The network of one node.
 pub struct Network {
@@ -125,7 +139,7 @@ impl Network {
     /// # Errors
     ///
     /// Fails if Services have not synced in time or network setup fails. The next call retries.
-    pub async fn ensure_ready(&self) -> Result<Option<ClusterDns>, String> {
+    pub async fn ensure_ready(&self) -> Result<Option<ClusterDns>, NetworkError> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let was_initialized = self.active.initialized();
         // Wait outside `initialize`, so that concurrent callers time out together instead of in
@@ -145,7 +159,7 @@ impl Network {
         let mut backoff =
             Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
         while let Err(error) = self.ensure_ready().await {
-            tracing::warn!(error, "failed to set up Services for running Pods; retrying");
+            tracing::warn!(%error, "failed to set up Services for running Pods; retrying");
             tokio::time::sleep(backoff.record_failure()).await;
         }
     }
@@ -182,7 +196,7 @@ impl Network {
             && !self.collect_host_service_addresses().is_empty()
             && let Err(error) = self.apply().await
         {
-            tracing::warn!(error, "Services are not reachable from hostNetwork Pods yet");
+            tracing::warn!(%error, "Services are not reachable from hostNetwork Pods yet");
         }
     }
 
@@ -222,7 +236,7 @@ impl Network {
         namespace: &str,
         host_network: bool,
         include_services: bool,
-    ) -> Result<Vec<ServiceLink>, String> {
+    ) -> Result<Vec<ServiceLink>, NetworkError> {
         let Some(cluster) = &self.cluster else { return Ok(Vec::new()) };
         let mut links = vec![service_links::build_api_link(cluster, host_network)];
         if include_services {
@@ -234,20 +248,18 @@ impl Network {
 
     /// Waits for the initial Service list. Starts are not interruptible, so without a timeout
     /// neither the Pod nor the agent could stop.
-    async fn wait_for_services(&self) -> Result<(), String> {
+    async fn wait_for_services(&self) -> Result<(), NetworkError> {
         tokio::time::timeout(SERVICES_WAIT, self.services_synced.wait())
             .await
             .map(drop)
-            .map_err(|_| "timed out waiting for the initial Service list".to_owned())
+            .map_err(|_| NetworkError::ServicesTimedOut)
     }
 
-    async fn initialize(&self, cluster: &ClusterNetwork) -> Result<Option<ActiveNetwork>, String> {
-        let Some(pods) = self
-            .runtime
-            .ensure_pod_network(cluster.service_range)
-            .await
-            .map_err(|error| error.to_string())?
-        else {
+    async fn initialize(
+        &self,
+        cluster: &ClusterNetwork,
+    ) -> Result<Option<ActiveNetwork>, NetworkError> {
+        let Some(pods) = self.runtime.ensure_pod_network(cluster.service_range).await? else {
             return Ok(None);
         };
         // The previous agent's rules still serve host ports and other nodes. Wait for the data
@@ -258,9 +270,9 @@ impl Network {
         )
         .await;
         let (api, api_relay) = expose_api_to_pods(cluster, pods)?;
-        let sockets = dns::bind(pods.gateway).await.map_err(|error| {
-            format!("failed to start the DNS server on {}: {error}", pods.gateway)
-        })?;
+        let sockets = dns::bind(pods.gateway)
+            .await
+            .map_err(|source| NetworkError::Dns { address: pods.gateway, source })?;
         let active = ActiveNetwork {
             pods,
             api,
@@ -296,7 +308,7 @@ impl Network {
 
     /// Updates the host's rules from the current Services and Pods. Until the network is
     /// initialized, only routes are updated.
-    pub(super) async fn apply(&self) -> Result<(), String> {
+    pub(super) async fn apply(&self) -> Result<(), NetworkError> {
         // Node ports must work on every node, even one without Pods.
         let has_node_ports = self
             .services
@@ -310,7 +322,7 @@ impl Network {
         match (&self.cluster, self.active.get()) {
             (Some(cluster), Some(Some(active))) => self.apply_to(cluster, active).await,
             // `hostNetwork` Pods need only routes.
-            _ => self.sync_routes().await.map_err(|error| error.to_string()),
+            _ => Ok(self.sync_routes().await?),
         }
     }
 
@@ -336,7 +348,7 @@ impl Network {
         &self,
         cluster: &ClusterNetwork,
         active: &ActiveNetwork,
-    ) -> Result<(), String> {
+    ) -> Result<(), NetworkError> {
         let mut relays = self.relays.lock().await;
         let mut forwarding =
             Forwarding { service_range: Some(cluster.service_range), ..Forwarding::default() };
@@ -365,9 +377,7 @@ impl Network {
         // Routes are host-wide: `piecework run` must not remove those of an agent on the same host.
         if let Some(routes) = routes {
             forwarding.pod_networks = routes.iter().map(|route| route.pods).collect();
-            self.log_unreachable(
-                self.runtime.set_routes(&routes).await.map_err(|error| error.to_string())?,
-            );
+            self.log_unreachable(self.runtime.set_routes(&routes).await?);
         }
         match self.runtime.set_forwarding(&forwarding).await {
             // Pods that do not use Services can still run.
@@ -375,7 +385,7 @@ impl Network {
                 self.services_warning
                     .call_once(|| tracing::warn!("Services are unavailable: {reason}"));
             }
-            result => result.map_err(|error| error.to_string())?,
+            result => result?,
         }
         relays.retain(|port, relay| {
             let keep = on_loopback.contains(port);
@@ -413,10 +423,7 @@ impl Network {
 
 /// Retries binding `address`, starting from the result `first`. A previous Pod's relay or another
 /// process may hold the port temporarily.
-async fn listen_when_free(
-    address: SocketAddrV4,
-    first: std::io::Result<TcpListener>,
-) -> TcpListener {
+async fn listen_when_free(address: SocketAddrV4, first: io::Result<TcpListener>) -> TcpListener {
     let mut backoff =
         Backoff::new(RetryLimits { base: WRITE_RETRY_BASE, cap: FORWARDING_RETRY_CAP });
     let mut result = first;
@@ -441,7 +448,7 @@ async fn listen_when_free(
 fn expose_api_to_pods(
     cluster: &ClusterNetwork,
     pods: PodNetwork,
-) -> Result<(SocketAddrV4, Option<TcpListener>), String> {
+) -> Result<(SocketAddrV4, Option<TcpListener>), NetworkError> {
     match cluster.api.ip() {
         IpAddr::V4(address) if address.is_unspecified() => {
             Ok((SocketAddrV4::new(pods.gateway, cluster.api.port()), None))
@@ -450,8 +457,7 @@ fn expose_api_to_pods(
             Ok((SocketAddrV4::new(address, cluster.api.port()), None))
         }
         _ => {
-            let describe =
-                |error: std::io::Error| format!("failed to listen on {}: {error}", pods.gateway);
+            let describe = |source| NetworkError::Listen { address: pods.gateway, source };
             let listener = bridge_netns::listen((pods.gateway, 0).into()).map_err(describe)?;
             Ok((
                 SocketAddrV4::new(pods.gateway, listener.local_addr().map_err(describe)?.port()),

@@ -104,7 +104,7 @@ async fn sync_nodes(
                 changed.notify_one();
             }
             if let Err(error) = restore_pod_cidr(network, &client, &nodes, &local.name).await {
-                if error_log.insert(&error) {
+                if error_log.insert(&error.to_string()) {
                     tracing::warn!("Pods on this node are unreachable from other nodes: {error}");
                 }
                 // Retry even if no Node changes.
@@ -127,7 +127,7 @@ async fn restore_pod_cidr(
     client: &kube::Client,
     nodes: &[Arc<Node>],
     node_name: &str,
-) -> Result<(), String> {
+) -> Result<(), routes::PodCidrError> {
     let node = nodes.iter().find(|node| {
         node.metadata.name.as_deref() == Some(node_name) && routes::pod_cidr(node).is_none()
     });
@@ -229,7 +229,7 @@ async fn apply_changes(network: &Network, changed: &Notify, publish: impl Fn()) 
             }
             Err(error) => {
                 let pause = backoff.record_failure();
-                tracing::warn!(error, ?pause, "failed to sync Service rules");
+                tracing::warn!(%error, ?pause, "failed to sync Service rules");
                 changed.notify_one();
                 sleep(pause).await;
             }

@@ -3,7 +3,10 @@
 
 use std::{fmt, str::FromStr};
 
-use piecework_api::quantity::{Quantity, canonicalize};
+use piecework_api::{
+    InvalidValue,
+    quantity::{Quantity, QuantityError, canonicalize},
+};
 
 use super::signal::{Measurement, Observations, Signal};
 
@@ -110,7 +113,7 @@ pub enum ParseError {
     DuplicateSignal(Signal),
     /// A value is neither a percentage nor a non-negative quantity.
     #[error("{}: {reason}", .signal.name())]
-    InvalidValue { signal: Signal, reason: String },
+    InvalidValue { signal: Signal, reason: InvalidValue },
 }
 
 impl FromStr for Thresholds {
@@ -138,23 +141,22 @@ impl FromStr for Thresholds {
 }
 
 /// Parses a threshold value. As upstream, 0% and 100% disable the threshold and yield `None`.
-fn parse_minimum(text: &str) -> Result<Option<(Minimum, String)>, String> {
+fn parse_minimum(text: &str) -> Result<Option<(Minimum, String)>, InvalidValue> {
     if let Some(number) = text.strip_suffix('%') {
-        let share = Quantity::parse(number).map_err(|_| format!("{text:?} is not a percentage"))?;
+        let share = Quantity::parse(number)
+            .map_err(|_| InvalidValue::new(format!("{text:?} is not a percentage")))?;
         if share.is_negative() || share > Quantity::from_value(100) {
-            return Err(format!("{text:?} is not a percentage from 0 to 100"));
+            return Err(InvalidValue::new(format!("{text:?} is not a percentage from 0 to 100")));
         }
         let disabled = share == Quantity::default() || share == Quantity::from_value(100);
         return Ok((!disabled).then(|| (Minimum::Percent(share.nano), text.to_owned())));
     }
-    let quantity = Quantity::parse(text).map_err(|error| error.to_string())?;
+    let invalid = |error: QuantityError| InvalidValue::new(error.to_string());
+    let quantity = Quantity::parse(text).map_err(invalid)?;
     if quantity.is_negative() {
-        return Err(format!("{text:?} is negative"));
+        return Err(InvalidValue::new(format!("{text:?} is negative")));
     }
-    Ok(Some((
-        Minimum::Amount(quantity.value()),
-        canonicalize(text).map_err(|error| error.to_string())?,
-    )))
+    Ok(Some((Minimum::Amount(quantity.value()), canonicalize(text).map_err(invalid)?)))
 }
 
 impl fmt::Display for Thresholds {

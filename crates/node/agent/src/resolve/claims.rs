@@ -12,6 +12,7 @@ use super::{
     ConfigError, ResolveError,
     nfs::{self, NfsExport},
     projected::VolumeInputs,
+    sources::ClaimError,
     volumes::{HostPathKind, ResolvedVolume, VolumePreparation, fs_group, parse_host_path_kind},
 };
 
@@ -19,14 +20,13 @@ use super::{
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// Finalizer that keeps a claim while a scheduled Pod uses it.
 const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
-const NOT_BOUND: &str = "PVC is not bound";
 
 /// Returns the name of the volume that the claim is bound to.
 ///
 /// # Errors
 ///
 /// Fails if the claim is unbound, or is being deleted and is not protected.
-pub fn get_bound_volume_name(claim: &PersistentVolumeClaim) -> Result<&str, String> {
+pub fn get_bound_volume_name(claim: &PersistentVolumeClaim) -> Result<&str, ClaimError> {
     let is_protected = claim
         .metadata
         .finalizers
@@ -36,12 +36,12 @@ pub fn get_bound_volume_name(claim: &PersistentVolumeClaim) -> Result<&str, Stri
     // A protected claim's deletion waits for this Pod to finish, so the Pod must be allowed to
     // start.
     if claim.metadata.deletion_timestamp.is_some() && !is_protected {
-        return Err("PVC is being deleted".to_owned());
+        return Err(ClaimError::BeingDeleted);
     }
     if claim.status.as_ref().and_then(|status| status.phase.as_deref()) != Some("Bound") {
-        return Err(NOT_BOUND.to_owned());
+        return Err(ClaimError::NotBound);
     }
-    volume_binding::volume_name(claim).ok_or_else(|| "PVC has empty pvc.Spec.VolumeName".to_owned())
+    volume_binding::volume_name(claim).ok_or(ClaimError::NoVolumeName)
 }
 
 /// Returns `volume` if it is bound to `claim`. A `claimRef` without a UID is only a reservation.
@@ -52,7 +52,7 @@ pub fn get_bound_volume_name(claim: &PersistentVolumeClaim) -> Result<&str, Stri
 pub fn check_binding(
     claim: &PersistentVolumeClaim,
     volume: PersistentVolume,
-) -> Result<PersistentVolume, String> {
+) -> Result<PersistentVolume, ClaimError> {
     let claim_uid = volume
         .spec
         .as_ref()
@@ -61,10 +61,7 @@ pub fn check_binding(
     if !claim_uid.is_empty() && is_reserved_for(&volume, claim) {
         return Ok(volume);
     }
-    Err(format!(
-        "found PV object {} but it is not bound to the claim",
-        volume.metadata.name.unwrap_or_default()
-    ))
+    Err(ClaimError::VolumeNotBound(volume.metadata.name.unwrap_or_default()))
 }
 
 /// Plans a claim's volume. As upstream, `fsGroup` applies to provisioned and `local` volumes, but
@@ -76,15 +73,15 @@ pub(super) fn prepare(
     inputs: &VolumeInputs<'_>,
     volumes_dir: &Path,
 ) -> Result<ResolvedVolume, ResolveError> {
-    let claim_error = |reason: &str| {
+    let claim_error = |reason| {
         let claim =
             format!("{}/{claim}", inputs.pod.metadata.namespace.as_deref().unwrap_or_default());
-        ResolveError::Claim { volume: volume.name.clone(), claim, reason: reason.to_owned() }
+        ResolveError::Claim { volume: volume.name.clone(), claim, reason }
     };
     let pv = match inputs.sources.volumes.get(claim) {
         Some(Ok(pv)) => pv,
-        Some(Err(reason)) => return Err(claim_error(reason)),
-        None => return Err(claim_error(NOT_BOUND)),
+        Some(Err(reason)) => return Err(claim_error(reason.clone())),
+        None => return Err(claim_error(ClaimError::NotBound)),
     };
     let name = pv.metadata.name.clone().unwrap_or_default();
     if !is_accessible_from(pv, &inputs.sources.node) {
@@ -103,14 +100,14 @@ pub(super) fn prepare(
     {
         let options = pv_spec.mount_options.as_deref().unwrap_or_default();
         let export = NfsExport::new(spec, source, options)
-            .map_err(|error| ResolveError::set_up(&name, error.to_string()))?;
+            .map_err(|error| ResolveError::set_up(&name, error))?;
         let read_only = read_only || export.read_only;
         let path = nfs::build_mount_point(volumes_dir, &volume.name);
         let preparation = VolumePreparation::Nfs { path: path.clone(), export };
         return Ok(ResolvedVolume { name, preparation, source: path, read_only });
     }
-    let (preparation, path) = plan_directory(spec, pv, read_only)
-        .map_err(|error| ResolveError::set_up(&name, error.0))?;
+    let (preparation, path) =
+        plan_directory(spec, pv, read_only).map_err(|error| ResolveError::set_up(&name, error))?;
     Ok(ResolvedVolume { name, preparation, source: path, read_only })
 }
 
@@ -172,7 +169,10 @@ mod tests {
     };
 
     /// Plans the volumes of a Pod that mounts subpath `s` of claim `n/c`.
-    fn plan_claim(pv: Result<Value, &str>, read_only: bool) -> Result<VolumePlan, ResolveError> {
+    fn plan_claim(
+        pv: Result<Value, ClaimError>,
+        read_only: bool,
+    ) -> Result<VolumePlan, ResolveError> {
         let pod: Pod = piecework_codec::from_value(json!({
             "metadata": {"namespace": "n"},
             "spec": {
@@ -188,8 +188,7 @@ mod tests {
             },
         }))
         .unwrap();
-        let pv =
-            pv.map(|volume| piecework_codec::from_value(volume).unwrap()).map_err(str::to_owned);
+        let pv = pv.map(|volume| piecework_codec::from_value(volume).unwrap());
         let node = piecework_codec::from_value(
             json!({"metadata": {"name": "one", "labels": {"disk": "one"}}}),
         )
@@ -290,7 +289,7 @@ mod tests {
                  nfs volume",
             ),
             (
-                Err(NOT_BOUND),
+                Err(ClaimError::NotBound),
                 "Unable to attach or mount volumes: unmounted volumes=[v], unattached volumes=[], \
                  failed to process volumes=[v]: error processing PVC n/c: PVC is not bound",
             ),
@@ -313,8 +312,8 @@ mod tests {
         // (extra claim metadata, claim phase, the volume's claimRef, expected error)
         let cases = [
             (json!({}), "Bound", reference("1"), None),
-            (json!({}), "Pending", reference("1"), Some(NOT_BOUND)),
-            (json!({}), "Lost", reference("1"), Some(NOT_BOUND)),
+            (json!({}), "Pending", reference("1"), Some("PVC is not bound")),
+            (json!({}), "Lost", reference("1"), Some("PVC is not bound")),
             (json!({}), "Bound", Value::Null, Some(foreign)),
             (json!({}), "Bound", reference(""), Some(foreign)),
             (json!({}), "Bound", reference("2"), Some(foreign)),
@@ -345,7 +344,11 @@ mod tests {
                 assert_eq!(name, "pv");
                 check_binding(&claim, volume)
             });
-            assert_eq!(result.err().as_deref(), expected, "{claim:?}");
+            assert_eq!(
+                result.err().map(|error| error.to_string()).as_deref(),
+                expected,
+                "{claim:?}"
+            );
         }
     }
 }

@@ -4,6 +4,7 @@
 use k8s_openapi::api::core::v1::{Pod, PodDNSConfig, PodSpec};
 use piecework_batch_api::attempts::is_command;
 
+use super::ConfigError;
 use crate::{network::ClusterDns, pod::spec::find_member};
 
 /// Resolver limits from resolv.conf(5) and upstream. Excess entries are dropped from the end.
@@ -166,7 +167,7 @@ pub struct PodNames {
 /// # Errors
 ///
 /// Fails if `setHostnameAsFQDN` yields a name that is too long for the kernel.
-pub fn compute_pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodNames, String> {
+pub fn compute_pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodNames, ConfigError> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     if let Some(hostname) = non_empty(&spec.hostname_override) {
         return Ok(PodNames { hostname: hostname.to_owned(), domain: None });
@@ -180,12 +181,12 @@ pub fn compute_pod_names(pod: &Pod, spec: &PodSpec, domain: &str) -> Result<PodN
         Some(domain) if spec.set_hostname_as_fqdn == Some(true) => {
             let full = format!("{hostname}.{domain}");
             if full.len() > MAX_HOSTNAME_BYTES {
-                return Err(format!(
+                return Err(ConfigError(format!(
                     "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} \
                      is too long ({MAX_HOSTNAME_BYTES} characters is the max, {} characters \
                      requested)",
                     full.len()
-                ));
+                )));
             }
             Ok(PodNames { hostname: full, domain: Some(domain) })
         }
@@ -371,7 +372,7 @@ mod tests {
                         "{spec}"
                     );
                 }
-                Err(part) => assert!(actual.unwrap_err().contains(part), "{spec}"),
+                Err(part) => assert!(actual.unwrap_err().0.contains(part), "{spec}"),
             }
         }
     }

@@ -7,6 +7,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 
 use piecework_api::driver_volume::DriverVolume;
 
+use super::ConfigError;
+
 /// Returns the tree that `mappings` open to a Pod of `namespace`, and `volume`'s directory in it.
 ///
 /// # Errors
@@ -16,11 +18,11 @@ pub fn resolve_directory(
     mappings: &BTreeMap<String, String>,
     volume: &DriverVolume,
     namespace: &str,
-) -> Result<(PathBuf, PathBuf), String> {
+) -> Result<(PathBuf, PathBuf), ConfigError> {
     let driver = &volume.driver;
-    let template = mappings
-        .get(driver)
-        .ok_or_else(|| format!("this node has no driver {driver}; {}", volume.suggest_mapping()))?;
+    let template = mappings.get(driver).ok_or_else(|| {
+        ConfigError(format!("this node has no driver {driver}; {}", volume.suggest_mapping()))
+    })?;
     let mut root = None;
     let mut path = PathBuf::from("/");
     for part in template.split('/').filter(|part| !part.is_empty()) {
@@ -30,9 +32,9 @@ pub fn resolve_directory(
             Some(key) => {
                 let name = volume.attributes.get(key).map_or("", String::as_str);
                 if matches!(name, "" | "." | "..") || name.contains('/') {
-                    return Err(format!(
+                    return Err(ConfigError(format!(
                         "the driver {driver} needs a directory's name as the attribute {key}"
-                    ));
+                    )));
                 }
                 root.get_or_insert_with(|| path.clone());
                 name

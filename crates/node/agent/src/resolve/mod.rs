@@ -52,12 +52,16 @@ pub enum ResolveError {
         "Unable to attach or mount volumes: unmounted volumes=[{volume}], unattached volumes=[], \
          failed to process volumes=[{volume}]: error processing PVC {claim}: {reason}"
     )]
-    Claim { volume: String, claim: String, reason: String },
+    Claim { volume: String, claim: String, reason: sources::ClaimError },
 }
 
 impl ResolveError {
     /// Creates a `MountVolume.SetUp` error.
-    pub fn set_up(volume: &str, reason: String) -> Self {
-        ResolveError::Volume { step: "SetUp", volume: volume.to_owned(), reason }
+    pub fn set_up(volume: &str, reason: impl ToString) -> Self {
+        ResolveError::Volume {
+            step: "SetUp",
+            volume: volume.to_owned(),
+            reason: reason.to_string(),
+        }
     }
 }

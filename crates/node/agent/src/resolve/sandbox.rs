@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use piecework_batch_api::host_process::is_host_pod;
 use piecework_runtime::SandboxSpec;
 
-use super::dns;
+use super::{ConfigError, dns};
 use crate::{
     network::{ClusterDns, DOMAIN},
     pod::{
@@ -23,8 +23,8 @@ pub fn build_sandbox_spec(
     pod: &Pod,
     cluster: Option<&ClusterDns>,
     host_resolv_conf: &str,
-) -> Result<SandboxSpec, String> {
-    let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
+) -> Result<SandboxSpec, ConfigError> {
+    let spec = pod.spec.as_ref().ok_or_else(|| ConfigError("the Pod has no spec".into()))?;
     let context = spec.security_context.as_ref();
     let names =
         dns::compute_pod_names(pod, spec, cluster.map_or(DOMAIN, |cluster| &cluster.domain))?;

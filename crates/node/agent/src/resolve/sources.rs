@@ -50,6 +50,25 @@ impl From<&FileKeySelector> for FileKey {
     }
 }
 
+/// Why a claim has no usable volume. The messages follow upstream.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ClaimError {
+    #[error("failed to fetch PVC from API server: persistentvolumeclaims {0:?} not found")]
+    Missing(String),
+    #[error("{reason}")]
+    NotOwned { reason: String },
+    #[error("PVC is being deleted")]
+    BeingDeleted,
+    #[error("PVC is not bound")]
+    NotBound,
+    #[error("PVC has empty pvc.Spec.VolumeName")]
+    NoVolumeName,
+    #[error("failed to fetch PV {0} from API server: persistentvolumes {0:?} not found")]
+    VolumeMissing(String),
+    #[error("found PV object {0} but it is not bound to the claim")]
+    VolumeNotBound(String),
+}
+
 /// Data by object name and key; an object that does not exist is absent.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Sources {
@@ -62,7 +81,7 @@ pub struct Sources {
     /// By volume and path.
     pub tokens: BTreeMap<(String, String), Vec<u8>>,
     /// Each claim's bound volume or error, by claim name.
-    pub volumes: BTreeMap<String, Result<PersistentVolume, String>>,
+    pub volumes: BTreeMap<String, Result<PersistentVolume, ClaimError>>,
     /// This Node. Fetched only if one of `volumes` has node affinity.
     pub node: Node,
 }

@@ -285,7 +285,7 @@ fn prepare(
     }
     let inline = prepare_inline(spec, volume, inputs, dirs);
     let (preparation, source, read_only) =
-        inline.map_err(|error| ResolveError::set_up(&volume.name, error.0))?;
+        inline.map_err(|error| ResolveError::set_up(&volume.name, error))?;
     Ok(ResolvedVolume { name: volume.name.clone(), preparation, source, read_only })
 }
 
@@ -340,8 +340,7 @@ fn prepare_inline(
     if let Some(source) = DriverVolume::from_volume(volume) {
         let namespace = inputs.pod.metadata.namespace.as_deref().unwrap_or_default();
         let (root, path) =
-            drivers::resolve_directory(&inputs.facts.volume_drivers, &source, namespace)
-                .map_err(ConfigError)?;
+            drivers::resolve_directory(&inputs.facts.volume_drivers, &source, namespace)?;
         let kind = HostPathKind::Directory;
         let preparation = VolumePreparation::HostPath { path, kind };
         return Ok((preparation, root, source.read_only));

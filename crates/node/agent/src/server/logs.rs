@@ -50,9 +50,10 @@ async fn open(
     let pod = state.get_pod(namespace, name).await.ok_or_else(missing)?;
     let options = query
         .to_options(state.context.clock.now())
-        .map_err(|message| LogUnavailable { code: 422, message })?;
-    let (restart, index) =
-        query.parse_attempt().map_err(|message| LogUnavailable { code: 400, message })?;
+        .map_err(|error| LogUnavailable { code: 422, message: error.to_string() })?;
+    let (restart, index) = query
+        .parse_attempt()
+        .map_err(|error| LogUnavailable { code: 400, message: error.to_string() })?;
     let directory = state.context.paths.container_logs(&pod, container);
     let files = list_attempts(&directory).await;
     // The Pod may have changed since the client decided that its attempt is the previous one.

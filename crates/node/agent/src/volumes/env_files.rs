@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    fmt::Display,
     fs::File,
     io::{self, Read},
     os::fd::AsRawFd,
@@ -12,9 +13,14 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::{Container, FileKeySelector};
+use piecework_api::InvalidValue;
 use rustix::fs::{Mode, OFlags, ResolveFlags, open, openat2};
 
-use crate::{host::disk, limits::MAX_ARGUMENTS_BYTES, resolve::sources::FileKey};
+use crate::{
+    host::disk,
+    limits::MAX_ARGUMENTS_BYTES,
+    resolve::{ConfigError, sources::FileKey},
+};
 
 /// Returns the value of every `fileKeyRef` of the container whose file and key exist. `volumes` is
 /// the directory that holds the Pod's `emptyDir` volumes.
@@ -25,7 +31,7 @@ use crate::{host::disk, limits::MAX_ARGUMENTS_BYTES, resolve::sources::FileKey};
 pub async fn read_values(
     container: &Container,
     volumes: PathBuf,
-) -> Result<BTreeMap<FileKey, String>, String> {
+) -> Result<BTreeMap<FileKey, String>, ConfigError> {
     let variables = container.env.iter().flatten();
     let selectors: Vec<FileKeySelector> = variables
         .filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.clone())
@@ -33,13 +39,14 @@ pub async fn read_values(
     if selectors.is_empty() {
         return Ok(BTreeMap::new());
     }
-    disk::run_blocking(move || read_selected(&selectors, &volumes)).await?
+    let read = disk::run_blocking(move || read_selected(&selectors, &volumes));
+    read.await.map_err(|error| ConfigError(error.to_string()))?
 }
 
 fn read_selected(
     selectors: &[FileKeySelector],
     volumes: &Path,
-) -> Result<BTreeMap<FileKey, String>, String> {
+) -> Result<BTreeMap<FileKey, String>, ConfigError> {
     let mut files: BTreeMap<(&str, &str), Vec<&FileKeySelector>> = BTreeMap::new();
     for selector in selectors {
         files.entry((&selector.volume_name, &selector.path)).or_default().push(selector);
@@ -47,16 +54,16 @@ fn read_selected(
     let mut values = BTreeMap::new();
     let mut budget = MAX_ARGUMENTS_BYTES;
     for ((volume, path), selectors) in files {
-        let describe = |reason: String| {
-            format!("failed to read env file {path:?} of volume {volume:?}: {reason}")
+        let describe = |reason: &dyn Display| {
+            ConfigError(format!("failed to read env file {path:?} of volume {volume:?}: {reason}"))
         };
         let bytes = match read_beneath(&volumes.join(volume), path, budget) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            result => result.map_err(|error| describe(error.to_string()))?,
+            result => result.map_err(|error| describe(&error))?,
         };
         budget -= bytes.len();
-        let text = str::from_utf8(&bytes).map_err(|_| describe("it is not valid UTF-8".into()))?;
-        let mut variables = parse(text).map_err(|reason| describe(reason.to_owned()))?;
+        let text = str::from_utf8(&bytes).map_err(|_| describe(&"it is not valid UTF-8"))?;
+        let mut variables = parse(text).map_err(|error| describe(&error))?;
         for selector in selectors {
             values.extend(
                 variables
@@ -97,19 +104,22 @@ fn read_beneath(volume: &Path, path: &str, max_bytes: usize) -> io::Result<Vec<u
 /// Parses `KEY='value'` entries (KEP-3721), whose values are literal and may span lines, and the
 /// unquoted `KEY=value` of Kubernetes 1.34. The first entry of a key wins. Dotenv libraries do not
 /// fit: they expand variables from this process's environment.
-fn parse(mut text: &str) -> Result<BTreeMap<&str, &str>, &'static str> {
+fn parse(mut text: &str) -> Result<BTreeMap<&str, &str>, InvalidValue> {
     let mut variables = BTreeMap::new();
     loop {
         text = text.trim_start();
         let Some(line) = text.lines().next() else { return Ok(variables) };
         if !line.starts_with('#') {
-            let (key, mut value) =
-                line.split_once('=').ok_or("expected KEY='value' on every line")?;
+            let (key, mut value) = line
+                .split_once('=')
+                .ok_or_else(|| InvalidValue::new("expected KEY='value' on every line"))?;
             if let Some(quoted) = text[key.len()..].strip_prefix("='") {
-                (value, text) = quoted.split_once('\'').ok_or("a single quote is not closed")?;
+                (value, text) = quoted
+                    .split_once('\'')
+                    .ok_or_else(|| InvalidValue::new("a single quote is not closed"))?;
                 let trailer = text.lines().next().unwrap_or_default().trim();
                 if !trailer.is_empty() && !trailer.starts_with('#') {
-                    return Err("only a comment may follow a closing quote");
+                    return Err(InvalidValue::new("only a comment may follow a closing quote"));
                 }
             }
             variables.entry(key).or_insert(value);
@@ -142,7 +152,7 @@ mod tests {
         std::fs::write(volumes.path().join("env"), b"A='\xe4'").unwrap();
         let selector = FileKeySelector { path: "env".into(), ..Default::default() };
         let error = read_selected(&[selector], volumes.path()).err().unwrap();
-        assert!(error.ends_with("not valid UTF-8"), "{error}");
+        assert!(error.0.ends_with("not valid UTF-8"), "{error}");
     }
 
     #[test]

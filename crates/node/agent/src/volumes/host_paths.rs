@@ -5,6 +5,7 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -23,12 +24,26 @@ use crate::{
     resolve::{ResolveError, volumes::VolumePreparation},
 };
 
+/// Why a host path is not known to respond.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("the filesystem of {} is not responding", .0.display())]
+    Unresponsive(PathBuf),
+    #[error(
+        "cannot check {} while {MAX_PENDING_HOST_PATHS} other paths are not responding",
+        .0.display()
+    )]
+    TooManyPending(PathBuf),
+    #[error(transparent)]
+    Thread(#[from] io::Error),
+}
+
 /// Runs blocking `work` on a Pod's volumes. A member can make any access hang, also after a probe,
 /// so each account has threads of its own.
 pub async fn run_blocking<T: Send + 'static>(
     account: Option<&PodAccount>,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, String> {
+) -> io::Result<T> {
     static THREADS: Mutex<BTreeMap<u32, Arc<Semaphore>>> = Mutex::new(BTreeMap::new());
     let Some(account) = account else { return disk::run_blocking(work).await };
     let create = || Arc::new(Semaphore::new(MAX_THREADS_PER_ACCOUNT));
@@ -40,20 +55,16 @@ pub async fn run_blocking<T: Send + 'static>(
         let _ = sender.send(work());
     };
     let spawned = std::thread::Builder::new().name("host-path".into()).spawn(run);
-    spawned.map_err(|error| format!("failed to start a thread: {error}"))?;
-    result.await.map_err(|_| "a thread for volumes has panicked".to_owned())
+    spawned.map_err(|error| io::Error::other(format!("failed to start a thread: {error}")))?;
+    result.await.map_err(|_| io::Error::other("a thread for volumes has panicked"))
 }
 
-async fn check_as_account(path: &Path, account: &PodAccount) -> Result<(), String> {
+async fn check_as_account(path: &Path, account: &PodAccount) -> Result<(), ProbeError> {
     let owned_path = path.to_owned();
     let owner = account.clone();
     let probe = move || drop(setup::read_file_type(&owned_path, Some(&owner)));
     let result = tokio::time::timeout(HOST_PATH_TIMEOUT, run_blocking(Some(account), probe)).await;
-    result.unwrap_or_else(|_| Err(describe_timeout(path)))
-}
-
-fn describe_timeout(path: &Path) -> String {
-    format!("the filesystem of {} is not responding", path.display())
+    Ok(result.map_err(|_| ProbeError::Unresponsive(path.to_owned()))??)
 }
 
 /// In-flight probes by path, each with its completion signal. Clones share state.
@@ -95,11 +106,11 @@ impl HostPathChecker {
         &self,
         path: &Path,
         probe: impl FnOnce(&Path) + Send + 'static,
-    ) -> Result<(), String> {
+    ) -> Result<(), ProbeError> {
         let Some(done) = self.start_probe(path, probe)? else { return Ok(()) };
         match tokio::time::timeout(HOST_PATH_TIMEOUT, done.wait()).await {
             Ok(()) => Ok(()),
-            Err(_) => Err(describe_timeout(path)),
+            Err(_) => Err(ProbeError::Unresponsive(path.to_owned())),
         }
     }
 
@@ -109,16 +120,13 @@ impl HostPathChecker {
         &self,
         path: &Path,
         probe: impl FnOnce(&Path) + Send + 'static,
-    ) -> Result<Option<Arc<SetOnce<()>>>, String> {
+    ) -> Result<Option<Arc<SetOnce<()>>>, ProbeError> {
         let mut pending = self.0.lock();
         if let Some(done) = pending.get(path) {
             return Ok(Some(Arc::clone(done)));
         }
         if pending.len() >= MAX_PENDING_HOST_PATHS {
-            return Err(format!(
-                "cannot check {} while {MAX_PENDING_HOST_PATHS} other paths are not responding",
-                path.display()
-            ));
+            return Err(ProbeError::TooManyPending(path.to_owned()));
         }
         let shared = self.clone();
         let owned_path = path.to_owned();
@@ -164,7 +172,7 @@ mod tests {
         let hang = |_: &Path| drop(SERVER.blocking_read());
         let outage = SERVER.write().await;
         assert_eq!(
-            paths.check_path(dead, hang).await.unwrap_err(),
+            paths.check_path(dead, hang).await.unwrap_err().to_string(),
             "the filesystem of /dead is not responding"
         );
         assert!(paths.check_path(dead, |_| ()).await.is_err(), "joins the pending probe");
@@ -177,6 +185,7 @@ mod tests {
                 .check_path(Path::new("/well"), |_| ())
                 .await
                 .unwrap_err()
+                .to_string()
                 .contains("other paths are not responding")
         );
         drop(outage);

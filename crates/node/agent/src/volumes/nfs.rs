@@ -61,13 +61,11 @@ fn kernel_may_support_nfs() -> bool {
 pub async fn mount(export: &NfsExport, path: &Path) -> Result<(), Unavailable> {
     let helper = find_mount_helper(export)?;
     let mount_point = path.to_owned();
-    let is_mounted = disk::run_blocking(move || {
-        prepare_mount_point(&mount_point).map_err(|error| error.to_string())
-    });
+    let is_mounted = disk::run_blocking(move || prepare_mount_point(&mount_point));
     if is_mounted
         .await
         .flatten()
-        .map_err(|cause| export.build_error(&cause, "check the data directory"))?
+        .map_err(|cause| export.build_error(&cause.to_string(), "check the data directory"))?
     {
         return Ok(());
     }

@@ -26,6 +26,21 @@ use crate::{
 /// Directory mode with `fsGroup`. The setgid bit makes new files inherit the group.
 pub(super) const GROUP_DIRECTORY_MODE: u32 = 0o2775;
 
+/// Why a volume could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum SetupError {
+    #[error("{}: {source}", path.display())]
+    Create { path: PathBuf, source: io::Error },
+    #[error("fsGroup of {}: {source}", path.display())]
+    FsGroup { path: PathBuf, source: io::Error },
+    #[error("hostPath {}: {source}", path.display())]
+    HostPath { path: PathBuf, source: io::Error },
+    #[error("{account} cannot access {}: {source}", path.display())]
+    Inaccessible { account: String, path: PathBuf, source: io::Error },
+    #[error("{}", format_host_path_mismatch(path.display(), expected))]
+    WrongType { path: PathBuf, expected: &'static str },
+}
+
 /// Returns upstream's error message if a `local` volume's path is not a directory.
 pub fn check_local_volume(preparation: &VolumePreparation) -> Option<String> {
     let (VolumePreparation::Shared { path, kind: HostPathKind::Local, .. }
@@ -44,20 +59,20 @@ pub fn check_local_volume(preparation: &VolumePreparation) -> Option<String> {
 ///
 /// # Errors
 ///
-/// Returns a message with the path if a filesystem operation or the `hostPath` type check fails.
-pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
+/// Fails if a filesystem operation or the `hostPath` type check fails.
+pub fn prepare(preparation: &VolumePreparation) -> Result<(), SetupError> {
     match preparation {
         VolumePreparation::EmptyDir { path, group, mode, memory } => {
             create_empty_dir(path, *group, *mode, *memory)
-                .map_err(|error| format!("{}: {error}", path.display()))
+                .map_err(|source| SetupError::Create { path: path.clone(), source })
         }
         VolumePreparation::Files { path, files, group } => {
             atomic_writer::write(path, files, *group)
-                .map_err(|error| format!("{}: {error}", path.display()))
+                .map_err(|source| SetupError::Create { path: path.clone(), source })
         }
         VolumePreparation::HugePages { path, group, mode, page_bytes, max_bytes } => {
             hugetlbfs::mount(path, *group, *mode, *page_bytes, *max_bytes)
-                .map_err(|error| format!("{}: {error}", path.display()))
+                .map_err(|source| SetupError::Create { path: path.clone(), source })
         }
         // Exports are mounted beforehand, outside the blocking pool.
         VolumePreparation::Kept | VolumePreparation::Image | VolumePreparation::Nfs { .. } => {
@@ -68,7 +83,7 @@ pub fn prepare(preparation: &VolumePreparation) -> Result<(), String> {
             prepare_host_path(path, *kind, None)?;
             match group {
                 Some(group) => ownership::apply_fs_group(path, *group, *on_mismatch)
-                    .map_err(|error| format!("fsGroup of {}: {error}", path.display())),
+                    .map_err(|source| SetupError::FsGroup { path: path.clone(), source }),
                 None => Ok(()),
             }
         }
@@ -184,15 +199,17 @@ pub fn read_file_type(path: &Path, account: Option<&PodAccount>) -> io::Result<f
 ///
 /// # Errors
 ///
-/// Returns a message with the path if it cannot be accessed or created, or has another type.
+/// Fails if the path cannot be accessed or created, or has another type.
 pub fn prepare_host_path(
     path: &Path,
     kind: HostPathKind,
     account: Option<&PodAccount>,
-) -> Result<(), String> {
-    let describe = |error: io::Error| match account {
-        Some(account) => format!("{} cannot access {}: {error}", account.name, path.display()),
-        None => format!("hostPath {}: {error}", path.display()),
+) -> Result<(), SetupError> {
+    let describe = |source| match account {
+        Some(account) => {
+            SetupError::Inaccessible { account: account.name.clone(), path: path.into(), source }
+        }
+        None => SetupError::HostPath { path: path.into(), source },
     };
     let existing = match read_file_type(path, account) {
         Err(error) if account.is_some() && error.kind() != io::ErrorKind::NotFound => {
@@ -201,9 +218,9 @@ pub fn prepare_host_path(
         result => result,
     };
     // Upstream uses this message for missing paths too.
-    let require = |check: fn(&fs::FileType) -> bool, description: &str| match &existing {
+    let require = |check: fn(&fs::FileType) -> bool, expected| match &existing {
         Ok(file_type) if check(file_type) => Ok(()),
-        _ => Err(format_host_path_mismatch(path.display(), description)),
+        _ => Err(SetupError::WrongType { path: path.into(), expected }),
     };
     match kind {
         // A bind mount needs something to bind; as container engines do, an absent path becomes a

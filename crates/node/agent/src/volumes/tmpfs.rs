@@ -44,11 +44,9 @@ impl Tmpfs {
     }
 
     /// Creates a Pod's directory, mounting the tmpfs if needed.
-    pub fn create_pod_dir(&self, pod: &Path) -> Result<(), String> {
+    pub fn create_pod_dir(&self, pod: &Path) -> io::Result<()> {
         let _guard = self.lock();
-        self.mount_once()
-            .and_then(|()| fs::create_dir_all(pod))
-            .map_err(|error| format!("{}: {error}", pod.display()))
+        self.mount_once().and_then(|()| fs::create_dir_all(pod)).map_err(disk::add_path(pod))
     }
 
     /// Removes a Pod's directory if it exists. Returns `true` if the tmpfs is now empty and can be

@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -32,8 +33,23 @@ use crate::{
         sources::SourceRefs,
         volumes::{SizeBudget, VolumeDirs, VolumeFile, VolumePreparation, plan_preparations},
     },
-    volumes::{atomic_writer, confinement, host_paths, nfs, setup, tmpfs::Tmpfs},
+    volumes::{
+        atomic_writer, confinement, host_paths, nfs,
+        setup::{self, SetupError},
+        tmpfs::Tmpfs,
+    },
 };
+
+/// The files of a member's Pod would take more bytes of memory than it may use for them.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the files of the Pod's volumes need {total} bytes of memory, but may take only {limit}; \
+     mount fewer keys, or request more memory"
+)]
+pub struct FilesTooLarge {
+    total: usize,
+    limit: usize,
+}
 
 /// Volume state shared by a Pod's containers.
 #[derive(Debug, Default)]
@@ -136,7 +152,7 @@ impl PodVolumes {
         self: &Arc<Self>,
         account: Option<&PodAccount>,
         work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, String> {
+    ) -> io::Result<T> {
         let volumes = Arc::clone(self);
         let _guard = self.queue.lock().await;
         host_paths::run_blocking(account, move || work(&volumes)).await
@@ -159,7 +175,7 @@ impl PodVolumes {
                 // Boxed to keep the future small for the many Pods without NFS.
                 Box::pin(nfs::mount(export, path))
                     .await
-                    .map_err(|error| ResolveError::set_up(volume, error.to_string()))?;
+                    .map_err(|error| ResolveError::set_up(volume, error))?;
             }
         }
         context.host_paths.check_responsive(preparations, account).await
@@ -195,7 +211,7 @@ impl PodVolumes {
         pod: &Pod,
         path: &Path,
         files: &[VolumeFile],
-    ) -> Result<(), String> {
+    ) -> Result<(), FilesTooLarge> {
         let Some(spec) = pod.spec.as_ref().filter(|_| belongs_to_member(pod)) else {
             return Ok(());
         };
@@ -206,10 +222,7 @@ impl PodVolumes {
         let others = volumes.iter().filter(|(other, _)| *other != path).map(|(_, bytes)| bytes);
         let total = bytes + others.sum::<usize>();
         if total > limit {
-            return Err(format!(
-                "the files of the Pod's volumes need {total} bytes of memory, but may take only \
-                 {limit}; mount fewer keys, or request more memory"
-            ));
+            return Err(FilesTooLarge { total, limit });
         }
         volumes.insert(path.to_owned(), bytes);
         Ok(())
@@ -233,9 +246,9 @@ impl PodVolumes {
         let mut fs_group_applied = self.fs_group_applied.lock();
         let mut has_pod_dir = false;
         for (volume, preparation) in preparations {
-            let setup_error = |reason: String| ResolveError::set_up(volume, reason);
+            let setup_error = |error: SetupError| ResolveError::set_up(volume, error);
             if !has_pod_dir && matches!(preparation, VolumePreparation::Files { .. }) {
-                tmpfs.create_pod_dir(files).map_err(setup_error)?;
+                tmpfs.create_pod_dir(files).map_err(|error| ResolveError::set_up(volume, error))?;
                 has_pod_dir = true;
             }
             // `fsGroup` is not needed, because the user of every container is the account.
@@ -316,7 +329,7 @@ impl PodVolumes {
             let result = self.run_blocking(account, move |volumes| {
                 volumes.set_up(&tmpfs, &dirs.files, &preparations, owner.as_ref())
             });
-            result.await.map_err(ConfigError)??;
+            result.await.map_err(|error| ConfigError(error.to_string()))??;
         }
         Ok(())
     }

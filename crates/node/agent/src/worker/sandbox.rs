@@ -5,20 +5,47 @@ use std::{io, path::PathBuf};
 
 use k8s_openapi::api::{core::v1::Pod, node::v1::RuntimeClass};
 use piecework_client::{Api, error_log::format_api_error};
-use piecework_runtime::{Error, SandboxStatus, resolver};
+use piecework_runtime::{Error, SandboxStatus, host::features::Unavailable, resolver};
 
-use super::{account, cancellation::Cancellation};
+use super::{
+    account::{self, AccountError},
+    cancellation::Cancellation,
+};
 use crate::{
     context::{Context, events, permits::StartKind},
     eviction::runaways,
     host::{disk, paths::parse_log_directory_uid},
     host_limitations::check_user_namespace_conflicts,
+    network::{policy::PolicyError, state::NetworkError},
     node_status::self_check,
     pod::observed::{Observation, VolumeState},
     records,
-    resolve::{dns, sandbox::build_sandbox_spec},
+    resolve::{ConfigError, dns, sandbox::build_sandbox_spec},
     volumes::setup,
 };
+
+/// Why a Pod's sandbox could not be created.
+#[derive(Debug, thiserror::Error)]
+enum SandboxError {
+    #[error("the Pod has no spec")]
+    NoSpec,
+    #[error("failed to read RuntimeClass {name:?}: {}", format_api_error(source))]
+    RuntimeClass { name: String, source: Box<kube::Error> },
+    #[error(transparent)]
+    Account(#[from] AccountError),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
+    #[error(transparent)]
+    Network(#[from] NetworkError),
+    #[error(transparent)]
+    Policy(#[from] PolicyError),
+    #[error(transparent)]
+    Runtime(#[from] Error),
+    #[error(transparent)]
+    Task(#[from] io::Error),
+}
 
 /// Creates the Pod's namespaces, network and cgroup.
 pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -> Observation {
@@ -38,7 +65,8 @@ pub async fn create(context: &Context, pod: &Pod, cancellation: &Cancellation) -
             context.network.backlog.flush().await;
             Observation::SandboxReady { ip, created_at }
         }
-        Some(Err(message)) => {
+        Some(Err(error)) => {
+            let message = error.to_string();
             self_check::interrupt_if_faulty(context, pod).await;
             events::publish_warning(
                 context,
@@ -57,19 +85,19 @@ async fn apply_policies(
     context: &Context,
     pod: &Pod,
     sandbox: &SandboxStatus,
-) -> Result<(), String> {
+) -> Result<(), SandboxError> {
     let uses_host_network = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
     if uses_host_network || context.network.cluster.is_none() {
         return Ok(());
     }
-    context.network.policies.protect(pod, sandbox).await
+    Ok(context.network.policies.protect(pod, sandbox).await?)
 }
 
-async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, String> {
-    let spec = pod.spec.as_ref().ok_or("the Pod has no spec")?;
+async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, SandboxError> {
+    let spec = pod.spec.as_ref().ok_or(SandboxError::NoSpec)?;
     let account = account::find(context, pod).await?;
     if account.is_none() {
-        check_user_namespace_conflicts(spec).map_err(|error| error.to_string())?;
+        check_user_namespace_conflicts(spec)?;
     }
     let own_network = spec.host_network != Some(true);
     let uses_cluster_dns = spec.dns_policy.as_deref() == Some("ClusterFirstWithHostNet");
@@ -90,15 +118,13 @@ async fn try_create(context: &Context, pod: &Pod) -> Result<SandboxStatus, Strin
         // Programs resolve their own host name, and the node's name need not resolve.
         runtime_spec.hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
     }
-    context.runtime.create_sandbox(&runtime_spec).await.map_err(|error| error.to_string())
+    Ok(context.runtime.create_sandbox(&runtime_spec).await?)
 }
 
-async fn fetch_runtime_handler(context: &Context, class: &str) -> Result<String, String> {
+async fn fetch_runtime_handler(context: &Context, class: &str) -> Result<String, SandboxError> {
     match Api::<RuntimeClass>::all(context.client.clone()).get(class).await {
         Ok(class) => Ok(class.handler),
-        Err(error) => {
-            Err(format!("failed to read RuntimeClass {class:?}: {}", format_api_error(&error)))
-        }
+        Err(error) => Err(SandboxError::RuntimeClass { name: class.into(), source: error.into() }),
     }
 }
 
@@ -143,7 +169,7 @@ async fn remove_files(context: &Context, uid: &str) -> io::Result<()> {
         tmpfs.unmount_if_empty()?;
         records::remove(&record)
     };
-    disk::run_blocking(remove).await.map_err(io::Error::other)?
+    disk::run_blocking(remove).await?
 }
 
 /// Removes the volumes and logs of a deleted Pod. If `logs` is `None`, the log directory is found

@@ -19,7 +19,7 @@ use crate::{
     context::{Context, root_ca},
     resolve::{
         claims,
-        sources::{SourceRefs, Sources, TokenRef},
+        sources::{ClaimError, SourceRefs, Sources, TokenRef},
         token::compute_renewal_time,
     },
     volumes::atomic_writer,
@@ -86,15 +86,13 @@ async fn fetch_volume(
     namespace: &str,
     claim: &str,
     owner: Option<&Pod>,
-) -> Result<Result<PersistentVolume, String>, kube::Error> {
+) -> Result<Result<PersistentVolume, ClaimError>, kube::Error> {
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), namespace);
     let Some(pvc) = find(&claims, claim).await? else {
-        return Ok(Err(format!(
-            "failed to fetch PVC from API server: persistentvolumeclaims {claim:?} not found"
-        )));
+        return Ok(Err(ClaimError::Missing(claim.to_owned())));
     };
     if let Some(reason) = owner.and_then(|pod| check_ownership(&pvc, pod)) {
-        return Ok(Err(reason));
+        return Ok(Err(ClaimError::NotOwned { reason }));
     }
     // Check the binding first: the node may not be authorized to read an unbound claim's volume.
     let name = match claims::get_bound_volume_name(&pvc) {
@@ -104,9 +102,7 @@ async fn fetch_volume(
     let volumes: Api<PersistentVolume> = Api::all(context.client.clone());
     Ok(match find(&volumes, name).await? {
         Some(volume) => claims::check_binding(&pvc, volume),
-        None => Err(format!(
-            "failed to fetch PV {name} from API server: persistentvolumes {name:?} not found"
-        )),
+        None => Err(ClaimError::VolumeMissing(name.to_owned())),
     })
 }
 

@@ -41,6 +41,39 @@ const CONFIG_ERROR: &str = "CreateContainerConfigError";
 const CREATE_ERROR: &str = "CreateContainerError";
 pub(super) const WAITING_FOR_DEVICES: &str = "WaitingForDevices";
 
+/// Why a container did not start, as its status and Events show it.
+struct StartError {
+    reason: &'static str,
+    message: String,
+}
+
+impl StartError {
+    const CANCELLED: Self = Self { reason: CANCELLED, message: String::new() };
+
+    fn new(reason: &'static str, error: impl ToString) -> Self {
+        Self { reason, message: error.to_string() }
+    }
+}
+
+impl From<ResolveError> for StartError {
+    fn from(error: ResolveError) -> Self {
+        match error {
+            ResolveError::Config(_) => config_error(error),
+            ResolveError::Volume { .. } | ResolveError::Claim { .. } => {
+                Self::new(FAILED_MOUNT, error)
+            }
+        }
+    }
+}
+
+fn config_error(error: impl ToString) -> StartError {
+    StartError::new(CONFIG_ERROR, error)
+}
+
+fn create_error(error: impl ToString) -> StartError {
+    StartError::new(CREATE_ERROR, error)
+}
+
 /// The container whose PID namespace an ephemeral container joins.
 #[derive(Debug, Clone)]
 pub struct TargetContainer {
@@ -124,7 +157,7 @@ pub async fn start(
                 state: AttemptState::from(state),
             }
         }
-        Err((reason, message)) => {
+        Err(StartError { reason, message }) => {
             self_check::interrupt_if_faulty(context, pod).await;
             if reason == FAILED_MOUNT || reason == WAITING_FOR_DEVICES {
                 events::publish_warning(context, pod, None, reason, message.clone());
@@ -167,16 +200,6 @@ fn prune_logs(directory: &Path, oldest: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Converts an error into the reason and message of a failed start.
-fn to_start_failure(error: ResolveError) -> (&'static str, String) {
-    match error {
-        ResolveError::Config(error) => (CONFIG_ERROR, error.0),
-        volume @ (ResolveError::Volume { .. } | ResolveError::Claim { .. }) => {
-            (FAILED_MOUNT, volume.to_string())
-        }
-    }
-}
-
 /// Describes a host path that a volume requires, and that this node lacks or `account` cannot use.
 async fn find_unusable_source(
     context: &Context,
@@ -202,7 +225,9 @@ async fn find_unusable_source(
                     path.display()
                 ));
             }
-            setup::prepare_host_path(&path, kind, Some(&owner?)).err()
+            setup::prepare_host_path(&path, kind, Some(&owner?))
+                .err()
+                .map(|error| error.to_string())
         };
         if let Ok(Some(message)) = host_paths::run_blocking(account, check).await {
             return Some(message);
@@ -217,24 +242,18 @@ async fn try_start(
     container: &Container,
     attempt: u32,
     StartParams { pod_ip, target, images, volumes, cancellation }: StartParams,
-) -> Result<ContainerStatus, (&'static str, String)> {
-    let config_error = |message: String| (CONFIG_ERROR, message);
-    let create_error = |message: String| (CREATE_ERROR, message);
-    let pod_spec =
-        pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec".to_owned()))?;
+) -> Result<ContainerStatus, StartError> {
+    let pod_spec = pod.spec.as_ref().ok_or_else(|| config_error("the Pod has no spec"))?;
     // Check again, because the Pod can have gained an ephemeral container.
     let account = account::find(context, pod).await.map_err(config_error)?;
-    volumes
-        .ensure_required(context, pod, pod_spec, account.as_ref())
-        .await
-        .map_err(to_start_failure)?;
+    volumes.ensure_required(context, pod, pod_spec, account.as_ref()).await?;
     let reference = container.image.clone().unwrap_or_default();
     let selected = images
         .get(&reference)
         .ok_or_else(|| create_error(format!("image {reference:?} has not been pulled")))?;
     let mut image = access::find(context, pod, &images, &selected)
         .await
-        .map_err(|error| create_error(error.to_string()))?
+        .map_err(create_error)?
         .ok_or_else(|| {
             create_error(format!("image {reference:?} was removed before the container started"))
         })?;
@@ -294,34 +313,27 @@ async fn try_start(
         }
         target => target.and_then(|target| target.id),
     };
-    let (mut runtime_spec, plan) = build_container_spec(&inputs).map_err(to_start_failure)?;
-    add_layers(context, pod, container, &images, &mut runtime_spec.mounts)
-        .await
-        .map_err(to_start_failure)?;
-    volumes
-        .ensure_reachable(context, &plan.preparations, account.as_ref())
-        .await
-        .map_err(to_start_failure)?;
+    let (mut runtime_spec, plan) = build_container_spec(&inputs)?;
+    add_layers(context, pod, container, &images, &mut runtime_spec.mounts).await?;
+    volumes.ensure_reachable(context, &plan.preparations, account.as_ref()).await?;
     if runtime_spec.is_command
         && let Some(message) =
             find_unusable_source(context, &plan.preparations, account.as_ref()).await
     {
         // A manifest waits for the path, as on Kubernetes. A command would wait unnoticed.
         context.evict(uid, PodEviction { message, by_pressure: false });
-        return Err((CANCELLED, String::new()));
+        return Err(StartError::CANCELLED);
     }
     if runtime_spec.needs_all_input() && context.runtime.hides_lost_input() {
         let message = "piping input to a command requires the built-in runtime; pass a file with \
                        --upload, or add < /dev/null if it reads none";
         context.evict(uid, PodEviction { message: message.into(), by_pressure: false });
-        return Err((CANCELLED, String::new()));
+        return Err(StartError::CANCELLED);
     }
     if attempt > MAX_PREVIOUS_LOGS {
         let logs = context.paths.container_logs(pod, &container.name);
-        let prune = move || {
-            prune_logs(&logs, attempt - MAX_PREVIOUS_LOGS)
-                .map_err(|error| format!("{}: {error}", logs.display()))
-        };
+        let prune =
+            move || prune_logs(&logs, attempt - MAX_PREVIOUS_LOGS).map_err(disk::add_path(&logs));
         disk::run_blocking(prune).await.flatten().map_err(create_error)?;
     }
     let tmpfs = context.tmpfs.clone();
@@ -332,12 +344,12 @@ async fn try_start(
         let score = &mut runtime_spec.resources.oom_score_adj;
         *score = (*score).max(Some(0));
     }
-    volumes.charge_files(pod, &plan.preparations).map_err(to_start_failure)?;
+    volumes.charge_files(pod, &plan.preparations)?;
     let mut mounts = std::mem::take(&mut runtime_spec.mounts);
     let owner = account.clone();
     let prepare = move |volumes: &PodVolumes| {
         let account = owner.as_ref();
-        volumes.set_up(&tmpfs, &files, &plan.preparations, account).map_err(to_start_failure)?;
+        volumes.set_up(&tmpfs, &files, &plan.preparations, account)?;
         if account.is_some() {
             confinement::assign_owners(&mut mounts, &plan.preparations);
         }
@@ -367,8 +379,8 @@ async fn try_start(
     let mut devices = acquired.map_err(|error| match error {
         DeviceError::Unavailable { .. }
         | DeviceError::HeldByOtherAgent(_)
-        | DeviceError::Contended => (WAITING_FOR_DEVICES, error.to_string()),
-        _ => create_error(error.to_string()),
+        | DeviceError::Contended => StartError::new(WAITING_FOR_DEVICES, error),
+        _ => create_error(error),
     })?;
     if let Some(host) = &mut runtime_spec.host {
         context.devices.confine(host, &devices);
@@ -395,10 +407,10 @@ async fn try_start(
         StartKind::Container,
         cancellation.run_unless_cancelled(context.runtime.start_container(&runtime_spec)),
     );
-    started.await.ok_or((CANCELLED, String::new()))?.map_err(|error| match error {
+    started.await.ok_or(StartError::CANCELLED)?.map_err(|error| match error {
         piecework_runtime::Error::NotFound(id) if id == uid => {
-            (SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated".into())
+            StartError::new(SANDBOX_CHANGED, "the Pod's sandbox has died and will be recreated")
         }
-        error => create_error(error.to_string()),
+        error => create_error(error),
     })
 }

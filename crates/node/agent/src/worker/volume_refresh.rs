@@ -4,7 +4,7 @@
 //! A refresh runs when a token is due, when the Pod's metadata changes, and periodically, as in the
 //! kubelet. Polling is cheaper than a watch per ConfigMap per Pod.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
@@ -16,12 +16,16 @@ use piecework_client::{
 };
 use tokio::sync::watch;
 
-use super::{pod_volumes::PodVolumes, sources};
+use super::{
+    pod_volumes::{FilesTooLarge, PodVolumes},
+    sources,
+};
 use crate::{
     context::{Context, root_ca},
     host::disk,
     limits::{MAX_CLOCK_SKEW, VOLUME_REFRESH_PERIOD, WRITE_RETRY_BASE, WRITE_RETRY_CAP},
     resolve::{
+        ConfigError,
         projected::VolumeInputs,
         sources::{SourceRefs, Sources},
         token::{compute_renewal_time, compute_renewal_time_since},
@@ -29,6 +33,21 @@ use crate::{
     },
     volumes::atomic_writer,
 };
+
+/// Why a volume keeps its old files.
+#[derive(Debug, thiserror::Error)]
+enum RefreshError {
+    #[error("{}", format_api_error(.0))]
+    Fetch(#[from] kube::Error),
+    #[error("{volume}: {source}")]
+    Write { volume: String, source: io::Error },
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    TooLarge(#[from] FilesTooLarge),
+    #[error(transparent)]
+    Task(#[from] io::Error),
+}
 
 /// Returns `true` if the Pod has a volume that needs refreshing.
 pub fn is_needed(pod: &Pod) -> bool {
@@ -106,8 +125,7 @@ pub async fn run(
             }
             Err(error) => {
                 tracing::warn!(
-                    uid = pod.metadata.uid.as_deref(),
-                    error,
+                    uid = pod.metadata.uid.as_deref(), %error,
                     "failed to refresh volume; retrying"
                 );
                 due = context.clock.now().checked_add(backoff.record_failure()).ok();
@@ -169,7 +187,7 @@ async fn refresh(
     context: &Context,
     pod: &Pod,
     pod_volumes: &Arc<PodVolumes>,
-) -> Result<Option<Timestamp>, String> {
+) -> Result<Option<Timestamp>, RefreshError> {
     let mut due = None;
     let mut failure = None;
     for volume in refreshable_volumes(pod) {
@@ -186,7 +204,7 @@ async fn refresh_volume(
     pod: &Pod,
     volume: &Volume,
     pod_volumes: &Arc<PodVolumes>,
-) -> Result<Option<Timestamp>, String> {
+) -> Result<Option<Timestamp>, RefreshError> {
     let path = context
         .paths
         .tmpfs_volumes(pod.metadata.uid.as_deref().unwrap_or_default())
@@ -199,22 +217,21 @@ async fn refresh_volume(
     let mut refs = SourceRefs::default();
     refs.add_volume(volume);
     let start = context.clock.now();
-    let fetched =
-        sources::fetch(context, pod, &refs).await.map_err(|error| format_api_error(&error))?;
+    let fetched = sources::fetch(context, pod, &refs).await?;
     let inputs = VolumeInputs {
         pod,
         facts: &context.facts,
         sources: &fetched,
         budget: volumes::SizeBudget::default(),
     };
-    let files = volumes::build_api_files(volume, &inputs).map_err(|error| error.0)?;
+    let files = volumes::build_api_files(volume, &inputs)?;
     pod_volumes.charge_volume(pod, &path, &files)?;
     let group = pod.spec.as_ref().and_then(volumes::fs_group);
     let written = pod_volumes.run_blocking(None, move |pod_volumes| {
         let removed = pod_volumes.lock();
         if *removed { Ok(()) } else { atomic_writer::write(&path, &files, group) }
     });
-    written.await?.map_err(|error| format!("{}: {error}", volume.name))?;
+    written.await?.map_err(|source| RefreshError::Write { volume: volume.name.clone(), source })?;
     Ok(compute_next_renewal(&fetched, start))
 }
 

@@ -58,7 +58,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
         tokio::time::sleep(pause).await;
         let file = Arc::clone(&requests);
         let read = move || (read_number(&file), is_waiting_for_space(&file));
-        let (latest, is_waiting) = disk::run_blocking(read).await.map_err(io::Error::other)?;
+        let (latest, is_waiting) = disk::run_blocking(read).await?;
         number = latest?;
         if is_waiting {
             let _ = timeout(TRANSFER_RETRY_CAP, repeat_warning(context, pod, DISK_FULL)).await;
@@ -72,7 +72,7 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
         write_receipt(&receipts, number, receipt)?;
         if needs_sync { receipts.sync_data() } else { Ok(()) }
     };
-    disk::run_blocking(write).await.map_err(io::Error::other)?
+    disk::run_blocking(write).await?
 }
 
 pub(super) async fn store(
@@ -87,8 +87,7 @@ pub(super) async fn store(
         let _permit = context.permits.acquire_outbox(pod).await;
         let file = outbox.try_clone();
         let bundle = disk::run_blocking(move || Bundle::open(file?)).await;
-        let bundle = bundle.map_err(io::Error::other).flatten();
-        let bundle = Arc::new(bundle.map_err(piecework_content::Error::Io)?);
+        let bundle = Arc::new(bundle.flatten().map_err(piecework_content::Error::Io)?);
         let stored = store_bundle(bundle, &blobs).await?;
         // The report that names the root can be delayed for any length of time.
         if let Some(job_uid) = find_job_uid(pod) {

@@ -75,7 +75,7 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
         write_receipt(&receipts, item.number, Ok(root))?;
         receipts.sync_data()
     };
-    disk::run_blocking(write).await.map_err(io::Error::other)?
+    disk::run_blocking(write).await?
 }
 
 /// Returns `None` if the item has no files to collect.
@@ -99,7 +99,7 @@ async fn build_bundle(context: &Context, pod: &Pod, item: PendingItem) -> io::Re
         };
         run_as(user.as_ref(), || copy_changes(&parent, &patterns, item, bundle))?
     };
-    host_paths::run_blocking(member.as_ref(), build).await.map_err(io::Error::other)?
+    host_paths::run_blocking(member.as_ref(), build).await?
 }
 
 fn open_directory(path: &Path) -> io::Result<File> {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::files::UPLOAD_ANNOTATION;
 use piecework_content::{BlobStore, Digest};
 use piecework_images::Meter;
-use piecework_snapshot::{Error, Result, Snapshot};
+use piecework_snapshot::{Error, Snapshot};
 
 use super::{open_store, retry, upload_cache::CachedUpload};
 use crate::{
@@ -17,6 +17,17 @@ use crate::{
     pressure::storage_limits::{self, StorageUsage},
 };
 
+/// Why a Pod's upload is not available to its container.
+#[derive(Debug, thiserror::Error)]
+pub enum UploadError {
+    #[error("node {node} cannot fetch the upload: {source}")]
+    Fetch { node: String, source: Error },
+    #[error("failed to link the upload to {}: {source}", path.display())]
+    Link { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Task(#[from] io::Error),
+}
+
 /// Waits until the Pod's upload is cached. If it never will be, fails the Pod and does not return.
 pub async fn prefetch(context: &Context, pod: &Pod) {
     let transfer = || check_and_fetch(context, pod);
@@ -25,7 +36,8 @@ pub async fn prefetch(context: &Context, pod: &Pod) {
             Ok(None) => return,
             Ok(Some(excess)) => (excess, false),
             // Another node may have room, so the item keeps its retries.
-            Err(error) => (describe(context, &error), matches!(error, Error::Write(..))),
+            Err(error @ Error::Write(..)) => (add_node(context, error).to_string(), true),
+            Err(error) => (add_node(context, error).to_string(), false),
         };
     let eviction = PodEviction { message, by_pressure };
     context.evict(pod.metadata.uid.as_deref().unwrap_or_default(), eviction);
@@ -38,20 +50,20 @@ pub async fn prefetch(context: &Context, pod: &Pod) {
 /// # Errors
 ///
 /// Fails if the upload cannot be fetched or linked.
-pub async fn link(context: &Context, pod: &Pod, path: PathBuf) -> Result<bool, String> {
-    let upload = fetch(context, pod).await.map_err(|error| describe(context, &error))?;
+pub async fn link(context: &Context, pod: &Pod, path: PathBuf) -> Result<bool, UploadError> {
+    let upload = fetch(context, pod).await.map_err(|error| add_node(context, error))?;
     let Some(upload) = upload else { return Ok(false) };
     let create = move || match fs::hard_link(upload.path(), &path) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(format!("failed to link the upload to {}: {error}", path.display()))
+        Err(source) if source.kind() != io::ErrorKind::AlreadyExists => {
+            Err(UploadError::Link { path, source })
         }
         _ => Ok(true),
     };
-    disk::run_blocking(create).await.flatten()
+    disk::run_blocking(create).await?
 }
 
 /// Fetches the upload, or else describes the storage limit or budget that it exceeds.
-async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>> {
+async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>, Error> {
     let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) else { return Ok(None) };
     let root: Digest = text.parse()?;
     let store = open_store(context, pod);
@@ -80,7 +92,7 @@ async fn check_and_fetch(context: &Context, pod: &Pod) -> Result<Option<String>>
     fetch(context, pod).await.map(|_| None)
 }
 
-async fn fetch(context: &Context, pod: &Pod) -> Result<Option<CachedUpload>> {
+async fn fetch(context: &Context, pod: &Pod) -> Result<Option<CachedUpload>, Error> {
     let Some(text) = find_annotation(pod, UPLOAD_ANNOTATION) else { return Ok(None) };
     let root: Digest = text.parse()?;
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -88,6 +100,6 @@ async fn fetch(context: &Context, pod: &Pod) -> Result<Option<CachedUpload>> {
     context.uploads.fetch(&store, namespace, &root).await.map(Some)
 }
 
-fn describe(context: &Context, error: &Error) -> String {
-    format!("node {} cannot fetch the upload: {error}", context.facts.node_name)
+fn add_node(context: &Context, source: Error) -> UploadError {
+    UploadError::Fetch { node: context.facts.node_name.clone(), source }
 }

@@ -161,7 +161,7 @@ impl UploadCache {
         &self,
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
-        let result = disk::run_blocking(work).await.map_err(io::Error::other).flatten();
+        let result = disk::run_blocking(work).await.flatten();
         result.map_err(|error| Error::Write(self.directory.clone(), error))
     }
 }

@@ -165,7 +165,7 @@ async fn build_streaming_body(reader: Box<dyn Read + Send>) -> kube::Result<Body
             (&mut reader).take(CHUNK_BYTES).read_to_end(&mut chunk)?;
             Ok((!chunk.is_empty()).then(|| (Frame::data(Bytes::from(chunk)), reader)))
         };
-        disk::run_blocking(read).await.map_err(io::Error::other)?
+        disk::run_blocking(read).await?
     });
     let mut response = Some(Response::new(StreamBody::new(chunks)));
     let service = tower::service_fn(move |_: Request<Body>| {

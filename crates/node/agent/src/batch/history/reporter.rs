@@ -130,8 +130,8 @@ impl Reporter {
         open: impl FnOnce() -> io::Result<Output> + Send + 'static,
     ) -> Result<(), RequestError> {
         let _permit = self.permits.acquire().await;
-        let output = disk::run_blocking(move || open().map_err(|error| error.to_string())).await;
-        let output = output.flatten().map_err(RequestError::Transient)?;
+        let output = disk::run_blocking(open).await.flatten();
+        let output = output.map_err(|error| RequestError::Transient(error.to_string()))?;
         let large = RECORD_TIMEOUT + Duration::from_secs(bytes / MIN_UPLOAD_BYTES_PER_SECOND);
         let timeouts = Timeouts { inline: RECORD_TIMEOUT, large };
         self.confirm(api::deliver(&self.client, report, output, timeouts).await).await

@@ -51,7 +51,7 @@ pub async fn forward(directory: PathBuf, mut updates: watch::Receiver<Option<Arc
             let path = directory.join(CONTROL_FILE);
             let bytes = wanted.encode();
             let append = move || File::options().append(true).open(path)?.write_all(&bytes);
-            match disk::run_blocking(append).await.map_err(io::Error::other).flatten() {
+            match disk::run_blocking(append).await.flatten() {
                 Ok(()) => written = Some(wanted),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return,
                 Err(error) => {

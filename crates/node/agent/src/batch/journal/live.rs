@@ -91,7 +91,7 @@ impl LiveItem {
         loop {
             let read = move || self.read_records().map(|records| (self, records));
             let records;
-            (self, records) = disk::run_blocking(read).await.map_err(io::Error::other)??;
+            (self, records) = disk::run_blocking(read).await??;
             let text = if records.is_empty() { decoder.flush() } else { decoder.decode(&records) };
             if (!text.is_empty() && output.send(Ok(text.into())).await.is_err())
                 || decoder.is_at_limit()

@@ -14,7 +14,10 @@ use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use piecework_api::pod::has_terminated;
-use piecework_client::informer::{Delta, Informer};
+use piecework_client::{
+    error_log::format_api_error,
+    informer::{Delta, Informer},
+};
 use piecework_runtime::{ContainerState, SandboxStatus};
 use tokio::{
     sync::{Notify, oneshot},
@@ -24,6 +27,24 @@ use tokio::{
 use self::compile::{Endpoint, Endpoints, PodIdentity};
 pub use self::sync::run;
 use crate::limits::POLICY_WAIT;
+
+/// Why a Pod's NetworkPolicies are not in force. All Pods that wait for a sync get its error.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum PolicyError {
+    #[error("timed out listing NetworkPolicies")]
+    ListTimedOut,
+    #[error("failed to read NetworkPolicies: {}", format_api_error(.0))]
+    List(Arc<kube::Error>),
+    #[error("timed out applying NetworkPolicies")]
+    ApplyTimedOut,
+    #[error("failed to apply NetworkPolicies: {0}")]
+    Apply(Arc<piecework_runtime::Error>),
+    #[error(
+        "NetworkPolicy {policy} selects the Pod, but node {node:?} cannot enforce \
+         NetworkPolicies: {reason}"
+    )]
+    Unenforceable { policy: String, node: String, reason: String },
+}
 
 /// The handle through which Pod workers and informers reach the sync loop.
 #[derive(Default)]
@@ -49,7 +70,7 @@ struct EnforcerState {
 /// A Pod that waits for its rules.
 struct StartRequest {
     pod: Arc<PodIdentity>,
-    reply: oneshot::Sender<Result<(), String>>,
+    reply: oneshot::Sender<Result<(), PolicyError>>,
 }
 
 impl PolicyEnforcer {
@@ -79,7 +100,7 @@ impl PolicyEnforcer {
     ///
     /// Fails if the policies cannot be read or programmed in time, or if one selects the Pod and
     /// this node cannot enforce it. No container may start then.
-    pub async fn protect(&self, pod: &Pod, sandbox: &SandboxStatus) -> Result<(), String> {
+    pub async fn protect(&self, pod: &Pod, sandbox: &SandboxStatus) -> Result<(), PolicyError> {
         let pod = Arc::new(PodIdentity::from_pod(pod));
         let (reply, result) = oneshot::channel();
         {
@@ -100,7 +121,7 @@ impl PolicyEnforcer {
         self.requested.notify_one();
         match timeout(POLICY_WAIT, result).await {
             Ok(Ok(result)) => result,
-            _ => Err("timed out applying NetworkPolicies".into()),
+            _ => Err(PolicyError::ApplyTimedOut),
         }
     }
 

@@ -21,7 +21,6 @@ use piecework_api::{admission::network_policy::UNSUPPORTED_ANNOTATION, pod::has_
 use piecework_client::{
     Api,
     backoff::{Backoff, RetryLimits},
-    error_log::format_api_error,
     informer::{Informer, object_key},
     patch::{Patch, patch},
 };
@@ -37,6 +36,7 @@ use tokio::{
 };
 
 use super::{
+    PolicyError,
     compile::{self, Endpoints, Labels, PodIdentity, Snapshot},
     peers::PeerWatch,
 };
@@ -182,34 +182,32 @@ impl PolicySyncer<'_> {
         }
     }
 
-    fn check_enforceable(&self, pod: &PodIdentity) -> Result<(), String> {
+    fn check_enforceable(&self, pod: &PodIdentity) -> Result<(), PolicyError> {
         if let Some(reason) = self.unsupported.get()
             && self.is_left_to_cni != Some(true)
             && let Some(policy) = self.policies.iter().find(|policy| compile::selects(policy, pod))
         {
-            return Err(format!(
-                "NetworkPolicy {} selects the Pod, but node {:?} cannot enforce NetworkPolicies: \
-                 {reason}",
-                object_key(&policy.metadata),
-                self.network.node
-            ));
+            return Err(PolicyError::Unenforceable {
+                policy: object_key(&policy.metadata),
+                node: self.network.node.clone(),
+                reason: reason.clone(),
+            });
         }
         Ok(())
     }
 
-    async fn sync(&mut self, relist: bool) -> Result<(), String> {
+    async fn sync(&mut self, relist: bool) -> Result<(), PolicyError> {
         if relist {
             let result = timeout(POLICY_WAIT, self.relist()).await;
-            result.map_err(|_| "timed out listing NetworkPolicies")?.map_err(|error| {
-                format!("failed to read NetworkPolicies: {}", format_api_error(&error))
-            })?;
+            let result = result.map_err(|_| PolicyError::ListTimedOut)?;
+            result.map_err(|error| PolicyError::List(error.into()))?;
         }
         let result = if self.needs_filter() {
             self.apply_filter().await
         } else {
             self.remove_filter().await
         };
-        result.map_err(|error| format!("failed to apply NetworkPolicies: {error}"))?;
+        result.map_err(|error| PolicyError::Apply(error.into()))?;
         self.reassigned.clear();
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Parses the query parameters of streaming requests, using the kubelet's names.
 
 use percent_encoding::percent_decode_str;
+use piecework_api::InvalidValue;
 use piecework_streaming::StreamOptions;
 
 /// A decoded query.
@@ -22,7 +23,7 @@ impl StreamQuery {
     /// # Errors
     ///
     /// Fails on invalid UTF-8 or an invalid port.
-    pub fn parse(query: Option<&str>) -> Result<Self, String> {
+    pub fn parse(query: Option<&str>) -> Result<Self, InvalidValue> {
         let mut parsed = StreamQuery::default();
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -35,11 +36,9 @@ impl StreamQuery {
                 "error" => parsed.stderr = enabled,
                 "tty" => parsed.tty = enabled,
                 "outside" => parsed.outside = enabled,
-                "port" => parsed.ports.push(
-                    value
-                        .parse()
-                        .map_err(|_| format!("port {value:?} is not a number from 1 to 65535"))?,
-                ),
+                "port" => parsed.ports.push(value.parse().map_err(|_| {
+                    InvalidValue::new(format!("port {value:?} is not a number from 1 to 65535"))
+                })?),
                 _ => {}
             }
         }
@@ -51,9 +50,9 @@ impl StreamQuery {
     /// # Errors
     ///
     /// Fails if none of stdin, stdout and stderr is requested.
-    pub fn to_stream_options(&self) -> Result<StreamOptions, String> {
+    pub fn to_stream_options(&self) -> Result<StreamOptions, InvalidValue> {
         if !(self.stdin || self.stdout || self.stderr) {
-            return Err("you must specify at least 1 of stdin, stdout, stderr".into());
+            return Err(InvalidValue::new("you must specify at least 1 of stdin, stdout, stderr"));
         }
         // A TTY merges stderr into stdout.
         Ok(StreamOptions {
@@ -65,12 +64,12 @@ impl StreamQuery {
     }
 }
 
-fn decode(text: &str) -> Result<String, String> {
+fn decode(text: &str) -> Result<String, InvalidValue> {
     let spaced = text.replace('+', " ");
     percent_decode_str(&spaced)
         .decode_utf8()
         .map(|text| text.into_owned())
-        .map_err(|_| format!("{text:?} is not UTF-8"))
+        .map_err(|_| InvalidValue::new(format!("{text:?} is not UTF-8")))
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use axum::{
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Pod;
+use piecework_api::InvalidValue;
 use piecework_batch_api::team::ACCOUNT_ANNOTATION;
 use piecework_runtime::ExecSpec;
 use piecework_streaming::{
@@ -56,6 +57,10 @@ struct PathParams {
 
 fn reject(code: u16, message: impl Into<String>) -> NegotiationError {
     NegotiationError { code, message: message.into(), accepted: Vec::new() }
+}
+
+fn reject_query(error: InvalidValue) -> NegotiationError {
+    reject(400, error.to_string())
 }
 
 fn build_rejection_response(rejection: NegotiationError) -> Response {
@@ -140,12 +145,11 @@ async fn prepare_exec(
     request: &mut Request,
 ) -> Result<(NegotiatedUpgrade, ExecSession), NegotiationError> {
     let pod = find_pod(state, params).await?;
-    let query =
-        StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let query = StreamQuery::parse(request.uri().query()).map_err(reject_query)?;
     if query.command.is_empty() {
         return Err(reject(400, "you must specify at least 1 command"));
     }
-    query.to_stream_options().map_err(|message| reject(400, message))?;
+    query.to_stream_options().map_err(reject_query)?;
     let container = find_running_container(
         state,
         &pod,
@@ -214,9 +218,8 @@ async fn prepare_attach(
     request: &mut Request,
 ) -> Result<(NegotiatedUpgrade, AttachSession), NegotiationError> {
     let pod = find_pod(state, params).await?;
-    let query =
-        StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
-    let streams = query.to_stream_options().map_err(|message| reject(400, message))?;
+    let query = StreamQuery::parse(request.uri().query()).map_err(reject_query)?;
+    let streams = query.to_stream_options().map_err(reject_query)?;
     let needs_all_input = spec::find_container(&pod, &params.container).is_some_and(|container| {
         container.stdin_once == Some(true)
             && container.tty != Some(true)
@@ -331,8 +334,7 @@ async fn prepare_forward(
     request: &mut Request,
 ) -> Result<(NegotiatedUpgrade, ForwardSession), NegotiationError> {
     let pod = find_pod(state, params).await?;
-    let query =
-        StreamQuery::parse(request.uri().query()).map_err(|message| reject(400, message))?;
+    let query = StreamQuery::parse(request.uri().query()).map_err(reject_query)?;
     let (negotiated, upgrade) = negotiate_upgrade(SessionKind::PortForward, request)?;
     if matches!(negotiated.protocol, Protocol::WebSocketPorts(_)) {
         check_ports(&query.ports).map_err(|error| reject(400, error.to_string()))?;
