@@ -36,7 +36,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("serving", &["api", "json"]),
     ("reconcile", &["api", "batch-api", "codec", "json"]),
     ("scheduler", &["api", "batch-api", "codec"]),
-    ("explain", &["api", "batch-api", "reconcile", "scheduler"]),
+    ("explain", &["api", "batch-api", "codec", "reconcile", "scheduler"]),
     ("store", &["telemetry"]),
     ("content", &["fs", "proxy", "telemetry", "tls"]),
     ("history", &["api", "batch-api", "codec", "content", "fs", "logs", "telemetry", "tls"]),

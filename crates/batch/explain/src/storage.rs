@@ -85,8 +85,12 @@ fn predict_binding(
                 });
             }
             VolumeStep::PatchVolume { volume, patch } => {
-                let reference = &patch["spec"]["claimRef"];
-                if reference["namespace"] == *namespace && reference["name"] == *name {
+                let patch: PersistentVolume =
+                    piecework_codec::from_value(patch).unwrap_or_default();
+                let reference = patch.spec.and_then(|spec| spec.claim_ref).unwrap_or_default();
+                if reference.namespace.as_ref() == Some(&namespace)
+                    && reference.name.as_ref() == Some(&name)
+                {
                     chosen = Some(&volume.name);
                 }
             }

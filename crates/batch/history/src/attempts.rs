@@ -3,6 +3,7 @@
 use base64::prelude::{BASE64_STANDARD, Engine};
 use piecework_batch_api::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
 use rusqlite::{ToSql, params};
+use serde::Deserialize;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
@@ -232,11 +233,18 @@ pub(crate) fn list_by_item(db: &Connection, job: i64, index: u32) -> Result<Vec<
     rows.into_iter().filter_map(|row| db.skip_undecodable(job, row).transpose()).collect()
 }
 
+/// Only these fields are decoded, so that the attempts of other versions can be read too.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct AttemptLocation {
+    pod_uid: String,
+    node: String,
+}
+
 pub(crate) fn find_node(db: &Connection, job: i64, pod_uid: &str) -> Result<Option<String>> {
     db.find_map(&format!("SELECT attempt FROM attempts WHERE {OF_POD}"), (job, pod_uid), |row| {
-        // This also reads the attempts of other versions.
-        let Ok(Json::<serde_json::Value>(attempt)) = row.get(0) else { return Ok(None) };
-        Ok(attempt["node"].as_str().filter(|_| attempt["podUid"] == pod_uid).map(str::to_owned))
+        let Ok(Json::<AttemptLocation>(found)) = row.get(0) else { return Ok(None) };
+        Ok((found.pod_uid == pod_uid).then_some(found.node))
     })
 }
 

@@ -4,15 +4,14 @@
 
 use std::fs;
 
-use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
 use piecework_batch_api::{
     extensions::SUBMITTER_ANNOTATION,
-    history::{JobOutcome, JobRecord, JobTotals},
+    history::{JobOutcome, JobRecord, JobTotals, RecordMetadata},
     items::RERUN_OF_ANNOTATION,
     sweep::{COMMAND_LINE_ANNOTATION, Continuation, DIRECTORY_ANNOTATION, SWEEP_ANNOTATION},
 };
 use rusqlite::{ErrorCode, TransactionBehavior::Immediate, params_from_iter, types::ToSqlOutput};
-use serde_json::Value;
 
 use crate::{
     Error, JobSnapshot, Origin, Result, attempts,
@@ -174,27 +173,37 @@ fn rebuild_records(source: &rusqlite::Connection, target: &Connection) -> Result
 }
 
 fn summarize_manifest(compressed: &[u8]) -> Option<JobRecord> {
-    let job: Value = records::decode_manifest(compressed).ok()?;
-    let find_annotation = |key: &str| job["metadata"]["annotations"][key].as_str();
+    let job: Job = piecework_codec::from_value(records::decode_manifest(compressed).ok()?).ok()?;
+    let Job { metadata, spec, status } = job;
+    let status = status.unwrap_or_default();
+    let find_annotation = |key: &str| metadata.annotations.as_ref()?.get(key).map(String::as_str);
     let sweep = find_annotation(SWEEP_ANNOTATION).and_then(|text| Continuation::parse(text).ok());
-    let mut conditions = job["status"]["conditions"].as_array().into_iter().flatten();
-    let end = conditions.find_map(|condition| {
-        let outcome: JobOutcome = serde_json::from_value(condition["type"].clone()).ok()?;
-        let time: Timestamp = condition["lastTransitionTime"].as_str()?.parse().ok()?;
-        (condition["status"] == "True").then_some((outcome, time))
+    let end = status.conditions.iter().flatten().find_map(|condition| {
+        let outcome = match (condition.type_.as_str(), condition.status.as_str()) {
+            ("Complete", "True") => JobOutcome::Complete,
+            ("Failed", "True") => JobOutcome::Failed,
+            _ => return None,
+        };
+        Some((outcome, condition.last_transition_time.as_ref()?.0))
     });
     Some(JobRecord {
-        metadata: serde_json::from_value(job["metadata"].clone()).ok()?,
+        metadata: RecordMetadata {
+            name: metadata.name.unwrap_or_default(),
+            namespace: metadata.namespace.unwrap_or_default(),
+            uid: metadata.uid?,
+            creation_timestamp: metadata.creation_timestamp.map(|time| time.0).unwrap_or_default(),
+            labels: metadata.labels.unwrap_or_default(),
+        },
         outcome: end.map_or(JobOutcome::Active, |(outcome, _)| outcome),
         finished_at: end.map(|(_, time)| time),
         rerun_of: find_annotation(RERUN_OF_ANNOTATION).map(str::to_owned),
-        sweep: sweep.map(|place| Continuation { indexes: None, ..place }),
+        sweep: sweep.map(|sweep| Continuation { indexes: None, ..sweep }),
         command: find_annotation(COMMAND_LINE_ANNOTATION).map(str::to_owned),
         directory: find_annotation(DIRECTORY_ANNOTATION).map(str::to_owned),
         submitter: find_annotation(SUBMITTER_ANNOTATION).map(str::to_owned),
         totals: JobTotals {
-            items: job["spec"]["completions"].as_u64(),
-            succeeded_items: job["status"]["succeeded"].as_u64().unwrap_or_default(),
+            items: spec.and_then(|spec| spec.completions?.try_into().ok()),
+            succeeded_items: status.succeeded.and_then(|count| count.try_into().ok()).unwrap_or(0),
             ..JobTotals::default()
         },
         ..JobRecord::default()
