@@ -24,7 +24,8 @@ use piecework_content::{BlobStore, Bucket, Digest, Hasher, RetryingStore, read_r
 use piecework_jobs::{fields::encode, requests::decode};
 use piecework_runner::{
     handover::{
-        OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, lengthen_pause, read_number, write_receipt,
+        OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE, Response, lengthen_pause, read_number,
+        write_response,
     },
     plan::UPLOAD_FILE,
 };
@@ -107,18 +108,19 @@ impl PodStore {
         let open =
             |name| File::options().read(true).write(true).open(Path::new(DIRECTORY).join(name));
         let requests = open(REQUEST_FILE)?;
-        let replies = open(RECEIPT_FILE)?;
+        let responses = open(RESPONSE_FILE)?;
         loop {
             let mut pause = Duration::ZERO;
-            while read_number(&requests)? == read_number(&replies)? {
+            while read_number(&requests)? == read_number(&responses)? {
                 pause = lengthen_pause(pause);
                 tokio::time::sleep(pause).await;
             }
             let bundle = Arc::new(Bundle::open(open(OUTBOX_FILE)?)?);
-            let stored = store_bundle(bundle, &self.blobs).await;
-            let reply = stored.map(|stored| stored.root);
-            let reply = reply.map_err(|error| transfer.redact(error.to_string()));
-            write_receipt(&replies, read_number(&requests)?, reply)?;
+            let response = match store_bundle(bundle, &self.blobs).await {
+                Ok(stored) => Response::Stored(stored.root),
+                Err(error) => Response::Failed(transfer.redact(error.to_string())),
+            };
+            write_response(&responses, read_number(&requests)?, response)?;
         }
     }
 

@@ -229,7 +229,7 @@ impl Archive {
         self.record_fenced_attempts(job_uid, entries, source, Fence::default())
     }
 
-    /// Like [`Archive::record_attempts`], unless the Job was settled after `fence`.
+    /// Like [`Archive::record_attempts`], but fails if `fence` is outdated.
     pub fn record_fenced_attempts(
         &self,
         job_uid: &str,

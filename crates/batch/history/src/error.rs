@@ -21,7 +21,7 @@ pub enum Error {
     /// An argument is malformed. Do not retry.
     #[error("{0}")]
     Invalid(String),
-    /// The Job was settled after the [`Fence`](crate::Fence) of a report. Check the report again.
+    /// The Job's [`Fence`](crate::Fence) has advanced since a report began. Check the report again.
     #[error("the Job changed while the report was checked; try again")]
     Outdated,
     /// The database is corrupt. The next call uses a new one.

@@ -183,13 +183,13 @@ fn collect_groups(
         Ok(())
     })?;
     let mut groups = merge_rare_lines(groups);
-    let working = if groups.is_empty() { BTreeSet::new() } else { find_working_places(db, job)? };
+    let working = if groups.is_empty() { BTreeSet::new() } else { list_working_hardware(db, job)? };
     for group in &mut groups {
         let indexes: ItemIndexes = group.indexes.drain(..).collect();
         group.items = indexes.len().into();
         group.indexes = indexes.iter().take(LISTED_INDEXES).collect();
         group.all_indexes = indexes.to_string();
-        keep_suspect_place(group, &working);
+        keep_suspect_hardware(group, &working);
         if !group.devices.is_empty() && is_local(db, job)? {
             let mut others = BTreeSet::from_iter(working.iter().flat_map(|(_, devices)| devices));
             others.retain(|device| !group.devices.contains(device));
@@ -246,7 +246,7 @@ fn is_local(db: &Connection, job: i64) -> Result<bool> {
 }
 
 /// Returns the nodes and devices of the latest successes.
-fn find_working_places(db: &Connection, job: i64) -> Result<BTreeSet<(String, Vec<String>)>> {
+fn list_working_hardware(db: &Connection, job: i64) -> Result<BTreeSet<(String, Vec<String>)>> {
     let sql = "SELECT attempt FROM attempts WHERE job = ? AND failed = 0
         ORDER BY finished DESC LIMIT ?";
     let rows =
@@ -260,7 +260,7 @@ fn find_working_places(db: &Connection, job: i64) -> Result<BTreeSet<(String, Ve
 
 /// Clears the common node and devices, unless several items failed there and others succeeded
 /// elsewhere.
-fn keep_suspect_place(group: &mut FailureGroup, working: &BTreeSet<(String, Vec<String>)>) {
+fn keep_suspect_hardware(group: &mut FailureGroup, working: &BTreeSet<(String, Vec<String>)>) {
     let node = group.node.take();
     let mut devices = std::mem::take(&mut group.devices);
     let Some(node) = node.filter(|_| group.attempts > 1 && group.items != 1) else { return };

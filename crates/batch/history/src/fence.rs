@@ -1,12 +1,13 @@
-//! Keeps a report that one server has checked from being stored after another has settled its Job.
+//! Rejects a report that another server has made obsolete between its check and its write.
 //!
-//! A server checks a report against its Pod, and then stores it. If the Pod fails in between, the
-//! controller can read the attempts elsewhere and give the item away. That read therefore moves
-//! the Job's position, and a report that began earlier must be checked again.
+//! A server checks a node's report against the Pod, and then stores it. If the Pod fails in
+//! between, the Job controller can read the attempts through another server, find no result and
+//! run the item again. That read therefore advances the Job's sequence number. A report that began
+//! at an earlier number fails, and is checked again.
 
 use crate::{Archive, Error, Result, connection::Connection};
 
-/// The position of a shared archive when a report began. The default never rejects a report.
+/// The sequence number of a shared archive when a report began. The default rejects no report.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Fence(Option<i64>);
 
@@ -27,8 +28,8 @@ impl Archive {
         Ok(Fence(self.is_shared().then(|| self.read_end()).transpose()?.map(|end| end.seq)))
     }
 
-    /// Makes the Job's reports with an earlier [`Fence`] fail with [`Error::Outdated`].
-    pub fn settle(&self, job_uid: &str) -> Result<()> {
+    /// Makes the Job's reports that began before this call fail with [`Error::Outdated`].
+    pub fn advance_fence(&self, job_uid: &str) -> Result<()> {
         let sql = "UPDATE jobs SET seq = ? WHERE uid = ?";
         self.database.write(|db| db.execute(sql, (db.next_seq()?, job_uid)).map(drop))
     }

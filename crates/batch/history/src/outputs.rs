@@ -88,7 +88,7 @@ impl OutputWriter {
         self.commit_fenced(attempt, Fence::default())
     }
 
-    /// Like [`Self::commit`], unless the Job was settled after `fence`.
+    /// Like [`Self::commit`], but fails if `fence` is outdated.
     ///
     /// # Errors
     ///

@@ -8,7 +8,7 @@ CREATE TABLE archive (
 
 CREATE TABLE jobs (
     id INTEGER PRIMARY KEY AUTOINCREMENT,
-    -- When the record was added or last settled.
+    -- When the record was added, or its fence last advanced.
     seq INTEGER NOT NULL UNIQUE,
     uid TEXT NOT NULL UNIQUE,
     name TEXT NOT NULL,

@@ -1,7 +1,7 @@
 //! The files through which the runner hands an item's collected files to the agent.
 //!
 //! The runner writes a bundle to [`OUTBOX_FILE`] and a new number to [`REQUEST_FILE`], and waits
-//! until [`RECEIPT_FILE`] has that number. The item ends only then, and a restarted agent finds the
+//! until [`RESPONSE_FILE`] has that number. The item ends only then, and a restarted agent finds the
 //! request again. While an item runs, the request file also has its [`PendingItem`].
 
 use std::{
@@ -24,6 +24,7 @@ use rustix::{
     fs::fstatvfs,
     io::Errno,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::{add_path, container_files::PassedFiles};
 
@@ -31,8 +32,8 @@ use crate::{add_path, container_files::PassedFiles};
 pub const OUTBOX_FILE: &str = "outbox";
 /// The name of the file with the number of the latest request.
 pub const REQUEST_FILE: &str = "request";
-/// The name of the file with the number and [`Receipt`] of the last answered request.
-pub const RECEIPT_FILE: &str = "receipt";
+/// The name of the file with the number and [`Response`] of the last answered request.
+pub const RESPONSE_FILE: &str = "receipt";
 /// The size of those two files. They start as zeros, so that writing them needs no more space.
 pub const SLOT_BYTES: usize = 4096;
 const NUMBER_BYTES: usize = size_of::<u32>();
@@ -44,8 +45,16 @@ const MAX_REASON_LENGTH: usize = 600;
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(200);
 
-/// The root of the stored files, or why they were not stored.
-pub type Receipt = Result<Digest, String>;
+/// The agent's answer to a request to store files.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Response {
+    /// The files are stored as the snapshot with this root.
+    #[serde(rename = "Ok")]
+    Stored(Digest),
+    /// The files were not stored. The text becomes part of the item's message.
+    #[serde(rename = "Err")]
+    Failed(String),
+}
 
 /// What the agent needs to collect an item's files itself if the runner is killed.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,7 +83,7 @@ impl PendingItem {
 /// Creates the files for any container user, unless they exist. Blocking.
 pub fn create_files(directory: &Path) -> io::Result<()> {
     std::fs::create_dir_all(directory)?;
-    for (name, mode) in [(OUTBOX_FILE, 0o666), (REQUEST_FILE, 0o666), (RECEIPT_FILE, 0o644)] {
+    for (name, mode) in [(OUTBOX_FILE, 0o666), (REQUEST_FILE, 0o666), (RESPONSE_FILE, 0o644)] {
         let mut file = File::options().append(true).create(true).open(directory.join(name))?;
         file.set_permissions(Permissions::from_mode(mode))?;
         if name != OUTBOX_FILE && file.metadata()?.len() == 0 {
@@ -84,7 +93,7 @@ pub fn create_files(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the number in a request or receipt file, which is 0 at first.
+/// Returns the number in a request or response file, which is 0 at first.
 ///
 /// # Errors
 ///
@@ -101,17 +110,17 @@ pub fn is_waiting_for_space(file: &File) -> bool {
     file.read_exact_at(&mut flag, WAITING_OFFSET).is_ok() && flag == [1]
 }
 
-/// Sets the number in a request or receipt file.
+/// Sets the number in a request or response file.
 pub fn write_number(file: &File, number: u32) -> io::Result<()> {
     file.write_all_at(&number.to_le_bytes(), 0)
 }
 
-/// Returns the receipt for request `number`, if the file has it.
+/// Returns the response for request `number`, if the file has it.
 ///
 /// # Errors
 ///
 /// Fails if the file is damaged.
-pub fn read_receipt(file: &File, number: u32) -> io::Result<Option<Receipt>> {
+pub fn read_response(file: &File, number: u32) -> io::Result<Option<Response>> {
     if read_number(file)? != number {
         return Ok(None);
     }
@@ -121,12 +130,14 @@ pub fn read_receipt(file: &File, number: u32) -> io::Result<Option<Receipt>> {
 }
 
 /// Answers request `number`.
-pub fn write_receipt(file: &File, number: u32, receipt: Receipt) -> io::Result<()> {
-    let receipt: Receipt = receipt.map_err(|text| text.chars().take(MAX_REASON_LENGTH).collect());
-    let mut json = serde_json::to_vec(&receipt)?;
+pub fn write_response(file: &File, number: u32, mut response: Response) -> io::Result<()> {
+    if let Response::Failed(reason) = &mut response {
+        *reason = reason.chars().take(MAX_REASON_LENGTH).collect();
+    }
+    let mut json = serde_json::to_vec(&response)?;
     json.resize(SLOT_BYTES - NUMBER_BYTES, b' ');
     file.write_all_at(&json, NUMBER_BYTES as u64)?;
-    // Writing the number last keeps the runner from reading a partial receipt.
+    // Writing the number last keeps the runner from reading a partial response.
     write_number(file, number)
 }
 
@@ -139,20 +150,20 @@ pub fn lengthen_pause(previous: Duration) -> Duration {
 pub(crate) struct Outbox {
     bundle: File,
     request: File,
-    receipt: File,
+    response: File,
 }
 
 impl Outbox {
     pub fn open(files: &PassedFiles) -> io::Result<Self> {
         let open = |name: &str| {
             let path = files.locate(name);
-            let file = File::options().read(true).write(name != RECEIPT_FILE).open(&path);
+            let file = File::options().read(true).write(name != RESPONSE_FILE).open(&path);
             file.map_err(add_path(&path))
         };
         Ok(Self {
             bundle: open(OUTBOX_FILE)?,
             request: open(REQUEST_FILE)?,
-            receipt: open(RECEIPT_FILE)?,
+            response: open(RESPONSE_FILE)?,
         })
     }
 
@@ -163,7 +174,7 @@ impl Outbox {
     }
 
     /// Waits until the agent has stored or refused the files, and with `may_wait` also for space.
-    pub fn send(&self, selection: &Selection, number: u32, may_wait: bool) -> io::Result<Receipt> {
+    pub fn send(&self, selection: &Selection, number: u32, may_wait: bool) -> io::Result<Response> {
         let mut written = selection.write_bundle(&self.bundle);
         while may_wait && written.as_ref().is_err_and(is_out_of_space) {
             self.bundle.set_len(0)?;
@@ -177,20 +188,22 @@ impl Outbox {
             }
         }
         let _ = self.request.write_all_at(&[0], WAITING_OFFSET);
-        let receipt = match written {
-            Ok(()) => self.request_receipt(number)?,
-            Err(error) => Err(format!("cannot copy them to the node's data directory: {error}")),
+        let response = match written {
+            Ok(()) => self.request_storage(number)?,
+            Err(error) => {
+                Response::Failed(format!("cannot copy them to the node's data directory: {error}"))
+            }
         };
         self.bundle.set_len(0)?;
-        Ok(receipt)
+        Ok(response)
     }
 
-    fn request_receipt(&self, number: u32) -> io::Result<Receipt> {
+    fn request_storage(&self, number: u32) -> io::Result<Response> {
         write_number(&self.request, number)?;
         let mut pause = Duration::ZERO;
         loop {
-            if let Some(receipt) = read_receipt(&self.receipt, number)? {
-                return Ok(receipt);
+            if let Some(response) = read_response(&self.response, number)? {
+                return Ok(response);
             }
             pause = lengthen_pause(pause);
             sleep_unless_orphaned(pause)?;

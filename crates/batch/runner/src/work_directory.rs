@@ -24,7 +24,7 @@ use crate::{
     add_path,
     container_files::PassedFiles,
     exit::{ExitCause, Incident, ItemExit},
-    handover::{Outbox, PendingItem},
+    handover::{Outbox, PendingItem, Response},
     plan::{PlannedFiles, UPLOAD_FILE},
     stray_files,
 };
@@ -208,8 +208,8 @@ impl<'a> WorkDirectory<'a> {
             // An item that has failed may have filled the disk itself.
             let may_wait = exit.has_succeeded() && incidents.is_empty();
             match outbox.send(&selection, self.request, may_wait)? {
-                Ok(root) => exit.files = Some(root),
-                Err(reason) => incidents.push(refuse(reason)),
+                Response::Stored(root) => exit.files = Some(root),
+                Response::Failed(reason) => incidents.push(refuse(reason)),
             }
         }
         if let Some(first) = selection.skipped.first() {

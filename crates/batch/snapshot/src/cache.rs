@@ -74,7 +74,7 @@ impl Cache {
 /// Waits until a further write to any of the files would change its stamp. Returns the stamps,
 /// except those that lie in the future.
 #[allow(clippy::disallowed_methods)] // Only the real time can be compared with that of files.
-pub(crate) async fn settle(stamps: &[Stamp]) -> Vec<Option<Stamp>> {
+pub(crate) async fn wait_until_cacheable(stamps: &[Stamp]) -> Vec<Option<Stamp>> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let now = i64::try_from(now.as_nanos()).unwrap_or_default();
     let delays = Vec::from_iter(stamps.iter().map(|stamp| find_delay(stamp.ctime, now)));

@@ -17,7 +17,7 @@ use rustix::fs::fstat;
 
 use crate::{
     Bundle, Entry, Error, Kind, Result, Selection, Stamp,
-    cache::{Cache, settle},
+    cache::{Cache, wait_until_cacheable},
     error::run_blocking,
     format::{Extent, encode},
     limits::{BLOB_BYTES, CONCURRENT_BLOBS, MAX_PACKED_BYTES, MAX_SNAPSHOT_BYTES},
@@ -71,7 +71,7 @@ pub async fn upload(
         entries[index].kind = Kind::File(content);
     }
     let mut plan = Plan::new(selection, entries)?;
-    let stamps = settle(&selection.stamps).await;
+    let stamps = wait_until_cacheable(&selection.stamps).await;
     plan.check_room(store, limits).await?;
     let stored = plan.send(store, progress).await?;
     if let Some(path) = cache_file {

@@ -115,7 +115,7 @@ fn check_fence(url: &str) {
     let report = |uid, fence| {
         first.record_fenced_attempts(uid, &[attempt(1, false, b"")], AttemptSource::Agent, fence)
     };
-    second.settle("a").unwrap();
+    second.advance_fence("a").unwrap();
     delete(&second, "b");
     assert!(matches!(report("a", fence), Err(Error::Outdated)));
     assert!(matches!(upload.0.commit_fenced(upload.1, fence), Err(Error::Outdated)));

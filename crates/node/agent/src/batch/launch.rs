@@ -22,7 +22,7 @@ use piecework_batch_api::{
 use piecework_runner::{
     COMMAND, DIRECTORY,
     control::CONTROL_FILE,
-    handover::{self, OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE},
+    handover::{self, OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE},
     install::{PROGRAM_DIRECTORY, install},
     journal::{FIRST_FRAME, JOURNAL_FILE},
     plan::{
@@ -252,8 +252,8 @@ async fn add_item_files(
         pass_file(spec, link, UPLOAD_FILE, true);
     }
     if patterns.is_some() {
-        for name in [OUTBOX_FILE, REQUEST_FILE, RECEIPT_FILE] {
-            pass_file(spec, shared.join(name), name, name == RECEIPT_FILE);
+        for name in [OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE] {
+            pass_file(spec, shared.join(name), name, name == RESPONSE_FILE);
         }
     }
     Ok(PlannedFiles {

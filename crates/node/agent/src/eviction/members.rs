@@ -74,7 +74,7 @@ impl Holdings {
 }
 
 /// Sizes of trees that do not change, by path and version.
-type SettledSizes = BTreeMap<(PathBuf, Option<SystemTime>), TreeSize>;
+type CachedSizes = BTreeMap<(PathBuf, Option<SystemTime>), TreeSize>;
 
 /// What one scan passes on to the next.
 #[derive(Default)]
@@ -84,9 +84,9 @@ pub struct BudgetEnforcer {
     mark: budget::DiskMark,
     /// [`Holdings::sizes`] of each member when they were last within their budget.
     baselines: Option<BTreeMap<String, BTreeMap<PathBuf, u64>>>,
-    settled: SettledSizes,
-    /// The previous scan's `settled`, less what this one has taken over.
-    previous: SettledSizes,
+    cached: CachedSizes,
+    /// The previous scan's `cached`, less what this one has taken over.
+    previous: CachedSizes,
 }
 
 impl BudgetEnforcer {
@@ -110,7 +110,7 @@ impl BudgetEnforcer {
             self.report = report;
         }
         let (images, users) = list_images(scan, notes).await;
-        self.previous = std::mem::take(&mut self.settled);
+        self.previous = std::mem::take(&mut self.cached);
         let mut holdings = BTreeMap::new();
         for member in notes {
             holdings.insert(&member.namespace, self.measure(scan, member, &images, &users).await);
@@ -146,7 +146,7 @@ impl BudgetEnforcer {
             }
             let headroom = budget::compute_headroom(member);
             if held.archived_log_bytes.saturating_add(held.unused_bytes) > headroom {
-                remove_logs(context, &held.archived_pods, &mut self.settled).await;
+                remove_logs(context, &held.archived_pods, &mut self.cached).await;
             }
             if held.unused_bytes > headroom {
                 remove_unused(context, namespace, &held, &users).await;
@@ -171,8 +171,8 @@ impl BudgetEnforcer {
         for pod in scan.pods.iter().filter(is_own) {
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             if spec::has_terminated(pod) {
-                let logs = self.measure_settled(paths.pod_logs(pod), None).await;
-                let mark = self.measure_settled(paths.logs_archived(pod), None).await;
+                let logs = self.measure_cached(paths.pod_logs(pod), None).await;
+                let mark = self.measure_cached(paths.logs_archived(pod), None).await;
                 if mark.inodes > 0 {
                     held.archived_pods.push(Arc::clone(pod));
                     held.archived_log_bytes += scan.disk.to_bytes(logs);
@@ -191,7 +191,7 @@ impl BudgetEnforcer {
         for claim in &notes.claims {
             let size = match held.writers.values().any(|targets| targets.contains(claim)) {
                 true => measure_path(claim.clone()).await,
-                false => self.measure_settled(claim.clone(), notes.started_at).await,
+                false => self.measure_cached(claim.clone(), notes.started_at).await,
             };
             held.add(StorageKind::Claims, scan.disk.to_bytes(size));
             held.sizes.insert(claim.clone(), scan.disk.to_bytes(size));
@@ -227,7 +227,7 @@ impl BudgetEnforcer {
         for cache in scan.context.item_caches.list(Some(&notes.namespace)) {
             let contents = cache.contents();
             if !cache.is_used(&scan.context.paths) {
-                let size = self.measure_settled(contents.clone(), notes.started_at).await;
+                let size = self.measure_cached(contents.clone(), notes.started_at).await;
                 held.unused_bytes += scan.disk.to_bytes(size);
                 // Without a baseline, the next Pod would seem to have written all of it.
                 held.sizes.insert(contents, scan.disk.to_bytes(size));
@@ -254,7 +254,7 @@ impl BudgetEnforcer {
         let mut bytes = images.iter().map(|image| image.size_bytes).fold(0, u64::saturating_add);
         for layer in images.iter().flat_map(|image| &image.layers) {
             if counted.insert(layer.clone()) {
-                let size = self.measure_settled(layer.clone(), None).await;
+                let size = self.measure_cached(layer.clone(), None).await;
                 bytes = bytes.saturating_add(scan.disk.to_bytes(size));
             }
         }
@@ -262,13 +262,13 @@ impl BudgetEnforcer {
     }
 
     /// Measures a tree that changes only together with `version`.
-    async fn measure_settled(&mut self, path: PathBuf, version: Option<SystemTime>) -> TreeSize {
+    async fn measure_cached(&mut self, path: PathBuf, version: Option<SystemTime>) -> TreeSize {
         let key = (path, version);
-        let size = match self.previous.remove(&key).or_else(|| self.settled.get(&key).copied()) {
+        let size = match self.previous.remove(&key).or_else(|| self.cached.get(&key).copied()) {
             Some(size) => size,
             None => measure_path(key.0.clone()).await,
         };
-        self.settled.insert(key, size);
+        self.cached.insert(key, size);
         size
     }
 }
@@ -309,7 +309,7 @@ fn stop_writers(
 }
 
 /// Removes the logs of finished Pods, and forgets their sizes.
-async fn remove_logs(context: &Context, pods: &[Arc<Pod>], sizes: &mut SettledSizes) {
+async fn remove_logs(context: &Context, pods: &[Arc<Pod>], sizes: &mut CachedSizes) {
     for pod in pods {
         let logs = context.paths.pod_logs(pod);
         if disk::remove_directory(&logs).await.is_ok() {

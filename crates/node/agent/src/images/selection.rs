@@ -81,14 +81,14 @@ pub async fn select(
     images: &PodImages,
     reference: &str,
 ) -> Result<SelectedImage, Error> {
-    let settle = |name| SelectedImage { name, needs_pin: false };
+    let keep = |name| SelectedImage { name, needs_pin: false };
     if host::is_reserved(reference) {
-        return Ok(settle(reference.to_owned()));
+        return Ok(keep(reference.to_owned()));
     }
     if let Some(previous) = images.get(reference) {
         let current =
             tokio::time::timeout(RESTART_TIMEOUT, query(context, pod, images, reference)).await;
-        return Ok(current.ok().and_then(Result::ok).unwrap_or_else(|| settle(previous)));
+        return Ok(current.ok().and_then(Result::ok).unwrap_or_else(|| keep(previous)));
     }
     let started = tokio::time::Instant::now();
     loop {

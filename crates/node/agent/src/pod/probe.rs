@@ -152,13 +152,13 @@ pub fn compute_due_time(
         return None;
     }
     let current = record.and_then(|record| record.verdict);
-    let settled = match kind {
+    let is_decided = match kind {
         ProbeKind::Startup => current.is_some(),
         ProbeKind::Liveness => current == Some(false),
         ProbeKind::Readiness => false,
     };
     let blocked = kind != ProbeKind::Startup && !attempt.is_started(container);
-    if settled || blocked || !attempt.has_passed_post_start(container) {
+    if is_decided || blocked || !attempt.has_passed_post_start(container) {
         return None;
     }
     let first = add_seconds(started_at, probe.initial_delay_seconds.unwrap_or(0).max(0));

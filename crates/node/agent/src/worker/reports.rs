@@ -218,7 +218,7 @@ impl Worker {
         actions.retain(|action| match action {
             PodAction::RemoveSandbox => !is_in_flight && deadline.is_none(),
             PodAction::Discard => !is_in_flight && !is_running,
-            // The journal and the receipt are removed with the volumes.
+            // The journal and the response are removed with the volumes.
             PodAction::RemoveVolumes if has_results => !is_in_flight,
             // A restart prunes earlier logs, and a new sandbox has no exit records.
             PodAction::StartContainer { attempt: 1.., .. }

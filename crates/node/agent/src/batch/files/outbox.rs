@@ -9,9 +9,10 @@ use std::{
 };
 
 use k8s_openapi::api::core::v1::Pod;
+use piecework_content::Digest;
 use piecework_runner::handover::{
-    OUTBOX_FILE, RECEIPT_FILE, REQUEST_FILE, Receipt, is_waiting_for_space, lengthen_pause,
-    read_number, read_receipt, write_receipt,
+    OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE, Response, is_waiting_for_space, lengthen_pause,
+    read_number, read_response, write_response,
 };
 use piecework_snapshot::{Bundle, Error, store_bundle};
 use tokio::time::timeout;
@@ -30,8 +31,10 @@ const DISK_FULL: &str = "Failed to store the collected files; retrying: the disk
 /// Returns the root of an item's files if they are the last that were stored. `position` is its
 /// place in the batch, or else its container's restart count. Blocking.
 pub fn find_stored(directory: &Path, position: u32) -> Option<String> {
-    let receipt = read_receipt(&open(directory, RECEIPT_FILE).ok()?, position + 1).ok()??;
-    receipt.ok().map(String::from)
+    match read_response(&open(directory, RESPONSE_FILE).ok()?, position + 1).ok()?? {
+        Response::Stored(root) => Some(root.into()),
+        Response::Failed(_) => None,
+    }
 }
 
 /// Answers the requests of the Pod's runner.
@@ -48,9 +51,9 @@ pub async fn serve(context: &Context, pod: &Pod) -> Infallible {
 
 async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Result<()> {
     let requests = open(directory, REQUEST_FILE)?;
-    let receipts = open(directory, RECEIPT_FILE)?;
+    let responses = open(directory, RESPONSE_FILE)?;
     let requests = Arc::new(requests);
-    let answered = read_number(&receipts)?;
+    let answered = read_number(&responses)?;
     let mut number = answered;
     let mut pause = Duration::ZERO;
     while number == answered {
@@ -65,12 +68,14 @@ async fn answer_next(context: &Context, pod: &Pod, directory: &Path) -> io::Resu
         }
     }
     let should_retry = |error: &Error| error.is_transient() || error.is_store_full();
-    let receipt = store(context, pod, open(directory, OUTBOX_FILE)?, should_retry).await;
+    let stored = store(context, pod, open(directory, OUTBOX_FILE)?, should_retry).await;
+    let response =
+        stored.map_or_else(|error| Response::Failed(error.to_string()), Response::Stored);
     // The journal of a batch has each root in the same record as the exit.
     let needs_sync = journal::find_container(pod).is_none();
     let write = move || {
-        write_receipt(&receipts, number, receipt)?;
-        if needs_sync { receipts.sync_data() } else { Ok(()) }
+        write_response(&responses, number, response)?;
+        if needs_sync { responses.sync_data() } else { Ok(()) }
     };
     disk::run_blocking(write).await?
 }
@@ -80,7 +85,7 @@ pub(super) async fn store(
     pod: &Pod,
     outbox: File,
     should_retry: fn(&Error) -> bool,
-) -> Receipt {
+) -> Result<Digest, Error> {
     let blobs = open_store(context, pod);
     let transfer = || async {
         // Released between attempts, so that files without room do not hold up those that fit.
@@ -93,10 +98,9 @@ pub(super) async fn store(
         if let Some(job_uid) = find_job_uid(pod) {
             blobs.hold(job_uid, &stored.root).await?;
         }
-        Ok::<_, Error>(stored)
+        Ok(stored.root)
     };
-    let stored = retry(context, pod, "store the collected files", should_retry, transfer).await;
-    stored.map(|stored| stored.root).map_err(|error| error.to_string())
+    retry(context, pod, "store the collected files", should_retry, transfer).await
 }
 
 pub(super) fn open(directory: &Path, name: &str) -> io::Result<File> {

@@ -13,7 +13,8 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::files::{COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns};
 use piecework_runner::handover::{
-    OUTBOX_FILE, PendingItem, RECEIPT_FILE, REQUEST_FILE, read_number, write_number, write_receipt,
+    OUTBOX_FILE, PendingItem, REQUEST_FILE, RESPONSE_FILE, Response, read_number, write_number,
+    write_response,
 };
 use piecework_runtime::account::run_as;
 use piecework_snapshot::{Error, Patterns};
@@ -31,7 +32,7 @@ use crate::{
     },
 };
 
-/// Stores what the Pod's exited runner has left, and writes the receipt. A failure is an Event.
+/// Stores what the Pod's exited runner has left, and writes the response. A failure is an Event.
 pub async fn store_remains(context: &Context, pod: &Pod, mut is_exiting: watch::Receiver<bool>) {
     // Whoever shortens the grace period needs the Pod gone.
     if spec::grace_period(pod).as_secs() < spec::termination_grace_seconds(pod) {
@@ -60,8 +61,8 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
         result => result?,
     };
     let item = PendingItem::read(&requests)?;
-    let receipts = open(&directory, RECEIPT_FILE)?;
-    if item.number <= read_number(&receipts)? {
+    let responses = open(&directory, RESPONSE_FILE)?;
+    if item.number <= read_number(&responses)? {
         return Ok(());
     }
     let permit = context.permits.acquire_outbox(pod).await;
@@ -72,8 +73,8 @@ async fn store_pending(context: &Context, pod: &Pod) -> io::Result<()> {
     let write = move || {
         // Different numbers would look like a request from the next container.
         write_number(&requests, item.number)?;
-        write_receipt(&receipts, item.number, Ok(root))?;
-        receipts.sync_data()
+        write_response(&responses, item.number, Response::Stored(root))?;
+        responses.sync_data()
     };
     disk::run_blocking(write).await?
 }

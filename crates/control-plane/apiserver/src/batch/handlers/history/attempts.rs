@@ -33,7 +33,11 @@ pub(super) async fn list(
         drop(request.history.reports.write().await);
         if request.history.executor.archive.is_shared() {
             let uid = uid.clone();
-            request.history.executor.run(Pool::Write, move |archive| archive.settle(&uid)).await?;
+            request
+                .history
+                .executor
+                .run(Pool::Write, move |archive| archive.advance_fence(&uid))
+                .await?;
         }
         request.history.sync().await?;
     }
