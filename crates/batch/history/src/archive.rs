@@ -17,7 +17,7 @@ use crate::{
     AttemptQuery, AttemptSource, Cursor, DroppedRecords, Fence, JobSnapshot, Origin, OutputReader,
     OutputWriter, PageRequest, RecordQuery, Result, Retention, RetentionOverrides, Scope,
     SharedStorage, attempts, connection::Connection, database::Database, directory, failures,
-    inputs, outputs, records, removal, retention, runs::RunLocks, sql::Json,
+    inputs, output_writer, records, removal, retention, runs::RunLocks, sql::Json,
     statistics::StatisticsCache, undecodable,
 };
 
@@ -242,7 +242,7 @@ impl Archive {
             fence.check(db, job.id)?;
             if let Some(directory) = db.output_directory().filter(|_| !self.is_shared()) {
                 let bytes = entries.iter().flat_map(|entry| &entry.inline_output).map(String::len);
-                outputs::check_room(&directory, bytes.sum::<usize>() as u64)?;
+                output_writer::check_room(&directory, bytes.sum::<usize>() as u64)?;
             }
             for entry in entries {
                 attempts::upsert_entry(db, &mut job, entry, source)?;
@@ -294,7 +294,7 @@ impl Archive {
     /// Returns an attempt and a reader of its zstd frames. If the archive has no output, the reader
     /// is empty and [`Attempt::output`] says why.
     pub fn open_output(&self, job_uid: &str, attempt_id: &str) -> Result<(Attempt, OutputReader)> {
-        self.database.read(|db| outputs::open(db, job_uid, attempt_id))
+        self.database.read(|db| attempts::open_output(db, job_uid, attempt_id))
     }
 
     /// Stores the JSON of an input ConfigMap, unless the record already has that chunk.
@@ -381,7 +381,7 @@ impl Archive {
     /// Applies retention and cleans up after crashed processes, including abandoned runs. Call it
     /// at startup and periodically. Other calls proceed meanwhile.
     pub fn maintain(&self, now: Timestamp) -> Result<()> {
-        outputs::remove_orphans(&self.database)?;
+        output_writer::remove_orphans(&self.database)?;
         let limits = match (&self.database.directory, self.run_limits) {
             // A server may have raised them since the run began.
             (Some(directory), Some(_)) => Retention::load(directory)?,

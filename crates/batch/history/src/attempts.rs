@@ -1,19 +1,20 @@
 //! Attempts, and the totals that they contribute to their record.
 
+use std::io;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use piecework_batch_api::history::{Attempt, AttemptEntry, ContainerRole, OutputState, Page};
 use rusqlite::{ToSql, params};
 use serde::Deserialize;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 
 use crate::{
-    AttemptQuery, AttemptSource, Result,
+    AttemptQuery, AttemptSource, Error, Result,
     connection::{Connection, decode_base64},
-    outputs::{self, Content},
+    outputs::{self, Content, OutputReader},
     query::build_page,
-    records::JobRow,
-    sql::{Json, Row},
+    records::{self, JobRow},
+    sql::{Json, Row, hash_id},
     usage,
 };
 
@@ -68,11 +69,6 @@ fn rank(attempt: &Attempt, source: AttemptSource) -> u8 {
         (_, OutputState::Lost) => 2,
         (_, OutputState::Complete | OutputState::Truncated | OutputState::Dropped) => 3,
     }
-}
-
-pub(crate) fn hash_id(id: &str) -> i64 {
-    let digest = Sha256::digest(id);
-    i64::from_le_bytes(std::array::from_fn(|position| digest[position]))
 }
 
 pub(crate) fn was_dropped(db: &Connection, job: &JobRow, id: &str) -> Result<bool> {
@@ -205,6 +201,30 @@ pub(crate) fn drop_output(db: &Connection, job: &mut JobRow, row: AttemptRow) ->
 
 pub(crate) fn find(db: &Connection, job: i64, id: &str) -> Result<Option<AttemptRow>> {
     db.query_first(&format!("{SELECT} WHERE job = ? AND id = ?"), (job, id), AttemptRow::decode)
+}
+
+/// Returns an attempt and a reader of its output.
+pub(crate) fn open_output(
+    db: &Connection,
+    job_uid: &str,
+    id: &str,
+) -> Result<(Attempt, OutputReader)> {
+    let job = records::load(db, job_uid)?;
+    let AttemptRow { seq, attempt, .. } = match find(db, job.id, id)? {
+        Some(row) => row,
+        None if was_dropped(db, &job, id)? => return Err(Error::Gone(job_uid.to_owned())),
+        None => return Err(Error::NotFound(format!("attempt {id:?} of Job {job_uid}"))),
+    };
+    let sql = "SELECT file, data FROM outputs WHERE attempt = ?";
+    let (file, data): (Option<String>, Option<Vec<u8>>) =
+        db.query_first(sql, [seq], |row| Ok((row.get(0)?, row.get(1)?)))?.unwrap_or_default();
+    let Some(name) = file else {
+        return Ok((attempt, Box::new(io::Cursor::new(data.unwrap_or_default()))));
+    };
+    match outputs::open_file(db, &name)? {
+        Some((size, reader)) if size == attempt.output_bytes => Ok((attempt, reader)),
+        _ => Ok((Attempt { output: OutputState::Lost, ..attempt }, Box::new(io::empty()))),
+    }
 }
 
 pub(crate) fn find_by_seq(db: &Connection, job: i64, seq: i64) -> Result<Option<AttemptRow>> {

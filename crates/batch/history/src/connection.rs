@@ -9,7 +9,7 @@ use std::{
     fs::{self, File, Permissions},
     io::{self, Write},
     os::unix::fs::{MetadataExt, PermissionsExt},
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -23,9 +23,7 @@ use crate::{
     Error, Result, SharedStorage,
     directory::{self, Generation},
     postgres::Session,
-    salvage,
     sql::{Json, Params, Row},
-    usage,
 };
 
 /// Version 2 differs from 1 only in that its outputs can have multiline records.
@@ -35,6 +33,7 @@ pub(crate) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a checkpoint, which blocks writers, waits for readers.
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_millis(20);
 pub(crate) const TABLES: &str = include_str!("schema.sql");
+pub(crate) const USAGE_TABLES: &str = include_str!("usage.sql");
 pub(crate) const INDEXES: &str = include_str!("indexes.sql");
 const CACHED_STATEMENTS: usize = 64;
 const SETTINGS: &str =
@@ -89,28 +88,20 @@ impl Connection {
         Ok(db)
     }
 
-    /// Connects to the archive in `root`, replacing it if it is damaged, or creates one in memory.
-    pub(crate) fn open(root: Option<&Path>) -> Result<Self> {
-        let Some(root) = root else {
-            let sqlite = rusqlite::Connection::open_in_memory()?;
-            cache_statements(&sqlite)?;
-            create_schema(&sqlite, "'memory'")?;
-            return Ok(Self::from_sqlite(sqlite));
-        };
-        let _lock = directory::lock(root)?;
-        let generation = Generation::find_current(root)?;
-        match Self::open_generation(&generation) {
-            Err(Error::Damaged(cause)) => {
-                Self::open_generation(&salvage::replace(&generation, &cause)?)
-            }
-            // Even a reader needs room for the index of the WAL, unless it is the only connection.
-            Err(Error::Full) => Self::connect(&generation, true),
-            other => other,
-        }
+    pub(crate) fn open_in_memory() -> Result<Self> {
+        let sqlite = rusqlite::Connection::open_in_memory()?;
+        cache_statements(&sqlite)?;
+        create_schema(&sqlite, "'memory'")?;
+        Ok(Self::from_sqlite(sqlite))
     }
 
     pub(crate) fn open_generation(generation: &Generation) -> Result<Self> {
         Self::connect(generation, false)
+    }
+
+    /// Like [`Self::open_generation`], but locks out all other connections.
+    pub(crate) fn open_exclusive(generation: &Generation) -> Result<Self> {
+        Self::connect(generation, true)
     }
 
     fn connect(generation: &Generation, is_exclusive: bool) -> Result<Self> {
@@ -156,7 +147,7 @@ impl Connection {
             File::create(marker)?;
         }
         // The archive must stay readable on a full disk.
-        if let Err(error) = sqlite.execute_batch(&[INDEXES, usage::TABLES].concat()) {
+        if let Err(error) = sqlite.execute_batch(&[INDEXES, USAGE_TABLES].concat()) {
             tracing::warn!(%error, "failed to index the history archive; reads may be slow");
         }
         if !initialized {
@@ -417,10 +408,9 @@ fn cache_statements(sqlite: &rusqlite::Connection) -> Result<()> {
 
 fn create_schema(sqlite: &rusqlite::Connection, id_expression: &str) -> rusqlite::Result<()> {
     sqlite.execute_batch(&format!(
-        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {TABLES} {INDEXES} {}
+        "PRAGMA auto_vacuum = INCREMENTAL; BEGIN; {TABLES} {INDEXES} {USAGE_TABLES}
          INSERT INTO archive VALUES ({id_expression}, 0, NULL);
-         PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;",
-        usage::TABLES
+         PRAGMA user_version = {SCHEMA_VERSION}; COMMIT;"
     ))
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use rusqlite::{ToSql, types::ToSqlOutput};
 
-use crate::{Archive, Cursor, Error, Result, connection::Connection, outputs, salvage::TABLES};
+use crate::{
+    Archive, Cursor, Error, Result, connection::Connection, output_writer, outputs, salvage::TABLES,
+};
 
 const NOT_EMPTY: &str = "the destination already has a history; copy to an empty database";
 
@@ -40,7 +42,7 @@ impl Archive {
     ) -> Result<()> {
         for name in names.iter().filter(|name| copied.insert((*name).clone())) {
             match self.database.read(|db| outputs::open_file(db, name))? {
-                Some((_, reader)) => outputs::import_file(&target.database, name, reader)?,
+                Some((_, reader)) => output_writer::import_file(&target.database, name, reader)?,
                 // Retention or a purge may have removed it meanwhile.
                 None => tracing::warn!("output {name} is missing, so the copy reports it lost"),
             }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     fs::File,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -99,7 +99,7 @@ impl Database {
         {
             (Some(db), _) => slot.insert(db),
             (None, Some(storage)) => slot.insert(Connection::open_postgres(storage)?),
-            (None, None) => slot.insert(Connection::open(root)?),
+            (None, None) => slot.insert(open(root)?),
         };
         let result = db.run(&operation);
         self.skipped_jobs.lock().extend(db.skipped_jobs.take());
@@ -110,7 +110,7 @@ impl Database {
                 let lock = directory::lock(root)?;
                 salvage::replace(generation, &cause)?;
                 drop(lock);
-                let result = slot.insert(Connection::open(Some(root))?).run(operation);
+                let result = slot.insert(open(Some(root))?).run(operation);
                 slot.take_if(|db| !db.is_reusable());
                 result
             }
@@ -140,6 +140,21 @@ impl Database {
     ) -> Result<T> {
         let (value, wal) = self.read(|db| Ok((operation(db)?, locate_wal(db))))?;
         sync_file(wal).map(|()| value)
+    }
+}
+
+/// Connects to the archive in `root`, replacing it if it is damaged, or creates one in memory.
+fn open(root: Option<&Path>) -> Result<Connection> {
+    let Some(root) = root else { return Connection::open_in_memory() };
+    let _lock = directory::lock(root)?;
+    let generation = Generation::find_current(root)?;
+    match Connection::open_generation(&generation) {
+        Err(Error::Damaged(cause)) => {
+            Connection::open_generation(&salvage::replace(&generation, &cause)?)
+        }
+        // Even a reader needs room for the index of the WAL, unless it is the only connection.
+        Err(Error::Full) => Connection::open_exclusive(&generation),
+        other => other,
     }
 }
 

@@ -23,6 +23,7 @@ mod items;
 mod lock;
 mod login;
 mod objects;
+mod output_writer;
 mod outputs;
 mod owner;
 mod postgres;
@@ -49,7 +50,8 @@ pub use error::{Error, Result};
 pub use fence::Fence;
 pub use items::Cursor;
 pub use lock::try_lock_file;
-pub use outputs::{OutputReader, OutputWriter};
+pub use output_writer::OutputWriter;
+pub use outputs::OutputReader;
 pub use query::{
     AttemptQuery, AttemptSource, DroppedRecords, JobSnapshot, MAX_PAGE_ITEMS, Origin, PageRequest,
     RecordQuery, Scope,

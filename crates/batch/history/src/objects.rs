@@ -13,11 +13,9 @@ use futures::{StreamExt, TryStreamExt, future::try_join_all};
 use piecework_content::{BlobStream, stream_file};
 use tokio::runtime::Handle;
 
-use crate::{
-    Error, OutputReader, Result, SharedStorage, connection::Connection, database::Database,
-};
+use crate::{Error, OutputReader, Result, SharedStorage, connection::Connection};
 
-const CONCURRENT_REQUESTS: usize = 16;
+pub(crate) const CONCURRENT_REQUESTS: usize = 16;
 
 /// Notes that an object is about to be uploaded.
 pub(crate) fn reserve(db: &Connection, name: &str) -> Result<()> {
@@ -32,24 +30,11 @@ pub(crate) fn adopt(db: &Connection, name: &str) -> Result<()> {
     }
 }
 
-/// Leaves an object to [`remove_released`].
+/// Marks an object for deletion by the next [`crate::removal::erase`].
 pub(crate) fn release(db: &Connection, name: &str) -> Result<()> {
     let sql = "INSERT INTO loose_files VALUES (?, '-infinity')
         ON CONFLICT (name) DO UPDATE SET expires = excluded.expires";
     db.execute(sql, [name]).map(drop)
-}
-
-/// Deletes the objects of removed outputs and abandoned uploads.
-pub(crate) fn remove_released(database: &Database, storage: &SharedStorage) -> Result<()> {
-    let sql = "UPDATE loose_files SET expires = '-infinity' WHERE expires <= now() RETURNING name";
-    let names: Vec<String> = database.write(|db| db.query_all(sql, [], |row| row.get(0)))?;
-    let bucket = storage.outputs();
-    for names in names.chunks(CONCURRENT_REQUESTS) {
-        storage.wait(try_join_all(names.iter().map(|name| bucket.delete(name))))?;
-        let sql = "DELETE FROM loose_files WHERE name = ?";
-        database.write(|db| names.iter().try_for_each(|name| db.execute(sql, [name]).map(drop)))?;
-    }
-    Ok(())
 }
 
 pub(crate) fn upload(storage: &SharedStorage, name: &str, file: File) -> Result<()> {

@@ -9,10 +9,13 @@ use rusqlite::{
 use tokio::task::AbortHandle;
 use tokio_postgres::{
     Client,
-    types::{self, FromSql, Type},
+    types::{self, Type},
 };
 
-use crate::{Error, Result, SharedStorage, records::CRON_JOB, sql::Row};
+use crate::{
+    Error, Result, SharedStorage,
+    sql::{CRON_JOB, Row},
+};
 
 /// What SQLite writes differently, or needs as a hint for its planner.
 const DIALECT: [(&str, &str); 10] = [
@@ -182,28 +185,4 @@ fn convert(value: &dyn ToSql) -> Result<Option<Parameter>> {
 
 fn borrow(parameters: &[Parameter]) -> Vec<(&(dyn types::ToSql + Sync), Type)> {
     parameters.iter().map(|(value, type_)| (&**value, type_.clone())).collect()
-}
-
-/// The value of a column, as SQLite would return it.
-pub(crate) struct Column<'a>(pub(crate) ValueRef<'a>);
-
-type DecodeResult<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
-
-impl<'a> FromSql<'a> for Column<'a> {
-    fn from_sql(type_: &Type, raw: &'a [u8]) -> DecodeResult<Self> {
-        Ok(Column(match *type_ {
-            Type::INT4 => ValueRef::Integer(i32::from_sql(type_, raw)?.into()),
-            Type::INT8 => ValueRef::Integer(i64::from_sql(type_, raw)?),
-            Type::TEXT => ValueRef::Text(raw),
-            _ => ValueRef::Blob(raw),
-        }))
-    }
-
-    fn from_sql_null(_: &Type) -> DecodeResult<Self> {
-        Ok(Column(ValueRef::Null))
-    }
-
-    fn accepts(type_: &Type) -> bool {
-        matches!(*type_, Type::INT4 | Type::INT8 | Type::TEXT | Type::BYTEA)
-    }
 }

@@ -12,16 +12,12 @@ use crate::{
     connection::{Connection, compress},
     items,
     query::build_page,
-    removal,
-    sql::{Json, Row},
+    sql::{CRON_JOB, Json, Row},
 };
 
 const SELECT: &str = "SELECT id, attempt_bytes, snapshot, created, recorded FROM jobs";
 const NEWEST_FIRST: &str = "created DESC, recorded DESC, id DESC";
 const SNAPSHOT: (&str, &str, &str) = ("jobs", "snapshot", "id");
-/// The expression of the index `scheduled_runs`.
-pub(crate) const CRON_JOB: &str =
-    "iif(json_valid(snapshot), snapshot ->> '$.record.cronJob', NULL)";
 
 /// A record without its manifest.
 pub(crate) struct JobRow {
@@ -71,9 +67,16 @@ pub(crate) fn load(db: &Connection, uid: &str) -> Result<JobRow> {
     let sql = format!("{SELECT} WHERE uid = ? AND removed = 0");
     match db.query_first(&sql, [uid], JobRow::decode)? {
         Some(job) => Ok(job),
-        None if removal::is_removed(db, uid)? => Err(Error::Gone(uid.to_owned())),
+        None if is_removed(db, uid)? => Err(Error::Gone(uid.to_owned())),
         None => Err(Error::NotFound(format!("Job {uid}"))),
     }
+}
+
+/// Returns whether a Job or namespace UID has a tombstone.
+pub(crate) fn is_removed(db: &Connection, uid: &str) -> Result<bool> {
+    let sql =
+        "SELECT 1 FROM purges WHERE uid = ?1 UNION ALL SELECT 1 FROM dropped_jobs WHERE uid = ?1";
+    db.exists(sql, [uid])
 }
 
 pub(crate) fn load_by_id(db: &Connection, id: i64) -> Result<Option<JobRow>> {
@@ -186,7 +189,7 @@ pub(crate) fn merge(
 fn insert(db: &Connection, snapshot: &JobSnapshot, now: Timestamp) -> Result<JobRow> {
     let metadata = &snapshot.record.metadata;
     let (namespace_uid, run) = match &snapshot.origin {
-        Origin::Namespace(uid) if removal::is_removed(db, uid)? => {
+        Origin::Namespace(uid) if is_removed(db, uid)? => {
             return Err(Error::Gone(metadata.uid.clone()));
         }
         Origin::Namespace(uid) => (Some(uid), None),

@@ -5,9 +5,11 @@
 
 use std::{fs::File, time::Duration};
 
+use futures::future::try_join_all;
+
 use crate::{
-    DroppedRecords, Error, Result, Scope, connection::Connection, database::Database,
-    directory::measure_free_space, objects, outputs, records,
+    DroppedRecords, Error, Result, Scope, SharedStorage, connection::Connection,
+    database::Database, directory::measure_free_space, objects, outputs, records,
 };
 
 /// The most rows that one transaction deletes, so that other writers do not wait long.
@@ -19,13 +21,6 @@ const TRUNCATE_ATTEMPTS: usize = 200;
 const TRUNCATE_RETRY_DELAY: Duration = Duration::from_millis(30);
 /// The number of dropped records that are remembered by name.
 const MAX_DROPPED_RECORDS: i64 = 100_000;
-
-/// Returns whether a Job or namespace UID has a tombstone.
-pub(crate) fn is_removed(db: &Connection, uid: &str) -> Result<bool> {
-    let sql =
-        "SELECT 1 FROM purges WHERE uid = ?1 UNION ALL SELECT 1 FROM dropped_jobs WHERE uid = ?1";
-    db.exists(sql, [uid])
-}
 
 /// Hides the records of a Job or namespace UID.
 pub(crate) fn purge(db: &Connection, uid: &str) -> Result<()> {
@@ -94,7 +89,7 @@ pub(crate) fn erase(database: &Database) -> Result<()> {
     }
     if let Some(storage) = &database.shared {
         // PostgreSQL vacuums by itself.
-        return objects::remove_released(database, storage);
+        return remove_released_objects(database, storage);
     }
     if let Some(directory) = database.with_writer(|db| Ok(db.output_directory()))? {
         File::open(directory)?.sync_all()?;
@@ -111,6 +106,19 @@ pub(crate) fn erase(database: &Database) -> Result<()> {
         std::thread::sleep(TRUNCATE_RETRY_DELAY);
     }
     Err(Error::Unavailable("other activity delays the erasure of removed records".to_owned()))
+}
+
+/// Deletes the objects of removed outputs and abandoned uploads.
+fn remove_released_objects(database: &Database, storage: &SharedStorage) -> Result<()> {
+    let sql = "UPDATE loose_files SET expires = '-infinity' WHERE expires <= now() RETURNING name";
+    let names: Vec<String> = database.write(|db| db.query_all(sql, [], |row| row.get(0)))?;
+    let bucket = storage.outputs();
+    for names in names.chunks(objects::CONCURRENT_REQUESTS) {
+        storage.wait(try_join_all(names.iter().map(|name| bucket.delete(name))))?;
+        let sql = "DELETE FROM loose_files WHERE name = ?";
+        database.write(|db| names.iter().try_for_each(|name| db.execute(sql, [name]).map(drop)))?;
+    }
+    Ok(())
 }
 
 /// Removes what `secure_delete` misses: the copies of rows that SQLite leaves in the unused part of

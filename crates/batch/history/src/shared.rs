@@ -14,9 +14,9 @@ use tokio::{runtime::Handle, time::timeout};
 
 use crate::{
     Error, Result,
-    connection::{Connection, INDEXES, SCHEMA_VERSION, TABLES},
+    connection::{Connection, INDEXES, SCHEMA_VERSION, TABLES, USAGE_TABLES},
     login::Login,
-    retention, usage,
+    retention,
 };
 
 /// How long the database or the bucket may take to respond.
@@ -113,7 +113,7 @@ impl SharedStorage {
         let is_new = db.exists("SELECT 1 WHERE to_regclass('archive') IS NULL", [])?;
         if is_new {
             let own = include_str!("postgres.sql");
-            db.execute_batch(&[own, TABLES, INDEXES, usage::TABLES, retention::LEASES].concat())?;
+            db.execute_batch(&[own, TABLES, INDEXES, USAGE_TABLES, retention::LEASES].concat())?;
             db.execute("INSERT INTO archive VALUES (gen_random_uuid(), 0, NULL)", [])?;
             db.execute("INSERT INTO settings VALUES (?, '{}')", [SCHEMA_VERSION])?;
         }

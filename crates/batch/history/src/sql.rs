@@ -5,8 +5,12 @@ use rusqlite::{
     types::{FromSql, FromSqlError, FromSqlResult, ToSqlOutput, ValueRef},
 };
 use serde::{Serialize, de::DeserializeOwned};
+use sha2::{Digest, Sha256};
+use tokio_postgres::types::{self as postgres, Type};
 
-use crate::postgres::Column;
+/// The expression of the index `scheduled_runs`.
+pub(crate) const CRON_JOB: &str =
+    "iif(json_valid(snapshot), snapshot ->> '$.record.cronJob', NULL)";
 
 /// The values of `?` and `?N` in a query.
 pub(crate) trait Params {
@@ -77,6 +81,32 @@ impl Row<'_> {
     }
 }
 
+/// The value of a PostgreSQL column, as SQLite would return it.
+struct Column<'a>(ValueRef<'a>);
+
+type DecodeResult<T> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
+
+impl<'a> postgres::FromSql<'a> for Column<'a> {
+    fn from_sql(type_: &Type, raw: &'a [u8]) -> DecodeResult<Self> {
+        Ok(Column(match *type_ {
+            Type::INT4 => {
+                ValueRef::Integer(<i32 as postgres::FromSql>::from_sql(type_, raw)?.into())
+            }
+            Type::INT8 => ValueRef::Integer(postgres::FromSql::from_sql(type_, raw)?),
+            Type::TEXT => ValueRef::Text(raw),
+            _ => ValueRef::Blob(raw),
+        }))
+    }
+
+    fn from_sql_null(_: &Type) -> DecodeResult<Self> {
+        Ok(Column(ValueRef::Null))
+    }
+
+    fn accepts(type_: &Type) -> bool {
+        matches!(*type_, Type::INT4 | Type::INT8 | Type::TEXT | Type::BYTEA)
+    }
+}
+
 /// A column that holds JSON. A row that cannot be decoded is hidden from readers, so this is not
 /// for values whose structure users control.
 pub(crate) struct Json<T>(pub(crate) T);
@@ -93,4 +123,10 @@ impl<T: DeserializeOwned> FromSql for Json<T> {
         let decoded = serde_json::from_slice(value.as_bytes()?);
         decoded.map(Json).map_err(|error| FromSqlError::Other(error.into()))
     }
+}
+
+/// Shortens an ID to an integer key.
+pub(crate) fn hash_id(id: &str) -> i64 {
+    let digest = Sha256::digest(id);
+    i64::from_le_bytes(std::array::from_fn(|position| digest[position]))
 }

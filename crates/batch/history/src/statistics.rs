@@ -12,7 +12,11 @@ use piecework_batch_api::{
 };
 
 use crate::{
-    Result, attempts::hash_id, connection::Connection, database::Database, records, sql::Json,
+    Result,
+    connection::Connection,
+    database::Database,
+    records,
+    sql::{Json, hash_id},
 };
 
 const MAX_CACHED_JOBS: usize = 16;

@@ -9,11 +9,11 @@ use rusqlite::params;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Archive, Error, JobSnapshot, Origin, Result, attempts::hash_id, connection::Connection,
-    sql::Json,
+    Archive, Error, JobSnapshot, Origin, Result,
+    connection::{Connection, USAGE_TABLES},
+    sql::{Json, hash_id},
 };
 
-pub(crate) const TABLES: &str = include_str!("usage.sql");
 /// The series of everything that `piecework run` has requested and used.
 const LOCAL_SERIES: &str = "local";
 /// The series of what the Pods of servers have held.
@@ -111,7 +111,7 @@ fn add(db: &Connection, series: &str, usage: &UsageRow) -> Result<()> {
 
 /// Creates the tables if the disk was full when the archive was opened.
 fn ensure_tables(db: &Connection) -> Result<()> {
-    db.ensure_table("charged_pods", TABLES)
+    db.ensure_table("charged_pods", USAGE_TABLES)
 }
 
 /// Keeps one garbled total from blocking reports and the recording of attempts.

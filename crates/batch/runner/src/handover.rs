@@ -9,7 +9,7 @@ use std::{
     io::{self, Write},
     os::{
         fd::AsFd,
-        unix::fs::{FileExt, PermissionsExt},
+        unix::fs::{FileExt, OpenOptionsExt, PermissionsExt},
     },
     path::Path,
     time::Duration,
@@ -93,6 +93,12 @@ pub fn create_files(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Opens one of the files for the agent.
+pub fn open(directory: &Path, name: &str) -> io::Result<File> {
+    // A lease on the file would otherwise block the call.
+    File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(directory.join(name))
+}
+
 /// Returns the number in a request or response file, which is 0 at first.
 ///
 /// # Errors
@@ -129,6 +135,17 @@ pub fn read_response(file: &File, number: u32) -> io::Result<Option<Response>> {
     Ok(Some(serde_json::from_slice(&json)?))
 }
 
+/// Returns the root of an item's files, if the latest response is for that item. Blocking.
+///
+/// `position` counts the earlier items of its batch. For a single item, it is the container's
+/// restart count.
+pub fn find_stored(directory: &Path, position: u32) -> Option<String> {
+    match read_response(&open(directory, RESPONSE_FILE).ok()?, position + 1).ok()?? {
+        Response::Stored(root) => Some(root.into()),
+        Response::Failed(_) => None,
+    }
+}
+
 /// Answers request `number`.
 pub fn write_response(file: &File, number: u32, mut response: Response) -> io::Result<()> {
     if let Response::Failed(reason) = &mut response {
@@ -155,15 +172,15 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub fn open(files: &PassedFiles) -> io::Result<Self> {
-        let open = |name: &str| {
+        let open_passed = |name: &str| {
             let path = files.locate(name);
             let file = File::options().read(true).write(name != RESPONSE_FILE).open(&path);
             file.map_err(add_path(&path))
         };
         Ok(Self {
-            bundle: open(OUTBOX_FILE)?,
-            request: open(REQUEST_FILE)?,
-            response: open(RESPONSE_FILE)?,
+            bundle: open_passed(OUTBOX_FILE)?,
+            request: open_passed(REQUEST_FILE)?,
+            response: open_passed(RESPONSE_FILE)?,
         })
     }
 

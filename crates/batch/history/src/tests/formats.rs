@@ -24,7 +24,7 @@ fn copy_tree(source: &Path, target: &Path) {
 
 #[test]
 fn current_version_has_a_sample() {
-    let database = connection::Connection::open(None).unwrap();
+    let database = connection::Connection::open_in_memory().unwrap();
     let version = database.query_value("PRAGMA user_version", []).unwrap();
     assert!(locate_sample(version).exists(), "add version {version} to testing/formats");
 }

@@ -9,9 +9,9 @@ use piecework_client::{
 
 use super::Context;
 use crate::pod::{
+    action::TerminationReason,
     outcome::DEADLINE_MESSAGE,
     spec::{self, Role},
-    step::TerminationReason,
 };
 
 /// Publishes one Event about a Pod, or about one of its containers.

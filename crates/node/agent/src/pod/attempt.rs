@@ -11,7 +11,6 @@ use piecework_runtime::{ContainerState, Exit};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    forced_restart::ForcedRestart,
     probe::{self, ProbeKind, ProbeRecord},
     spec,
 };
@@ -117,6 +116,15 @@ impl From<ContainerState> for AttemptState {
             ContainerState::Exited(exit) => AttemptState::Exited(exit),
         }
     }
+}
+
+/// Why an attempt is followed by another one, whatever its exit code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ForcedRestart {
+    /// The container is stopped gracefully and started from the new image.
+    ImageChanged,
+    /// All containers are killed, and the Pod starts over in the same sandbox.
+    AllContainers,
 }
 
 impl Attempt {

@@ -4,24 +4,14 @@
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use piecework_runtime::Exit;
-use serde::{Deserialize, Serialize};
 
 use super::{
-    attempt::AttemptState,
+    action::PodAction,
+    attempt::{AttemptState, ForcedRestart},
     observed::ObservedPod,
     spec::{self, EffectiveRestartPolicy, Role},
-    step::PodAction,
     termination,
 };
-
-/// Why an attempt is followed by another one, whatever its exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum ForcedRestart {
-    /// The container is stopped gracefully and started from the new image.
-    ImageChanged,
-    /// All containers are killed, and the Pod starts over in the same sandbox.
-    AllContainers,
-}
 
 /// Begins or continues a restart of all containers. Returns true while nothing may start.
 pub fn restart_all(

@@ -4,7 +4,7 @@
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
 use super::{
-    forced_restart::ForcedRestart,
+    attempt::ForcedRestart,
     observed::ObservedPod,
     outcome::{self, NextState},
     spec::{self, EffectiveRestartPolicy, Role},

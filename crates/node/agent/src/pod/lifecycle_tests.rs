@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use serde_json::{Value, json};
 
 use super::{
+    action::{PodAction, TerminationReason},
     attempt::HookState,
     observed::{Observation, ObservedPod},
     probe::{ProbeKind, ProbeResult, ProbeThresholds},
@@ -13,7 +14,7 @@ use super::{
     spec::{EffectiveRestartPolicy, Role},
     status::compute_status,
     status_tests::{at, exited, observed, pod, running, summarize},
-    step::{PodAction, TerminationReason, step},
+    step::step,
 };
 
 /// Runs `step` and formats its actions as `start i`, `pre-stop a`, `wake 5` and so on. Bookkeeping

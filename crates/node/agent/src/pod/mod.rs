@@ -7,6 +7,7 @@
 //! the state in [`observed`]. After an agent restart, [`recovery`] rebuilds that state from the
 //! runtime, the Pod's API status and its on-disk [`record`].
 
+pub mod action;
 pub mod attempt;
 pub mod clock_jump;
 pub mod condition;

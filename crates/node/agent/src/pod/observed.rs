@@ -12,9 +12,8 @@ use jiff::{SignedDuration, Timestamp};
 use piecework_batch_api::items::batch::Progress;
 
 use super::{
-    attempt::{Attempt, AttemptState, HookState, Termination},
+    attempt::{Attempt, AttemptState, ForcedRestart, HookState, Termination},
     devices::Allocation,
-    forced_restart::ForcedRestart,
     probe::{ProbeKind, ProbeResult, ProbeThresholds},
 };
 use crate::limits::MAX_ATTEMPT_HISTORY;

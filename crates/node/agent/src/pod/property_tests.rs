@@ -14,6 +14,7 @@ use proptest::prelude::*;
 use serde_json::json;
 
 use super::{
+    action::PodAction,
     attempt::{AttemptState, HookState},
     clock_jump,
     observed::{ImageFailure, Observation, ObservedPod, SandboxState},
@@ -22,7 +23,7 @@ use super::{
     record::PodRecord,
     recovery::recover,
     spec::{self, Role},
-    step::{PodAction, step},
+    step::step,
 };
 
 const YEAR: i64 = 365 * 24 * 3600;

@@ -7,13 +7,14 @@ use piecework_runtime::SandboxStatus;
 use serde_json::json;
 
 use super::{
-    forced_restart::ForcedRestart,
+    action::PodAction,
+    attempt::ForcedRestart,
     observed::{Observation, ObservedPod},
     record::PodRecord,
     recovery::recover,
     status::compute_status,
     status_tests::{at, exited, observed, pod, running},
-    step::{PodAction, step},
+    step::step,
 };
 
 const SHUTDOWN: Observation = Observation::HostShutdown { grace: SignedDuration::from_secs(20) };

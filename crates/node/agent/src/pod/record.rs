@@ -11,8 +11,7 @@ use piecework_runtime::Exit;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    attempt::{Attempt, AttemptState, HookState, Termination},
-    forced_restart::ForcedRestart,
+    attempt::{Attempt, AttemptState, ForcedRestart, HookState, Termination},
     observed::{Observation, ObservedPod, PodEviction, VolumeState},
 };
 

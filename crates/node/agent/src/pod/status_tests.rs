@@ -7,6 +7,7 @@ use piecework_runtime::{ContainerState, ContainerStatus, Exit, SandboxStatus};
 use serde_json::{Value, json};
 
 use super::{
+    action::PodAction,
     attempt::AttemptState,
     observed::{
         ImageFailure, Observation, ObservedPod, PodEviction, Rejection, SandboxState, VolumeState,
@@ -17,7 +18,7 @@ use super::{
     recovery::recover,
     spec::find_changed_images,
     status::compute_status,
-    step::{PodAction, step, step_with_status_delayed},
+    step::{step, step_with_status_delayed},
 };
 
 pub(super) fn at(seconds: i64) -> Timestamp {

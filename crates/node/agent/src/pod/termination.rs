@@ -8,12 +8,11 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container as ContainerSpec, Pod, PodSpec};
 
 use super::{
-    attempt::{Attempt, HookState},
-    forced_restart::ForcedRestart,
+    action::{PodAction, TerminationReason},
+    attempt::{Attempt, ForcedRestart, HookState},
     observed::{ObservedPod, VolumeState},
     probe::{self, ProbeKind},
     spec::{self, Role},
-    step::{PodAction, TerminationReason},
 };
 use crate::limits::{EVICTION_GRACE_SECONDS, MIN_GRACE_SECONDS};
 

@@ -13,8 +13,7 @@ use super::{Worker, batch::BatchRead};
 use crate::{
     context::events,
     pod::{
-        attempt::AttemptState,
-        forced_restart::ForcedRestart,
+        attempt::{AttemptState, ForcedRestart},
         observed::Observation,
         outcome::{self, NextState},
         record::PodRecord,

@@ -8,12 +8,13 @@ use std::{collections::BTreeMap, sync::Arc};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::{files::COLLECT_ANNOTATION, history::Attempt};
+use piecework_runner::handover;
 use tokio::time::Instant;
 
 use super::{Worker, completions::Completion, image_pull::PullTimes, sandbox};
 use crate::{
     batch::{
-        files::{outbox, salvage},
+        files::salvage,
         history::{
             attempt::{self, ReportedCounts},
             job_pod::{JobPod, find_job_uid},
@@ -25,10 +26,10 @@ use crate::{
     },
     limits::REMOVED_POD_EXIT_TIMEOUT,
     pod::{
+        action::PodAction,
         devices,
         observed::{ObservedPod, SandboxState, VolumeState},
         spec,
-        step::PodAction,
         termination::running_attempts,
     },
 };
@@ -183,7 +184,7 @@ impl Worker {
                     .is_some_and(|pod| spec::collects_files(pod, &attempt.container))
                 {
                     attempt.files =
-                        outbox::find_stored(&context.paths.batch(&job_pod.uid), attempt.restart);
+                        handover::find_stored(&context.paths.batch(&job_pod.uid), attempt.restart);
                 }
                 let log = find_log(&attempt);
                 context.history.report(job_pod.build_report(attempt), log).await;

@@ -3,16 +3,13 @@
 //! The container can write anything to its outbox, which only ever becomes content of its own
 //! namespace.
 
-use std::{
-    convert::Infallible, fs::File, io, os::unix::fs::OpenOptionsExt, path::Path, sync::Arc,
-    time::Duration,
-};
+use std::{convert::Infallible, fs::File, io, path::Path, sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::Pod;
 use piecework_content::Digest;
 use piecework_runner::handover::{
-    OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE, Response, is_waiting_for_space, lengthen_pause,
-    read_number, read_response, write_response,
+    OUTBOX_FILE, REQUEST_FILE, RESPONSE_FILE, Response, is_waiting_for_space, lengthen_pause, open,
+    read_number, write_response,
 };
 use piecework_snapshot::{Bundle, Error, store_bundle};
 use tokio::time::timeout;
@@ -27,15 +24,6 @@ use crate::{
 
 const DISK_FULL: &str = "Failed to store the collected files; retrying: the disk of the node's \
                          data directory has no room for a copy of them; free some space there";
-
-/// Returns the root of an item's files if they are the last that were stored. `position` is its
-/// place in the batch, or else its container's restart count. Blocking.
-pub fn find_stored(directory: &Path, position: u32) -> Option<String> {
-    match read_response(&open(directory, RESPONSE_FILE).ok()?, position + 1).ok()?? {
-        Response::Stored(root) => Some(root.into()),
-        Response::Failed(_) => None,
-    }
-}
 
 /// Answers the requests of the Pod's runner.
 pub async fn serve(context: &Context, pod: &Pod) -> Infallible {
@@ -101,9 +89,4 @@ pub(super) async fn store(
         Ok(stored.root)
     };
     retry(context, pod, "store the collected files", should_retry, transfer).await
-}
-
-pub(super) fn open(directory: &Path, name: &str) -> io::Result<File> {
-    // A lease on the file would otherwise block the call.
-    File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(directory.join(name))
 }

@@ -13,14 +13,14 @@ use std::{
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::files::{COLLECT_ANNOTATION, WORK_DIRECTORY, parse_patterns};
 use piecework_runner::handover::{
-    OUTBOX_FILE, PendingItem, REQUEST_FILE, RESPONSE_FILE, Response, read_number, write_number,
-    write_response,
+    OUTBOX_FILE, PendingItem, REQUEST_FILE, RESPONSE_FILE, Response, open, read_number,
+    write_number, write_response,
 };
 use piecework_runtime::account::run_as;
 use piecework_snapshot::{Error, Patterns};
 use tokio::{sync::watch, time::sleep};
 
-use super::outbox::{open, store};
+use super::outbox::store;
 use crate::{
     context::{Context, events},
     host::disk,

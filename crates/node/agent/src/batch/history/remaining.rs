@@ -9,13 +9,12 @@ use futures::{StreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
 use piecework_batch_api::history::{Attempt, STOPPED_REASON};
 use piecework_client::Api;
-use piecework_runner::exit::ExitCause;
+use piecework_runner::{exit::ExitCause, handover};
 use piecework_runtime::{ContainerState, ContainerStatus, Exit, Runtime, SandboxStatus};
 use tokio::time::timeout;
 
 use super::{attempt, job_pod::JobPod, reporter::Reporter};
 use crate::{
-    batch::files::outbox,
     host::paths::{Paths, build_log_path, parse_log_directory_uid},
     images::stop_signal::SIGKILL,
     limits::{CONCURRENT_HISTORY_REPORTS, MAX_SPOOLED_OUTPUT_BYTES, REMOVED_POD_EXIT_TIMEOUT},
@@ -90,7 +89,7 @@ impl StoppedNode<'_> {
             } else {
                 if pod.as_ref().is_none_or(|pod| spec::collects_files(pod, name)) {
                     report.attempt.files =
-                        outbox::find_stored(&self.paths.batch(&job_pod.uid), restart);
+                        handover::find_stored(&self.paths.batch(&job_pod.uid), restart);
                 }
                 self.reporter.report(report, log).await;
             }

@@ -21,13 +21,14 @@ use piecework_batch_api::{
 use piecework_logs::Checksum;
 use piecework_runner::{
     exit::{ExitCause, ItemExit},
+    handover,
     journal::{FIRST_FRAME, Frame, JOURNAL_FILE, Journal, Slot},
     plan::{PLAN_FILE, Plan},
 };
 use piecework_snapshot::named_files;
 
 use super::output::{ItemOutput, to_timestamp};
-use crate::{batch::files::outbox, limits::STATUS_TEXT_BYTES};
+use crate::limits::STATUS_TEXT_BYTES;
 
 /// Larger CPU times and memory sizes are not believed, so that sums of them cannot overflow.
 const MAX_USAGE: u64 = 1 << 46;
@@ -175,7 +176,7 @@ impl JournalReader {
     /// Gives the exit of the container to the item that has no result, if there is one.
     pub fn read_last(&self, container: &Attempt) -> Option<(Attempt, ItemOutput)> {
         let mut attempt = container.clone();
-        attempt.files = outbox::find_stored(&self.directory, self.results.len() as u32);
+        attempt.files = handover::find_stored(&self.directory, self.results.len() as u32);
         attempt.named_files.clone_from(&self.named_files);
         if !self.plan.items.is_empty() {
             // The container's usage includes earlier items, but an OOM kill is this one's peak.
